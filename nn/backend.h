@@ -91,6 +91,10 @@ struct gradient_watch {
      * ready() after every layer of both passes, so that the caller can drive communication. */
     const size_t *cut;
     size_t cuts;
+    /* NULL, or a callback that waits until the parameters and gradients below index `end` are free to use. The backend
+     * must call it before it touches them, and for all of them before the backward pass. A GPU backend calls it at the
+     * offsets in `cut`, and leaves its waits out of `forward_s`. */
+    enum status (*need)(void *context, size_t end);
 };
 
 /* Evaluation results, summed over the images of a batch. */

@@ -23,7 +23,7 @@ endif()
 set(under_asan "^(base|algos|comm)[.]test_|^nn[.]cuda[.]test_(kernels|shim)|[.]fuzz_"
                "^nn[.]test_(formats|odd|images|checkpoint|loader|data|downloads|released_data)([.]|$)")
 list(JOIN under_asan "|" under_asan)
-set(under_tsan "[.]plain_|^cli[.](live_threads|live_deaths|connections)$")
+set(under_tsan "[.]plain_|^cli[.](live_threads|live_deaths|connections|forward_overlap)$")
 # The gate of .ci/run has time for only these.
 set(under_asan_gate "^base[.]test_|^(algos|comm|sim)[.]fuzz_|^algos[.]test_(layout|spec)$|^comm[.]test_(executor|wire)$")
 set(under_tsan_gate "^comm[.]plain_")

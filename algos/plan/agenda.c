@@ -11,7 +11,8 @@
 #include "base/rng.h"
 
 #define BIT(arena) (UINT32_C(1) << (arena))
-#define STATISTICS BIT(MAX_ARENAS) /* batch norms' running statistics; writing them keeps passes in order */
+#define STATISTICS BIT(MAX_ARENAS)  /* batch norms' running statistics; writing them keeps passes in order */
+#define OUTSIDE BIT(MAX_ARENAS + 1) /* the memory that agenda_add_outside_sum() writes */
 
 /* An unfinished act on the buckets [first, end), which also have the places [first, end) in its order. */
 struct pending {
@@ -162,6 +163,19 @@ enum status agenda_add(struct agenda *agenda, struct plan_step when)
         TRY(add_act(agenda, &pending));
     }
     return STATUS_OK;
+}
+
+enum status agenda_add_outside_sum(struct agenda *agenda, struct plan_step when, struct term term)
+{
+    const int from = agenda->arena[term.vector];
+    const struct act sum = {
+        .kind = ACT_COMBINE, .vector = NO_VECTOR, .terms = 1, .term = {term}, .fragments = 1, .sent = NO_VECTOR};
+    const struct pending pending = {
+        .task = {.act = sum, .when = when, .from = {from}, .to = NO_ARENA, .sent = NO_ARENA},
+        .reads = BIT(from),
+        .writes = OUTSIDE,
+        .end = agenda->request.buckets};
+    return append(agenda, &pending);
 }
 
 /* ---- tasks ---- */

@@ -21,7 +21,7 @@
 #include "algos/plan/bucket.h"
 #include "algos/plan/plan.h"
 
-enum { MAX_ARENAS = MAX_VECTORS + 1 };
+enum { MAX_ARENAS = MAX_VECTORS + 1, NO_ARENA = -1 };
 
 struct agenda;
 
@@ -64,6 +64,9 @@ int agenda_detach(struct agenda *agenda, int vector);
 
 /* Add the acts of the next step. Earlier acts may still be running. */
 enum status agenda_add(struct agenda *agenda, struct plan_step when) MUST_CHECK;
+/* Add a sum into memory of the caller, such as a moving average. Its tasks are COMBINEs of this one term with `to` set to
+ * NO_ARENA. They see the vector as the acts added so far leave it, and such sums keep their order. */
+enum status agenda_add_outside_sum(struct agenda *agenda, struct plan_step when, struct term term) MUST_CHECK;
 /* Get a task that may start now. Returns false if no task is ready. A pass is one task for all buckets. */
 bool agenda_next(struct agenda *agenda, struct act_task *task);
 /* True if the running pass may read the bucket's parameters and write its gradient. The answer then stays true. Without

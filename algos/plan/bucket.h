@@ -25,7 +25,7 @@
 /* With OVERLAP_FORWARD, the first layers' bucket stays exposed, and only whole buckets can be postponed. */
 #define BUCKET_GPU_FORWARD ((size_t)8 << 20)
 #define BUCKET_TINY_SHARE 64 /* A bucket is tiny if it holds less than the limit divided by this. */
-#define BUCKET_DEFAULT_TEXT "(default: 25M for a GPU and 4M for a CPU, or all without overlap)"
+#define BUCKET_DEFAULT_TEXT "(default: 25M for a GPU, or 8M with --overlap=forward; 4M for a CPU; all without overlap)"
 #define BUCKET_TINY_TEXT                                                                                               \
     "what happens to a bucket smaller than 1/64 of --bucket: keep = it is exchanged by itself; join = it is merged "   \
     "with the next bucket (default join for a GPU)"

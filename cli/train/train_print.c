@@ -87,7 +87,7 @@ static void print_exchange(const struct train_settings *settings, const struct c
     if (settings->live)
         printf(", by a background thread");
     else
-        printf(", overlap %s", settings->overlap ? "bucket" : "none");
+        printf(", overlap %s", overlap_name(settings->overlap));
     if (settings->platform == NULL && !settings->live)
         printf(", progress %s", comm_has_thread(comm) ? "in a separate thread" : "between layers");
     print_wire(&settings->wire, comm);

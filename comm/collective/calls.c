@@ -133,6 +133,8 @@ void calls_describe(struct calls *calls, size_t ops, struct text *text)
             if (c->exchanges && !collective_has_exchanged(c))
                 text_addf(text, "round 0 lane 0: reducing from %s (0 of 1 segments done, 1 begun, next is number 0)",
                           peer_name(c->mail, c->team->ranks[c->addition.peer]).text);
+            else if (c->held)
+                text_add(text, "waiting for the earlier collectives");
             else if (c->relay.state != RELAY_OFF)
                 describe_relay(c, text);
             else

@@ -80,6 +80,8 @@ struct collective {
     enum dtype dtype;
     enum reduce_op op;
     bool mixes, on_device, input_ready, compressed;
+    unsigned in_flight;      /* see struct collective_request */
+    bool held;               /* this run still waits for older collectives */
     struct wire_state *wire; /* compression state; NULL if messages are not compressed */
     /* Execution state for out-of-place ([0]) and in-place ([1]) runs, each created on first use. */
     struct slices *slices[2];

@@ -186,6 +186,7 @@ enum status collective_create(const struct collective_request *request, struct c
                              .on_device = request->on_device,
                              .input_ready = request->input_ready,
                              .compressed = request->compressed,
+                             .in_flight = request->in_flight,
                              .mixes = (request->shape->algorithm->traits & TRAIT_MIXING) != 0,
                              .table_size = FIRST_TABLE_SIZE};
     TAILQ_INIT(&c->offers);

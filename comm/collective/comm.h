@@ -142,6 +142,9 @@ struct collective_request {
     /* Optional memory for `count` error-feedback residuals, which must outlive the collective. Collectives that never
      * run at the same time may share it. */
     float *residual;
+    /* If not 0, a run is held back while so many older collectives of its team are running on this worker. They then
+     * get the whole bandwidth. The fast paths for two workers of one node send at once. */
+    unsigned in_flight;
 };
 
 /* Wire formats. The sender encodes each segment and the receiver decodes it; sums are computed in f32. The sender
@@ -158,7 +161,7 @@ struct collective_request {
  * Non-finite values leave no residual. Residuals start at 0; use collective_feedback() to save and restore them. */
 
 /* This worker's traffic in the latest run. Bytes count payload only. A message counts once, even if it is sent in
- * several segments. The start and finish times come from CLOCK_MONOTONIC. */
+ * several segments. The start and finish times come from CLOCK_MONOTONIC. A held run starts at its release. */
 struct collective_traffic {
     size_t bytes_sent, messages_sent;
     size_t control_messages; /* messages without vector data, such as clear-to-send and acknowledgements */

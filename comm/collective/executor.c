@@ -906,9 +906,23 @@ void executor_finish_exchange(struct collective *c)
     finish(c);
 }
 
+/* The oldest collective of a team is never held, so holding the others cannot cause a deadlock. */
+static void try_release(struct collective *c)
+{
+    const struct collective *next = TAILQ_FIRST(&c->team->running);
+    for (unsigned place = 1; place < c->in_flight && next != c; place++)
+        next = TAILQ_NEXT(next, entry);
+    if (next != c)
+        return;
+    c->held = false;
+    c->traffic.started_ns = clock_ns();
+}
+
 enum status executor_advance(struct collective *c, bool *moved)
 {
-    if (c->gate != NULL)
+    if (c->held)
+        try_release(c);
+    if (c->held || c->gate != NULL)
         return STATUS_OK;
     enum status status = c->exchanges || c->relay.state != RELAY_OFF ? STATUS_OK : start_all(c, moved);
     if (status >= 0 && !TAILQ_EMPTY(&c->borrowed))
@@ -959,6 +973,7 @@ static bool prefers_copies(const struct collective *c)
 static enum status start_schedule(struct collective *c, bool *moved)
 {
     c->traffic.started_ns = clock_ns();
+    c->held = c->in_flight > 0 && !c->relay.possible;
     if (c->on_device)
         TRY(device_start(c));
     c->copies = c->chooses && prefers_copies(c);

@@ -105,7 +105,8 @@ static enum status open_routes(struct exchanges *exchanges)
                                                .routes = &exchanges->routes,
                                                .bucket = request->bucket,
                                                .buckets = buckets,
-                                               .spec = request->spec};
+                                               .spec = request->spec,
+                                               .overlaps_forward = request->overlaps_forward};
     TRY(exchange_calls_open(&exchanges->calls, &exchanges->memory));
     TRY(open_feedback(exchanges));
     for (size_t r = 0; r < exchanges->routes.count; r++)
@@ -316,7 +317,8 @@ void exchanges_count_flight(struct exchanges *exchanges, uint64_t from_ns, uint6
 /* Count the time since `before_ns` as exposed. A real or emulated GPU keeps computing while the host communicates. */
 static void count_blocked(struct exchanges *exchanges, uint64_t before_ns)
 {
-    if (exchanges->request.device != NULL || (exchanges->request.emulated && exchanges->in_pass))
+    const bool replay_computes = exchanges->request.emulated && exchanges->in_pass && !exchanges->stalled;
+    if (exchanges->request.device != NULL || replay_computes)
         return;
     const uint64_t ns = clock_ns() - before_ns;
     exchanges->tally.blocked_ns += ns;
@@ -385,9 +387,19 @@ enum status exchanges_start(struct exchanges *exchanges, const struct act_task *
     return STATUS_OK;
 }
 
+/* Return the time at which a finished bucket began to travel. The executor may have held it back. */
+static uint64_t flight_release(const struct exchanges *exchanges, const struct flight *flight)
+{
+    const uint64_t start_ns = flight_start(exchanges, flight);
+    struct collective_traffic traffic = {0};
+    if (flight->call != NULL && exchanges->request.overlaps_forward)
+        collective_traffic(flight->call->collective, &traffic);
+    return traffic.started_ns > start_ns ? traffic.started_ns : start_ns;
+}
+
 static void count_finished(struct exchanges *exchanges, const struct flight *flight, uint64_t finished_ns)
 {
-    const uint64_t from_ns = flight_start(exchanges, flight);
+    const uint64_t from_ns = flight_release(exchanges, flight);
     const size_t row = TIMELINE_BUCKETS + flight->task.number * exchanges->request.buckets + flight->task.bucket;
     exchanges_count_flight(exchanges, flight_start(exchanges, oldest_flight(exchanges)), finished_ns);
     if (from_ns < finished_ns)
@@ -546,6 +558,12 @@ bool exchanges_need_driving(const struct exchanges *exchanges)
 void exchanges_note_pass(struct exchanges *exchanges, bool running)
 {
     exchanges->in_pass = running;
+    exchanges->idle_is_last = false;
+}
+
+void exchanges_note_stall(struct exchanges *exchanges, bool stalled)
+{
+    exchanges->stalled = stalled;
     exchanges->idle_is_last = false;
 }
 

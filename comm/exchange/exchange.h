@@ -34,6 +34,7 @@ struct exchange_request {
     struct timeline *timeline;        /* may be NULL */
     bool emulated;                    /* true if the backend only sleeps to mimic a GPU (--device=replay) */
     bool residual_per_turn;           /* each turn of a graph has its own error feedback */
+    bool overlaps_forward;            /* the buckets that were started first get the bandwidth first */
     /* A second thread calls exchanges_meet() during the passes. The GPU must have completed the vector by then. */
     bool meets_beside_passes;
     const bool *alive; /* NULL, or one flag per worker; exchanges_mean() then leaves out the dead ones */
@@ -67,6 +68,7 @@ bool exchanges_need_driving(const struct exchanges *exchanges);
 
 /* The tally needs to know when a pass begins and ends, and when other work enters the GPU's compute queue. */
 void exchanges_note_pass(struct exchanges *exchanges, bool running);
+void exchanges_note_stall(struct exchanges *exchanges, bool stalled); /* the running pass waits for a bucket */
 void exchanges_note_gpu_work(struct exchanges *exchanges);
 
 /* This worker's error-feedback state of a lossy wire format. It may be read and written while nothing is in flight. */

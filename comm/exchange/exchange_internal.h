@@ -49,6 +49,7 @@ struct exchanges {
     struct device_queue *library_queue; /* NULL unless an external library works on the GPU */
 
     bool in_pass;
+    bool stalled;            /* the running pass waits for a bucket */
     struct timed_event idle; /* completes when the GPU has nothing left to compute */
     bool idle_is_last;       /* no work was enqueued after `idle` */
     struct exchange_tally tally;

@@ -85,6 +85,14 @@ static size_t parameter_offset(const struct net *net, const struct layer *layer)
     return layer->tensors > 0 ? net->model->tensor[layer->first_tensor].offset : 0;
 }
 
+static size_t parameter_end(const struct net *net, const struct layer *layer)
+{
+    if (layer->tensors == 0)
+        return 0;
+    const struct tensor *last = &net->model->tensor[layer->first_tensor + layer->tensors - 1];
+    return last->offset + last->count;
+}
+
 static size_t weights_of(const struct net *net, const struct layer *layer)
 {
     return net->model->tensor[layer->first_tensor].count;
@@ -610,6 +618,8 @@ static enum status forward(struct net *net, const float *parameters, float *stat
     else
         to_layout(input, images, input->data);
     for (int k = 0; k < net->plan->nodes; k++) {
+        if (watch != NULL && watch->need != NULL)
+            TRY(watch->need(watch->context, parameter_end(net, layer_of(net, &net->plan->node[k]))));
         double start = clock_seconds();
         TRY(forward_node(net, k, parameters, state, training));
         net->seconds.forward[net->plan->node[k].layer] = clock_seconds() - start;

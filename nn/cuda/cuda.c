@@ -1,9 +1,11 @@
 /* cuda.c - the `cuda` backend: training steps, the update, evaluation and layer profiles.
  *
- * Steps alternate between two slots. A slot has input buffers, three timing events and pinned memory for the result.
+ * Steps alternate between two slots. A slot has input buffers, timing events and pinned memory for the result.
  * A step enqueues this on the compute stream, with events in brackets:
  *
  *     wait for input, [begin] convert input, forward and loss, [middle] backward, copy result, [end]
+ *
+ * If the forward pass has to wait for its parameters, it is enqueued in parts, each with its own [begin] and [middle].
  *
  * Forward and backward run as CUDA graphs (graphs.h). The input conversion, the copy of the result and the update are
  * launched directly. A graph would freeze their arguments (addresses, learning rate), which change between steps.
@@ -27,7 +29,7 @@
 extern const struct backend_ops backend_cuda;
 
 enum { FORWARD, BACKWARD };                        /* values of cuda_graph_key.number */
-enum { PARTS = 12 };                               /* maximum number of graphs per backward pass */
+enum { PARTS = 12 };                               /* the most graphs per backward pass, without forward overlap */
 enum { PROFILE_STEPS = LAYER_TIMES_WARM_UP + 20 }; /* a profile uses the median times of 20 steps */
 
 /* A step's result, in pinned memory. */
@@ -37,7 +39,8 @@ struct report {
 };
 
 struct slot {
-    cudaEvent_t begin, middle, end;
+    cudaEvent_t begin[CUDA_PARTS_MOST], middle[CUDA_PARTS_MOST], end;
+    int parts; /* of the forward pass */
     struct report *report;
 };
 
@@ -122,6 +125,14 @@ static enum status open_net(struct backend *backend, const struct backend_reques
     return cuda_net_create(&net, &backend->net);
 }
 
+static enum status provide_events(struct cuda_region *region, struct slot *slot, int part)
+{
+    if (slot->middle[part] != NULL)
+        return STATUS_OK;
+    TRY(cuda_region_event(region, cudaEventBlockingSync, &slot->begin[part]));
+    return cuda_region_event(region, cudaEventBlockingSync, &slot->middle[part]);
+}
+
 static enum status open_rest(struct backend *backend, const struct backend_request *request)
 {
     struct cuda_region *region = &backend->region;
@@ -132,8 +143,7 @@ static enum status open_rest(struct backend *backend, const struct backend_reque
     for (int k = 0; k < CUDA_SLOTS; k++) {
         struct slot *slot = &backend->slot[k];
         TRY(PINNED_ALLOC(region, slot->report, sizeof *slot->report));
-        TRY(cuda_region_event(region, cudaEventBlockingSync, &slot->begin));
-        TRY(cuda_region_event(region, cudaEventBlockingSync, &slot->middle));
+        TRY(provide_events(region, slot, 0));
         TRY(cuda_region_event(region, cudaEventBlockingSync, &slot->end));
     }
     TRY(DEVICE_ALLOC(region, backend->not_finite, sizeof *backend->not_finite));
@@ -219,13 +229,14 @@ static enum status cuda_to_canonical(struct backend *backend, const float *nativ
 struct launch {
     struct backend *backend;
     struct cuda_pass pass;
-    int begin, end; /* range of nodes (groups of fused layers) whose backward pass this graph runs */
+    int begin, end;  /* range of nodes (groups of fused layers) that this graph runs */
+    size_t from, to; /* forward: the parameters that this graph is the first to need */
 };
 
 static enum status enqueue_forward(void *argument)
 {
     struct launch *launch = argument;
-    return cuda_net_forward(launch->backend->net, &launch->pass);
+    return cuda_net_forward(launch->backend->net, &launch->pass, launch->from, launch->to);
 }
 
 static enum status enqueue_backward(void *argument)
@@ -237,11 +248,12 @@ static enum status enqueue_backward(void *argument)
 static enum status launch_graph(struct launch *launch, int number)
 {
     const struct cuda_pass *pass = &launch->pass;
-    const struct cuda_graph_key key = {.number = number,
-                                       .begin = launch->begin,
-                                       .end = launch->end,
-                                       .address = {pass->parameters, number == FORWARD ? pass->state : NULL,
-                                                   number == BACKWARD ? pass->gradients : NULL}};
+    const struct cuda_graph_key key = {
+        .number = number,
+        .begin = launch->begin,
+        .end = launch->end,
+        .address = {pass->parameters, number == FORWARD ? pass->state : NULL,
+                    number == FORWARD ? pass->parameters + launch->to : pass->gradients}};
     nvtxRangePushA(number == FORWARD ? "forward" : "backward");
     const enum status status = cuda_graphs_launch(launch->backend->graphs, &key,
                                                   number == FORWARD ? enqueue_forward : enqueue_backward, launch);
@@ -249,12 +261,24 @@ static enum status launch_graph(struct launch *launch, int number)
     return status;
 }
 
+static bool overlaps_forward(const struct gradient_watch *watch)
+{
+    return watch != NULL && watch->need != NULL;
+}
+
+/* Return the fewest nodes that get a graph of their own. Forward overlap has smaller buckets, which must not wait. */
+static int least_nodes(const struct cuda_net *net, const struct gradient_watch *watch)
+{
+    const int parts = overlaps_forward(watch) ? CUDA_PARTS_MOST : PARTS;
+    return (cuda_net_nodes(net) + parts - 1) / parts;
+}
+
 /* Enqueue the backward pass in parts, so that communication can start early. Each part completes the gradients down to
  * an offset in `watch->cut`, and then calls watch->ready(). Very small parts are merged. */
 static enum status enqueue_backward_parts(struct launch *launch, const struct gradient_watch *watch)
 {
     const struct cuda_net *net = launch->backend->net;
-    const int nodes = cuda_net_nodes(net), least = (nodes + PARTS - 1) / PARTS;
+    const int nodes = cuda_net_nodes(net), least = least_nodes(net, watch);
     launch->end = nodes;
     for (size_t k = 0; watch != NULL && k < watch->cuts; k++) {
         launch->begin = cuda_net_needs(net, watch->cut[k]);
@@ -280,19 +304,53 @@ static enum status copy_out(const struct backend *backend, void *to, const void 
                       "copying a step's result");
 }
 
+/* Move on to the next part of the forward pass. It ends at the first cut that gives it enough nodes. */
+static void next_forward_part(struct launch *launch, const struct gradient_watch *watch)
+{
+    const struct cuda_net *net = launch->backend->net;
+    launch->from = launch->to;
+    launch->begin = launch->end;
+    for (size_t k = overlaps_forward(watch) ? watch->cuts : 0; k-- > 0;) {
+        if (watch->cut[k] <= launch->from)
+            continue;
+        launch->to = watch->cut[k];
+        launch->end = cuda_net_needs(net, launch->to);
+        if (launch->end - launch->begin >= least_nodes(net, watch))
+            return;
+    }
+    launch->to = launch->backend->model->parameters;
+    launch->end = cuda_net_nodes(net);
+}
+
+static enum status enqueue_forward_parts(struct launch *launch, const struct batch *batch, int number,
+                                         const struct gradient_watch *watch)
+{
+    struct backend *backend = launch->backend;
+    struct slot *slot = &backend->slot[number];
+    const struct cuda_net_input input = cuda_net_input(backend->net);
+    for (slot->parts = 0; launch->to < backend->model->parameters; slot->parts++) {
+        next_forward_part(launch, watch);
+        if (overlaps_forward(watch))
+            TRY(watch->need(watch->context, launch->to));
+        TRY(provide_events(&backend->region, slot, slot->parts));
+        TRY(record(backend, slot->begin[slot->parts]));
+        if (slot->parts == 0)
+            TRY(cuda_input_convert(backend->input, number, batch, &input));
+        TRY(launch_graph(launch, FORWARD));
+        TRY(record(backend, slot->middle[slot->parts]));
+    }
+    return STATUS_OK;
+}
+
 static enum status enqueue_step(struct launch *launch, const struct batch *batch, int number,
                                 const struct gradient_watch *watch)
 {
     struct backend *backend = launch->backend;
     struct slot *slot = &backend->slot[number];
-    const struct cuda_net_input to = cuda_net_input(backend->net);
     TRY(cuda_input_copy(backend->input, number, batch));
-    /* Copy the flag first. Workers differ in how many updates they enqueue during backward, but must agree on it. */
+    TRY(enqueue_forward_parts(launch, batch, number, watch));
+    /* Workers must agree on the flag, and only between the passes have they all enqueued the same updates. */
     TRY(copy_out(backend, &slot->report->not_finite, backend->not_finite, sizeof slot->report->not_finite));
-    TRY(record(backend, slot->begin));
-    TRY(cuda_input_convert(backend->input, number, batch, &to));
-    TRY(launch_graph(launch, FORWARD));
-    TRY(record(backend, slot->middle));
     TRY(enqueue_backward_parts(launch, watch));
     TRY(copy_out(backend, &slot->report->loss, cuda_net_loss(backend->net), sizeof slot->report->loss));
     return record(backend, slot->end);
@@ -336,8 +394,13 @@ static enum status cuda_collect(struct backend *backend, struct step_result *res
     TRY(cuda_device_use(backend->device));
     TRY(cuda_check(cudaEventSynchronize(slot->end), "waiting for a step"));
     backend->collected++;
-    TRY(seconds_between(slot->begin, slot->middle, &result->forward_s));
-    TRY(seconds_between(slot->middle, slot->end, &result->backward_s));
+    result->forward_s = 0;
+    for (int part = 0; part < slot->parts; part++) {
+        double part_s;
+        TRY(seconds_between(slot->begin[part], slot->middle[part], &part_s));
+        result->forward_s += part_s;
+    }
+    TRY(seconds_between(slot->middle[slot->parts - 1], slot->end, &result->backward_s));
     result->loss = report->loss.sum / backend->batch;
     result->correct = report->loss.top1;
     result->updates_finite = report->not_finite == 0;
@@ -509,7 +572,7 @@ static enum status profile_step(struct profiler *profiler)
     struct backend *backend = profiler->backend;
     struct cuda_pass pass = profiler->pass;
     pass.event = profiler->event;
-    TRY(cuda_net_forward(backend->net, &pass));
+    TRY(cuda_net_forward(backend->net, &pass, 0, backend->model->parameters));
     pass.event = profiler->event + cuda_net_nodes(backend->net) + 1;
     TRY(cuda_net_backward(backend->net, &pass, 0, cuda_net_nodes(backend->net)));
     TRY(cuda_check(cudaStreamSynchronize(backend->stream), "waiting for a profiling step"));

@@ -8,9 +8,9 @@
 #include "base/memory.h"
 #include "nn/cuda/runtime.h"
 
-/* Each pair of parameter and gradient arenas needs up to 13 cached graphs (1 forward, 12 backward). Training methods
+/* Each pair of parameter and gradient arenas needs its own graphs for the parts of both passes. Training methods
  * rotate their vectors through several arenas. If the cache is full, new work is launched without graphs. */
-enum { ENTRIES_MOST = 13 * 24, WARM_UP = 2 };
+enum { ENTRIES_MOST = 2 * CUDA_PARTS_MOST * 24, WARM_UP = 2 };
 
 struct entry {
     struct cuda_graph_key key;

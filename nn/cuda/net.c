@@ -416,11 +416,12 @@ static enum status record(const struct cuda_net *net, const struct cuda_pass *pa
     return cuda_check(cudaEventRecord(pass->event[event], net->stream), "recording a layer's event");
 }
 
-static enum status forward(struct cuda_net *net, const struct cuda_pass *pass, bool training)
+static enum status forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to, bool training)
 {
-    TRY(cuda_weights_pack(net->weights, pass->parameters));
-    TRY(record(net, pass, 0));
-    for (int k = 0; k < net->plan->nodes; k++) {
+    const int begin = from > 0 ? cuda_net_needs(net, from) : 0, end = cuda_net_needs(net, to);
+    TRY(cuda_weights_pack(net->weights, pass->parameters, from, to));
+    TRY(record(net, pass, begin));
+    for (int k = begin; k < end; k++) {
         TRY(after_node(net, k, forward_node(net, k, pass, training), "forward"));
         TRY(record(net, pass, k + 1));
     }
@@ -446,10 +447,12 @@ static enum status loss(struct cuda_net *net, size_t rows, bool training)
     return cuda_launched(cuda_cross_entropy(net->stream, &entropy), "loss kernel");
 }
 
-enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass)
+enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to)
 {
     const struct cuda_node *last = &net->plan->node[net->plan->nodes - 1];
-    TRY(forward(net, pass, true));
+    TRY(forward(net, pass, from, to, true));
+    if (to < net->model->parameters)
+        return STATUS_OK;
     TRY(loss(net, (size_t)net->request.batch, true));
     return cuda_launched(cuda_cast(net->stream, net->request.storage, address(net, last->gradient), DTYPE_F32,
                                    data_of(net, last->output), output_of(net, last)->count),
@@ -458,7 +461,7 @@ enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass)
 
 enum status cuda_net_evaluate(struct cuda_net *net, const struct cuda_pass *pass, int count)
 {
-    TRY(forward(net, pass, false));
+    TRY(forward(net, pass, 0, net->model->parameters, false));
     return loss(net, (size_t)count, false);
 }
 

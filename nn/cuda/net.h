@@ -59,8 +59,10 @@ struct cuda_pass {
     cudaEvent_t *event;
 };
 
-/* Enqueue the training forward pass, the loss, and the gradient with respect to the logits. */
-enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass) MUST_CHECK;
+/* Enqueue a part of the training forward pass: the nodes that need no parameter from index `to` on, except those that
+ * the part up to `from` has run. Both are borders of tensors. The part that ends at the last parameter also computes the
+ * loss, and the gradient with respect to the logits. */
+enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to) MUST_CHECK;
 /* Enqueue the backward pass of nodes end - 1 down to `begin`, overwriting their parameter gradients. The forward pass,
  * and the backward pass of all later nodes, must already be enqueued. */
 enum status cuda_net_backward(struct cuda_net *net, const struct cuda_pass *pass, int begin, int end) MUST_CHECK;

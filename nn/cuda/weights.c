@@ -86,11 +86,12 @@ struct cuda_arena cuda_weights_arena(const struct cuda_weights *weights, size_t 
     return part;
 }
 
-enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters)
+enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters, size_t from, size_t to)
 {
     if (weights->copy_elements == 0)
         return STATUS_OK;
-    return cuda_launched(cuda_pack(weights->stream, &weights->arena, parameters, weights->storage, weights->copy),
+    const struct cuda_arena part = cuda_weights_arena(weights, from, to - from);
+    return cuda_launched(cuda_pack(weights->stream, &part, parameters, weights->storage, weights->copy),
                          "converting weights");
 }
 

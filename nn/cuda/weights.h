@@ -22,8 +22,8 @@ enum status cuda_weights_create(struct cuda_region *region, const struct model *
 /* Return the part of the tensor table that covers a range of whole tensors, for the optimizer kernels. */
 struct cuda_arena cuda_weights_arena(const struct cuda_weights *weights, size_t offset, size_t count);
 
-/* Convert the parameters into the working copies that cuDNN and cuBLAS read. */
-enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters) MUST_CHECK;
+/* Convert the whole tensors in the range [from, to) into the working copies that cuDNN and cuBLAS read. */
+enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters, size_t from, size_t to) MUST_CHECK;
 /* Return the address from which cuDNN or cuBLAS reads tensor t: a converted copy, or else a part of `parameters`. */
 const void *cuda_weights_read(const struct cuda_weights *weights, const float *parameters, int t);
 /* Return the buffer into which cuDNN must write the gradient of tensor t. Tensors can share this buffer, so call

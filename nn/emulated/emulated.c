@@ -111,13 +111,18 @@ static void emulated_close(struct backend *backend)
     free(backend);
 }
 
-/* Fill a gradient buffer with dummy values of magnitude below 1e-3. Each buffer is filled only on its first use. */
-static void fill_once(struct backend *backend, float *gradients)
+static bool is_filled(const struct backend *backend, const float *gradients)
 {
     for (int k = 0; k < backend->fills && k < ARENAS; k++) {
         if (backend->filled[k] == gradients)
-            return;
+            return true;
     }
+    return false;
+}
+
+/* Fill a gradient buffer with dummy values of magnitude below 1e-3. Each buffer is filled only on its first use. */
+static void fill(struct backend *backend, float *gradients)
+{
     backend->filled[backend->fills++ % ARENAS] = gradients;
     uint64_t value = rng_u64(backend->seed, 0);
     for (size_t i = 0; i < backend->parameters; i++) {
@@ -131,6 +136,22 @@ static void sleep_until(uint64_t target_ns)
     uint64_t now = clock_ns();
     if (now < target_ns)
         clock_sleep_ns(target_ns - now);
+}
+
+/* Sleep until the forward pass has all its buckets. Each wait for a bucket delays the rest, so it moves *start_ns. */
+static enum status await_buckets(const struct backend *backend, uint64_t *start_ns, const struct gradient_watch *watch)
+{
+    size_t offset = 0;
+    for (size_t left = watch->cuts + 1; left-- > 0;) {
+        const size_t end = left > 0 ? watch->cut[left - 1] : backend->parameters;
+        const double until_s = profile_forward_until(&backend->profile, backend->batch, offset);
+        sleep_until(*start_ns + (uint64_t)(until_s * 1e9));
+        const uint64_t before_ns = clock_ns();
+        TRY(watch->need(watch->context, end));
+        *start_ns += clock_ns() - before_ns;
+        offset = end;
+    }
+    return STATUS_OK;
 }
 
 /* Sleep for the duration of the backward pass. A GPU keeps computing while the host runs callbacks. Absolute wake-up
@@ -150,15 +171,26 @@ static enum status emulated_step(struct backend *backend, const float *parameter
                                  const struct batch *batch, float *gradients, const struct gradient_watch *watch)
 {
     (void)parameters, (void)state, (void)batch;
-    fill_once(backend, gradients);
-    uint64_t start = clock_ns();
+    const bool overlaps_forward = watch != NULL && watch->need != NULL;
+    uint64_t waited_ns = 0;
+    if (!is_filled(backend, gradients)) {
+        const uint64_t before_ns = clock_ns();
+        if (overlaps_forward)
+            TRY(watch->need(watch->context, backend->parameters));
+        waited_ns = clock_ns() - before_ns;
+        fill(backend, gradients);
+    }
+    const uint64_t began = clock_ns();
+    uint64_t start = began;
     if (watch != NULL) /* No gradient is ready yet, but exchanges of other vectors can start. */
         TRY(watch->ready(watch->context, backend->parameters));
+    if (overlaps_forward)
+        TRY(await_buckets(backend, &start, watch));
     sleep_until(start + backend->forward_ns);
     uint64_t middle = clock_ns();
     /* Start from the planned end of the forward pass, so that oversleeping there does not lengthen the step. */
     TRY(sleep_backward(backend, start + backend->forward_ns, watch));
-    backend->result = (struct step_result){.forward_s = (double)(middle - start) * 1e-9,
+    backend->result = (struct step_result){.forward_s = (double)(middle - began + waited_ns) * 1e-9,
                                            .backward_s = (double)(clock_ns() - middle) * 1e-9,
                                            .updates_finite = true};
     return STATUS_OK;

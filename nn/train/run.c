@@ -115,6 +115,7 @@ static enum status open_exchanges(struct trainer *trainer)
                                               .alive = trainer->alive,
                                               .wire = &settings->wire,
                                               .residual_per_turn = settings->residual_per_turn,
+                                              .overlaps_forward = settings->overlap == OVERLAP_FORWARD,
                                               .device = trainer->request->device,
                                               .library = trainer->request->library};
     TRY(exchanges_create(&exchange, &trainer->exchanges));
@@ -290,6 +291,12 @@ static bool pauses_after(const struct trainer *trainer, uint64_t step)
     return saves || evaluate_due(trainer, step) || epoch_copies_need_pause(trainer, step);
 }
 
+static bool reads_model_after(const struct trainer *trainer, uint64_t step)
+{
+    const bool reads_state = averages_after(trainer, step) || tolerance_snapshot_due(trainer, step + 1);
+    return reads_state || epoch_copies_due(trainer, step);
+}
+
 /* True if the first timed step takes over what the untimed step before it has left in flight. */
 static bool timing_begins_in_flight(const struct trainer *trainer)
 {
@@ -297,16 +304,22 @@ static bool timing_begins_in_flight(const struct trainer *trainer)
     return timed_from > trainer->first && !pauses_after(trainer, timed_from - 1);
 }
 
+static enum step_end end_of_last_step(const struct trainer *trainer)
+{
+    if (!timing_begins_in_flight(trainer))
+        return STEP_END_COMPLETE;
+    return reads_model_after(trainer, first_timed_step(trainer) - 1) ? STEP_END_UPDATED : STEP_END_COMPUTED;
+}
+
 /* N timed steps must hold the exchanges of N steps. So no exchange may run on into a pause. The last step leaves its
  * exchanges out only if the first timed step has taken over those of an untimed one. */
 static enum step_end end_of_step(const struct trainer *trainer, uint64_t step)
 {
     if (step + 1 == trainer->steps)
-        return timing_begins_in_flight(trainer) ? STEP_END_COMPUTED : STEP_END_COMPLETE;
+        return end_of_last_step(trainer);
     if (pauses_after(trainer, step))
         return STEP_END_COMPLETE;
-    const bool reads_state = averages_after(trainer, step) || tolerance_snapshot_due(trainer, step + 1);
-    return reads_state || epoch_copies_due(trainer, step) ? STEP_END_COMPUTED : STEP_END_EARLY;
+    return reads_model_after(trainer, step) ? STEP_END_UPDATED : STEP_END_EARLY;
 }
 
 static enum status run_step(struct trainer *trainer, struct run *run, uint64_t step)
@@ -317,7 +330,7 @@ static enum status run_step(struct trainer *trainer, struct run *run, uint64_t s
     bool halts;
     TRY(steps_run(trainer, step, end_of_step(trainer, step)));
     if (last)
-        TRY(acts_settle(trainer->acts));
+        TRY(steps_drain(trainer, step));
     if (pauses)
         TRY(epoch_copies_compare(trainer));
     else if (epoch_copies_due(trainer, step))

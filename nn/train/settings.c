@@ -235,9 +235,10 @@ static const struct setting table[] = {
         "--lr. For example, a global batch of 64 scales --lr=0.1 down to 0.025. --warmup-lr=0.05 then becomes 0.025, "
         "so that the learning rate does not fall during the warm-up"),
 
-    ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, "none|bucket"),
+    ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, OVERLAP_CHOICES),
         "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
-        "update each bucket as soon as its gradients are ready (default bucket, except with MPI)"),
+        "update each bucket as soon as its gradients are ready; forward = also exchange during the next forward pass, "
+        "in which each layer waits only for its own bucket (default bucket, except with MPI)"),
     ROW("bucket", CUSTOM(describe_bucket), COMPARED, "exchange", STRING(NULL),
         "gradient bucket size in bytes; tensor = one bucket per tensor; all or 0 = one bucket " BUCKET_DEFAULT_TEXT),
     ROW("tiny-buckets", FIELD(joins_tiny), RESULT, "exchange", CHOICE(NULL, "keep|join"), BUCKET_TINY_TEXT),
@@ -416,18 +417,31 @@ static enum status resolve_exchange(const struct option_values *options, struct 
 {
     const struct spec *spec = &settings->spec;
     const bool blocks = spec->kind == SPEC_EXTERNAL && !settings->on_device; /* NCCL has a queue of its own. */
-    if (settings->overlap && blocks)
+    if (settings->overlap != OVERLAP_NONE && blocks)
         return fail(STATUS_REFUSED,
                     "%s: an external library blocks the computation, so it cannot overlap backward; use "
                     "--overlap=none",
                     spec->external->name);
     if (!option_given(options, "overlap"))
-        settings->overlap = !blocks;
+        settings->overlap = blocks ? OVERLAP_NONE : OVERLAP_BUCKET;
     if (!option_given(options, "tiny-buckets"))
         settings->joins_tiny = settings->times_gpu;
     const size_t usual = bucket_default(settings->overlap, settings->times_gpu);
     TRY(bucket_parse(option_text(options, "bucket"), usual, &settings->bucket));
     return wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &settings->wire);
+}
+
+static enum status check_forward_overlap(const struct train_settings *settings)
+{
+    if (settings->overlap != OVERLAP_FORWARD)
+        return STATUS_OK;
+    if (settings->optimizer.clip > 0)
+        return fail(STATUS_REFUSED, "--overlap=forward: --clip needs the whole gradient before the first update: use "
+                                    "--overlap=bucket, or --clip=0");
+    if (spec_gathers(&settings->spec))
+        return fail(STATUS_REFUSED,
+                    "--overlap=forward: an asynchronous method exchanges whole models: remove the option");
+    return STATUS_OK;
 }
 
 static enum status resolve_loss_scale(const struct option_values *options, struct train_settings *settings)
@@ -442,6 +456,9 @@ static enum status resolve_loss_scale(const struct option_values *options, struc
                     given ? "loss-scale" : "loss-scaling", precision_name(settings->precision));
     if (settings->dynamic_scale && asynchronous)
         return fail(STATUS_REFUSED, "--loss-scaling=dynamic: asynchronous workers share no steps to skip: use fixed");
+    if (settings->dynamic_scale && settings->overlap == OVERLAP_FORWARD)
+        return fail(STATUS_REFUSED, "--overlap=forward: dynamic loss scaling needs the whole gradient before the first "
+                                    "update: use --loss-scaling=fixed, --precision=bf16 or --overlap=bucket");
     if (!given)
         settings->loss_scale = f16 ? 1024 : 1;
     if (frexp(settings->loss_scale, &exponent) != 0.5)
@@ -546,7 +563,8 @@ static enum status resolve_meetings(struct train_settings *settings)
 {
     if (settings->meetings == NULL)
         return STATUS_OK;
-    settings->overlap = false; /* This comes after the choice of buckets, which must be those of the simulated run. */
+    /* This comes after the choice of buckets, which must be those of the simulated run. */
+    settings->overlap = OVERLAP_NONE;
     if (settings->checkpoint == NULL)
         settings->checkpoint = "never";
     if (settings->resume != NULL || strcmp(settings->checkpoint, "never") != 0)
@@ -565,7 +583,7 @@ static enum status resolve_live(struct train_settings *settings)
 {
     if (!settings->live)
         return STATUS_OK;
-    settings->overlap = false; /* as in a repeat, and with its buckets */
+    settings->overlap = OVERLAP_NONE; /* as in a repeat, and with its buckets */
     if (settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: asynchronous workers keep no moving average: remove the option");
     if (settings->change_workers)
@@ -598,6 +616,7 @@ enum status settings_parse(const struct option_values *options, struct train_set
     TRY(resolve_optimizer(options, settings));
     TRY(resolve_schedule(options, settings));
     TRY(resolve_exchange(options, settings));
+    TRY(check_forward_overlap(settings));
     TRY(resolve_precision(options, settings));
     TRY(check_device(options, settings));
     TRY(check_tolerate(settings));

@@ -10,6 +10,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "algos/plan/overlap.h"
 #include "algos/spec.h"
 #include "base/formats/json.h"
 #include "base/option.h"
@@ -39,7 +40,8 @@ struct train_settings {
     const char *decay_epochs;
     double ema; /* 0 = off */
     double label_smoothing, loss_scale;
-    bool dynamic_scale, zero_gamma, overlap, joins_tiny, deterministic, change_workers, json;
+    enum overlap overlap;
+    bool dynamic_scale, zero_gamma, joins_tiny, deterministic, change_workers, json;
     enum { BN_LOCAL, BN_SYNC, BN_AVERAGED } bn;
     int holdout, eval_images, eval_workers;
     const char *platform; /* if set, the workers are replicas (replicas.h) */

@@ -8,6 +8,7 @@
  *         collect()                          gets the loss and the compute time from the backend
  *       exchanges_wait()                     exchange.c; the remaining buckets are processed as they arrive
  *     measure_step(), record()               metrics.c
+ * With --overlap=forward, that wait moves into the next step's backend->step(), which calls acts.c before_layers().
  * On a GPU, backend->step() only enqueues work, and collect() comes later and returns the previous batch's result. */
 #include <math.h>
 
@@ -130,16 +131,20 @@ enum status steps_not_finite(const struct trainer *trainer, uint64_t step, doubl
  * lowest rank with a non-finite loss reports the error. The other workers block until the job ends. */
 static enum status not_finite(struct trainer *trainer, uint64_t step)
 {
+    const struct stepper *stepper = trainer->stepper;
+    /* With forward overlap, all workers have computed another loss from the spoilt parameters by now. */
+    const bool is_consequence =
+        trainer->settings->overlap == OVERLAP_FORWARD && acts_report(trainer->acts)->failed_step < stepper->bad_step;
+    const bool diverged = steps_diverged(trainer) && !is_consequence;
     if (trainer->plan->facts.replicated) {
         int culprit;
         TRY(metrics_flush(trainer->metrics, NULL));
-        TRY(together_first(trainer->job, steps_diverged(trainer), &culprit));
+        TRY(together_first(trainer->job, diverged, &culprit));
         if (culprit >= 0 && culprit != job_rank(trainer->job))
             TRY(job_barrier(trainer->job));
     }
     /* An overflow of f16 also spoils the loss of the next step, which a GPU has computed by now. */
-    const struct stepper *stepper = trainer->stepper;
-    if (!steps_diverged(trainer) || (trainer->settings->precision == PRECISION_F16 && step < stepper->bad_step))
+    if (!diverged || (trainer->settings->precision == PRECISION_F16 && step < stepper->bad_step))
         return steps_not_finite(trainer, step, 0);
     return steps_not_finite(trainer, stepper->bad_step, stepper->bad_loss);
 }
@@ -467,32 +472,42 @@ enum status steps_check_finite(struct trainer *trainer, uint64_t step)
 }
 
 /* Add the model to the moving average. As in Adam, the weights are normalised, so the initial zeros have no effect. */
-static enum status update_ema(struct trainer *trainer, uint64_t step)
+static enum status update_ema(struct trainer *trainer, struct plan_step when)
 {
     const double decay = trainer->settings->ema;
-    const float keep = (float)(1 - (1 - decay) / (1 - pow(decay, (double)step + 1)));
-    struct combination sum = {.count = trainer->model->parameters,
-                              .to = trainer->ema,
-                              .terms = 2,
-                              .factor = {keep, 1 - keep},
-                              .from = {trainer->ema, acts_vector(trainer->acts, PARAMETERS)}};
-    TRY(optimizer_combine(trainer->optimizer, &sum, NULL));
-    sum.count = trainer->model->state;
-    sum.from[0] = sum.to = trainer->state + sum.count;
-    sum.from[1] = trainer->state;
+    const float keep = (float)(1 - (1 - decay) / (1 - pow(decay, (double)when.step + 1)));
+    float *statistics = trainer->state + trainer->model->state;
+    const struct combination sum = {.count = trainer->model->state,
+                                    .to = statistics,
+                                    .terms = 2,
+                                    .factor = {keep, 1 - keep},
+                                    .from = {statistics, trainer->state}};
+    TRY(acts_average(trainer->acts, when, trainer->ema, keep));
     exchanges_note_gpu_work(trainer->exchanges);
     return optimizer_combine(trainer->optimizer, &sum, NULL);
 }
 
+/* Return the step whose update or sum was not finite, if that is noticed at the end of `step`. */
+static uint64_t failed_update(const struct trainer *trainer, uint64_t step)
+{
+    const uint64_t on_host = acts_report(trainer->acts)->failed_step;
+    if (trainer->stepper->gpu_failed)
+        return trainer->stepper->failed_step;
+    return trainer->settings->overlap == OVERLAP_FORWARD && on_host < step ? on_host : step;
+}
+
 static enum status collect_finite(struct trainer *trainer, uint64_t step, bool drain)
 {
-    const struct stepper *stepper = trainer->stepper;
     const struct acts_report *report = acts_report(trainer->acts);
     bool finite;
     TRY(collect(trainer, drain || !report->finite ? 0 : 1));
     TRY(were_finite(trainer, drain, &finite));
-    const uint64_t applied = stepper->gpu_failed ? stepper->failed_step : step;
-    return finite ? STATUS_OK : not_finite(trainer, applied - (applied > 0 && report->late_gradient));
+    const uint64_t applied = failed_update(trainer, step);
+    /* Replicated workers must fail together, and the others may not have run this step's update yet. */
+    const bool is_too_early = report->lags && trainer->plan->facts.replicated && applied == step;
+    if (finite || is_too_early)
+        return STATUS_OK;
+    return not_finite(trainer, applied - (applied > 0 && report->late_gradient));
 }
 
 /* Workers with unequal models can be many steps apart. Without the barrier, the pause would hide that wait. */
@@ -510,7 +525,9 @@ enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end)
         inject_step(trainer->settings->inject, trainer->job, step);
     TRY(run_acts(trainer, when));
     if (trainer->ema != NULL && acts_report(trainer->acts)->finite)
-        TRY(update_ema(trainer, step));
+        TRY(update_ema(trainer, when));
+    if (end >= STEP_END_UPDATED)
+        TRY(acts_catch_up(trainer->acts));
     TRY(collect_finite(trainer, step, end != STEP_END_EARLY));
     if (end == STEP_END_COMPLETE)
         TRY(complete(trainer));
@@ -522,6 +539,7 @@ enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end)
 
 enum status steps_drain(struct trainer *trainer, uint64_t step)
 {
+    TRY(acts_catch_up(trainer->acts));
     TRY(collect_finite(trainer, step, true));
     TRY(record(trainer));
     return acts_settle(trainer->acts);

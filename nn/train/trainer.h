@@ -139,6 +139,7 @@ void steps_close(struct trainer *trainer); /* close the backend first: it might 
 enum step_end {
     STEP_END_EARLY,    /* nothing more than the next step needs; a GPU and exchanges can still be working */
     STEP_END_COMPUTED, /* also the GPU */
+    STEP_END_UPDATED,  /* also the parameters, which --overlap=forward otherwise leaves to the next pass */
     STEP_END_COMPLETE, /* also all exchanges and all other workers, so that a pause can follow */
 };
 /* Run one step. A non-finite gradient is an error. */

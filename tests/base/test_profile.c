@@ -26,6 +26,25 @@ static void expect_refused(const char *fragment, const char *text)
     cr_expect_null(profile.layer);
 }
 
+static double forward_until(const char *text, size_t offset)
+{
+    struct profile profile;
+    EXPECT_OK(profile_parse(text, "p.txt", &profile));
+    const double seconds = profile_forward_until(&profile, 16, offset);
+    profile_release(&profile);
+    return seconds;
+}
+
+Test(profile, a_layer_needs_all_its_parameters_when_it_begins)
+{
+    expect_time(0, forward_until(MODEL DEVICE LAYERS, 99));
+    expect_time(4e-3, forward_until(MODEL DEVICE LAYERS, 100));
+    expect_time(4e-3, forward_until(MODEL DEVICE LAYERS, 299));
+    expect_time(5e-3, forward_until(MODEL DEVICE STEP, 60));
+    expect_time(20e-3,
+                forward_until(MODEL DEVICE STEP "layer a parameters=100 work=4\nlayer b parameters=200 work=1\n", 100));
+}
+
 Test(profile, names_who_fills_the_buckets)
 {
     struct profile profile;

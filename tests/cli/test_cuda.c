@@ -133,6 +133,34 @@ Test(cuda, nccl_gives_equal_sums_with_and_without_overlap)
     json_decref(after);
 }
 
+static void expect_bits_of_backward_overlap(const char *options)
+{
+    static const char *const overlaps[] = {"bucket", "forward", "forward"};
+    json_t *summary[3];
+    for (int k = 0; k < 3; k++) {
+        char settings[32], words[512];
+        (void)snprintf(settings, sizeof settings, "gpus=3 seed=%d", k + 1);
+        cr_assert_eq(setenv("CHORALE_FAKE", settings, 1), 0);
+        (void)snprintf(words, sizeof words,
+                       "train -n 3 --bucket=4K --json" SMALL ON_CUDA " --precision=bf16 --image-size=8 %s --overlap=%s",
+                       options, overlaps[k]);
+        summary[k] = program_json(words);
+        for (size_t worker = 0; worker < 3; worker++)
+            cr_expect_str_eq(hash_of(summary[k], worker), hash_of(summary[0], worker), "%s", words);
+    }
+    for (int k = 0; k < 3; k++)
+        json_decref(summary[k]);
+}
+
+Test(cuda, forward_overlap_changes_no_bit)
+{
+    use_modules("/fake");
+    expect_bits_of_backward_overlap("--allreduce=ring --optimizer=lars --inject=straggler=1:2");
+    expect_bits_of_backward_overlap("--allreduce=gossip --wire=f16 --inject=vary=2");
+    skip_without_nccl();
+    expect_bits_of_backward_overlap("--allreduce=nccl");
+}
+
 Test(cuda, nccl_reduces_f16_and_bf16)
 {
     use_modules("/fake");

@@ -132,6 +132,16 @@ class Sigterm(InFolder):
     def test_synchronous_with_a_signal_to_the_launcher(self):
         self.expect_resumes("-n 3", *self.interrupt("-n 3", lambda launcher: [launcher.pid]))
 
+    def test_resumes_with_the_other_kind_of_overlap(self):
+        for words, before, after in (
+            ("-n 3 --ema=0.9", "forward", "bucket"),
+            ("-n 5 --method=gossip --wire=f16", "forward", "bucket"),
+            ("-n 3 --method=double-buffered --accumulate=2", "bucket", "forward"),
+        ):
+            words += " --bucket=20K --overlap="
+            stop = self.interrupt(words + before, lambda launcher: [launcher.pid])
+            self.expect_resumes(words + after, *stop)
+
     def test_gossip_with_a_signal_to_one_worker(self):
         words = "-n 3 --allreduce=gossip:order=overlapped"
         self.expect_resumes(

@@ -20,7 +20,7 @@ struct trial {
     int workers;
     size_t bucket;
     const struct wire_format *wire;
-    bool overlap;
+    enum overlap overlap;
     bool adamw;
     bool spoils; /* BAD_RANK gets a NaN in its gradient of BAD_STEP */
     bool lazy;   /* like a GPU, the optimizer reports non-finite values only when asked */
@@ -88,7 +88,15 @@ static enum status pass(void *context, uint64_t step, const float *parameters, f
     struct member *member = context;
     const bool spoils = member->trial->spoils && member->rank == BAD_RANK && step == BAD_STEP;
     struct exchange_tally tally;
+    float seen[TOY_ELEMENTS];
+    for (size_t i = 0; i < TOY_ELEMENTS; i++) {
+        if (watch != NULL && watch->need != NULL)
+            TRY(watch->need(watch->context, i + 1));
+        seen[i] = parameters[i];
+    }
     for (size_t i = TOY_ELEMENTS; i-- > 0;) {
+        if (seen[i] != parameters[i] && !member->trial->spoils)
+            return fail(STATUS_INTERNAL, "parameter %zu has changed since the forward pass", i);
         gradient[i] = spoils && i == 7 ? NAN : (float)toy_gradient(member->rank, step, i, (double)parameters[i]);
         if (watch != NULL)
             TRY(watch->ready(watch->context, i));
@@ -144,6 +152,7 @@ static enum status open_member(struct member *member)
                                               .plan = member->plan,
                                               .parameters = model.parameters,
                                               .wire = trial->wire,
+                                              .overlaps_forward = trial->overlap == OVERLAP_FORWARD,
                                               .bucket = member->bucket,
                                               .buckets = buckets};
     member->request = (struct acts_request){
@@ -251,7 +260,7 @@ static void expect_like_toy(const struct trial *trial, const struct member *memb
 
 Test(acts, follow_the_sequential_meaning_with_any_buckets)
 {
-    static const size_t buckets[] = {BUCKET_TENSOR, 4 * sizeof(float)};
+    static const size_t buckets[] = {BUCKET_TENSOR, 4 * sizeof(float), BUCKET_TENSOR};
     struct variant variant;
     for (size_t k = 0; variant_at(k, &variant); k++) {
         for (int n = 1; n <= MOST; n++) {
@@ -261,9 +270,11 @@ Test(acts, follow_the_sequential_meaning_with_any_buckets)
             struct trial trial = {.spec = variant.spec, .workers = n, .adamw = n == 3 && !variant.method->needs_sgd};
             run(&trial, whole);
             expect_like_toy(&trial, whole);
-            for (size_t b = 0; b < 2; b++) {
+            const enum overlap overlaps[] = {OVERLAP_BUCKET, n % 2 == 0 ? OVERLAP_BUCKET : OVERLAP_NONE,
+                                             OVERLAP_FORWARD};
+            for (size_t b = 0; b < 3; b++) {
                 trial.bucket = buckets[b];
-                trial.overlap = b == 0 || n % 2 == 0;
+                trial.overlap = overlaps[b];
                 run(&trial, cut);
                 for (int r = 0; r < n; r++)
                     cr_expect_arr_eq(cut[r].result, whole[r].result, sizeof cut[r].result, "%s, %d workers",
@@ -328,7 +339,7 @@ static bool compare_with_ensemble(const char *spec, int workers, const char *for
                           .workers = workers,
                           .wire = &wire,
                           .bucket = sizeof(float[2][TOY_TENSOR]),
-                          .overlap = true,
+                          .overlap = workers % 3 == 2 ? OVERLAP_FORWARD : OVERLAP_BUCKET,
                           .adamw = workers % 3 == 0 && !plan->method->needs_sgd};
     float start[TOY_ELEMENTS];
     size_t sizes[TENSORS];
@@ -371,7 +382,7 @@ Test(acts, an_ensemble_has_the_same_bits)
     }
 }
 
-static size_t early_tensors(const char *spec, bool overlap)
+static size_t early_tensors(const char *spec, enum overlap overlap)
 {
     struct member members[MOST];
     struct trial trial = {.spec = spec, .workers = 2, .bucket = BUCKET_TENSOR, .overlap = overlap};
@@ -381,9 +392,9 @@ static size_t early_tensors(const char *spec, bool overlap)
 
 Test(acts, gossip_sends_during_the_pass)
 {
-    cr_expect_eq(early_tensors("gossip", false), 0);
-    cr_expect_eq(early_tensors("gossip", true), TENSORS - 1, "the last bucket waits for the loss");
-    cr_expect_eq(early_tensors("gossip:order=overlapped", true), TENSORS);
+    cr_expect_eq(early_tensors("gossip", OVERLAP_NONE), 0);
+    cr_expect_eq(early_tensors("gossip", OVERLAP_BUCKET), TENSORS - 1, "the last bucket waits for the loss");
+    cr_expect_eq(early_tensors("gossip:order=overlapped", OVERLAP_BUCKET), TENSORS);
 }
 
 static void expect_no_infection(const char *spec, int workers, bool lazy)
@@ -394,7 +405,7 @@ static void expect_no_infection(const char *spec, int workers, bool lazy)
     struct trial trial = {.spec = spec,
                           .workers = workers,
                           .bucket = BUCKET_TENSOR,
-                          .overlap = true,
+                          .overlap = workers > 3 && !together ? OVERLAP_FORWARD : OVERLAP_BUCKET,
                           .spoils = true,
                           .lazy = lazy && !together};
     run(&trial, members);

@@ -145,6 +145,54 @@ Test(cpu, reports_ready_gradients_during_backward)
     train_close(&t);
 }
 
+/* The parameters are NaN until the backend asks for them. */
+struct delivery {
+    float *to;
+    const float *from;
+    size_t end, parts;
+    size_t forgotten; /* the number of a part that never arrives, from 1 */
+};
+
+static enum status on_need(void *context, size_t end)
+{
+    struct delivery *delivery = context;
+    const size_t begin = delivery->end;
+    if (end <= begin)
+        return STATUS_OK;
+    if (++delivery->parts != delivery->forgotten)
+        memcpy(delivery->to + begin, delivery->from + begin, (end - begin) * sizeof(float));
+    delivery->end = end;
+    return STATUS_OK;
+}
+
+static enum status ignore_ready(void *context, size_t offset)
+{
+    (void)context, (void)offset;
+    return STATUS_OK;
+}
+
+Test(cpu, asks_for_each_layers_parameters_before_it_reads_them)
+{
+    struct step_result result;
+    struct trainee t = train_open("resnet20", 16, 2, 1);
+    const size_t bytes = t.model->parameters * sizeof(float);
+    const struct batch batch = images(&t, 0, t.batch);
+    float *late = floats(t.model->parameters), *gradients = floats(t.model->parameters);
+    (void)step(&t);
+    for (size_t forgotten = 0; forgotten <= 7; forgotten += 7) {
+        struct delivery delivery = {.to = late, .from = t.parameters, .forgotten = forgotten};
+        const struct gradient_watch watch = {.context = &delivery, .ready = ignore_ready, .need = on_need};
+        memset(late, 0xff, bytes);
+        OK(backend_cpu.step(t.backend, late, t.state, &batch, gradients, &watch));
+        OK(backend_cpu.collect(t.backend, &result));
+        cr_expect_geq(delivery.parts, 39, "19 convolutions, their batch norms and the classifier");
+        cr_expect_eq(memcmp((void *)gradients, (void *)t.gradients, bytes) == 0, forgotten == 0);
+    }
+    free(late);
+    free(gradients);
+    train_close(&t);
+}
+
 /* m = momentum m + g + decay w; w -= lr m */
 static void update(struct trainee *t, double lr, double momentum, double decay)
 {

@@ -13,7 +13,8 @@ struct acts {
     size_t *cut;           /* offset of each bucket */
     float *arena[MAX_ARENAS];
     uint64_t written_in[MAX_ARENAS]; /* the step that last wrote each arena */
-    bool whole_updates;
+    float *average;                  /* see acts_average() */
+    bool whole_updates, overlaps_forward;
     bool screens_mean, screens_own; /* at most one is set; see struct acts_screen */
 
     acts_pass *compute;
@@ -22,6 +23,8 @@ struct acts {
     float *earlier;       /* the sum of the gradients before its last batch; NULL without accumulation */
     bool releases;        /* other acts may use the buckets that backward is finishing now */
     size_t computed;      /* number of buckets that this pass has finished */
+    size_t awaited;       /* this pass has not yet asked for the buckets below this number */
+    bool abandoned;       /* this pass cannot get its parameters, because the run has stopped */
     bool unchecked;       /* an update or sum has run since optimizer_finite() */
     bool stopped;         /* an exchange was withheld, because its input might not be finite */
     struct acts_report report;
@@ -29,7 +32,7 @@ struct acts {
 
 /* ---- tasks ---- */
 
-static enum status run_update(struct acts *acts, const struct act_task *task)
+static enum status run_update(struct acts *acts, const struct act_task *task, bool *finite)
 {
     const struct bucket range =
         acts->whole_updates ? (struct bucket){.count = acts->count} : acts->bucket[task->bucket];
@@ -50,11 +53,26 @@ static enum status run_update(struct acts *acts, const struct act_task *task)
         acts_state(acts)->updates--; /* Adam's bias correction counts only the updates that ran. */
         return STATUS_OK;
     }
-    return optimizer_update(acts->request.optimizer, &update, &acts->report.finite);
+    return optimizer_update(acts->request.optimizer, &update, finite);
 }
 
-static enum status run_sum(struct acts *acts, const struct act_task *task)
+static enum status run_average(struct acts *acts, const struct act_task *task)
 {
+    const struct bucket *range = &acts->bucket[task->bucket];
+    const float keep = (float)task->act.term[0].factor;
+    const struct combination sum = {.offset = range->offset,
+                                    .count = range->count,
+                                    .to = acts->average,
+                                    .terms = 2,
+                                    .factor = {keep, 1 - keep},
+                                    .from = {acts->average, acts->arena[task->from[0]]}};
+    return optimizer_combine(acts->request.optimizer, &sum, NULL);
+}
+
+static enum status run_sum(struct acts *acts, const struct act_task *task, bool *finite)
+{
+    if (task->to == NO_ARENA)
+        return run_average(acts, task);
     const struct bucket *range = &acts->bucket[task->bucket];
     struct combination sum = {
         .offset = range->offset, .count = range->count, .to = acts->arena[task->to], .terms = task->act.terms};
@@ -63,8 +81,7 @@ static enum status run_sum(struct acts *acts, const struct act_task *task)
         sum.from[k] = acts->arena[task->from[k]];
     }
     /* Replicated workers must all fail in the same step, so only their updates report non-finite values. */
-    return optimizer_combine(acts->request.optimizer, &sum,
-                             acts->request.plan->facts.replicated ? NULL : &acts->report.finite);
+    return optimizer_combine(acts->request.optimizer, &sum, acts->request.plan->facts.replicated ? NULL : finite);
 }
 
 static enum status run_local(struct acts *acts, const struct act_task *task)
@@ -73,7 +90,11 @@ static enum status run_local(struct acts *acts, const struct act_task *task)
     if (acts->request.optimizer == NULL || (updates && acts->whole_updates && task->bucket > 0))
         return STATUS_OK;
     const uint64_t before = clock_ns();
-    TRY(updates ? run_update(acts, task) : run_sum(acts, task));
+    bool finite = true;
+    TRY(updates ? run_update(acts, task, &finite) : run_sum(acts, task, &finite));
+    if (!finite && task->when.step < acts->report.failed_step)
+        acts->report.failed_step = task->when.step;
+    acts->report.finite &= finite;
     acts->unchecked = true;
     if (acts->request.space.device != NULL) { /* the host cannot time a GPU's work */
         exchanges_note_gpu_work(acts->request.exchanges);
@@ -142,6 +163,9 @@ static enum status add_gradients(struct acts *acts, float *to, float factor, str
 /* Complete the next bucket of the gradient, and let other acts use it. */
 static enum status release_bucket(struct acts *acts)
 {
+    if (acts->awaited > 0)
+        return fail(STATUS_INTERNAL, "the backend has computed gradients without waiting for all parameters");
+    acts->written_in[acts->pass.to] = acts->pass.when.step;
     if (acts->request.accumulate > 1)
         TRY(add_gradients(acts, acts->arena[acts->pass.to], 1 / (float)acts->request.accumulate,
                           acts->bucket[acts->computed]));
@@ -159,6 +183,31 @@ static enum status between_layers(void *context, size_t offset)
     return run_ready(acts);
 }
 
+static enum status await_bucket(struct acts *acts, size_t bucket)
+{
+    TRY(run_ready(acts));
+    while (!agenda_pass_may_use(acts->agenda, &acts->pass, bucket)) {
+        acts->abandoned = acts->stopped;
+        if (acts->abandoned)
+            return fail(STATUS_INTERRUPTED, "the parameters are not finite");
+        TRY(exchanges_wait(acts->request.exchanges));
+        TRY(run_ready(acts));
+    }
+    return STATUS_OK;
+}
+
+/* The backend is about to use the parameters below `end`. */
+static enum status before_layers(void *context, size_t end)
+{
+    struct acts *acts = context;
+    while (acts->awaited > 0 && acts->cut[acts->awaited - 1] < end) {
+        exchanges_note_stall(acts->request.exchanges, true);
+        TRY(await_bucket(acts, --acts->awaited));
+        exchanges_note_stall(acts->request.exchanges, false);
+    }
+    return STATUS_OK;
+}
+
 /* Run forward and backward for each batch of the pass. Only the last batch releases buckets. */
 static enum status compute_batches(struct acts *acts, const struct gradient_watch *watch)
 {
@@ -171,24 +220,32 @@ static enum status compute_batches(struct acts *acts, const struct gradient_watc
         if (k > 0)
             TRY(add_gradients(acts, acts->earlier, 1, (struct bucket){.count = acts->count}));
     }
-    acts->releases = acts->request.overlap && !acts->screens_own;
+    acts->releases = acts->request.overlap != OVERLAP_NONE && !acts->screens_own;
     return acts->compute(acts->context, acts->pass.when.step, parameters, gradient, watch);
 }
 
 static enum status run_pass(struct acts *acts, const struct act_task *task)
 {
     const struct acts_request *request = &acts->request;
-    const struct gradient_watch watch = {
-        .context = acts, .ready = between_layers, .cut = acts->cut, .cuts = acts->buckets - 1};
+    const struct gradient_watch watch = {.context = acts,
+                                         .ready = between_layers,
+                                         .cut = acts->cut,
+                                         .cuts = acts->buckets - 1,
+                                         .need = acts->overlaps_forward ? before_layers : NULL};
     const bool lone_gpu = request->space.device != NULL && request->plan->layout.workers == 1;
-    const bool watches = (request->overlap && !lone_gpu) || exchanges_need_driving(request->exchanges);
+    const bool overlaps = request->overlap != OVERLAP_NONE && !lone_gpu;
+    const bool watches = overlaps || exchanges_need_driving(request->exchanges);
     TRY(provide(acts, task->to));
     acts->pass = *task;
     acts->computed = 0;
+    acts->awaited = acts->overlaps_forward ? acts->buckets : 0;
     acts->report.inside_ns = 0;
     exchanges_note_pass(request->exchanges, true);
-    TRY(compute_batches(acts, watches ? &watch : NULL));
+    const enum status status = compute_batches(acts, watches ? &watch : NULL);
     exchanges_note_pass(request->exchanges, false);
+    if (acts->abandoned) /* report.finite tells the caller. */
+        return STATUS_OK;
+    TRY(status);
     while (acts->computed < acts->buckets)
         TRY(release_bucket(acts));
     if (!acts->screens_own)
@@ -198,9 +255,10 @@ static enum status run_pass(struct acts *acts, const struct act_task *task)
 
 static enum status run_task(struct acts *acts, const struct act_task *task)
 {
-    acts->written_in[task->to] = task->when.step;
     if (task->act.kind == ACT_PASS)
         return run_pass(acts, task);
+    if (task->to != NO_ARENA)
+        acts->written_in[task->to] = task->when.step;
     if (task->act.kind == ACT_EXCHANGE)
         return start_exchange(acts, task);
     TRY(run_local(acts, task));
@@ -243,17 +301,39 @@ static bool step_can_end(const struct agenda *agenda)
     return agenda_step_is_over(agenda) && agenda_exchanges_started(agenda);
 }
 
+static bool lagging_step_can_end(const struct agenda *agenda)
+{
+    return agenda_passes_are_over(agenda) && agenda_exchanges_started(agenda);
+}
+
 enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context)
 {
     acts->compute = pass;
     acts->context = context;
     TRY(agenda_add(acts->agenda, when));
-    TRY(run_until(acts, step_can_end));
+    acts->report.lags = acts->overlaps_forward;
+    TRY(run_until(acts, acts->report.lags ? lagging_step_can_end : step_can_end));
     return provide(acts, agenda_arena(acts->agenda, PARAMETERS));
+}
+
+enum status acts_catch_up(struct acts *acts)
+{
+    if (!acts->report.lags)
+        return STATUS_OK;
+    acts->report.lags = false;
+    return run_until(acts, step_can_end);
+}
+
+enum status acts_average(struct acts *acts, struct plan_step when, float *average, float keep)
+{
+    acts->average = average;
+    TRY(agenda_add_outside_sum(acts->agenda, when, (struct term){(double)keep, PARAMETERS}));
+    return run_ready(acts);
 }
 
 enum status acts_settle(struct acts *acts)
 {
+    acts->report.lags = false;
     return run_until(acts, agenda_is_idle);
 }
 
@@ -329,9 +409,11 @@ static enum status set_up(struct acts *acts)
     acts->bucket = exchanges_buckets(request->exchanges, &acts->buckets);
     acts->count = acts->bucket[0].offset + acts->bucket[0].count;
     acts->computed = acts->buckets;
-    /* On a GPU one large kernel is the fastest update, unless an exchange waits for the first buckets. */
-    const bool one_kernel =
-        request->space.device != NULL && (request->plan->facts.replicated || request->plan->layout.workers == 1);
+    const bool alone = request->plan->layout.workers == 1;
+    acts->overlaps_forward = request->overlap == OVERLAP_FORWARD && !alone;
+    /* On a GPU one large kernel is the fastest update, unless an exchange or a pass waits for the first buckets. */
+    const bool buckets_are_awaited = acts->overlaps_forward || (!request->plan->facts.replicated && !alone);
+    const bool one_kernel = request->space.device != NULL && !buckets_are_awaited;
     const bool screens = request->screen.inspect != NULL;
     acts->whole_updates =
         request->optimizer != NULL && (one_kernel || screens || !optimizer_takes_parts(request->optimizer));
@@ -354,14 +436,16 @@ static enum status set_up(struct acts *acts)
                                           .bucket = acts->bucket,
                                           .buckets = acts->buckets,
                                           .whole_updates = acts->whole_updates,
-                                          .pass_first = request->optimizer == NULL && request->overlap};
+                                          .pass_first = request->optimizer == NULL && request->overlap != OVERLAP_NONE,
+                                          .overlaps_forward = acts->overlaps_forward};
     return agenda_create(&agenda, &acts->agenda);
 }
 
 enum status acts_create(const struct acts_request *request, struct acts **out)
 {
     TRY(NEW(*out, 1));
-    **out = (struct acts){.request = *request, .pass = {.to = -1}, .report = {.finite = true}};
+    **out =
+        (struct acts){.request = *request, .pass = {.to = -1}, .report = {.finite = true, .failed_step = UINT64_MAX}};
     const enum status status = set_up(*out);
     if (status < 0) {
         acts_destroy(*out, false);

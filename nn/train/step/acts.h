@@ -27,7 +27,7 @@ struct acts_request {
     struct optimizer *optimizer; /* NULL with --device=replay, which skips updates and sums */
     bool squares;                /* the optimizer needs the vector SQUARES */
     int accumulate;              /* if above 1, a pass computes this many gradients and averages them */
-    bool overlap;                /* acts may use a bucket's gradient before the backward pass ends */
+    enum overlap overlap;        /* OVERLAP_FORWARD excludes clipping and `screen` */
     struct timeline *timeline;   /* may be NULL */
     uint64_t first;              /* the first step to run */
     struct acts_screen screen;
@@ -48,8 +48,14 @@ enum status acts_create(const struct acts_request *request, struct acts **acts) 
 void acts_destroy(struct acts *acts, bool in_flight);
 
 /* Collective. Run a step, or the acts that follow the last step. Returns when PARAMETERS is up to date and all
- * exchanges have started. Exchanges that only later steps need stay in flight. */
+ * exchanges have started. Exchanges that only later steps need stay in flight. With OVERLAP_FORWARD, it does not wait for
+ * PARAMETERS, and sets report.lags. */
 enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context) MUST_CHECK;
+/* Collective. Bring PARAMETERS and the moving average up to date, and clear report.lags. */
+enum status acts_catch_up(struct acts *acts) MUST_CHECK;
+/* After a step, compute average = keep * average + (1 - keep) * PARAMETERS. Each bucket is added as soon as it is up to
+ * date. `average` must be the same in all calls. */
+enum status acts_average(struct acts *acts, struct plan_step when, float *average, float keep) MUST_CHECK;
 /* Collective. Complete all acts that are still in flight. This does not change the results of later steps. */
 enum status acts_settle(struct acts *acts) MUST_CHECK;
 bool acts_are_settled(const struct acts *acts); /* no act is in flight */
@@ -59,8 +65,8 @@ enum status acts_perform(struct acts *acts, const struct act *act, struct plan_s
                          void *context) MUST_CHECK;
 
 /* Return the memory of a vector, or NULL if the run does not need the vector. The address can change in each step.
- * PARAMETERS may be read between steps, and the other vectors after acts_settle(). Vectors may be written only before
- * the first step, because they can share memory later. */
+ * PARAMETERS may be read between steps unless report.lags is set, and the other vectors after acts_settle(). Vectors may
+ * be written only before the first step, because they can share memory later. */
 float *acts_vector(const struct acts *acts, int vector);
 struct agenda_state *acts_state(struct acts *acts); /* valid before the first step, and after acts_settle() */
 
@@ -68,8 +74,10 @@ struct acts_report {
     /* False once a gradient or sum was not finite; the run must then end. Unless facts.replicated is set, a CPU
      * sends nothing more, so its peers stay finite. A GPU reports later, through optimizer_finite(). */
     bool finite;
-    bool late_gradient; /* the latest update applied the gradient of an earlier step */
-    uint64_t inside_ns; /* time of the updates and sums that the host ran during the latest pass */
+    uint64_t failed_step; /* the earliest step whose update or sum has cleared `finite`, or UINT64_MAX */
+    bool lags;            /* the latest step's updates may be incomplete, and to a different extent on each worker */
+    bool late_gradient;   /* the latest update applied the gradient of an earlier step */
+    uint64_t inside_ns;   /* time of the updates and sums that the host ran during the latest pass */
 };
 const struct acts_report *acts_report(const struct acts *acts);
 

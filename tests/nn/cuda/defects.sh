@@ -45,11 +45,12 @@ flip-one-further@kernels/images.cu@s/out_width - 1 - x/out_width - 2 - x/@images
 no-wait-for-copies@input.c@s/return input->ops->order(input->ops->compute(input->device), to->copied);/return STATUS_OK;/@host@bits_do_not
 result-before-step@cuda.c@s/TRY(cuda_check(cudaEventSynchronize(slot->end), "waiting for a step"));//@host@gradients_match
 zeroed-in-the-compute-queue@device.c@s/= cuda_of(device)->zeroing.stream;/= cuda_of(device)->compute.stream;/@host@allocates_while
+wait-one-part-late@cuda.c@s/watch->need(watch->context, launch->to)/watch->need(watch->context, launch->from)/@host@parameters_are_asked
 slots-shared@cuda.c@s/(int)(backend->enqueued % CUDA_SLOTS)/0/@host@allows_at_most
 padding-forgotten@net.c@s/\.padding = layer->padding,/.padding = layer->kernel > 3 ? layer->padding : layer->padding * (layer->stride == 1),/@host@gradients_match
 workspace-short@net.c@/^static enum status allocate/,/^}/s/net->workspace_bytes/& \/ 2/@host@gradients_match
 norm-workspace-forgotten@net.c@s/bytes = cuda_norm_workspace/bytes = 0 * cuda_norm_workspace/@host@f16_and_bf16
-stale-working-copies@net.c@s/TRY(cuda_weights_pack(net->weights, pass->parameters));/static int packed; if (packed++ < 1) TRY(cuda_weights_pack(net->weights, pass->parameters));/@host@twenty
+stale-working-copies@net.c@s/TRY(cuda_weights_pack(net->weights, pass->parameters, from, to));/static int packed; if (packed++ < 1) TRY(cuda_weights_pack(net->weights, pass->parameters, from, to));/@host@twenty
 beta-not-zero@linear.c@s/const float zero = 0;/const float zero = 1;/@host@twenty
 convolution-beta@dnn_graph.c@s/const float one = 1, zero = 0;/const float one = 1, zero = 1;/@host@twenty
 failing-engine-kept@dnn_convolution.c@s/keep_only(direction, best);/keep_only(direction, measure ? best : direction->plan);/@engines@uses_the_first

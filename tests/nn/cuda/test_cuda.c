@@ -516,6 +516,70 @@ Test(cuda, gradients_are_complete_when_reported_ready)
     model_destroy(model);
 }
 
+/* The parameters are NaN until the backend asks for them. */
+struct delivery {
+    struct rig *rig;
+    const float *pinned;
+    size_t end, parts;
+};
+
+static enum status on_need(void *context, size_t end)
+{
+    struct delivery *delivery = context;
+    struct device *device = delivery->rig->device;
+    const size_t begin = delivery->end;
+    delivery->end = end;
+    delivery->parts++;
+    return device->ops->copy(device->ops->compute(device), delivery->rig->parameters + begin, delivery->pinned + begin,
+                             (end - begin) * sizeof(float));
+}
+
+static enum status ignore_ready(void *context, size_t offset)
+{
+    (void)context, (void)offset;
+    return STATUS_OK;
+}
+
+Test(cuda, parameters_are_asked_for_before_they_are_read)
+{
+    struct model *model = small_resnet(16);
+    const struct backend_request request = request_of(2, PRECISION_BF16);
+    const size_t bytes = model->parameters * sizeof(float);
+    size_t cut[CUTS_MOST], cuts = 0;
+    for (int t = model->tensors - 1; t > 0 && cuts < CUTS_MOST; t--)
+        cut[cuts++] = model->tensor[t].offset;
+    fake_control()->configure("seed=6");
+    struct rig rig = rig_open(model, &request, true);
+    const struct device_ops *ops = rig.device->ops;
+    void *values = NULL, *nans = NULL;
+    OK(ops->host_alloc(rig.device, bytes, &values));
+    OK(ops->host_alloc(rig.device, bytes, &nans));
+    memset(nans, 0xff, bytes);
+    rig_fill(&rig, 2);
+    OK(ops->copy(ops->compute(rig.device), values, rig.parameters, bytes));
+    rig_step(&rig);
+    float *expected = native_bits(&rig, rig.gradients);
+    const struct batch batch = rig_batch(&rig, 2);
+    for (int k = 0; k < 4; k++) { /* The last steps run as graphs. */
+        struct step_result result;
+        struct delivery delivery = {.rig = &rig, .pinned = values};
+        const struct gradient_watch watch = {
+            .context = &delivery, .ready = ignore_ready, .cut = cut, .cuts = cuts, .need = on_need};
+        OK(ops->copy(ops->compute(rig.device), rig.parameters, nans, bytes));
+        OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, &watch));
+        OK(rig.ops->collect(rig.backend, &result));
+        float *gradients = native_bits(&rig, rig.gradients);
+        cr_expect_gt(delivery.parts, 3);
+        cr_expect_arr_eq(gradients, expected, bytes);
+        free(gradients);
+    }
+    free(expected);
+    ops->host_free(rig.device, values);
+    ops->host_free(rig.device, nans);
+    rig_close(&rig);
+    model_destroy(model);
+}
+
 /* ---- evaluation ---- */
 
 Test(cuda, evaluation_matches_the_cpu_for_any_count)

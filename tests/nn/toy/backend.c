@@ -157,6 +157,8 @@ static enum status enqueue_step(struct backend *backend, const float *parameters
         return fail(STATUS_IO, "device cuda: the toy is lost");
     if (backend->enqueued - backend->collected >= SLOTS)
         return fail(STATUS_INTERNAL, "toy: more than %d steps are uncollected", SLOTS);
+    if (watch != NULL && watch->need != NULL) /* The toy computes both passes in one kernel. */
+        TRY(watch->need(watch->context, backend->model->parameters));
     struct step *step;
     TRY(NEW(step, 1));
     *step = (struct step){.work = {.run = run_step},
