@@ -326,7 +326,7 @@ static enum status check_wanted(const struct membership *membership)
 }
 
 /* Wait until this worker is invited, or may invite the others. */
-static enum status roll_call(struct membership *membership)
+static enum status await_invitation(struct membership *membership)
 {
     /* A suspension must not count as silence, but the time spent on unreachable members must. */
     const double longest_round = fmax(LONGEST_PAUSE + CONNECT_SECONDS, membership->deadline / 4);
@@ -497,7 +497,7 @@ enum status membership_join(struct membership *membership, struct joined *joined
     for (int attempt = 1;; attempt++) {
         char address[ADDRESS_BYTES];
         *joined = (struct joined){.local_rank = membership->env.local_rank};
-        TRY(roll_call(membership));
+        TRY(await_invitation(membership));
         enum status status =
             membership->invited ? inviter_address(membership, address) : invite(membership, joined, address);
         const bool invited = status == STATUS_OK;

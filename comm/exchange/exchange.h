@@ -6,8 +6,8 @@
  * MPI computes the mean in a blocking call. NCCL has a queue of its own on the GPU, so it overlaps the backward pass as
  * chorale's collectives do. It computes the sum (external_prefers_sums()), which the caller's update must divide.
  * The bytes that these libraries send are not counted, and they do not support --wire. */
-#ifndef CHORALE_COMM_TRAINING_EXCHANGE_H
-#define CHORALE_COMM_TRAINING_EXCHANGE_H
+#ifndef CHORALE_COMM_EXCHANGE_H
+#define CHORALE_COMM_EXCHANGE_H
 
 #include <stdbool.h>
 #include <stddef.h>

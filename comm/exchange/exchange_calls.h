@@ -1,7 +1,7 @@
 /* exchange_calls.h - the cached collectives of a method's routes, for the trainer and the library.
  * It has no thread or clock. One thread at a time may use it. */
-#ifndef CHORALE_COMM_TRAINING_EXCHANGE_CALLS_H
-#define CHORALE_COMM_TRAINING_EXCHANGE_CALLS_H
+#ifndef CHORALE_COMM_EXCHANGE_CALLS_H
+#define CHORALE_COMM_EXCHANGE_CALLS_H
 
 #include "algos/plan/agenda.h"
 #include "algos/plan/plan_routes.h"

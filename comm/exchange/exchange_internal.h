@@ -1,6 +1,6 @@
 /* exchange_internal.h - the state that exchange.c and exchange_blocking.c share. */
-#ifndef CHORALE_COMM_TRAINING_EXCHANGE_INTERNAL_H
-#define CHORALE_COMM_TRAINING_EXCHANGE_INTERNAL_H
+#ifndef CHORALE_COMM_EXCHANGE_INTERNAL_H
+#define CHORALE_COMM_EXCHANGE_INTERNAL_H
 
 #include "comm/exchange/exchange.h"
 #include "comm/exchange/exchange_calls.h"

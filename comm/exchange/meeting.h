@@ -1,7 +1,7 @@
 /* meeting.h - one blocking exchange among some of the workers, for the trainer and the library.
  * One thread at a time may use the communicator. */
-#ifndef CHORALE_COMM_TRAINING_MEETING_H
-#define CHORALE_COMM_TRAINING_MEETING_H
+#ifndef CHORALE_COMM_EXCHANGE_MEETING_H
+#define CHORALE_COMM_EXCHANGE_MEETING_H
 
 #include "algos/plan/meetings.h"
 #include "comm/exchange/exchange_calls.h"

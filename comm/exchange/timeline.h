@@ -2,8 +2,8 @@
  *
  * One row shows the steps and their phases, and one row per bucket shows its exchanges. Times come from
  * CLOCK_MONOTONIC, so the timelines of one host's workers line up. */
-#ifndef CHORALE_COMM_TRAINING_TIMELINE_H
-#define CHORALE_COMM_TRAINING_TIMELINE_H
+#ifndef CHORALE_COMM_EXCHANGE_TIMELINE_H
+#define CHORALE_COMM_EXCHANGE_TIMELINE_H
 
 #include <stddef.h>
 #include <stdint.h>

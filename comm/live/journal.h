@@ -2,8 +2,8 @@
  *
  * A record has 20 bytes, 2 more for each member, and the values of its kind. All numbers are little-endian. Members are
  * named by their numbers in the list, which need not be their ranks in the job's present generation. */
-#ifndef CHORALE_COMM_TRAINING_JOURNAL_H
-#define CHORALE_COMM_TRAINING_JOURNAL_H
+#ifndef CHORALE_COMM_LIVE_JOURNAL_H
+#define CHORALE_COMM_LIVE_JOURNAL_H
 
 #include "comm/live/matchmaker_wire.h"
 

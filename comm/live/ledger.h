@@ -18,8 +18,8 @@
  * After STATUS_NO_MEMORY, a record may be only half applied. The ledger must then be destroyed, and never regroup.
  *
  * Threads: one at a time may use a ledger. Meanwhile, any other may call the functions that say so. */
-#ifndef CHORALE_COMM_TRAINING_LEDGER_H
-#define CHORALE_COMM_TRAINING_LEDGER_H
+#ifndef CHORALE_COMM_LIVE_LEDGER_H
+#define CHORALE_COMM_LIVE_LEDGER_H
 
 #include "comm/live/matchmaker.h"
 #include "comm/live/star.h"

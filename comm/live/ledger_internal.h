@@ -1,6 +1,6 @@
 /* ledger_internal.h - the state that the files ledger*.c share. */
-#ifndef CHORALE_COMM_TRAINING_LEDGER_INTERNAL_H
-#define CHORALE_COMM_TRAINING_LEDGER_INTERNAL_H
+#ifndef CHORALE_COMM_LIVE_LEDGER_INTERNAL_H
+#define CHORALE_COMM_LIVE_LEDGER_INTERNAL_H
 
 #include <pthread.h>
 

@@ -7,8 +7,8 @@
  * The matchmaker does not time a worker out. The control channel finds dead workers, and each worker watches its own
  * passes. While matchmaker_run() or matchmaker_finish() runs, other threads may call only matchmaker_take_row() and
  * matchmaker_stop(). */
-#ifndef CHORALE_COMM_TRAINING_MATCHMAKER_H
-#define CHORALE_COMM_TRAINING_MATCHMAKER_H
+#ifndef CHORALE_COMM_LIVE_MATCHMAKER_H
+#define CHORALE_COMM_LIVE_MATCHMAKER_H
 
 #include "comm/live/matchmaker_rows.h"
 #include "comm/live/meetings_log.h"

@@ -3,8 +3,8 @@
  * With n workers, step k lasts from the start of pass number k x n to the start of pass number (k + 1) x n. It gets the
  * reports of the passes and meetings that begin in that time. Only the steps that have not been taken need memory.
  * Times are in seconds. One thread may take rows while another one calls the other functions. */
-#ifndef CHORALE_COMM_TRAINING_MATCHMAKER_ROWS_H
-#define CHORALE_COMM_TRAINING_MATCHMAKER_ROWS_H
+#ifndef CHORALE_COMM_LIVE_MATCHMAKER_ROWS_H
+#define CHORALE_COMM_LIVE_MATCHMAKER_ROWS_H
 
 #include "comm/live/matchmaker_wire.h"
 

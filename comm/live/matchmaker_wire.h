@@ -3,8 +3,8 @@
  * The matchmaker sends orders, and a worker reports the end of each pass and meeting. All numbers are little-endian.
  * A report has 40 bytes, and a note if it has one. An order has 72 bytes, and 2 more for each member of a meeting.
  * Times and deadlines are in seconds. The errors are those of star.h, and STATUS_FORMAT for an impossible message. */
-#ifndef CHORALE_COMM_TRAINING_MATCHMAKER_WIRE_H
-#define CHORALE_COMM_TRAINING_MATCHMAKER_WIRE_H
+#ifndef CHORALE_COMM_LIVE_MATCHMAKER_WIRE_H
+#define CHORALE_COMM_LIVE_MATCHMAKER_WIRE_H
 
 #include "algos/plan/meetings.h"
 

@@ -1,8 +1,8 @@
 /* meetings_log.h - meetings.txt while a live run writes it. One thread at a time may use a log.
  *
  * A resumed run keeps the lines that precede its checkpoint, under a new first line, because it can have more steps. */
-#ifndef CHORALE_COMM_TRAINING_MEETINGS_LOG_H
-#define CHORALE_COMM_TRAINING_MEETINGS_LOG_H
+#ifndef CHORALE_COMM_LIVE_MEETINGS_LOG_H
+#define CHORALE_COMM_LIVE_MEETINGS_LOG_H
 
 #include "algos/plan/meetings.h"
 

@@ -2,8 +2,8 @@
  *
  *   sender_orders.c    sends each entry to its members, and writes the log and the rows
  *   sender_journal.c   sends all decisions to all workers, whose ledgers then write these (ledger.h) */
-#ifndef CHORALE_COMM_TRAINING_SENDER_H
-#define CHORALE_COMM_TRAINING_SENDER_H
+#ifndef CHORALE_COMM_LIVE_SENDER_H
+#define CHORALE_COMM_LIVE_SENDER_H
 
 #include "comm/live/matchmaker.h"
 

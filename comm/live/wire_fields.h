@@ -1,6 +1,6 @@
 /* wire_fields.h - little-endian fields of the matchmaker's messages. Each function advances *at. */
-#ifndef CHORALE_COMM_TRAINING_WIRE_FIELDS_H
-#define CHORALE_COMM_TRAINING_WIRE_FIELDS_H
+#ifndef CHORALE_COMM_LIVE_WIRE_FIELDS_H
+#define CHORALE_COMM_LIVE_WIRE_FIELDS_H
 
 #include <string.h>
 
