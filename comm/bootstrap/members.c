@@ -225,11 +225,9 @@ static void admit(struct launcher *launcher, struct client *client, const struct
     welcome(launcher);
 }
 
-/* Close a connection that does not belong to the job, with a warning. The job continues. */
-static void reject(struct launcher *launcher, struct client *client, const char *why)
+static void note_rejection(struct launcher *launcher, const struct client *client, const char *why)
 {
     char line[ADDRESS_BYTES + 384];
-    connection_close(&client->connection);
     if (launcher->note == NULL || launcher->rejected > REJECTIONS_LOGGED ||
         launcher->verdict.certainty == VERDICT_FINAL) /* during shutdown, killed workers would cause false warnings */
         return;
@@ -238,6 +236,20 @@ static void reject(struct launcher *launcher, struct client *client, const char 
     else
         (void)snprintf(line, sizeof line, "control channel: further rejected connections are not reported");
     launcher->note(launcher->note_context, line);
+}
+
+/* Close a connection that does not belong to the job. The job continues. The warning comes first, so that it is in the
+ * log when the client learns of its rejection. */
+static void reject(struct launcher *launcher, struct client *client, const char *why)
+{
+    note_rejection(launcher, client, why);
+    connection_close(&client->connection);
+}
+
+static void reject_with_reply(struct launcher *launcher, struct client *client, const char *why, const char *reply)
+{
+    note_rejection(launcher, client, why);
+    dismiss(&client->connection, STATUS_REFUSED, reply);
 }
 
 /* Reject a client with a wrong token. `hello` is untrusted. The default token is computed from the job size, so a wrong
@@ -261,8 +273,7 @@ static void refuse_token(struct launcher *launcher, struct client *client, const
         (void)snprintf(why, sizeof why, "it does not know the job's token and expects %u workers, not %d", hello->size,
                        launcher->size);
     }
-    dismiss(&client->connection, STATUS_REFUSED, reply);
-    reject(launcher, client, why);
+    reject_with_reply(launcher, client, why, reply);
 }
 
 /* Reject a client that connects after all workers have joined, such as a worker of another job. This job continues. */
@@ -275,8 +286,7 @@ static void refuse_late(struct launcher *launcher, struct client *client, const 
                                     : "only one process per worker may join; start others outside this job");
     (void)snprintf(why, sizeof why, "process %u on %s claims rank %s after all workers have joined", hello->process.pid,
                    hello->host, rank_name(launcher->names, (int)hello->rank).text);
-    dismiss(&client->connection, STATUS_REFUSED, reply);
-    reject(launcher, client, why);
+    reject_with_reply(launcher, client, why, reply);
 }
 
 static void handshake(struct launcher *launcher, struct client *client, const struct control_hello *hello)
@@ -331,8 +341,7 @@ static int client_slot(struct launcher *launcher)
     }
     if (used < slots - launcher->joined || oldest < 0)
         return free_slot;
-    dismiss(&launcher->clients[oldest].connection, STATUS_REFUSED, CONTROL_CROWDED);
-    reject(launcher, &launcher->clients[oldest], "too many unauthenticated connections");
+    reject_with_reply(launcher, &launcher->clients[oldest], "too many unauthenticated connections", CONTROL_CROWDED);
     return oldest;
 }
 
