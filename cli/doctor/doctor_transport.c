@@ -2,15 +2,14 @@
 #define _GNU_SOURCE /* pipe2 */
 #include <errno.h>
 #include <fcntl.h>
-#include <glob.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
-#include "base/file.h"
 #include "cli/common/program.h"
 #include "cli/doctor/doctor.h"
 #include "comm/bootstrap/launch.h"
+#include "comm/machine/rdma.h"
 #include "comm/transport/transport.h"
 
 /* These names are also choices of --transport. */
@@ -92,31 +91,13 @@ void doctor_transport(const struct check *check, struct report *report)
 
 /* ---- adapters ---- */
 
-/* List the folders of the kernel's adapters for a provider. Omni-Path adapters count as verbs. Call globfree(). */
-static void find_devices(const char *provider, glob_t *found)
-{
-    const bool cxi = strcmp(provider, "cxi") == 0, efa = strcmp(provider, "efa") == 0;
-    *found = (glob_t){.gl_pathc = 0};
-    if (cxi || efa || strcmp(provider, "verbs") == 0)
-        (void)glob(cxi ? "/sys/class/cxi/*" : "/sys/class/infiniband/*", 0, NULL, found);
-}
-
-static bool is_efa(const char *folder)
-{
-    char path[512], driver[512] = "";
-    (void)snprintf(path, sizeof path, "%s/device/driver", folder);
-    const ssize_t length = readlink(path, driver, sizeof driver - 1);
-    return length >= 4 && strcmp(driver + length - 4, "/efa") == 0;
-}
-
 bool doctor_host_has_adapter(void)
 {
-    glob_t verbs, cxi;
-    find_devices("verbs", &verbs);
-    find_devices("cxi", &cxi);
-    const bool has = verbs.gl_pathc + cxi.gl_pathc > 0;
-    globfree(&verbs);
-    globfree(&cxi);
+    struct region memory = {0};
+    struct rdma_device *device;
+    size_t devices = 0;
+    const bool has = rdma_devices(&memory, &device, &devices) == STATUS_OK && devices > 0;
+    region_release(&memory);
     return has;
 }
 
@@ -130,40 +111,48 @@ static bool is_offered(const char *device, const char *domains)
     return false;
 }
 
-static void report_unusable(struct report *report, const char *provider, const char *folder, const char *device)
+static void report_unusable(struct report *report, const char *provider, const struct rdma_device *device)
 {
-    char path[512], *state = NULL;
-    size_t length = 0;
-    (void)snprintf(path, sizeof path, "%s/ports/1/state", folder);
-    if (file_read(path, 1 << 16, &state, &length) == STATUS_OK && strstr(state, "ACTIVE") == NULL)
-        report_add(report, DOCTOR_NOTE, provider, "if it is in use, check its cable and the subnet manager",
-                   "the port of %s is not active (state %.*s)", device, (int)strcspn(state, "\n"), state);
+    const char *cure =
+        device->kind == RDMA_SLINGSHOT
+            ? "set LD_PRELOAD to the system's libfabric.so.1, pass the adapter's device files to the container, or "
+              "unset FI_PROVIDER; FI_LOG_LEVEL=warn prints the cause"
+            : "install its user-space driver (Debian: ibverbs-providers), give its interface an IP address, pass its "
+              "device files to the container, or unset FI_PROVIDER; FI_LOG_LEVEL=warn prints the cause";
+    if (device->active)
+        report_add(report, DOCTOR_NOTE, provider, cure,
+                   "the kernel has the adapter %s, but libfabric does not offer it", device->name);
     else
-        report_add(report, DOCTOR_NOTE, provider,
-                   "install its user-space driver (Debian: ibverbs-providers), give its interface an IP address, pass "
-                   "its device files to the container, or unset FI_PROVIDER; FI_LOG_LEVEL=warn prints the cause",
-                   "the kernel has the adapter %s, but libfabric does not offer it", device);
-    free(state);
+        report_add(report, DOCTOR_NOTE, provider, "if it is in use, check its cable and the subnet manager",
+                   "the port of %s is not active", device->name);
+}
+
+/* Report the kernel's adapters for this provider that are not among libfabric's `domains`. */
+static void report_missing(struct report *report, const char *provider, const char *domains)
+{
+    static const char *const providers[] = {[RDMA_VERBS] = "verbs", [RDMA_EFA] = "efa", [RDMA_SLINGSHOT] = "cxi"};
+    struct region memory = {0};
+    struct rdma_device *device;
+    size_t devices = 0;
+    if (rdma_devices(&memory, &device, &devices) < 0)
+        report_add(report, DOCTOR_NOTE, provider, NULL, "%s", status_message());
+    for (size_t d = 0; d < devices; d++)
+        if (strcmp(providers[device[d].kind], provider) == 0 && !is_offered(device[d].name, domains))
+            report_unusable(report, provider, &device[d]);
+    region_release(&memory);
 }
 
 /* Add one finding for each adapter that libfabric offers or the kernel has. */
 static void check_provider(struct report *report, const char *provider)
 {
     struct text domains = {0};
-    glob_t devices;
     char *rest = NULL;
     if (fabric_adapters(NULL, provider, &domains) != STATUS_OK) {
         report_add(report, DOCTOR_NOTE, provider, "FI_LOG_LEVEL=warn prints the cause", "%s", status_message());
         text_release(&domains);
         return;
     }
-    find_devices(provider, &devices);
-    for (size_t d = 0; d < devices.gl_pathc; d++) {
-        const char *folder = devices.gl_pathv[d], *device = strrchr(folder, '/') + 1;
-        if (is_efa(folder) == (strcmp(provider, "efa") == 0) && !is_offered(device, text_string(&domains)))
-            report_unusable(report, provider, folder, device);
-    }
-    globfree(&devices);
+    report_missing(report, provider, text_string(&domains));
     for (char *at = domains.data; domains.length > 0 && (at = strtok_r(at, "\n", &rest)) != NULL; at = NULL)
         check_exchange(report, provider, at);
     text_release(&domains);

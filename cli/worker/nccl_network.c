@@ -17,9 +17,10 @@ struct finding {
     char network[NCCL_LOG_NAME_BYTES];
     char adapter[64];  /* an active RDMA adapter of its host, or "" */
     char demanded[32]; /* the setting that leaves NCCL only sockets, or "" */
+    bool needs_plugin; /* NCCL reaches that adapter only through libfabric */
 };
 
-/* The kernel does not list Slingshot's adapters as RDMA devices, but our own transport finds them. */
+/* A container may hide the kernel's list, although our own transport finds an adapter. */
 static enum status find_adapter(const struct transport *ours, struct finding *finding)
 {
     struct region memory = {0};
@@ -32,6 +33,7 @@ static enum status find_adapter(const struct transport *ours, struct finding *fi
         (void)snprintf(finding->adapter, sizeof finding->adapter, "%s", device[first].name);
     else if (ours->uses_rdma && ours->adapter != NULL)
         (void)snprintf(finding->adapter, sizeof finding->adapter, "%s", ours->adapter);
+    finding->needs_plugin = first < devices && device[first].kind != RDMA_VERBS;
     region_release(&memory);
     return status;
 }
@@ -76,6 +78,10 @@ static void explain(const struct finding *finding, int rank, char fallback[FALLB
                      "NCCL_DEBUG=INFO shows the cause";
     if (finding->demanded[0] != '\0')
         (void)snprintf(cure, sizeof cure, "unset %s, or pass --transport=tcp to measure sockets", finding->demanded);
+    else if (finding->needs_plugin) /* A process has only one libfabric, and ours is loaded first. */
+        (void)snprintf(cure, sizeof cure,
+                       "put the plug-in aws-ofi-nccl on LD_LIBRARY_PATH, and set LD_PRELOAD to the libfabric.so.1 that "
+                       "it was built with; NCCL_DEBUG=INFO shows the cause");
     (void)snprintf(fallback, FALLBACK_BYTES, "NCCL uses the network %s on worker %d, although %s is active: %s",
                    finding->network, rank, finding->adapter, cure);
 }

@@ -8,17 +8,59 @@
 #include <string.h>
 #include <unistd.h>
 
-enum { VALUE_BYTES = 64, PARENT_BYTES = 512, FOLDER_BYTES = 1024 };
+enum { VALUE_BYTES = 64, FOLDER_BYTES = 1024 };
 
-static bool read_port(const char *folder, int port, const char *file, char value[VALUE_BYTES])
+static bool read_value(const char *path, char value[VALUE_BYTES])
 {
-    char path[PATH_MAX];
-    (void)snprintf(path, sizeof path, "%s/ports/%d/%s", folder, port, file);
     FILE *stream = fopen(path, "re");
     const bool read = stream != NULL && fgets(value, VALUE_BYTES, stream) != NULL;
     if (stream != NULL)
         (void)fclose(stream);
     return read;
+}
+
+static bool read_port(const char *folder, int port, const char *file, char value[VALUE_BYTES])
+{
+    char path[PATH_MAX];
+    (void)snprintf(path, sizeof path, "%s/ports/%d/%s", folder, port, file);
+    return read_value(path, value);
+}
+
+/* The entries of a folder, by name. A missing folder has none. */
+struct listing {
+    struct dirent **entry;
+    size_t count;
+};
+
+static int is_visible(const struct dirent *entry)
+{
+    return entry->d_name[0] != '.';
+}
+
+static struct listing list_folder(const char *path)
+{
+    struct dirent **entry = NULL;
+    const int count = scandir(path, &entry, is_visible, alphasort);
+    return (struct listing){entry, count > 0 ? (size_t)count : 0};
+}
+
+static void release_listing(struct listing listing)
+{
+    for (size_t i = 0; i < listing.count; i++)
+        free(listing.entry[i]);
+    free(listing.entry);
+}
+
+/* Read a file of the adapter's first IP interface. */
+static bool read_interface(const char *folder, const char *file, char value[VALUE_BYTES])
+{
+    char path[PATH_MAX];
+    (void)snprintf(path, sizeof path, "%s/device/net", folder);
+    const struct listing interfaces = list_folder(path);
+    if (interfaces.count > 0)
+        (void)snprintf(path, sizeof path, "%s/device/net/%s/%s", folder, interfaces.entry[0]->d_name, file);
+    release_listing(interfaces);
+    return interfaces.count > 0 && read_value(path, value);
 }
 
 /* The link `device` ends in an address such as 0000:3b:00.0. Software adapters have none. */
@@ -36,51 +78,94 @@ static struct topology_pci read_pci(const char *folder)
     return (struct topology_pci){true, part[0], part[1], part[2], part[3]};
 }
 
-/* The files hold "4: ACTIVE" and "2.5 Gb/sec (1X SDR)". strtod() would follow the program's locale. */
-static struct rdma_device read_device(const char *parent, const char *name)
+static bool is_efa(const char *folder)
 {
-    char folder[FOLDER_BYTES], value[VALUE_BYTES], *rest = NULL;
-    (void)snprintf(folder, sizeof folder, "%s/%.63s", parent, name);
-    struct rdma_device device = {.pci = read_pci(folder)};
-    (void)snprintf(device.name, sizeof device.name, "%.63s", name);
-    for (int port = 1; !device.active && read_port(folder, port, "state", value); port++) {
-        device.active = strstr(value, "ACTIVE") != NULL;
-        device.port = device.active ? port : 0;
-        if (device.active && read_port(folder, port, "rate", value)) {
-            const long whole = strtol(value, &rest, 10);
-            device.bits_per_s = ((double)whole + (*rest == '.' ? 0.5 : 0)) * 1e9;
-        }
-    }
-    return device;
+    char path[PATH_MAX], target[PATH_MAX] = "";
+    (void)snprintf(path, sizeof path, "%s/device/driver", folder);
+    const char *driver = readlink(path, target, sizeof target - 1) > 0 ? strrchr(target, '/') : NULL;
+    return driver != NULL && strcmp(driver, "/efa") == 0;
 }
 
-static void find_parent(char parent[PARENT_BYTES])
+/* The files hold "4: ACTIVE" and "2.5 Gb/sec (1X SDR)". strtod() would follow the program's locale. */
+static void read_infiniband(const char *folder, struct rdma_device *device)
+{
+    char value[VALUE_BYTES], *rest = NULL;
+    device->kind = is_efa(folder) ? RDMA_EFA : RDMA_VERBS;
+    for (int port = 1; !device->active && read_port(folder, port, "state", value); port++) {
+        device->active = strstr(value, "ACTIVE") != NULL;
+        device->port = device->active ? port : 0;
+        if (device->active && read_port(folder, port, "rate", value)) {
+            const long whole = strtol(value, &rest, 10);
+            device->bits_per_s = ((double)whole + (*rest == '.' ? 0.5 : 0)) * 1e9;
+        }
+    }
+}
+
+/* The one port is also an Ethernet interface. A container may hide that, and the adapter then counts as active. */
+static void read_slingshot(const char *folder, struct rdma_device *device)
+{
+    char value[VALUE_BYTES];
+    const bool is_down = read_interface(folder, "operstate", value) && strstr(value, "down") != NULL;
+    const long megabits_per_s = !is_down && read_interface(folder, "speed", value) ? strtol(value, NULL, 10) : 0;
+    device->kind = RDMA_SLINGSHOT;
+    device->active = !is_down;
+    device->port = is_down ? 0 : 1;
+    device->bits_per_s = megabits_per_s > 0 ? (double)megabits_per_s * 1e6 : 0;
+}
+
+/* The folders of /sys/class that list adapters. */
+static const struct device_class {
+    const char *name;
+    void (*read)(const char *folder, struct rdma_device *device);
+} classes[] = {{"cxi", read_slingshot}, {"infiniband", read_infiniband}};
+enum { CLASSES = sizeof classes / sizeof classes[0] };
+
+/* An empty `device` gives the folder of the class. */
+static void find_folder(const struct device_class *of, const char *device, char folder[FOLDER_BYTES])
 {
     const char *root = getenv("SYSFS_PATH");
-    (void)snprintf(parent, PARENT_BYTES, "%s/class/infiniband", root != NULL && root[0] != '\0' ? root : "/sys");
+    (void)snprintf(folder, FOLDER_BYTES, "%.512s/class/%s/%.63s", root != NULL && root[0] != '\0' ? root : "/sys",
+                   of->name, device);
+}
+
+static struct rdma_device read_device(const struct device_class *of, const char *name)
+{
+    char folder[FOLDER_BYTES];
+    find_folder(of, name, folder);
+    struct rdma_device device = {.pci = read_pci(folder)};
+    (void)snprintf(device.name, sizeof device.name, "%.63s", name);
+    of->read(folder, &device);
+    return device;
 }
 
 bool rdma_has_interface(const char *device, const char *interface)
 {
-    char parent[PARENT_BYTES], path[PATH_MAX];
-    find_parent(parent);
-    (void)snprintf(path, sizeof path, "%s/%.63s/device/net/%.63s", parent, device, interface);
-    return interface[0] != '\0' && access(path, F_OK) == 0;
+    char folder[FOLDER_BYTES], path[PATH_MAX];
+    for (int c = 0; c < CLASSES && interface[0] != '\0'; c++) {
+        find_folder(&classes[c], device, folder);
+        (void)snprintf(path, sizeof path, "%s/device/net/%.63s", folder, interface);
+        if (access(path, F_OK) == 0)
+            return true;
+    }
+    return false;
 }
 
 enum status rdma_devices(struct region *region, struct rdma_device **devices, size_t *count)
 {
-    char parent[PARENT_BYTES];
-    struct dirent **entry = NULL;
-    find_parent(parent);
-    const int entries = scandir(parent, &entry, NULL, alphasort);
-    const enum status status = NEW_IN(region, *devices, entries > 0 ? (size_t)entries : 1);
-    *count = 0;
-    for (int i = 0; i < entries; i++) {
-        if (status == STATUS_OK && entry[i]->d_name[0] != '.')
-            (*devices)[(*count)++] = read_device(parent, entry[i]->d_name);
-        free(entry[i]);
+    char folder[FOLDER_BYTES];
+    struct listing listing[CLASSES];
+    size_t total = 0;
+    for (int c = 0; c < CLASSES; c++) {
+        find_folder(&classes[c], "", folder);
+        listing[c] = list_folder(folder);
+        total += listing[c].count;
     }
-    free(entry);
+    const enum status status = NEW_IN(region, *devices, total > 0 ? total : 1);
+    *count = 0;
+    for (int c = 0; c < CLASSES; c++) {
+        for (size_t i = 0; status == STATUS_OK && i < listing[c].count; i++)
+            (*devices)[(*count)++] = read_device(&classes[c], listing[c].entry[i]->d_name);
+        release_listing(listing[c]);
+    }
     return status;
 }

@@ -342,7 +342,8 @@ Test(doctor, notes_each_fault_of_a_neglected_host)
                   "seq 300 | awk '{ print \"address add 127.1.\" int($1 / 200) \".\" $1 % 200 \"/32 dev lo\" }' |\n"
                   "    ip -batch -\n"
                   "mount -t tmpfs none /sys/class; cd /sys/class\n"
-                  "mkdir -p infiniband/mlx5_0/ports/1 infiniband/rdmap0s6/device\n"
+                  "mkdir -p infiniband/mlx5_0/ports/1 infiniband/rdmap0s6/device infiniband/rdmap0s6/ports/1 cxi/cxi0\n"
+                  "echo 4: ACTIVE >infiniband/rdmap0s6/ports/1/state\n"
                   "echo 1: DOWN >infiniband/mlx5_0/ports/1/state\n"
                   "ln -s ../../bus/pci/drivers/efa infiniband/rdmap0s6/device/driver\n"
                   "ulimit -l 64; exec \"$CHORALE\" doctor --json\n");
@@ -357,6 +358,7 @@ Test(doctor, notes_each_fault_of_a_neglected_host)
     expect_finding(document, "transport", "tcp", "ok", "exchanged");
     expect_finding(document, "transport", "verbs", "note", "the port of mlx5_0 is not active");
     expect_finding(document, "transport", "efa", "note", "rdmap0s6, but libfabric does not offer it");
+    expect_finding(document, "transport", "cxi", "note", "cxi0, but libfabric does not offer it");
     json_decref(document);
 }
 

@@ -154,6 +154,15 @@ class Case(unittest.TestCase):
         if pci:
             (device / "device").symlink_to(f"../../../{pci}")
 
+    def kernel_has_slingshot(self, name, state=None, gbit_per_s=200, interface="hsn0"):
+        """Without a state, the adapter has no interface, as in a container."""
+        device = self.folder / "sys/class/cxi" / name
+        device.mkdir(parents=True)
+        if state:
+            (device / "device/net" / interface).mkdir(parents=True)
+            (device / "device/net" / interface / "operstate").write_text(f"{state}\n")
+            (device / "device/net" / interface / "speed").write_text(f"{gbit_per_s * 1000}\n")
+
     def passed_over(self, nodes, *options, **limits):
         """Return the remark of the header that a user reads."""
         found = re.search(
@@ -528,6 +537,21 @@ class Fallbacks(Case):
         (line,) = self.fallbacks(adapters="efa0", down="efa0")
         self.assertRegex(line, "mlx5_0: libfabric does not offer it.*: install")
 
+    def test_tcp_beside_a_slingshot_adapter(self):
+        self.kernel_has_slingshot("cxi1", "down")
+        self.assertEqual(self.fallbacks(), [])
+        self.kernel_has_slingshot("cxi0")
+        for providers, cure in ("", "set LD_PRELOAD"), ("^udp", "set LD_PRE"), ("^cxi", "unset"):
+            (line,) = self.fallbacks(before=providers and f"export FI_PROVIDER={providers}")
+            self.assertRegex(line, f"tcp passed over cxi0: libfabric does not offer it.*: {cure}")
+        self.assertEqual(self.fallbacks(adapters="cxi0"), [])
+        self.assertEqual(self.fallbacks("--transport=tcp"), [])
+
+    def test_the_interface_of_a_slingshot_adapter_gives_its_name_and_rate(self):
+        self.kernel_has_slingshot("cxi0", "up", gbit_per_s=100, interface="lo")
+        self.assertEqual(len(self.fallbacks("--interface=lo")), 1)
+        self.assertEqual(self.fallbacks(adapters="verbs0"), [])
+
     def test_one_node_and_the_users_choice_are_none(self):
         self.kernel_has("mlx5_0", 200)
         self.assertEqual(self.fallbacks(nodes="aaa"), [])
@@ -623,6 +647,16 @@ class Nccl(Case):
         self.assertEqual(network, "IB+Socket")
         self.assertRegex(line, "on worker 2, .*: unset NCCL_IB_DISABLE")
         self.assertEqual(len(self.found("--transport=tcp", fake="nccl-net=Socket")[1]), 1)
+
+    def test_efa_and_slingshot_need_the_libfabric_of_the_plugin(self):
+        self.kernel_has("efa0", 100)
+        (self.folder / "sys/class/infiniband/efa0/device").mkdir()
+        (self.folder / "sys/class/infiniband/efa0/device/driver").symlink_to("../drivers/efa")
+        _, (line,) = self.found(adapters="efa0", fake="nccl-net=Socket")
+        self.assertRegex(line, "although efa0 is active: .*aws-ofi-nccl.*LD_PRELOAD")
+        self.kernel_has_slingshot("cxi0", "up")
+        _, (_, line) = self.found(fake="nccl-net=Socket")
+        self.assertRegex(line, "although cxi0 is active: .*aws-ofi-nccl.*LD_PRELOAD")
 
     def test_an_adapter_that_only_libfabric_lists_counts(self):
         _, (line,) = self.found(adapters="cxi0", fake="nccl-net=Socket")

@@ -50,7 +50,7 @@ exec {shlex.quote(PROGRAM)} run -n "$workers" -- "$here/on-node" "$@"
 ON_NODE = f"""#!/bin/bash
 export CHORALE_NODE=$((RANK / {PER_NODE})) PATH=${{0%/*}}/node:$PATH SYSFS_PATH=${{0%/*}}/node
 export LD_LIBRARY_PATH={shlex.quote(str(BUILD))}/tests/limited:$LD_LIBRARY_PATH
-export LIMITED_ADAPTERS=efa0
+export LIMITED_ADAPTERS=${{ADAPTERS-efa0}}
 ((WORLD_SIZE < ${{GARBLES_FROM:-1000}})) || export LIMITED_GARBLES=efa0
 exec "$@"
 """
@@ -126,6 +126,13 @@ class FromALoginNode(Cluster):
         self.repair()
         self.submit("-n3,5", "--retry")
         self.assertEqual(self.drain()[-2:], [2, 3])
+
+    def test_no_job_above_two_nodes_starts_beside_an_unused_slingshot_adapter(self):
+        os.environ["ADAPTERS"] = ""
+        (self.site / "node/class/cxi/cxi0").mkdir(parents=True)
+        self.submit("-n5")
+        self.assertEqual(self.drain(), [1, 2])
+        self.assertRegex(self.submit("-n5", code=1), "took a slow path .*cxi0.*LD_PRELOAD")
 
     def test_worker_counts_without_two_nodes_get_a_job_for_the_trial(self):
         self.garble()

@@ -18,7 +18,9 @@ const char *fabric_cure(enum fabric_loss loss)
         [LOSS_NOT_OFFERED] = "install libfabric's provider and the driver for the adapter (`fi_info -l` lists the "
                              "providers), or choose a network by --transport or --interface",
         [LOSS_FILTERED] = "unset FI_PROVIDER, which may hide the adapter's provider, or pass --transport=tcp to "
-                          "measure sockets"};
+                          "measure sockets",
+        [LOSS_NO_CXI] = "set LD_PRELOAD to the system's libfabric.so.1, which has the provider cxi, or pass "
+                        "--transport=tcp to measure sockets"};
     return loss != LOSS_NONE ? cures[loss] : NULL;
 }
 
@@ -34,6 +36,25 @@ static enum fate fate_of_device(const struct inventory *inventory, const char *d
     return fate;
 }
 
+static bool offers_slingshot(const struct inventory *inventory)
+{
+    for (const struct adapter *at = inventory->entry; at < inventory->entry + inventory->entries; at++)
+        if (at->is_slingshot && at->info != NULL)
+            return true;
+    return false;
+}
+
+/* A value of FI_PROVIDER that allows cxi does not explain a missing Slingshot adapter. */
+static bool may_be_filtered(const struct adapter *adapter)
+{
+    const char *filter = environment_variable("FI_PROVIDER");
+    if (filter == NULL || !adapter->is_slingshot)
+        return filter != NULL;
+    const bool excludes = filter[0] == '^';
+    const bool names_cxi = strstr(filter, "cxi") != NULL;
+    return excludes == names_cxi;
+}
+
 static enum fabric_loss loss_of(const struct inventory *inventory, const struct adapter *adapter)
 {
     const enum fate fate = fate_of_device(inventory, adapter->device);
@@ -44,7 +65,9 @@ static enum fabric_loss loss_of(const struct inventory *inventory, const struct 
     if (fate != FATE_HIDDEN && fate != FATE_UNSUPPORTED)
         return LOSS_NONE;
     const bool has_provider = inventory->list != NULL;
-    return !has_provider && environment_variable("FI_PROVIDER") != NULL ? LOSS_FILTERED : LOSS_NOT_OFFERED;
+    if (!has_provider && may_be_filtered(adapter))
+        return LOSS_FILTERED;
+    return adapter->is_slingshot && !offers_slingshot(inventory) ? LOSS_NO_CXI : LOSS_NOT_OFFERED;
 }
 
 /* An adapter helps if it is faster than those in use, or as fast while workers share them. Without a chosen adapter

@@ -97,7 +97,7 @@ struct fabric_verdict {
 enum fabric_addressing { FABRIC_IPV4, FABRIC_IPV6, FABRIC_NATIVE, FABRIC_ADDRESSINGS };
 
 /* Why an adapter stays idle although the job would be faster with it. */
-enum fabric_loss { LOSS_NONE, LOSS_NO_ADDRESS, LOSS_NOT_OFFERED, LOSS_FILTERED };
+enum fabric_loss { LOSS_NONE, LOSS_NO_ADDRESS, LOSS_NOT_OFFERED, LOSS_FILTERED, LOSS_NO_CXI };
 
 /* A host's idle adapters. */
 struct fabric_idle {

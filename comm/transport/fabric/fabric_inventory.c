@@ -41,6 +41,7 @@ static struct adapter adapter_of(const struct fi_info *info)
  * an adapter themselves also name it in their own way, so a device that they do not list may still be in use. */
 static void add_kernel_device(struct inventory *inventory, const struct rdma_device *device)
 {
+    const bool is_slingshot = device->kind == RDMA_SLINGSHOT;
     bool listed = false;
     for (struct adapter *at = inventory->entry; at < inventory->entry + inventory->entries; at++) {
         if (strcmp(at->device, device->name) != 0)
@@ -49,12 +50,14 @@ static void add_kernel_device(struct inventory *inventory, const struct rdma_dev
         at->bits_per_s = device->bits_per_s > 0 ? device->bits_per_s : at->bits_per_s;
         at->pci = at->pci.known ? at->pci : device->pci;
         at->port = device->port;
+        at->is_slingshot = is_slingshot;
     }
     if (!listed && inventory->spreads)
         inventory->entry[inventory->entries++] = (struct adapter){.domain = device->name,
                                                                   .device = device->name,
                                                                   .bits_per_s = device->bits_per_s,
                                                                   .port = device->port,
+                                                                  .is_slingshot = is_slingshot,
                                                                   .fate = device->active ? FATE_HIDDEN : FATE_DOWN};
 }
 

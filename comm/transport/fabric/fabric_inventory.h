@@ -27,9 +27,10 @@ struct adapter {
     enum fabric_addressing addressing;
     double bits_per_s; /* 0 = unknown; INFINITY = of a kind that is newer than libfabric */
     struct topology_pci pci;
-    int port;      /* its first active port; 0 = unknown */
-    bool unwanted; /* NCCL_IB_HCA leaves it out */
-    bool usable;   /* libfabric offers it in a mode that we support, its link is not down, and it is not excluded */
+    int port;          /* its first active port; 0 = unknown */
+    bool is_slingshot; /* by the kernel's list */
+    bool unwanted;     /* NCCL_IB_HCA leaves it out */
+    bool usable;       /* libfabric offers it in a mode that we support, its link is not down, and it is not excluded */
     enum fate fate;
 };
 
