@@ -296,7 +296,7 @@ static enum status open_comm(const struct option_values *options, double deadlin
     if (worker->inject != NULL)
         TRY(impair(options, worker, &transport));
     struct comm_request request = {.transport = transport,
-                                   .note = fallbacks_note,
+                                   .note = fallbacks_note_ipc,
                                    .context = &worker->fallbacks,
                                    .job = worker->job,
                                    .device = worker->device,

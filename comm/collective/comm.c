@@ -635,8 +635,13 @@ bool comm_lacks_shared_memory(const struct comm *comm)
 struct comm_network comm_network(const struct comm *comm)
 {
     const struct transport *transport = comm->request.transport;
-    return (struct comm_network){transport->provider, transport->adapters, transport->passed_over,
-                                 transport->connections > 1 ? transport->connections : 1};
+    const enum peer_access access = comm->calls.link != NULL ? comm->calls.link->peer_access : PEER_ACCESS_UNKNOWN;
+    return (struct comm_network){.provider = transport->provider,
+                                 .adapters = transport->adapters,
+                                 .passed_over = transport->passed_over,
+                                 .connections = transport->connections > 1 ? transport->connections : 1,
+                                 .knows_peer_access = access != PEER_ACCESS_UNKNOWN,
+                                 .has_peer_access = access == PEER_ACCESS_PRESENT};
 }
 
 void comm_describe(const struct comm *comm, struct text *text)

@@ -50,7 +50,7 @@ struct comm_request {
     unsigned window;
     double deadline; /* timeout in seconds without progress; <= 0 means 30, INFINITY means none */
     bool progress_thread;
-    void (*note)(void *context, const char *line); /* prints a warning; may be NULL */
+    void (*note)(void *context, const char *line); /* prints a warning that CUDA IPC has failed; may be NULL */
     /* Optional callback, called repeatedly while this worker waits. Use it to drive the progress of another library
      * such as MPI, in case a peer is blocked in that library. */
     enum status (*drive)(void *context);
@@ -78,6 +78,9 @@ bool comm_lacks_shared_memory(const struct comm *comm);
 struct comm_network {
     const char *provider, *adapters, *passed_over;
     unsigned connections; /* per peer; at least 1 */
+    /* Whether the GPUs within every node have peer access. It is known only if the workers of a node share memory, use
+     * several GPUs, and see those of each other. */
+    bool knows_peer_access, has_peer_access;
 };
 struct comm_network comm_network(const struct comm *comm);
 /* Append a description of the transport and its settings to `text`, for use in result files. */

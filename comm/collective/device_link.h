@@ -70,6 +70,7 @@ struct device_link {
     int gated;                        /* number of collectives whose input is still being computed */
     struct device_memory *vectors;    /* allocations of device_memory_alloc() */
     char no_ipc[DEVICE_REASON_BYTES]; /* why this node, or else another one, has no CUDA IPC; empty if all have it */
+    enum peer_access peer_access;     /* between the GPUs of each node of the job */
 };
 
 /* Create the link. The caller must close *link even after a failure. If request->job is set and shared memory is in

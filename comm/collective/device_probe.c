@@ -2,7 +2,10 @@
  *
  * With an IOMMU or a faulty driver, an import can succeed and then deliver wrong data (pytorch/pytorch#84803). So each
  * worker exports a pattern, and its neighbours read it by a copy and by a kernel. If one read fails, that node uses
- * pinned host memory. CHORALE_CUDA_IPC=0 has the same effect, and makes no import. */
+ * pinned host memory. CHORALE_CUDA_IPC=0 has the same effect, and makes no import.
+ *
+ * Many PCIe cards have no peer access at all. Their node uses pinned memory too, but without a warning, because the
+ * user has nothing to fix. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,10 +23,12 @@ struct offer {
     int64_t pid;
     uint64_t exported; /* 0: `handle` is invalid */
     struct device_export handle;
+    unsigned char gpu[DEVICE_IDENTITY_BYTES];
 };
 
 struct verdict {
-    char reason[DEVICE_REASON_BYTES]; /* why this worker cannot use IPC; empty if it can */
+    char reason[DEVICE_REASON_BYTES];       /* why this worker cannot use IPC; empty if it can */
+    int32_t peers[PEER_ACCESS_MISSING + 1]; /* its neighbours on other GPUs, counted by enum peer_access */
 };
 
 struct probe {
@@ -82,6 +87,19 @@ static enum status read_pattern(struct probe *probe, int peer, const void *their
     return compare(probe, peer, true);
 }
 
+static void ask_for_peer_access(struct probe *probe, int peer, const struct offer *offer)
+{
+    struct device *device = probe->link->device;
+    const bool shares_gpu = memcmp(offer->gpu, device->identity, sizeof offer->gpu) == 0;
+    if (shares_gpu || device->ops->peer_access == NULL)
+        return;
+    const enum peer_access access = device->ops->peer_access(device, offer->gpu);
+    probe->mine.peers[access]++;
+    if (access == PEER_ACCESS_MISSING)
+        snprintf(probe->mine.reason, sizeof probe->mine.reason, "the GPUs of ranks %d and %d have no peer access",
+                 probe->link->mail->transport->rank, peer);
+}
+
 static enum status try_neighbour(struct probe *probe, int peer, const struct offer *offer)
 {
     struct device *device = probe->link->device;
@@ -89,9 +107,10 @@ static enum status try_neighbour(struct probe *probe, int peer, const struct off
     if (offer->exported == 0 || offer->pid == getpid()) /* The owner reports the first. The second needs no import. */
         return STATUS_OK;
     if (device->ops->import_memory(device, &offer->handle, &theirs) < 0) {
-        snprintf(probe->mine.reason, sizeof probe->mine.reason,
-                 "rank %d cannot open rank %d's GPU memory: %.140s; with Slurm, use --gpus-per-node",
-                 probe->link->mail->transport->rank, peer, status_message());
+        const bool sees_all_gpus = probe->mine.peers[PEER_ACCESS_UNKNOWN] == 0;
+        snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d cannot open rank %d's GPU memory: %.120s; %s",
+                 probe->link->mail->transport->rank, peer, status_message(),
+                 sees_all_gpus ? "start a node's workers in one container" : "with Slurm, use --gpus-per-node");
         return STATUS_OK;
     }
     const enum status status = read_pattern(probe, peer, theirs);
@@ -109,23 +128,38 @@ static void warn(const struct device_link *link, const char *reason)
         link->request->note(link->request->context, line);
 }
 
-/* Keep the first reason of this node, or else the first of the job. The lowest failing rank of a node warns, unless
- * it has `offered` nothing: IPC is then turned off, or the device has none. */
+static enum peer_access peer_access_of_job(const struct verdict *all, int size)
+{
+    bool is_present = false, is_unknown = false;
+    for (int r = 0; r < size; r++) {
+        if (all[r].peers[PEER_ACCESS_MISSING] > 0)
+            return PEER_ACCESS_MISSING;
+        is_present |= all[r].peers[PEER_ACCESS_PRESENT] > 0;
+        is_unknown |= all[r].peers[PEER_ACCESS_UNKNOWN] > 0;
+    }
+    return is_present && !is_unknown ? PEER_ACCESS_PRESENT : PEER_ACCESS_UNKNOWN;
+}
+
+/* Keep the first reason of this node, or else the first of the job. The lowest failing rank of a node warns, unless the
+ * node lacks peer access, or that rank has `offered` nothing: IPC is then turned off, or the device has none. */
 static void decide(struct device_link *link, const struct verdict *all, bool offered)
 {
     const struct transport *transport = link->mail->transport;
     int first = -1, near = -1;
+    bool lacks_access = false;
     for (int r = transport->size - 1; r >= 0; r--) {
         if (all[r].reason[0] != '\0') {
             first = r;
             near = is_near(link->mail, r) ? r : near;
+            lacks_access |= is_near(link->mail, r) && all[r].peers[PEER_ACCESS_MISSING] > 0;
         }
     }
     link->shares = link->mail->node != NULL && near < 0;
+    link->peer_access = peer_access_of_job(all, transport->size);
     if (first >= 0)
         snprintf(link->no_ipc, sizeof link->no_ipc, "%.*s", DEVICE_REASON_BYTES - 1,
                  all[near >= 0 ? near : first].reason);
-    if (near == transport->rank && offered)
+    if (near == transport->rank && offered && !lacks_access)
         warn(link, link->no_ipc);
 }
 
@@ -145,6 +179,9 @@ static enum status try_neighbours(struct probe *probe, const struct offer *mine)
         ((uint32_t *)probe->host)[i] = pattern_word(job_rank(job), i);
     TRY(copy_and_wait(probe, probe->pattern, probe->host));
     TRY(job_allgather(job, mine, sizeof *mine, offers));
+    for (int r = 0; r < job_size(job); r++)
+        if (is_near(link->mail, r))
+            ask_for_peer_access(probe, r, &offers[r]);
     for (int r = 0; r < job_size(job) && probe->mine.reason[0] == '\0'; r++)
         if (is_near(link->mail, r))
             TRY(try_neighbour(probe, r, &offers[r]));
@@ -166,6 +203,7 @@ static enum status make_offer(struct probe *probe, struct offer *offer)
         snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d has CHORALE_CUDA_IPC=0", rank);
     else if (device->ops->export_memory(device, probe->pattern, &offer->handle) != STATUS_OK)
         snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d: %.200s", rank, status_message());
+    memcpy(offer->gpu, device->identity, sizeof offer->gpu);
     offer->exported = probe->mine.reason[0] == '\0';
     return STATUS_OK;
 }

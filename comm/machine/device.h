@@ -25,6 +25,11 @@ struct device_export {
     unsigned char bytes[64];
 };
 
+enum { DEVICE_IDENTITY_BYTES = 16 };
+
+/* Whether one GPU can read another's memory. It is unknown if the process does not see the other GPU. */
+enum peer_access { PEER_ACCESS_UNKNOWN, PEER_ACCESS_PRESENT, PEER_ACCESS_MISSING };
+
 /* One operand of reduce() or mix(). */
 struct device_term {
     const void *data;
@@ -63,6 +68,8 @@ struct device_ops {
     enum status (*export_memory)(struct device *device, void *memory, struct device_export *handle);
     enum status (*import_memory)(struct device *device, const struct device_export *handle, void **memory);
     void (*import_release)(struct device *device, void *memory);
+    /* Ask the driver about another GPU of this host. NULL if the device cannot tell. */
+    enum peer_access (*peer_access)(struct device *device, const unsigned char identity[DEVICE_IDENTITY_BYTES]);
 
     /* --- queues and events --- */
 
@@ -102,9 +109,10 @@ struct device_ops {
 /* A module embeds this as the first member of its own struct. */
 struct device {
     const struct device_ops *ops;
-    int number;                 /* GPU index in this process; depends on CUDA_VISIBLE_DEVICES */
-    unsigned char identity[16]; /* the GPU's UUID; if it is all zero, compare GPUs by host and `number` */
-    bool lacks_bf16;            /* the GPU has no bf16 and tf32 products: compute capability below 8.0 */
+    int number; /* GPU index in this process; depends on CUDA_VISIBLE_DEVICES */
+    unsigned char
+        identity[DEVICE_IDENTITY_BYTES]; /* the GPU's UUID; if it is all zero, compare GPUs by host and `number` */
+    bool lacks_bf16;                     /* the GPU has no bf16 and tf32 products: compute capability below 8.0 */
     struct topology_pci pci;
 };
 

@@ -284,6 +284,31 @@ static void cuda_import_release(struct device *device, void *memory)
         (void)cudaIpcCloseMemHandle(memory);
 }
 
+/* Return the number that this process has for a GPU, or -1. Workers can differ in CUDA_VISIBLE_DEVICES. */
+static int number_of(const unsigned char identity[DEVICE_IDENTITY_BYTES])
+{
+    int gpus = 0;
+    if (cuda_check(cudaGetDeviceCount(&gpus), "counting the GPUs") < 0)
+        return -1;
+    for (int number = 0; number < gpus; number++) {
+        struct cudaDeviceProp gpu;
+        const enum status status = cuda_check(cudaGetDeviceProperties(&gpu, number), "reading a GPU's properties");
+        if (status == STATUS_OK && memcmp(gpu.uuid.bytes, identity, DEVICE_IDENTITY_BYTES) == 0)
+            return number;
+    }
+    return -1;
+}
+
+static enum peer_access cuda_peer_access(struct device *device, const unsigned char identity[DEVICE_IDENTITY_BYTES])
+{
+    const int peer = number_of(identity);
+    int can_access = 0;
+    if (peer < 0 ||
+        cuda_check(cudaDeviceCanAccessPeer(&can_access, device->number, peer), "asking for peer access") < 0)
+        return PEER_ACCESS_UNKNOWN;
+    return can_access ? PEER_ACCESS_PRESENT : PEER_ACCESS_MISSING;
+}
+
 /* ---- queues and events ---- */
 
 static enum status cuda_queue_create(struct device *device, struct device_queue **queue)
@@ -471,6 +496,7 @@ static const struct device_ops cuda_ops = {
     .export_memory = cuda_export,
     .import_memory = cuda_import,
     .import_release = cuda_import_release,
+    .peer_access = cuda_peer_access,
     .queue_create = cuda_queue_create,
     .queue_destroy = cuda_queue_destroy,
     .compute = cuda_compute,

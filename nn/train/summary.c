@@ -178,10 +178,12 @@ static json_t *add_machine(json_t *object, const struct trainer *trainer, const 
         (void)json_array_append_new(wait, json_number(used[r].wait_s));
         (void)json_array_append_new(issue, json_number(used[r].issue_s));
     }
+    const struct comm_network network = comm_network(trainer->request->comm);
     json_t *processor = json_pack("{so so so so}", "wall_s", wall, "run_s", run, "wait_s", wait, "issue_s", issue);
     return JSON_EXTEND(object, {"host", json_string(job_host(trainer->job))}, {"versions", summary_versions(trainer)},
                        {"placement", json_incref(trainer->request->placement)},
                        {"workers_per_card", count_or_null((uint64_t)trainer->workers_per_gpu)},
+                       {"peer_access", network.knows_peer_access ? json_boolean(network.has_peer_access) : json_null()},
                        {"device_memory_bytes", count_or_null(device_memory_bytes(trainer))}, {"processor", processor});
 }
 
@@ -246,6 +248,12 @@ static json_t *add_evaluation(json_t *object, const struct trainer *trainer)
         {"state_hash", state});
 }
 
+/* False if the steps exchange nothing, or only through NCCL or MPI. */
+static bool steps_use_comm(const struct trainer *trainer)
+{
+    return metrics_totals(trainer->metrics)->bytes > 0 || trainer->settings->bn == BN_SYNC;
+}
+
 enum status summary_write(struct trainer *trainer, const struct worker_time *used, json_t **summary)
 {
     struct run_counters counters;
@@ -255,7 +263,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     TRY(NEW_IN(&trainer->memory, all, (size_t)job_size(trainer->job)));
     TRY(job_gather(trainer->job, used, sizeof *used, all));
     TRY(summary_counters(trainer, &counters));
-    TRY(fallbacks_gather(trainer->request->fallbacks, trainer->job, &fallbacks));
+    TRY(fallbacks_gather(trainer->request->fallbacks, trainer->job, steps_use_comm(trainer), &fallbacks));
     json_t *object = add_run(summary_add_init(settings_for_summary(trainer->settings), trainer), trainer);
     object = add_exchange(object, trainer, &counters.wire);
     object = add_times(object, trainer);

@@ -299,12 +299,12 @@ Test(cuda, ipc_can_be_turned_off)
     REFUSED(TINY_BENCH " -n 2", 2, "CHORALE_CUDA_IPC=off: use 0 or 1");
 }
 
-/* Only rank 3's imports fail. Ranks 0 and 1 are on the other node. */
+/* Each worker sees one GPU, and only rank 3's imports fail. Ranks 0 and 1 are on the other node. */
 Test(cuda, ipc_is_decided_per_node)
 {
     struct outcome outcome;
     use_modules("/fake");
-    bench_with(4, "CHORALE_NODE=n$((RANK / 2)) CHORALE_FAKE=import=$((RANK == 3))", &outcome);
+    bench_with(4, "CHORALE_NODE=n$((RANK / 2)) CHORALE_FAKE=\"first=$RANK import=$((RANK == 3))\"", &outcome);
     cr_expect(contains(outcome.out, "read in place by neighbours"), "%s", outcome.out);
     cr_expect(contains(outcome.out, "no CUDA IPC on another node (rank 3 cannot open rank 2's"), "%s", outcome.out);
     cr_expect_eq(lines_with(outcome.err, "no CUDA IPC on this node"), 1, "%s", outcome.err);

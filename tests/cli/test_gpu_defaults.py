@@ -1,6 +1,7 @@
 """Tests the defaults for GPUs, in the simulator and by counting calls on the fake device."""
 
 import contextlib
+import json
 import os
 import re
 import statistics
@@ -113,6 +114,33 @@ class OnADevice(InFolder):
         ipc, graphs = self.result(train)["fallbacks"]
         self.assertIn("no CUDA IPC", ipc)
         self.assertIn("no CUDA graphs", graphs)
+
+    def test_missing_peer_access_is_recorded_and_is_no_fallback(self):
+        train = f"{SMALL} -n 3 --device=cuda --deterministic --steps=2 --json"
+        hashes = set()
+        for machine, access in (
+            ("gpus=3", True),
+            ("gpus=3 peers=1", False),
+            ("gpus=3 peers=2", False),
+            ("gpus=1 peers=1", None),
+        ):
+            self.use(FAKE, CHORALE_FAKE=machine)
+            done = self.run_chorale(train)
+            self.assertEqual(done.stderr, "")
+            found = json.loads(done.stdout)
+            self.assertEqual((found["peer_access"], found["fallbacks"]), (access, []), machine)
+            self.assertEqual("read in place" in found["versions"]["transport"], access is not False)
+            hashes.update(found["parameter_hash"])
+        self.assertEqual(len(hashes), 1)
+
+    def test_a_failure_of_ipc_counts_only_for_runs_that_use_it(self):
+        self.use(FAKE, CHORALE_FAKE="gpus=3 import=1")
+        counts = {"gossip": 1, "none": 0}
+        if (FAKE / "chorale-external-nccl.so").exists():
+            counts["nccl"] = 0
+        for method, count in counts.items():
+            found = self.result(f"{SMALL} -n 3 --device=cuda --steps=2 --method={method}")
+            self.assertEqual((found["peer_access"], len(found["fallbacks"])), (True, count), method)
 
     def test_only_the_loaders_give_way(self):
         self.use(TOY)

@@ -67,6 +67,8 @@ static void set_word(const char *word)
         settings.clobber = value != 0;
     else if (IS("first="))
         settings.first = (int)value;
+    else if (IS("peers="))
+        settings.peers = (int)value;
     else if (IS("fail="))
         settings.fail = value;
     else if (IS("import="))
@@ -837,8 +839,25 @@ cudaError_t cudaHostUnregister(void *memory)
     return free_block(memory, PINNED);
 }
 
+/* The arguments are physical indices. */
+static bool are_peers(int gpu, int other)
+{
+    const int group = fake_settings()->peers;
+    return group == 0 || gpu / group == other / group;
+}
+
+/* As in CUDA, a GPU is not its own peer. */
+cudaError_t cudaDeviceCanAccessPeer(int *can_access, int device, int peer)
+{
+    const int gpus = fake_settings()->gpus;
+    if (device < 0 || device >= gpus || peer < 0 || peer >= gpus)
+        return set_error(cudaErrorInvalidDevice);
+    *can_access = device != peer && are_peers(settings.first + device, settings.first + peer);
+    return cudaSuccess;
+}
+
 struct ipc {
-    int process, file;
+    int process, file, gpu;
     size_t offset, bytes;
 };
 
@@ -847,7 +866,7 @@ cudaError_t cudaIpcGetMemHandle(cudaIpcMemHandle_t *handle, void *memory)
     (void)pthread_mutex_lock(&lock);
     const struct block *block = find_block(memory);
     const bool good = block != NULL && block->kind == DEVICE && block->base == memory;
-    struct ipc ipc = {.process = (int)getpid()};
+    struct ipc ipc = {.process = (int)getpid(), .gpu = settings.first + current_gpu};
     if (good) {
         ipc.file = block->file;
         ipc.bytes = block->bytes;
@@ -886,6 +905,8 @@ cudaError_t cudaIpcOpenMemHandle(void **memory, cudaIpcMemHandle_t handle, unsig
     memcpy(&ipc, &handle, sizeof ipc);
     if (ipc.process == (int)getpid() || flags != cudaIpcMemLazyEnablePeerAccess)
         return set_error(cudaErrorInvalidValue);
+    if (!are_peers(ipc.gpu, fake_settings()->first + current_gpu))
+        return set_error(cudaErrorPeerAccessUnsupported);
     if (fake_settings()->import > 0 && ++imports >= fake_settings()->import)
         return set_error(cudaErrorInvalidResourceHandle);
     snprintf(path, sizeof path, "/proc/%d/fd/%d", ipc.process, ipc.file);

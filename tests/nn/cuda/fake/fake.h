@@ -20,6 +20,7 @@
  *     drop=N          ignore the Nth cudaStreamWaitEvent()
  *     fail=N          fail the Nth cuDNN execution
  *     import=N        fail the Nth IPC import and all later ones
+ *     peers=N         only groups of N consecutive GPUs have peer access; 1 means that none has it
  *     zeros=N         imports succeed, but deliver zeros to kernels (1), copies (2) or both (3)
  *     launches=N      abort at more than N kernel launches
  *     nccl-stuck=N    NCCL never ends its initialisation (1), its allreduce call (2), its kernel (3) or its closing (4)
@@ -43,7 +44,7 @@
 
 struct fake_settings {
     uint64_t seed, drop, megabytes, fail, import, zeros, launches, idle_after, call_us;
-    int gpus, driver, capability, first;
+    int gpus, driver, capability, first, peers;
     bool refuse_capture, report_captures, report_calls, idle, clobber;
 };
 const struct fake_settings *fake_settings(void);
