@@ -79,6 +79,11 @@ class Sites(unittest.TestCase):
         ]
         return json.loads(self.output("sim", "allreduce", *words, "--json"))["time_us"]
 
+    def test_a_message_between_regions_takes_half_of_a_published_ping(self):
+        """From Virginia to Oregon, the source in aws-regions.txt has a mean ping of 72.5 ms."""
+        one_way_ms = self.time_us("aws-regions", "recursive-doubling", 2, 8) / 1e3
+        self.assertAlmostEqual(2 * one_way_ms / 72.5, 1, delta=0.1)
+
     def step_ms(self, spec, *words):
         words = [
             "--platform=wan-1g",
