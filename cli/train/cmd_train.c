@@ -31,7 +31,8 @@ struct plan {
     struct text recipe;     /* "--recipe=PATH" for the workers; set only if the recipe was copied from a pipe to PATH */
     struct text inherited;  /* owns settings.inherited */
     struct weights weights; /* owns settings.weights */
-    bool halted;            /* SIGTERM has stopped the run */
+    bool has_empty_recipe;
+    bool halted; /* SIGTERM has stopped the run */
 };
 
 static const struct recipe_instead instead[] = {{"steps", "epochs"}, {"warmup-steps", "warmup-epochs"}};
@@ -49,7 +50,7 @@ static enum status cap_recipe_rates(struct option_values *options, bool warmup_g
 
 /* Read the recipe. If the command line changes --lr-schedule or disables the warm-up, drop the recipe options that no
  * longer apply. */
-static enum status apply_recipe(struct option_values *options, struct text *copy)
+static enum status apply_recipe(struct option_values *options, struct plan *plan)
 {
     const bool schedule = option_given(options, "lr-schedule"), warmup_lr = option_given(options, "warmup-lr");
     const bool no_warmup = (option_given(options, "warmup-steps") || option_given(options, "warmup-epochs")) &&
@@ -58,7 +59,7 @@ static enum status apply_recipe(struct option_values *options, struct text *copy
         return STATUS_OK; /* an option conflicts with --lr-schedule; settings_parse() reports that later */
     char path[4096];
     TRY(program_find("recipes", option_text(options, "recipe"), path));
-    TRY(recipe_read(path, instead, INSTEAD, options, copy));
+    TRY(recipe_read(path, instead, INSTEAD, options, &plan->recipe, &plan->has_empty_recipe));
     TRY(spelling_rewrite(options));
     for (const char *key; schedule && (key = settings_unused_by_schedule(options)) != NULL;)
         option_unset(options, key);
@@ -67,10 +68,10 @@ static enum status apply_recipe(struct option_values *options, struct text *copy
     return STATUS_OK;
 }
 
-static enum status read_recipe(struct option_values *options, struct text *copy)
+static enum status read_recipe(struct option_values *options, struct plan *plan)
 {
     if (option_given(options, "recipe"))
-        TRY(apply_recipe(options, copy));
+        TRY(apply_recipe(options, plan));
     for (size_t k = 0; k < INSTEAD; k++)
         if (option_given(options, instead[k].one) && option_given(options, instead[k].other))
             return fail(STATUS_USAGE, "--%s and --%s: use only one of them", instead[k].one, instead[k].other);
@@ -82,7 +83,7 @@ static enum status complete_options(struct option_values *options, struct plan *
 {
     const bool lr = option_given(options, "lr");
     const bool warmup_lr = option_given(options, "warmup-lr"), lr_end = option_given(options, "lr-end");
-    TRY(read_recipe(options, &plan->recipe));
+    TRY(read_recipe(options, plan));
     TRY(inherit_options(options, &plan->settings.first_version, &plan->inherited));
     plan->settings.inherited = plan->inherited.length > 0 ? plan->inherited.data : NULL;
     const bool caps = lr && option_given(options, "recipe") && strcmp(option_text(options, "lr-cap"), "yes") == 0;
@@ -142,6 +143,13 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     return STATUS_OK;
 }
 
+static void warn_of_options(const struct plan *plan)
+{
+    program_warn(plan->settings.options);
+    if (plan->has_empty_recipe)
+        program_note(NULL, "warning: --recipe: the file sets no option, so the defaults apply: check its contents");
+}
+
 static enum status train(struct plan *plan, struct worker *worker, const struct library *library,
                          struct tolerance *tolerance)
 {
@@ -168,7 +176,7 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
     json_t *summary;
     struct text folder;
     if (job_rank(worker->job) == 0)
-        program_warn(settings->options);
+        warn_of_options(plan);
     enum status status = train_run(&request, &summary, &folder);
     plan->halted = status >= 0 && summary == NULL;
     if (status >= 0 && !plan->halted && job_rank(worker->job) == 0) {
@@ -216,7 +224,7 @@ static enum status train_tolerantly(struct plan *plan, unsigned wants, struct wo
 
 static enum status simulate(struct plan *plan)
 {
-    program_warn(plan->settings.options);
+    warn_of_options(plan);
     if (plan->settings.add_times != NULL)
         return train_add_times(plan->settings.options);
     TRY(signal_thread_start());

@@ -82,17 +82,20 @@ static enum status apply_line(const struct recipe *recipe, size_t line, const ch
     return status < 0 ? fail(status, "%s:%zu: %s", recipe->path, line, status_message()) : status;
 }
 
-static enum status apply_lines(const struct recipe *recipe, char *text)
+static enum status apply_lines(const struct recipe *recipe, char *text, bool *is_empty)
 {
     char *next = text, *key, *value;
     lines_mend_ends(text);
+    *is_empty = true;
     for (size_t line = 1; next != NULL; line++) {
         char *start = next, *end = strchr(next, '\n');
         next = end != NULL ? end + 1 : NULL;
         if (end != NULL)
             *end = '\0';
-        if (split_line(start, &key, &value))
-            TRY(apply_line(recipe, line, key, value));
+        if (!split_line(start, &key, &value))
+            continue;
+        *is_empty = false;
+        TRY(apply_line(recipe, line, key, value));
     }
     return STATUS_OK;
 }
@@ -112,7 +115,7 @@ static enum status copy_for_workers(const char *path, const char *text, size_t l
 }
 
 enum status recipe_read(const char *path, const struct recipe_instead *instead, size_t count,
-                        struct option_values *values, struct text *argument)
+                        struct option_values *values, struct text *argument, bool *is_empty)
 {
     struct recipe recipe = {.path = path, .instead = instead, .count = count, .values = values};
     char *text = NULL;
@@ -132,7 +135,7 @@ enum status recipe_read(const char *path, const struct recipe_instead *instead, 
                     path));
     if (argument != NULL)
         TRY_TO(done, copy_for_workers(path, text, length, argument));
-    TRY_TO(done, apply_lines(&recipe, text));
+    TRY_TO(done, apply_lines(&recipe, text, is_empty));
 done:
     free(recipe.given);
     free(recipe.where);

@@ -20,8 +20,10 @@ struct recipe_instead {
  * a nested recipe or an invalid value fails with STATUS_USAGE.
  *
  * Workers cannot reread a pipe, so a piped recipe is copied to a file. `argument` then receives the option
- * "--recipe=PATH" for the workers. For a regular file, `argument` stays empty. `argument` may be NULL. */
+ * "--recipe=PATH" for the workers. For a regular file, `argument` stays empty. `argument` may be NULL.
+ *
+ * *is_empty says whether the file has nothing but blanks and comments. */
 enum status recipe_read(const char *path, const struct recipe_instead *instead, size_t count,
-                        struct option_values *values, struct text *argument) MUST_CHECK;
+                        struct option_values *values, struct text *argument, bool *is_empty) MUST_CHECK;
 
 #endif

@@ -483,6 +483,27 @@ static void warn_if_unstable(const struct trainer *trainer)
     text_release(&warning);
 }
 
+/* Such a batch norm outputs its bias whatever its input is. */
+static void warn_of_single_values(const struct trainer *trainer)
+{
+    const struct model *model = trainer->model;
+    const bool spans_workers = trainer->settings->bn == BN_SYNC && trainer->order.workers > 1;
+    const bool is_replayed = trainer->settings->profile != NULL;
+    if (trainer->settings->batch > 1 || spans_workers || is_replayed)
+        return;
+    for (const struct layer *layer = model->layer; layer < model->layer + model->layers; layer++) {
+        if (layer->kind != LAYER_BATCH_NORM || layer->in_height * layer->in_width > 1)
+            continue;
+        char warning[256];
+        (void)snprintf(warning, sizeof warning,
+                       "warning: the batch norm %s has one value per channel, so no gradient passes through it: raise "
+                       "--batch or --image-size",
+                       layer->name);
+        trainer->request->note(trainer->request->context, warning);
+        return;
+    }
+}
+
 void trainer_report_start(const struct trainer *trainer)
 {
     const struct train_start start = {.model = trainer->model,
@@ -501,8 +522,10 @@ void trainer_report_start(const struct trainer *trainer)
     job_enter(trainer->job, JOB_PRINTS);
     if (trainer->request->started != NULL && job_rank(trainer->job) == 0)
         trainer->request->started(trainer->request->context, &start);
-    if (job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0)
+    if (job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0) {
         warn_if_unstable(trainer);
+        warn_of_single_values(trainer);
+    }
     job_enter(trainer->job, JOB_COMPUTES);
 }
 

@@ -1,4 +1,4 @@
-"""Tests the warnings about unstable methods."""
+"""Tests the warnings about unstable methods, and about models that cannot learn."""
 
 import itertools
 import os
@@ -35,6 +35,21 @@ def converges(method, workers, rate, momentum):
 
 def setUpModule():
     os.environ["CHORALE_LIBRARY"] = LIBRARY
+
+
+class BatchNorms(unittest.TestCase):
+    def test_one_value_per_channel_gets_one_warning(self):
+        train = "train -n 3 --model=cnn --data=synthetic --steps=1 --eval=never --threads=1 --json"
+        for words, count in (
+            ("--batch=1 --image-size=8 --accumulate=2", 1),
+            ("--batch=1 --image-size=8 --platform=ideal --profile=p100-fp32", 1),
+            ("--batch=1 --image-size=8 --bn=sync", 0),
+            ("--batch=2 --image-size=8", 0),
+            ("--batch=1 --image-size=16", 0),
+        ):
+            with tempfile.TemporaryDirectory() as folder:
+                said = run(*train.split(), *words.split(), f"--out={folder}/run").stderr
+            self.assertEqual(said.count("one value per channel"), count, words)
 
 
 class Stability(unittest.TestCase):
