@@ -138,7 +138,9 @@ static enum status check_options(const struct option_values *options, struct pla
         input.st_dev == output.st_dev && input.st_ino == output.st_ino)
         return fail(STATUS_USAGE, "--out=%s would replace the platform: name another file", out);
     TRY(program_platform(option_text(options, "platform"), platform));
-    return platform_set_connections(platform, option_text(options, "connections"));
+    const char *connections;
+    TRY(worker_connections(options, &connections));
+    return platform_set_connections(platform, connections);
 }
 
 static const struct need needs[] = {

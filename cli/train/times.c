@@ -25,7 +25,7 @@ static enum status add_column(struct times *times, const struct option_values *o
     struct time_column *column = &times->column[times->columns++];
     struct text inject = {0};
     TRY(program_platform(name, &column->platform));
-    TRY(platform_set_connections(&column->platform, option_text(options, "connections")));
+    TRY(platform_set_connections(&column->platform, times->connections));
     for (const struct time_column *other = times->column; other < column; other++)
         if (strcmp(other->platform.name, column->platform.name) == 0)
             return fail(STATUS_USAGE, "--platform: two platforms are called %s: rename or remove one",
@@ -51,6 +51,11 @@ enum status times_open(struct times *times, const struct option_values *options,
         at = at[length] == ',' ? at + length + 1 : NULL;
     }
     return STATUS_OK;
+}
+
+int times_connections(const struct time_column *column)
+{
+    return column->platform.limits.connections > 1 ? column->platform.limits.connections : 1;
 }
 
 static void release_profile(struct times *times)

@@ -26,6 +26,7 @@ struct times {
     int columns;
     struct time_column column[TIMES_PLATFORMS];
     struct inject inject;
+    const char *connections; /* a value of --connections, or NULL for each platform's own; set before times_open() */
     uint64_t steps;
     struct meetings *meetings; /* the simulator's list; NULL for fixed partners */
 
@@ -41,6 +42,7 @@ struct times {
 /* Read --platform, --nodes, --inject and --reduce-on. */
 enum status times_open(struct times *times, const struct option_values *options, int workers) MUST_CHECK;
 void times_release(struct times *times);
+int times_connections(const struct time_column *column); /* per peer */
 /* Return STATUS_REFUSED if the nodes of some platform would change the bits that `plan` computes. If `plan` or a
  * platform has no sites, that platform is timed with the sites of `plan`. */
 enum status times_check_nodes(struct times *times, const struct method_plan *plan) MUST_CHECK;

@@ -107,7 +107,8 @@ static json_t *simulation_json(const struct times *times, const struct time_colu
     json_t *object = JSON_EXTEND(
         json_object(), {"platform", json_name(text_string(&platform))}, {"nodes", json_name(text_string(&nodes))},
         {"restarts", json_integer(column->restarts)}, {"bytes", json_integer(llround(column->bytes[times->steps - 1]))},
-        {"reduce_on", json_string(column->adds_on_gpu ? "gpu" : "platform")});
+        {"reduce_on", json_string(column->adds_on_gpu ? "gpu" : "platform")},
+        {"connections", json_integer(times_connections(column))});
     text_release(&platform);
     text_release(&nodes);
     return object;
@@ -132,8 +133,10 @@ static enum status extend_summary(const struct times *times, bool keeps, json_t 
     json_t *simulations = object_at(summary, "simulations", keeps);
     for (int c = 0; times->timed != NULL && c < times->columns; c++)
         TRY(put(simulations, text_string(&times->column[c].key), simulation_json(times, &times->column[c])));
-    if (times->timed != NULL)
+    if (times->timed != NULL) {
         TRY(put(times->timed, "reduce_on", json_name(times->reducer)));
+        TRY(put(times->timed, "connections", json_name(times->connections)));
+    }
     TRY(put(summary, "timed", times->timed != NULL ? json_incref(times->timed) : json_null()));
     TRY(put(summary, "limits", limits_json(times, summary)));
     return add_step(times, times->steps - 1, keeps, summary);

@@ -24,6 +24,7 @@ struct finished_run {
     struct method_plan *plan;
     struct sim_train_request request;
     struct times times;
+    char connections[24];
 };
 
 static enum status read_settings(struct finished_run *run)
@@ -130,6 +131,18 @@ static void inherit_reducer(struct finished_run *run)
         run->times.reducer = earlier != NULL ? json_string_value(earlier) : "platform";
 }
 
+/* A simulated run has stored its option, which may be `auto`. A real run has only the number that it used. */
+static void inherit_connections(struct finished_run *run)
+{
+    const json_t *option = earlier_timed(run, "connections");
+    const json_int_t used = json_integer_value(json_object_get(run->summary, "connections"));
+    if (json_is_string(option))
+        (void)snprintf(run->connections, sizeof run->connections, "%s", json_string_value(option));
+    else if (option == NULL && used > 1)
+        (void)snprintf(run->connections, sizeof run->connections, "%lld", (long long)used);
+    run->times.connections = run->connections[0] != '\0' ? run->connections : NULL;
+}
+
 static enum status add_times(const struct option_values *options, struct finished_run *run)
 {
     const char *folder = option_text(options, "add-times");
@@ -145,6 +158,7 @@ static enum status add_times(const struct option_values *options, struct finishe
         return fail_context(status, "%s/summary.json", folder);
     TRY(read_settings(run));
     TRY(check_repeatable(run));
+    inherit_connections(run);
     TRY(times_open(&run->times, options, run->request.workers));
     TRY(times_check_nodes(&run->times, run->plan));
     TRY(read_profile(run, option_text(options, "profile")));

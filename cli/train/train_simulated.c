@@ -140,6 +140,7 @@ static enum status open_times(struct simulated_run *run)
     const int workers = worker_count(settings->options);
     if (settings->spec.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --method");
+    TRY(worker_connections(settings->options, &run->times.connections));
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
     const bool began_earlier = settings->first_version > 0;
     const bool ignores_sites = checkpoint_ignores_sites(settings->first_version);
@@ -247,6 +248,9 @@ static enum status train(struct simulated_run *run, bool *halted)
     if (*halted)
         return STATUS_OK;
     TRY(times_read_summary(folder, &run->summary));
+    run->summary = JSON_EXTEND(run->summary, {"connections", json_integer(times_connections(run->times.column))});
+    if (run->summary == NULL)
+        return fail(STATUS_NO_MEMORY, "out of memory for the summary");
     TRY(times_store(&run->times, folder, run->summary, false));
     if (!run->settings.json)
         print_end(run);

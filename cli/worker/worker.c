@@ -135,6 +135,13 @@ static enum status check_connections(const struct option_values *options)
     return fabric_parse_connections(has_option ? option_text(options, "connections") : NULL, &(unsigned){0});
 }
 
+enum status worker_connections(const struct option_values *options, const char **connections)
+{
+    const char *given = option_text(options, "connections");
+    *connections = given != NULL ? given : environment_variable("CHORALE_CONNECTIONS");
+    return check_connections(options);
+}
+
 int worker_launch_request(const struct option_values *options, struct launch_request request)
 {
     struct launch_result result;

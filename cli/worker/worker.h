@@ -48,6 +48,8 @@ struct worker {
 
 /* Return the value of -n, or the count that --nodes implies, or else 0. */
 int worker_count(const struct option_values *options);
+/* Get the text of --connections, or else of CHORALE_CONNECTIONS, or NULL. An invalid one gives STATUS_USAGE. */
+enum status worker_connections(const struct option_values *options, const char **connections) MUST_CHECK;
 
 /* Start `workers` copies of this command and wait for them. Prints any error and returns the exit code. */
 int worker_launch(const struct option_values *options, int workers, int argc, char **argv);

@@ -52,6 +52,42 @@ class Settings(unittest.TestCase):
             self.assertIn("1 to 16", done.stderr)
 
 
+class SimulatedTrainings(unittest.TestCase):
+    TIMED = ("--platform=aws-p3", "--profile=v100-fp32")
+
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.folder = folder.name
+
+    def summary(self, *words, **variables):
+        done = run_chorale(words, cwd=self.folder, env={**os.environ, **variables})
+        return json.loads(done.stdout)
+
+    def train(self, *words, **variables):
+        common = [word for word in TRAIN if not word.startswith(("--transport", "--bind"))]
+        layout = "--nodes=3x1", "--segment=1M", "--window=16"
+        return self.summary(*common, *layout, *words, **variables)
+
+    def test_the_variable_is_the_default_and_the_summary_has_the_number(self):
+        one = self.train(*self.TIMED)
+        by_option = self.train(*self.TIMED, "--connections=4", CHORALE_CONNECTIONS="2")
+        by_variable = self.train(*self.TIMED, CHORALE_CONNECTIONS="4")
+        self.assertEqual([run["connections"] for run in (one, by_option, by_variable)], [1, 4, 4])
+        self.assertEqual(by_variable["simulated_s"], by_option["simulated_s"])
+        self.assertLess(by_option["simulated_s"]["aws-p3"], one["simulated_s"]["aws-p3"])
+
+    def test_added_times_use_the_connections_of_the_run(self):
+        wanted = self.train(*self.TIMED, "--connections=4")["simulated_s"]["aws-p3"]
+        self.train("--out=real", "--transport=tcp", "--connections=4")
+        self.train("--out=simulated", *self.TIMED, "--platform=ideal", "--connections=auto")
+        for run in "real", "simulated":
+            added = self.summary(
+                "train", f"--add-times={run}", *self.TIMED, "--nodes=3x1", "--json"
+            )
+            self.assertEqual(added["simulated_s"]["aws-p3"], wanted, run)
+
+
 class Predictions(unittest.TestCase):
     def test_more_connections_lift_a_ring_to_the_links_rate(self):
         for count, rate in ("1", 1.177e9), ("auto", 2.94e9):

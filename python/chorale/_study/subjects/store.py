@@ -152,7 +152,9 @@ class Store:
             run = functools.partial(self.study._attempt_by, self._simulations.run, words)
             done, paths = inputs.logged(run)
         else:
-            done, paths = inputs.logged(lambda variables: self.study.attempt(*words, **variables))
+            # The variable would change a training's times, but neither its key nor its plan.
+            attempt = functools.partial(self.study.attempt, *words, CHORALE_CONNECTIONS="")
+            done, paths = inputs.logged(lambda variables: attempt(**variables))
         if self.program_is_old:
             paths = inputs.named_files(words[1:])
         return done, paths
