@@ -122,7 +122,7 @@ class GptStudy(Described):
         king_james.OPTION,
         Option("untuned", None, "keep the values at which tuning would start", FLAG),
         Option("rivals", None, "run three variants of the methods, without the controls", FLAG),
-        Option("bounds", None, f"run {ALONE}, and {FREE}", FLAG),
+        Option("bounds", None, f"run {ALONE}, and {FREE}", FLAG, since=(0, 7)),
     ]
 
     @property

@@ -139,7 +139,7 @@ class TimeToAccuracy(Described):
     heading = "Accuracy with the step times of ResNet-50"
     options = [
         *options_of(METHODS, workers=16, steps=None),
-        Option("wire", "f16", "wire format of all methods", choice("f16", "f32")),
+        Option("wire", "f16", "wire format of all methods", choice("f16", "f32"), since=(0, 4)),
     ]
     folder = "time"
 

@@ -293,6 +293,13 @@ def ceilings():
     print(f"{torch.cuda.get_device_name()},{2 * side ** 3 / seconds / 1e12:.5g},{2 * len(source) / copy / 1e9:.5g}")
 
 
+def spelled_out(word: str) -> str:
+    """Expand the abbreviations that were unique in an earlier release."""
+    meanings = {"--s": "--seed", "--d": "--device" if PLAIN else "--data"}
+    flag, equals, value = word.partition("=")
+    return meanings.get(flag, flag) + equals + value
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     task = parser.add_mutually_exclusive_group(required=not PLAIN)
@@ -304,7 +311,7 @@ def main():
     parser.add_argument("--data")
     parser.add_argument("--epochs", type=float)
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")
-    options = parser.parse_args()
+    options = parser.parse_args([spelled_out(word) for word in sys.argv[1:]])
     options.speed |= PLAIN and not options.ceilings
     if min(options.image_size, options.batch, options.threads, options.workers) < 1 or not 0 <= options.skip < options.steps:
         parser.error("numbers must be positive, and --skip below --steps")

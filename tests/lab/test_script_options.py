@@ -4,8 +4,6 @@ import contextlib
 import io
 import json
 import os
-import re
-import runpy
 import shutil
 import sys
 import tempfile
@@ -15,7 +13,6 @@ from unittest import mock
 
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM, ROOT
-from chorale._study import grid
 from chorale.lab import options
 from chorale.lab.options import COUNTS, FLAG, REAL, SIZES, Command, Option, choice, whole
 from tests.running import run_chorale, run_command
@@ -106,22 +103,11 @@ class Parser(unittest.TestCase):
             (values.words, values.workers, values.record), (["a", "b", "--record"], [8], False)
         )
 
-    def test_an_abbreviation_of_a_release_keeps_its_meaning(self):
-        commands = {
-            "study": Command("study", "", grid.OPTIONS, prefixes=True),
-            "plot": runpy.run_path(str(ROOT / "plots/plot.py"))["COMMAND"],
-        }
-        surface = ROOT / "tests/released/surface"
-        sealed = [line.split()[1] for line in (surface / "sealed").read_text().splitlines()]
-        released = "\n".join((surface / name).read_text() for name in sealed)
-        for name, command in commands.items():
-            flags = re.findall(rf"^flag {name} --([\w-]+)$", released, re.M)
-            keys = {*flags, "help"} & {*command.options, "help"}
-            self.assertGreater(len(keys), 5)
-            for key in keys:
-                for prefix in (key[:length] for length in range(1, len(key))):
-                    if sum(other.startswith(prefix) for other in keys) == 1:
-                        self.assertEqual(command.key_of(f"--{prefix}"), (key, None))
+    def test_an_abbreviation_keeps_meaning_the_older_option(self):
+        table = [*TABLE, Option("wire", None, "a later option", since=(0, 8))]
+        command = Command("try", "", table, prefixes=True)
+        self.assertEqual(command.key_of("--w"), ("workers", None))
+        self.assertEqual(command.key_of("--wi"), ("wire", None))
 
     def test_bad_input_gets_one_line(self):
         for words, cause in (

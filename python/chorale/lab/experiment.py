@@ -360,7 +360,7 @@ class Experiment:
         ]
         if self.recordable:
             record_help = "keep the rows in experiments/recorded, and write the manual's table"
-            shared.append(Option("record", None, record_help, FLAG))
+            shared.append(Option("record", None, record_help, FLAG, since=(0, 4)))
         own_keys = {option.key for option in self.options}
         added = [option for option in shared if option.key not in own_keys]
         synopsis = f"usage: {self.name} [options] {self.arguments}".strip()

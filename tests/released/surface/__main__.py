@@ -14,6 +14,7 @@ import re
 import sys
 
 sys.dont_write_bytecode = True
+import abbreviations  # noqa: E402
 import from_program  # noqa: E402
 import from_sources  # noqa: E402
 
@@ -91,6 +92,7 @@ def main(words):
             f"release {name[: -len('.txt')]} has this, and the build does not: {entry}"
             for entry in sorted(entries - entries_of("overruled") - current)
         ]
+    faults += abbreviations.lost(program, releases, current)
     faults += differences(new, own, words[1])
     for fault in faults:
         print(f"surface: {fault}")

@@ -250,6 +250,7 @@ _OPTIONS = [
         None,
         "use that release's rules for timing, tuning and ranking; 0.4.0 adds no baselines",
         DEFAULTS,
+        since=(0, 5),
     ),
     Option("jobs", None, "maximum parallel runs (default: use all cores)", whole(1, 4096)),
     Option("dry-run", None, "only print each method's steps and the study's duration", FLAG),
