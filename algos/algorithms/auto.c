@@ -65,7 +65,7 @@ static const struct option auto_options[] = {
     {.key = "release",
      .type = OPTION_CHOICE,
      .default_text = "current",
-     .choices = "current|0.6.0|0.5.0|0.3.0|81d4c50|e98d41f",
+     .choices = "current|0.7.0|0.6.0|0.5.0|0.3.0|81d4c50|e98d41f",
      .help = "choose algorithms as an earlier release did, to reproduce its results; two early releases are named by "
              "their commit"},
     {.key = NULL},

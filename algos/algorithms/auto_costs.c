@@ -14,7 +14,7 @@
 bool auto_is_release(const struct shape_request *request, const char *release)
 {
     const char *named = option_text(request->options, "release");
-    const bool chose_as_today = strcmp(named, "0.6.0") == 0;
+    const bool chose_as_today = strcmp(named, "0.6.0") == 0 || strcmp(named, "0.7.0") == 0;
     return strcmp(chose_as_today ? "current" : named, release) == 0;
 }
 

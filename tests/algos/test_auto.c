@@ -134,6 +134,7 @@ Test(automatic, gives_two_workers_on_a_node_the_ring_where_its_fast_path_begins)
         expect_taken("auto:latency=10", "1x2", count, no_files, "recursive-doubling,");
         expect_taken("auto:release=0.5.0", "1x2", count, no_files, "recursive-doubling,");
         expect_taken("auto:release=0.6.0", "1x2", count, no_files, "ring,");
+        expect_taken("auto:release=0.7.0", "1x2", count, no_files, "ring,");
     }
 }
 

@@ -295,6 +295,15 @@ Test(released_runs, those_of_0_6_0_and_its_work_slow_hosts_and_channels_give_its
     drop(shell(0, "\"$CHORALE\" parse network faulty.txt | cmp - faulty.parsed"));
 }
 
+Test(released_runs, those_of_0_7_0_and_its_limits_of_connections_and_adapters_give_its_times)
+{
+    expect_times_as_in("0.7.0");
+    drop(shell(0, "grep -q '^connection ' limits.txt && grep -q '^adapter ' limits.txt"));
+    expect_prints_as_released("connection");
+    expect_prints_as_released("adapter");
+    drop(shell(0, "\"$CHORALE\" parse network limits.txt | cmp - limits.txt"));
+}
+
 static void expect_weights_read_whole(const char *release)
 {
     unpack(release);
@@ -333,6 +342,17 @@ static void expect_headers_read_whole(const char *release)
         expect_output_holds(shell(0, "\"$CHORALE\" data inspect %s", files[k]),
                             shell(0, "tail -c +63 %s | head -c $(head -n 1 %s | cut -c 30-39)", files[k], files[k]),
                             files[k]);
+}
+
+Test(released_runs, runs_of_0_7_0_are_read_whole_and_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+                                               {"double-buffered", "double-buffered", false}};
+    expect_headers_read_whole("0.7.0");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 4);
 }
 
 Test(released_runs, headers_of_0_3_0_are_read_whole)
@@ -444,6 +464,8 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
     expect_meetings_repeat("0.5.0");
     drop(shell(0, "rm -r ./*"));
     expect_meetings_repeat("0.6.0");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.7.0");
 }
 
 /* The meetings of a live run depend on timing, so only the stored ones can be compared. */

@@ -261,7 +261,7 @@ class StudyOf060(ReleasedStudy):
         results = self.folder.glob("half/runs/*/result.json")
         finished = {training(json.loads(path.read_text())["command"][1:]) for path in results}
 
-        self.assertGreaterEqual(len(self.resume("--defaults=0.6.0")), 3)
+        self.assertGreaterEqual(len(self.resume(f"--defaults={self.release}")), 3)
 
         self.assertEqual({training(line.split()) for line in self.trainings()} & finished, set())
         self.assertEqual({path: path.read_bytes() for path in stored}, stored)
@@ -281,3 +281,7 @@ class StudyOf060(ReleasedStudy):
         figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
         self.assertIn("gossip", figure)
         self.assertIn("one worker", figure)
+
+
+class StudyOf070(StudyOf060):
+    release = "0.7.0"

@@ -15,6 +15,9 @@ import torch
 from chorale import simulate
 from tests.python import launchers  # noqa: F401 (It imports what every run needs.)
 from tests.python.support import Job
+from tests.python.test_method import assert_close
+from tests.python.test_site_recovery import PERIOD, diloco_weight, run_until
+from tests.released.write_torch_states import METHODS, ROUNDS, train_with_residuals, two_sites
 
 SCRIPT = Path(__file__).resolve().parents[1] / "released/torch_script.py"
 METHOD = "diloco:period=3"
@@ -59,6 +62,27 @@ class Released(unittest.TestCase):
             stored = plain(saved["optimizer"]["param_groups"][0][f"chorale {rank}"][0])
             entries.append((entry, stored))
         return entries
+
+    def test_optimizer_states_of_0_7_0_resume(self):
+        for entry, stored in self.resume("0.7.0"):
+            self.assertEqual((stored.pop("layout"), stored["steps"]), (5, 7))
+            self.assertEqual({key: entry[key] for key in stored}, stored)
+
+    def test_residuals_of_0_7_0_resume(self):
+        for name in METHODS:
+            stored = SCRIPT.parent / "0.7.0/torch-states" / name
+            self.assertEqual(len(list(stored.iterdir())), 3)
+            resumed = train_with_residuals(name, stored)
+            with tempfile.TemporaryDirectory() as folder:
+                assert_close(resumed.results, train_with_residuals(name, folder).results, 1e-5)
+            self.assertNotIn("chorale: warning", resumed.output)
+
+    def test_sites_of_0_7_0_resume_with_their_outer_momentum(self):
+        with two_sites() as job:
+            for path in (SCRIPT.parent / "0.7.0/torch-states/sites").iterdir():
+                shutil.copy(path, job.folder)
+            self.assertAlmostEqual(run_until(job, ROUNDS * PERIOD), diloco_weight(ROUNDS), 3)
+            self.assertEqual(job.paces(0), ROUNDS // 2 * PERIOD)
 
     def test_optimizer_states_of_0_6_0_resume(self):
         for entry, stored in self.resume("0.6.0"):
@@ -128,6 +152,9 @@ class Released(unittest.TestCase):
 
     def test_rows_of_0_6_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.6.0/torch")
+
+    def test_rows_of_0_7_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.7.0/torch")
 
     def compare_rows(self, released):
         def work(*_):

@@ -65,6 +65,7 @@ RUNS["0.6.0"] = {
     **RUNS["0.5.0"],
     "double-buffered": f"-n 2 --allreduce=double-buffered {FAST}",
 }
+RUNS["0.7.0"] = {name: RUNS["0.6.0"][name] for name in ("rhd", "diloco", "sgp", "double-buffered")}
 ON_SITES = f"-n 3 --nodes=3x1 --allreduce=hierarchical {FAST}"
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
 LIVE_RUN = f"-n 3 --allreduce=ad-psgd {FAST}"
@@ -300,6 +301,15 @@ def write_faults(program, work):
     store_outputs(program, work, {"layers": line})
 
 
+def write_limits(program, work):
+    """Write a platform with `connection` and `adapter`, and its times."""
+    cloud = run(program, work, "parse network aws-p3")
+    (work / "limits.txt").write_text(f"{cloud}adapter bandwidth=16Gbit/s\n")
+    (work / "limits.txt").write_text(run(program, work, "parse network limits.txt"))
+    line = "sim allreduce --allreduce=ring --nodes=3x1 --bytes=1K,64M --platform=limits.txt"
+    store_outputs(program, work, {"connection": line, "adapter": f"{line} --connections=4"})
+
+
 def write_death(program, work):
     """Write the list of meetings of a live run that loses a worker."""
     options = f"{TOLERANT_RUN} --steps=12 --checkpoint=never"
@@ -351,8 +361,8 @@ def write_sweeps(program, work, target):
     work.mkdir()
     command = [program, *SWEEP.split(), "--name=sweep", "--modes=measured,simulated"]
     with subprocess.Popen(command, cwd=work, stderr=subprocess.PIPE, text=True) as sweep:
-        next(line for line in sweep.stderr if "[6/8]" in line)
-        sweep.send_signal(signal.SIGINT)
+        if any("[6/8]" in line for line in sweep.stderr):  # From 0.7.0 on, it prints no such line.
+            sweep.send_signal(signal.SIGINT)
         sweep.communicate(timeout=60)
     run(
         program,
@@ -362,6 +372,7 @@ def write_sweeps(program, work, target):
     )
     copy(work, target, "sweep/runs.csv", "sweep/provenance.json")
     shutil.copy(next(work.glob("slurm/jobs/1-*/job.json")), target)
+    copy(work / "slurm", target, "connections.json")
 
 
 def write_torch(program, work, target, method="--method=diloco:period=3"):
@@ -409,6 +420,11 @@ def main():
         if release == "0.6.0":
             write_death(program, work)
             write_faults(program, work)
+        if release == "0.7.0":
+            write_limits(program, work)
+            write_study(program, Path(folder, "study"), target)
+            script = f"-B {HERE}/write_torch_states.py {target}/torch-states"
+            run(sys.executable, work, script, CHORALE_PROGRAM=program)
         if has_sites:
             with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
                 write_run(program, work, "sites", ON_SITES)

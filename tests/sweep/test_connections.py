@@ -2,11 +2,13 @@
 
 import collections
 import os
+import shutil
 import tempfile
 import types
 import unittest
 
 from experiments.sweep import connections
+from tests.running import ROOT
 
 MEASURES = ["--connections=auto"]
 
@@ -47,3 +49,7 @@ class Cluster(unittest.TestCase):
             self.assertEqual(connections.words(self.start(defaults=release), 3), [])
         self.start()
         self.assertEqual(connections.words(self.job("old", version=(0, 6)), 3), [])
+
+    def test_a_sweep_of_0_7_0_keeps_its_stored_default(self):
+        shutil.copy(ROOT / "tests/released/0.7.0/connections.json", self.folder)
+        self.assertEqual(connections.words(self.job("old"), 3), MEASURES)

@@ -148,6 +148,11 @@ class Released(unittest.TestCase):
             added = {"table_version": "6", **dict.fromkeys(runs.COLUMNS[width:], "")}
             self.assertEqual(new, [{**row, **added} for row in old])
 
+    def test_a_table_of_layout_6_is_read_whole(self):
+        old, new = raw(stored("0.7.0")), runs.load(stored("0.7.0"))
+        self.assertEqual([row.pop("table_version") for row in old], ["6"] * 8)
+        self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+
     def test_the_defaults_of_a_release_repeat_its_simulations(self):
         columns = "allreduce", "device", "step_ms", "exposed_ms", "bytes_sent_per_step"
         for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0":
@@ -260,6 +265,7 @@ class Released(unittest.TestCase):
             ("0.4.0", "ring rhd gossip", 8, 6),
             ("0.5.0", "ring rhd gossip", 8, 6),
             ("0.6.0", "ring rhd gossip", 8, 6),
+            ("0.7.0", "ring rhd gossip", 8, 6),
         ):
             with self.subTest(release):
                 folder = self.copy(release)
@@ -279,7 +285,7 @@ class Released(unittest.TestCase):
                 )
 
     def test_batch_jobs_are_collected(self):
-        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0":
             with self.subTest(release):
                 self.collect_job(release)
 

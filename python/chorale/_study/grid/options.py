@@ -18,8 +18,8 @@ MOST_STEPS = 2**31 - 1
 # The values of --defaults. Both releases timed with even profiles and the platform's sums.
 RELEASED = "0.4.0"  # It also tuned and judged in another way.
 EVEN_RELEASE = "0.5.0"
-UNCHANGED_RELEASE = "0.6.0"  # This value selects today's rules.
-_RELEASES = choice(RELEASED, EVEN_RELEASE, UNCHANGED_RELEASE)
+UNCHANGED_RELEASES = ("0.6.0", "0.7.0")  # These values select today's rules.
+_RELEASES = choice(RELEASED, EVEN_RELEASE, *UNCHANGED_RELEASES)
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
 WIRE_NAME = re.compile(r"(b?f16|f32|int8|top-k|random-k|sign)(:.*)?|\[.*\]", re.IGNORECASE)
@@ -122,7 +122,7 @@ def _repeated(key: str, default: str | None, text: str, convert: Callable[[str],
 
 def _release_with_other_rules(text: str) -> str | None:
     release = _RELEASES.convert(text)
-    return None if release == UNCHANGED_RELEASE else str(release)
+    return None if release in UNCHANGED_RELEASES else str(release)
 
 
 DEFAULTS = Type(_RELEASES.name, _release_with_other_rules, _RELEASES.choices)
