@@ -11,6 +11,7 @@
 #include "comm/bootstrap/job.h"
 #include "comm/bootstrap/launch.h"
 #include "comm/machine/host.h"
+#include "comm/transport/fabric/fabric_internal.h"
 #include "comm/transport/transport.h"
 #include "tests/base/expect.h"
 #include "tests/base/shared_memory.h"
@@ -182,6 +183,28 @@ Test(fabric, leaves_the_old_environment_intact_for_other_threads)
     cr_expect(old[0] == entry && old[1] == NULL);
     cr_expect_str_eq(getenv("FI_NET_STAGING_SBUF_SIZE"), "7");
     cr_expect_str_eq(getenv("FI_TCP_STAGING_SBUF_SIZE"), "0");
+}
+
+Test(fabric, concurrent_collectives_can_fill_the_window_of_a_long_path)
+{
+    static const char *const providers[] = {"tcp", "net"};
+    struct libfabric fi;
+    int checked = 0;
+    cr_assert_eq(fabric_load(NULL, &fi), STATUS_OK);
+    for (size_t k = 0; k < 2; k++) {
+        struct fi_info *list = NULL;
+        cr_assert_eq(fabric_query(&fi, providers[k], "127.0.0.1", &list), STATUS_OK);
+        for (const struct fi_info *info = list; info != NULL; info = info->next) {
+            if (strcmp(info->fabric_attr->prov_name, providers[k]) != 0)
+                continue;
+            cr_expect_eq(fabric_receive_limit(info, 1024), 1024);
+            cr_expect_eq(fabric_receive_limit(info, 32), 128);
+            checked++;
+        }
+        fi.freeinfo(list);
+    }
+    if (checked == 0)
+        cr_skip_test("this libfabric has TCP only through ofi_rxm");
 }
 
 /* libfabric itself honours each variable for only one provider, and ignores unknown interfaces. */

@@ -183,9 +183,9 @@ static enum status address_read(struct fabric *fabric, const char *source, struc
  * messages and the oldest running collective always make progress. */
 static void queue_limits(struct fabric *fabric)
 {
-    const size_t sends = fabric->info->tx_attr->size, receives = fabric->info->rx_attr->size;
+    const size_t sends = fabric->info->tx_attr->size;
     fabric->transport.sends = sends > 4096 ? 4096 : sends > 16 ? (int)sends - 8 : 8;
-    fabric->transport.receives = receives > 4096 ? 2048 : receives > 16 ? (int)(receives / 2) : 8;
+    fabric->transport.receives = fabric_receive_limit(fabric->info, fabric->transport.window);
 }
 
 static enum status open_local(struct fabric *fabric, const struct fabric_request *request, bool one_network,

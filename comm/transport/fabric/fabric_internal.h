@@ -218,6 +218,8 @@ enum status fabric_not_offered(const char *provider); /* the error for an empty 
 /* Return the first entry that we can use, or NULL. An entry named exactly `provider` wins: "tcp" over "tcp;ofi_rxm". */
 const struct fi_info *fabric_first(const struct fi_info *list, const char *provider);
 bool fabric_is_usable(const struct fi_info *info);
+/* Return transport.receives, which is at most half of the provider's queue. */
+int fabric_receive_limit(const struct fi_info *info, unsigned window);
 const char *fabric_addressing_name(enum fabric_addressing addressing);
 void fabric_address_text(const void *address, size_t length, uint32_t format, char text[HOST_ADDRESS_BYTES]);
 

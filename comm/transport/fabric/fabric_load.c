@@ -28,6 +28,9 @@ void fabric_set_environment(void)
      * next libfabric call, so the peer would stall while we compute. */
     variable_set_default("FI_NET_STAGING_SBUF_SIZE", "0");
     variable_set_default("FI_TCP_STAGING_SBUF_SIZE", "0");
+    /* The default of 256 receives is too small for the window of a long path: see fabric_receive_limit(). */
+    variable_set_default("FI_NET_RX_SIZE", "2048");
+    variable_set_default("FI_TCP_RX_SIZE", "2048");
     /* Before Linux 5.13 and rdma-core 35, efa otherwise aborts a process that forks, as a data loader does. */
     variable_set_default("FI_EFA_FORK_SAFE", "1");
 }

@@ -38,6 +38,9 @@
 #define FAR_BYTES_PER_S (2 * 1.25e9)
 #define FAR_SEGMENTS 8192 /* Each posted segment can need a buffer, so the windows for all peers share 1 GiB. */
 
+/* All collectives share these receives, or one window if that is more. Further ones would only delay the oldest. */
+#define TCP_RECEIVES 128
+
 /* Up to this size an eager copy is cheaper than a rendezvous, which costs a round trip and wakes both ends. */
 #define NET_EAGER (((size_t)64 << 10) + WIRE_HEADER_BYTES)
 
@@ -131,6 +134,16 @@ void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s, in
     choice->segment = LINK_SEGMENT;
     choice->window = link_window(round_trip_s, workers);
     choice->ahead = LINK_AHEAD;
+}
+
+int fabric_receive_limit(const struct fi_info *info, unsigned window)
+{
+    const size_t queue = info->rx_attr->size;
+    const int half = queue > 4096 ? 2048 : queue > 16 ? (int)(queue / 2) : 8;
+    const char *provider = info->fabric_attr->prov_name;
+    const bool is_plain_tcp = strcmp(provider, "tcp") == 0 || strcmp(provider, "net") == 0;
+    const int needed = window > TCP_RECEIVES ? (int)window : TCP_RECEIVES;
+    return is_plain_tcp && needed < half ? needed : half;
 }
 
 enum status fabric_query(const struct libfabric *fi, const char *provider, const char *source, struct fi_info **list)
