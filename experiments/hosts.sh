@@ -215,6 +215,9 @@ up() {
     mount --bind "$folder" "$folder" && mount --make-private "$folder" || die "mount: mount namespaces are unavailable" 77
     write_names >"$folder/names"
     if [[ -n $pacing ]]; then # LD_PRELOAD cannot hold a path with spaces.
+        # A job's start sends several kilobytes, and --deadline limits only each single wait.
+        ((pacing >= 4000)) || echo "hosts.sh: warning: --connection-rate=$connection_rate also slows a job's" \
+            "control messages, so its start can outlast --deadline or fail: use 32kbit or more" >&2
         ln -s "${program%/*}/chorale-connection-rate.so" "$folder/pacing.so"
         [[ -f $folder/pacing.so ]] || die "no chorale-connection-rate.so beside $program: run experiments/setup.sh" 77
         echo "$pacing" >"$folder/pacing"

@@ -51,6 +51,11 @@ class Links(unittest.TestCase):
         row = first_row(on_hosts("2 --connection-rate=8mbit", [*BENCH, "--bytes=1M"]))
         self.assertGreater(row["time_us"], 0.8e6)
 
+    def test_a_rate_that_stalls_the_start_gets_one_warning(self):
+        for rate, count in ("1kbit", 1), ("32kbit", 0):
+            said = on_hosts(f"3 --connection-rate={rate}", ["--version"]).stderr
+            self.assertEqual(said.count("outlast --deadline"), count)
+
     def test_a_round_trip_delays_each_step_and_widens_the_window(self):
         summary = json.loads(on_hosts("2 --round-trip=50ms", self.train).stdout)
         self.assertGreater(summary["step_ms_p50"], 50)
