@@ -207,9 +207,10 @@ static bool blocks(const struct agenda *agenda, const struct pending *before, co
     if (agenda->request.overlaps_forward && act->task.act.kind == ACT_PASS)
         return before->task.act.kind == ACT_PASS;
     const bool conflicts = conflict(before, act);
-    const bool same_team = before->task.act.kind == ACT_EXCHANGE && act->task.act.kind == ACT_EXCHANGE &&
-                           before->task.number == act->task.number;
-    if ((same_team && before->started < before->end) || (conflicts && act->whole))
+    const bool both_exchange = before->task.act.kind == ACT_EXCHANGE && act->task.act.kind == ACT_EXCHANGE;
+    const bool same_team = both_exchange && before->task.number == act->task.number;
+    const bool starts_in_order = same_team || (both_exchange && agenda->request.one_team);
+    if ((starts_in_order && before->started < before->end) || (conflicts && act->whole))
         return true;
     return (same_team || conflicts) && has_to_finish(agenda, before, next_bucket(agenda, act));
 }

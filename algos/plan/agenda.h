@@ -32,6 +32,7 @@ struct agenda_request {
     size_t buckets;
     /* An update waits for whole arenas, so the caller can run all of it in the task of bucket 0. Clipping needs this. */
     bool whole_updates;
+    bool one_team; /* All exchanges start in emission order, because they share the communicator of MPI or NCCL. */
     /* 0: prefer exchanges, then local acts, then a pass. Otherwise a seed for a random legal order. */
     uint64_t shuffle;
     bool pass_first;       /* prefer a pass instead, because the caller starts the other tasks while the pass runs */

@@ -1,6 +1,7 @@
-/* spec_shape.c - the schedule of a spec, for a method that of its main exchange. spec.h declares the functions. */
+/* spec_shape.c - the schedule of a spec, for a method that of its main exchange. */
+#include "algos/plan/spec_shape.h"
+
 #include "algos/mixing/mixing.h"
-#include "algos/spec.h"
 
 static const char *why_not_deterministic(const struct shape *shape)
 {
@@ -32,6 +33,23 @@ static const struct option *main_exchange(const struct spec *method)
     while (entry->key != NULL && !spec_option_nests(entry))
         entry++;
     return entry;
+}
+
+enum status spec_main_exchange(const struct spec *spec, struct spec *exchange)
+{
+    const struct shape_request request = {.options = &spec->options, .attachments = spec->attachments};
+    const char *key = spec->kind == SPEC_METHOD ? main_exchange(spec)->key : NULL;
+    return key != NULL ? spec_nested(&request, key, exchange) : spec_copy(spec, exchange);
+}
+
+const struct external *spec_library(const struct spec *spec)
+{
+    struct spec exchange;
+    if (spec->kind != SPEC_METHOD || spec_main_exchange(spec, &exchange) < 0)
+        return spec->external;
+    const struct external *library = exchange.external;
+    spec_release(&exchange);
+    return library;
 }
 
 static enum status refuse_gathering(const struct spec *spec)
@@ -75,7 +93,7 @@ enum status spec_shape_for(const struct spec *spec, const struct shape_request *
         return method_shape(spec, &own, shape);
     return fail(STATUS_REFUSED,
                 "%s is external: the library chooses its own algorithm, so chorale has no schedule for it. Within a "
-                "method, only chorale sim train accepts it",
+                "method, only chorale sim train and, except for gossip, chorale train accept it",
                 spec->external->name);
 }
 

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "algos/plan/meetings.h"
+#include "algos/plan/spec_shape.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "cli/common/implied.h"
@@ -16,6 +17,7 @@
 #include "cli/worker/library.h"
 #include "cli/worker/signal_thread.h"
 #include "cli/worker/termination.h"
+#include "comm/exchange/exchange.h"
 #include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/files/inherit.h"
 
@@ -128,7 +130,7 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     if (settings->backend == NULL)
         return fail(STATUS_REFUSED, "--device=%s: the module for this device does not support training",
                     option_text(options, "device"));
-    if (settings->spec.kind == SPEC_EXTERNAL && !option_given(options, "platform")) /* A launcher would not help. */
+    if (spec_library(&settings->spec) != NULL && !option_given(options, "platform")) /* A launcher would not help. */
         TRY(library_possible(&settings->spec, settings->on_device ? plan->accelerator.name : NULL));
     if (option_given(options, "init")) {
         TRY(init_read(options, false, &plan->weights));
@@ -157,7 +159,7 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
     if (checkpoint_ignores_sites(settings->first_version))
         TRY(layout_set_sites(&worker->layout, NULL));
     TRY(init_join(settings, worker));
-    if (external_prefers_sums(library->external)) /* Only synchronous training uses a library. */
+    if (exchanges_leave_sums(&settings->spec, library->external))
         settings->optimizer.summands = job_size(worker->job);
     struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};
     const struct train_request request = {.settings = settings,
@@ -248,9 +250,11 @@ static int run(struct plan *plan, int argc, char **argv)
     if (status < 0)
         return program_error(status);
     struct library library = {.external = NULL};
-    const struct external *external = plan->settings.spec.external;
-    const unsigned wants =
-        WORKER_PROGRESS | WORKER_COMPUTES | (external != NULL && library_is_mpi(external) ? WORKER_EXTERNAL : 0);
+    const struct external *external = spec_library(&plan->settings.spec);
+    const bool overlaps = plan->settings.spec.kind == SPEC_METHOD || plan->settings.overlap != OVERLAP_NONE;
+    unsigned wants = WORKER_PROGRESS | WORKER_COMPUTES;
+    if (external != NULL && library_is_mpi(external))
+        wants |= WORKER_EXTERNAL | (overlaps ? WORKER_MPI_THREAD : 0);
     status = worker_open(options, worker_count(options), wants, &plan->accelerator, &worker);
     if (plan->settings.tolerate > 0 && worker.job != NULL)
         return worker_close(&worker, train_tolerantly(plan, wants, &worker, status));

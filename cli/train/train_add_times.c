@@ -67,7 +67,7 @@ static enum status check_repeatable(const struct finished_run *run)
                     "--add-times: the partners of this run depend on time: train again with this --platform");
     if (json_is_integer(json_object_get(run->summary, "workers_changed_at")))
         return fail(STATUS_REFUSED, "--add-times: the workers changed during the run: use an undisturbed run");
-    if (run->spec.kind == SPEC_EXTERNAL)
+    if (spec_library(&run->spec) != NULL)
         return fail(STATUS_REFUSED, "--add-times: MPI and NCCL cannot be simulated: train with another --method");
     if (spec_files_hash(&run->spec, &hash) && (files == NULL || strtoull(files, NULL, 16) != hash))
         return fail(STATUS_REFUSED, "--add-times: the files of the run's --method have changed: restore them");

@@ -5,6 +5,7 @@
 #include <math.h>
 #include <string.h>
 
+#include "algos/plan/spec_shape.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "cli/common/program.h"
@@ -138,7 +139,7 @@ static enum status open_times(struct simulated_run *run)
 {
     struct train_settings *settings = &run->settings;
     const int workers = worker_count(settings->options);
-    if (settings->spec.kind == SPEC_EXTERNAL)
+    if (spec_library(&settings->spec) != NULL)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --method");
     TRY(worker_connections(settings->options, &run->times.connections));
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));

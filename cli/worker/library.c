@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "algos/plan/spec_shape.h"
 #include "cli/common/program.h"
 #include "cli/worker/nccl_log.h"
 #include "cli/worker/nccl_network.h"
@@ -14,28 +15,41 @@ bool library_is_mpi(const struct external *external)
     return strcmp(external->stem, "mpi") == 0;
 }
 
-static enum status no_mpi(const struct external *external)
+static enum status no_mpi(const struct external *external, const char *method)
 {
     return fail(STATUS_REFUSED,
                 "the external collective %s needs an MPI launcher: use mpiexec -n 2 chorale ... --method=%s",
-                external->name, external->name);
+                external->name, method);
 }
 
-enum status library_possible(const struct spec *spec, const char *device)
+/* `spec` is the library, and `method` is the whole value of --method. */
+static enum status check_library(const struct spec *spec, const char *method, bool is_inner, const char *device)
 {
     const struct external *external = spec->external;
     if (!library_is_mpi(external) && option_given(&spec->options, "algo"))
-        return fail(STATUS_REFUSED, "nccl:algo= is for simulations: use --method=nccl, and set NCCL_ALGO=%s",
-                    option_text(&spec->options, "algo"));
+        return fail(STATUS_REFUSED, "nccl:algo= is for simulations: use %s=nccl, and set NCCL_ALGO=%s",
+                    is_inner ? "inner" : "--method", option_text(&spec->options, "algo"));
     if (library_is_mpi(external) && device != NULL)
         return fail(STATUS_REFUSED,
                     "chorale uses %s only with host memory, because not every MPI supports GPUs: leave out --device=%s",
                     external->name, device);
     if (library_is_mpi(external) && external_manager() == NULL)
-        return no_mpi(external);
+        return no_mpi(external, method);
     if (!library_is_mpi(external) && device == NULL)
         return fail(STATUS_REFUSED, "the external collective %s needs GPU memory: use --device=cuda", external->name);
     return STATUS_OK;
+}
+
+enum status library_possible(const struct spec *spec, const char *device)
+{
+    struct spec library;
+    struct text method = {0};
+    TRY(spec_main_exchange(spec, &library));
+    spec_canonical(spec, &method);
+    const enum status status = check_library(&library, text_string(&method), spec->kind == SPEC_METHOD, device);
+    text_release(&method);
+    spec_release(&library);
+    return status;
 }
 
 /* The end of the process also ends NCCL's kernel. */
@@ -82,7 +96,7 @@ enum status library_open(const struct external *external, const struct worker *w
     if (!library_is_mpi(external))
         return join_nccl(external, worker, library);
     library->external = worker->library;
-    return library->external != NULL ? STATUS_OK : no_mpi(external);
+    return library->external != NULL ? STATUS_OK : no_mpi(external, external->name);
 }
 
 enum status library_find(const struct external *external, struct worker *worker, struct library *library)

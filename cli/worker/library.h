@@ -14,7 +14,8 @@ struct library {
     char fallback[FALLBACK_BYTES];     /* why NCCL's network is slower than it could be, or ""; rank 0 has printed it */
 };
 
-/* Return STATUS_REFUSED if the library does not support `device` (NULL = host memory). Works before workers start. */
+/* Return STATUS_REFUSED if the spec's library (spec_library()) does not support `device` (NULL = host memory). Works
+ * before workers start. */
 enum status library_possible(const struct spec *spec, const char *device) MUST_CHECK;
 /* True for MPI, false for NCCL. To use MPI, workers must run under mpiexec and set the WORKER_EXTERNAL flag. */
 bool library_is_mpi(const struct external *external);

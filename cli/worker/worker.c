@@ -325,7 +325,7 @@ static enum status join(const struct job_options *options, unsigned wants, struc
     if (manager == NULL)
         return job_join(options, &worker->job);
     fabric_set_environment(); /* set libfabric's variables now, because MPI_Init may initialize libfabric */
-    TRY(external_open(manager, &worker->library));
+    TRY(external_open(manager, (wants & WORKER_MPI_THREAD) != 0, &worker->library));
     return external_job(worker->library, options, &worker->job);
 }
 

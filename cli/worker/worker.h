@@ -59,9 +59,10 @@ int worker_launch_catching(const struct option_values *options, int workers, boo
 int worker_launch_request(const struct option_values *options, struct launch_request request);
 
 enum {
-    WORKER_PROGRESS = 1, /* start a progress thread if the compute threads leave a core free */
-    WORKER_COMPUTES = 4, /* each worker needs cores for its --threads compute threads */
-    WORKER_EXTERNAL = 2  /* under mpiexec, join through MPI so that MPI_Allreduce is available */
+    WORKER_PROGRESS = 1,   /* start a progress thread if the compute threads leave a core free */
+    WORKER_COMPUTES = 4,   /* each worker needs cores for its --threads compute threads */
+    WORKER_MPI_THREAD = 8, /* with WORKER_EXTERNAL: a second thread will call MPI_Allreduce */
+    WORKER_EXTERNAL = 2    /* under mpiexec, join through MPI so that MPI_Allreduce is available */
 };
 
 /* Join the job, bind to CPUs, and open the device, transport and comm. Call worker_close() even after a failure.

@@ -20,8 +20,9 @@ struct external_library {
     const struct external_module *module;
     char name[48];              /* "external openmpi", for messages */
     struct job_manager manager; /* set by external_open() */
+    bool threads;               /* set by external_open() */
     struct device *device;      /* set by external_join() */
-    struct job *job;            /* set by external_join() */
+    struct job *job;            /* set by external_job() or external_join() */
     char network[128];          /* "" = unknown */
 
     /* NCCL's calls have no timeout, so a joined library has a watchdog thread. */
@@ -87,11 +88,12 @@ static enum status named(const struct external_library *library, enum status sta
     return status < 0 ? fail_context(status, "%s", library->name) : status;
 }
 
-enum status external_open(const char *stem, struct external_library **out)
+enum status external_open(const char *stem, bool threads, struct external_library **out)
 {
     struct external_library *library = NULL;
     TRY(create(stem, false, &library));
-    if (library->module->open(&library->manager) < 0 || check_not_alone(&library->manager) < 0) {
+    library->threads = threads;
+    if (library->module->open(threads, &library->manager) < 0 || check_not_alone(&library->manager) < 0) {
         free(library);
         return fail_context(STATUS_UNAVAILABLE, "external %s", stem);
     }
@@ -101,7 +103,9 @@ enum status external_open(const char *stem, struct external_library **out)
 
 enum status external_job(struct external_library *library, const struct job_options *options, struct job **job)
 {
-    return job_adopt(&library->manager, options, job);
+    TRY(job_adopt(&library->manager, options, job));
+    library->job = *job;
+    return STATUS_OK;
 }
 
 /* Hand the first failure of a joined library to its callback, which does not return. */
@@ -241,6 +245,16 @@ enum status external_wait(struct external_library *library, struct device_event 
 {
     watch_begin(library, "allreduce");
     return give_up(library, watch_end(library, poll_events(library, event, other)));
+}
+
+bool external_allows_thread(const struct external_library *library)
+{
+    return library->threads;
+}
+
+double external_deadline(const struct external_library *library)
+{
+    return job_deadline(library->job);
 }
 
 void external_describe(const struct external_library *library, struct text *text)

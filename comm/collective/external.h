@@ -4,7 +4,7 @@
  * module (openmpi, mpich) provides the job: rank, size and all-gather come from MPI. The NCCL module joins an existing
  * job. chorale does not see these libraries' messages, so it cannot verify them or count their bytes.
  *
- * Not thread-safe.
+ * Not thread-safe, except as external_open() says.
  */
 #ifndef CHORALE_COMM_EXTERNAL_H
 #define CHORALE_COMM_EXTERNAL_H
@@ -19,7 +19,7 @@
 
 /* ---- module interface ---- */
 
-#define EXTERNAL_VERSION 5u
+#define EXTERNAL_VERSION 6u
 #define EXTERNAL_SYMBOL "chorale_external"
 
 /* An MPI module must set `open` and `abort`; an NCCL module must set `join` instead. All workers must call `open`,
@@ -27,7 +27,7 @@
 struct external_module {
     unsigned version;                                            /* EXTERNAL_VERSION */
     void (*share)(status_buffer_fn *buffer);                     /* the module's status_share() */
-    enum status (*open)(struct job_manager *job);                /* initialises MPI and fills `job` */
+    enum status (*open)(bool threads, struct job_manager *job);  /* initialises MPI and fills `job` */
     enum status (*join)(const struct job_manager *job, int gpu); /* `job` is valid during the call only */
     /* Enqueues the allreduce on the CUDA stream `queue`. With a NULL queue, it reduces host buffers and blocks. */
     enum status (*allreduce)(const void *input, void *output, size_t count, enum dtype dtype, enum reduce_op op,
@@ -46,8 +46,9 @@ struct external_library;
 const char *external_manager(void);
 
 /* Load an MPI module and initialise MPI; collective. Returns STATUS_UNAVAILABLE if the module is missing, has the wrong
- * version or fails to initialise. Close with external_close(). */
-enum status external_open(const char *stem, struct external_library **library) MUST_CHECK;
+ * version or fails to initialise. Close with external_close(). With `threads`, a second thread may make the calls of
+ * external_allreduce() while the first one uses the job. Some MPIs are slower in that mode. */
+enum status external_open(const char *stem, bool threads, struct external_library **library) MUST_CHECK;
 /* Create a job on top of an MPI library. Call job_destroy() before closing the library. */
 enum status external_job(struct external_library *library, const struct job_options *options,
                          struct job **job) MUST_CHECK;
@@ -70,6 +71,8 @@ enum status external_query(struct external_library *library, struct device_event
 /* Wait until one of the events is complete; `other` may be NULL. A dead peer, an error or the deadline calls `stuck`. */
 enum status external_wait(struct external_library *library, struct device_event *event,
                           struct device_event *other) MUST_CHECK;
+bool external_allows_thread(const struct external_library *library); /* `threads` of external_open() */
+double external_deadline(const struct external_library *library);    /* that of its job, in seconds */
 void external_describe(const struct external_library *library, struct text *text);
 /* The library's own name of its network between nodes, such as "IB". The caller of external_join() finds that out.
  * external_network() accepts NULL, and returns NULL if no name was set. */

@@ -115,6 +115,25 @@ static enum status open_routes(struct exchanges *exchanges)
     return STATUS_OK;
 }
 
+/* A library computes only plain means, and a run cannot divide its exchanges between a library and chorale. */
+static enum status open_library(struct exchanges *exchanges)
+{
+    const struct exchange_request *request = &exchanges->request;
+    const struct external *library = request->plan->carrier[0].allreduce.external;
+    struct plan_routes routes;
+    TRY(plan_routes_list(request->plan, &exchanges->memory, &routes));
+    for (const struct plan_route *route = routes.route; route < routes.route + routes.count; route++)
+        if (route->act.sent != NO_VECTOR || route->carrier->allreduce.external != library)
+            return fail(STATUS_REFUSED, "%s: the method needs more than the plain allreduce of %s: use %s=all-pairs",
+                        exchanges->name.data, library->name, request->plan->carrier[0].key);
+    if (request->device != NULL)
+        return request->device->ops->queue_create(request->device, &exchanges->library_queue);
+    if (!external_allows_thread(request->library))
+        return STATUS_OK;
+    const size_t flights = (size_t)request->plan->facts.exchanges * request->buckets;
+    return library_thread_create(request->library, flights, &exchanges->library_thread);
+}
+
 static enum status check_wire(const struct exchanges *exchanges)
 {
     const struct wire_format *wire = exchanges->request.wire;
@@ -156,11 +175,11 @@ static enum status prepare(struct exchanges *exchanges)
     const struct exchange_request *request = &exchanges->request;
     spec_canonical(request->spec, &exchanges->name);
     TRY(text_check(&exchanges->name));
+    if (request->library != NULL)
+        TRY(open_library(exchanges));
     TRY(check_wire(exchanges));
     if (request->device != NULL)
         TRY(request->device->ops->event_create(request->device, &exchanges->idle.event));
-    if (request->device != NULL && request->library != NULL)
-        TRY(request->device->ops->queue_create(request->device, &exchanges->library_queue));
     TRY(NEW_IN(&exchanges->memory, exchanges->member, (size_t)comm_size(request->comm)));
     TRY(NEW_IN(&exchanges->memory, exchanges->queue, (size_t)request->plan->facts.exchanges));
     for (int k = 0; k < request->plan->facts.exchanges; k++)
@@ -202,6 +221,7 @@ void exchanges_destroy(struct exchanges *exchanges)
     if (exchanges == NULL)
         return;
     struct device *device = exchanges->request.device;
+    library_thread_destroy(exchanges->library_thread);
     exchange_calls_clear(&exchanges->calls);
     for (size_t k = 0; k < exchanges->sums_made; k++)
         exchange_call_release(&exchanges->sums[k]);
@@ -213,6 +233,16 @@ void exchanges_destroy(struct exchanges *exchanges)
     region_release(&exchanges->memory);
     text_release(&exchanges->name);
     free(exchanges);
+}
+
+bool exchanges_leave_sums(const struct spec *spec, const struct external_library *library)
+{
+    return spec->kind == SPEC_EXTERNAL && external_prefers_sums(library);
+}
+
+bool exchanges_share_team(const struct exchanges *exchanges)
+{
+    return exchanges->request.library != NULL;
 }
 
 const struct bucket *exchanges_buckets(const struct exchanges *exchanges, size_t *count)
@@ -352,6 +382,11 @@ static enum status call_library(struct exchanges *exchanges, struct flight *flig
     const struct device *device = exchanges->request.device;
     struct device_queue *queue = exchanges->library_queue;
     const enum reduce_op op = external_prefers_sums(exchanges->request.library) ? REDUCE_SUM : REDUCE_AVG;
+    if (exchanges->library_thread != NULL) {
+        flight->ticket = library_thread_start(exchanges->library_thread, (struct library_mean){from, to, count});
+        flight->in_library = true;
+        return STATUS_OK;
+    }
     if (device != NULL)
         TRY(device->ops->order(queue, flight->ready.event));
     TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, op, queue));
@@ -360,6 +395,8 @@ static enum status call_library(struct exchanges *exchanges, struct flight *flig
         return STATUS_OK;
     }
     flight->in_library = true;
+    if (!exchanges_leave_sums(exchanges->request.spec, exchanges->request.library))
+        TRY(device->ops->scale(queue, DTYPE_F32, to, to, 1.0 / comm_size(exchanges->request.comm), count));
     return device->ops->record(queue, flight->done.event);
 }
 
@@ -441,6 +478,8 @@ static enum status test_flight(const struct exchanges *exchanges, struct flight 
 {
     if (!flight->in_library)
         return flight->call != NULL ? collective_test(flight->call->collective) : STATUS_OK;
+    if (exchanges->library_thread != NULL)
+        return library_thread_test(exchanges->library_thread, flight->ticket, &flight->done.seen_ns);
     if (flight->ready.seen_ns > 0)
         TRY(poll_event(exchanges, &flight->done));
     return flight->done.seen_ns > 0 ? STATUS_OK : STATUS_AGAIN;
@@ -452,6 +491,10 @@ static enum status find_finished(const struct exchanges *exchanges, struct fligh
     enum status status = STATUS_AGAIN;
     if (exchanges->request.device != NULL)
         TRY(poll_device(exchanges));
+    if (exchanges_share_team(exchanges)) { /* The library finishes the buckets of all queues in order. */
+        *found = oldest_flight(exchanges);
+        return test_flight(exchanges, *found);
+    }
     for (size_t q = 0; status == STATUS_AGAIN && q < exchanges->queues; q++) {
         *found = flight_at(exchanges, q, 0);
         if (*found != NULL)
@@ -534,7 +577,9 @@ enum status exchanges_wait(struct exchanges *exchanges)
     struct flight *oldest = oldest_flight(exchanges);
     if (oldest == NULL)
         return fail(STATUS_INTERNAL, "no exchange is in flight");
-    if (exchanges->request.device == NULL)
+    if (exchanges->library_thread != NULL)
+        TRY(library_thread_wait(exchanges->library_thread, oldest->ticket));
+    else if (exchanges->request.device == NULL)
         TRY(wait_calls(exchanges));
     else
         TRY(oldest->in_library ? wait_library(exchanges, oldest) : wait_on_device(exchanges));
@@ -574,12 +619,14 @@ void exchanges_note_gpu_work(struct exchanges *exchanges)
 
 enum status exchanges_count_running(struct exchanges *exchanges, uint64_t now_ns)
 {
-    const struct flight *flight;
+    struct flight *flight;
     for (size_t q = 0; q < exchanges->queues; q++) {
-        for (size_t k = 0; (flight = flight_at(exchanges, q, k)) != NULL && flight->call != NULL; k++) {
+        for (size_t k = 0; (flight = flight_at(exchanges, q, k)) != NULL && is_asynchronous(flight); k++) {
             struct collective_traffic traffic = {.finished_ns = now_ns};
-            const enum status status = collective_test(flight->call->collective);
-            if (status == STATUS_OK)
+            const enum status status = test_flight(exchanges, flight);
+            if (status == STATUS_OK && flight->in_library)
+                traffic.finished_ns = flight->done.seen_ns;
+            else if (status == STATUS_OK)
                 collective_traffic(flight->call->collective, &traffic);
             else if (status != STATUS_AGAIN)
                 return status;

@@ -3,8 +3,8 @@
  * The exchanged vector is cut into buckets, and each bucket's collectives are created once and reused. The bytes
  * sent are checked against the schedule.
  *
- * MPI computes the mean in a blocking call. NCCL has a queue of its own on the GPU, so it overlaps the backward pass as
- * chorale's collectives do. It computes the sum (external_prefers_sums()), which the caller's update must divide.
+ * NCCL has a queue of its own on the GPU, and MPI has a thread, so both overlap the computation as
+ * chorale's collectives do. An MPI that was opened without threads blocks the caller instead.
  * The bytes that these libraries send are not counted, and they do not support --wire. */
 #ifndef CHORALE_COMM_EXCHANGE_H
 #define CHORALE_COMM_EXCHANGE_H
@@ -29,7 +29,7 @@ struct exchange_request {
     size_t buckets, parameters;
     const struct wire_format *wire;   /* NULL sends f32 */
     struct device *device;            /* NULL if the vectors are in host memory */
-    struct external_library *library; /* NULL unless --allreduce names MPI or NCCL */
+    struct external_library *library; /* NULL unless the main exchange is by MPI or NCCL */
     bool sums;                        /* enables exchanges_add() */
     struct timeline *timeline;        /* may be NULL */
     bool emulated;                    /* true if the backend only sleeps to mimic a GPU (--device=replay) */
@@ -49,6 +49,12 @@ void exchanges_destroy(struct exchanges *exchanges); /* accepts NULL */
 
 /* Append to `text` the algorithms that a selector such as --allreduce=auto chose for the first step's buckets. */
 void exchanges_describe(const struct exchanges *exchanges, struct text *text);
+
+/* True for the plain spec `nccl`. Its exchanges give sums, which the caller's update must divide. All other allreduces
+ * give means. `library` may be NULL. */
+bool exchanges_leave_sums(const struct spec *spec, const struct external_library *library);
+/* True if all workers must start all exchanges in one order; see agenda_request.one_team. */
+bool exchanges_share_team(const struct exchanges *exchanges);
 
 const struct bucket *exchanges_buckets(const struct exchanges *exchanges, size_t *count);
 

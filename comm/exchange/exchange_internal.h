@@ -4,6 +4,7 @@
 
 #include "comm/exchange/exchange.h"
 #include "comm/exchange/exchange_calls.h"
+#include "comm/exchange/library_thread.h"
 
 /* An event in one of the GPU's queues, timed by polling it from the host. */
 struct timed_event {
@@ -17,7 +18,8 @@ struct flight {
     struct exchange_call *call; /* NULL with an external library, and if the exchange is skipped */
     uint64_t started_ns;
     struct timed_event ready; /* completes when the GPU has computed the bucket */
-    bool in_library;          /* the exchange is in `library_queue` */
+    bool in_library;          /* the exchange is in `library_queue` or `library_thread` */
+    uint64_t ticket;          /* of that thread */
     struct timed_event done;  /* completes when the library has reduced the bucket; no event without that queue */
 };
 
@@ -46,7 +48,8 @@ struct exchanges {
     int *member; /* scratch space for the ranks of a group */
     bool lost;   /* a blocking call failed; the transport might still write to the buffer */
 
-    struct device_queue *library_queue; /* NULL unless an external library works on the GPU */
+    struct device_queue *library_queue;    /* NULL unless an external library works on the GPU */
+    struct library_thread *library_thread; /* NULL unless MPI overlaps the computation */
 
     bool in_pass;
     bool stalled;            /* the running pass waits for a bucket */

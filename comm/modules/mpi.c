@@ -48,10 +48,14 @@ static enum status broadcast(void *context, void *data, size_t bytes)
     return check(MPI_Bcast(data, (int)bytes, MPI_BYTE, 0, bootstrap), "MPI_Bcast");
 }
 
-static enum status mpi_open(struct job_manager *job)
+static enum status mpi_open(bool threads, struct job_manager *job)
 {
     int provided = 0;
-    TRY(check(MPI_Init_thread(NULL, NULL, MPI_THREAD_FUNNELED, &provided), "MPI_Init_thread"));
+    TRY(check(MPI_Init_thread(NULL, NULL, threads ? MPI_THREAD_MULTIPLE : MPI_THREAD_FUNNELED, &provided),
+              "MPI_Init_thread"));
+    if (threads && provided < MPI_THREAD_MULTIPLE)
+        return fail(STATUS_UNAVAILABLE,
+                    "overlap needs MPI_THREAD_MULTIPLE, which this MPI lacks: load an MPI that has it");
     TRY(duplicate(&all_workers));
     TRY(duplicate(&bootstrap));
     TRY(check(MPI_Comm_size(all_workers, &workers), "MPI_Comm_size"));

@@ -7,6 +7,7 @@
 
 #include "algos/method.h"
 #include "algos/plan/bucket.h"
+#include "algos/plan/spec_shape.h"
 #include "algos/plan/traffic.h"
 #include "base/file.h"
 #include "base/hash.h"
@@ -416,14 +417,9 @@ static enum status resolve_schedule(const struct option_values *options, struct 
 static enum status resolve_exchange(const struct option_values *options, struct train_settings *settings)
 {
     const struct spec *spec = &settings->spec;
-    const bool blocks = spec->kind == SPEC_EXTERNAL && !settings->on_device; /* NCCL has a queue of its own. */
-    if (settings->overlap != OVERLAP_NONE && blocks)
-        return fail(STATUS_REFUSED,
-                    "%s: an external library blocks the computation, so it cannot overlap backward; use "
-                    "--overlap=none",
-                    spec->external->name);
+    const bool is_plain_mpi = spec->kind == SPEC_EXTERNAL && !settings->on_device;
     if (!option_given(options, "overlap"))
-        settings->overlap = blocks ? OVERLAP_NONE : OVERLAP_BUCKET;
+        settings->overlap = is_plain_mpi ? OVERLAP_NONE : OVERLAP_BUCKET;
     if (!option_given(options, "tiny-buckets"))
         settings->joins_tiny = settings->times_gpu;
     const size_t usual = bucket_default(settings->overlap, settings->times_gpu);
@@ -554,7 +550,7 @@ static enum status check_tolerate(const struct train_settings *settings)
 {
     if (settings->max_restarts > 0 && settings->tolerate == 0)
         return fail(STATUS_USAGE, "--max-restarts requires --tolerate");
-    if (settings->tolerate > 0 && settings->spec.kind == SPEC_EXTERNAL)
+    if (settings->tolerate > 0 && spec_library(&settings->spec) != NULL)
         return fail(STATUS_REFUSED, "--tolerate: MPI and NCCL cannot drop a worker: use another --method");
     return STATUS_OK;
 }

@@ -445,7 +445,6 @@ MPI_CASES = [
     (f"{MPI} {BENCH} --method=mpi | --dtype=f16", r"use (--dtype=f32), f64"),
     (f"{MPI} {BENCH} --method=mpi | --inject=delay=1us", r"omit (--inject)", REMOVE),
     (f"{MPI} {TRAIN} --method=mpi | --wire=f16", r"remove (--wire=)", REMOVE),
-    (f"{MPI} {TRAIN} --method=mpi | --overlap=bucket", r"use (--overlap=none)"),
     (
         f"{MPI} {TRAIN} --checkpoint=1 | --tolerate=1",
         r"use (-n),",

@@ -436,6 +436,7 @@ static enum status set_up(struct acts *acts)
                                           .bucket = acts->bucket,
                                           .buckets = acts->buckets,
                                           .whole_updates = acts->whole_updates,
+                                          .one_team = exchanges_share_team(request->exchanges),
                                           .pass_first = request->optimizer == NULL && request->overlap != OVERLAP_NONE,
                                           .overlaps_forward = acts->overlaps_forward};
     return agenda_create(&agenda, &acts->agenda);
