@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "algos/prediction.h"
+
 static struct act act_on(enum act_kind kind, int vector, int source)
 {
     return (struct act){.kind = kind, .vector = vector, .terms = 1, .term = {{1, source}}, .sent = NO_VECTOR};
@@ -20,12 +22,28 @@ static void append(struct script *script, struct act act)
 
 void emit_pass(struct script *script)
 {
-    append(script, act_on(ACT_PASS, GRADIENT, PARAMETERS));
+    emit_pass_at(script, PARAMETERS);
+}
+
+void emit_pass_at(struct script *script, int vector)
+{
+    append(script, act_on(ACT_PASS, GRADIENT, vector));
 }
 
 void emit_update(struct script *script, int vector, int gradient)
 {
     append(script, act_on(ACT_UPDATE, vector, gradient));
+}
+
+/* A weighted sum could not replace the optimizer, whose weight decay differs between tensors. */
+void emit_prediction(struct script *script, int to, int gradient, int spare)
+{
+    struct act update = act_on(ACT_UPDATE, to, gradient);
+    update.predicts = true;
+    emit_copy(script, to, PARAMETERS);
+    emit_copy(script, spare, MOMENTUM);
+    append(script, update);
+    emit_copy(script, MOMENTUM, spare);
 }
 
 void emit_copy(struct script *script, int to, int from)

@@ -47,7 +47,7 @@ struct term {
 };
 
 enum act_kind {
-    ACT_PASS,    /* forward and backward: GRADIENT = the gradient of this step's batch at PARAMETERS */
+    ACT_PASS,    /* forward and backward: GRADIENT = the gradient of this step's batch at term[0] */
     ACT_UPDATE,  /* one optimizer step on `vector`, with the gradient term[0] and this step's learning rate */
     ACT_COMBINE, /* vector = the sum of the terms, which may include `vector` */
     ACT_EXCHANGE /* vector = its mean over all workers, or its weighted sum over the neighbours in a graph */
@@ -69,6 +69,7 @@ struct act {
     uint64_t turn;                /* EXCHANGE: selects the matrix W(turn) of a time-varying graph */
     int sent;                     /* EXCHANGE: see emit_compressed_exchange(); otherwise NO_VECTOR */
     enum centring centring;       /* COMBINE: methods leave it at CENTRING_NONE */
+    bool predicts;                /* UPDATE: see prediction.h */
 };
 
 /* A script collects the acts of one step. The emit functions return nothing; the script records an overflow. */

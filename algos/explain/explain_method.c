@@ -219,7 +219,8 @@ static void add_memory(const struct method_plan *plan, struct text *text)
         if (v != SQUARES || plan->facts.uses_squares)
             text_addf(&line, "%s %s", v == 0 ? ":" : ",", plan_vector_name(plan, v));
     text_add(&line, agenda_arenas(plan) > plan->vectors ? ", a receive buffer" : "");
-    text_add(&line, plan->facts.uses_squares || plan->method->needs_sgd ? "" : "; AdamW adds one");
+    const bool refuses_adamw = plan->method->needs_sgd || plan->facts.predicts;
+    text_add(&line, plan->facts.uses_squares || refuses_adamw ? "" : "; AdamW adds one");
     add_wrapped("memory", &line, text);
 }
 

@@ -69,23 +69,30 @@ static void begin_cure(struct text *cures)
     text_add(cures, cures->length > 0 ? ", or " : "");
 }
 
-/* A method may refuse the ring, which is then no cure. */
-static enum status try_ring(const struct method_plan *plan, struct sgd_setting sgd, struct text *cures)
+/* A method may refuse the value, which is then no cure. */
+static enum status try_option(const struct method_plan *plan, const char *key, const char *value,
+                              struct sgd_setting sgd, struct text *cures)
 {
-    const struct carrier *carrier = plan_carrier(plan, "graph");
     struct method_plan *other = NULL;
     struct spec spec;
     bool stable = false;
-    if (carrier == NULL || carrier->mixing == NULL)
-        return STATUS_OK;
     TRY(spec_copy(&plan->spec, &spec));
-    enum status status = option_set(&spec.options, "graph", "ring");
+    enum status status = option_set(&spec.options, key, value);
     if (status >= 0 && plan_create(&spec, &plan->layout, plan->seed, &other) >= 0)
         status = test(other, sgd, &stable);
-    text_add(cures, stable ? "graph=ring" : "");
+    if (stable)
+        text_addf(cures, "%s=%s", key, value);
     plan_destroy(other);
     spec_release(&spec);
     return status;
+}
+
+static enum status try_method_options(const struct method_plan *plan, struct sgd_setting sgd, struct text *cures)
+{
+    const struct carrier *graph = plan_carrier(plan, "graph");
+    if (plan->method == method_find("double-buffered"))
+        return try_option(plan, "predict", "local", sgd, cures);
+    return graph != NULL && graph->mixing != NULL ? try_option(plan, "graph", "ring", sgd, cures) : STATUS_OK;
 }
 
 /* The two other cures must be stable at twice their rate, because a setting at the very edge still trains badly. */
@@ -184,7 +191,7 @@ enum status stability_warning(const struct method_plan *plan, struct sgd_setting
         TRY(test(plan, sgd, &stable));
     if (stable)
         return STATUS_OK;
-    TRY_TO(done, try_ring(plan, sgd, &cures));
+    TRY_TO(done, try_method_options(plan, sgd, &cures));
     TRY_TO(done, try_momentum(plan, sgd, &cures));
     TRY_TO(done, try_rate(plan, sgd, &cures));
     TRY_TO(done, text_check(&cures));

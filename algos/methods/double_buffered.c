@@ -5,16 +5,33 @@
  *   step k+1:  forward backward ......................... | update with mean g(k)
  *
  * Step 0 makes no update. The last gradient is applied when training ends.
- * Cost: one allreduce per step.
- * Pitfall: stale gradients lower the largest stable learning rate, especially with momentum.
+ *
+ * With predict=local, worker i computes its next gradient at y_i instead of w. It gets y_i from the updated w by one
+ * more optimizer step, in which its own gradient stands for the mean that is still in flight. For SGD with this step's
+ * rate, the momentum buffer u and the weight decay d:
+ *
+ *   y_i = w - lr (m u + g_i + d w)
+ *
+ * w and u stay equal on all workers.
+ * Cost: one allreduce per step. The prediction adds a vector, an update, and copies of w and u.
+ * Pitfall: without prediction, stale gradients lower the largest stable learning rate, especially with momentum.
  * Source: ChainerMN 1.2 (chainermn pull request 134). The paper, T. Akiba et al., arXiv:1710.11351, is older.
+ * The prediction: Y. Chen et al., "SAPipe", NeurIPS 2022.
  */
-#include "algos/method.h"
+#include "algos/methods/common.h"
+#include "algos/prediction.h"
 
-enum { MEAN = OWN };
+enum { MEAN = OWN, PREDICTED };
 
 static const struct option double_buffered_options[] = {
     {.key = "inner", .type = OPTION_SPEC, .default_text = "ring", .help = "allreduce algorithm for the gradients"},
+    {.key = "predict",
+     .type = OPTION_CHOICE,
+     .default_text = "none",
+     .choices = "none|local",
+     .help =
+         "where a worker computes its gradient: none = at the weights that lack the mean in flight, as in ChainerMN; "
+         "local = at the next weights, which it predicts from its own last gradient, as in SAPipe"},
     {.key = NULL},
 };
 
@@ -26,8 +43,11 @@ static void apply_previous_mean(const struct moment *now, struct script *script)
 
 static void double_buffered_step(const struct moment *now, struct script *script)
 {
-    emit_pass(script);
+    const bool predicts = is_chosen(now->options, "predict", "local");
+    emit_pass_at(script, predicts ? PREDICTED : PARAMETERS);
     apply_previous_mean(now, script);
+    if (predicts)
+        emit_prediction(script, PREDICTED, GRADIENT, MEAN);
     emit_exchange(script, GRADIENT, "inner", now->step);
     emit_copy(script, MEAN, GRADIENT);
 }
@@ -45,7 +65,7 @@ const struct method method_double_buffered = {
     .summary = "overlaps the allreduce with the next step; gradients are stale by 1",
     .source = "ChainerMN 1.2",
     .options = double_buffered_options,
-    .own = {{.name = "mean"}},
+    .own = {{.name = "mean"}, {.name = "predicted", .from_parameters = true}},
     .step = double_buffered_step,
     .setup = double_buffered_setup,
     .finish = apply_previous_mean,

@@ -197,7 +197,7 @@ bool acts_equal(const struct act *a, const struct act *b)
         return a == b;
     bool equal = a->kind == b->kind && a->vector == b->vector && a->terms == b->terms && a->fragment == b->fragment &&
                  a->fragments == b->fragments && a->debiases == b->debiases && a->latest == b->latest &&
-                 a->turn == b->turn && a->sent == b->sent && a->centring == b->centring;
+                 a->turn == b->turn && a->sent == b->sent && a->centring == b->centring && a->predicts == b->predicts;
     for (int k = 0; equal && k < a->terms; k++)
         equal = a->term[k].factor == b->term[k].factor && a->term[k].vector == b->term[k].vector;
     return equal && (a->kind != ACT_EXCHANGE || strcmp(a->by, b->by) == 0);

@@ -35,6 +35,8 @@ struct method_facts {
     bool weighted;      /* the method uses push-sum weights */
     bool uses_latest;   /* some act comes from emit_latest() */
     bool uses_squares;  /* some act names the vector SQUARES */
+    bool predicts;      /* some act comes from emit_prediction() */
+    int pass_vector;    /* the vector at which the passes compute their gradients; usually PARAMETERS */
     int last_vector;    /* the highest vector that an act names */
     uint32_t fragments; /* 1 if all acts cover the whole model */
     int exchanges;      /* the largest number of exchanges in one step */

@@ -163,7 +163,9 @@ static void follow_equality(const struct method_plan *plan, struct sketch *sketc
         result &= same[act->term[k].vector];
     if (act->kind == ACT_UPDATE) {
         result &= same[act->vector] & same[MOMENTUM] & same[SQUARES];
-        same[MOMENTUM] = same[SQUARES] = result;
+        same[MOMENTUM] = result;
+        if (!act->predicts) /* An optimizer that may predict has no squares. */
+            same[SQUARES] = result;
     }
     if (act->kind == ACT_EXCHANGE)
         result = plan_carrier(plan, act->by)->averages ? UINT64_MAX : 0;
@@ -206,6 +208,17 @@ static void note_vector(struct method_facts *facts, int vector)
         facts->last_vector = vector;
 }
 
+static enum status note_pass(struct method_plan *plan, int vector, uint64_t step)
+{
+    if (step == 0)
+        plan->facts.pass_vector = vector;
+    if (vector != plan->facts.pass_vector || !plan_starts_as_parameters(plan, vector))
+        return fail(STATUS_INTERNAL, "emit_pass_at() needs one vector for all steps, which starts as the parameters");
+    if (vector != PARAMETERS && plan->gathering != NULL)
+        return fail(STATUS_INTERNAL, "emit_pass_at() cannot be combined with a partner selection rule");
+    return STATUS_OK;
+}
+
 static enum status note_facts(struct method_plan *plan, const struct sketch *sketch, const struct act *act,
                               uint64_t step)
 {
@@ -215,6 +228,9 @@ static enum status note_facts(struct method_plan *plan, const struct sketch *ske
                     facts->fragments, act->fragments);
     if (act->fragments > 1)
         facts->fragments = act->fragments;
+    if (act->kind == ACT_PASS)
+        TRY(note_pass(plan, act->term[0].vector, step));
+    facts->predicts |= act->predicts;
     facts->weighted |= act->debiases;
     for (int k = 0; k < act->terms; k++)
         note_vector(facts, act->term[k].vector);

@@ -95,7 +95,8 @@ static void pass(struct toy_run *run, int rank)
 {
     double *gradient = toy_vector(run, rank, GRADIENT);
     for (size_t e = 0; e < run->elements; e++)
-        gradient[e] = run->settings.gradient(rank, run->steps, e, toy_vector(run, rank, PARAMETERS)[e]);
+        gradient[e] =
+            run->settings.gradient(rank, run->steps, e, toy_vector(run, rank, run->plan->facts.pass_vector)[e]);
     gradient[run->elements] = 0;
 }
 

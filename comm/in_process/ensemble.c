@@ -321,8 +321,8 @@ static bool share(const struct worker *a, const struct worker *b, int vector)
 }
 
 /* True if all workers are about to perform the same local act on the same values. The caller's optimizer may have
- * private state, so workers share an update only if they share all updates. Each worker uses its own
- * push-sum weight. */
+ * private state, so workers share an update only if they share all updates. An optimizer that predicts has no such
+ * state. Each worker uses its own push-sum weight. */
 static bool act_alike(const struct ensemble *ensemble)
 {
     const struct worker *first = ensemble->worker;
@@ -330,7 +330,8 @@ static bool act_alike(const struct ensemble *ensemble)
     if (!has_local_act(first))
         return false;
     const bool uses_weight = act->debiases || act->centring != CENTRING_NONE;
-    bool alike = !uses_weight && (act->kind != ACT_UPDATE || ensemble->request.plan->facts.replicated);
+    const struct method_facts *facts = &ensemble->request.plan->facts;
+    bool alike = !uses_weight && (act->kind != ACT_UPDATE || facts->replicated || facts->predicts);
     for (const struct worker *other = first + 1; alike && other < first + ensemble->workers; other++) {
         alike = acts_equal(act, next_act(other)) && share(first, other, act->vector);
         for (int k = 0; k < act->terms; k++)
@@ -551,7 +552,7 @@ static enum status offer_passes(struct ensemble *ensemble)
         if (!is_at(worker, ACT_PASS))
             continue;
         struct turn *turn = add_turn(ensemble, worker, TURN_PASS);
-        turn->parameters = worker->vector[PARAMETERS]->data;
+        turn->parameters = worker->vector[ensemble->request.plan->facts.pass_vector]->data;
         TRY(claim(ensemble, worker, 1, GRADIENT, DISCARD, &turn->gradient));
     }
     return STATUS_OK;

@@ -399,6 +399,9 @@ typedef struct {
     const size_t *fragment_start; /* the first element of each fragment, in ascending order */
     int measured_sums;            /* `chorale calibrate` has measured the platform's cost of sums. Since 0.6.0. */
     uint64_t sites;               /* A hash of which workers share a site. Since 0.6.0. */
+    /* The vector at which a pass computes its gradient. It is CHORALE_PARAMETERS, unless the method predicts the
+     * weights. Load the state of such a method before you receive its CHORALE_PASS turn. Since 0.8.0. */
+    int pass_vector;
 } chorale_method_facts;
 
 /* The kind of work that a chorale_turn asks your training loop to do. */

@@ -345,7 +345,7 @@ static enum status real_next(chorale_method *method)
         method->turn = (chorale_turn){.kind = CHORALE_PASS,
                                       .rank = real->rank,
                                       .step = method->step,
-                                      .parameters = vector_of(real, PARAMETERS),
+                                      .parameters = vector_of(real, method->plan->facts.pass_vector),
                                       .gradient = real->gradient};
         return STATUS_OK;
     }
@@ -386,6 +386,12 @@ static enum status real_assign(chorale_method *method, const float *parameters)
     const float *old = vector_of(real, PARAMETERS);
     for (size_t i = 0; real->mixes_early && i < method->facts.count; i++)
         real->mixed[i] += parameters[i] - old[i];
+    if (method->facts.pass_vector != PARAMETERS) { /* A prediction keeps its distance from the model. */
+        const float *before = vector_of(real, method->facts.pass_vector);
+        float *after = real->arena[agenda_detach(real->agenda, method->facts.pass_vector)];
+        for (size_t i = 0; i < method->facts.count; i++)
+            after[i] = before[i] + (parameters[i] - old[i]);
+    }
     memmove(real->arena[agenda_detach(real->agenda, PARAMETERS)], parameters, method->facts.count * sizeof(float));
     return STATUS_OK;
 }

@@ -204,7 +204,8 @@ static enum status find_facts(chorale_method *method)
     facts->exact = plan->facts.exact && !facts->asynchronous;
     facts->replicated = plan->facts.replicated && !facts->asynchronous;
     facts->uses_squares = plan->facts.uses_squares;
-    facts->needs_sgd = plan->method->needs_sgd;
+    facts->needs_sgd = plan->method->needs_sgd || plan->facts.predicts;
+    facts->pass_vector = plan->facts.pass_vector;
     facts->keeps_vectors = plan_own_vectors(plan) > 0;
     for (size_t r = 0; r < method->routes.count; r++)
         facts->keeps_vectors |= plan_route_has_residuals(&method->routes.route[r], &method->wire);

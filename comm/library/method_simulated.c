@@ -86,7 +86,8 @@ static enum status offer(chorale_method *method, const struct turn *turn)
                                   .squares = turn->squares};
     if (turn->kind == TURN_PASS) { /* The worker may have loaded a state since the group was made. */
         method->turn.step = ensemble_worker(ensemble_of(method), turn->rank)->step;
-        method->turn.parameters = (float *)(uintptr_t)ensemble_vector(ensemble_of(method), turn->rank, PARAMETERS);
+        method->turn.parameters =
+            (float *)(uintptr_t)ensemble_vector(ensemble_of(method), turn->rank, method->plan->facts.pass_vector);
     }
     return STATUS_OK;
 }

@@ -403,6 +403,10 @@ static enum status open_plan(struct trainer *trainer)
     if (trainer->plan->method->needs_sgd && rule != UPDATE_SGD && rule != UPDATE_NESTEROV)
         return fail(STATUS_REFUSED, "--optimizer=%s: %s works on the momentum of SGD: use sgd or nesterov",
                     option_text(settings->options, "optimizer"), trainer->plan->method->name);
+    if (trainer->plan->facts.predicts && optimizer_needs_squares(&settings->optimizer))
+        return fail(STATUS_REFUSED,
+                    "--optimizer=%s: %s cannot predict the weights of this optimizer: use sgd, nesterov or lars",
+                    option_text(settings->options, "optimizer"), trainer->plan->method->name);
     if (settings->bn == BN_SYNC && !trainer->exact)
         return fail(STATUS_REFUSED, "--bn=sync: all workers need identical models, which this --method does not "
                                     "ensure; use --bn=averaged or local");

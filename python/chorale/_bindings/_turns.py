@@ -35,7 +35,7 @@ class Facts(ctypes.Structure):
                 *_named(c_int, "keeps_vectors node_workers"), ("allreduce", c_char_p),
                 *_named(c_uint, "saved_vectors model_vectors scratch_vectors"), *_named(c_int, "shared_vector push_sum"),
                 ("platform_note", c_char_p), ("fragments", c_size_t), ("fragment_start", POINTER(c_size_t)),
-                ("measured_sums", c_int), ("sites", c_uint64)]
+                ("measured_sums", c_int), ("sites", c_uint64), ("pass_vector", c_int)]
 
 
 class Turn(ctypes.Structure):
