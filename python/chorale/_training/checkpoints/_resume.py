@@ -133,7 +133,7 @@ def _has_equal_states(engine: Engine) -> bool:
     in the method's own vectors, and engine.has_residuals tells only of the former.
     """
     may_keep_errors = engine.wire != "f32" and engine.keeps_state
-    return engine.replicated and not may_keep_errors
+    return engine.replicated and not may_keep_errors and not engine.prediction
 
 
 def _is_of_another_shard(training: Training, entry: Entry) -> bool:

@@ -28,6 +28,7 @@ from ... import Error
 from ...results.scored_models import AVERAGE, OWN, SHARED
 from ..context._context import Context
 from ..engines._engines import Engine
+from ..engines._prediction import Prediction
 from ..model._replica import Replica, assign, host_copies
 from ..model._sharded import local
 from ..model._tensors import sample_one
@@ -131,7 +132,12 @@ class Outputs:
 
     def models_can_differ(self) -> bool:
         engine = self._training.engine
-        return engine is not None and not engine.exact
+        return engine is not None and (not engine.exact or engine.prediction is not None)
+
+    @property
+    def _prediction(self) -> Prediction | None:
+        engine = self._training.engine
+        return engine.prediction if engine else None
 
     def _is_under_way(self) -> bool:
         """An asynchronous run is over before a slow worker has ended its loop."""
@@ -241,6 +247,10 @@ class Outputs:
         if positions and may_replace and self._are_whole(state, positions):
             # An evaluated model holds the replacement already, or else what the script has loaded.
             shared = self.replica.values if self.is_evaluating() else self.shared()
+            if self._prediction:
+                shared = self._prediction.displaced_weights()
+        elif positions and self._prediction:
+            self._prediction.suspend()
         if shared:
             self._replace_weights(state, positions, shared)
         elif positions and self._holds_differing_weights():
@@ -295,6 +305,8 @@ class Outputs:
 
         keep() copies the worker's own weights for that time.
         """
+        if self._prediction and self._is_whole_model(module):
+            self._prediction.suspend()
         if self._replaces:
             _reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
         # After an evaluation, Lightning restores only the modes inside DDP's wrapper.
@@ -309,6 +321,8 @@ class Outputs:
 
     def on_train(self, module: Module) -> None:
         """The script has put a module into training mode. It may be any module."""
+        if self._prediction and self._is_whole_model(module):
+            self._prediction.resume()
         if module is self._evaluated or module is self.replica.model:
             self.end_evaluation()
 

@@ -37,8 +37,9 @@ from ..model._replica import Replica, checksum, flatten
 from . import _builtin_state
 from ._engines import Engine, Handover
 from ._exchanges import Exchanges
+from ._prediction import Prediction
 from ._stability import StabilityCheck
-from ._vectors import Vectors, members
+from ._vectors import Vectors, has_equal_updates, members
 from ._weight_watch import WeightWatch
 
 _SCRIPT_VECTORS = {PARAMETERS, MOMENTUM, SQUARES}  # The script's model and optimizer hold these.
@@ -133,6 +134,8 @@ class Builtin(Engine):
         self.routes = self._exchanges.routes
         self._weight_watch = WeightWatch(context, replica, facts)
         self._stability = StabilityCheck(context, replica, self._loop)
+        if facts.pass_vector != PARAMETERS:
+            self.prediction = Prediction(replica, self._vectors, facts)
 
         # These vectors are the same on all workers.
         self._equal = set(members(facts.saved_vectors))
@@ -160,7 +163,7 @@ class Builtin(Engine):
         self.clock = facts.method
         self.wire = facts.wire
         self.exact = bool(facts.exact)
-        self.replicated = bool(facts.replicated)
+        self.replicated = has_equal_updates(facts)
         self.keeps_state = bool(facts.keeps_vectors)
         self.has_residuals = _builtin_state.has_residuals(facts)
         self.has_shared_model = facts.shared_vector >= 0
@@ -234,7 +237,7 @@ class Builtin(Engine):
         self._apply_loaded_moments()
         self._weight_watch.compare()  # This must precede the acts, which change the weights too.
         self._stability.before_step()
-        if self._loop.facts.needs_sgd:
+        if self._loop.facts.needs_sgd and not self.prediction:
             self._check_one_rate()
         # A format with residuals loses the mark of a missing gradient.
         if self._applies_gradient_at_once and self.has_residuals:
@@ -263,6 +266,8 @@ class Builtin(Engine):
         self._weight_watch.forget()
 
     def close(self) -> None:
+        if self.prediction:
+            self.prediction.close()
         with contextlib.suppress(RuntimeError):  # The results are not needed.
             self._exchanges.drop_early()
             self._exchanges.wait_for_all()
@@ -346,7 +351,11 @@ class Builtin(Engine):
             self._park_unused(acts)
         result = None
         is_deferred = False
+        predicting = self.prediction.replaced_acts(acts) if self.prediction else range(0)
         for index, act in enumerate(acts):
+            if index in predicting:
+                self._predict(act)
+                continue
             later = acts[index + 1 :]
             if self._vectors.needs_widening(act, later):
                 with self._record.waiting(_record.IN_METHOD):
@@ -367,6 +376,13 @@ class Builtin(Engine):
             self._exchanges.wait(_SCRIPT_VECTORS)  # The script's pass comes next.
             self._vectors.round_model()
         return result
+
+    def _predict(self, act: Act) -> None:
+        """The copies around the trial update are not needed."""
+        if self.prediction and act.kind == _turns.ACT_UPDATE:
+            with self._record.updating():
+                self.prediction.predict()
+            self._equal.discard(act.vector)
 
     def _park_unused(self, acts: list[Act]) -> None:
         """Make room for the final acts."""
@@ -489,6 +505,8 @@ class Builtin(Engine):
     def _settle(self) -> None:
         """End all exchanges but the early one, and make the checks that an exchange would make."""
         assert self._turn
+        if self.prediction:
+            self.prediction.suspend()
         self._apply_loaded_moments()
         self._exchanges.wait_for_all()
         if self._loop.facts.push_sum:  # Otherwise a script may swap other weights in to save them.
@@ -499,6 +517,8 @@ class Builtin(Engine):
 
     def load(self, entry: dict[str, Any], as_copy: bool) -> None:
         state = _builtin_state.library_state(entry, self._loop.facts)
+        if self.prediction:
+            self.prediction.drop_pass()
         self._exchanges.wait_for_all()
         self._exchanges.drop_early()
         self._loop.load(self._rank, state.data_ptr(), len(state), as_copy)

@@ -13,6 +13,7 @@ import chorale
 
 from ..context._record import Route
 from ..model._replica import Replica
+from ._prediction import Prediction
 
 
 class Handover(NamedTuple):
@@ -48,6 +49,7 @@ class Engine:
     asynchronous = False  # Partners meet by time, so workers make different numbers of steps.
     over = False  # The final acts are complete.
     passes = 0  # the calls of step(), which only an asynchronous engine must count
+    prediction: Prediction | None = None  # the weights of the passes, if they are not the model
     meetings: str | None = None  # the meetings of a simulated asynchronous run
 
     def __init__(

@@ -73,6 +73,11 @@ def members(vectors: int) -> list[int]:
     return [vector for vector in range(vectors.bit_length()) if (vectors >> vector) & 1]
 
 
+def has_equal_updates(facts: Any) -> bool:
+    """Workers whose predictions differ still give their optimizers the same gradient."""
+    return bool(facts.replicated or (facts.exact and facts.pass_vector != PARAMETERS))
+
+
 def _storage_id(tensor: Any) -> int:
     """Return the address of torch's C++ storage object, which all views of a tensor share."""
     storage = tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage()
@@ -120,6 +125,8 @@ class Vectors:
         self._scratch_vectors = members(facts.scratch_vectors)
         self._model_vectors = members(facts.model_vectors)
         self._saved_moments = [each for each in _MOMENTS if each in members(facts.saved_vectors)]
+        if facts.pass_vector != PARAMETERS:  # _prediction.py needs no momentum.
+            self._saved_moments = []
         self.own: dict[int, Tensor] = {}  # the flat tensors that exist
         self._pool: list[Tensor] = []
         self._parked: dict[int, Tensor] = {}
@@ -467,7 +474,7 @@ class Vectors:
         for position, (parameter, part) in enumerate(zip(self._replica.trained, parts)):
             is_marked = first_bits[position] == _NEGATIVE_ZERO_BITS
             # Replicated workers must all decide alike, so they rely on the mark alone.
-            is_missing_here = parameter.grad is None and not self._facts.replicated
+            is_missing_here = parameter.grad is None and not has_equal_updates(self._facts)
             if position in self.withheld:
                 part = part + self.withheld.pop(position).to(part.device)
             if position in self.unused:

@@ -325,6 +325,8 @@ class Training:
         self._check_not_finished()
         with self._guarded():
             self.context.readings.deliver()
+            if self.engine and self.engine.prediction:
+                self.engine.prediction.suspend()
             _run_and_clear(self._before_next_step)
             if not self.began:
                 self._begin()
@@ -408,6 +410,8 @@ class Training:
         return self._update.end_step(result)
 
     def _pass_ended(self, engine: Engine) -> None:
+        if engine.prediction:
+            engine.prediction.end_pass()
         _run_and_clear(self._after_next_pass)
         self.rules.idle.note_gradients()
         self.context.record.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
@@ -469,6 +473,8 @@ class Training:
         """Mark the training as finished, without the final acts and without communication."""
         self.finished = True
         self.outputs.average = None
+        if self.engine and self.engine.prediction:
+            self.engine.prediction.close()
         if self._at_exit is not None:
             self._at_exit.cancel()
             self._trainings.unfinished.remove(self)
