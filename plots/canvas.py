@@ -9,6 +9,7 @@ import itertools
 import logging
 import math
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -46,6 +47,16 @@ COLORS = (
 MARKERS = "os^DvPX<>ph"
 DASHES = ("-", (0, (4, 1.6)), (0, (1, 1.2)), (0, (5, 1.4, 1, 1.4)))
 FIXED_STYLES = (*PICTURED, "gossip:order=overlapped")  # These look the same in every figure.
+# Their names in the catalogue. Figures are drawn without the program, so a test compares the two.
+ALIASES = {
+    "ring": "single-node chainermn-single-node",
+    "recursive-halving-doubling": (
+        "rhd rabenseifner halving-doubling chainermn-naive flat chainermn-flat"
+    ),
+    "hierarchical": "hier two-level two-level-hierarchical",
+    "double-buffered": "db",
+    "gossip": "d-psgd",
+}
 
 RC_PARAMS = {
     "font.family": fonts.FONT,
@@ -131,10 +142,28 @@ def curve_style(number: int) -> Style:
     }
 
 
+def _spec_in(label: str) -> str:
+    """Return the spec with which a label such as "rhd, n = 4" begins, under its full name."""
+    spec = re.split(",? ", label)[0].lower().replace("_", "-")
+    name, colon, options = spec.partition(":")
+    full_name = next((full for full, others in ALIASES.items() if name in others.split()), name)
+    return full_name + colon + options
+
+
+def _fixed_numbers(labels: Sequence[str]) -> dict[str, int]:
+    """If an algorithm has several curves, the one with the shortest label gets its style."""
+    fixed = {}
+    for number, spec in enumerate(FIXED_STYLES):
+        own = [label for label in labels if _spec_in(label) == spec]
+        if own:
+            fixed[min(own, key=len)] = number
+    return fixed
+
+
 def curve_styles(names: Iterable[str]) -> dict[str, Style]:
     """Give each distinct name a style. Those without a fixed one take the free ones in order."""
     distinct = list(dict.fromkeys(names))
-    fixed = {name: number for number, name in enumerate(FIXED_STYLES) if name in distinct}
+    fixed = _fixed_numbers(distinct)
     # Next to a fixed style, the others borrow an absent algorithm's only for lack of colours.
     first = len(FIXED_STYLES) if fixed else 0
     numbers = itertools.chain(range(first, len(COLORS)), range(first), itertools.count(len(COLORS)))

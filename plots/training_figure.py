@@ -163,8 +163,7 @@ def figure(
 
 def _accuracy_runs(found: Sequence[Training]) -> list[Run]:
     """Runs of one algorithm and worker count look alike, unless they meet on a platform."""
-    runs = []
-    styles: dict[str, Style] = {}
+    labels = []
     labels_by_platform: dict[str, set[str]] = {}
     for training in found:
         label = f"{training.summary['allreduce']}, n = {training.summary['workers']}"
@@ -173,10 +172,9 @@ def _accuracy_runs(found: Sequence[Training]) -> list[Run]:
             label += f" ({training.folder})"
         for platform in platforms:
             labels_by_platform.setdefault(platform, set()).add(label)
-        if label not in styles:
-            styles[label] = canvas.curve_style(len(styles))
-        runs.append(Run(training, label, styles[label]))
-    return runs
+        labels.append(label)
+    styles = canvas.curve_styles(labels)
+    return [Run(training, label, styles[label]) for training, label in zip(found, labels)]
 
 
 def accuracy_figure(pyplot: Any, found: Sequence[Training]) -> Any:

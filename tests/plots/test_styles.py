@@ -1,0 +1,34 @@
+"""An algorithm has one colour and marker under all its names."""
+
+import json
+import unittest
+
+from chorale.plots import canvas
+from tests.running import run_chorale
+
+
+def style_of(label):
+    return canvas.curve_styles(["own", label, "another"])[label]
+
+
+class Styles(unittest.TestCase):
+    def test_every_name_in_the_catalogue(self):
+        checked = set()
+        for entry in json.loads(run_chorale(["list", "--json"]).stdout)["algorithms"]:
+            spec = run_chorale(["list", f"--canonical={entry['name']}"], code=None).stdout.strip()
+            if spec not in canvas.FIXED_STYLES:
+                continue
+            for name in entry["name"], *entry["aliases"].split():
+                self.assertEqual(style_of(name), style_of(spec), name)
+                checked.add(name)
+        self.assertLessEqual(set(" ".join(canvas.ALIASES.values()).split()), checked)
+
+    def test_labels_with_options_and_settings(self):
+        self.assertEqual(style_of("Halving_Doubling, n = 4"), style_of("rhd"))
+        self.assertEqual(style_of("d-psgd:order=overlapped"), style_of("gossip:order=overlapped"))
+        self.assertNotEqual(style_of("db:predict=local"), style_of("db"))
+
+    def test_two_curves_of_one_algorithm_differ(self):
+        half, plain = canvas.curve_styles(["ring --wire=f16", "ring"]).values()
+        self.assertEqual(plain, style_of("ring"))
+        self.assertNotEqual(half["color"], plain["color"])
