@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Trains ResNet-50 with ring, halving-doubling, hierarchical, double-buffered and gossip.
 
+It also trains four variants: weight prediction, delayed averaging, overlapped gossip and f16.
 The stage `tuning` shows when the accuracy levels off, and tunes each method on held-out images.
 The stage `final` also trains each method with several seeds, and PyTorch as the reference.
 This takes many hours. After an interruption, the same command continues each training from its
@@ -59,7 +60,12 @@ FIRST_CHOICES = {
     "ring": Choice(0.05, 0.9),
     "double-buffered": Choice(0.025, 0.6),
     "gossip": Choice(0.05, 0.9),
+    "double-buffered:predict=local": Choice(0.05, 0.9),
+    "local:period=1,late=1": Choice(0.05, 0.9),
+    "gossip:order=overlapped": Choice(0.05, 0.9),
 }
+# Each reported method takes its values from the tuning runs of this one.
+TUNED_AS = {**{method: method for method in FIRST_CHOICES}, report.HALF_RING: "ring"}
 
 
 def next_choice(losses: dict[Choice, float]) -> Choice:
@@ -219,7 +225,8 @@ class FiveWays(Experiment):
         train = self.train_chorale if trainer == "chorale" else self.train_pytorch
         row = {
             **case,
-            **{key: settings[key] for key in ("allreduce", "epochs", "lr", "momentum", "seed")},
+            "allreduce": report.method_of(settings),
+            **{key: settings[key] for key in ("epochs", "lr", "momentum", "seed")},
             **train(settings, folder),
             "commit": self.commits[trainer],
             "machine": machine.describe(),
@@ -264,25 +271,26 @@ class FiveWays(Experiment):
 
     def final_trainings(self, rows: Rows) -> Iterator[Callable[[], Rows]]:
         systems = [("pytorch", "ring", self.args.torch_seeds)]
-        systems += [("chorale", method, self.args.seeds) for method in FIRST_CHOICES]
+        systems += [("chorale", method, self.args.seeds) for method in TUNED_AS]
         for trainer, method, seeds in systems:
-            trials = where(rows, purpose="tuning", allreduce=method)
+            trials = where(rows, purpose="tuning", allreduce=TUNED_AS[method])
             if len(trials) < self.args.trials:
                 continue
             best = min(trials, key=report.loss_of)
             if best["loss"] is None:
                 raise Failure(f"every tuning run of {method} has diverged: allow more --trials")
-            changes = {"allreduce": method, "lr": best["lr"], "momentum": best["momentum"]}
+            changes = {**report.options_of(method), "lr": best["lr"], "momentum": best["momentum"]}
             for seed in range(1, seeds + 1):
                 yield functools.partial(self.training, "final", {**changes, "seed": seed}, trainer)
 
     def clocks(self) -> Iterator[Row]:
         """Yield the simulated step times. They need no run's folder, unlike --add-times."""
         shared = words_of({key: self.recipe[key] for key in CLOCK_KEYS})
+        specs = dict.fromkeys(report.options_of(each)["allreduce"] for each in report.TRAINED_AS)
         for platform in report.NETWORKS:
             for wire in ("f32", "f16"):
-                for method in report.TRAINED_AS:
-                    case = {"allreduce": method, "platform": platform, "wire": wire}
+                for spec in specs:
+                    case = {"allreduce": spec, "platform": platform, "wire": wire}
                     row = self.chorale("sim", "train", *shared, *words_of(case))
                     yield {"purpose": "clock", **case, "step_ms": round(row["step_ms"], 3)}
 

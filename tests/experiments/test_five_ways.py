@@ -129,13 +129,23 @@ class Trainings(unittest.TestCase):
         return tables.from_csv(tables.to_csv(experiment.measure_all()))
 
     def test_each_method_uses_its_best_run_on_held_out_images(self):
-        for method in ("ring", "double-buffered", "gossip"):
+        for method in script.FIRST_CHOICES:
             trials = where(self.rows, purpose="tuning", allreduce=method)
             self.assertEqual(["--holdout=5000" in run["options"] for run in trials], [True] * 2)
             best = min(trials, key=lambda run: run["loss"])
             finals = report.finals(self.rows, allreduce=method)
             self.assertEqual(column(finals, "lr"), [best["lr"]] * 2)
             self.assertEqual(column(finals, "seed"), [1, 2])
+
+    def test_16_bit_messages_take_the_values_of_ring_and_their_own_clock(self):
+        plain = column(report.finals(self.rows, allreduce="ring"), "options")
+        half = column(report.finals(self.rows, allreduce="ring --wire=f16"), "options")
+        self.assertEqual([each.replace(" --seed", " --wire=f16 --seed") for each in plain], half)
+        (clock,) = where(self.rows, allreduce="ring", platform="ethernet-10g", wire="f16")
+        step = f"{clock['step_ms']:.0f}"
+        self.assertRegex(
+            report.table(self.rows), f"Ethernet . `ring --wire=f16`.* {step} . {step} "
+        )
 
     def test_a_rows_options_repeat_its_accuracy_and_its_time(self):
         (run,) = report.finals(self.rows, allreduce="gossip", seed=2)
@@ -184,6 +194,6 @@ class Trainings(unittest.TestCase):
         )
         self.assertEqual(report.loss_of(run), math.inf)
 
-    def test_each_network_has_five_curves(self):
+    def test_each_network_has_a_curve_for_each_method(self):
         charts = [axes for axes in report.figure(self.rows).axes if axes.collections]
-        self.assertEqual([len(axes.lines) for axes in charts], [5, 5])
+        self.assertEqual([len(axes.lines) for axes in charts], [9, 9])

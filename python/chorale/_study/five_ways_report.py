@@ -15,6 +15,8 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import curves
 from chorale.results.traces import Point, Trace
 
+WIRE = " --wire="  # In the name of a method, this can follow the spec.
+HALF_RING = f"ring{WIRE}f16"
 # The synchronous algorithms differ only in their rounding, so they share the trainings of ring.
 TRAINED_AS = {
     "ring": "ring",
@@ -22,10 +24,25 @@ TRAINED_AS = {
     "hierarchical": "ring",
     "double-buffered": "double-buffered",
     "gossip": "gossip",
+    "double-buffered:predict=local": "double-buffered:predict=local",
+    "local:period=1,late=1": "local:period=1,late=1",
+    "gossip:order=overlapped": "gossip:order=overlapped",
+    HALF_RING: HALF_RING,
 }
-COMPARISONS = 2  # Two methods are compared with ring.
+MAIN_METHODS = ("double-buffered", "gossip")  # Every summary compares these with ring.
 NETWORKS = {"fdr-4gpu": "InfiniBand FDR", "ethernet-10g": "10 Gbit/s Ethernet"}
 TARGET = 0.88  # test accuracy
+
+
+def options_of(method: str) -> Row:
+    """Return the options of chorale train that select a method."""
+    spec, _, wire = method.partition(WIRE)
+    return {"allreduce": spec, "wire": wire} if wire else {"allreduce": spec}
+
+
+def method_of(options: Row) -> str:
+    """Undo options_of()."""
+    return WIRE.join(options[key] for key in ("allreduce", "wire") if key in options)
 
 
 def loss_of(run: Row) -> float:
@@ -36,13 +53,20 @@ def finals(rows: Rows, **wanted: Any) -> Rows:
     return where(rows, purpose="final", trainer="chorale", **wanted)
 
 
+def _compared(rows: Rows) -> list[str]:
+    """Return the methods that are compared with ring. A variant counts once it has a training."""
+    methods = dict.fromkeys([*MAIN_METHODS, *column(finals(rows), "allreduce")])
+    return [method for method in methods if method != "ring"]
+
+
 def _curve(run: Row) -> dict[int, float]:
     pairs = [pair.split(":") for pair in (run.get("curve") or "").split()]
     return {int(step): float(top1) for step, top1 in pairs}
 
 
 def _step_s(rows: Rows, method: str, platform: str, wire: str = "f32") -> float:
-    (step_ms,) = column(rows, "step_ms", allreduce=method, platform=platform, wire=wire)
+    case = {"platform": platform, "wire": wire, **options_of(method)}
+    (step_ms,) = column(rows, "step_ms", **case)
     return float(step_ms) / 1000
 
 
@@ -68,11 +92,13 @@ def _accuracy_cell(runs: Rows, digits: int = 2) -> str:
     return f"{fmean(percents):.{digits}f} ± {margin:.{digits}f}"
 
 
-def _lead_cell(runs: Rows, baseline: Rows) -> str:
+def _lead_cell(runs: Rows, rows: Rows) -> str:
+    baseline = finals(rows, allreduce="ring")
     pairs = [(run, other) for run in runs for other in where(baseline, seed=run["seed"])]
     if not pairs or None in column([*runs, *baseline], "top1"):
         return ""
-    lead = paired.lead([100 * (run["top1"] - other["top1"]) for run, other in pairs], COMPARISONS)
+    points = [100 * (run["top1"] - other["top1"]) for run, other in pairs]
+    lead = paired.lead(points, len(_compared(rows)))
     if lead.interval is None:
         return f"{lead.mean:+.2f}"
     return f"{lead.mean:+.2f} ({lead.interval[0]:+.2f}..{lead.interval[1]:+.2f})"
@@ -89,7 +115,7 @@ def _accuracy_table(rows: Rows) -> str:
     lines = []
     for method, runs in groups(finals(rows), "allreduce").items():
         names = ", ".join(f"`{name}`" for name, own in TRAINED_AS.items() if own == method)
-        lead = "" if method == "ring" else _lead_cell(runs, finals(rows, allreduce="ring"))
+        lead = "" if method == "ring" else _lead_cell(runs, rows)
         lines.append([names, len(runs), _accuracy_cell(runs), lead])
     for version, runs in groups(where(rows, trainer="pytorch"), "version").items():
         lines.append([f"PyTorch {version}, synchronous", len(runs), _accuracy_cell(runs), ""])
@@ -114,11 +140,12 @@ def _time_table(rows: Rows) -> str:
             half_s = _step_s(rows, method, platform, wire="f16")
             cells = [_time_cell(runs, step_s), f"{1000 * step_s:.0f}", f"{1000 * half_s:.0f}"]
             lines.append([network, f"`{method}`", *cells])
+    in_16_bits = f"only `{HALF_RING}`" if finals(rows, allreduce=HALF_RING) else "nothing"
     legend = (
         f"The next table shows the simulated time until the test accuracy first reaches "
         f"{100 * TARGET:g} %, as the mean over the seeds with the smallest and largest in "
         "parentheses. Each time is interpolated between two evaluations. The last column shows "
-        "the step with 16-bit messages, with which nothing was trained."
+        f"the step with 16-bit messages, with which {in_16_bits} was trained."
     )
     head = ["network", "method", "time to target, s", "step, ms", "step with `--wire=f16`, ms"]
     return f"{legend}\n\n{markdown(head, lines, texts=2)}"
@@ -167,7 +194,7 @@ def table(rows: Rows) -> str:
 def _accuracies(rows: Rows) -> str:
     """Return one clause with all methods' accuracies, or "" unless each has an interval."""
     methods = {"ring": "the three synchronous algorithms"}
-    methods.update({name: f"`{name}`" for name in TRAINED_AS.values() if name != "ring"})
+    methods.update({name: f"`{name}`" for name in _compared(rows)})
     parts = []
     for method, name in methods.items():
         runs = finals(rows, allreduce=method)
@@ -227,7 +254,7 @@ def figure(rows: Rows) -> Any:
     traces = []
     for platform, network in NETWORKS.items():
         for method, trained_as in TRAINED_AS.items():
-            step_s = _step_s(rows, method, platform)
             for run in finals(rows, allreduce=trained_as):
+                step_s = _step_s(rows, method, platform)
                 traces.append(_trace(run, method, network, step_s))
     return curves.figure(traces, y_range=curves.LATE)
