@@ -295,6 +295,7 @@ NOT_FOLLOWED = {
     "on a busy host": "a check of doctor must hang for 20 s",
     "the job dropped it": "a worker started by hand must hang, and wake up after the others end",
     "the GPUs cannot reach": "the fake NCCL hangs for ever or not at all, so no deadline helps",
+    "MPI_Allreduce not done": "a worker must hang, which test_inner_libraries.py arranges",
     "were not timed within": "it depends on how long the timing of convolutions takes",
     "so it was not saved": "SIGTERM must arrive in the one step before the loss overflows",
     "times hardly grow": "following it means a real measurement, which depends on the load",

@@ -173,6 +173,7 @@ class Sigterm(InFolder):
             "gossip",
             "diloco:period=7",
             "double-buffered",
+            "double-buffered:predict=local",
         ):
             words = f"-n 3 --allreduce={method} --platform=ethernet-1g"
             self.expect_resumes(words, *self.interrupt(words, lambda process: [process.pid], 8))

@@ -75,6 +75,9 @@ class Stability(unittest.TestCase):
                 converges(method, workers, 0.1 / int(re.search(r"1/(\d+)", text)[1]), 0.9), text
             )
             self.assertEqual("graph=ring" in text, method == "gradient-tracking")
+            self.assertEqual("use predict=local, or" in text, method == "double-buffered")
+        self.assertTrue(converges("double-buffered:predict=local", 3, 0.1, 0.9))
+        self.assertEqual(warning("double-buffered:predict=local", 3, 0.1), "")
         self.assertTrue(converges("gradient-tracking:graph=ring", 16, 0.1, 0.9))
 
     def test_the_other_defaults_stay_silent_at_any_rate(self):

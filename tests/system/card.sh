@@ -11,7 +11,8 @@
 #   losses      compare 5 steps of ResNet-50 with the CPU, in f32 and in the default precision
 #   methods     compare AdamW, methods with vector sums and gradient accumulation with the CPU
 #   workers     check parameter hashes for every exact algorithm, with 2 and 4 workers on one GPU
-#   bench       check every exact algorithm on device buffers over shm, pinned memory and tcp; NCCL needs two GPUs
+#   bench       check every exact algorithm on device buffers over shm, pinned memory and tcp;
+#               with two GPUs, also check NCCL, and train with inner=nccl
 #   segments    time the ring with several values of --segment
 #   pytorch     run card_torch.py by chorale.launch: DDP and FSDP2, gossip, DiLoCo, a named schedule and a resume
 #   speed       compare ResNet-50 with PyTorch (experiments/peers/resnet50.sh), if that has CUDA and the GPU has bf16
@@ -217,6 +218,12 @@ bench() { # TRANSPORT WORKERS
 nccl() {
     [[ $gpus -gt 1 ]] || { echo "NCCL needs at least two GPUs"; return 77; }
     run_bench --allreduce=nccl,ring,rhd,auto -n "$gpus" --sizes="8..$largest:x8" --check
+    local method words=(-n "$gpus" --precision=f32 --deterministic)
+    for method in double-buffered: diloco:period=2,; do
+        train inner-ring "${words[@]}" --allreduce="${method}inner=ring"
+        train inner-nccl "${words[@]}" --allreduce="${method}inner=nccl"
+        compare_losses "$out/inner-ring" "$out/inner-nccl" 1e-3
+    done
 }
 
 segments() {
