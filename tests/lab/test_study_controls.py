@@ -147,7 +147,9 @@ class Controls(WithStudies):
         words = "--allreduce=db,diloco", "--steps=4", "--tune=none", "--no-controls", "--out=warn"
         done = self.study(*words, after=["--lr=0.3"])
         _, _, below = done.stdout.rpartition("|\n")
-        self.assertRegex(below, "runs of db warn: .*may diverge.* use --momentum=0")
+        self.assertRegex(
+            below, "runs of db warn: .*may diverge.* use predict=local, or --momentum=0"
+        )
         self.assertEqual(below.count("runs of diloco warn: the run is shorter than"), 1)
         rows = json.loads((self.folder / "warn/study.json").read_text())["rows"]
         self.assertTrue(all(row["warnings"] for row in rows))

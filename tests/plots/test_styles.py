@@ -14,11 +14,12 @@ def style_of(label):
 class Styles(unittest.TestCase):
     def test_every_name_in_the_catalogue(self):
         checked = set()
-        for entry in json.loads(run_chorale(["list", "--json"]).stdout)["algorithms"]:
+        catalogue = json.loads(run_chorale(["list", "--json"]).stdout)
+        for entry in catalogue["algorithms"] + catalogue["presets"]:
             spec = run_chorale(["list", f"--canonical={entry['name']}"], code=None).stdout.strip()
             if spec not in canvas.FIXED_STYLES:
                 continue
-            for name in entry["name"], *entry["aliases"].split():
+            for name in [entry["name"], *entry["aliases"].split()]:
                 self.assertEqual(style_of(name), style_of(spec), name)
                 checked.add(name)
         self.assertLessEqual(set(" ".join(canvas.ALIASES.values()).split()), checked)

@@ -106,9 +106,11 @@ class Trainer(InFolder):
             with self.subTest(words):
                 unbroken = self.common_hash(words)
                 self.assertEqual(self.common_hash(f"{words} --platform=ideal"), unbroken)
-                self.assertEqual(self.common_hash(f"{words} --overlap=forward"), unbroken)
                 self.common_hash(f"{words} --steps=5 --out=run{number}")
                 self.assertEqual(self.common_hash(f"{words} --resume=run{number}"), unbroken)
+
+    def test_the_overlap_changes_no_bit(self):
+        self.assertEqual(self.common_hash("--overlap=forward"), self.common_hash("--overlap=none"))
 
     def test_verify_skips_no_check(self):
         done = self.run_chorale("verify --method=double-buffered:predict=local -n 3")

@@ -219,7 +219,7 @@ nccl() {
     [[ $gpus -gt 1 ]] || { echo "NCCL needs at least two GPUs"; return 77; }
     run_bench --allreduce=nccl,ring,rhd,auto -n "$gpus" --sizes="8..$largest:x8" --check
     local method words=(-n "$gpus" --precision=f32 --deterministic)
-    for method in double-buffered: diloco:period=2,; do
+    for method in "double-buffered:" "diloco:period=2,"; do
         train inner-ring "${words[@]}" --allreduce="${method}inner=ring"
         train inner-nccl "${words[@]}" --allreduce="${method}inner=nccl"
         compare_losses "$out/inner-ring" "$out/inner-nccl" 1e-3
