@@ -400,7 +400,8 @@ typedef struct {
     int measured_sums;            /* `chorale calibrate` has measured the platform's cost of sums. Since 0.6.0. */
     uint64_t sites;               /* A hash of which workers share a site. Since 0.6.0. */
     /* The vector at which a pass computes its gradient. It is CHORALE_PARAMETERS, unless the method predicts the
-     * weights. Load the state of such a method before you receive its CHORALE_PASS turn. Since 0.8.0. */
+     * weights. After a load or an assignment at a CHORALE_PASS turn, chorale_method_parameters() returns this vector
+     * until the next turn. Since 0.8.0. */
     int pass_vector;
 } chorale_method_facts;
 

@@ -92,6 +92,7 @@ int chorale_method_next(chorale_method *method, double rate, chorale_turn *turn)
             return fail(STATUS_USAGE, "next: the learning rate is negative or not finite: check its schedule");
         method->rate = rate;
     }
+    method->turn_is_stale = false;
     if (method->turn.kind != CHORALE_OVER)
         TRY(method_record(method, advance(method)));
     method->turn.size = turn->size;
@@ -117,7 +118,8 @@ const float *chorale_method_parameters(const chorale_method *method, int rank)
 {
     if (method_check_rest(method, "parameters") < 0 || !method->ops->is_alive(method, rank))
         return NULL;
-    return method->ops->vector(method, rank, PARAMETERS);
+    const bool renews_pass = method->turn_is_stale && method->turn.kind == CHORALE_PASS && method->turn.rank == rank;
+    return method->ops->vector(method, rank, renews_pass ? method->facts.pass_vector : PARAMETERS);
 }
 
 int chorale_method_is_alive(const chorale_method *method, int rank)
@@ -135,6 +137,7 @@ int chorale_method_assign(chorale_method *method, const float *parameters)
     if (method->plan->facts.weighted)
         return fail(STATUS_REFUSED, "%s: push-sum would undo a change of the weights between steps: use gossip",
                     method->facts.method);
+    method->turn_is_stale = true;
     return method_record(method, method->ops->assign(method, parameters));
 }
 

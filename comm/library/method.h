@@ -94,6 +94,7 @@ struct chorale_method {
     uint64_t step;          /* the number of complete steps */
     double rate, step_rate; /* the rates of the last pass, and of the last complete step */
     bool finishes;
+    bool turn_is_stale; /* a load or an assignment has replaced the vectors of the current turn */
     enum status failure;
     struct text cause;
 };

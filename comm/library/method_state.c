@@ -215,6 +215,7 @@ static enum status check_state(const chorale_method *method, int rank, const cha
 static enum status restore(chorale_method *method, int rank, const struct state_header *header, const char *at)
 {
     const struct counters counters = method->ops->counters(method, rank);
+    method->turn_is_stale |= rank == method->turn.rank;
     method->step = header->step;
     method->step_rate = header->rate;
     method->first_version = header->first_version;

@@ -71,7 +71,8 @@ Test(verify_method, variants_pass)
                                         "diloco:period=7,fragments=3,late=4,keep=0.5",
                                         "diloco:period=3,fragments=2,stripes=2,late=2,keep=0.5",
                                         "diloco:period=1",
-                                        "double-buffered:inner=none"};
+                                        "double-buffered:inner=none",
+                                        "double-buffered:predict=local"};
     for (size_t i = 0; i < sizeof specs / sizeof *specs; i++)
         for (int workers = 1; workers <= 7; workers += 2)
             expect_passes(specs[i], workers);

@@ -19,6 +19,7 @@ static const struct variant {
     {"synchronous", "bf16"},
     {"all-pairs", "top-k:ratio=0.1"},
     {"double-buffered:inner=all-pairs", "random-k:ratio=0.3"},
+    {"double-buffered:predict=local", "f16"},
     {"gossip:order=overlapped", NULL},
     {"gossip:order=overlapped,warmup=2,period=3,final=mean", "bf16"},
     {"sgp:order=overlapped", NULL},
@@ -242,7 +243,9 @@ static void change_the_model(struct player *p)
     static const struct {
         const char *method;
         float moves; /* this share of a change reaches the model after one further step without gradient */
-    } runs[] = {{"diloco:period=1,momentum=0,rate=0.5", 0.5F}, {"gossip:order=overlapped,graph=complete", 1}};
+    } runs[] = {{"diloco:period=1,momentum=0,rate=0.5", 0.5F},
+                {"gossip:order=overlapped,graph=complete", 1},
+                {"double-buffered:predict=local", 1}};
     float changed[SHORT];
     chorale_group *group = player_open(p);
     for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
