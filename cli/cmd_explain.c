@@ -1,4 +1,5 @@
 /* cmd_explain.c - chorale explain: prints an algorithm's costs and draws its rounds. */
+#include <math.h>
 #include <stdlib.h>
 
 #include "algos/explain/explain_json.h"
@@ -18,6 +19,7 @@ static const char head[] =
     "the computation that overlaps each exchange.\n";
 
 #define OPS_PER_S 2e7              /* the order of magnitude at which one core counts messages */
+#define SIMULATED_SEGMENTS 2e5     /* A schedule with more takes the simulator too long for this command. */
 enum { ESTIMATED_WORKERS = 1024 }; /* smaller teams are quick */
 
 static const struct option options_table[] = {
@@ -190,6 +192,45 @@ static void print_estimate(const struct spec *spec, const struct layout *layout,
     shape_destroy(shape);
 }
 
+/* Find the time that chorale sim allreduce gives. It is NaN for a training method, or if simulating would take long. */
+static enum status simulate(const struct sim_request *network, const struct spec *spec, size_t count, double *seconds)
+{
+    struct shape *shape = NULL;
+    struct sim_work work;
+    struct sim_result result = {.time_s = NAN};
+    *seconds = NAN;
+    if (spec->kind != SPEC_SCHEDULE)
+        return STATUS_OK;
+    TRY(spec_shape(spec, network->layout, 0, count, &shape));
+    enum status status = sim_work_estimate(shape, count, sizeof(float), sim_segment(network), &work);
+    if (status >= 0 && fmax(work.segments, work.messages) <= SIMULATED_SEGMENTS)
+        status = sim_time(network, shape, count, sizeof(float), &result);
+    shape_destroy(shape);
+    if (status >= 0)
+        *seconds = result.time_s;
+    return status == STATUS_NO_MEMORY ? status : STATUS_OK; /* A faulty schedule can still be explained. */
+}
+
+static enum status add_simulated(const struct sim_request *network, const struct spec *spec, size_t count,
+                                 struct output *output)
+{
+    double seconds;
+    TRY(simulate(network, spec, count, &seconds));
+    if (output->json) {
+        output->row = JSON_EXTEND(output->row, {"simulated_us", json_number(seconds * 1e6)});
+        return STATUS_OK;
+    }
+    text_add(&output->text, "\n");
+    if (isfinite(seconds)) {
+        text_add(&output->text, "simulated    ");
+        text_add_real(&output->text, seconds * 1e6, 6);
+        text_add(&output->text, " us\n");
+    }
+    text_add(&output->text, "note         a closed form ignores pipelining and simplifies the links, so compare the "
+                            "times of chorale sim\n");
+    return STATUS_OK;
+}
+
 /* `platform` may be NULL. */
 static enum status explain_one(const struct option_values *options, const struct spec *spec, int workers,
                                const struct platform *platform, const struct tensors *tensors, struct output *output)
@@ -206,6 +247,10 @@ static enum status explain_one(const struct option_values *options, const struct
     TRY_TO(done, output->json
                      ? explain_json(&request, &output->row)
                      : explain_spec(spec, &layout, request.count, sizeof(float), request.model, &output->text));
+    const struct sim_request network = {
+        .platform = platform, .layout = &layout, .segment = option_size(options, "segment"), .overlap_reduction = true};
+    if (platform != NULL)
+        TRY_TO(done, add_simulated(&network, spec, request.count, output));
     if (traffic_option(options) != NULL || (spec->kind == SPEC_METHOD && !spec_gathers(spec)))
         status = add_traffic(options, spec, &layout, tensors, output);
 done:

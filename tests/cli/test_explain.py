@@ -46,6 +46,18 @@ class Json(unittest.TestCase):
             )
             self.assertGreater(ring["closed_form_us"], 0)
 
+    def test_the_simulated_time_is_that_of_the_simulator(self):
+        words = [
+            "--method=ring,hierarchical",
+            "--nodes=3x3",
+            "--platform=ethernet-25g",
+            "--bytes=9M",
+        ]
+        simulated = json.loads(run("sim", "allreduce", "--json", *words).stdout)["rows"]
+        times = [row["time_us"] for row in simulated]
+        self.assertEqual([row["simulated_us"] for row in rows(*words)], times)
+        self.assertIn(f"simulated    {times[0]:g} us", run("explain", *words).stdout)
+
     def test_every_method_has_the_figures_of_its_text(self):
         for method in _turns.names("method"):
             words = f"--allreduce={method}", "-n5", "--steps=7"
