@@ -108,6 +108,15 @@ double event_queue_next_s(struct event_queue *queue)
     return settle(queue) ? queue->heap[0].time_s : (double)INFINITY;
 }
 
+enum status event_queue_copy(const struct event_queue *queue, struct event_queue *copy)
+{
+    *copy = *queue;
+    TRY(NEW(copy->heap, queue->capacity));
+    for (size_t i = 0; i < queue->capacity; i++)
+        copy->heap[i] = queue->heap[i];
+    return STATUS_OK;
+}
+
 void event_queue_release(struct event_queue *queue)
 {
     free(queue->heap);

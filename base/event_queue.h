@@ -31,6 +31,8 @@ enum status event_queue_push(struct event_queue *queue, double time_s, uint32_t 
 bool event_queue_pop(struct event_queue *queue, struct event *event);
 /* Return the time of the event that would be popped next, or INFINITY. */
 double event_queue_next_s(struct event_queue *queue);
+/* Overwrites *copy, which must be released even after a failure. */
+enum status event_queue_copy(const struct event_queue *queue, struct event_queue *copy) MUST_CHECK;
 void event_queue_release(struct event_queue *queue);
 
 #endif

@@ -413,6 +413,8 @@ double inject_pass_factor(const struct inject *inject, uint64_t seed, int rank, 
 {
     if (inject == NULL)
         return 1;
+    if (inject->vary == 0)
+        return slowdown(inject, rank);
     return slowdown(inject, rank) * (1 + inject->vary * rng_uniform(rng_key(seed, "vary", (uint64_t)rank, 0), step));
 }
 

@@ -15,6 +15,7 @@
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
+#include "cli/common/sim_timelines.h"
 #include "cli/common/workload.h"
 #include "cli/train/times.h"
 #include "sim/advice/advice.h"
@@ -71,6 +72,11 @@ static const struct option options_table[] = {
      .help = "stragglers and worker failures in chorale sim train, separated by commas: straggler=2:1.5 makes rank 2 "
              "compute 1.5 times as long, and die=3@20s makes rank 3 fail after 20 s. See docs/running.md for all "
              "faults"},
+    {.key = "trace",
+     .group = "training",
+     .type = OPTION_STRING,
+     .help = "write the timelines of the first 128 workers to this folder, replacing older ones; draw them with "
+             "chorale plot"},
     {.key = "bucket",
      .group = "exchange",
      .type = OPTION_STRING,
@@ -104,8 +110,9 @@ static const struct option options_table[] = {
      .group = "exchange",
      .type = OPTION_CHOICE,
      .default_text = "bucket",
-     .choices = "none|bucket",
-     .help = "none = exchange after the backward pass; bucket = exchange each bucket when it is ready"},
+     .choices = OVERLAP_CHOICES,
+     .help = "none = exchange after the backward pass; bucket = exchange each bucket when it is ready; forward = also "
+             "during the next forward pass"},
     {.key = "window",
      .group = "exchange",
      .type = OPTION_INT,
@@ -138,7 +145,10 @@ static const struct option options_table[] = {
 };
 
 enum { TARGETS_MOST = 32 };
+enum { HINT_EVENTS = 10000000 }; /* The comparison of overlaps is left out if it needs more. */
 #define MUCH_BETTER 0.9
+#define FORWARD_GAINS 0.97 /* A hint names --overlap=forward if it changes a step by one of these factors. */
+#define FORWARD_LOSES 1.01
 enum { ESTIMATED_FROM = 512 }; /* workers; simulating a hint would take far longer than the user's own rows */
 
 struct run {
@@ -159,6 +169,7 @@ struct run {
     double hinted_s;   /* the fastest exact step of the current platform on `hinted` workers, or 0 */
     double compute_s;
     int hinted;
+    const struct spec *hinted_spec;
     struct text costs; /* for --costs-out */
     size_t count;      /* f32 elements in the vector, or in the whole gradient */
     size_t simulated;
@@ -183,6 +194,11 @@ static struct sim_request network_of(const struct run *run, const struct layout 
                                 .wire = &run->wire,
                                 .events_only = strcmp(option_text(run->options, "engine"), "event") == 0,
                                 .progress = progress_of_simulator()};
+}
+
+static enum overlap overlap_of(const struct run *run)
+{
+    return (enum overlap)choice_index(OVERLAP_CHOICES, option_text(run->options, "overlap"));
 }
 
 static enum staging staging_of(const struct run *run)
@@ -229,6 +245,8 @@ static void note_if_better(struct run *run, const struct candidate *way, const c
         return;
     text_addf(&run->notes, "# on %d workers, --method=%s --bucket=", run->hinted, way->spec);
     bucket_describe(way->bucket, &run->notes);
+    if (overlap_of(run) == OVERLAP_FORWARD)
+        text_add(&run->notes, " --overlap=bucket");
     text_addf(&run->notes, " is exact too and %s %.2f ms (efficiency %.2f): chorale plan ranks all choices\n", verb,
               step_s * 1e3, efficiency);
 }
@@ -265,6 +283,46 @@ static enum status note_better(struct run *run, const struct sim_train_request *
     const enum status status =
         request->workers >= ESTIMATED_FROM ? note_best_estimate(run, &wanted) : note_best_simulated(run, &wanted);
     return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+static void add_overlap_note(struct run *run, const char *verdict, const struct sim_train_request *other,
+                             const struct sim_train_result *result)
+{
+    text_addf(&run->notes, "# --overlap=forward %s here: on %d workers, ", verdict, other->workers);
+    spec_canonical(other->spec, &run->notes);
+    text_addf(&run->notes, " takes %.2f ms (efficiency %.2f) with --overlap=%s --bucket=", result->step_s * 1e3,
+              result->efficiency, overlap_name(other->overlap));
+    bucket_describe(other->bucket, &run->notes);
+    text_add(&run->notes, "\n");
+}
+
+/* Compare the fastest exact row with the other kind of overlap, at that kind's default bucket size. */
+static enum status note_overlap(struct run *run, const struct sim_train_request *request)
+{
+    const bool is_forward = request->overlap == OVERLAP_FORWARD;
+    const bool is_pytorch = request->as_library || request->profile->ddp || staging_of(run) == STAGING_VECTOR;
+    const bool could_gain = request->overlap == OVERLAP_BUCKET && run->compute_s < FORWARD_GAINS * run->hinted_s;
+    if (!is_forward && (is_pytorch || !could_gain))
+        return STATUS_OK;
+    if (!is_forward && request->workers >= ESTIMATED_FROM) {
+        text_add(&run->notes, "# --overlap=forward may hide more of the communication: add it to compare\n");
+        return STATUS_OK;
+    }
+    struct sim_train_request other = *request;
+    struct sim_train_result result;
+    other.spec = run->hinted_spec;
+    other.overlap = is_forward ? OVERLAP_BUCKET : OVERLAP_FORWARD;
+    other.bucket = bucket_default(other.overlap, run->model.gpu);
+    other.network.events_most = HINT_EVENTS;
+    const enum status status = sim_train(&other, &result);
+    if (status < 0)
+        return status == STATUS_REFUSED ? STATUS_OK : status;
+    const double factor = is_forward ? run->hinted_s / result.step_s : result.step_s / run->hinted_s;
+    if (factor > FORWARD_LOSES)
+        add_overlap_note(run, "is slower", &other, &result);
+    else if (factor < FORWARD_GAINS && !is_forward)
+        add_overlap_note(run, "is faster", &other, &result);
+    return STATUS_OK;
 }
 
 /* ---- rows ---- */
@@ -344,11 +402,6 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
     return status;
 }
 
-static bool overlaps(const struct run *run)
-{
-    return strcmp(option_text(run->options, "overlap"), "bucket") == 0;
-}
-
 static struct sim_train_request training_of(const struct run *run, const struct spec *spec, const struct layout *layout)
 {
     struct sim_train_request request = workload_request(&run->model, network_of(run, layout));
@@ -358,7 +411,7 @@ static struct sim_train_request training_of(const struct run *run, const struct 
     request.bucket = run->bucket;
     if (option_given(run->options, "tiny-buckets"))
         request.joins_tiny = strcmp(option_text(run->options, "tiny-buckets"), "join") == 0;
-    request.overlap = overlaps(run);
+    request.overlap = overlap_of(run);
     request.as_library = option_flag(run->options, "as-library");
     request.inject = &run->inject;
     return request;
@@ -410,7 +463,8 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
     const struct sim_train_request request = training_of(run, spec, layout);
     double gbit_per_s[TARGETS_MOST] = {0};
     TRY(find_bandwidths(run, &request, gbit_per_s));
-    TRY(sim_train(&request, &result));
+    const char *trace = option_text(run->options, "trace");
+    TRY(trace != NULL ? sim_train_with_timelines(&request, trace, &result) : sim_train(&request, &result));
     if (result.asynchronous && run->inject.checkpoint_steps > 0)
         program_note(NULL, TIMES_NO_RESTART);
     if (!run->json) {
@@ -418,8 +472,10 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
         note_trust(run, result.library, &trust);
         if (result.could_drift)
             note_drift(run, name);
-        if (is_synchronous(spec) && run->model.shards == 1 && layout->workers >= run->hinted) {
-            run->hinted_s = layout->workers > run->hinted ? result.step_s : fmin(run->hinted_s, result.step_s);
+        const bool is_fastest = layout->workers == run->hinted && result.step_s < run->hinted_s;
+        if (is_synchronous(spec) && run->model.shards == 1 && (layout->workers > run->hinted || is_fastest)) {
+            run->hinted_s = result.step_s;
+            run->hinted_spec = spec;
             run->hinted = layout->workers;
             run->compute_s = result.compute_s;
         }
@@ -601,7 +657,7 @@ static enum status read_files(struct run *run)
         return STATUS_OK;
     TRY(workload_read(run->options, run->bucket == BUCKET_TENSOR, &run->model));
     if (!option_given(run->options, "bucket"))
-        run->bucket = bucket_default(overlaps(run), run->model.gpu);
+        run->bucket = bucket_default(overlap_of(run), run->model.gpu);
     return STATUS_OK;
 }
 
@@ -643,21 +699,35 @@ static enum status read_grid(const struct run *run, struct grid *grid)
     TRY(program_counts(option_text(run->options, "workers"), SIM_WORKERS_MOST, &grid->counts, &grid->count));
     for (size_t i = 0; i < grid->count; i++)
         TRY(inject_check_simulated(&run->inject, grid->counts[i]));
+    const bool is_one_training = run->train && run->platform_count * grid->spec_count * grid->count == 1;
+    if (option_given(run->options, "trace") && !is_one_training)
+        return fail(
+            STATUS_USAGE,
+            "--trace: a folder holds one training: use chorale sim train, with one method, worker count and platform");
     return STATUS_OK;
+}
+
+/* Without --wire, exact rows send f32, whatever the last row has chosen. */
+static enum status note_hints(struct run *run)
+{
+    const bool has_wire = option_given(run->options, "wire");
+    struct layout layout = {0};
+    TRY(program_layout(run->options, &run->platform, run->hinted, &layout));
+    if (!has_wire)
+        wire_format_release(&run->wire);
+    struct sim_train_request request = training_of(run, NULL, &layout);
+    request.network.progress = (struct sim_progress){0};
+    enum status status = note_overlap(run, &request);
+    if (status >= 0 && !has_wire && run->compute_s < MUCH_BETTER * run->hinted_s)
+        status = note_better(run, &request);
+    layout_release(&layout);
+    return status;
 }
 
 static enum status print_notes(struct run *run)
 {
-    struct layout layout = {0};
-    enum status status = STATUS_OK;
-    if (run->hinted > 1 && run->compute_s < MUCH_BETTER * run->hinted_s && run->injected.length == 0 &&
-        run->targets == 0 && !option_given(run->options, "wire")) {
-        TRY(program_layout(run->options, &run->platform, run->hinted, &layout));
-        struct sim_train_request request = training_of(run, NULL, &layout);
-        request.network.progress = (struct sim_progress){0};
-        status = note_better(run, &request);
-        layout_release(&layout);
-    }
+    const bool has_hints = run->hinted > 1 && run->injected.length == 0 && run->targets == 0;
+    const enum status status = has_hints ? note_hints(run) : STATUS_OK;
     run->hinted = 0;
     if (run->train) {
         workload_assumptions(&run->model, &run->notes);

@@ -31,7 +31,7 @@ static void measure(void *context, double now_s)
     simulation->measured = true;
     throughput->elapsed_s = now_s;
     throughput->computed_s = simulation->computed_s;
-    throughput->bytes = simulation->training->network.totals.bytes;
+    throughput->bytes = simulation->training->network.bytes;
     for (int rank = 0; rank < simulation->list->workers; rank++) {
         const struct latest_pass *pass = &simulation->pass[rank];
         const double left_s = fmin(pass->duration_s, fmax(0, pass->end_s - now_s));
@@ -98,7 +98,7 @@ enum status asynchronous_run(struct training *training, uint64_t steps, struct m
     TRY(meeting_timer_init(&simulation.timer, training));
     TRY(matching_create(&request, &loop));
     const enum status status = run(&simulation, loop);
-    training->network.totals.events += matching_state(loop)->events;
+    training->network.outcomes.events += matching_state(loop)->events;
     matching_destroy(loop);
     return status;
 }

@@ -43,7 +43,7 @@ static enum status run_step(struct training *training, uint64_t step, bool finis
                                  training->pass_factor,
                                  training->compute_s,
                                  training->clock_s,
-                                 &training->network.totals.bytes};
+                                 &training->network.bytes};
     TRY(finishes ? training_finish(training, step) : training_step(training, step));
     return request->after_step != NULL ? request->after_step(request->context, &end) : STATUS_OK;
 }
@@ -65,7 +65,7 @@ static enum status run_steps(struct training *training, struct sim_clock *clock)
             step -= step % inject->checkpoint_steps;
         } else if (step++ == row) { /* a repeated step keeps its first time */
             memcpy(clock->end_s + row * training->workers, training->clock_s, training->workers * sizeof(double));
-            clock->bytes[row++] = training->network.totals.bytes;
+            clock->bytes[row++] = training->network.bytes;
         }
     }
     return STATUS_OK;

@@ -31,8 +31,7 @@ struct queue {
 
 struct worker {
     struct progression *progression; /* NULL unless the worker is running the schedule */
-    double processor_free_s;
-    uint32_t sends;     /* number of sends started */
+    uint32_t sends;                  /* number of sends started */
     struct queue turns; /* fair sharing: sends to other nodes, of which only the first has booked the interface */
 };
 
@@ -68,7 +67,26 @@ struct channel {
     struct queue sends;    /* rendezvous: send operations that have no matching receive yet */
 };
 
+/* What the exchanges of one worker share. */
+struct host {
+    double processor_free_s;
+    size_t started, ended; /* exchanges */
+    double started_s;      /* of the latest */
+};
+
+/* The state of all exchanges together. */
+struct machine {
+    struct region region; /* owns the arrays */
+    struct engine *engine;
+    size_t engines, in_flight;
+    struct host *host;
+    double *free_s; /* when each resource becomes free; route.h numbers them */
+    struct flows flows;
+};
+
+/* The state of one exchange. */
 struct engine {
+    struct machine *machine;
     const struct exchange *exchange;
     const struct sim_request *request;
     const struct platform *platform;
@@ -77,8 +95,6 @@ struct engine {
 
     struct region region; /* owns all arrays except those of `routes` and `events` */
     struct worker *worker;
-    double *free_s; /* when each resource becomes free; route.h numbers them */
-    struct flows flows;
     struct event_queue events;
 
     struct flight *flight;
@@ -171,8 +187,10 @@ static double bytes_of(const struct engine *engine, const struct span *span)
 /* Occupy the worker's processor for `seconds`, starting no earlier than `from_s`. Returns the end time. */
 static double use_processor(struct engine *engine, int worker, double from_s, double seconds)
 {
-    struct worker *at = &engine->worker[worker];
-    at->processor_free_s = later(from_s, at->processor_free_s) + seconds;
+    struct host *at = &engine->machine->host[worker];
+    const double begin_s = later(from_s, at->processor_free_s);
+    usage_log_worker(engine->request->usage, USAGE_PROCESSOR, worker, begin_s, seconds, 1);
+    at->processor_free_s = begin_s + seconds;
     return at->processor_free_s;
 }
 
@@ -221,8 +239,9 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
     route_of(engine, flight->channel, &route);
     const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
     const double occupies_s = hop_occupies_s(engine->exchange, route.hop, flight->action.segment, bytes);
-    const double begin_s = later(from_s, engine->free_s[route.hop[0].resource]);
-    engine->free_s[route.hop[0].resource] = begin_s + occupies_s;
+    const double begin_s = later(from_s, engine->machine->free_s[route.hop[0].resource]);
+    engine->machine->free_s[route.hop[0].resource] = begin_s + occupies_s;
+    usage_log_hop(engine->request->usage, route.hop[0].resource, begin_s, occupies_s);
     uint32_t index;
     TRY(message_new(engine, &index));
     engine->message[index] =
@@ -260,10 +279,11 @@ static enum status book_flow(struct engine *engine, uint32_t send, double from_s
     struct flight *flight = &engine->flight[send];
     const int *node_of = engine->exchange->layout->node_of;
     flight->passed_s = 0;
-    if (!engine->flows.are_limited || node_of[flight->worker] == node_of[flight->action.op.peer])
+    if (!engine->machine->flows.are_limited || node_of[flight->worker] == node_of[flight->action.op.peer])
         return STATUS_OK;
     const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
-    return flows_book(&engine->flows, flight->worker, flight->action.op.peer, bytes, from_s, &flight->passed_s);
+    return flows_book(&engine->machine->flows, flight->worker, flight->action.op.peer, bytes, from_s,
+                      &flight->passed_s);
 }
 
 static enum status leave(struct engine *engine, uint32_t send, uint32_t post, double from_s)
@@ -369,13 +389,26 @@ static enum status start(struct engine *engine, int worker, const struct action 
     return push(engine, use_processor(engine, worker, now_s, seconds), EVENT_COMPLETE, index);
 }
 
-static void worker_done(struct engine *engine, int worker, double now_s)
+/* Let the worker start as many further exchanges as it may. */
+static enum status admit(struct machine *machine, int worker, double now_s)
+{
+    struct host *host = &machine->host[worker];
+    while (host->started < machine->engines && host->started - host->ended < machine->in_flight) {
+        struct engine *engine = &machine->engine[host->started++];
+        const double ready_s = engine->exchange->start_s != NULL ? engine->exchange->start_s[worker] : 0;
+        host->started_s = later(host->started_s, later(now_s, ready_s));
+        TRY(push(engine, host->started_s, EVENT_START, (uint32_t)worker));
+    }
+    return STATUS_OK;
+}
+
+static enum status worker_done(struct engine *engine, int worker, double now_s)
 {
     struct worker *at = &engine->worker[worker];
     struct sim_result *result = engine->result;
     progression_destroy(at->progression);
     at->progression = NULL;
-    const double end_s = later(now_s, flows_drained_s(&engine->flows, worker));
+    const double end_s = later(now_s, flows_drained_s(&engine->machine->flows, worker));
     const bool is_first = engine->unfinished == engine->shape->workers;
     if (is_first || end_s < result->first_s)
         result->first_s = end_s;
@@ -384,6 +417,8 @@ static void worker_done(struct engine *engine, int worker, double now_s)
     engine->unfinished--;
     if (engine->exchange->done_s != NULL)
         engine->exchange->done_s[worker] = end_s;
+    engine->machine->host[worker].ended++;
+    return admit(engine->machine, worker, end_s);
 }
 
 /* Start all of this worker's operations that are ready to run. */
@@ -399,9 +434,7 @@ static enum status advance(struct engine *engine, int worker, double now_s)
             return fail_context(status, "worker %d", worker);
         TRY(start(engine, worker, &action, now_s));
     }
-    if (progression_finished(progression))
-        worker_done(engine, worker, now_s);
-    return STATUS_OK;
+    return progression_finished(progression) ? worker_done(engine, worker, now_s) : STATUS_OK;
 }
 
 /* ---- events ---- */
@@ -435,8 +468,9 @@ static enum status on_head(struct engine *engine, const struct event *event)
     const struct hop *hop = &route.hop[message->hop++];
     const double bytes = exchange_wire_bytes(engine->exchange, message->elements);
     const double occupies_s = hop_occupies_s(engine->exchange, hop, message->segment, bytes);
-    const double begin_s = later(event->time_s, engine->free_s[hop->resource]);
-    engine->free_s[hop->resource] = begin_s + occupies_s;
+    const double begin_s = later(event->time_s, engine->machine->free_s[hop->resource]);
+    engine->machine->free_s[hop->resource] = begin_s + occupies_s;
+    usage_log_hop(engine->request->usage, hop->resource, begin_s - route.latency_s, occupies_s);
     message->tail_s = later(occupies_s, message->tail_s - (begin_s - event->time_s));
     if (message->hop < route.hops)
         return event_queue_push(&engine->events, begin_s, message->round, EVENT_HEAD, event->record);
@@ -499,13 +533,25 @@ static enum status fail_deadlock(const struct engine *engine)
 
 /* ---- running ---- */
 
-static enum status engine_create(struct engine *engine)
+static enum status engine_create(struct machine *machine, const struct exchange *exchange, struct sim_result *result)
 {
+    struct engine *engine = &machine->engine[machine->engines++];
+    *engine = (struct engine){
+        .machine = machine,
+        .exchange = exchange,
+        .request = exchange->request,
+        .platform = exchange->platform,
+        .shape = exchange->shape,
+        .rendezvous = !exchange->request->overlap_reduction,
+        .free_flight = NONE,
+        .free_message = NONE,
+        .unfinished = exchange->shape->workers,
+        .result = result,
+    };
+    result->engines = SIM_EVENT;
     TRY(NEW_IN(&engine->region, engine->worker, (size_t)engine->shape->workers));
-    TRY(flows_init(&engine->flows, &engine->exchange->limits, engine->exchange->concurrency, engine->shape->workers));
-    engine->free_s = engine->request->port_free_s;
-    if (engine->free_s == NULL)
-        TRY(NEW_IN(&engine->region, engine->free_s, sim_resources(engine->platform, engine->exchange->layout)));
+    for (int r = 0; r < engine->shape->workers; r++)
+        engine->worker[r].turns = (struct queue){NONE, NONE};
     return STATUS_OK;
 }
 
@@ -515,7 +561,6 @@ static void engine_release(struct engine *engine)
         progression_destroy(engine->worker[r].progression);
     event_queue_release(&engine->events);
     region_release(&engine->region);
-    flows_release(&engine->flows);
     routes_release(&engine->routes);
 }
 
@@ -524,15 +569,36 @@ enum status engine_refuse(void)
     return fail(STATUS_REFUSED, "the simulation has reached its limit of events: use a larger --segment");
 }
 
-static enum status engine_run(struct engine *engine, const double *start_s)
+static enum status machine_create(struct machine *machine, const struct exchange *exchange, size_t count,
+                                  struct sim_result *result)
 {
-    TRY(engine_create(engine));
-    engine->unfinished = engine->shape->workers;
-    for (int r = 0; r < engine->shape->workers; r++) {
-        engine->worker[r].turns = (struct queue){NONE, NONE};
-        engine->worker[r].processor_free_s = start_s != NULL ? start_s[r] : 0;
-        TRY(push(engine, start_s != NULL ? start_s[r] : 0, EVENT_START, (uint32_t)r));
-    }
+    const int workers = exchange->shape->workers;
+    TRY(NEW_IN(&machine->region, machine->engine, count));
+    TRY(NEW_IN(&machine->region, machine->host, (size_t)workers));
+    TRY(flows_init(&machine->flows, &exchange->limits, exchange->request->usage, workers));
+    machine->free_s = exchange->request->port_free_s;
+    if (machine->free_s == NULL)
+        TRY(NEW_IN(&machine->region, machine->free_s, sim_resources(exchange->platform, exchange->layout)));
+    for (size_t k = 0; k < count; k++)
+        TRY(engine_create(machine, &exchange[k], &result[k]));
+    for (int r = 0; r < workers; r++)
+        TRY(admit(machine, r, 0));
+    return STATUS_OK;
+}
+
+/* Return the engine with the earliest event. Ties go to the older exchange. */
+static struct engine *next_engine(struct machine *machine)
+{
+    struct engine *next = machine->engine;
+    for (size_t k = 1; k < machine->engines; k++)
+        if (event_queue_next_s(&machine->engine[k].events) < event_queue_next_s(&next->events))
+            next = &machine->engine[k];
+    return next;
+}
+
+static enum status machine_run(struct machine *machine)
+{
+    struct engine *engine = next_engine(machine);
     struct event event;
     while (event_queue_pop(&engine->events, &event)) {
         if (engine->result->events == engine->request->events_most && engine->request->events_most > 0)
@@ -540,24 +606,29 @@ static enum status engine_run(struct engine *engine, const double *start_s)
         TRY(handle(engine, &event));
         if (++engine->result->events % PROGRESS_EVENTS == 0)
             exchange_report(engine->exchange, engine->delivered_bytes);
+        engine = next_engine(machine);
     }
-    return engine->unfinished > 0 ? fail_deadlock(engine) : STATUS_OK;
+    for (size_t k = 0; k < machine->engines; k++)
+        if (machine->engine[k].unfinished > 0)
+            return fail_deadlock(&machine->engine[k]);
+    return STATUS_OK;
+}
+
+enum status engine_events_together(const struct exchange *exchange, size_t count, size_t in_flight,
+                                   struct sim_result *result)
+{
+    struct machine machine = {.in_flight = in_flight};
+    enum status status = machine_create(&machine, exchange, count, result);
+    if (status >= 0)
+        status = machine_run(&machine);
+    for (size_t k = 0; k < machine.engines; k++)
+        engine_release(&machine.engine[k]);
+    flows_release(&machine.flows);
+    region_release(&machine.region);
+    return status;
 }
 
 enum status engine_events(const struct exchange *exchange, struct sim_result *result)
 {
-    struct engine engine = {
-        .exchange = exchange,
-        .request = exchange->request,
-        .platform = exchange->platform,
-        .shape = exchange->shape,
-        .rendezvous = !exchange->request->overlap_reduction,
-        .free_flight = NONE,
-        .free_message = NONE,
-        .result = result,
-    };
-    result->engines = SIM_EVENT;
-    const enum status status = engine_run(&engine, exchange->start_s);
-    engine_release(&engine);
-    return status;
+    return engine_events_together(exchange, 1, 1, result);
 }

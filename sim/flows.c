@@ -10,16 +10,12 @@
 struct flow_ends {
     double sending_s, receiving_s; /* the adapter's two directions */
     double drained_s;
+    int peers, peer[USAGE_PEERS]; /* the first ones to which it has sent */
 };
 
-enum status flows_init(struct flows *flows, const struct limits *limits, double concurrency, int period)
+enum status flows_init(struct flows *flows, const struct limits *limits, struct usage_log *usage, int period)
 {
-    *flows = (struct flows){.are_limited = limits_any(limits), .limits = *limits, .period = period};
-    if (limits->connections > 0) {
-        const double joined = ceil(limits->connections / fmax(1, concurrency));
-        flows->limits.connections = (int)joined;
-        flows->joined_s_per_byte = limits->connection_s_per_byte * (joined / limits->connections);
-    }
+    *flows = (struct flows){.are_limited = limits_any(limits), .limits = *limits, .usage = usage, .period = period};
     return flows->are_limited ? NEW_IN(&flows->memory, flows->worker, (size_t)period) : STATUS_OK;
 }
 
@@ -49,13 +45,29 @@ static enum status find_connections(struct flows *flows, int from, int to, doubl
     return STATUS_OK;
 }
 
-/* Return when the segment has passed, and raise *drained_s to when its connection is free again. */
-static double book_connection(const struct flows *flows, double *free_s, double bytes, double begin_s,
-                              double *drained_s)
+/* The usage counts a pair's connections as one resource. Small segments fill it, because they cannot use the others. */
+static void log_connection(struct flows *flows, int from, int to, bool is_small, double end_s, double seconds)
+{
+    struct flow_ends *sender = &flows->worker[from];
+    int index = 0;
+    while (index < sender->peers && sender->peer[index] != to)
+        index++;
+    if (index == USAGE_PEERS)
+        return;
+    if (index == sender->peers)
+        sender->peer[sender->peers++] = to;
+    const double share = is_small ? 1 : 1.0 / flows->limits.connections;
+    usage_log_worker(flows->usage, (enum usage_kind)(USAGE_CONNECTIONS + index), from, end_s - seconds, seconds, share);
+}
+
+/* Find when the segment has passed. The sender is not drained before its connection is free again. */
+static enum status book_connection(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s)
 {
     const struct limits *limits = &flows->limits;
     const bool is_small = bytes <= SMALL_BYTES;
-    const double s_per_byte = is_small ? limits->connection_s_per_byte : flows->joined_s_per_byte;
+    const double seconds = bytes * limits->connection_s_per_byte;
+    double *free_s;
+    TRY(find_connections(flows, from, to, &free_s));
     double *taken = free_s;
     double previous_s = 0; /* the end of the pair's earlier segments */
     for (int k = 0; k < limits->connections; k++) {
@@ -63,24 +75,27 @@ static double book_connection(const struct flows *flows, double *free_s, double 
         if (!is_small && free_s[k] < *taken)
             taken = &free_s[k];
     }
-    const double paid_s = occupy(taken, begin_s, bytes * s_per_byte);
-    *drained_s = later(*drained_s, paid_s);
-    return later(previous_s, is_small ? begin_s : paid_s);
+    const double paid_s = occupy(taken, begin_s, seconds);
+    log_connection(flows, from, to, is_small, paid_s, seconds);
+    flows->worker[from].drained_s = later(flows->worker[from].drained_s, paid_s);
+    *end_s = later(previous_s, is_small ? begin_s : paid_s);
+    return STATUS_OK;
 }
 
 enum status flows_book(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s)
 {
     struct flow_ends *sender = &flows->worker[from];
     *end_s = 0;
-    if (flows->limits.connection_s_per_byte > 0) {
-        double *free_s;
-        TRY(find_connections(flows, from, to, &free_s));
-        *end_s = book_connection(flows, free_s, bytes, begin_s, &sender->drained_s);
-    }
+    if (flows->limits.connection_s_per_byte > 0)
+        TRY(book_connection(flows, from, to, bytes, begin_s, end_s));
     if (flows->limits.adapter_s_per_byte > 0) {
         const double seconds = bytes * flows->limits.adapter_s_per_byte;
-        *end_s = later(*end_s, occupy(&sender->sending_s, begin_s, seconds));
-        *end_s = later(*end_s, occupy(&flows->worker[to % flows->period].receiving_s, begin_s, seconds));
+        const int receiver = to % flows->period;
+        const double sent_s = occupy(&sender->sending_s, begin_s, seconds);
+        const double received_s = occupy(&flows->worker[receiver].receiving_s, begin_s, seconds);
+        usage_log_worker(flows->usage, USAGE_ADAPTER_OUT, from, sent_s - seconds, seconds, 1);
+        usage_log_worker(flows->usage, USAGE_ADAPTER_IN, receiver, received_s - seconds, seconds, 1);
+        *end_s = later(*end_s, later(sent_s, received_s));
     }
     sender->drained_s = later(sender->drained_s, *end_s);
     return STATUS_OK;

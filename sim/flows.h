@@ -7,21 +7,19 @@
  * As in the TCP transport, a segment takes the connection with the least backlog, and a small one takes the first.
  * Unlike there, a worker with very many peers keeps all its connections, and a pair's segments arrive in order.
  * A rate limiter lets a short burst pass. So a small segment delays only later ones, and the end of its sender's exchange.
- *
- * A small bucket has too few segments for all connections, but the trainer fills the others with further buckets. The
- * simulator runs one bucket at a time. So it joins `concurrency` connections into one with the sum of their rates. */
+ */
 #ifndef CHORALE_SIM_FLOWS_H
 #define CHORALE_SIM_FLOWS_H
 
 #include "algos/interpreter/routes.h"
 #include "base/memory.h"
-#include "sim/platform/platform.h"
+#include "sim/usage.h"
 
 struct flows {
     bool are_limited;
     /* The remaining fields are private. All times say when something becomes free. */
-    struct limits limits; /* `connections` counts the joined ones */
-    double joined_s_per_byte;
+    struct limits limits;
+    struct usage_log *usage;
     struct region memory;
     int period;
     struct flow_ends *worker;
@@ -30,8 +28,10 @@ struct flows {
     size_t capacity;
 };
 
-/* Only the first `period` workers send, and they stand for the others (rounds.h). Release even after a failure. */
-enum status flows_init(struct flows *flows, const struct limits *limits, double concurrency, int period) MUST_CHECK;
+/* Only the first `period` workers send, and they stand for the others (rounds.h). `usage` may be NULL.
+ * Release even after a failure. */
+enum status flows_init(struct flows *flows, const struct limits *limits, struct usage_log *usage,
+                       int period) MUST_CHECK;
 void flows_release(struct flows *flows);
 /* Book a segment between two nodes, whose send starts at `begin_s`. *end_s excludes the latency. Needs `are_limited`. */
 enum status flows_book(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s) MUST_CHECK;

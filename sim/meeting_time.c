@@ -72,20 +72,25 @@ static enum status simulate_mean(const struct meeting_timer *timer, struct regio
     const struct act_task task = {.act = {.by = team.carrier[0].key, .sent = NO_VECTOR}};
     struct network network;
     double *ready_s;
+    enum status status;
     team.layout = timer->members;
     TRY(NEW_IN(scratch, ready_s, (size_t)team.layout.workers));
-    TRY(network_init(&network, &training->request->network, &team, scratch));
-    network.request.progress.call = NULL;
-    network.request.site_of = timer->site_of;
-    network.request.node_number = timer->like;
-    for (size_t b = 0; b < training->buckets; b++)
-        TRY(network_exchange(&network, &task, training->bucket[b].count, ready_s));
-    *result = network.totals;
+    TRY_TO(done, network_init(&network, &training->request->network, &team, scratch));
+    network.outcomes.request.progress.call = NULL;
+    network.outcomes.request.site_of = timer->site_of;
+    network.outcomes.request.node_number = timer->like;
+    for (size_t b = 0; b < training->buckets; b++) { /* A real meeting also waits for each bucket. */
+        TRY_TO(done, network_add(&network, &task, training->bucket[b].count, ready_s, 0));
+        TRY_TO(done, network_wait(&network, network.added, ready_s));
+    }
+    *result = network_totals(&network);
     for (int i = 0; i < team.layout.workers; i++)
-        result->time_s = fmax(result->time_s, network.free_s[i]);
-    training->network.totals.events += result->events;
-    training->network.totals.engines |= result->engines;
-    return STATUS_OK;
+        result->time_s = fmax(result->time_s, ready_s[i]);
+    training->network.outcomes.events += result->events;
+    training->network.outcomes.engines |= result->engines;
+done:
+    network_release(&network);
+    return status;
 }
 
 static enum status find_mean(struct meeting_timer *timer, struct sim_result *result)
@@ -188,8 +193,8 @@ enum status meeting_time(struct meeting_timer *timer, struct meetings_entry *ent
     if (copies > 0)
         add_copies(timer->training, entry, copies, &cost);
     entry->bytes = cost.bytes;
-    timer->training->network.totals.bytes += cost.bytes;
-    timer->training->network.totals.messages += cost.messages;
+    timer->training->network.bytes += cost.bytes;
+    timer->training->network.messages += cost.messages;
     *time_s = occupy_interfaces(timer, *time_s, cost.time_s, (double)cost.bytes / entry->members);
     return STATUS_OK;
 }

@@ -1,200 +1,361 @@
-/* network.c - an exchange depends only on its schedule and on the relative times of workers and ports. Most buckets
- * repeat an earlier case, so outcomes are cached. */
+/* network.c - see network.h. */
 #include "sim/network.h"
 
 #include <math.h>
+#include <string.h>
 
 #include "algos/plan/plan_routes.h"
-#include "algos/plan/traffic.h"
-#include "sim/engine.h"
-#include "sim/platform/nccl_mpi.h"
+#include "sim/route.h"
 
-/* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
-enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
-#define TIME_GRAIN_S 1e-12  /* times closer than this count as equal */
-#define TIME_ROUNDING 2e-15 /* the grain grows by this share of the simulated time, as rounding errors do */
-/* The grain also grows by this share of the exchange's duration. Chunks that differ by one element shift workers by
- * nanoseconds. In a ring, such shifts would add up and hardly ever repeat. */
-#define DURATION_GRAIN 1e-3
-/* From this many workers on, a ring's chunks all count as long as the longest, so that the fast engine can fold it. */
-enum { EVEN_FROM = 512 };
+enum { TURNS_MOST = 16 }; /* of an exchange; one turn stands for several rounds of a longer schedule */
+#define ROUNDING 1e-13    /* Differences below this share of the simulated time are rounding errors. */
 
-/* Exchanges with equal patterns run the same operations. */
-struct pattern {
-    const struct carrier *carrier;
-    uint64_t phase;
-    size_t count;
-    bool out_of_place;
+struct flight {
+    const struct outcome *aligned; /* if all workers started together */
+    const struct outcome *alone;   /* from their real starts; NULL until then */
+    double first_s;                /* the time to which `alone` is relative */
+    double ready_s;                /* of the last worker */
+    uint64_t after;
+    uint64_t next; /* the team's next exchange, or 0 */
+    size_t team, bucket;
+    uint64_t step;
+    struct sharer sharer;
+    bool has_ended;
 };
 
-struct outcome {
-    struct pattern pattern;
-    double *before_s, *after_s; /* network.free_s, relative to the earliest start of any worker */
-    double duration_s;          /* from the last start to the last end */
-    size_t *sent;               /* bytes sent by each worker */
-    struct sim_result result;
+/* A team (process group) starts its exchanges in order. */
+struct team_queue {
+    uint64_t first, last; /* of those that have not started; `first` is 0 if there are none */
+    unsigned running;
 };
+
+static struct flight *flight_of(const struct network *network, uint64_t exchange)
+{
+    return &network->traffic.flight[exchange - network->traffic.dropped - 1];
+}
+
+static double *row_of(const struct network *network, uint64_t exchange)
+{
+    return network->traffic.row_s + (exchange - network->traffic.dropped - 1) * network->workers;
+}
+
+static double latest_of(const double *time_s, size_t count)
+{
+    double latest_s = 0;
+    for (size_t i = 0; i < count; i++)
+        latest_s = later(latest_s, time_s[i]);
+    return latest_s;
+}
+
+/* ---- starting ---- */
+
+static bool runs_alone(const struct network *network, const struct flight *flight)
+{
+    return network->in_turn || outcomes_is_call(&network->outcomes, flight->aligned->pattern.carrier);
+}
+
+static bool has_room(const struct network *network, const struct flight *flight)
+{
+    const struct network_traffic *traffic = &network->traffic;
+    if (traffic->running > 0 && (traffic->is_held || runs_alone(network, flight)))
+        return false;
+    const unsigned most = flight->aligned->in_flight;
+    return most == 0 || traffic->team[flight->team].running < most;
+}
+
+/* Return the oldest exchange that waits for nothing but its input, or 0. */
+static uint64_t next_to_start(const struct network *network)
+{
+    uint64_t oldest = 0;
+    for (size_t t = 0; t < network->teams; t++) {
+        const uint64_t exchange = network->traffic.team[t].first;
+        if (exchange == 0 || (oldest != 0 && oldest < exchange))
+            continue;
+        const struct flight *flight = flight_of(network, exchange);
+        if (flight->after <= network->traffic.ended && has_room(network, flight))
+            oldest = exchange;
+    }
+    return oldest;
+}
+
+/* Let each worker start when it is ready and free, but not before `earliest_s`. */
+static enum status start_apart(struct network *network, uint64_t exchange, double earliest_s)
+{
+    struct flight *flight = flight_of(network, exchange);
+    const double *ready_s = row_of(network, exchange);
+    double *start_s = network->scratch_s;
+    memcpy(start_s, network->traffic.free_s, network->outcomes.times * sizeof *start_s);
+    flight->first_s = INFINITY;
+    for (size_t r = 0; r < network->workers; r++) {
+        start_s[r] = later(start_s[r], later(ready_s[r], earliest_s));
+        flight->first_s = fmin(flight->first_s, start_s[r]);
+    }
+    for (size_t i = 0; i < network->outcomes.times; i++)
+        start_s[i] = later(0, start_s[i] - flight->first_s);
+    const struct outcome_query query = {exchange, flight->aligned->pattern, &flight->aligned->act, start_s,
+                                        flight->first_s};
+    return outcomes_find(&network->outcomes, &query, &flight->alone);
+}
+
+static enum status take_turn(struct network *network, uint64_t exchange)
+{
+    struct network_traffic *traffic = &network->traffic;
+    const double end_s = sharing_take_turn(&traffic->sharing, &flight_of(network, exchange)->sharer, traffic->now_s);
+    return event_queue_push(&traffic->turns, end_s, 0, 0, (uint32_t)exchange);
+}
+
+static enum status start(struct network *network, uint64_t exchange)
+{
+    struct network_traffic *traffic = &network->traffic;
+    struct flight *flight = flight_of(network, exchange);
+    const struct carrier *carrier = flight->aligned->pattern.carrier;
+    const bool joins_others = traffic->running > 0;
+    const double last_start_s = later(flight->ready_s, latest_of(traffic->free_s, network->workers));
+    if (joins_others) {
+        traffic->now_s = later(traffic->now_s, flight->ready_s);
+    } else {
+        traffic->now_s = traffic->ended_s = last_start_s;
+        traffic->sharing = (struct sharing){0};
+        traffic->is_held = runs_alone(network, flight);
+    }
+    const bool starts_together = outcomes_is_call(&network->outcomes, carrier) || (joins_others && carrier->averages);
+    if (starts_together) {
+        flight->alone = flight->aligned;
+        flight->first_s = traffic->now_s;
+    } else {
+        TRY(start_apart(network, exchange, network->aligns && carrier->averages ? flight->ready_s : 0));
+        flight->sharer.lost_s = later(0, traffic->now_s - last_start_s);
+    }
+    const double duration_s = joins_others ? flight->aligned->duration_s : flight->alone->duration_s;
+    flight->sharer.usage = flight->aligned->usage;
+    flight->sharer.turn_s = duration_s / fmax(1, fmin(flight->aligned->rounds, TURNS_MOST));
+    sharer_place(&flight->sharer, duration_s);
+    traffic->team[flight->team].first = flight->next;
+    traffic->team[flight->team].running++;
+    traffic->running++;
+    return take_turn(network, exchange);
+}
+
+/* ---- ending ---- */
+
+static void trace_flight(const struct network *network, uint64_t exchange, size_t worker, double end_s)
+{
+    const struct flight *flight = flight_of(network, exchange);
+    const struct sim_interval interval = {.kind = SIM_EXCHANGE,
+                                          .worker = (int)worker,
+                                          .step = flight->step,
+                                          .slot = flight->team * network->buckets + flight->bucket,
+                                          .from_s = flight->first_s + flight->alone->before_s[worker],
+                                          .to_s = end_s};
+    network->trace.call(network->trace.context, &interval);
+}
+
+/* An allreduce delays all workers and ports alike. */
+static void end_alike(const struct network *network, const struct flight *flight, double *restrict end_s)
+{
+    const double first_s = flight->first_s + flight->sharer.lost_s;
+    for (size_t i = 0; i < network->outcomes.times; i++)
+        end_s[i] = first_s + flight->alone->after_s[i];
+}
+
+/* Over a graph, each worker and port has its own queue. It loses less if its part of the exchange is shorter, and it stays
+ * behind its own previous exchange. */
+static void end_apart(const struct network *network, const struct flight *flight, double *restrict end_s)
+{
+    const struct network_traffic *traffic = &network->traffic;
+    const struct outcome *aligned = flight->aligned;
+    const double spacing_s = fmin(aligned->duration_s, traffic->now_s - traffic->ended_s);
+    for (size_t i = 0; i < network->outcomes.times; i++) {
+        const double alone_s = flight->first_s + flight->alone->after_s[i];
+        const double part = aligned->after_s[i] / aligned->duration_s;
+        end_s[i] = later(alone_s + part * flight->sharer.lost_s, traffic->free_s[i] + part * spacing_s);
+    }
+}
+
+static void finish(struct network *network, uint64_t exchange)
+{
+    struct network_traffic *traffic = &network->traffic;
+    struct flight *flight = flight_of(network, exchange);
+    const bool has_queued = flight->aligned->duration_s > 0 && flight->sharer.lost_s > ROUNDING * traffic->now_s;
+    double *end_s = network->scratch_s;
+    if (has_queued && !flight->aligned->pattern.carrier->averages)
+        end_apart(network, flight, end_s);
+    else
+        end_alike(network, flight, end_s);
+    for (size_t i = 0; i < network->outcomes.times; i++)
+        traffic->free_s[i] = later(traffic->free_s[i], end_s[i]);
+    memcpy(row_of(network, exchange), end_s, network->workers * sizeof *end_s);
+    for (size_t r = 0; network->trace.call != NULL && r < network->workers; r++)
+        trace_flight(network, exchange, r, end_s[r]);
+    flight->has_ended = true;
+    traffic->ended_s = traffic->now_s;
+    traffic->running--;
+    traffic->team[flight->team].running--;
+    while (traffic->ended < network->added && flight_of(network, traffic->ended + 1)->has_ended)
+        traffic->ended++;
+}
+
+static enum status end_turn(struct network *network)
+{
+    struct network_traffic *traffic = &network->traffic;
+    struct event turn;
+    if (!event_queue_pop(&traffic->turns, &turn))
+        return fail(STATUS_INTERNAL, "sim: a worker waits for an exchange that cannot start");
+    const uint64_t exchange = traffic->ended + (uint32_t)(turn.record - traffic->ended);
+    traffic->now_s = turn.time_s;
+    if (sharer_has_turns(&flight_of(network, exchange)->sharer))
+        return take_turn(network, exchange);
+    finish(network, exchange);
+    return STATUS_OK;
+}
+
+static enum status advance_until(struct network *network, uint64_t exchange)
+{
+    struct network_traffic *traffic = &network->traffic;
+    while (traffic->ended < exchange) {
+        const uint64_t next = next_to_start(network);
+        const bool starts_first = next != 0 && flight_of(network, next)->ready_s <= event_queue_next_s(&traffic->turns);
+        TRY(starts_first ? start(network, next) : end_turn(network));
+    }
+    return STATUS_OK;
+}
+
+/* The others move to the front, but only if that frees at least half of the rows. */
+static void drop_awaited(struct network *network)
+{
+    struct network_traffic *traffic = &network->traffic;
+    const size_t kept = network->added - network->awaited;
+    network->outcomes.forgotten = network->awaited;
+    if (network->awaited - traffic->dropped < kept)
+        return;
+    if (kept > 0) {
+        memmove(traffic->flight, flight_of(network, network->awaited + 1), kept * sizeof *traffic->flight);
+        memmove(traffic->row_s, row_of(network, network->awaited + 1), kept * network->workers * sizeof(double));
+    }
+    traffic->dropped = network->awaited;
+}
+
+/* ---- the interface ---- */
 
 enum status network_init(struct network *network, const struct sim_request *request, const struct method_plan *plan,
                          struct region *region)
 {
-    const size_t workers = (size_t)plan->layout.workers;
-    *network = (struct network){.request = *request, .plan = plan, .region = region, .workers = workers};
-    network->request.layout = &plan->layout;
-    network->times = workers + sim_resources(request->platform, &plan->layout);
-    TRY(NEW_IN(region, network->free_s, network->times));
-    TRY(NEW_IN(region, network->sent, workers));
-    network->capacity = (size_t)fmin(CACHED_MOST, fmax(CACHED_LEAST, CACHED_TIMES / (double)network->times));
-    return NEW_IN(region, network->cache, network->capacity);
+    const size_t teams = plan->facts.exchanges > 0 ? (size_t)plan->facts.exchanges : 1;
+    *network = (struct network){.region = region, .workers = (size_t)plan->layout.workers, .teams = teams};
+    outcomes_init(&network->outcomes, request, plan, region);
+    TRY(NEW_IN(region, network->sent, network->workers));
+    TRY(NEW_IN(region, network->scratch_s, network->outcomes.times));
+    TRY(NEW_IN(region, network->traffic.team, teams));
+    return NEW_IN(region, network->traffic.free_s, network->outcomes.times);
+}
+
+void network_release(struct network *network)
+{
+    event_queue_release(&network->traffic.turns);
+}
+
+static void count_traffic(struct network *network, const struct outcome *outcome)
+{
+    for (size_t r = 0; r < network->workers; r++)
+        network->sent[r] += outcome->sent[r];
+    network->messages += outcome->result.messages;
+    network->bytes += outcome->result.bytes;
+}
+
+enum status network_add(struct network *network, const struct act_task *task, size_t count, const double *ready_s,
+                        uint64_t after)
+{
+    struct network_traffic *traffic = &network->traffic;
+    const struct carrier *carrier = plan_carrier(network->outcomes.plan, task->act.by);
+    const struct pattern pattern = {carrier, carrier_phase(carrier, task->act.turn), count, task->from[0] != task->to};
+    const uint64_t exchange = network->added + 1;
+    const struct outcome_query query = {.exchange = exchange, .pattern = pattern, .act = &task->act};
+    struct flight flight = {.ready_s = latest_of(ready_s, network->workers),
+                            .after = after,
+                            .team = task->number,
+                            .bucket = task->bucket,
+                            .step = task->when.step};
+    TRY(outcomes_find(&network->outcomes, &query, &flight.aligned));
+    count_traffic(network, flight.aligned);
+
+    const size_t flights = exchange - traffic->dropped;
+    TRY(GROW_IN(network->region, traffic->flight, traffic->flight_capacity, flights));
+    TRY(GROW_IN(network->region, traffic->row_s, traffic->row_capacity, flights * network->workers));
+    *flight_of(network, exchange) = flight;
+    memcpy(row_of(network, exchange), ready_s, network->workers * sizeof *ready_s);
+    struct team_queue *team = &traffic->team[flight.team];
+    if (team->first == 0)
+        team->first = exchange;
+    else
+        flight_of(network, team->last)->next = exchange;
+    team->last = exchange;
+    network->added = exchange;
+    return STATUS_OK;
+}
+
+enum status network_wait(struct network *network, uint64_t exchange, double *clock_s)
+{
+    TRY(advance_until(network, exchange));
+    while (network->awaited < exchange) {
+        const double *end_s = row_of(network, ++network->awaited);
+        for (size_t r = 0; r < network->workers; r++)
+            clock_s[r] = later(clock_s[r], end_s[r]);
+    }
+    drop_awaited(network);
+    return STATUS_OK;
+}
+
+static enum status copy_traffic(const struct network *network, struct region *region, struct network_traffic *copy)
+{
+    const struct network_traffic *traffic = &network->traffic;
+    const size_t flights = network->added - traffic->dropped;
+    *copy = *traffic;
+    TRY(event_queue_copy(&traffic->turns, &copy->turns));
+    TRY(NEW_IN(region, copy->flight, flights));
+    TRY(NEW_IN(region, copy->row_s, flights * network->workers));
+    TRY(NEW_IN(region, copy->team, network->teams));
+    TRY(NEW_IN(region, copy->free_s, network->outcomes.times));
+    if (flights > 0) {
+        memcpy(copy->flight, traffic->flight, flights * sizeof *copy->flight);
+        memcpy(copy->row_s, traffic->row_s, flights * network->workers * sizeof *copy->row_s);
+    }
+    memcpy(copy->team, traffic->team, network->teams * sizeof *copy->team);
+    memcpy(copy->free_s, traffic->free_s, network->outcomes.times * sizeof *copy->free_s);
+    return STATUS_OK;
+}
+
+enum status network_forecast(struct network *network, double *end_s)
+{
+    struct region scratch = {0};
+    struct network ahead = *network;
+    enum status status;
+    ahead.trace.call = NULL;
+    TRY_TO(done, copy_traffic(network, &scratch, &ahead.traffic));
+    TRY_TO(done, advance_until(&ahead, ahead.added));
+    memcpy(end_s, ahead.traffic.free_s, network->workers * sizeof *end_s);
+done:
+    network->outcomes = ahead.outcomes;
+    network_release(&ahead);
+    region_release(&scratch);
+    return status;
 }
 
 void network_clear(struct network *network)
 {
-    for (size_t i = 0; i < network->times; i++)
-        network->free_s[i] = 0;
+    struct network_traffic *traffic = &network->traffic;
+    network->awaited = traffic->ended = network->added;
+    drop_awaited(network);
+    traffic->running = 0;
+    event_queue_release(&traffic->turns);
+    memset(traffic->team, 0, network->teams * sizeof *traffic->team);
+    for (size_t i = 0; i < network->outcomes.times; i++)
+        traffic->free_s[i] = 0;
 }
 
-static bool matches(const struct network *network, const struct outcome *outcome, const struct pattern *pattern,
-                    double grain_s)
+struct sim_result network_totals(const struct network *network)
 {
-    const struct pattern *cached = &outcome->pattern;
-    bool equal = cached->carrier == pattern->carrier && cached->phase == pattern->phase &&
-                 cached->count == pattern->count && cached->out_of_place == pattern->out_of_place;
-    for (size_t i = 0; equal && i < network->times; i++)
-        equal = fabs(network->free_s[i] - outcome->before_s[i]) <= grain_s + DURATION_GRAIN * outcome->duration_s;
-    return equal;
-}
-
-static bool is_evened(const struct shape *shape, size_t count)
-{
-    return shape->workers >= EVEN_FROM && count >= shape->chunks && shape_rotates(shape);
-}
-
-static enum status count_bytes(const struct network *network, const struct shape *shape, struct outcome *outcome)
-{
-    const struct encoding encoding = {network->request.wire, network->request.segment};
-    const int counted = is_evened(shape, outcome->pattern.count) ? 1 : shape->workers;
-    for (int r = 0; r < counted; r++)
-        TRY(traffic_of_shape(shape, r, outcome->pattern.count, encoding, &outcome->sent[r]));
-    for (int r = counted; r < shape->workers; r++)
-        outcome->sent[r] = outcome->sent[0];
-    return STATUS_OK;
-}
-
-static enum status simulate(struct network *network, const struct act *act, struct outcome *outcome)
-{
-    struct sim_request request = network->request;
-    struct shape *shape = NULL;
-    size_t count = outcome->pattern.count;
-    enum status status;
-    if (request.events_most > 0 && network->totals.events >= request.events_most)
-        return engine_refuse();
-    request.events_most -= request.events_most > 0 ? network->totals.events : 0;
-    if (outcome->sent == NULL) {
-        TRY(NEW_IN(network->region, outcome->before_s, network->times));
-        TRY(NEW_IN(network->region, outcome->after_s, network->times));
-        TRY(NEW_IN(network->region, outcome->sent, network->workers));
-    }
-    for (size_t i = 0; i < network->times; i++)
-        outcome->before_s[i] = outcome->after_s[i] = network->free_s[i];
-    request.port_free_s = outcome->after_s + network->workers;
-    request.all_adapters = network->blocks && outcome->pattern.carrier->mixing == NULL;
-    request.concurrency = count > 0 ? (double)network->in_flight / (double)count : 1;
-    request.out_of_place = outcome->pattern.out_of_place;
-    TRY(plan_shape(network->plan, act, outcome->pattern.count, &shape));
-    TRY_TO(done, traffic_check_exchange(network->plan, act, shape, request.wire));
-    if (plan_could_drift(outcome->pattern.carrier, shape))
-        network->could_drift = true;
-    if (is_evened(shape, count))
-        count += (shape->chunks - count % shape->chunks) % shape->chunks;
-    status = sim_schedule(&request, shape, count, sizeof(float), outcome->before_s, outcome->after_s, &outcome->result);
-    network->totals.events += outcome->result.events;
-    TRY_TO(done, status);
-    TRY_TO(done, count_bytes(network, shape, outcome));
-    network->totals.engines |= outcome->result.engines;
-    outcome->duration_s = INFINITY;
-    for (size_t r = 0; r < network->workers; r++)
-        outcome->duration_s = fmin(outcome->duration_s, outcome->result.time_s - outcome->before_s[r]);
-done:
-    shape_destroy(shape);
-    return status;
-}
-
-/* Turn free_s into start times relative to the earliest worker, and return that worker's start. */
-static double make_relative(struct network *network, const double *ready_s, bool aligns)
-{
-    double first_s = INFINITY, last_ready_s = 0;
-    for (size_t r = 0; r < network->workers; r++)
-        last_ready_s = fmax(last_ready_s, ready_s[r]);
-    for (size_t r = 0; r < network->workers; r++) {
-        network->free_s[r] = fmax(network->free_s[r], aligns ? last_ready_s : ready_s[r]);
-        first_s = fmin(first_s, network->free_s[r]);
-    }
-    for (size_t i = 0; i < network->times; i++)
-        network->free_s[i] = fmax(0, network->free_s[i] - first_s);
-    return first_s;
-}
-
-/* Hold all workers and ports until the last of them is free and ready, and then for `seconds`. */
-static void hold_all(struct network *network, const double *ready_s, double seconds)
-{
-    double start_s = 0;
-    for (size_t i = 0; i < network->times; i++)
-        start_s = fmax(start_s, fmax(network->free_s[i], i < network->workers ? ready_s[i] : 0));
-    for (size_t i = 0; i < network->times; i++)
-        network->free_s[i] = start_s + seconds;
-}
-
-/* A library's call begins when the last worker joins it, and holds all workers and ports until it ends. */
-static enum status call_library(struct network *network, const char *library, size_t count, const double *ready_s)
-{
-    double seconds = 0;
-    size_t sent = 0;
-    TRY(nccl_mpi_exchange(network->request.platform, library, &network->plan->layout, network->request.wire, count,
-                          &seconds, &sent));
-    hold_all(network, ready_s, seconds);
-    for (size_t r = 0; r < network->workers; r++)
-        network->sent[r] += sent;
-    network->totals.bytes += sent * network->workers;
-    return STATUS_OK;
-}
-
-/* Each worker copies the bucket between its device and the host, once it is ready and the previous exchange has ended. */
-static void copy_bucket(struct network *network, size_t count, const double *ready_s)
-{
-    const double copy_s = network->request.platform->copy_s_per_byte * (double)count * sizeof(float);
-    for (size_t r = 0; copy_s > 0 && r < network->workers; r++)
-        network->free_s[r] = fmax(network->free_s[r], ready_s[r]) + copy_s;
-}
-
-enum status network_exchange(struct network *network, const struct act_task *task, size_t count, const double *ready_s)
-{
-    const struct carrier *carrier = plan_carrier(network->plan, task->act.by);
-    if (carrier->mixing == NULL && carrier->allreduce.kind == SPEC_EXTERNAL)
-        return call_library(network, nccl_mpi_name(&carrier->allreduce), count, ready_s);
-    const struct pattern pattern = {carrier, carrier_phase(carrier, task->act.turn), count, task->from[0] != task->to};
-    const bool blocks = network->blocks && carrier->mixing == NULL;
-    copy_bucket(network, count, ready_s);
-    if (blocks)
-        hold_all(network, ready_s, 0);
-    const double first_s = make_relative(network, ready_s, network->aligns && carrier->averages);
-    const double grain_s = TIME_GRAIN_S + TIME_ROUNDING * first_s;
-    struct outcome *outcome = network->cache;
-    while (outcome < network->cache + network->capacity && !matches(network, outcome, &pattern, grain_s))
-        outcome++;
-    if (outcome == network->cache + network->capacity) {
-        outcome = &network->cache[network->outcomes++ % network->capacity];
-        outcome->pattern = pattern;
-        TRY(simulate(network, &task->act, outcome));
-    }
-    for (size_t i = 0; i < network->times; i++)
-        network->free_s[i] = first_s + outcome->after_s[i];
-    if (blocks)
-        hold_all(network, ready_s, 0);
-    copy_bucket(network, count, ready_s);
-    for (size_t r = 0; r < network->workers; r++)
-        network->sent[r] += outcome->sent[r];
-    network->totals.messages += outcome->result.messages;
-    network->totals.bytes += outcome->result.bytes;
-    return STATUS_OK;
+    return (struct sim_result){.events = network->outcomes.events,
+                               .engines = network->outcomes.engines,
+                               .messages = network->messages,
+                               .bytes = network->bytes};
 }

@@ -318,6 +318,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
         const double bytes = exchange_wire_bytes(exchange, count), begin_s = later(peer->sent_s, port->free_s);
         const double occupies_s = hop_occupies_s(exchange, route.hop, k, bytes);
         port->free_s = begin_s + occupies_s;
+        usage_log_hop(exchange->request->usage, route.hop[0].resource, begin_s, occupies_s);
         if (sweep->transits == sweep->transit_capacity)
             TRY(GROW_IN(&sweep->region, sweep->transit, sweep->transit_capacity, sweep->transits + 1));
         struct transit *transit = &sweep->transit[sweep->transits++];
@@ -367,6 +368,8 @@ static enum status reduce(const struct sweep *sweep, struct worker *worker, int6
     CERTIFY(cost == 0 || (ordered && !unclear));
     const double seconds = (double)count * (double)sweep->exchange->size * cost;
     *time_s = processor->free_s = cost == 0 ? ready_s : later(ready_s, processor->free_s) + seconds;
+    usage_log_worker(sweep->exchange->request->usage, USAGE_PROCESSOR, (int)(worker - sweep->worker), *time_s - seconds,
+                     seconds, 1);
     return STATUS_OK;
 }
 
@@ -391,7 +394,9 @@ static enum status sweep_receive(struct sweep *sweep, int rank, const struct ite
         const struct transit *transit = &sweep->transit[send->transit + k];
         double clear_s;
         CERTIFY(in_order(port, channel, transit->head_s));
-        port->free_s = later(transit->head_s, port->free_s) + transit->occupies_s;
+        const double begin_s = later(transit->head_s, port->free_s);
+        port->free_s = begin_s + transit->occupies_s;
+        usage_log_hop(exchange->request->usage, route.hop[1].resource, begin_s - route.latency_s, transit->occupies_s);
         STEP(find_clear(sweep, rank, begin, begin + count, true, port->free_s, &clear_s));
         peer->posted_s = later(peer->posted_s, latest_least(&peer->received));
         if (item->kind == OP_RECV)
@@ -438,7 +443,7 @@ static enum status sweep_rounds(struct sweep *sweep)
     const size_t marks = exchange->params.aliased ? 0 : period * exchange->shape->chunks;
     TRY(NEW_IN(&sweep->region, sweep->worker, period + 1));
     TRY(NEW_IN(&sweep->region, sweep->port, ports));
-    TRY(flows_init(&sweep->flows, &exchange->limits, exchange->concurrency, sweep->period));
+    TRY(flows_init(&sweep->flows, &exchange->limits, exchange->request->usage, sweep->period));
     if (marks > 0)
         TRY(NEW_IN(&sweep->region, sweep->written, marks));
     for (size_t i = 0; exchange->request->port_free_s != NULL && i < ports; i++)

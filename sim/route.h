@@ -16,7 +16,6 @@ struct exchange {
     const struct sim_request *request;
     const struct platform *platform;
     struct limits limits; /* those of the platform that apply */
-    double concurrency;   /* as in struct sim_request */
     const struct layout *layout;
     const struct shape *shape;
     struct progression_params params;

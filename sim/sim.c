@@ -5,6 +5,7 @@
 #include "sim/engine.h"
 #include "sim/platform/nccl_mpi.h"
 #include "sim/rounds.h"
+#include "sim/usage.h"
 #include "sim/work.h"
 
 #define DEFAULT_WINDOW 4
@@ -22,6 +23,11 @@ size_t sim_resources(const struct platform *platform, const struct layout *layou
 size_t sim_segment(const struct sim_request *request)
 {
     return request->platform->whole_messages ? 0 : request->segment;
+}
+
+unsigned sim_window(const struct sim_request *request)
+{
+    return request->window == 0 ? DEFAULT_WINDOW : request->window;
 }
 
 const char *sim_engine_name(const struct sim_result *result)
@@ -65,7 +71,7 @@ static struct progression_params params_of(const struct sim_request *request, si
         .segment = sim_segment(request) == 0 || segment > whole ? whole
                    : segment > 0                                ? segment
                                                                 : 1,
-        .window = request->window == 0 ? DEFAULT_WINDOW : request->window,
+        .window = sim_window(request),
         .lookahead = request->overlap_reduction ? PROGRESSION_LOOKAHEAD : 1,
         .aliased = !request->out_of_place,
     };
@@ -77,6 +83,7 @@ static enum status run(const struct exchange *exchange, const struct sim_work *w
     const enum status status = rounds_run(exchange, result);
     if (status != STATUS_AGAIN)
         return status;
+    usage_log_clear(request->usage);
     if (request->progress.expect != NULL)
         request->progress.expect(request->progress.context, work->segments);
     return engine_events(exchange, result);
@@ -84,6 +91,7 @@ static enum status run(const struct exchange *exchange, const struct sim_work *w
 
 static void add_staging(const struct exchange *exchange, double seconds, struct sim_result *result)
 {
+    usage_log_worker(exchange->request->usage, USAGE_COPIES, 0, result->time_s, seconds, 1);
     result->time_s += seconds;
     result->first_s += seconds;
     for (int r = 0; exchange->done_s != NULL && r < exchange->shape->workers; r++)
@@ -120,7 +128,6 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         .request = request,
         .platform = platform,
         .limits = platform->limits,
-        .concurrency = request->concurrency,
         .layout = request->layout != NULL ? request->layout : &own,
         .shape = shape,
         .params = params_of(request, count, size),

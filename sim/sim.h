@@ -11,6 +11,7 @@
 
 #include "algos/codec.h"
 #include "algos/method.h"
+#include "algos/plan/overlap.h"
 #include "algos/schedule.h"
 #include "algos/spec.h"
 #include "base/formats/profile.h"
@@ -41,13 +42,13 @@ struct sim_request {
     const struct wire_format *wire; /* for f32 elements; NULL = no compression. */
     bool out_of_place;              /* the output has its own buffer */
     bool all_adapters;              /* A worker can use all adapters of its node, as NCCL's channels do. */
-    double concurrency;     /* the bytes of all exchanges in flight over this one's; see flows.h. 0 counts as 1. */
-    bool events_only;       /* never use the fast engine */
-    uint64_t events_most;   /* the simulation is refused after so many events; 0 = no limit */
+    bool events_only;               /* never use the fast engine */
+    uint64_t events_most;           /* the simulation is refused after so many events; 0 = no limit */
     const int *site_of;     /* each node's site, below the number of nodes; NULL = consecutive nodes form the sites */
     const int *node_number; /* the platform's number of each node; NULL = the layout's. It needs `site_of`. */
     /* The times when the sim_resources() become free, which a simulation reads and advances. NULL = all are free. */
     double *port_free_s;
+    struct usage_log *usage; /* receives all bookings (usage.h); may be NULL */
     struct sim_progress progress;
 };
 
@@ -57,6 +58,7 @@ size_t sim_ports(const struct layout *layout);
 size_t sim_resources(const struct platform *platform, const struct layout *layout);
 /* Return the request's segment size, or 0 if the platform sends whole messages. */
 size_t sim_segment(const struct sim_request *request);
+unsigned sim_window(const struct sim_request *request); /* the request's, or the default */
 
 /* Find what a schedule adds to each byte between nodes: its own measured cost, or the fanout cost, or 0. */
 enum status sim_extra_cost(const struct platform *platform, const struct shape *shape, const struct layout *layout,
@@ -99,6 +101,21 @@ struct sim_step {
     size_t *bytes;   /* sent by all workers so far; the caller may raise it */
 };
 
+/* A span of one worker's timeline. Passes and waits lie within their step, and a wait can lie within a forward pass. */
+struct sim_interval {
+    enum sim_activity { SIM_STEP, SIM_FORWARD, SIM_BACKWARD, SIM_WAIT, SIM_SUM, SIM_EXCHANGE } kind;
+    int worker;
+    uint64_t step;
+    size_t slot; /* of an exchange: its index within the step x the number of buckets + its bucket */
+    double from_s, to_s;
+};
+
+/* A callback for all intervals of a run with fixed partners, in no particular order. */
+struct sim_trace {
+    void (*call)(void *context, const struct sim_interval *interval); /* may be NULL */
+    void *context;
+};
+
 /* A training run to simulate. `profile` supplies compute times. `spec` selects how and when workers communicate. */
 struct sim_train_request {
     struct sim_request network;
@@ -112,7 +129,7 @@ struct sim_train_request {
     uint64_t seed;      /* for random graphs and for vary= */
     size_t bucket;      /* bytes, BUCKET_WHOLE or BUCKET_TENSOR. Tensors are never split. */
     bool joins_tiny;    /* see buckets_join_tiny(); it does not apply to DDP's buckets */
-    bool overlap;       /* process each bucket as soon as backward has computed its gradient */
+    enum overlap overlap;
     /* Each allreduce runs as a library's call does: it begins when the last worker joins, and ends for all at once. An
      * algorithm's buckets are those of DDP. */
     bool as_library;
@@ -120,6 +137,7 @@ struct sim_train_request {
     /* With fixed partners, sim_clock_run() calls this after each step, and again if it repeats one. May be NULL. */
     enum status (*after_step)(void *context, const struct sim_step *step);
     void *context;
+    struct sim_trace trace;
 };
 
 struct sim_train_result {

@@ -10,6 +10,7 @@ enum {
     WARMUP_CYCLES = 2,    /* a result can be used one cycle after its exchange */
     COUNTED_STEPS = 4,    /* the least number of measured steps */
     VARIED_STEPS = 64,    /* the same with vary= */
+    COMPETING_STEPS = 32, /* the same if the allreduces of several steps compete */
     GATHERED_STEPS = 256, /* the same with a gathering, */
     GATHERED_CYCLES = 8,  /* and its least number of cycles */
 };
@@ -43,13 +44,52 @@ static enum status choose_steps(const struct training *training, struct sample *
     return STATUS_OK;
 }
 
-/* Return the time that the exchanges in flight still need, as a mean over the workers. */
-static double backlog_s(const struct training *training)
+/* Add `sign` times the time that each worker's exchanges in flight still need. */
+static enum status add_backlog(struct training *training, double sign, double *sum_s)
+{
+    double *end_s;
+    TRY(NEW_IN(&training->region, end_s, training->workers));
+    TRY(network_forecast(&training->network, end_s));
+    for (size_t r = 0; r < training->workers; r++)
+        sum_s[r] += sign * fmax(0, end_s[r] - training->clock_s[r]);
+    return STATUS_OK;
+}
+
+static double mean_of(const double *value, size_t count)
 {
     double sum = 0;
+    for (size_t i = 0; i < count; i++)
+        sum += value[i];
+    return sum / (double)count;
+}
+
+static double passes_s_of(const struct training *training, const struct sample *sample, int rank)
+{
+    const struct sim_train_request *request = training->request;
+    double sum = 0;
+    for (uint64_t step = 0; step < sample->counted; step++)
+        sum += inject_pass_factor(request->inject, request->seed, rank, sample->warmup + step);
+    return training->compute_s * sum;
+}
+
+/* Workers that exchange in the background can run ahead of the network or of a straggler for many steps, until their
+ * slack is used up. In a long run, all have the same pace. It includes the change of the backlog, and is never faster than
+ * a straggler's. */
+static void extend_to_long_run(const struct training *training, const double *growth_s, struct sample *sample)
+{
+    const struct inject *inject = training->request->inject;
+    const double mean_s = mean_of(sample->elapsed_s, training->workers);
+    double behind_s = fmax(mean_of(growth_s, training->workers), -sample->exposed_s);
+    for (int i = 0; inject != NULL && i < inject->stragglers; i++) {
+        const int rank = inject->straggler[i].rank;
+        const double own_s = fmax(sample->elapsed_s[rank] + growth_s[rank], passes_s_of(training, sample, rank));
+        behind_s = fmax(behind_s, own_s - mean_s);
+    }
+    if (fabs(behind_s) <= ROUNDING_S)
+        behind_s = 0;
+    sample->exposed_s += behind_s;
     for (size_t r = 0; r < training->workers; r++)
-        sum += fmax(0, training->network.free_s[r] - training->clock_s[r]);
-    return sum / (double)training->workers;
+        sample->elapsed_s[r] = mean_s + behind_s;
 }
 
 static double mean_pass_s(const struct training *training, const struct sample *sample)
@@ -62,29 +102,52 @@ static double mean_pass_s(const struct training *training, const struct sample *
     return training->compute_s * (sum / (double)(sample->counted * training->workers));
 }
 
+/* Allreduces that are in flight at the end of a step compete with those of the next. Such a run settles slowly, and its
+ * steps differ. So warm up for longer, and count more steps. */
+static enum status settle_competition(struct training *training, struct sample *sample)
+{
+    const struct network *network = &training->network;
+    const uint64_t periods = sample->counted;
+    const bool competes = network->awaited < network->added && !network->in_turn && !training->plan->facts.mixes;
+    if (!competes || sample->counted >= COMPETING_STEPS)
+        return STATUS_OK;
+    while (sample->counted < COMPETING_STEPS)
+        sample->counted += periods;
+    for (uint64_t step = 0; step < sample->counted; step++)
+        TRY(training_step(training, sample->warmup++));
+    return STATUS_OK;
+}
+
 static enum status measure(struct training *training, struct sample *sample)
 {
+    const bool is_long_run = training->request->steps == 0;
+    double *growth_s;
+    TRY(NEW_IN(&training->region, growth_s, training->workers));
     TRY(choose_steps(training, sample));
     TRY(training_expect(training, sample->warmup + sample->counted));
     for (uint64_t step = 0; step < sample->warmup; step++)
         TRY(training_step(training, step));
+    if (is_long_run && training->request->overlap != OVERLAP_FORWARD)
+        TRY(settle_competition(training, sample));
     for (size_t r = 0; r < training->workers; r++)
         sample->elapsed_s[r] = -training->clock_s[r];
-    const double before_s = backlog_s(training);
-    const size_t messages_before = training->network.totals.messages;
+    const size_t messages_before = training->network.messages;
     training->waited_s = 0;
-    if (training->request->steps == 0)
+    if (is_long_run) {
         training->bytes = training->byte_steps = 0;
+        TRY(add_backlog(training, -1, growth_s));
+    }
     for (uint64_t step = 0; step < sample->counted; step++)
         TRY(training_step(training, sample->warmup + step));
-    sample->messages = training->network.totals.messages - messages_before;
-    /* A network that is slightly too slow falls behind for many steps before a worker has to wait. In the steady state,
-     * that growth of the backlog is exposed too. */
-    const double growth_s = training->request->steps == 0 ? backlog_s(training) - before_s : 0;
-    const double behind_s = growth_s > ROUNDING_S ? growth_s : 0;
-    sample->exposed_s = training->waited_s / (double)training->workers + behind_s;
+    sample->messages = training->network.messages - messages_before;
+    sample->exposed_s = training->waited_s / (double)training->workers;
     for (size_t r = 0; r < training->workers; r++)
-        sample->elapsed_s[r] += training->clock_s[r] + behind_s;
+        sample->elapsed_s[r] += training->clock_s[r];
+    const bool workers_are_coupled = training->bytes > 0;
+    if (is_long_run && workers_are_coupled) {
+        TRY(add_backlog(training, 1, growth_s));
+        extend_to_long_run(training, growth_s, sample);
+    }
     return STATUS_OK;
 }
 
@@ -126,7 +189,7 @@ static void report(const struct training *training, const struct sample *sample,
                                         .exposed_s = sample->exposed_s / (double)sample->counted,
                                         .cycle = training->plan->cycle,
                                         .counted_steps = sample->counted,
-                                        .totals = training->network.totals};
+                                        .totals = network_totals(&training->network)};
     result->step_s = result->compute_s + result->exposed_s;
     result->images_per_s = (double)training->workers * request->batch * fmax(1, request->accumulate) / result->step_s;
     result->efficiency = training->compute_s / result->step_s;
@@ -146,6 +209,8 @@ static enum status train_fixed(struct training *training, bool deaths, struct si
         TRY(training_finish(training, (uint64_t)training->request->steps));
     for (size_t r = 0; r < training->workers; r++)
         result->run_s = fmax(result->run_s, training->clock_s[r]);
+    if (training->request->trace.call != NULL) /* An exchange is traced when it ends. */
+        TRY(network_wait(&training->network, training->network.added, training->clock_s));
     return STATUS_OK;
 }
 
@@ -179,7 +244,8 @@ static enum status train_asynchronous(struct training *training, struct sim_trai
         steps += GATHERED_CYCLES * cycle.period;
     const enum status status = asynchronous_run(training, steps, &list, &throughput);
     if (status >= 0) {
-        *result = (struct sim_train_result){.cycle = cycle, .counted_steps = steps, .totals = training->network.totals};
+        *result = (struct sim_train_result){
+            .cycle = cycle, .counted_steps = steps, .totals = network_totals(&training->network)};
         result->totals.first_s = throughput.elapsed_s;
         result->run_s = result->totals.time_s = list->end_s;
         report_throughput(training, &throughput, result);
@@ -209,9 +275,9 @@ enum status sim_train(const struct sim_train_request *request, struct sim_train_
         result->bucket_bytes =
             (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));
     result->images_per_s *= fmax(1, request->profile->shards);
-    result->could_drift = training.network.could_drift;
+    result->could_drift = training.network.outcomes.could_drift;
     result->asynchronous = training.plan->gathering != NULL;
-    result->totals.events = training.network.totals.events; /* also after a refusal */
+    result->totals.events = training.network.outcomes.events; /* also after a refusal */
     result->totals.wall_s = clock_seconds() - wall_s;
 done:
     training_close(&training);

@@ -4,9 +4,10 @@
  * bucket by bucket, and an exchange starts at the clocks of that moment. Updates take no time, and sums take
  * theirs at the end of the step.
  *
- * Every task is reported as done at once, and waiting is deferred. Exchanges are numbered from 1 and end in that order
- * on each worker. So one number per bucket of an arena records the latest exchange that the bucket depends on. Workers
- * wait for it before a pass and at the end of a step. These waits are the exposed communication.
+ * Every task is reported as done at once, and waiting is deferred. Exchanges are numbered from 1, and workers wait for
+ * them in that order. So one number per bucket of an arena records the latest exchange that the bucket depends on. Workers
+ * wait for it before a pass and at the end of a step, or with forward overlap when the pass reaches the bucket. These
+ * waits are the exposed communication.
  */
 #include "sim/training.h"
 
@@ -15,6 +16,7 @@
 #include <string.h>
 
 #include "algos/plan/traffic.h"
+#include "sim/platform/nccl_mpi.h"
 #include "sim/work.h"
 
 enum { PROGRESS_EXCHANGES = 64 }; /* the engine reports progress only within long exchanges */
@@ -27,6 +29,16 @@ struct dependency {
 static uint64_t larger(uint64_t a, uint64_t b)
 {
     return a > b ? a : b;
+}
+
+static void trace(const struct training *training, enum sim_activity kind, size_t worker, double from_s, double to_s)
+{
+    const struct sim_trace *sink = &training->request->trace;
+    if (sink->call == NULL || to_s <= from_s)
+        return;
+    const struct sim_interval interval = {
+        .kind = kind, .worker = (int)worker, .step = training->step, .from_s = from_s, .to_s = to_s};
+    sink->call(sink->context, &interval);
 }
 
 /* ---- tasks ---- */
@@ -55,42 +67,42 @@ static uint64_t propagate(struct training *training, const struct act_task *task
     return exchange;
 }
 
-static void wait_for(struct training *training, uint64_t exchange)
+static enum status wait_for(struct training *training, uint64_t exchange)
 {
-    const size_t workers = training->workers;
-    if (exchange <= training->awaited)
-        return;
-    const double *end_s = training->ends_s + (exchange - training->awaited - 1) * workers;
-    for (size_t r = 0; r < workers; r++) {
-        training->waited_s += fmax(0, end_s[r] - training->clock_s[r]);
-        training->clock_s[r] = fmax(training->clock_s[r], end_s[r]);
+    if (exchange <= training->network.awaited)
+        return STATUS_OK;
+    memcpy(training->before_s, training->clock_s, training->workers * sizeof(double));
+    TRY(network_wait(&training->network, exchange, training->clock_s));
+    for (size_t r = 0; r < training->workers; r++) {
+        training->waited_s += training->clock_s[r] - training->before_s[r];
+        training->stalled_s[r] += training->clock_s[r] - training->before_s[r];
+        trace(training, SIM_WAIT, r, training->before_s[r], training->clock_s[r]);
     }
-    memmove(training->ends_s, end_s + workers, (training->started - exchange) * workers * sizeof *end_s);
-    training->awaited = exchange;
+    return STATUS_OK;
 }
 
 /* Restarts and final acts add exchanges that were not announced. Those report no progress. */
 static void report_progress(struct training *training)
 {
-    struct sim_progress *progress = &training->network.request.progress;
+    struct sim_progress *progress = &training->network.outcomes.request.progress;
     progress->call = NULL;
-    if (training->started >= training->exchanges)
+    if (training->network.added >= training->exchanges)
         return;
     const double part = 1 / (double)training->exchanges;
-    *progress = sim_part(&training->request->network, (double)training->started * part, part).progress;
-    if (progress->call != NULL && training->started % PROGRESS_EXCHANGES == PROGRESS_EXCHANGES - 1)
+    *progress = sim_part(&training->request->network, (double)training->network.added * part, part).progress;
+    if (progress->call != NULL && training->network.added % PROGRESS_EXCHANGES == PROGRESS_EXCHANGES - 1)
         progress->call(progress->context, progress->from);
 }
 
+/* An exchange waits for its input and output, and for its team's previous exchange of the same bucket. */
 static enum status start_exchange(struct training *training, const struct act_task *task)
 {
-    struct network *network = &training->network;
-    const size_t row = (training->started - training->awaited) * training->workers;
+    uint64_t *latest = &training->team_latest[task->number * training->buckets + task->bucket];
+    const uint64_t after = propagate(training, task, task->bucket, *latest);
     report_progress(training);
-    TRY(network_exchange(network, task, training->bucket[task->bucket].count, training->clock_s));
-    TRY(GROW_IN(&training->region, training->ends_s, training->ends_capacity, row + training->workers));
-    memcpy(training->ends_s + row, network->free_s, training->workers * sizeof(double));
-    training->started++;
+    TRY(network_add(&training->network, task, training->bucket[task->bucket].count, training->clock_s, after));
+    *latest = training->network.added;
+    training->holds_starts = larger(training->holds_starts, after);
     return STATUS_OK;
 }
 
@@ -108,31 +120,58 @@ static enum status run_ready(struct training *training, struct act_task *pass)
         if (task.act.kind == ACT_COMBINE)
             training->mixing_s += (double)task.act.terms * (double)training->bucket[task.bucket].count * sizeof(float) *
                                   training->request->network.platform->mix_s_per_byte;
-        (void)propagate(training, &task, task.bucket, task.act.kind == ACT_EXCHANGE ? training->started : 0);
+        (void)propagate(training, &task, task.bucket, task.act.kind == ACT_EXCHANGE ? training->network.added : 0);
         agenda_done(training->agenda, &task);
+    }
+    return STATUS_OK;
+}
+
+/* Return a worker's time at a point of the pass, after the waits so far. */
+static double time_in_pass(const struct training *training, size_t worker, double computed_s)
+{
+    return training->pass_began_s[worker] + training->stalled_s[worker] + training->pass_factor[worker] * computed_s;
+}
+
+static void compute_until(struct training *training, double computed_s)
+{
+    for (size_t r = 0; r < training->workers; r++)
+        training->clock_s[r] = time_in_pass(training, r, computed_s);
+}
+
+static enum status run_forward(struct training *training, const struct act_task *pass)
+{
+    const bool waits_by_bucket = training->request->overlap == OVERLAP_FORWARD;
+    uint64_t needed = 0;
+    for (size_t b = 0; !waits_by_bucket && b < training->buckets; b++)
+        needed = larger(needed, propagate(training, pass, b, 0));
+    TRY(wait_for(training, needed));
+    for (size_t r = 0; r < training->workers; r++) {
+        training->pass_began_s[r] = training->clock_s[r];
+        training->stalled_s[r] = 0;
+        training->pass_factor[r] =
+            inject_pass_factor(training->request->inject, training->request->seed, (int)r, pass->when.step);
+    }
+    for (size_t b = training->buckets; waits_by_bucket && b-- > 0;) {
+        compute_until(training, training->needed_s[b]);
+        TRY(wait_for(training, propagate(training, pass, b, 0)));
     }
     return STATUS_OK;
 }
 
 static enum status run_pass(struct training *training, struct act_task *pass)
 {
-    uint64_t needed = 0;
-    for (size_t b = 0; b < training->buckets; b++)
-        needed = larger(needed, propagate(training, pass, b, 0));
-    wait_for(training, needed);
-    for (size_t r = 0; r < training->workers; r++) {
-        training->pass_began_s[r] = training->clock_s[r];
-        training->pass_factor[r] =
-            inject_pass_factor(training->request->inject, training->request->seed, (int)r, pass->when.step);
-    }
+    TRY(run_forward(training, pass));
     for (size_t b = 0; b < training->buckets; b++) {
-        for (size_t r = 0; r < training->workers; r++)
-            training->clock_s[r] = training->pass_began_s[r] + training->pass_factor[r] * training->computed_s[b];
+        compute_until(training, training->computed_s[b]);
         agenda_done(training->agenda, pass);
         TRY(run_ready(training, pass));
     }
-    for (size_t r = 0; r < training->workers; r++)
-        training->clock_s[r] = training->pass_began_s[r] + training->pass_factor[r] * training->compute_s;
+    compute_until(training, training->compute_s);
+    for (size_t r = 0; r < training->workers; r++) {
+        const double turn_s = time_in_pass(training, r, training->forward_s);
+        trace(training, SIM_FORWARD, r, training->pass_began_s[r], turn_s);
+        trace(training, SIM_BACKWARD, r, turn_s, training->clock_s[r]);
+    }
     return STATUS_OK;
 }
 
@@ -145,6 +184,8 @@ static void delay_all(struct training *training, double seconds)
 
 static void pay_mixing(struct training *training)
 {
+    for (size_t r = 0; r < training->workers; r++)
+        trace(training, SIM_SUM, r, training->clock_s[r], training->clock_s[r] + training->mixing_s);
     delay_all(training, training->mixing_s);
     training->mixing_s = 0;
 }
@@ -160,19 +201,31 @@ static void count_bytes(struct training *training)
     training->byte_steps++;
 }
 
+/* Return the latest exchange that must end within this step. */
+static uint64_t needed_by_step(const struct training *training)
+{
+    if (training->request->overlap == OVERLAP_FORWARD)
+        return training->holds_starts;
+    uint64_t needed = 0;
+    for (size_t b = 0; b < training->buckets; b++)
+        needed = larger(needed, dependency_of(training, agenda_arena(training->agenda, PARAMETERS), b)->read);
+    return needed;
+}
+
 enum status training_step(struct training *training, uint64_t step)
 {
     struct act_task pass = {0};
-    uint64_t needed = 0;
+    training->step = step;
+    memcpy(training->step_began_s, training->clock_s, training->workers * sizeof(double));
     TRY(agenda_add(training->agenda, (struct plan_step){.step = step, .rate = 1}));
     TRY(run_ready(training, &pass));
     TRY(run_pass(training, &pass));
     count_bytes(training);
-    for (size_t b = 0; b < training->buckets; b++)
-        needed = larger(needed, dependency_of(training, agenda_arena(training->agenda, PARAMETERS), b)->read);
-    wait_for(training, needed);
+    TRY(wait_for(training, needed_by_step(training)));
     pay_mixing(training);
     delay_all(training, training->request->profile->per_doubling_s * log2((double)training->workers));
+    for (size_t r = 0; r < training->workers; r++)
+        trace(training, SIM_STEP, r, training->step_began_s[r], training->clock_s[r]);
     return STATUS_OK;
 }
 
@@ -181,14 +234,13 @@ enum status training_finish(struct training *training, uint64_t steps)
     struct act_task no_pass;
     TRY(agenda_add(training->agenda, (struct plan_step){.step = steps, .rate = 1, .finishes = true}));
     TRY(run_ready(training, &no_pass));
-    wait_for(training, training->started);
+    TRY(wait_for(training, training->network.added));
     pay_mixing(training);
     return STATUS_OK;
 }
 
 void training_restart(struct training *training, double time_s)
 {
-    training->awaited = training->started;
     network_clear(&training->network);
     for (size_t r = 0; r < training->workers; r++)
         training->clock_s[r] = time_s;
@@ -224,7 +276,8 @@ enum status training_cut(const struct sim_train_request *request, bool library, 
         tensor[tensors] = request->tensors > 0 ? request->tensor[i] : profile->layer[i].parameters;
         tensors += request->tensors > 0 || tensor[tensors] > 0;
     }
-    const bool ddp = (library || profile->ddp) && fragments == 1 && bytes != BUCKET_WHOLE && bytes != BUCKET_TENSOR;
+    const bool could_be_ddp = (library || profile->ddp) && request->overlap != OVERLAP_FORWARD;
+    const bool ddp = could_be_ddp && fragments == 1 && bytes != BUCKET_WHOLE && bytes != BUCKET_TENSOR;
     const size_t first = ddp ? join_as_ddp(tensor, tensors, bytes) : 0;
     const enum status status =
         buckets_cut(tensor + first, tensors - first, ddp ? BUCKET_TENSOR : bytes, fragments, buckets, count);
@@ -242,10 +295,14 @@ static enum status time_buckets(struct training *training)
     if (request->accumulate > 1)
         forward_s += (request->accumulate - 1) * (forward_s + backward_s); /* only the last backward overlaps */
     training->compute_s = forward_s + backward_s;
+    training->forward_s = forward_s;
+    TRY(NEW_IN(&training->region, training->needed_s, training->buckets));
     TRY(NEW_IN(&training->region, training->computed_s, training->buckets));
     for (size_t b = 0; b < training->buckets; b++) {
         const double until_s = profile_backward_until(request->profile, request->batch, training->bucket[b].offset);
-        training->computed_s[b] = forward_s + (request->overlap ? fmin(until_s, backward_s) : backward_s);
+        training->computed_s[b] =
+            forward_s + (request->overlap != OVERLAP_NONE ? fmin(until_s, backward_s) : backward_s);
+        training->needed_s[b] = profile_forward_until(request->profile, request->batch, training->bucket[b].offset);
     }
     return STATUS_OK;
 }
@@ -261,10 +318,44 @@ static enum status create_plan(const struct sim_train_request *request, struct m
     return status;
 }
 
+bool training_runs_in_turn(const struct sim_train_request *request)
+{
+    const struct platform *platform = request->network.platform;
+    const bool pays_library_calls = platform->measured.charges && nccl_mpi_derives(platform);
+    return request->as_library || pays_library_calls;
+}
+
+static enum status open_network(struct training *training)
+{
+    const struct sim_train_request *request = training->request;
+    struct network *network = &training->network;
+    TRY(network_init(network, &request->network, training->plan, &training->region));
+    network->outcomes.as_library = request->as_library;
+    network->outcomes.limits_in_flight = request->overlap == OVERLAP_FORWARD;
+    network->in_turn = training_runs_in_turn(request);
+    network->aligns = request->inject != NULL && request->inject->vary > 0;
+    network->trace = request->trace;
+    network->buckets = training->buckets;
+    return STATUS_OK;
+}
+
+static enum status check_asynchronous(const struct sim_train_request *request)
+{
+    if (request->overlap == OVERLAP_FORWARD)
+        return fail(STATUS_REFUSED,
+                    "--overlap=forward: an asynchronous method exchanges whole models: use --overlap=bucket");
+    if (request->trace.call != NULL)
+        return fail(STATUS_REFUSED,
+                    "--trace: the simulator has no timeline for asynchronous methods: use chorale train --trace");
+    return STATUS_OK;
+}
+
 static enum status set_up(struct training *training)
 {
     struct region *region = &training->region;
     TRY(create_plan(training->request, &training->plan));
+    if (training->plan->gathering != NULL)
+        TRY(check_asynchronous(training->request));
     TRY(plan_use_wire(training->plan, training->request->network.wire));
     TRY(traffic_check_method(training->plan, training->request->network.wire));
     const enum spec_kind kind = training->request->spec->kind;
@@ -281,13 +372,15 @@ static enum status set_up(struct training *training)
     TRY(NEW_IN(region, training->pass_began_s, training->workers));
     TRY(NEW_IN(region, training->pass_factor, training->workers));
     TRY(NEW_IN(region, training->dependency, (size_t)agenda_arenas(training->plan) * training->buckets));
-    TRY(network_init(&training->network, &training->request->network, training->plan, region));
-    training->network.aligns = training->request->inject != NULL && training->request->inject->vary > 0;
-    training->network.blocks = training->request->as_library;
-    if (!training->request->as_library)
-        training->network.in_flight = training->request->profile->parameters / training->plan->facts.fragments;
-    const struct agenda_request request = {
-        .plan = training->plan, .bucket = training->bucket, .buckets = training->buckets};
+    TRY(NEW_IN(region, training->before_s, training->workers));
+    TRY(NEW_IN(region, training->step_began_s, training->workers));
+    TRY(NEW_IN(region, training->stalled_s, training->workers));
+    TRY(NEW_IN(region, training->team_latest, (size_t)training->plan->facts.exchanges * training->buckets));
+    TRY(open_network(training));
+    const struct agenda_request request = {.plan = training->plan,
+                                           .bucket = training->bucket,
+                                           .buckets = training->buckets,
+                                           .overlaps_forward = training->request->overlap == OVERLAP_FORWARD};
     return agenda_create(&request, &training->agenda);
 }
 
@@ -319,6 +412,7 @@ enum status training_expect(struct training *training, uint64_t steps)
 
 void training_close(struct training *training)
 {
+    network_release(&training->network);
     agenda_destroy(training->agenda);
     plan_destroy(training->plan);
     free(training->bucket);

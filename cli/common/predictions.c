@@ -161,7 +161,7 @@ json_t *training_json(const struct sim_train_request *request, const char *name,
         {"batch", json_integer(request->batch)}, {"shards", json_integer(shards)},
         {"bucket_bytes", request->bucket == BUCKET_TENSOR ? json_string("tensor") : json_count(request->bucket)},
         {"tiny_buckets", json_string(request->joins_tiny ? "join" : "keep")},
-        {"overlap", json_string(request->overlap ? "bucket" : "none")}, {"trust", trust_json(&trust)},
+        {"overlap", json_string(overlap_name(request->overlap))}, {"trust", trust_json(&trust)},
         {"nodes", nodes_json(request)}, {"on_gpu", json_boolean(!request->profile->cpu)},
         {"trainable", json_boolean(!result->could_drift)});
 }

@@ -40,7 +40,7 @@ static enum status read_settings(struct finished_run *run)
                     &request->accumulate, "seed", &seed, "bucket_bytes", &bucket, "segment", &segment, "window",
                     &window) != 0 ||
         run->steps < 1 || request->workers < 1 || request->batch < 1 || request->accumulate < 1 || segment < 64 ||
-        window < 1 || window > PROGRESSION_WINDOW_MOST ||
+        choice_index(OVERLAP_CHOICES, overlap) < 0 || window < 1 || window > PROGRESSION_WINDOW_MOST ||
         !(json_is_string(bucket) || (json_is_integer(bucket) && json_integer_value(bucket) >= 0)))
         return fail(STATUS_FORMAT, "%s/summary.json: a setting is missing or invalid: train again",
                     text_string(&run->folder));
@@ -50,7 +50,7 @@ static enum status read_settings(struct finished_run *run)
     request->bucket = json_is_string(bucket) ? BUCKET_TENSOR : (size_t)json_integer_value(bucket);
     const char *tiny = json_string_value(json_object_get(run->settings, "tiny_buckets")); /* NULL up to 0.4.0 */
     request->joins_tiny = tiny != NULL && strcmp(tiny, "join") == 0;
-    request->overlap = strcmp(overlap, "bucket") == 0;
+    request->overlap = (enum overlap)choice_index(OVERLAP_CHOICES, overlap);
     TRY(program_spec(spec, &run->spec));
     TRY(wire_format_parse(wire, &run->wire));
     const char *sites = json_string_value(json_object_get(run->settings, "sites"));

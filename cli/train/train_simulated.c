@@ -31,7 +31,8 @@ static const struct {
     {"tolerate|max-restarts", "0", "die and return by --inject=die=RANK@TIME,join=RANK@TIME"},
     {"ema", "0", "keep no moving average"},
     {"loaders", "0", "load their images in the compute threads"},
-    {"trace|timing-skip", NULL, "measure no step times"},
+    {"trace", NULL, "have a timeline only in chorale sim train --trace"},
+    {"timing-skip", NULL, "measure no step times"},
     {"profile-out", NULL, "write profile.txt to the run's folder unless --profile is given"},
     {"transport|provider|interface|deadline|bind", NULL, "share one process"},
 };

@@ -20,6 +20,7 @@ struct event {
 
 struct timeline {
     int rank;
+    bool is_simulated;
     struct text path;
     pthread_mutex_t lock; /* guards the fields below in timeline_add() */
     struct event *event;
@@ -76,6 +77,11 @@ void timeline_destroy(struct timeline *timeline)
     free(timeline);
 }
 
+void timeline_mark_simulated(struct timeline *timeline)
+{
+    timeline->is_simulated = true;
+}
+
 void timeline_add(struct timeline *timeline, const char *name, size_t row, uint64_t step, uint64_t from_ns,
                   uint64_t to_ns)
 {
@@ -104,6 +110,9 @@ static void add_names(const struct timeline *timeline, struct text *text)
     for (size_t k = 0; k < timeline->events; k++)
         rows = timeline->event[k].row >= rows ? timeline->event[k].row + 1 : rows;
     add_name(text, "process_name", timeline->rank, 0, "rank", timeline->rank);
+    if (timeline->is_simulated)
+        text_addf(text, "{\"ph\":\"M\",\"pid\":%d,\"name\":\"process_labels\",\"args\":{\"labels\":\"simulated\"}},\n",
+                  timeline->rank);
     add_name(text, "thread_name", timeline->rank, TIMELINE_STEPS, "steps", -1);
     for (size_t row = TIMELINE_BUCKETS; row < rows; row++)
         add_name(text, "thread_name", timeline->rank, row, "bucket", (int)(row - TIMELINE_BUCKETS));

@@ -16,6 +16,8 @@ struct timeline;
  * Together, the `size` workers remove all traces that an earlier run left in the folder. */
 enum status timeline_create(const char *folder, int rank, int size, struct timeline **timeline) MUST_CHECK;
 void timeline_destroy(struct timeline *timeline); /* accepts NULL */
+/* Give the process the label "simulated", which viewers show beside its name. */
+void timeline_mark_simulated(struct timeline *timeline);
 
 enum { TIMELINE_STEPS, TIMELINE_BUCKETS }; /* rows; bucket b uses row TIMELINE_BUCKETS + b */
 

@@ -67,9 +67,9 @@ struct sim_train_request candidate_request(const struct advice_request *request,
 {
     struct sim_train_request train = request->train;
     train.bucket = candidate->bucket;
-    train.overlap = candidate->overlap;
+    train.overlap = candidate->overlap ? OVERLAP_BUCKET : OVERLAP_NONE;
     train.steps = candidate->steps;
-    train.as_library |= request->from_gpu && !candidate_is_own(candidate);
+    train.as_library |= candidate->ddp || (request->from_gpu && candidate->backend);
     if (candidate->segment > 0)
         train.network.segment = candidate->segment;
     if (!candidate_is_own(candidate) && request->ddp != NULL)

@@ -34,6 +34,7 @@ static const char *const two_levels[] = {"hierarchical:inter=recursive-halving-d
 /* The closed form of one exchange. */
 struct form {
     double latency_s, s_per_byte;
+    double idle_s; /* the part of the latency in which other buckets can be exchanged */
 };
 
 static enum status estimate_step(const struct sim_train_request *request, bool library, struct form form,
@@ -46,9 +47,11 @@ static enum status estimate_step(const struct sim_train_request *request, bool l
     const enum status status = training_cut(request, library, 1, &bucket, &buckets);
     profile_times(request->profile, request->batch, &forward_s, &backward_s, NULL);
     for (size_t b = 0; b < buckets; b++) {
-        const double ready_s =
-            request->overlap ? profile_backward_until(request->profile, request->batch, bucket[b].offset) : backward_s;
-        end_s = fmax(end_s, ready_s) + form.latency_s + form.s_per_byte * (double)bucket[b].count * sizeof(float);
+        const double ready_s = request->overlap != OVERLAP_NONE
+                                   ? profile_backward_until(request->profile, request->batch, bucket[b].offset)
+                                   : backward_s;
+        end_s = fmax(end_s - form.idle_s, ready_s) + form.latency_s +
+                form.s_per_byte * (double)bucket[b].count * sizeof(float);
     }
     free(bucket);
     const double compute_s = fmax(1, request->accumulate) * (forward_s + backward_s);
@@ -110,6 +113,11 @@ static enum status form_of(const struct sim_request *network, const struct shape
     const struct cost_model link_latency = {.latency_s = own->latency_s + overhead_s};
     const struct cost_model interface_latency = {.latency_s = platform->inter.latency_s + overhead_s};
     TRY(time_of_probe(shape, layout, &link_latency, &interface_latency, &form->latency_s));
+    const struct cost_model overhead = {.latency_s = overhead_s};
+    double busy_s = 0;
+    if (overhead_s > 0)
+        TRY(time_of_probe(shape, layout, &overhead, &overhead, &busy_s));
+    form->idle_s = form->latency_s - busy_s;
 
     const struct cost_model link_bytes = {.seconds_per_byte = mean_cost(shape, own, own_pieces),
                                           .reduce_s_per_byte = platform->reduce_s_per_byte};
@@ -185,7 +193,9 @@ static enum status raise_to_routes(const struct sim_request *network, const stru
     }
     const int places = network->layout->sites > 0 ? network->layout->sites : network->layout->nodes;
     const double crossings = 2 * fmax(places, log2(shape->workers));
-    form->latency_s = fmax(form->latency_s, fmin(routed.latency_s, crossings * loads.longest_s));
+    const double further_s = fmax(0, fmin(routed.latency_s, crossings * loads.longest_s) - form->latency_s);
+    form->latency_s += further_s;
+    form->idle_s += further_s;
     form->s_per_byte = fmax(form->s_per_byte, routed.s_per_byte);
 done:
     free(loads.s_per_byte);
@@ -268,6 +278,8 @@ static enum status add_schedule_bucket(const struct advice_request *request, str
     const double on_links_s = form.latency_s + form.s_per_byte * (double)bytes;
     form.latency_s += nccl_mpi_further_s(network->platform, network->layout, (double)bytes, on_links_s);
     form.s_per_byte += 2 * network->platform->copy_s_per_byte;
+    if (training_runs_in_turn(&train))
+        form.idle_s = 0;
     TRY(estimate_step(&train, train.as_library, form, &made.estimate_s));
     return candidates_append(list, &made);
 }

@@ -259,13 +259,13 @@ class Models(Case):
         self.write(
             "slow.txt",
             "platform p\nnode workers=1\nlink intra latency=0s bandwidth=infGB/s\n"
-            "link inter latency=1s bandwidth=infGB/s\nreduce cost=0ns/B\n",
+            "link inter latency=0s bandwidth=infGB/s\nreduce cost=0ns/B\n",
         )
         for extra, buckets in ("", 7), ("buckets ddp", 4):  # seven tensors of 16 MiB
             self.write("model.txt", profile_text([(4 * MIB, 1e-6, 1e-6)] * 7, extra))
             row = self.json(
                 "sim train --platform=slow.txt --profile=model.txt -n 2 --allreduce=rd "
-                "--bucket=25M --segment=0"
+                "--bucket=25M --segment=0 --host-overhead=0.5s"
             )
             self.assertAlmostEqual(row["step_ms"] / 1e3, buckets, delta=0.01)
 
@@ -339,9 +339,9 @@ class Unequal(Case):
             "link inter latency=50ms bandwidth=9GB/s\nlink inter node=1 bandwidth=5GB/s\n",
         )
         text = self.text(
-            "plan --platform=far.txt -n 2 --parameters=30B --step=1ms --reduce-on=platform"
+            "plan --platform=far.txt -n 2 --parameters=150B --step=1ms --reduce-on=platform"
         )
-        self.assertRegex(text, r"Probably the fastest exact option, at 240\d\d ms.*\n  torchrun")
+        self.assertRegex(text, r"Probably the fastest exact option, at 1200\d\d ms.*\n  torchrun")
         self.assertNotRegex(text, "  best  |The best")
 
     def test_gossip_follows_the_sites(self):

@@ -105,9 +105,13 @@ class Sites(unittest.TestCase):
             ("edr-4gpu", "double-binary-tree", 1619.20753021),
         ]:
             self.assertAlmostEqual(self.time_us(platform, spec, 13, "4M") / wanted, 1, 9, spec)
-        for spec, wanted in [("gossip", 2619.23252834), ("ad-psgd", 2856.46470795)]:
+        # That simulator exchanged one bucket at a time, as a library and a meeting do.
+        for spec, words, wanted in [
+            ("gossip", ["--as-library"], 2619.23252834),
+            ("ad-psgd", [], 2856.46470795),
+        ]:
             self.assertAlmostEqual(
-                self.step_ms(spec, "-n", "13", "--steps=12", "--inject=report=0") / wanted,
+                self.step_ms(spec, "-n", "13", "--steps=12", "--inject=report=0", *words) / wanted,
                 1,
                 9,
                 spec,

@@ -1,7 +1,10 @@
 /* test_clock.c - the times of steps against closed forms and recurrences, with stragglers and deaths. */
 #include "sim/clock.h"
 
+#include <stdio.h>
+
 #include "algos/plan/bucket.h"
+#include "base/rng.h"
 #include "tests/sim/support.h"
 
 /* The model has four buckets, and a pass takes one second. */
@@ -38,7 +41,7 @@ static struct sim_train_request job(const char *method, int workers, int steps, 
                                       .steps = steps,
                                       .seed = SEED,
                                       .bucket = BYTES / 4,
-                                      .overlap = true,
+                                      .overlap = OVERLAP_BUCKET,
                                       .inject = &inject};
 }
 
@@ -186,5 +189,39 @@ Test(sim_clock, a_long_run_reuses_its_exchanges)
         const uint64_t events = means(request).totals.events;
         request.steps = 2000;
         cr_expect_leq(means(request).totals.events, 2 * events, "case %zu", i);
+    }
+}
+
+/* A late result lets the others run ahead of a mild straggler for hundreds of steps. */
+static void expect_no_faster_than_the_straggler(const char *method, uint64_t seed)
+{
+    const int workers = 3 + 2 * (int)rng_below(seed, 0, 3);
+    const int percent = 101 + (int)rng_below(seed, 1, 40);
+    char faults[64];
+    (void)snprintf(faults, sizeof faults, "straggler=%d:1.%02d", (int)rng_below(seed, 2, 3), percent - 100);
+    struct sim_train_request request = job(method, workers, 0, rng_below(seed, 3, 2) ? &ideal : &distant, faults);
+    request.overlap = (enum overlap)rng_below(seed, 4, 3);
+    const struct sim_train_result result = means(request);
+    cr_expect_geq(result.step_s, percent / 100.0 - 1e-9, "%s, seed %d", method, (int)seed);
+    expect_relative(1 / result.step_s, result.slowest_steps_per_s, 1e-9, method);
+    expect_relative(1 / result.step_s, result.others_steps_per_s, 1e-9, method);
+
+    request.steps = 1201;
+    (void)run(request);
+    expect_relative((sim_clock_time(&times, 1200) - sim_clock_time(&times, 600)) / 600, result.step_s, 0.01, method);
+}
+
+Test(sim_clock, no_method_outruns_a_straggler_in_a_long_run)
+{
+    static const char *const late[] = {"diloco:period=30,late=29", "diloco:period=10,fragments=2,late=4",
+                                       "gossip:order=overlapped"};
+    size_t count;
+    const struct method *const *methods = catalogue_methods(&count);
+    uint64_t seed = 0;
+    for (int repeat = 0; repeat < 4; repeat++) {
+        for (size_t m = 0; m < count; m++)
+            expect_no_faster_than_the_straggler(methods[m]->name, ++seed);
+        for (size_t m = 0; m < sizeof late / sizeof *late; m++)
+            expect_no_faster_than_the_straggler(late[m], ++seed);
     }
 }

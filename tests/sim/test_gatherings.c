@@ -40,7 +40,7 @@ static enum status run(struct job job, struct sim_clock *clock, struct sim_train
         .steps = job.steps,
         .seed = job.seed,
         .bucket = 4 << 20,
-        .overlap = true,
+        .overlap = OVERLAP_BUCKET,
         .inject = &inject};
     const enum status status = clock != NULL ? sim_clock_run(&request, clock) : sim_train(&request, result);
     spec_release(&spec);

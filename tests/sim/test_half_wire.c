@@ -39,7 +39,7 @@ static double step_s(const struct job *job, const char *format)
                                               .batch = job->batch,
                                               .seed = 1,
                                               .bucket = job->bucket,
-                                              .overlap = true};
+                                              .overlap = OVERLAP_BUCKET};
     const enum status status = sim_train(&request, &result);
     cr_assert(status == STATUS_OK || status == STATUS_REFUSED, "%s: %s", job->method, status_message());
     wire_format_release(&wire);

@@ -37,7 +37,7 @@ static struct sim_train_request request_of(const struct job *job, const struct p
                                       .steps = job->steps,
                                       .seed = job->seed,
                                       .bucket = (size_t)BYTES / 4,
-                                      .overlap = !job->no_overlap};
+                                      .overlap = job->no_overlap ? OVERLAP_NONE : OVERLAP_BUCKET};
 }
 
 static struct sim_train_result run(struct job job)

@@ -77,7 +77,7 @@ Test(train, synchronous_exposes_the_whole_exchange)
 
 Test(train, accumulation_overlaps_only_the_last_batch)
 {
-    struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1 << 18, .overlap = true};
+    struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1 << 18, .overlap = OVERLAP_BUCKET};
     struct sim_train_result one = {0}, three = {0};
     EXPECT_OK(train_as(&request, "ring", &one));
     request.accumulate = 3;
@@ -126,9 +126,23 @@ Test(train, a_faster_exchange_is_a_faster_step)
     cr_expect(train(&slow, "double-buffered").step_s < train(&slow, "ring").step_s);
 }
 
-Test(train, buckets_go_one_after_the_other)
+/* The time for which a ring keeps each link of `slow` busy. */
+static double ring_link_s(void)
 {
-    struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1000000};
+    return (double)ring_bytes() * slow.inter.seconds_per_byte;
+}
+
+Test(train, buckets_in_flight_hide_each_others_latencies)
+{
+    const struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1000000};
+    struct sim_train_result result = {0};
+    EXPECT_OK(train_as(&request, "ring", &result));
+    cr_expect_float_eq(result.step_s, COMPUTE_S + ring_link_s(), 2 * slow.inter.latency_s);
+}
+
+Test(train, a_librarys_buckets_go_one_after_the_other)
+{
+    struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1000000, .as_library = true};
     struct sim_train_result result = {0};
     const struct sim_request network = {.platform = &slow};
     EXPECT_OK(train_as(&request, "ring", &result));
@@ -147,7 +161,7 @@ Test(train, buckets_go_one_after_the_other)
 Test(train, overlap_hides_exchanges_behind_backward)
 {
     const struct platform fast = {.node_workers = 1, .inter = {1e-6, 1e-10}};
-    struct sim_train_request request = {.network = {.platform = &fast}, .bucket = 1000000, .overlap = true};
+    struct sim_train_request request = {.network = {.platform = &fast}, .bucket = 1000000, .overlap = OVERLAP_BUCKET};
     const struct sim_request network = {.platform = &fast};
     struct sim_train_result result = {0};
     double bucket_s = time_of(&network, "ring", WORKERS, 250000);
@@ -160,14 +174,14 @@ Test(train, overlap_hides_exchanges_behind_backward)
     bucket_s = time_of(&slowly, "ring", WORKERS, 250000);
     cr_assert_gt(bucket_s, 0.667 * COMPUTE_S);
     EXPECT_OK(train_as(&request, "ring", &result));
-    expect_relative(COMPUTE_S - 0.667 * COMPUTE_S * 0.75 + 4 * bucket_s, result.step_s, 1e-9,
-                    "three quarters are hidden");
+    const double latencies_s = result.step_s - (COMPUTE_S - 0.667 * COMPUTE_S * 0.75 + ring_link_s());
+    cr_expect(latencies_s >= 0 && latencies_s < bucket_s - ring_link_s() / 4, "three quarters are hidden");
     request.bucket = 0;
     EXPECT_OK(train_as(&request, "ring", &result));
     expect_relative(COMPUTE_S + exchange_s(&slow, "ring"), result.step_s, 1e-9, "one bucket hides nothing");
     struct sim_train_result without = {0};
     EXPECT_OK(train_as(&request, "gossip:graph=ring", &result));
-    request.overlap = false;
+    request.overlap = OVERLAP_NONE;
     EXPECT_OK(train_as(&request, "gossip:graph=ring", &without));
     expect_relative(without.step_s, result.step_s, 1e-12, "what is exchanged after the update");
 }
@@ -187,7 +201,7 @@ Test(train, buckets_hold_whole_layers)
                                         .workers = WORKERS,
                                         .batch = BATCH,
                                         .bucket = 1440, /* d and c; then a */
-                                        .overlap = true};
+                                        .overlap = OVERLAP_BUCKET};
     struct sim_train_result result = {0};
     EXPECT_OK(spec_parse("ring", &spec));
     EXPECT_OK(sim_train(&request, &result));

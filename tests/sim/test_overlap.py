@@ -1,0 +1,67 @@
+"""Tests what `chorale sim train` says about the kinds of overlap, for ResNet-50 on 128 GPUs."""
+
+import json
+import unittest
+
+from tests.running import run_chorale
+
+EXACT = "--method=ring,hierarchical,rhd"
+FORWARD = "--overlap=forward"
+
+
+def simulate(*words, platform="ethernet-10g", profile="p100-fp32"):
+    setting = ["--nodes=32x4", f"--platform={platform}", f"--profile={profile}"]
+    return run_chorale(["sim", "train", *setting, *words]).stdout
+
+
+def efficiencies(*words, **setting):
+    result = json.loads(simulate("--json", *words, **setting))
+    return [row["efficiency"] for row in result.get("rows", [result])]
+
+
+class Efficiency(unittest.TestCase):
+    def test_buckets_in_flight_hide_the_phases_within_a_node(self):
+        ring, *others = efficiencies(EXACT)
+        for other in others:
+            self.assertAlmostEqual(other, ring, delta=0.02)
+
+    def test_forward_overlap_comes_close_to_double_buffering(self):
+        ring, *others = efficiencies(EXACT, FORWARD)
+        self.assertGreaterEqual(ring, 0.92)
+        self.assertGreaterEqual(min(others), 0.85)
+        self.assertGreaterEqual(efficiencies(FORWARD, "--host-overhead=7us")[0], 0.88)
+        self.assertAlmostEqual(ring, efficiencies("--method=double-buffered")[0], delta=0.02)
+
+    def test_it_costs_little_where_communication_was_hidden(self):
+        for platform in "fdr-4gpu", "ethernet-100g":
+            usual = efficiencies(EXACT, platform=platform)
+            for before, after in zip(usual, efficiencies(EXACT, FORWARD, platform=platform)):
+                self.assertLessEqual(before / after, 1.02, platform)
+
+
+class Messages(unittest.TestCase):
+    def test_the_hint_gives_the_result_of_its_options(self):
+        (efficiency,) = efficiencies(FORWARD, "--bucket=8M")
+        self.assertRegex(
+            simulate("--method=ring,diloco"),
+            rf"is faster here.*ring .*{efficiency:.2f}\) with --overlap=forward --bucket=8M\n",
+        )
+
+    def test_the_hint_says_where_it_loses(self):
+        text = simulate(FORWARD, platform="ethernet-100g", profile="a100-amp")
+        self.assertRegex(text, "is slower here.* with --overlap=bucket --bucket=25M\n")
+
+    def test_there_is_no_hint_without_a_difference(self):
+        self.assertNotIn(FORWARD, simulate(platform="fdr-4gpu"))
+
+    def test_an_asynchronous_method_is_rejected(self):
+        self.assertIn("use --overlap=bucket", simulate("--method=gossip,ad-psgd", FORWARD))
+
+
+class LongRun(unittest.TestCase):
+    def test_double_buffering_on_a_full_link_takes_the_links_time(self):
+        """Its steps have unequal lengths, because buckets of two steps compete."""
+        words = "sim train --method=double-buffered --nodes=3x2 --platform=ethernet-1g --json"
+        row = json.loads(run_chorale([*words.split(), "--profile=a100-amp", "--segment=1M"]).stdout)
+        link_ms = 2 * 5 / 6 * 102228128 / 118e3
+        self.assertAlmostEqual(row["step_ms"] / link_ms, 1, delta=0.005)
