@@ -18,11 +18,12 @@ from chorale.plots import (
     panels,
     report,
     scaling,
+    timeline_figure,
     training_figure,
 )
 from chorale.plots.page import COLUMN_INCHES, PAGE_INCHES
 from chorale.plots.wording import Wording
-from chorale.results import bench, networks, runs, traces, trainings
+from chorale.results import bench, networks, runs, timelines, traces, trainings
 from chorale.results.inputs import CURE, Inputs, recognise
 
 USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
@@ -31,7 +32,8 @@ Draws results as one figure. All files must be of one kind:
   studies and CSV files of chorale.simulate   each method's curve, with a band for its seeds
   chorale bench --json or --format=csv        time and bus bandwidth by size;
                                               --repeats=N adds intervals
-  folders of chorale train --out=FOLDER       loss, accuracy, and the split of a step"""
+  folders of chorale train --out=FOLDER       loss, accuracy, and the split of a step
+  folders or files of --trace=FOLDER          the passes, exchanges and waits of one step"""
 NAMED_WIDTHS = {"page": PAGE_INCHES, "column": COLUMN_INCHES}
 INCHES_PER_UNIT = {"in": 1.0, "cm": 1 / 2.54, "mm": 1 / 25.4, "pt": 1 / 72.27}  # TeX's point
 LEAST_INCHES = 3
@@ -168,12 +170,18 @@ def draw_trainings(paths: list[str], options: Values, wording: Wording) -> Any:
     return training_figure.figure(canvas.import_pyplot(), found, options.width, wording)
 
 
+def draw_timelines(paths: list[str], options: Values, wording: Wording) -> Any:
+    steps = [timelines.load(path) for path in paths]
+    return timeline_figure.figure(canvas.import_pyplot(), steps, options.width, wording)
+
+
 # There is one for each kind that recognise() returns.
 DRAWERS = {
     "study": draw_studies,
     "sweep": draw_sweeps,
     "bench": draw_benchmarks,
     "training": draw_trainings,
+    "timeline": draw_timelines,
 }
 
 

@@ -1,4 +1,4 @@
-"""Recognises the kind of a stored result: a sweep, a study, a benchmark or a training.
+"""Recognises the kind of a stored result: a sweep, a study, a benchmark, a training or a timeline.
 
 A folder is recognised by the names of its files, and a file by the names of its columns or fields.
 """
@@ -13,13 +13,14 @@ from chorale.results import spreadsheet
 
 CURE = (
     "pass a sweep, a study, the CSV of chorale.simulate, the JSON or CSV of chorale bench, "
-    "or a folder of chorale train"
+    "or a folder of chorale train or of --trace"
 )
 HEAD_BYTES = 1 << 16  # Only so much of a file is searched for names.
 
 
 class Input(NamedTuple):
-    kind: str  # "sweep", "study", "bench" or "training". A CSV of chorale.simulate is a "study".
+    # "sweep", "study", "bench", "training" or "timeline". A CSV of chorale.simulate is a "study".
+    kind: str
     path: str  # the folder of a training, or else the file to read
 
 
@@ -44,6 +45,9 @@ def _recognise_folder(folder: str) -> list[Input]:
         return [Input("training", folder)]
     children = [os.path.join(folder, name) for name in sorted(os.listdir(folder))]
     trainings = [Input("training", child) for child in children if _is_training(child)]
+    timeline = os.path.join(folder, "trace.0.json")
+    if not trainings and os.path.isfile(timeline):
+        return [Input("timeline", timeline)]
     if not trainings:
         raise Failure(f"{folder}: the folder has neither runs.csv nor metrics.jsonl: {CURE}")
     return trainings
@@ -71,6 +75,8 @@ def _recognise_file(path: str) -> Input:
         return Input("bench", path)
     if "images_per_s" in head and "status" in head:
         return Input("sweep", path)
+    if "process_name" in head and "thread_name" in head:
+        return Input("timeline", path)
     if "algbw" in head:
         raise Failure(
             f"{path}: bench's text table lacks the settings: run chorale bench with --json"
