@@ -26,8 +26,10 @@ def answer(build: pathlib.Path) -> str:
     """Return the README's simulation with its table and the program's caveat."""
     words = " ".join(README_COMMAND).split()
     printed = program.check(program.run([build / "chorale", *words]))
-    # The command prints one line of title, the table, and one line of comment.
-    _title, *table, caveat = printed.splitlines()
+    # The command prints a title, the table, and comments. The first comment is the caveat.
+    _title, heading, *rest = printed.splitlines()
+    table = [heading, *(line for line in rest if not line.startswith("#"))]
+    caveat = next(line for line in rest if line.startswith("#"))
     lines = ["```sh", "build/release/chorale " + " \\\n    ".join(README_COMMAND)]
     lines += [narrow_comment(line) for line in table]
     lines += textwrap.wrap(caveat, PAGE_COLUMNS, subsequent_indent="# ")

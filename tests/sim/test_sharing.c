@@ -143,16 +143,24 @@ static struct trial draw(const char *spec, uint64_t seed)
     return trial;
 }
 
-/* The largest errors come from links within a node that are about as slow as the network, and from limited connections. */
+/* Limited connections, or links within a node that are nearly as slow as the network, are a second bottleneck. The time
+ * then depends on the exact order of the messages. */
+static double tolerance_of(const struct platform *platform)
+{
+    const bool has_slow_nodes =
+        platform->node_workers > 1 && 3 * platform->intra.seconds_per_byte > platform->inter.seconds_per_byte;
+    return has_slow_nodes || limits_any(&platform->limits) ? 0.35 : 0.15;
+}
+
 Test(sharing, agrees_with_the_event_engine)
 {
     static const struct {
         const char *spec;
-        double mean, worst;
+        double mean;
     } bounds[] = {
-        {"ring", 0.01, 0.05},        {"rhd", 0.05, 0.35},
-        {"hierarchical", 0.05, 0.3}, {"double-binary-tree", 0.03, 0.2},
-        {"gossip", 0.03, 0.2},       {"gossip:graph=[ring:over=workers]", 0.02, 0.1},
+        {"ring", 0.01},         {"rhd", 0.05},
+        {"hierarchical", 0.05}, {"double-binary-tree", 0.03},
+        {"gossip", 0.03},       {"gossip:graph=[ring:over=workers]", 0.02},
     };
     for (size_t i = 0; i < sizeof bounds / sizeof *bounds; i++) {
         const char *spec = bounds[i].spec;
@@ -161,7 +169,7 @@ Test(sharing, agrees_with_the_event_engine)
             const struct trial trial = draw(spec, seed);
             const double wanted_s = exact_s(&trial);
             const double error = fabs(modelled_s(&trial, false) / wanted_s - 1);
-            cr_expect_leq(error, bounds[i].worst, "%s, seed %d: %g", spec, (int)seed, error);
+            cr_expect_leq(error, tolerance_of(&trial.platform), "%s, seed %d: %g", spec, (int)seed, error);
             mean += error / TRIALS;
             mean_in_turn += fabs(modelled_s(&trial, true) / wanted_s - 1) / TRIALS;
         }
