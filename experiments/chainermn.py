@@ -2,17 +2,26 @@
 """Simulates ChainerMN's experiment of 2017, and compares its published efficiencies.
 
 One column uses the bundled profile, whose `scaling` line is fitted to the run on 8 GPUs. The other
-leaves that line out."""
+leaves that line out. --record also draws the manual's figure."""
 
 from __future__ import annotations
 
 import re
-from typing import Iterator
+from typing import Any, Iterator
 
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Row, Rows, markdown, write
+from chorale.lab.tables import Row, Rows, column, markdown, write
+from chorale.plots import canvas
 from chorale.results import published
+
+PICTURE = "chainermn.png"
+STAR = {"color": canvas.INK, "marker": "*", "markersize": 8, "linestyle": "none"}
+CURVES = {
+    "unfitted": ("simulated, without an overhead", canvas.curve_style(1)),
+    "fitted": ("simulated, with an overhead fitted to 8 GPUs", canvas.curve_style(0)),
+    "published": ("published in ChainerMN's blog post", STAR),
+}
 
 
 def simulated_cell(efficiency: float, published_efficiency: float) -> str:
@@ -21,10 +30,32 @@ def simulated_cell(efficiency: float, published_efficiency: float) -> str:
     return f"{100 * efficiency:.0f} % ({100 * step_time_error:+.1f} %)"
 
 
+def draw(rows: Rows) -> Any:
+    figure = canvas.import_pyplot().figure(figsize=(6.4, 3.3), constrained_layout=True)
+    axes = figure.subplots()
+    counts = column(rows, "workers")
+    for key, (label, style) in CURVES.items():
+        axes.plot(counts, [100 * row[key] for row in rows], label=label, **style)
+    canvas.count_axis(axes, counts)
+    axes.set(xlabel="GPUs", ylabel="efficiency relative to one GPU (%)", ylim=(60, 100))
+    axes.set_title(
+        "ChainerMN's experiment, published and simulated\n"
+        "ResNet-50 at batch 32, 4 TITAN X per node, FDR InfiniBand, no overlap"
+    )
+    axes.grid(axis="y", color=canvas.GRID)
+    axes.legend(loc="lower left", edgecolor="none", framealpha=1)
+    return figure
+
+
 class Chainermn(Experiment):
     kind = "Simulated"
     timed = False
     page = recorded.PUBLISHED
+    pictures = {PICTURE: f"docs/{PICTURE}"}
+
+    def prepare(self) -> None:
+        if self.args.record:
+            canvas.import_pyplot()  # This may restart the script, so it comes before the work.
 
     def efficiencies(self, name: str, profile_text: str) -> dict[int, float]:
         """Simulate each published worker count. Return one worker's step time divided by its."""
@@ -73,6 +104,10 @@ class Chainermn(Experiment):
             "simulation is too fast.\n\n"
         )
         return legend + markdown(head, lines, texts=0)
+
+    def finish(self, rows: Rows) -> None:
+        if self.args.record:
+            canvas.save(draw(rows), str(self.out / PICTURE))
 
 
 if __name__ == "__main__":

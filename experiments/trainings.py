@@ -1,46 +1,67 @@
 #!/usr/bin/env python3
 """Compares chorale's predictions with step times that others measured in real trainings.
 
-Each series has one free parameter: the rate per connection over TCP, and otherwise the rate per
-worker. It is fitted to the series' smallest multi-node allreduce run. Every run is simulated in
-its real layout, before the fit (nominal links without a limit) and after it."""
+Every run is simulated in its real layout, on nominal links. Some series are simulated again with
+one fitted parameter: the rate per connection over TCP, and otherwise the rate per worker. It is
+fitted to the series' smallest multi-node allreduce run. --record also draws the manual's figure."""
 
-# The rule and the settings below were fixed before this script's first run. Tuning them to its
-# results would turn the predictions into fits.
+# The rule and the settings below were fixed before a series was first simulated. Tuning them to
+# the results would turn the predictions into fits.
 
 from __future__ import annotations
 
 import math
 import pathlib
 from statistics import median
-from typing import Callable, Iterator, NamedTuple
+from typing import Any, Callable, Iterator, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Row, Rows, from_csv, groups, markdown, where, write
+from chorale.lab.tables import Row, Rows, column, from_csv, groups, markdown, where, write
+from chorale.plots import canvas
 from chorale.results import published
 
 
 class Cluster(NamedTuple):
     """The nominal links of a cluster."""
 
-    limit: str  # the platform line whose rate is fitted
+    transport: str  # a key of LIMITS
     intra_gb_s: float
     inter_gb_s: float
     inter_latency_us: float
 
 
+LIMITS = {"RDMA": "adapter", "TCP": "connection"}  # the platform line whose rate can be fitted
 # The comments name the bundled platforms that the values come from.
+FITTED_CLUSTERS = {
+    "bluefog": Cluster("TCP", 25, 2.94, 25),  # aws-p3
+    "chainermn": Cluster("RDMA", 5.9, 6, 5),  # fdr-4gpu
+    "horovod": Cluster("RDMA", 5.9, 2.94, 5),  # fdr-4gpu, at the rate of ethernet-25g
+    "abci": Cluster("RDMA", 25, 22, 5),  # aws-p3's NVLink, and two links of edr-4gpu
+    "sgp": Cluster("TCP", 25, 1.18, 25),  # ethernet-10g
+}
+# PCIe and 56 Gbit/s are from fdr-4gpu, NVLink from aws-p3, and TCP from the Ethernet platforms.
+# The other RDMA rates are in proportion to edr-4gpu.
 CLUSTERS = {
-    "bluefog": Cluster("connection", 25, 2.94, 25),  # aws-p3
-    "chainermn": Cluster("adapter", 5.9, 6, 5),  # fdr-4gpu
-    "horovod": Cluster("adapter", 5.9, 2.94, 5),  # fdr-4gpu, at the rate of ethernet-25g
-    "abci": Cluster("adapter", 25, 22, 5),  # aws-p3's NVLink, and two links of edr-4gpu
-    "sgp": Cluster("connection", 25, 1.18, 25),  # ethernet-10g
+    **FITTED_CLUSTERS,
+    "pcie-tcp-10": Cluster("TCP", 5.9, 1.18, 25),
+    "pcie-tcp-25": Cluster("TCP", 5.9, 2.94, 25),
+    "pcie-tcp-100": Cluster("TCP", 5.9, 12.4, 25),
+    "pcie-rdma-56": Cluster("RDMA", 5.9, 6, 5),
+    "pcie-rdma-80": Cluster("RDMA", 5.9, 8.8, 5),
+    "pcie-rdma-100": Cluster("RDMA", 5.9, 11, 5),
+    "nvlink-tcp-100": Cluster("TCP", 25, 12.4, 25),
+    "nvlink-rdma-100": Cluster("RDMA", 25, 11, 5),
+    "nvlink-rdma-400": Cluster("RDMA", 25, 44, 5),
+    "nvlink-rdma-800": Cluster("RDMA", 25, 88, 5),
 }
 ALLREDUCES = {
     "allreduce": ["--method=ring"],
+    "f16": ["--method=ring", "--wire=f16"],
+    "per tensor": ["--method=ring", "--bucket=tensor"],
+    "no overlap": ["--method=ring", "--overlap=none"],
+    "no overlap f16": ["--method=ring", "--overlap=none", "--wire=f16"],
     "chainermn": ["--method=chainermn-hierarchical", "--overlap=none"],
 }
 METHODS = {
@@ -50,6 +71,9 @@ METHODS = {
     "push-sum": ["--method=sgp"],
 }
 FIGURES = published.POINTS.with_name("published-trainings.csv")
+PICTURE = "trainings.png"
+LARGEST_SOURCE = "HKBU"
+MANY_WORKERS = 128
 RESNET50_PARAMETERS = 25557032
 LOWEST_GB_S = 0.01
 RATE_PRECISION = 1.001
@@ -68,10 +92,10 @@ def platform_text(cluster: Cluster, per_node: int, limit_gb_s: float | None) -> 
         f"link inter latency={cluster.inter_latency_us}us bandwidth={cluster.inter_gb_s}GB/s\n"
         "reduce cost=0.009ns/B\n"
     )
-    if cluster.limit == "connection":
+    if cluster.transport == "TCP":
         text += "sharing fair\n"
     if limit_gb_s is not None:
-        text += f"{cluster.limit} bandwidth={limit_gb_s:.6f}GB/s\n"
+        text += f"{LIMITS[cluster.transport]} bandwidth={limit_gb_s:.6f}GB/s\n"
     return text
 
 
@@ -128,13 +152,87 @@ def fit_rate(step_ms: Callable[[float], float], target_ms: float, link_gb_s: flo
     return high
 
 
+def compared(row: Row, given: str, given_ms: float, simulated_ms: float) -> Row:
+    """Return the error of a step time, and both efficiencies relative to `given_ms`, in percent."""
+    return {
+        "given": given,
+        "source": row["source"],
+        "workers": row["workers"],
+        "transport": CLUSTERS[row["cluster"]].transport,
+        "error": 100 * (simulated_ms / row["published_ms"] - 1),
+        "published": 100 * given_ms / row["published_ms"],
+        "simulated": 100 * given_ms / simulated_ms,
+    }
+
+
+def comparisons(rows: Rows) -> Rows:
+    """Compare each run, without a fit, once for each baseline that its source has published."""
+    found = []
+    for row in rows:
+        if row["base"] == "gpu":
+            found.append(compared(row, "one GPU", row["compute_ms"], row["before_ms"]))
+        if row["node_ms"]:
+            found.append(compared(row, "one node", row["node_ms"], row["from_node_ms"]))
+    return found
+
+
+def spread_text(percents: list[float]) -> str:
+    """Return the median of the absolute errors, and the worst error with its sign."""
+    return f"{median(map(abs, percents)):.1f} % ({max(percents, key=abs):+.0f} %)"
+
+
+def summary_cells(runs: Rows) -> dict[str, str]:
+    """Summarize comparisons. The keys are the labels of the table's lines."""
+    errors = column(runs, "error")
+    slower_share = sum(error < 0 for error in errors) / len(errors)
+    others = [run["error"] for run in runs if run["source"] != LARGEST_SOURCE]
+    large = [run["error"] for run in runs if run["workers"] >= MANY_WORKERS]
+    return {
+        "runs (sources)": f"{len(runs)} ({len(groups(runs, 'source'))})",
+        "slower than simulated": f"{100 * slower_share:.0f} %",
+        "median (worst) error": spread_text(errors),
+        f"without the largest source, {LARGEST_SOURCE}": spread_text(others),
+        f"from {MANY_WORKERS} GPUs": f"{spread_text(large)}, {len(large)} runs",
+    }
+
+
+def transport_table(rows: Rows) -> str:
+    head = ["without a fit"]
+    columns = []
+    for (given, transport), runs in sorted(groups(comparisons(rows), "given", "transport").items()):
+        head.append(f"{transport}, given {given}")
+        columns.append(summary_cells(runs))
+    return markdown(head, [[label, *column(columns, label)] for label in columns[0]])
+
+
+def draw(rows: Rows) -> Any:
+    """Plot the published against the simulated efficiencies, in one panel for each baseline."""
+    figure = canvas.import_pyplot().figure(figsize=(6.4, 3.5), constrained_layout=True)
+    figure.suptitle("Published trainings on several nodes, simulated without a fit")
+    panels = sorted(groups(comparisons(rows), "given").items())
+    for axes, (given, runs) in zip(figure.subplots(1, 2), panels):
+        for number, transport in enumerate(LIMITS):
+            style = {**canvas.curve_style(number), "linestyle": "none", "alpha": 0.6}
+            points = where(runs, transport=transport)
+            label = f"{transport}, {len(points)} runs"
+            axes.plot(
+                column(points, "simulated"), column(points, "published"), label=label, **style
+            )
+        axes.axline((0, 0), slope=1, color=canvas.QUIET, linewidth=0.6, label="exact prediction")
+        axes.text(102, 3, "slower than simulated", color=canvas.QUIET, ha="right")
+        axes.set(xlim=(0, 106), ylim=(0, 106), title=f"Relative to {given}")
+        axes.set(xlabel="simulated efficiency (%)", ylabel="published efficiency (%)")
+        axes.legend(frameon=False, loc="upper left")
+    return figure
+
+
 def error_cells(rows: Rows) -> list[str]:
     """Return the number of predictions, and their errors before and after the fit."""
     predicted = where(rows, role="predicted")
     cells = [str(len(predicted))]
     for key in ("before_ms", "after_ms"):
         percents = [100 * (row[key] / row["published_ms"] - 1) for row in predicted]
-        cells.append(f"{median(map(abs, percents)):.1f} % ({max(percents, key=abs):+.0f} %)")
+        cells.append(spread_text(percents))
     return cells
 
 
@@ -166,6 +264,11 @@ class Trainings(Experiment):
     kind = "Simulated"
     timed = False
     page = recorded.PUBLISHED
+    pictures = {PICTURE: f"docs/{PICTURE}"}
+
+    def prepare(self) -> None:
+        if self.args.record:
+            canvas.import_pyplot()  # This may restart the script, so it comes before the work.
 
     def input_file(self, name: str, text: str) -> pathlib.Path:
         path = self.out / f"{name}.txt"
@@ -191,8 +294,28 @@ class Trainings(Experiment):
         )
         return float(result["step_ms"])
 
-    def predict(self, runs: Rows) -> Iterator[Row]:
-        """Fit one series, and yield its runs with their simulated step times."""
+    def simulate(self, runs: Rows) -> Iterator[Row]:
+        """Yield the runs of one series, with their step times on nominal links.
+
+        from_node_ms is the published step on one node, plus the simulated cost of the other nodes.
+        """
+        first = runs[0]
+        one_node = {**first, "nodes": 1, "workers": first["workers"] // first["nodes"]}
+        one_node_ms = self.step_ms(one_node, None)
+        for run in runs:
+            nominal_ms = self.step_ms(run, None)
+            added_ms = nominal_ms - one_node_ms
+            yield {
+                **run,
+                "role": "unfitted",
+                "limit_gbit_s": "none",
+                "before_ms": round(nominal_ms, 1),
+                "after_ms": round(nominal_ms, 1),
+                "from_node_ms": round(run["node_ms"] + added_ms, 1) if run["node_ms"] else None,
+            }
+
+    def fit(self, runs: Rows) -> Iterator[Row]:
+        """Fit one series, and yield its runs with their step times after the fit."""
         allreduces = [run for run in runs if run["method"] in ALLREDUCES]
         smallest = min(allreduces, key=lambda run: run["nodes"])
         limit_gb_s = fit_rate(
@@ -205,9 +328,12 @@ class Trainings(Experiment):
                 **run,
                 "role": "fitted" if run is smallest else "predicted",
                 "limit_gbit_s": "none" if limit_gb_s is None else round(8 * limit_gb_s, 1),
-                "before_ms": round(self.step_ms(run, None), 1),
                 "after_ms": round(self.step_ms(run, limit_gb_s), 1),
             }
+
+    def predict(self, runs: Rows) -> Iterator[Row]:
+        rows = self.simulate(runs)
+        return self.fit(list(rows)) if runs[0]["cluster"] in FITTED_CLUSTERS else rows
 
     def cases(self) -> Rows:
         return [{"series": series} for series in groups(published_runs(), "series")]
@@ -217,7 +343,12 @@ class Trainings(Experiment):
 
     @staticmethod
     def table(rows: Rows) -> str:
-        return f"{error_table(rows)}\n{speed_up_table(rows)}"
+        fitted = [row for row in rows if row["cluster"] in FITTED_CLUSTERS]
+        return f"{error_table(fitted)}\n{speed_up_table(fitted)}"
+
+    def finish(self, rows: Rows) -> None:
+        if self.args.record:
+            canvas.save(draw(rows), str(self.out / PICTURE))
 
 
 if __name__ == "__main__":

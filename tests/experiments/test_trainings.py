@@ -20,6 +20,7 @@ def ring_ms(workers, gb_s):
 
 def ring_run(cluster, nodes, published_ms):
     run = {"cluster": cluster, "method": "allreduce", "parameters": 5_000_000, "compute_ms": 0.001}
+    run["node_ms"] = None
     return {**run, "nodes": nodes, "workers": 2 * nodes, "published_ms": published_ms}
 
 
@@ -59,6 +60,42 @@ class Fit(unittest.TestCase):
             self.assertCountEqual(sources, range(32))
 
 
+class WithoutAFit(unittest.TestCase):
+    def test_the_published_time_does_not_affect_its_prediction(self):
+        for published_ms in 1, 9999:
+            (row,) = predict([ring_run("pcie-tcp-10", 3, published_ms)])
+            self.assertEqual((row["role"], row["after_ms"]), ("unfitted", row["before_ms"]))
+            self.assertAlmostEqual(row["before_ms"] / ring_ms(6, 1.18), 1, delta=0.02)
+
+    def test_the_exchange_within_a_node_counts_once(self):
+        (row,) = predict([{**ring_run("pcie-tcp-10", 3, 1), "node_ms": 50}])
+        expected_ms = 50 + ring_ms(6, 1.18) - ring_ms(2, 5.9)
+        self.assertAlmostEqual(row["from_node_ms"], expected_ms, delta=0.6)
+
+    def test_each_run_counts_for_its_transport_and_its_published_baselines(self):
+        keys = ("cluster", "source", "workers", "base", "node_ms", "before_ms", "from_node_ms")
+        runs = [
+            ("pcie-tcp-10", "HKBU", 8, "gpu", None, 220, None),
+            ("pcie-tcp-10", "A", 8, "gpu", None, 160, None),
+            ("pcie-tcp-10", "A", 128, "gpu", None, 120, None),
+            ("pcie-tcp-10", "B", 128, "assumed", None, 1, None),
+            ("pcie-rdma-56", "C", 128, "node", 100, 1, 190),
+        ]
+        rows = [{"compute_ms": 100, "published_ms": 200, **dict(zip(keys, run))} for run in runs]
+        expected = [
+            "| without a fit | TCP, given one GPU | RDMA, given one node |",
+            "| --- | ---: | ---: |",
+            "| runs (sources) | 3 (2) | 1 (1) |",
+            "| slower than simulated | 67 % | 100 % |",
+            "| median (worst) error | 20.0 % (-40 %) | 5.0 % (-5 %) |",
+            "| without the largest source, HKBU | 30.0 % (-40 %) | 5.0 % (-5 %) |",
+            "| from 128 GPUs | 40.0 % (-40 %), 1 runs | 5.0 % (-5 %), 1 runs |",
+        ]
+        self.assertEqual(trainings.transport_table(rows).splitlines(), expected)
+        point = trainings.comparisons(rows)[1]
+        self.assertEqual((point["published"], point["simulated"]), (50, 62.5))
+
+
 class Results(unittest.TestCase):
     def test_the_tables_leave_out_the_fitted_run_and_use_the_most_nodes(self):
         keys = ("method", "nodes", "role", "published_ms", "before_ms", "after_ms")
@@ -69,17 +106,21 @@ class Results(unittest.TestCase):
             ("push-sum", 4, "predicted", 100, 80, 125),
         ]
         series = {"series": "S", "cluster": "bluefog", "limit_gbit_s": 8}
-        table = Trainings.table([{**series, **dict(zip(keys, run))} for run in runs])
+        rows = [{**series, **dict(zip(keys, run))} for run in runs]
+        table = trainings.error_table(rows) + trainings.speed_up_table(rows)
         self.assertIn("| S | 8 | 3 | 20.0 % (-40 %) | 5.0 % (+25 %) |", table)
         self.assertIn("| S, push-sum | 4 | 2.00 | 1.50 | 1.52 |", table)
 
     def test_every_published_run_is_recorded(self):
         rows = recorded.rows_of("trainings")
         for run in trainings.published_runs():
-            self.assertEqual(len(where(rows, **run)), 1, run)
+            if run["cluster"] in trainings.FITTED_CLUSTERS:
+                shared = {key: run[key] for key in run.keys() & rows[0].keys()}
+                self.assertEqual(len(where(rows, **shared)), 1, run)
 
     def test_the_simulator_still_gives_the_recorded_times(self):
         rows = where(recorded.rows_of("trainings"), series="BlueFog batch 32", nodes=2)
-        for old, new in zip(rows, predict(rows)):
+        runs = where(trainings.published_runs(), series="BlueFog batch 32", nodes=2)
+        for old, new in zip(rows, predict(runs)):
             for key in "limit_gbit_s", "before_ms", "after_ms":
                 self.assertAlmostEqual(new[key] / old[key], 1, delta=0.01, msg="record them again")
