@@ -37,7 +37,8 @@ RESULT_FILE = "result.json"
 # In that file, this key has the version that made the run. Releases up to 0.5.0 lack it.
 RULES_KEY = "rules"
 RULES = "0.8.0"
-EQUAL_RULES = ("0.6.0", "0.7.0")  # These releases gave today's results for the same commands.
+# These releases trained as today. Their simulator exchanged only one bucket at a time.
+EQUAL_RULES = ("0.6.0", "0.7.0")
 OUTPUT_FILE = "output.txt"
 IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
 
@@ -120,7 +121,8 @@ class Store:
         if self._equal_runs.folders:
             study.note(
                 "warning: this study reuses runs of an earlier release: "
-                "use another --out if you have changed chorale's code"
+                "use another --out if you have changed chorale's code, "
+                "or to get today's simulated times, in which buckets overlap"
             )
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
         self._simulations = Simulations()
