@@ -19,6 +19,7 @@ PICTURE = {
 }
 CHANGES = {
     "the picture": {},
+    "forward overlap": {"overlap": "forward", "bucket": "8M"},
     "small buckets": {"bucket": "4M"},
     "16 bits": {"wire": "f16"},
     "NVLink": {"intra-rate": "230GB/s"},
