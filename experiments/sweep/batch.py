@@ -19,7 +19,7 @@ from typing import Any, Mapping, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from . import defaults, rows, slurm
+from . import releases, rows, slurm
 from .job import CellName, Job
 from .running import log
 from .site_commands import ask, gist, require
@@ -186,7 +186,7 @@ class Batch:
             placement=self.placement,
             cluster=self.requested_clusters,
             data=data,
-            defaults=defaults.release_of(self.options),
+            defaults=releases.of_options(self.options).stored_as,
             folder=os.path.join(self.folder, "jobs", name),
         )
 

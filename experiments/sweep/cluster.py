@@ -93,7 +93,7 @@ class Cluster:
 
         The command works only after prepare(), which writes worker.sh.
         """
-        uses_mpi = "--allreduce=mpi" in words  # cells.train_words() spells the option like this.
+        uses_mpi = "--allreduce=mpi" in words  # commands.py spells the option like this.
         prefix = self.launcher.prefix(workers, mpi=uses_mpi)
         script = os.path.join(os.path.dirname(program_path), "worker.sh")
         return [*prefix, "sh", script, program_path, *words]
@@ -214,14 +214,14 @@ class Cluster:
             )
         return notes
 
-    def key_parts(self) -> list[str]:
+    def key_parts(self) -> dict[str, str]:
         """Return the parts of a row's key that describe the nodes.
 
         Rows from nodes that differ only in a fact that is missing here count as the same result.
         But stored keys hold these parts, so any change makes all sweeps run their cells again.
         """
         kind = re.sub("[^A-Za-z0-9.]+", "-", self.kind)
-        return [f"launcher={self.name}", f"per-node={self.launcher.per_node}", f"processor={kind}"]
+        return {"launcher": self.name, "per-node": str(self.launcher.per_node), "processor": kind}
 
 
 def _write_worker_files(folder: str) -> None:

@@ -3,7 +3,7 @@
 With `auto`, the first run between nodes measures it. On a cluster that is the run on two nodes. The
 number is stored in the sweep's folder, where later batch jobs and a resumed sweep find it.
 
-`settings` is always a cells.Settings.
+`settings` is always a Settings.
 """
 
 from __future__ import annotations
@@ -13,12 +13,11 @@ from typing import Any, Mapping
 
 from chorale.results.runs import json_object
 
-from . import json_files
+from . import json_files, releases
 
 AUTO = "auto"
 FILE = "connections.json"
 DEFAULT = "default"  # the file's entry that applies without --connections
-FIRST_VERSION = (0, 7)  # A batch job of an earlier release runs a program without the option.
 
 
 def _path(options: Mapping[str, Any]) -> str:
@@ -36,11 +35,11 @@ def _store(options: Mapping[str, Any], name: str, value: str) -> None:
 
 
 def choose_default(options: Mapping[str, Any], has_rows: bool) -> str:
-    """Return a cluster's default, and store it. A sweep that an earlier release began keeps 1."""
+    """Return a cluster's default, and store it. A job and --keep take the stored one."""
     has_begun = has_rows or os.path.isdir(os.path.join(options["out"], "jobs"))
     if options["job"] or (options["keep"] and has_begun):
-        return str(_stored(options).get(DEFAULT, "1"))
-    default = AUTO if options["defaults"] == "current" else "1"
+        return str(_stored(options).get(DEFAULT, releases.UNRECORDED_CONNECTIONS))
+    default = releases.of_options(options).defaults.cluster_connections
     if not options["dry-run"]:
         _store(options, DEFAULT, default)
     return default
@@ -61,7 +60,7 @@ def words(settings: Any, nodes: int, link: str = "") -> list[str]:
     """Return the options of a real run. `link` names the rate between emulated hosts."""
     wanted = _wanted(settings)
     is_plain = not settings.options["connections"] and (wanted == "1" or nodes == 1)
-    if is_plain or settings.program_version < FIRST_VERSION:
+    if is_plain or not settings.adapter.program_takes_connections:
         return []
     if wanted == AUTO and nodes > 1:
         wanted = _stored(settings.options).get(_network(settings, link), AUTO)

@@ -13,10 +13,12 @@ from typing import Any, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from . import cells, estimate, job_plan, preflight, slow_paths, trial
+from . import catalogue, estimate, job_plan, preflight, slow_paths, trial
 from .batch import Batch
 from .cells import Cell
 from .cluster import UNKNOWN
+from .commands import sim_words, train_command
+from .describe import folder_of, key_of
 from .running import log
 from .work import Work
 
@@ -38,7 +40,7 @@ def show(work: Work, missing: Sequence[Cell], batch: Batch | None, folder: str) 
     settings = work.settings
     remote = [cell for cell in missing if settings.on_cluster(cell)]
     local = [cell for cell in missing if not settings.on_cluster(cell)]
-    if remote and settings.cluster.cuda:
+    if remote and settings.cluster and settings.cluster.cuda:
         print(_compare_with_chainermn(settings))
     printer = Printer(work, folder)
     if local:
@@ -66,7 +68,7 @@ def _compare_with_chainermn(settings: Any) -> str:
     for name, value in CHAINERMN_OPTIONS.items():
         if options[name] != value:
             lacking.append(f"--{name}={value}")
-    (spec,) = cells.canonical(settings.program.path, CHAINERMN_SPEC)
+    (spec,) = catalogue.canonical(settings.program.path, CHAINERMN_SPEC)
     if spec not in settings.specs:
         lacking.append(f"--method={CHAINERMN_SPEC}")
     if not estimate.has_own_data(settings):
@@ -88,13 +90,10 @@ def _nodes_held(cluster: Any, needed: int) -> int:
 
 def _first_command(settings: Any, cell: Cell) -> list[str]:
     """Return the command of the cell's first run."""
-    if cell.mode == "simulated":
-        return [settings.program.path, *cells.sim_words(settings, cell), "--json"]
-    folder = settings.cell_folder(cell)
-    os.makedirs(folder, exist_ok=True)
-    untimed, timed = estimate.steps_of(settings, cell)
-    words = cells.train_words(settings, cell, os.path.join(folder, "run-1"), untimed, timed)
-    return settings.launcher(cell).command(settings.program.path, words, cell.workers)
+    if not cell.mode.starts_workers:
+        return [settings.program.path, *sim_words(settings, cell), "--json"]
+    out = os.path.join(folder_of(settings, cell), "run-1")
+    return train_command(settings, cell, out, estimate.steps_of(settings, cell))
 
 
 def _minutes(least_s: float, most_s: float) -> str:
@@ -121,7 +120,7 @@ class Printer:
     def print_jobs(self, remote: Sequence[Cell], batch: Batch) -> None:
         """Print the batch jobs that would run these cells."""
         for job, after in job_plan.submissions(batch, self.settings, remote):
-            members = [cell for cell in remote if self.settings.key(cell) in job.keys]
+            members = [cell for cell in remote if key_of(self.settings, cell) in job.keys]
             self.print_group(members, job.nodes, batch.command(job, after), job.tries_network)
 
     def print_group(
@@ -133,7 +132,7 @@ class Printer:
     ) -> None:
         """Print cells that hold `nodes` nodes while they run, below their job's command if any."""
         commands = [_first_command(self.settings, cell) for cell in members]
-        seconds = [self.estimator.seconds(cell) for cell in members if cell.mode != "simulated"]
+        seconds = [self.estimator.seconds(cell) for cell in members if cell.mode.starts_workers]
         trials = len(trial.network_specs(self.settings)) if tries_network else 0
         trials_s = trials * estimate.CLUSTER_START_S
         quiet_s = trials_s + sum(seconds)

@@ -10,8 +10,9 @@ from typing import Any
 
 from chorale._common.errors import Failure
 
-from . import cells, model_size
+from . import commands, model_size, scopes
 from .cells import Cell
+from .defaults import Steps
 from .origin import GENERATED
 from .work import Work
 
@@ -28,10 +29,10 @@ def has_own_data(settings: Any) -> bool:
     return "data" in settings.options["given"] and settings.options["data"] != GENERATED
 
 
-def steps_of(settings: Any, cell: Cell) -> tuple[int, int]:
+def steps_of(settings: Any, cell: Cell) -> Steps:
     """Return the cell's untimed and timed steps, even if chorale will refuse the cell."""
     try:
-        return cells.steps_of(settings, cell)
+        return commands.steps_of(settings, cell)
     except Failure:
         return settings.steps(cell.mode)
 
@@ -47,7 +48,7 @@ class Estimator:
     def seconds(self, cell: Cell) -> float:
         """Return the time for the runs of a cell that is not simulated, and of its baseline."""
         settings = self.settings
-        baseline = settings.baseline(cell)
+        baseline = cell.baseline
         baseline_s = self._run_seconds(baseline, sum(settings.steps(cell.mode)), efficiency=1.0)
         if cell == baseline:
             run_s = baseline_s
@@ -60,7 +61,7 @@ class Estimator:
         total_s = turn_s * settings.options["repeats"]
 
         # The first run on each worker count only fills the file cache.
-        reads_files = cell.mode == "measured" and has_own_data(settings)
+        reads_files = cell.mode.trains and has_own_data(settings)
         if reads_files and cell.workers not in self.counts_with_warm_cache:
             self.counts_with_warm_cache.add(cell.workers)
             total_s += run_s
@@ -73,11 +74,11 @@ class Estimator:
         return start_s + images_per_worker / self._baseline_images_per_s(cell) / efficiency
 
     def _baseline_images_per_s(self, cell: Cell) -> float:
-        row = self.work.row(self.settings.baseline(cell))
+        row = self.work.row(cell.baseline)
         if row and row["status"] == "ok":
             return float(row["images_per_s"])
         if model_size.is_given(self.settings.options):
             return float(self.settings.batch_of(cell) / self.settings.options["pass"])
         # The other modes sleep for the compute times of a GPU.
-        on_cpu = cell.mode == "measured" and self.settings.options["device"] == "cpu"
+        on_cpu = scopes.CPU_TRAINING in self.settings.scopes(cell)
         return CPU_IMAGES_PER_S if on_cpu else GPU_IMAGES_PER_S

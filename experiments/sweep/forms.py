@@ -15,16 +15,16 @@ from . import running
 # This matches inner=NAME and inner=[SPEC] in a list of specs as the user typed it, with any case
 # and spacing. A value with brackets inside its brackets is never the default, and is skipped.
 NAMED_SCHEDULE = re.compile(r"\binner\s*=\s*(\[[^\[\]]*\]|[\w-]+(?![\w:-]))", re.IGNORECASE)
+NAMED_MARK = "inner=naive"
 
 
 def keep_inner(text: str) -> str:
     """Replace each named schedule in a list of specs by one that is no method's default.
 
     The canonical spelling omits a default such as inner=ring. The canonical spelling of this
-    result still shows which specs name their schedule. specs_of() in __main__.py looks for this
-    very text, `inner=naive`.
+    result still shows which specs name their schedule.
     """
-    return NAMED_SCHEDULE.sub("inner=naive", text)
+    return NAMED_SCHEDULE.sub(NAMED_MARK, text)
 
 
 class Forms:

@@ -62,7 +62,7 @@ def estimate(settings: Any, words: Sequence[str]) -> Estimate:
     """Return the step time of `chorale WORDS` on the trainer's path for GPUs, or nan for a CPU.
 
     That path needs the simulator's slow engine. So a very large cell gets only a lower bound: the
-    host's time for all sends and receives. `settings` is a cells.Settings.
+    host's time for all sends and receives. `settings` is a Settings.
     """
     ideal = settings.forms.query(words)
     if not ideal["on_gpu"]:

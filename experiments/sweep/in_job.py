@@ -11,6 +11,7 @@ from chorale._common.lock import job_runs
 from . import preflight, slow_paths, trial
 from .cells import Cell
 from .job import DONE, ERROR, STARTED, Job
+from .runner import Runner
 from .running import log
 from .work import Work
 
@@ -47,7 +48,7 @@ def run_job(work: Work, planned: Sequence[Cell], job: Job) -> int:
 def _run_cells(work: Work, planned: Sequence[Cell], nodes: int) -> str:
     """Return why a small job's cells did not pass, or why a large job stopped, or else ""."""
     try:
-        work.run(planned)
+        Runner(work, planned).run()
     except slow_paths.SlowPath as stop:
         log(str(stop))
         return str(stop)

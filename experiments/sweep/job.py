@@ -17,15 +17,11 @@ from typing import Mapping, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
-from chorale.results import released
 from chorale.results.runs import json_object
 
-from . import defaults, slurm
+from . import releases
 from .cluster import UNKNOWN
 from .json_files import store
-from .options import FORMER, PREVIOUS
-
-FORMER_TABLE_VERSION = 3  # of the release FORMER
 
 # These are the states in outcome.json. A job that stays STARTED was cut short.
 STARTED = "started"
@@ -73,38 +69,26 @@ class Job:
     # The identity of the data set, if the login node sees it. dataset.py reads it from job.json.
     data: str = UNKNOWN
     after: str = ""  # the name of the job on one or two nodes that must pass first
-    defaults: str = FORMER  # the release whose defaults apply, which that one did not store
+    defaults: str = ""  # the release whose defaults apply
     tries_network: bool = False  # It begins with a network test, for the large jobs.
     folder: str = dataclasses.field(default="", compare=False)
 
     @property
-    def release_of_defaults(self) -> str:
-        # Release 0.4.0 stored its own defaults as "current".
-        return PREVIOUS if self.defaults == "current" else self.defaults
+    def release(self) -> releases.Release:
+        return releases.of_stored(self.defaults)
 
     @classmethod
     def load(cls, folder: str) -> Job:
         """Read the job.json of any release. Raises Failure."""
         stored = json_object(os.path.join(folder, "job.json"))
         try:
-            job = cls(**{**stored, "folder": folder})
+            job = cls(**{**releases.upgrade_job(stored), "folder": folder})
             job.cells = [CellName(*cell) for cell in job.cells]
-            if "defaults" not in stored:
-                job._upgrade_specs()
-            if not job.cluster:  # Release 0.3.0 stored only the options.
-                job.cluster = slurm.clusters_in(job.placement)
-        except TypeError:
+        except (TypeError, KeyError, ValueError):
             cause = "damaged, or from a newer chorale"
             cure = "upgrade, or move that folder away"
             raise Failure(f"{folder}/job.json: {cause}: {cure}") from None
         return job
-
-    def _upgrade_specs(self) -> None:
-        """Spell the specs of release 0.3.0 as its table does after the migration."""
-        self.cells = [
-            cell._replace(spec=released.upgrade(cell.spec, FORMER_TABLE_VERSION))
-            for cell in self.cells
-        ]
 
     def save(self) -> None:
         fields = dataclasses.asdict(self)
@@ -128,18 +112,17 @@ class Job:
     # time. The next three methods give these their current spelling.
 
     def current_cells(self) -> list[CellName]:
-        release = self.release_of_defaults
-        return [cell._replace(spec=defaults.spelling(cell.spec, release)) for cell in self.cells]
+        return [
+            cell._replace(spec=releases.spec_of_today(cell.spec, self.release))
+            for cell in self.cells
+        ]
 
     def current_keys(self) -> list[str]:
         rows = ({"allreduce": cell.spec, "key": key} for cell, key in zip(self.cells, self.keys))
         return [self.current_row(row)["key"] for row in rows]
 
     def current_row(self, row: Mapping[str, str]) -> dict[str, str]:
-        renamed = dict(row)
-        if self.release_of_defaults in defaults.EARLIER:
-            released.rename(renamed, defaults.LAYOUT_OF_0_5_0)
-        return renamed
+        return releases.row_of_today(row, self.release)
 
     def owns(self, row: Mapping[str, str]) -> bool:
         """True if the row, in its current spelling, is a result of one of this job's cells."""

@@ -2,16 +2,17 @@
 
 Each node count gets one job. The job on one node goes first, then the one on two nodes, and the
 large ones start only if both have passed. So a mistake or a slow network costs few node-hours.
-`settings` is always a cells.Settings.
+`settings` is always a Settings.
 """
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple, Sequence
 
-from . import slow_paths
+from . import modes, slow_paths
 from .batch import Batch
 from .cells import Cell
+from .describe import key_of
 from .job import CellName, Job
 from .trial import NETWORK_NODES
 
@@ -22,7 +23,11 @@ class Submission(NamedTuple):
 
 
 def name_of(cell: Cell) -> CellName:
-    return CellName(cell.mode, cell.spec, cell.workers)
+    return CellName(cell.mode.name, cell.spec, cell.workers)
+
+
+def cell_named(name: CellName) -> Cell:
+    return Cell(modes.BY_NAME[name.mode], name.spec, name.workers)
 
 
 def _jobs(batch: Batch, settings: Any, cells: Sequence[Cell]) -> list[Job]:
@@ -36,7 +41,7 @@ def _jobs(batch: Batch, settings: Any, cells: Sequence[Cell]) -> list[Job]:
     jobs = []
     for nodes, group in sorted(by_nodes.items()):
         names = [name_of(cell) for cell in group]
-        keys = [settings.key(cell) for cell in group]
+        keys = [key_of(settings, cell) for cell in group]
         job = batch.plan(nodes, names, keys, settings.data)
         job.tries_network = needs_trial and nodes == NETWORK_NODES
         jobs.append(job)

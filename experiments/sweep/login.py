@@ -10,13 +10,13 @@ from typing import Any, Callable, Sequence
 
 from chorale._common.errors import FAILED, Failure
 from chorale._common.text import plural
-from chorale.results import released
 
 from . import job_plan, preflight, slow_paths
 from .batch import Batch, start_error
 from .cells import Cell
 from .job import DONE, Job
 from .job_plan import Submission
+from .runner import Runner
 from .running import log
 from .trial import NETWORK_NODES
 from .work import Work
@@ -57,7 +57,7 @@ def run_by_jobs(
     login.submit(remote)
     record()
     if simulated:
-        work.run(simulated)
+        Runner(work, simulated).run()
     code = 0
     if work.settings.options["wait"]:
         login.wait()
@@ -166,21 +166,11 @@ class Login:
     def _job_with(self, cell: Cell, jobs: Sequence[Job]) -> Job | None:
         """Return the first of these jobs that has the cell."""
         name = job_plan.name_of(cell)
-        key = self.work.settings.key(cell)
         for job in jobs:
             for job_cell, job_key in zip(job.current_cells(), job.current_keys()):
-                if job_cell == name and self._counts_as(job_key, key):
+                if job_cell == name and self.work.is_queued_as(job_key, cell):
                     return job
         return None
-
-    def _counts_as(self, job_key: str, key: str) -> bool:
-        """True if the keys are equal. With --keep, a job of another build also counts."""
-        settings = self.work.settings
-        if job_key == key:
-            return True
-        if not settings.options["keep"]:
-            return False
-        return bool(released.same_cell({"key": job_key}, key, settings.aliases))
 
     def _check_finished(self, planned: Sequence[Cell], pending: Sequence[Cell], nodes: int) -> None:
         """Raise Failure if the finished cells or the last trial rule out a job of this size."""

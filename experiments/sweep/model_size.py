@@ -67,13 +67,6 @@ def lack_of_memory(options: Mapping[str, Any], workers: int) -> str:
     )
 
 
-def settings(options: Mapping[str, Any]) -> list[str]:
-    """Return the words name=value for a row's key. With two dashes they are options of `sim`."""
-    if not is_given(options):
-        return []
-    return [f"parameters={options['parameters']}", f"pass={options['pass']:.15g}s"]
-
-
 def profile_name(options: Mapping[str, Any]) -> str:
     """Return the name that stands for the device in rows and titles."""
     return f"{options['pass']:.15g}s-per-pass"

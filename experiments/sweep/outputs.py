@@ -1,6 +1,6 @@
 """Turns a sweep's runs.csv into its figures, its report, its full ranking and its summary.
 
-`settings` is always a cells.Settings.
+`settings` is always a Settings.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Any, Mapping
 from chorale._common.errors import Failure
 from chorale.results import networks, pending, ranking, runs, summary
 
-from .options import ROOT
 from .running import log
+from .values import ROOT
 
 TABLE = "runs.csv"
 RANKING = "ranking.txt"

@@ -1,7 +1,7 @@
 """Checks that stop a cluster's sweep before it spends queue time or node-hours.
 
 check_build() needs no node. check_nodes() and check_gpus() need the nodes. flaw() judges the runs
-on one or two nodes, for which the larger batch jobs wait. `settings` is always a cells.Settings.
+on one or two nodes, for which the larger batch jobs wait. `settings` is always a Settings.
 See docs/cluster.md.
 """
 
@@ -55,7 +55,7 @@ def check_allocation(work: Work, planned: Sequence[Cell]) -> None:
 
 def check_build(settings: Any, cells: Sequence[Cell]) -> None:
     """Raise Failure if the options or the build rule out some of these cells on any cluster."""
-    measured = [cell for cell in cells if cell.mode == "measured"]
+    measured = [cell for cell in cells if cell.mode.trains]
     if not measured:
         return
     program_folder = glob.escape(os.path.dirname(settings.program.path))
@@ -127,7 +127,7 @@ def check_gpus(settings: Any, cells: Sequence[Cell]) -> None:
     """
     cluster = settings.cluster
     options = settings.options
-    counts = [cell.workers for cell in cells if cell.mode == "measured"]
+    counts = [cell.workers for cell in cells if cell.mode.trains]
     if not cluster.cuda or not counts:
         return
     # The job on one node vouches for the larger jobs, so it fills its node as far as they will.
@@ -147,7 +147,7 @@ def flaw(work: Work, cells: Sequence[Cell], nodes: int, pending: Sequence[Cell] 
 
     A failed cell and a slow path do not pass. Some algorithms need certain worker counts, so
     refused cells pass, unless the baseline or all the algorithms on one node were refused. Copies
-    of another cell's row do not count, so work.missing() or work.run() must have seen these cells.
+    of another cell's row do not count, so work.missing() must have seen these cells.
     """
     of_size = [cell for cell in cells if slow_paths.nodes_of(work.settings, cell) == nodes]
     with_own_run = [cell for cell in of_size if not work.shared(cell)]

@@ -1,6 +1,6 @@
 """Simulates the next cells on two cores, while the sweep stores the finished ones in their order.
 
-`settings` is always a cells.Settings, which remembers the program's answers. So the threads change
+`settings` is always a Settings, which remembers the program's answers. So the threads change
 no result, and a cell that they have not reached is simulated in its turn.
 """
 
@@ -12,7 +12,8 @@ from typing import Any, Sequence
 
 from chorale.lab.machine import CORES
 
-from .cells import Cell, simulate
+from .cells import Cell
+from .simulation import simulate
 
 THREADS = min(CORES, 2)  # A sweep may run on a shared login node.
 
@@ -20,7 +21,9 @@ THREADS = min(CORES, 2)  # A sweep may run on a shared login node.
 class Simulator:
     def __init__(self, settings: Any, pending: Sequence[Cell]) -> None:
         self._settings = settings
-        self._is_done = {cell: threading.Event() for cell in pending if cell.mode == "simulated"}
+        self._is_done = {
+            cell: threading.Event() for cell in pending if not cell.mode.starts_workers
+        }
         self._cells = iter(list(self._is_done))  # The threads share this iterator.
         self._is_stopped = threading.Event()
         # An interrupted sweep does not wait for these threads, whose commands then get SIGTERM.

@@ -12,7 +12,8 @@ from typing import Any, Sequence
 from chorale._common.errors import Failure
 
 from . import trial
-from .cells import FALLBACK, Cell
+from .cells import Cell
+from .limits import FALLBACK
 from .work import Work
 
 

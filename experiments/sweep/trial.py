@@ -1,6 +1,6 @@
 """A trial is one small training step on a cluster's nodes. It tests them, and gives no row.
 
-`settings` is always a cells.Settings, for which preflight.check_nodes() has run.
+`settings` is always a Settings, for which preflight.check_nodes() has run.
 """
 
 from __future__ import annotations

@@ -1,32 +1,22 @@
 """Warns about the options that have no effect on a sweep's cells.
 
-Releases have accepted them, so they are never rejected. `settings` is a cells.Settings.
+Releases have accepted them, so they are never rejected.
 """
 
 from __future__ import annotations
 
-from typing import Any, Mapping, NamedTuple, Sequence
+from typing import Any, Mapping, Sequence
 
 from chorale._common.errors import Failure, Refused
 
+from . import scopes
 from .cells import Cell
-from .options import SCRIPT_RESULTS
-
-OF_TRAINING = ("model", "data", "image-size", "precision", "loss-scaling", "loaders", "bn")
-OF_TIMING = ("steps", "timing-skip", "repeats", "cell-seconds", "retry")
-OF_REAL_WORKERS = (*OF_TIMING, "threads", "transport", "inject")
-OF_HOSTS = ("emulate", "connection-rate", "round-trip")
-OF_CLUSTERS = ("launcher-options", "hostfile", "interface", "provider", "allow-fallbacks")
-OF_BATCH_JOBS = ("partition", "account", "time", "sbatch-options", "wait")
+from .options import SCRIPT_RESULTS, is_by_script
+from .setting_table import SETTINGS
+from .settings import Settings
 
 
-class Scope(NamedTuple):
-    options: Sequence[str]
-    is_used: bool
-    lack: str  # completes "has no effect"
-
-
-def _limits_connections(settings: Any, platform: str) -> bool:
+def _limits_connections(settings: Settings, platform: str) -> bool:
     words = ["sim", "train", "-n", "1", f"--platform={platform}", "--parameters=1", "--pass=1s"]
     try:
         return settings.forms.query(words)["connections"] is not None
@@ -34,59 +24,48 @@ def _limits_connections(settings: Any, platform: str) -> bool:
         return True  # The cells report what is wrong with the platform.
 
 
-def _uses_connections(settings: Any, cell: Cell) -> bool:
+def _uses_connections(settings: Settings, cell: Cell) -> bool:
     if cell.workers == 1:
         return False
-    if cell.mode == "simulated":
-        return _limits_connections(settings, settings.platform_files[cell.platform])
+    if not cell.mode.starts_workers:
+        return _limits_connections(settings, settings.platform_files[cell.platform].path)
     has_hosts = bool(cell.link) or settings.on_cluster(cell)
     return has_hosts or settings.transport(cell) not in ("auto", "shm")
 
 
-def _scopes(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list[Scope]:
+def _scopes(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) -> set[scopes.Scope]:
+    """Return the scopes that the sweep, or any of its cells, is in."""
     options, cluster = settings.options, settings.cluster
-    modes = set(options["modes"])
-    trains = "measured" in modes
-    is_real = modes != {"simulated"}
-    submits = cluster is not None and cluster.submits
+    of_cells = {scope for cell in planned for scope in settings.scopes(cell)}
     # The simulator chooses the allreduce of these cells.
     choosing = [cell for cell in planned if settings.chooses(cell)]
-    uses_platform = "simulated" in modes or any(not cell.link for cell in choosing)
-    uses_profile = modes != {"measured"} or bool(choosing)
-    is_local = options["launcher"] == "local"
-    has_own_results = "out" in options["given"] and options["results"] != SCRIPT_RESULTS
+    chooses_by_platform = any(not cell.link for cell in choosing)
     uses_connections = "connections" in options["given"] and any(
         _uses_connections(settings, cell) for cell in planned
     )
-    without_tcp = "without TCP, or a simulated platform that limits each connection"
-    without_training = "without the mode measured (the other modes use --profile)"
-    without_cluster = "without real runs on a cluster (see --launcher and --modes)"
-    return [
-        Scope(OF_TRAINING, trains, without_training),
+    holds = {
         # On a cluster, the device also selects the default batch and the request for GPUs.
-        Scope(["device"], trains or cluster is not None, without_training),
-        Scope(OF_REAL_WORKERS, is_real, "in the mode simulated, which starts no workers"),
-        Scope(["platform"], uses_platform, "without the mode simulated"),
-        Scope(["profile"], uses_profile, "in the mode measured, which trains --model"),
-        Scope(OF_HOSTS, any(cell.link for cell in planned), "without emulated hosts"),
-        Scope(["connections"], uses_connections, without_tcp),
-        Scope(["launcher"], is_real or is_local, without_cluster),
-        Scope(OF_CLUSTERS, cluster is not None, without_cluster),
-        Scope(["share-gpus"], cluster is not None and cluster.cuda, "without training on GPUs"),
-        Scope(OF_BATCH_JOBS, submits, "here, because this sweep submits no batch jobs"),
-        Scope(["results"], not has_own_results, "together with --out"),
-        Scope(["no-setup"], is_by_script, "outside experiments/sweep.sh"),
-    ]
+        scopes.USES_DEVICE: scopes.TRAINING in of_cells or cluster is not None,
+        scopes.USES_PLATFORM: scopes.SIMULATED in of_cells or chooses_by_platform,
+        scopes.USES_PROFILE: bool(choosing) or not all(cell.mode.trains for cell in planned),
+        scopes.USES_CONNECTIONS: uses_connections,
+        scopes.USES_LAUNCHER: scopes.REAL in of_cells or options["launcher"] == "local",
+        scopes.USES_RESULTS: "out" not in options["given"] or options["results"] == SCRIPT_RESULTS,
+        scopes.SUBMITS_JOBS: cluster is not None and cluster.submits,
+        scopes.BY_SCRIPT: is_by_script(argv),
+    }
+    return of_cells | {scope for scope in holds if holds[scope]}
 
 
-def warnings(settings: Any, planned: Sequence[Cell], is_by_script: bool) -> list[str]:
-    """Return one line for each cause. `is_by_script` says that sweep.sh has started the sweep."""
+def warnings(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) -> list[str]:
+    """Return one line for each cause."""
     options = settings.options
+    present = _scopes(settings, planned, argv)
     flags_by_lack: dict[str, list[str]] = {}
-    for scope in _scopes(settings, planned, is_by_script):
-        for name in scope.options:
-            if name in options["given"] and not scope.is_used:
-                flags_by_lack.setdefault(scope.lack, []).append(f"--{name}")
+    for name, setting in SETTINGS.items():
+        needed = setting.effect or setting.scope
+        if name in options["given"] and needed not in present:
+            flags_by_lack.setdefault(needed.lack, []).append(f"--{name}")
     lines = []
     for lack, flags in flags_by_lack.items():
         verb = "has" if len(flags) == 1 else "have"

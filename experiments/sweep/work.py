@@ -1,45 +1,120 @@
-"""The interface through which this package's modules use the class Sweep of __main__.py.
-
-They cannot import that class, because __main__.py imports them.
-"""
+"""Finds the rows that a sweep's cells already have, and the cells that still have to run."""
 
 from __future__ import annotations
 
-from typing import Any, Dict, Protocol, Sequence
+import re
+from typing import Any, Hashable, Mapping, Sequence
 
-from .cells import Cell
+from chorale.results import released
+from chorale.results.cells import has_copied_times
 
-Row = Dict[str, str]  # a row of runs.csv, by column
+from . import cell_rows, twins
+from .cells import Cell, Row
+from .cluster import UNKNOWN
+from .describe import describe, key_of
+from .settings import Settings
+
+UNKNOWN_PART = re.compile(rf"(?<= )(?P<name>\w+)={UNKNOWN}(?= |$)")
 
 
-class Work(Protocol):
-    """A sweep's settings and table, with the methods that fill the table.
+class Work:
+    """A sweep's settings and its table.
 
     Of several cells that would send the same messages, one runs and the others get copies of its
-    row (see twins.py). missing() and run() decide which one runs. So one of these two must have
-    seen a cell before rows(), shared() or share() can tell that it is a copy.
+    row (see twins.py). missing() decides which one runs. So it must have seen a cell before rows(),
+    shared() or share() can tell that it is a copy.
     """
 
-    settings: Any  # cells.Settings, which has no type annotations
-    table: Any  # rows.Rows, or in a dry run only its attribute `by_key`
-    # The kinds of node whose rows count, or None for all. The answers of row() and missing() depend
-    # on it, so a login node first sets it to Batch.kinds().
-    kinds: set[str] | None
+    def __init__(self, settings: Settings, table: Any) -> None:
+        self.settings = settings
+        self.table = table  # rows.Rows, or in a dry run only its attribute `by_key`
+        # The kinds of node whose rows count, or None for all. The answers of row() and missing()
+        # depend on it, so a login node first sets it to Batch.kinds().
+        self.kinds: set[str] | None = None
+        self._sources: dict[Cell, Cell] = {}  # the cell that runs for each, which is mostly itself
 
     def row(self, cell: Cell) -> Row | None:
-        """Return the cell's row, if it has one."""
+        """Return the cell's row. With --keep, a row from another build or release also counts."""
+        key = key_of(self.settings, cell)
+        may_differ = self.settings.options["keep"] or UNKNOWN_PART.search(key)
+        if key in self.table.by_key or not may_differ:
+            return self.table.by_key.get(key)
+        name = (cell.spec, str(cell.workers))
+        stored = self.table.by_key.values()
+        near = [row for row in stored if (row["allreduce"], row["workers"]) == name]
+        if UNKNOWN_PART.search(key) and self.kinds is not None:
+            near = [row for row in near if row["processor"] in self.kinds]
+        found = [row for row in near if self._is_result(row, cell)]
+        return max(found, key=lambda row: (row["status"] != "failed", row["started"]), default=None)
+
+    def _keys(self, cell: Cell) -> list[str]:
+        description = describe(self.settings, cell)
+        if self.settings.options["keep"]:
+            return [description.key, *self.settings.adapter.former_keys(description)]
+        return [description.key]
+
+    def _has_key(self, row: Mapping[str, str], key: str) -> bool:
+        if self.settings.options["keep"]:
+            return released.same_cell(row, key, self.settings.aliases)
+        return row["key"] == key
+
+    def _is_result(self, row: Row, cell: Cell) -> bool:
+        """A fact that only a cluster's nodes know matches any value."""
+        facts = released.settings_of(row["key"])
+
+        def with_facts(key: str) -> str:
+            return UNKNOWN_PART.sub(lambda part: f"{part['name']}={facts.get(part['name'])}", key)
+
+        return any(self._has_key(row, with_facts(key)) for key in self._keys(cell))
+
+    def is_queued_as(self, job_key: str, cell: Cell) -> bool:
+        """True if this key of a batch job is the cell's. With --keep, any build's key counts."""
+        return any(self._has_key({"key": job_key}, key) for key in self._keys(cell))
 
     def rows(self, planned: Sequence[Cell]) -> list[Row]:
         """Return the existing rows of these cells, without the copied ones."""
+        found = (self.row(cell) for cell in planned if not self.shared(cell))
+        return [row for row in found if row is not None]
+
+    def is_done(self, cell: Cell) -> bool:
+        row = self.row(cell)
+        if row is None or row["status"] == "failed":
+            return False
+        return not (row["doubt"] and self.settings.options["retry"])
 
     def missing(self, planned: Sequence[Cell]) -> list[Cell]:
         """Decide which of these cells get copies, and return those that have to run."""
+        first: dict[Hashable, Cell] = {}
+        for cell in planned:
+            source = first.setdefault(self._messages(cell), cell)
+            self._sources[cell] = cell if self._has_own_times(cell) else source
+        return [cell for cell in planned if not self.shared(cell) and not self.is_done(cell)]
 
-    def run(self, planned: Sequence[Cell]) -> None:
-        """Run the missing cells. A failed cell gets a row, but lost nodes raise Failure."""
+    def _has_own_times(self, cell: Cell) -> bool:
+        row = self.row(cell)
+        if row is None or cell.workers == 1:
+            return False
+        return self.is_done(cell) and not has_copied_times(row)
+
+    def _messages(self, cell: Cell) -> Hashable:
+        """Return something that is equal for cells that need only one run between them."""
+        settings = self.settings
+        if cell.workers == 1:
+            return cell.baseline
+        is_plain_schedule = settings.kind(cell) == "schedule" and not settings.options["wire"]
+        if not cell.mode.trains or not is_plain_schedule:
+            return cell
+        return twins.messages(settings.program.path, cell.spec, settings.node_sizes(cell)) or cell
 
     def shared(self, cell: Cell) -> bool:
         """True if the cell's result is copied from another cell."""
+        return self._sources.get(cell, cell) != cell
 
     def share(self, source: Cell) -> None:
         """Copy a cell's result into the rows of the cells that it runs for."""
+        result = self.row(source)
+        if result is None:
+            return
+        for cell, its_source in self._sources.items():
+            if its_source == source and cell != source:
+                self.table.put(cell_rows.copied_row(self.settings, cell, result))

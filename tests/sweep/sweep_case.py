@@ -6,7 +6,10 @@ import os
 import pathlib
 import tempfile
 import unittest
+from unittest import mock
 
+from experiments.sweep import options, plan, resolve
+from experiments.sweep.settings import Settings
 from tests.running import run_chorale
 
 TINY = "--model=cnn --image-size=8 --batch=2 --data=synthetic --threads=1"
@@ -32,3 +35,11 @@ class SweepCase(unittest.TestCase):
         """Return the stored rows, without those of one worker."""
         with open(self.out / "runs.csv", encoding="utf-8", newline="") as file:
             return [row for row in csv.DictReader(file) if row["workers"] != "1"]
+
+
+def settings_of(folder, *words):
+    """Return the settings of a sweep on this host, without running it."""
+    given = options.parse([*words, "--data=synthetic"])
+    resolve.apply_defaults(given)
+    with mock.patch.dict(os.environ):
+        return Settings(given, plan.specs_of(given), 1, folder)

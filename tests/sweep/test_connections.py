@@ -19,13 +19,12 @@ class Cluster(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.folder = folder.name
 
-    def start(self, has_rows=False, version=(0, 7), **given):
+    def start(self, has_rows=False, takes_connections=True, **given):
         usual = {"out": self.folder, "launcher": "slurm", "defaults": "current"}
         options = collections.defaultdict(lambda: None, {**usual, **given})
         default = connections.choose_default(options, has_rows)
-        return types.SimpleNamespace(
-            options=options, default_connections=default, program_version=version
-        )
+        adapter = types.SimpleNamespace(program_takes_connections=takes_connections)
+        return types.SimpleNamespace(options=options, default_connections=default, adapter=adapter)
 
     def job(self, name, **given):
         return self.start(job=os.path.join(self.folder, "jobs", name), out="elsewhere", **given)
@@ -48,7 +47,7 @@ class Cluster(unittest.TestCase):
         for release in "0.5.0", "0.6.0":
             self.assertEqual(connections.words(self.start(defaults=release), 3), [])
         self.start()
-        self.assertEqual(connections.words(self.job("old", version=(0, 6)), 3), [])
+        self.assertEqual(connections.words(self.job("old", takes_connections=False), 3), [])
 
     def test_a_sweep_of_0_7_0_keeps_its_stored_default(self):
         shutil.copy(ROOT / "tests/released/0.7.0/connections.json", self.folder)

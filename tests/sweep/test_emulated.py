@@ -13,7 +13,7 @@ from unittest import mock
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM
 from chorale.lab import emulated
-from experiments.sweep import options, twins
+from experiments.sweep import options, twins, values
 from tests.running import run_command
 
 VECTOR_MS = 80  # 4 MB at 400 Mbit/s
@@ -148,12 +148,12 @@ class Rules(unittest.TestCase):
 
     def test_the_last_rate_holds_for_further_hosts(self):
         self.assertEqual(
-            options.links("1e+9bit/s, 10GbE+1GbE,2gbit + 2gbit"), [1e9, (1e10, 1e9), 2e9]
+            values.links("1e+9bit/s, 10GbE+1GbE,2gbit + 2gbit"), [1e9, (1e10, 1e9), 2e9]
         )
         hosts = emulated.Hosts((1e9, 2e9, 3e9), 1)
         self.assertEqual([hosts.rates(2), hosts.rates(4)], [[1e9, 2e9], [1e9, 2e9, 3e9, 3e9]])
         for wrong in ("1gbit+", "+1gbit", "1gbit+1bit", "1gbit++2gbit"):
-            self.assertRaises(ValueError, options.links, wrong)
+            self.assertRaises(ValueError, values.links, wrong)
 
     def test_loopback_refuses_a_rate_for_each_host(self):
         with self.assertRaisesRegex(Failure, "need network namespaces"):
@@ -196,7 +196,7 @@ class Rules(unittest.TestCase):
         )
         self.assertEqual(list(map(emulated.link_name, found["link"])), ["1Gbit/s", "2.5Gbit/s"])
         self.assertEqual(
-            [options.device("GPU:1"), *map(options.time_limit, ("2d", "1h30m"))],
+            [values.device("GPU:1"), *map(values.time_limit, ("2d", "1h30m"))],
             ["cuda:1", "2880", "90"],
         )
         self.assertEqual(os.path.basename(found["platform"]), "ethernet-10g.txt")

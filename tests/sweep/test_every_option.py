@@ -5,7 +5,6 @@ The test compares the commands of dry runs, because a changed key alone would pr
 
 import contextlib
 import functools
-import importlib
 import io
 import os
 import pathlib
@@ -15,9 +14,7 @@ import unittest
 from unittest import mock
 
 from chorale.lab import emulated
-from experiments.sweep import cells, options, origin, rows, unused
-
-main = importlib.import_module("experiments.sweep.__main__")
+from experiments.sweep import cell_rows, main, modes, options, origin, rows, unused, values
 
 BASE = {"allreduce": "ring,rd,auto", "gpus": "3"}
 # Each value differs from the default. None stands for a flag.
@@ -120,13 +117,13 @@ def dry_run(words):
 
 def store_two_rows(work, missing, _batch, folder):
     """Give --retry and --keep something to act on."""
-    uncertain, foreign = (cells.common_fields(work.settings, cell) for cell in missing[1:3])
+    uncertain, foreign = (cell_rows.planned_row(work.settings, cell) for cell in missing[1:3])
     if uncertain["mode"] != "simulated":
         uncertain["doubt"] = "busy"
     foreign["key"] = foreign["key"].replace("program=", "program=0")
     with contextlib.closing(rows.Rows(folder)) as table:
         for row in uncertain, foreign:
-            table.put(cells.complete({**row, "status": "ok", "images_per_s": 1.0}))
+            table.put(cell_rows.complete({**row, "status": "ok", "images_per_s": 1.0}))
 
 
 class EveryOption(unittest.TestCase):
@@ -148,6 +145,7 @@ class EveryOption(unittest.TestCase):
             mock.patch.object(origin, "commit_of", return_value="0"),
             mock.patch.object(origin.Program, "_hash", return_value="0"),
             mock.patch.object(options, "plain", functools.lru_cache(None)(options.plain)),
+            mock.patch.object(values, "plain", functools.lru_cache(None)(values.plain)),
         ):
             stack.enter_context(patch)
 
@@ -155,7 +153,7 @@ class EveryOption(unittest.TestCase):
         self.assertEqual({*VALUES, "dry-run"}, set(options.COMMAND.options))
 
     def test_each_option_acts_or_is_warned_about(self):
-        for mode in options.MODES:
+        for mode in modes.BY_NAME:
             with mock.patch.object(main.dry_run, "show", store_two_rows):
                 dry_run(words_of(mode))
             code, plain, warned = dry_run(words_of(mode))

@@ -17,9 +17,13 @@ from unittest import mock
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.lab import emulated
 from chorale.results.cells import has_copied_times
-from experiments.sweep import cells, model_size, turns
+from experiments.sweep import commands, limits, model_size, turns
+from experiments.sweep.cells import Cell
+from experiments.sweep.defaults import Steps
+from experiments.sweep.describe import key_of
+from experiments.sweep.modes import BY_NAME, MEASURED
 from tests.running import run_chorale
-from tests.sweep.test_rules import main_module
+from tests.sweep.sweep_case import settings_of
 
 TINY = (
     "--modes=measured",
@@ -220,12 +224,10 @@ class Sweeps(unittest.TestCase):
 
     def test_only_sums_that_a_gpu_would_do_cost_a_gpus_time(self):
         def charges_cpu(mode, *words):
-            main = main_module()
-            options = main.options_of.parse([*words, "--data=synthetic"])
-            main.options_of.apply_defaults(options, [])
-            with mock.patch.dict(os.environ):
-                settings = cells.Settings(options, main.specs_of(options), 1, self.folder)
-            return "--reduce-on=platform" in settings.model_words(cells.Cell(mode, "ring", 3))
+            cell = Cell(BY_NAME[mode], "ring", 3)
+            return "--reduce-on=platform" in commands.sim_words(
+                settings_of(self.folder, *words), cell
+            )
 
         modes = "simulated", "emulated", "replayed", "measured"
         self.assertEqual([charges_cpu(mode) for mode in modes], [False, True, True, True])
@@ -307,18 +309,15 @@ class Sweeps(unittest.TestCase):
             "--allreduce=ring gossip diloco:period=8",
             "--data=synthetic",
         )
-        main = main_module()
-        options = main.options_of.parse([*words, "--loaders=0", "--loss-scaling=fixed"])
-        main.options_of.apply_defaults(options, [])
-        with mock.patch.dict(os.environ):
-            settings = cells.Settings(options, main.specs_of(options), 1, self.folder)
-        planned = [cells.Cell("measured", spec, 8) for spec in settings.specs]
+        settings = settings_of(self.folder, *words, "--loaders=0", "--loss-scaling=fixed")
+        planned = [Cell(MEASURED, spec, 8) for spec in settings.specs]
         self.assertEqual(
-            [cells.steps_of(settings, cell) for cell in planned], [(20, 200), (20, 200), (25, 200)]
+            [commands.steps_of(settings, cell) for cell in planned],
+            [(20, 200), (20, 200), (25, 200)],
         )
-        command = cells.train_words(settings, planned[0], "out", 20, 200)
+        command = commands.train_command(settings, planned[0], "out", Steps(20, 200))
         self.assertLessEqual({"--loaders=0", "--loss-scaling=fixed"}, set(command))
-        self.assertIn("loss-scaling=fixed loaders=0", settings.key(planned[0]))
+        self.assertIn("loss-scaling=fixed loaders=0", key_of(settings, planned[0]))
 
     def test_training_between_hosts_cannot_beat_the_link(self):
         self.sweep(
@@ -367,7 +366,7 @@ class Rules(unittest.TestCase):
                 for wait_ms in (own_ms, base_ms)
             )
             fields = {"doubt": "", "limited_by": ""}
-            cells.mark_image_limit(types.SimpleNamespace(runs=runs, bases=bases), fields)
+            limits.mark_images(types.SimpleNamespace(runs=runs, bases=bases), fields)
             return fields["limited_by"], fields["doubt"].partition(" of the time")[0]
 
         self.assertEqual(marks(2, 3), ("", ""))

@@ -10,7 +10,7 @@ import shlex
 import tempfile
 import unittest
 
-from experiments.sweep import options
+from experiments.sweep import defaults
 from tests.running import BUILD, run_chorale
 
 SWEEP = (
@@ -59,7 +59,7 @@ class Captures(unittest.TestCase):
         return max(steps)
 
     def test_the_default_algorithms(self):
-        for spec in options.SPECS.split():
+        for spec in defaults.SPECS.split():
             with self.subTest(spec):
                 self.check(spec, 2)
 

@@ -1,7 +1,9 @@
 """Repeats the command lines that record.py ran with release 0.7.0, and compares what they do."""
 
+import csv
 import json
 import lzma
+import os
 import unittest
 
 from tests.running import ROOT
@@ -11,11 +13,50 @@ with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
     RECORDS = json.load(file)
 
 
+def parts_of(key, words):
+    """Return a key's parts in any order, without those that the release's keys wrongly lacked."""
+    added = {"weights=rounded"}
+    if "launcher=" in key and "--connections=auto" not in words:
+        added.add("connections=auto")
+    return sorted(set(key.split()) - added)
+
+
+def comparable(row, columns, words):
+    keys = {name: parts_of(row[name], words) for name in ("key", "baseline")}
+    return {**{name: row[name] for name in columns}, **keys}
+
+
 class Recorded(unittest.TestCase):
     maxDiff = None
 
     def test_the_commands_keys_and_rows_are_those_of_the_release(self):
         for old in RECORDS:
-            with self.subTest(old["words"]), stand_ins.world() as world:
-                new = world.sweep(old["words"], **old["variables"])
-                self.assertEqual(new, {name: old[name] for name in new})
+            words = old["words"]
+            with self.subTest(words), stand_ins.world() as world:
+                new = world.sweep(words, **old["variables"])
+                self.assertEqual((new["code"], new["unused"]), (old["code"], old["unused"]))
+                self.assertEqual(set(new["commands"]), set(old["commands"]))
+                self.assertCountEqual(
+                    *([parts_of(key, words) for key in each["queued"]] for each in (old, new))
+                )
+                self.assertEqual(len(new["rows"]), len(old["rows"]))
+                for rows in zip(old["rows"], new["rows"]):
+                    self.assertEqual(*(comparable(row, rows[0], words) for row in rows))
+
+    def test_keep_reuses_every_row_of_the_release(self):
+        finished = [old for old in RECORDS if old["rows"] and not old["queued"] and not old["code"]]
+        self.assertGreater(len(finished), 90)
+        for old in finished:
+            words = [word for word in old["words"] if word != "--retry"]
+            with self.subTest(words), stand_ins.world() as world:
+                os.mkdir("out")
+                with open("out/connections.json", "w", encoding="utf-8") as file:
+                    file.write('{"default": "auto"}')
+                with open("out/runs.csv", "w", encoding="utf-8", newline="") as file:
+                    writer = csv.DictWriter(file, old["rows"][0])
+                    writer.writeheader()
+                    for row in old["rows"]:
+                        writer.writerow({**row, "key": row["key"].replace("=build", "=earlier")})
+                new = world.sweep([*words, "--keep"], **old["variables"])
+                self.assertRegex(world.messages, r" (\d+) cells, \1 done before")
+                self.assertEqual(len(new["rows"]), len(old["rows"]))

@@ -1,31 +1,20 @@
 """Tests experiments/sweep on synthetic runs and tables. Nothing is measured."""
 
-import contextlib
-import importlib.util
 import itertools
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
-import types
 import unittest
 from unittest import mock
 
-from experiments.sweep import cells
-from experiments.sweep import options
+from experiments.sweep import commands
 from experiments.sweep import origin
-from experiments.sweep import rows
 from experiments.sweep import turns
-from chorale.lab import emulated
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 CORES = 2
-
-
-def main_module():
-    """Import experiments/sweep/__main__.py as an ordinary module."""
-    return importlib.import_module("experiments.sweep.__main__")
 
 
 def run(step_ms, used=0.97, waited=0.0, others=0.02, stolen=0.0, spread=0.01):
@@ -69,12 +58,6 @@ class Trust(unittest.TestCase):
     def test_a_single_step_has_no_interval(self):
         lonely = turns.Run([100.0], {})
         self.assertIn("no 95 % interval", turns.Result([turns.Turn(lonely)], CORES).doubts(False, ""))
-
-    def test_doubts_when_workers_exceed_cores(self):
-        settings = types.SimpleNamespace(threads=1, cores=2, cluster=None, options={"device": "cpu"})
-        self.assertTrue(cells.crowd(settings, cells.Cell("measured", "ring", 3)))
-        self.assertFalse(cells.crowd(settings, cells.Cell("measured", "ring", 2)))
-        self.assertFalse(cells.crowd(settings, cells.Cell("replayed", "ring", 8)))  # Replayed workers sleep.
 
     def test_parses_proc_stat(self):
         text = ("cpu  100 0 50 800 20 0 10 20 0 0\ncpu0 60 0 30 400 10 0 5 15 0 0\ncpu1 40 0 20 400 10 0 5 5 0 0\n"
@@ -138,7 +121,7 @@ class Turns(unittest.TestCase):
 class Rounds(unittest.TestCase):
     def test_times_whole_rounds_after_the_warm_up(self):
         for cycle, wanted in (((0, 1), (2, 10)), ((7, 1), (7, 10)), ((0, 4), (4, 12)), ((3, 30), (33, 30))):
-            self.assertEqual(cells.whole_rounds(2, 10, *cycle), wanted)
+            self.assertEqual(commands.whole_rounds(commands.Steps(2, 10), commands.Cycle(*cycle)), wanted)
 
 
 class Origin(unittest.TestCase):
@@ -196,67 +179,3 @@ class Origin(unittest.TestCase):
             self.assertEqual(len(set(names)), 4)
             self.write("notes.md", b"four")
             self.assertEqual(origin.commit_of("HEAD"), names[-1])
-
-
-class Keys(unittest.TestCase):
-    def settings(self, **changes):
-        """Return just enough settings to build keys."""
-        settings = object.__new__(cells.Settings)
-        defaults = {key: option.default for key, option in options.COMMAND.options.items()}
-        facts = {"threads": 1, "identity": {}, "kinds": {}, "host": "vm", "processor": "AMD EPYC 7", "cores": 2, "data": "set@1",
-                 "hosts": emulated.Namespaces, "forms": types.SimpleNamespace(open_specs=set()),
-                 "prints": {"platform": "p@1", "profile": "q@1"}, "program": types.SimpleNamespace(hash="abc", modules_hash="d")}
-        settings.__dict__.update({"options": defaults, **facts, **changes})
-        return settings
-
-    def test_key_covers_the_origin_of_a_measurement(self):
-        other = {"host": "other", "processor": "AMD EPYC 9", "cores": 4, "data": "set@2",
-                 "program": types.SimpleNamespace(hash="abd", modules_hash="d")}
-        cell = cells.Cell("measured", "ring", 2)
-        keys = [self.settings().key(cell), *(self.settings(**{name: value}).key(cell) for name, value in other.items())]
-        self.assertEqual(len(set(keys)), 6)
-        self.assertEqual(self.settings().key(cell), keys[0])
-
-    def test_fails_when_a_spec_file_changes(self):
-        cell = cells.Cell("replayed", "msccl:file=x", 2)
-        settings = self.settings(identity={cell.spec: f"{cell.spec}#1"}, program=types.SimpleNamespace(path="chorale"))
-        for now, fails in (("#1", False), ("#2", True)):
-            with mock.patch.object(cells, "identities", return_value={cell.spec: cell.spec + now}):
-                with self.assertRaises(cells.Failure) if fails else contextlib.nullcontext():
-                    cells.check_files(settings, cell)
-
-    def test_key_covers_the_emulated_hosts(self):
-        cell, base = cells.Cell("emulated", "ring", 6, 1e9), self.settings()
-        wider = self.settings(options={**base.options, "gpus-per-node": 3})
-        keys = {base.key(cell), base.key(cells.Cell("emulated", "ring", 6, 2e9)), wider.key(cell),
-                self.settings(hosts=emulated.Loopback).key(cell)}
-        self.assertEqual(len(keys), 4)
-
-    def test_simulated_key_ignores_the_host(self):
-        cell = cells.Cell("simulated", "ring", 2)
-        self.assertEqual(self.settings().key(cell), self.settings(host="other").key(cell))
-
-
-def row(**changes):
-    """A row of the table."""
-    fields = dict.fromkeys(rows.COLUMNS, "")
-    fields.update(key="k", allreduce="ring", workers="2", mode="measured", batch="8", images_per_s="12.5", efficiency="0.9",
-                  efficiency_ci95="0.01", model="cnn", status="ok", host="vm", started="2026-01-02T03:04:05Z")  # fmt: skip
-    return {**fields, **changes}
-
-
-class Sweep(unittest.TestCase):
-    def work(self, table, **given):
-        """A sweep whose cells have themselves as keys."""
-        main = main_module()
-        settings = types.SimpleNamespace(key=lambda cell, transport=None: f"{cell.spec} measured workers={cell.workers} program=new host=vm", aliases={},
-                                         options={"transport": None, "keep": False, "retry": False, **given})
-        return main.Sweep(settings, types.SimpleNamespace(by_key={entry["key"]: entry for entry in table}))
-
-    def test_reuses_only_valid_rows(self):
-        ring, rhd, rd = (cells.Cell("measured", spec, 2) for spec in ("ring", "rhd", "rd"))
-        table = [row(key="ring measured workers=2 program=new host=vm", doubt="busy"), row(key="rhd measured workers=2 program=old host=vm", allreduce="rhd"),
-                 row(key="rd measured workers=2 program=new host=other", allreduce="rd")]
-        self.assertEqual([self.work(table).valid(cell) for cell in (ring, rhd, rd)], [True, False, False])
-        self.assertEqual([self.work(table, keep=True).valid(cell) for cell in (ring, rhd, rd)], [True, True, False])
-        self.assertEqual([self.work(table, retry=True).valid(cell) for cell in (ring, rhd, rd)], [False, False, False])

@@ -14,7 +14,7 @@ from typing import Iterable, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
-from chorale.results import baselines, layouts, released, runs
+from chorale.results import baselines, keys, layouts, runs
 from chorale.results.cells import CONTROL, MARKS, Cell, Row
 from chorale.results.places import Place, ranked
 
@@ -26,35 +26,7 @@ MEANINGS = {
     "replayed": "real messages on one host, compute times from a profile",
     "simulated": "no real messages",
 }
-# Rows are incomparable if their keys differ in these. Failed rows have a key, but lack columns.
-# A new option of the sweep that changes step times belongs here. Otherwise rows with different
-# values of it are ranked against each other.
-KEY_SETTINGS = (
-    "model",
-    "image-size",
-    "data",
-    "loaders",
-    "bn",
-    "precision",
-    "loss-scaling",
-    "transport",
-    "provider",
-    "interface",
-    "inject",
-    "wire",
-    "overlap",
-    "bucket",
-    "segment",
-    "window",
-    "connections",
-    "connection-rate",
-    "round-trip",
-    "emulate",
-    "defaults",
-    "parameters",
-    "pass",
-)
-# Network.setup has phrases for these or omits them. It lists other KEY_SETTINGS as name=value.
+# Network.setup has phrases for these or omits them. It lists other settings as name=value.
 SETTINGS_WITH_PHRASES = (
     "model",
     "image-size",
@@ -72,9 +44,8 @@ PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffer
 
 
 def settings_of(row: Row) -> dict[str, str]:
-    """Return the KEY_SETTINGS that the row's key sets."""
-    found = released.comparable_settings_of(row["key"])
-    return {name: found[name] for name in KEY_SETTINGS if found.get(name, "auto") != "auto"}
+    """Return the settings that the row shares with its rivals. A failed row has them too."""
+    return keys.conditions_of(row["key"])
 
 
 def uses_library(row: Row) -> bool:

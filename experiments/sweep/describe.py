@@ -1,0 +1,157 @@
+"""Describes a cell: the key of its row, and the options of its commands.
+
+Both come from one pass over the table of settings, so no setting can reach a command without
+reaching the key. A usual setting needs no line here. Stored rows are found by the names and texts
+of their keys' parts, so a change to one needs a former spelling in releases.py.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from typing import Any
+
+from . import connections, model_size, scopes
+from .cells import BASELINE_SPEC, Cell, Description
+from .setting import Setting, Use
+from .setting_table import SETTINGS
+from .settings import Settings
+
+FOLDER_DIGITS = 16
+
+
+def describe(settings: Settings, cell: Cell) -> Description:
+    description = Description(
+        cell,
+        identity=settings.identities.get(cell.spec, cell.spec),
+        kind=settings.kind(cell),
+        scopes=settings.scopes(cell),
+        parts=_layout_parts(settings, cell),
+        train={},
+        sim={},
+    )
+    values = {**settings.options, **_resolved_values(settings, cell)}
+    for setting in SETTINGS.values():
+        if _applies(setting, description):
+            _add_setting(description, setting, setting.text(values[setting.name]))
+    _add_workload(settings, description)
+    if settings.chooses(cell):
+        description.parts.update(_choice_parts(settings, cell))
+    settings.adapter.translate(description)
+    description.parts.update(_origin_parts(settings, cell))
+    return description
+
+
+def key_of(settings: Settings, cell: Cell) -> str:
+    return describe(settings, cell).key
+
+
+def folder_of(settings: Settings, cell: Cell) -> str:
+    """Return the folder for the files of a cell's runs."""
+    digest = hashlib.sha256(key_of(settings, cell).encode()).hexdigest()
+    return os.path.join(settings.folder, "cells", digest[:FOLDER_DIGITS])
+
+
+# ---- the settings ----
+
+
+def _applies(setting: Setting, description: Description) -> bool:
+    is_spared = setting.spares_baseline and description.cell.workers == 1
+    return Use.KEY in setting.use and setting.scope in description.scopes and not is_spared
+
+
+def _add_setting(description: Description, setting: Setting, text: str | None) -> None:
+    if text or setting.key_if_unset:
+        description.parts[setting.name] = text or setting.key_if_unset
+    is_spared = setting.spares_control and description.cell.spec == BASELINE_SPEC
+    if not text or is_spared:
+        return
+    if Use.TRAIN in setting.use:
+        description.train[setting.name] = text
+    if Use.SIM in setting.use:
+        description.sim[setting.name] = text
+
+
+def _resolved_values(settings: Settings, cell: Cell) -> dict[str, Any]:
+    """Return the settings whose defaults depend on the cell, and the checksums of its files."""
+    steps = settings.steps(cell.mode)
+    return {
+        "batch": settings.batch(cell.mode),
+        "steps": steps.timed,
+        "timing-skip": steps.untimed,
+        "threads": settings.threads,
+        "transport": settings.transport(cell),
+        "emulate": settings.hosts.name,
+        "data": settings.data,
+        "device": cell.mode.device(settings.options, settings.profile.fingerprint),
+        "profile": settings.profile.fingerprint,
+        "platform": settings.platform_files[cell.platform].fingerprint,
+    }
+
+
+def _add_workload(settings: Settings, description: Description) -> None:
+    """Give the commands a worker's batch and the paths, where the key has totals and checksums."""
+    cell, train, sim = description.cell, description.train, description.sim
+    is_simulated = scopes.SIMULATED in description.scopes
+    train["batch"] = sim["batch"] = str(settings.batch_of(cell))
+    train["device"] = cell.mode.device(settings.options, settings.profile.path)
+    if "data" in description.parts:
+        train["data"] = settings.options["data"]
+
+    sim["platform"] = settings.platform_files[cell.platform].path
+    if settings.nodes(cell):
+        sim["nodes"] = settings.nodes(cell)
+    if is_simulated and model_size.is_given(settings.options):
+        sim.update({name: description.parts[name] for name in ("parameters", "pass")})
+    else:
+        sim["profile"] = settings.profile.path
+    sums_on_cpu = not is_simulated and scopes.GPU_TRAINING not in description.scopes
+    if sums_on_cpu:
+        sim["reduce-on"] = "platform"
+
+
+# ---- the other parts of the key ----
+
+
+def _layout_parts(settings: Settings, cell: Cell) -> dict[str, str]:
+    """Describe the workers, their nodes and the links between these."""
+    parts = {"workers": str(cell.workers)}
+    per_node = settings.options["gpus-per-node"]
+    if cell.link:
+        parts.update(link=cell.link_name, nodes=settings.nodes(cell))
+    elif settings.on_cluster(cell):  # _origin_parts() has the size of a node.
+        measures_connections = settings.default_connections == connections.AUTO
+        if measures_connections and len(settings.node_sizes(cell)) > 1:
+            parts["connections"] = connections.AUTO  # The option replaces this.
+    elif cell.mode.starts_workers:
+        if len(settings.node_sizes(cell)) > 1:
+            parts["nodes"] = settings.nodes(cell)
+    elif cell.platform > 0:  # runs.chosen() knows a further platform by this part.
+        parts["nodes"] = settings.nodes(cell) or "auto"
+    elif per_node and cell.workers > 1:
+        parts["per-node"] = str(per_node)
+    return parts
+
+
+def _choice_parts(settings: Settings, cell: Cell) -> dict[str, str]:
+    """The chosen schedule follows from the rest of the key, and from the simulator's files."""
+    key_has_their_contents = not cell.mode.starts_workers or cell.mode.is_predicted
+    if key_has_their_contents:
+        return {"schedule": "best"}
+    files = f"{settings.platform_files[0].fingerprint},{settings.profile.fingerprint}"
+    return {"schedule": "best", "chosen-for": files}
+
+
+def _origin_parts(settings: Settings, cell: Cell) -> dict[str, str]:
+    """Describe the build and the machine. Simulated results do not depend on the machine."""
+    build = settings.program.hash
+    loads_modules = scopes.GPU_TRAINING in settings.scopes(cell) or settings.uses_library(cell)
+    if loads_modules:
+        build += f"+{settings.program.modules_hash}"
+    if not cell.mode.starts_workers:
+        return {"program": build}
+    if settings.cluster:
+        return {"program": build, **settings.cluster.key_parts()}
+    processor = re.sub(r"[^A-Za-z0-9.]+", "-", settings.processor)
+    return {"program": build, "host": settings.host, "processor": f"{processor}*{settings.cores}"}

@@ -1,0 +1,202 @@
+"""The course of `chorale sweep`, from its command line to its exit code."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import types
+from typing import Any, Iterator, Sequence
+
+from chorale import _places
+from chorale._common.errors import FAILED, Failure, Interrupted
+from chorale.lab.machine import CORES
+from chorale.lab.options import Values, platform_notes
+
+from . import (
+    connections,
+    dry_run,
+    in_job,
+    job_plan,
+    login,
+    modes,
+    origin,
+    outputs,
+    plan,
+    preflight,
+    provenance,
+    resolve,
+    rows,
+    unused,
+)
+from .batch import Batch
+from .cells import Cell, Row
+from .cluster import Cluster
+from .in_job import SIGNAL_EXIT_BASE
+from .job import Job
+from .options import SCRIPT_RESULTS, check_choices, parse
+from .runner import Runner, failure_line
+from .running import log
+from .settings import Settings
+from .work import Work
+
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def _ignore_signals() -> None:
+    for number in SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+
+
+def _interrupt(number: int, _frame: object) -> None:
+    """Abort the running cell on the first signal, and ignore later signals."""
+    _ignore_signals()
+    raise Interrupted(number)
+
+
+@contextlib.contextmanager
+def _opened(folder: str, is_dry_run: bool) -> Iterator[tuple[Any, str]]:
+    """Yield the folder's table, and the folder in which the sweep may write."""
+    if is_dry_run:
+        _, stored = rows.read(os.path.join(folder, "runs.csv"))
+        with tempfile.TemporaryDirectory() as scratch:
+            yield types.SimpleNamespace(by_key={row["key"]: row for row in stored.rows}), scratch
+        return
+    with contextlib.closing(rows.Rows(folder)) as table:
+        try:
+            yield table, folder
+        finally:
+            shutil.rmtree(os.path.join(folder, "program"), ignore_errors=True)
+
+
+def _sweep(options: Values, argv: Sequence[str]) -> int:
+    """Do what the options ask for, and return the exit code."""
+    check_choices(options)
+    job = Job.load(options["job"]) if options["job"] else None
+    folder = job.folder if job else os.path.abspath(options["out"])
+    resolve.choose_release(options, job)
+    resolve.apply_defaults(options)
+    for source in options["platforms"]:
+        for text in platform_notes(source):
+            log(text)
+    specs = plan.specs_of(options)
+    starts_workers = any(mode.starts_workers for mode in modes.of_options(options))
+    cluster = Cluster(options) if starts_workers and options["launcher"] != "local" else None
+    counts = plan.counts_of(options, cluster)
+    most_training = max(counts.get(modes.MEASURED) or [1])
+    threads = options["threads"] or max(1, CORES // most_training)
+    resolve.fit_to_cells(options, specs, counts)
+    hosts = resolve.emulation(options)
+
+    # Wrong usage has been rejected by now, so it leaves no folder behind.
+    with _opened(folder, options["dry-run"]) as (table, writable):
+        settings = Settings(options, specs, threads, writable, hosts, cluster)
+        if cluster:
+            settings.default_connections = connections.choose_default(options, bool(table.by_key))
+        work = Work(settings, table)
+        if job:
+            return in_job.run_job(work, [job_plan.cell_named(name) for name in job.cells], job)
+        return _carry_out(work, plan.cells_of(settings, counts), argv, folder)
+
+
+def _carry_out(work: Work, planned: Sequence[Cell], argv: Sequence[str], folder: str) -> int:
+    settings = work.settings
+    for text in unused.warnings(settings, planned, argv):
+        log(text)
+    if settings.cluster:
+        preflight.check_nodes(settings, planned)
+    batch = login.jobs_of(settings, argv, folder)
+    if settings.options["dry-run"]:
+        work.kinds = batch.kinds() if batch else None
+        dry_run.show(work, work.missing(planned), batch, folder)
+        return 0
+    code = _run_cells(work, planned, batch, argv)
+    _ignore_signals()  # The remaining work takes only seconds.
+    has_succeeded = _report(work, planned, batch, argv)
+    return code or (0 if has_succeeded else FAILED)
+
+
+def _run_cells(
+    work: Work, planned: Sequence[Cell], batch: Batch | None, argv: Sequence[str]
+) -> int:
+    """Run or submit the missing cells, and return the exit code."""
+
+    def record() -> None:
+        provenance.write(work, planned, argv)
+
+    def show_figures() -> None:
+        record()
+        made = [name for name, exists in outputs.draw_figures(work.settings).items() if exists]
+        if made:
+            folder = os.path.relpath(work.settings.folder)
+            log(f"the figures so far are in {folder}: {', '.join(made)}")
+
+    try:
+        if batch:
+            return login.run_by_jobs(work, planned, batch, record)
+        preflight.check_allocation(work, planned)
+        record()  # A sweep that is killed cannot say later what it had planned.
+        Runner(work, planned).run(show_figures)
+    except Interrupted as stop:
+        log("interrupted: run the same command to resume")
+        return SIGNAL_EXIT_BASE + stop.number
+    except Failure as error:
+        log(str(error))
+        return FAILED
+    return 0
+
+
+def _report(work: Work, planned: Sequence[Cell], batch: Batch | None, argv: Sequence[str]) -> bool:
+    """Name the failed cells, and write all outputs. Return False if anything has failed."""
+    settings = work.settings
+    active_jobs = batch.active_jobs() if batch else []
+
+    def is_being_repeated(row: Row) -> bool:
+        return row["status"] == "failed" and any(job.owns(row) for job in active_jobs)
+
+    results = [row for row in work.rows(planned) if not is_being_repeated(row)]
+    if settings.cluster and not results:
+        return True
+    failed_by_reason: dict[str, list[Row]] = {}
+    for row in results:
+        if row["status"] == "failed":
+            failed_by_reason.setdefault(row["reason"], []).append(row)
+    for alike in failed_by_reason.values():
+        log(failure_line(alike))
+    has_all_results = not failed_by_reason and all(map(work.row, planned))
+    if settings.cluster and has_all_results:
+        for text in unused.warnings_of_cluster(settings.options, results):
+            log(text)
+    provenance.write(work, planned, argv)
+    return outputs.write_all(settings) and not failed_by_reason
+
+
+def main() -> int:
+    argv = sys.argv[1:]
+    is_started_by_python = "CHORALE_PROGRAM" not in os.environ and not _places.INSTALLED
+    if is_started_by_python:
+        argv.insert(0, f"--results={SCRIPT_RESULTS}")
+    options = parse(argv)
+    if options["check-options"]:
+        return 0
+    if not os.access(origin.BUILT, os.X_OK):
+        log(f"{os.path.relpath(origin.BUILT)} is missing: run experiments/setup.sh")
+        return FAILED
+    for number in SIGNALS:
+        is_under_nohup = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN
+        if not is_under_nohup:
+            signal.signal(number, _interrupt)
+    try:
+        return _sweep(options, argv)
+    except Interrupted as stop:
+        log("interrupted before the first cell: run the same command to start over")
+        return SIGNAL_EXIT_BASE + stop.number
+    except Failure as error:
+        log(str(error))
+    except OSError as error:
+        need = "the sweep needs a folder that it can write to (--out) and free space"
+        log(f"{error.filename or 'system'}: {error.strerror}: {need}")
+    return FAILED

@@ -1,0 +1,145 @@
+"""The modes of a sweep, which decide what really runs and what is modelled."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Mapping, Sequence
+
+from chorale.lab.emulated import Link
+from chorale.lab.machine import CORES
+
+from . import scopes
+from .defaults import USUAL_STEPS, Defaults, Steps
+
+Options = Mapping[str, Any]
+NO_LINK = 0.0
+
+
+class Mode:
+    """Each subclass has one instance. The defaults here suit real workers that sleep."""
+
+    name: str
+    starts_workers = True
+    trains = False
+    is_predicted = False  # Its rows also get the simulator's step time.
+    default_batch = 32
+    # With more, a measurement reflects the OS scheduler rather than the algorithm.
+    most_workers_per_core: float = 16
+    first_guess_s = 1.5  # per unit of weight(), until the mode's first cell has finished
+
+    @property
+    def sleeps(self) -> bool:
+        """True if real workers wait for a profile's times instead of computing."""
+        return self.starts_workers and not self.trains
+
+    def scopes_of_cells(self, options: Options) -> set[scopes.Scope]:
+        """Return the scopes that all cells of the mode are in."""
+        return {scopes.REAL}
+
+    def links(self, options: Options) -> list[Link]:
+        """Return the links between emulated hosts. Each gets its own cells."""
+        return [NO_LINK]
+
+    def device(self, options: Options, profile: str) -> str:
+        """Name what computes. `profile` is the profile's name, path or fingerprint."""
+        return f"replay:{profile}"
+
+    def default_counts(self, defaults: Defaults) -> Sequence[int]:
+        raise NotImplementedError
+
+    def default_specs(self, defaults: Defaults) -> str:
+        """Return the algorithms of a sweep without --method and --modes."""
+        return defaults.short_specs
+
+    def default_steps(self, options: Options, defaults: Defaults) -> Steps:
+        return USUAL_STEPS
+
+    def weight(self, workers: int) -> float:
+        """Estimate a cell's duration, relative to the mode's other cells."""
+        return 2.0 + workers
+
+
+class Simulated(Mode):
+    name = "simulated"
+    starts_workers = False
+    most_workers_per_core = math.inf
+    first_guess_s = 0.05
+
+    def scopes_of_cells(self, options: Options) -> set[scopes.Scope]:
+        return {scopes.SIMULATED}
+
+    def device(self, options: Options, profile: str) -> str:
+        return profile
+
+    def default_counts(self, defaults: Defaults) -> Sequence[int]:
+        return defaults.simulated_counts
+
+    def default_specs(self, defaults: Defaults) -> str:
+        return defaults.specs
+
+
+class Emulated(Mode):
+    name = "emulated"
+    is_predicted = True
+    default_batch = 128
+
+    def links(self, options: Options) -> list[Link]:
+        return list(options["link"])
+
+    def default_counts(self, defaults: Defaults) -> Sequence[int]:
+        return 1, 4, 8
+
+    def default_steps(self, options: Options, defaults: Defaults) -> Steps:
+        """A limited link makes each step take seconds, and all steps take the same time."""
+        return Steps(1, 3)
+
+
+class Replayed(Mode):
+    name = "replayed"
+
+    def default_counts(self, defaults: Defaults) -> Sequence[int]:
+        return 1, 2, 4, 8
+
+
+class Measured(Mode):
+    name = "measured"
+    trains = True
+    default_batch = 16
+    most_workers_per_core = 4
+    first_guess_s = 15.0
+
+    def scopes_of_cells(self, options: Options) -> set[scopes.Scope]:
+        on_device = scopes.CPU_TRAINING if options["device"] == "cpu" else scopes.GPU_TRAINING
+        return {scopes.REAL, scopes.TRAINING, on_device}
+
+    def links(self, options: Options) -> list[Link]:
+        return [options["measured-link"]]
+
+    def device(self, options: Options, profile: str) -> str:
+        return str(options["device"])
+
+    def default_counts(self, defaults: Defaults) -> Sequence[int]:
+        return 1, 2
+
+    def default_specs(self, defaults: Defaults) -> str:
+        return defaults.measured_specs
+
+    def default_steps(self, options: Options, defaults: Defaults) -> Steps:
+        if options["device"] != "cpu":
+            return defaults.gpu_steps
+        return defaults.linked_steps if options["measured-link"] else USUAL_STEPS
+
+    def weight(self, workers: int) -> float:
+        return max(1.0, workers / CORES)
+
+
+SIMULATED = Simulated()
+EMULATED = Emulated()
+REPLAYED = Replayed()
+MEASURED = Measured()
+# The modes run in this order.
+BY_NAME = {mode.name: mode for mode in (SIMULATED, EMULATED, REPLAYED, MEASURED)}
+
+
+def of_options(options: Options) -> list[Mode]:
+    return [BY_NAME[name] for name in options["modes"]]

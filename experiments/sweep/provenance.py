@@ -1,0 +1,39 @@
+"""Writes provenance.json, which describes the latest sweep of a folder for the report."""
+
+from __future__ import annotations
+
+import os
+import platform
+import shlex
+from typing import Sequence
+
+from chorale.results.pending import entry_of
+
+from . import cell_rows, json_files
+from .cells import Cell
+from .options import whole_command
+from .work import Work
+
+
+def write(work: Work, planned: Sequence[Cell], argv: Sequence[str]) -> None:
+    settings = work.settings
+    found = {cell: work.row(cell) for cell in planned}
+    remote = [row for cell, row in found.items() if row and settings.on_cluster(cell)]
+    pending = [cell for cell, row in found.items() if not row and cell.workers > 1]
+    document = {
+        "command": shlex.join(whole_command(argv)),
+        "commit": settings.program.commit,
+        "program": settings.program.hash,
+        "host": settings.host,
+        "launcher": settings.cluster.name if settings.cluster else "local",
+        "processor": " + ".join(sorted({row["processor"] for row in remote})) or settings.processor,
+        "cores": settings.cores or None,
+        "system": platform.platform(),
+        "threads": int(remote[0]["threads"]) if remote else settings.threads,
+        "platform": settings.platform_files[0].fingerprint,
+        "profile": settings.profile.fingerprint,
+        "keys": [row["key"] for row in found.values() if row],
+        "written": cell_rows.now(),
+        "pending": [entry_of(cell_rows.planned_row(settings, cell)) for cell in pending],
+    }
+    json_files.store(os.path.join(settings.folder, "provenance.json"), document)

@@ -1,0 +1,123 @@
+"""Runs the missing cells of a sweep in their order, and stores each row at once."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import math
+import time
+from typing import Callable, Sequence
+
+from chorale._common.text import duration
+
+from . import cell_rows, real_runs, simulation, slow_paths
+from .cells import Cell, Row
+from .modes import Mode
+from .progress import Progress, log_cell
+from .running import log
+from .simulate_ahead import Simulator
+from .work import Work
+
+
+def failure_line(rows: Sequence[Row]) -> str:
+    """Describe rows that have failed for the same reason."""
+    first, *others = rows
+    more = f" and {len(others)} more" if others else ""
+    cell = f"{first['mode']} {first['allreduce']} on {first['workers']}"
+    return f"failed: {cell}{more}: {first['reason']}"
+
+
+class Clock:
+    """Estimates the remaining time from the finished cells."""
+
+    def __init__(self) -> None:
+        self._seconds: dict[Mode, float] = collections.defaultdict(float)
+        self._weights: dict[Mode, float] = collections.defaultdict(float)
+
+    def took(self, cell: Cell, seconds: float) -> None:
+        self._seconds[cell.mode] += seconds
+        self._weights[cell.mode] += cell.mode.weight(cell.workers)
+
+    def _seconds_for(self, cell: Cell) -> float:
+        mode = cell.mode
+        finished = self._weights[mode]
+        unit_s = self._seconds[mode] / finished if finished else mode.first_guess_s
+        return unit_s * mode.weight(cell.workers)
+
+    def left(self, pending: Sequence[Cell]) -> str:
+        return duration(sum(map(self._seconds_for, pending)))
+
+
+class Runner:
+    def __init__(self, work: Work, planned: Sequence[Cell]) -> None:
+        self._work = work
+        self._settings = work.settings
+        self._pending = work.missing(planned)
+        self._cells = [cell for cell in planned if not work.shared(cell)]
+        self._guard = slow_paths.Guard(work, planned)
+        self._timer = real_runs.Timer(work.settings)
+        self._clock = Clock()
+        self._failures = 0
+
+    def run(self, after_simulations: Callable[[], None] = lambda: None) -> None:
+        """A failed cell gets a row, but lost nodes and a slow path raise Failure.
+
+        after_simulations() is called if real runs follow them.
+        """
+        done = len(self._cells) - len(self._pending)
+        left = self._clock.left(self._pending)
+        log(f"{len(self._cells)} cells, {done} done before, about {left} for the others")
+        ahead = Simulator(self._settings, self._pending)
+        with contextlib.ExitStack() as stack:
+            stack.callback(ahead.cancel)
+            progress = stack.enter_context(Progress())
+            for cell in self._cells:
+                is_pending = cell in self._pending
+                if is_pending:
+                    progress.show(self._position(cell))
+                    self._run_cell(cell, ahead)
+                self._work.share(cell)
+                if is_pending and self._real_runs_begin_after(cell):
+                    progress.clear()
+                    after_simulations()
+
+    def _real_runs_begin_after(self, cell: Cell) -> bool:
+        next_is_real = bool(self._pending) and self._pending[0].mode.starts_workers
+        return next_is_real and not cell.mode.starts_workers
+
+    def _position(self, cell: Cell) -> str:
+        count = len(self._cells)
+        number = count - len(self._pending) + 1
+        failed = f", {self._failures} failed" if self._failures else ""
+        name = f"{cell.mode.name} {cell.spec} on {cell.workers}"
+        return f"[{number}/{count}] {self._clock.left(self._pending)} left{failed}: {name}"
+
+    def _run_cell(self, cell: Cell, ahead: Simulator) -> None:
+        self._guard.check(cell, self._pending)
+        began = time.monotonic()
+        ahead.wait_for(cell)
+        run = self._timer.fields_of if cell.mode.starts_workers else self._simulate
+        row = cell_rows.finished_row(self._settings, cell, run)
+        self._work.table.put(row)
+        self._pending.remove(cell)
+        seconds = time.monotonic() - began
+        self._clock.took(cell, seconds)
+        log_cell(self._settings.folder, row, seconds)
+        if row["status"] == "failed":
+            self._note_failure(cell, row)
+
+    def _simulate(self, cell: Cell) -> cell_rows.Fields:
+        baseline = self._work.row(cell.baseline) or {}
+        images_per_s = float(baseline.get("images_per_s") or math.nan)
+        return simulation.fields_of(self._settings, cell, images_per_s)
+
+    def _note_failure(self, cell: Cell, row: Row) -> None:
+        self._failures += 1
+        # The first failure lets the user stop a hopeless sweep. A batch job has no summary that
+        # names the others.
+        is_first = self._failures == 1 and bool(self._pending)
+        if is_first or self._settings.options["job"]:
+            log(failure_line([row]))
+        cluster = self._settings.cluster
+        if cluster and cell.mode.starts_workers and self._pending:
+            cluster.check_again()

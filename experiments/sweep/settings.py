@@ -1,0 +1,175 @@
+"""What all cells of one sweep share: its options, its program and files, and its machines."""
+
+from __future__ import annotations
+
+import os
+import socket
+from typing import Any, Mapping, NamedTuple, Type, Union
+
+from chorale.lab import emulated, machine
+from chorale.results import released
+
+from . import catalogue, dataset, forms, model_size, origin, platforms, releases, scopes
+from .cells import BASELINE_SPEC, Cell
+from .cluster import Cluster
+from .defaults import Steps
+from .modes import Mode
+from .running import Local
+from .values import stem
+
+Hosts = Union[emulated.Namespaces, emulated.Loopback]
+
+
+class Copy(NamedTuple):
+    """The sweep's copy of a platform or a profile, which the user's edits cannot reach."""
+
+    path: str
+    fingerprint: str  # its name and checksum, for keys
+
+
+def _copy_at(path: str) -> Copy:
+    return Copy(path, origin.fingerprint(path))
+
+
+class Settings:
+    """Creating the settings copies the program and its input files into `folder`/program.
+
+    `specs` maps each canonical spec to True if the sweep may choose its schedule. `cluster` is None
+    if all workers run on this machine. Otherwise no key is valid before preflight.check_nodes().
+    """
+
+    def __init__(
+        self,
+        options: Mapping[str, Any],
+        specs: Mapping[str, bool],
+        threads: int,
+        folder: str,
+        hosts: Type[Hosts] = emulated.Namespaces,
+        cluster: Cluster | None = None,
+    ) -> None:
+        self.options = options
+        self.specs = specs
+        self.folder = folder
+        self.release = releases.of_options(options)
+        self.defaults = self.release.defaults
+
+        self.hosts = hosts
+        self.cluster = cluster
+        self.host = socket.gethostname()
+        self.processor: str = machine.processor()["model name"]
+        self.cores: int = machine.CORES
+        self.threads: int | str = threads  # On a login node, it may be UNKNOWN.
+        self.default_connections = "1"
+
+        self.program = origin.Program(os.path.join(folder, "program"), local=cluster is None)
+        self.adapter = releases.Adapter(options, self.program.path)
+        self.kinds = catalogue.kinds(self.program.path)
+        self.identities = catalogue.identities(self.program.path, specs)
+        self.forms = forms.Forms(self.program.path, [spec for spec in specs if specs[spec]])
+
+        self.platforms = platforms.of_options(options)
+        self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]
+        self.profile = self._copy_profile()
+        # This maps the fingerprints and data sets of stored keys to those of equal contents.
+        copies = (self.platform_files[0], self.profile)
+        self.aliases = released.aliases({one.fingerprint: origin.read(one.path) for one in copies})
+        self.data = ""  # the identity of the data set
+        if "measured" in options["modes"]:
+            self.data, aliases_of_data = dataset.identify(options)
+            self.aliases.update(aliases_of_data)
+
+    def _copy_platform(self, index: int) -> Copy:
+        folder = f"platform-{index + 1}" if index else "platform"
+        return _copy_at(self.program.keep(folder, self.platforms[index].source))
+
+    def _copy_profile(self) -> Copy:
+        if model_size.is_given(self.options):
+            name = model_size.profile_name(self.options)
+            contents = model_size.profile_text(self.options).encode()
+        else:
+            name = stem(self.options["profile"])
+            contents = origin.read(self.adapter.profile_source(self.options["profile"]))
+        return _copy_at(self.program.keep_profile(name, contents))
+
+    def use_nodes(self) -> None:
+        """Replace the facts about this host by what is known about the cluster's nodes."""
+        assert self.cluster is not None
+        self.processor = self.cluster.kind
+        self.cores = self.cluster.cores
+        self.threads = self.options["threads"] or self.cluster.threads()
+
+    # ---- what a cell runs ----
+
+    def scopes(self, cell: Cell) -> set[scopes.Scope]:
+        found = {scopes.ALWAYS, *cell.mode.scopes_of_cells(self.options)}
+        if cell.link:
+            found.add(scopes.EMULATED_HOSTS)
+        if self.on_cluster(cell):
+            found.add(scopes.CLUSTER)
+        return found
+
+    def batch(self, mode: Mode) -> int:
+        """Return the batch size of one worker that trains alone."""
+        return self.options["batch"] or mode.default_batch
+
+    def batch_of(self, cell: Cell) -> int:
+        """Return the batch size per worker."""
+        sharing_workers = cell.workers if self.options["scaling"] == "strong" else 1
+        return max(1, self.batch(cell.mode) // sharing_workers)
+
+    def steps(self, mode: Mode) -> Steps:
+        """Return the steps that were asked for. commands.steps_of() fits them to a method."""
+        usual = mode.default_steps(self.options, self.defaults)
+        untimed = self.options["timing-skip"]
+        timed = self.options["steps"] or usual.timed
+        return Steps(usual.untimed if untimed is None else untimed, timed)
+
+    def kind(self, cell: Cell) -> str:
+        """Return the kind of the cell's algorithm: `schedule`, `method` or `external`."""
+        return self.kinds.get(cell.spec.partition(":")[0], "")
+
+    def chooses(self, cell: Cell) -> bool:
+        """True if the sweep chooses the schedule of the cell's method."""
+        return cell.workers > 1 and cell.spec in self.forms.open_specs
+
+    def uses_library(self, cell: Cell) -> bool:
+        """True if a library such as NCCL exchanges, and chorale's transport is idle."""
+        return self.kind(cell) == "external" and cell.workers > 1
+
+    def issues_messages(self, cell: Cell) -> bool:
+        """True if chorale's own code sends the cell's gradients."""
+        return cell.spec != BASELINE_SPEC and not self.uses_library(cell)
+
+    # ---- where a cell runs ----
+
+    def on_cluster(self, cell: Cell) -> bool:
+        return self.cluster is not None and cell.mode.starts_workers
+
+    def emulated_hosts(self, cell: Cell) -> Hosts:
+        per_node = self.options["gpus-per-node"]
+        if cell.link == emulated.UNLIMITED:
+            return self.hosts(cell.link, per_node)
+        connection_rate = self.options["connection-rate"] or 0.0
+        return self.hosts(cell.link, per_node, connection_rate, self.options["round-trip"] or 0.0)
+
+    def launcher(self, cell: Cell) -> Hosts | Cluster | Local:
+        """Return what starts the workers of a real cell."""
+        if cell.link and cell.workers > 1:
+            return self.emulated_hosts(cell)
+        return self.cluster or Local(self.options["gpus-per-node"])
+
+    def node_sizes(self, cell: Cell) -> list[int]:
+        """Return the workers on each node of a real cell."""
+        return self.launcher(cell).nodes(cell.workers)
+
+    def nodes(self, cell: Cell) -> str:
+        """Return the layout as a value of --nodes, or "" if a simulated platform decides."""
+        if cell.mode.starts_workers:
+            return "+".join(map(str, self.node_sizes(cell)))
+        return self.platforms[cell.platform].nodes(cell.workers)
+
+    def transport(self, cell: Cell) -> str:
+        """Training on this host uses libfabric too, where `auto` would take shared memory."""
+        is_on_cpu = scopes.CPU_TRAINING in self.scopes(cell)
+        is_on_one_host = cell.workers > 1 and isinstance(self.launcher(cell), Local)
+        return self.options["transport"] or ("tcp" if is_on_cpu and is_on_one_host else "auto")

@@ -1,0 +1,83 @@
+"""Simulates a cell, and returns the fields of its row."""
+
+from __future__ import annotations
+
+import os
+from typing import Any, NamedTuple
+
+from . import commands, host_overhead
+from .cell_rows import Fields
+from .cells import Cell
+from .running import log
+from .settings import Settings
+
+
+class Outcome(NamedTuple):
+    result: dict[str, Any]  # the JSON of `chorale sim train`
+    with_host: host_overhead.Estimate = host_overhead.Estimate()
+
+
+def simulate(settings: Settings, cell: Cell) -> Outcome:
+    """Make all of a cell's simulations. Raises Failure.
+
+    Several threads may call this. A second call is quick, because the settings remember answers.
+    """
+    words = commands.sim_words(settings, cell)
+    result = settings.forms.query(words)
+    if not settings.issues_messages(cell):
+        return Outcome(result)
+    return Outcome(result, host_overhead.estimate(settings, words))
+
+
+def _write_log(settings: Settings, words: list[str]) -> None:
+    """Put the messages of `chorale WORDS` into cells/sim.log."""
+    folder = os.path.join(settings.folder, "cells")
+    os.makedirs(folder, exist_ok=True)
+    with open(os.path.join(folder, "sim.log"), "w", encoding="utf-8") as file:
+        file.write(settings.forms.messages.get(tuple(words), ""))
+
+
+def _model_fields(profile: str) -> Fields:
+    """Read a profile's line `model NAME image_size=SIZE`."""
+    with open(profile, encoding="utf-8") as file:
+        for line in file:
+            words = line.partition("#")[0].split()
+            if words[:1] == ["model"]:
+                sizes = [word.partition("=")[2] for word in words if word.startswith("image_size=")]
+                return {"model": words[1], "image_size": sizes[0] if sizes else ""}
+    return {}
+
+
+def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> Fields:
+    """The baseline itself ignores `baseline_images_per_s`. Raises Failure."""
+    words = commands.sim_words(settings, cell)
+    try:
+        outcome = simulate(settings, cell)
+    finally:
+        _write_log(settings, words)
+    result = outcome.result
+    if outcome.with_host.failure:
+        lack = f"{cell.spec} on {cell.workers} has no estimate of the host overhead"
+        log(f"warning: {lack}: {outcome.with_host.failure}")
+    if cell == cell.baseline:
+        baseline_images_per_s = result["images_per_s"]
+    efficiency = result["images_per_s"] / (cell.workers * baseline_images_per_s)
+    # The simulator reports only the mean, which is no quantile if the steps of a round differ.
+    quantile_ms = result["step_ms"] if result["cycle_period"] == 1 else None
+    times = ("images_per_s", "step_ms", "compute_ms", "exposed_ms")
+    exchange = ("bytes_sent_per_step", "bucket_bytes", "overlap", "connections")
+    return {
+        **_model_fields(settings.profile.path),
+        **{name: result[name] for name in (*times, *exchange)},
+        "step_ms_p50": quantile_ms,
+        "step_ms_p99": quantile_ms,
+        "step_ms_ci95": 0.0,  # The simulator is deterministic.
+        "efficiency": efficiency,
+        "efficiency_ci95": 0.0,
+        "efficiency_with_host": efficiency * result["step_ms"] / outcome.with_host.step_ms,
+        "baseline_images_per_s": baseline_images_per_s,
+        "trainable": "yes" if result["trainable"] else "no",
+        "nodes": settings.nodes(cell) or result["nodes"],
+        "prediction_error": result["trust"]["error"],
+        "wire": settings.adapter.wire_to_store(result["wire"]),
+    }

@@ -1,0 +1,32 @@
+"""Decides by their keys which rows of a sweep are comparable.
+
+A key has a part `name=value` for all that can change a result. Rows that differ in any part are
+ranked separately, and their headings state it. So a new setting of the sweep needs no entry here,
+unless it is one of the exceptions below.
+"""
+
+from __future__ import annotations
+
+from chorale.results import released
+
+# The rows of one ranking may differ in these.
+OF_THE_RIVAL = ("spec", "workers", "schedule", "chosen-for", "weights")
+OF_THE_TIMING = ("steps", "timing-skip", "warmup-steps", "repeats", "seed")
+OF_THE_ORIGIN = ("program", "host", "processor", "threads", "launcher")
+# networks.py and layouts.py compare and state these in their own ways.
+OF_THE_NETWORK = ("mode", "link", "platform", "nodes", "per-node")
+OF_THE_WORKLOAD = ("device", "profile", "batch", "scaling")
+NO_CONDITIONS = {*OF_THE_RIVAL, *OF_THE_TIMING, *OF_THE_ORIGIN, *OF_THE_NETWORK, *OF_THE_WORKLOAD}
+
+
+def conditions_of(key: str) -> dict[str, str]:
+    """Return the settings that rows must share, without those that have their default."""
+    parts = released.comparable_settings_of(key)
+    is_on_cluster = "launcher" in parts
+
+    def is_default(name: str) -> bool:
+        auto_is_default = is_on_cluster or name != "connections"
+        return auto_is_default and parts[name] == "auto"
+
+    names = [name for name in parts if name not in NO_CONDITIONS]
+    return {name: parts[name] for name in names if not is_default(name)}
