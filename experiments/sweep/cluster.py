@@ -20,6 +20,7 @@ from chorale._common import program
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.results import pending
+from chorale.results.cells import library_of
 
 from . import allocation, hostfile, launchers, probe, running
 from .launchers import Launcher
@@ -93,7 +94,8 @@ class Cluster:
 
         The command works only after prepare(), which writes worker.sh.
         """
-        uses_mpi = "--allreduce=mpi" in words  # commands.py spells the option like this.
+        specs = [word.partition("=")[2] for word in words if word.startswith("--allreduce=")]
+        uses_mpi = "mpi" in map(library_of, specs)
         prefix = self.launcher.prefix(workers, mpi=uses_mpi)
         script = os.path.join(os.path.dirname(program_path), "worker.sh")
         return [*prefix, "sh", script, program_path, *words]

@@ -12,6 +12,7 @@ import os
 from typing import Any, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
+from chorale.results.cells import library_of
 
 from . import running, slow_paths, trial
 from .cells import BASELINE_SPEC, Cell
@@ -71,14 +72,14 @@ def check_build(settings: Any, cells: Sequence[Cell]) -> None:
 
 def _needed_modules(measured: Sequence[Cell], cuda: bool) -> list[Module]:
     """Return the modules that these cells load. Raises Failure if one does not suit the device."""
-    specs = {cell.spec for cell in measured if cell.workers > 1}
+    libraries = {library_of(cell.spec) for cell in measured if cell.workers > 1}
     modules = [CUDA] if cuda else []
-    if "mpi" in specs:
+    if "mpi" in libraries:
         if cuda:
             cure = "leave it out, compare with nccl, or use --device=cpu"
             raise Failure(f"--method=mpi works only with host memory: {cure}")
         modules.append(MPI)
-    if "nccl" in specs:
+    if "nccl" in libraries:
         if not cuda:
             raise Failure("--method=nccl needs GPU memory: leave it out, or use --device=cuda")
         modules.append(NCCL)

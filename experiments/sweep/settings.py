@@ -8,6 +8,7 @@ from typing import Any, Mapping, NamedTuple, Type, Union
 
 from chorale.lab import emulated, machine
 from chorale.results import released
+from chorale.results.cells import library_of
 
 from . import catalogue, dataset, forms, model_size, origin, platforms, releases, scopes
 from .cells import BASELINE_SPEC, Cell
@@ -134,7 +135,7 @@ class Settings:
 
     def uses_library(self, cell: Cell) -> bool:
         """True if a library such as NCCL exchanges, and chorale's transport is idle."""
-        return self.kind(cell) == "external" and cell.workers > 1
+        return bool(library_of(cell.spec)) and cell.workers > 1
 
     def issues_messages(self, cell: Cell) -> bool:
         """True if chorale's own code sends the cell's gradients."""

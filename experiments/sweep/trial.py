@@ -10,6 +10,7 @@ from typing import Any
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
+from chorale.results.cells import library_of
 
 from . import connections
 from .cells import BASELINE_SPEC
@@ -37,10 +38,14 @@ def _train(settings: Any, spec: str, workers: int, folder_name: str) -> Any:
     return summary
 
 
+def _has_nccl(settings: Any) -> bool:
+    return "nccl" in map(library_of, settings.specs)
+
+
 def of_gpus(settings: Any, workers: int) -> Any:
     """Return the summary of a step on so many GPUs. Raises Failure."""
     # With one GPU per node, no cell on one node would load NCCL.
-    spec = "nccl" if workers == 1 and "nccl" in settings.specs else BASELINE_SPEC
+    spec = "nccl" if workers == 1 and _has_nccl(settings) else BASELINE_SPEC
     try:
         return _train(settings, spec, workers, "gpus")
     except Failure as failure:
@@ -54,10 +59,11 @@ def network_workers(settings: Any) -> int:
 
 def network_specs(settings: Any) -> list[str]:
     """Return one spec for each network that the sweep uses: chorale's own, and NCCL's."""
-    uses_nccl = "nccl" in settings.specs and settings.cluster.cuda
+    uses_nccl = _has_nccl(settings) and settings.cluster.cuda
     if not uses_nccl:
         return ["ring"]
-    has_other_specs = bool(set(settings.specs) - {"nccl", BASELINE_SPEC})
+    exchanging = set(settings.specs) - {BASELINE_SPEC}
+    has_other_specs = any(library_of(spec) != "nccl" for spec in exchanging)
     return ["ring", "nccl"] if has_other_specs else ["nccl"]
 
 

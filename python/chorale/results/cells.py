@@ -12,6 +12,7 @@ from chorale.results import runs
 Row = Dict[str, str]
 
 CONTROL = "none"  # This algorithm exchanges nothing.
+LIBRARIES = ("nccl", "mpi")
 MEETINGS = "meetings"  # the column gossip_over of an asynchronous method
 # The relative error of a simulated time of communication, for rows that do not record it.
 # sim/advice/trust.c has the same value.
@@ -51,6 +52,13 @@ def _mark_of(row: Row) -> str:
     if row["limited_by"] in MARK_OF_LIMIT:
         return MARK_OF_LIMIT[row["limited_by"]]
     return "?" if row["doubt"] else ""
+
+
+def library_of(spec: str) -> str:
+    """Return `nccl` or `mpi` if that library makes the exchanges of a canonical spec, or ""."""
+    name, options = specs.parse(spec)
+    allreduce, _ = specs.parse(specs.without_brackets(options.get("inner", name)))
+    return allreduce if allreduce in LIBRARIES else ""
 
 
 def has_copied_times(row: Row) -> bool:

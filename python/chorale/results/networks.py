@@ -15,7 +15,7 @@ from typing import Iterable, NamedTuple
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.results import baselines, keys, layouts, runs
-from chorale.results.cells import CONTROL, MARKS, Cell, Row
+from chorale.results.cells import CONTROL, MARKS, Cell, Row, library_of
 from chorale.results.places import Place, ranked
 
 # ORDER and MEANINGS must have each mode of runs.MODES.
@@ -53,7 +53,7 @@ def uses_library(row: Row) -> bool:
 
     Up to layout 4, such a row has chorale's transport, provider and adapter, which were idle.
     """
-    return row["kind"] == "external" and row["workers"] != "1"
+    return bool(library_of(row["allreduce"])) and row["workers"] != "1"
 
 
 def library_phrase(row: Row) -> str:
