@@ -20,7 +20,7 @@ from chorale.results import networks, published, runs
 from chorale.plots.canvas import INK, QUIET, import_pyplot, save
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import COLUMN_INCHES, MARGIN, PAGE_INCHES, Page, Tile
-from chorale.results.cells import Cell, Row, exchange_settings
+from chorale.results.cells import Cell, Row
 from chorale.results.networks import Network
 from chorale.plots.step_bars import Bar
 from chorale.plots.wording import Wording
@@ -136,7 +136,7 @@ def draw_title(page: Page, network: Network, top: float) -> float:
     in_title = page.wide and network.layout  # A column has room for the layout only in the smaller type.
     title = page.wording.with_suffix(title, f", {network.layout}" if in_title else "")
     top = page.paragraph(MARGIN, page.rule(top), page.inner, title, SMALL + 2, "bold")
-    settings = "; ".join(filter(None, ["" if in_title else network.layout, network.setup, exchange_settings(network.cells)]))
+    settings = "; ".join(filter(None, ["" if in_title else network.layout, network.full_setup]))
     return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.03
 
 

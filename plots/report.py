@@ -133,7 +133,7 @@ def ranking_table(one: ranking.Table) -> str:
 def rankings(found: list[Network]) -> str:
     parts = []
     for network in found:
-        parts.append(f'<h3>{escape(network.heading)}</h3><p class="note">{escape(network.setup)}</p>')
+        parts.append(f'<h3>{escape(network.heading)}</h3><p class="note">{escape(network.full_setup)}</p>')
         parts += map(ranking_table, ranking.tables_of(network))
         parts += [f'<p class="note">{escape(sentence)}</p>' for sentence in network.forms]
     return "\n".join([*parts, f'<p class="note">{"<br>".join(map(escape, ranking.notes(found)))}</p>'])

@@ -14,7 +14,7 @@ from typing import Any, Mapping, NamedTuple, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.plots import canvas
-from chorale.plots.canvas import INK, Style
+from chorale.plots.canvas import INK, QUIET, Style
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
@@ -209,6 +209,7 @@ def draw_network(
     top = page.paragraph(
         left, top, width, page.wording.with_suffix(*title_of(network)), TEXT_POINTS, "bold"
     )
+    top = page.paragraph(left, top, width, network.assumptions, color=QUIET)
     unit = "GPUs" if counts_gpus(network) else "workers"
     y_label = "parallel efficiency" if page.wording.is_bare else ""  # Otherwise the title says it.
     axes, bottom = page.chart(left, top, width - VALUES_INCHES, "", unit, CHART_INCHES, y_label)

@@ -68,9 +68,9 @@ def _add_setting(description: Description, setting: Setting, text: str | None) -
     if not text or is_spared:
         return
     if Use.TRAIN in setting.use:
-        description.train[setting.name] = text
+        description.train[setting.passed_as or setting.name] = text
     if Use.SIM in setting.use:
-        description.sim[setting.name] = text
+        description.sim[setting.passed_as or setting.name] = text
 
 
 def _resolved_values(settings: Settings, cell: Cell) -> dict[str, Any]:

@@ -59,19 +59,21 @@ def doubt(fields: Mapping[str, Any], on_gpus: bool) -> str:
 
 
 def estimate(settings: Any, words: Sequence[str]) -> Estimate:
-    """Return the step time of `chorale WORDS` on the trainer's path for GPUs, or nan for a CPU.
+    """Return the step time of `chorale WORDS` on the trainer's path for GPUs, or nan if unneeded.
 
     That path needs the simulator's slow engine. So a very large cell gets only a lower bound: the
     host's time for all sends and receives. `settings` is a Settings.
     """
     ideal = settings.forms.query(words)
-    if not ideal["on_gpu"]:
+    given = dict(word[2:].partition("=")[::2] for word in words if word.startswith("--"))
+    is_on_that_path = given.get("staging", "none") != "none"
+    if not ideal["on_gpu"] or is_on_that_path or "as-library" in given:
         return Estimate()
     workers = ideal["workers"]
     sends = ideal["messages_per_step"] or 0
     if workers > ALWAYS_SIMULATED_WORKERS and workers * sends > MOST_SIMULATED_MESSAGES:
         return Estimate(max(ideal["step_ms"], 2 * sends * HOST_OVERHEAD_US / 1e3))
-    segment = [] if settings.options["segment"] else [f"--segment={GPU_SEGMENT}"]
+    segment = [] if "segment" in given else [f"--segment={GPU_SEGMENT}"]
     try:
         return Estimate(settings.forms.query([*words, "--staging=segments", *segment])["step_ms"])
     except Failure as failure:  # The cell's own result is worth keeping without this estimate.

@@ -26,6 +26,7 @@ from . import (
     origin,
     outputs,
     plan,
+    platform_links,
     preflight,
     provenance,
     resolve,
@@ -72,6 +73,14 @@ def _opened(folder: str, is_dry_run: bool) -> Iterator[tuple[Any, str]]:
             shutil.rmtree(os.path.join(folder, "program"), ignore_errors=True)
 
 
+def _note_assumptions(platforms: Sequence[str]) -> None:
+    """Say once what the simulations assume, because their own messages stay hidden."""
+    notes = [text for source in platforms for text in platform_notes(source)]
+    rates = [source for source in platforms if not os.path.isfile(source)]
+    for text in *notes, *map(platform_links.note_on_rate, rates[:1]):
+        log(text)
+
+
 def _sweep(options: Values, argv: Sequence[str]) -> int:
     """Do what the options ask for, and return the exit code."""
     check_choices(options)
@@ -79,9 +88,7 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     folder = job.folder if job else os.path.abspath(options["out"])
     resolve.choose_release(options, job)
     resolve.apply_defaults(options)
-    for source in options["platforms"]:
-        for text in platform_notes(source):
-            log(text)
+    _note_assumptions(options["platforms"])
     specs = plan.specs_of(options)
     starts_workers = any(mode.starts_workers for mode in modes.of_options(options))
     cluster = Cluster(options) if starts_workers and options["launcher"] != "local" else None

@@ -154,6 +154,8 @@ def _run_fields(settings: Settings, cell: Cell, summary: Mapping[str, Any]) -> F
     fields = {name: summary[name] for name in ("model", "image_size", "top1", *exchange)}
     fields["wire"] = settings.adapter.wire_to_store(summary["wire"])
     fields["library_network"] = summary.get("library_network")
+    if summary.get("peer_access") is not None:
+        fields["peer_access"] = "yes" if summary["peer_access"] else "no"
     remarks = []
     if not settings.uses_library(cell):
         for name in "transport", "provider", "adapter", "connections":

@@ -39,6 +39,7 @@ class Setting(NamedTuple):
     spares_control: bool = False  # The commands of the algorithm `none` leave it out.
 
     spell: Callable[[Any], str] = str  # turns the value into the text of keys and commands
+    passed_as: str = ""  # the option of the command, if it has another name
     implied: Any = None  # Keys and commands leave this value out.
     key_if_unset: str = ""  # Stored keys have this text for None.
 

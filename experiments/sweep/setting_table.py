@@ -317,6 +317,92 @@ EXCHANGE = [
     ),
 ]
 
+SIMULATION = [
+    Setting(
+        "intra-rate",
+        "bandwidth within a simulated node, such as 230GB/s (default: from --platform)",
+        values.rate,
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+        spell=values.in_gigabytes,
+    ),
+    Setting(
+        "simulated-inject",
+        "stragglers and failures in the `simulated` mode, like --inject of chorale sim: "
+        "`straggler=0:1.2` makes rank 0 compute 1.2 times as long",
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+        spares_baseline=True,
+        passed_as="inject",
+    ),
+    Setting(
+        "staging",
+        "add the copies between GPU and host memory, as in chorale sim",
+        choice("none", "vector", "segments"),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "reduce-on",
+        "speed at which gradients are summed, as in chorale sim",
+        choice("platform", "gpu"),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "overlap-reduction",
+        "whether sums overlap with transfers, as in chorale sim",
+        choice("yes", "no"),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "tiny-buckets",
+        "whether a tiny bucket joins the next one, as in chorale sim",
+        choice("keep", "join"),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "whole-tensors",
+        "never split a tensor between buckets, as in chorale sim",
+        FLAG,
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "as-library",
+        "simulate each allreduce like an NCCL call, as in chorale sim",
+        FLAG,
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "library-overhead",
+        "charge every algorithm the overhead of a calibrated library, as in chorale sim",
+        FLAG,
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+    ),
+    Setting(
+        "accumulate",
+        "batches per worker in each simulated step",
+        whole(1, 4096),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+        implied=1,
+    ),
+    Setting(
+        "shards",
+        "simulated workers that shard one model replica, as in chorale sim",
+        whole(1, 65536),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+        spares_baseline=True,
+        implied=1,
+    ),
+]
+
 HOSTS = [
     Setting(
         "measured-link",
@@ -456,6 +542,7 @@ GROUPS = {  # of --help
     "timing": TIMING,
     "training": TRAINING,
     "exchange": EXCHANGE,
+    "simulation": SIMULATION,
     "hosts": HOSTS,
     "slurm": SLURM,
     "other": OTHER,

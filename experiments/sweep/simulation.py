@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any, NamedTuple
 
-from . import commands, host_overhead
+from . import commands, host_overhead, platform_links
 from .cell_rows import Fields
 from .cells import Cell
 from .running import log
@@ -48,6 +48,13 @@ def _model_fields(profile: str) -> Fields:
     return {}
 
 
+def _intra_rate(settings: Settings, cell: Cell) -> str:
+    options = commands.sim_options(settings, cell)
+    if "intra-rate" in options:
+        return options["intra-rate"]
+    return platform_links.link(options["platform"], "intra")["bandwidth"]
+
+
 def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> Fields:
     """The baseline itself ignores `baseline_images_per_s`. Raises Failure."""
     words = commands.sim_words(settings, cell)
@@ -78,6 +85,7 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         "baseline_images_per_s": baseline_images_per_s,
         "trainable": "yes" if result["trainable"] else "no",
         "nodes": settings.nodes(cell) or result["nodes"],
+        "intra_rate": _intra_rate(settings, cell),
         "prediction_error": result["trust"]["error"],
         "wire": settings.adapter.wire_to_store(result["wire"]),
     }

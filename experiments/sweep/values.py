@@ -7,7 +7,7 @@ import os
 import re
 
 from chorale import _places
-from chorale.lab.emulated import Link
+from chorale.lab.emulated import BITS_PER_GIGABYTE, Link
 from chorale.lab.options import choice, plain
 
 from .modes import BY_NAME, NO_LINK
@@ -110,6 +110,14 @@ def connection_rate(text: str) -> float:
     if isinstance(rate, tuple):
         raise ValueError("use one bandwidth for all hosts")
     return rate
+
+
+def rate(text: str) -> float:
+    return float(plain("rate", text)[0])
+
+
+def in_gigabytes(bits_per_s: float) -> str:
+    return f"{bits_per_s / BITS_PER_GIGABYTE:.12g}GB/s"
 
 
 # ---- times ----

@@ -328,11 +328,11 @@ class Table(Folder):
 
     def test_a_newer_table_is_refused_and_left_alone(self):
         data = text_of(
-            [{**row(mode="quantum", table_version="7"), "qubits": "3"}], [*runs.COLUMNS, "qubits"]
+            [{**row(mode="quantum", table_version="8"), "qubits": "3"}], [*runs.COLUMNS, "qubits"]
         )
         self.write(data)
-        self.assertRaisesRegex(Failure, r"newer chorale \(table version 7", runs.load, self.path)
-        self.assertRaisesRegex(Failure, r"newer chorale \(table version 7", self.open)
+        self.assertRaisesRegex(Failure, r"newer chorale \(table version 8", runs.load, self.path)
+        self.assertRaisesRegex(Failure, r"newer chorale \(table version 8", self.open)
         self.assertEqual(
             (self.read().decode(), sorted(os.listdir(self.folder))), (data, [".lock", "runs.csv"])
         )

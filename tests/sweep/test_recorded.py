@@ -23,7 +23,7 @@ def parts_of(key, words):
 
 def comparable(row, columns, words):
     keys = {name: parts_of(row[name], words) for name in ("key", "baseline")}
-    return {**{name: row[name] for name in columns}, **keys}
+    return {**{name: row[name] for name in columns}, **keys, "table_version": ""}
 
 
 class Recorded(unittest.TestCase):

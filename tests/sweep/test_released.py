@@ -137,7 +137,7 @@ class Released(unittest.TestCase):
         )
         self.assertEqual(
             [{name: row[name] for name in old[0]} for row in new],
-            [{**row, "table_version": "6"} for row in old],
+            [{**row, "table_version": "7"} for row in old],
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
@@ -145,7 +145,7 @@ class Released(unittest.TestCase):
         for release, count, width in ("0.4.0", 6, 68), ("0.5.0", 8, 68), ("0.6.0", 6, 69):
             old, new = raw(stored(release)), runs.load(stored(release))
             self.assertEqual((len(old), list(old[0])), (count, runs.COLUMNS[:width]))
-            added = {"table_version": "6", **dict.fromkeys(runs.COLUMNS[width:], "")}
+            added = {"table_version": "7", **dict.fromkeys(runs.COLUMNS[width:], "")}
             self.assertEqual(new, [{**row, **added} for row in old])
 
     def test_a_table_of_layout_6_is_read_whole(self):

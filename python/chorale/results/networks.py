@@ -15,7 +15,7 @@ from typing import Iterable, NamedTuple
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.results import baselines, keys, layouts, runs
-from chorale.results.cells import CONTROL, MARKS, Cell, Row, library_of
+from chorale.results.cells import CONTROL, MARKS, Cell, Row, exchange_settings, library_of
 from chorale.results.places import Place, ranked
 
 # ORDER and MEANINGS must have each mode of runs.MODES.
@@ -37,6 +37,7 @@ SETTINGS_WITH_PHRASES = (
     "defaults",
     "parameters",
     "pass",
+    "intra-rate",
 )
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 # A sweep's one picture shows these, if it has too many algorithms to show all.
@@ -121,7 +122,7 @@ class Network:
         """
         cells = self._cells_of(workers) if workers else self.cells
         typical = [cell for cell in cells if cell.ok and not cell.control]
-        return _listed(dict.fromkeys(cell.row[column] for cell in typical or cells))
+        return _listed(dict.fromkeys(cell.row.get(column, "") for cell in typical or cells))
 
     @property
     def title(self) -> str:
@@ -174,7 +175,7 @@ class Network:
     def short_workload(self) -> str:
         """The workload without the threads, the user's settings, and a real cluster's network."""
         device = self.field("device").replace("replay:", "")
-        phrases = [self._model_phrase(), self._batch_phrase(), device, *self._given_phrases()]
+        phrases = [self._model_phrase(), self._batch_phrase(), device, self.assumptions]
         if self.field("launcher") in runs.CLUSTER_LAUNCHERS:
             phrases += [self._transport_phrase(), *self._library_phrases()]
         return _listed(phrases)
@@ -182,7 +183,7 @@ class Network:
     def _model_phrase(self) -> str:
         model = self.field("model")
         size = self.field("image_size")
-        return f"{model} at {size} px" if size else model
+        return f"{model} at {size} px" if size not in ("", "0") else model
 
     def _data_phrase(self) -> str:
         data = self.field("data")
@@ -231,11 +232,28 @@ class Network:
             phrases.append(self.field("precision"))
         if settings.get("emulate") == "loopback":
             phrases.append("on loopback, without namespaces")
-        return [*phrases, *self._given_phrases()]
+        return [*phrases, self.assumptions]
 
-    def _given_phrases(self) -> list[str]:
+    @property
+    def assumptions(self) -> str:
+        """The link within a node, and the settings that the user has chosen."""
         settings = settings_of(self.cells[0].row).items()
-        return [f"{name}={value}" for name, value in settings if name not in SETTINGS_WITH_PHRASES]
+        given = [f"{name}={value}" for name, value in settings if name not in SETTINGS_WITH_PHRASES]
+        return _listed([self._node_phrase(), *given])
+
+    def _node_phrase(self) -> str:
+        if any(cell.row.get("peer_access") == "no" for cell in self.cells):
+            return "no peer access between GPUs"
+        rate = self.field("intra_rate")
+        workers_are_alone = all(layouts.of_cell(cell).size == 1 for cell in self.cells if cell.ok)
+        if not rate or workers_are_alone:
+            return ""
+        return f"{rate.replace('GB/s', ' GB/s')} within a node"
+
+    @property
+    def full_setup(self) -> str:
+        """The setup, with the wire format, the buckets and the overlap."""
+        return "; ".join(filter(None, [self.setup, exchange_settings(self.cells)]))
 
     @property
     def forms(self) -> list[str]:

@@ -231,7 +231,7 @@ def text(found: list[Network], pending: Sequence[Network] = ()) -> str:
     for network in found:
         if lines:
             lines.append("")
-        lines += wrapped(f"{network.heading}: {network.setup}")
+        lines += wrapped(f"{network.heading}: {network.full_setup}")
         for table in tables_of(network):
             lines += aligned(table)
         for sentence in network.forms:

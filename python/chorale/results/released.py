@@ -7,7 +7,8 @@ No other file of the sweep or the plots knows their layouts:
     layout 3    0.3.0      61 columns
     layout 4    0.4.0      68 columns, as in 0.5.0
     layout 5    0.6.0      69 columns
-    layout 6    0.7.0      the current one
+    layout 6    0.7.0      73 columns
+    layout 7    0.8.0      the current one
 
 The first two releases have no number, and are named by their commits. A fingerprint is the name and
 checksum of a platform or profile in a row's key, such as `ideal@647026bc`.

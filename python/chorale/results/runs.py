@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
-VERSION = 6  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
+VERSION = 7  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
@@ -20,9 +20,10 @@ COLUMNS = (
     "status,reason,efficiency_ci95,baseline_images_per_s,cores_used,cores_waited,cores_others,cores_stolen,program,processor,"
     "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
     "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network,"
-    "host_ms,efficiency_with_host,trainable,connections"
+    "host_ms,efficiency_with_host,trainable,connections,"
+    "peer_access,intra_rate,entry_options,network_error,step_ms_slower,step_ms_faster"
 ).split(",")
-ADDED_IN_LAYOUT_6 = COLUMNS[-4:]
+ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:]}
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
 STATES = ("ok", "refused", "failed")
@@ -33,6 +34,7 @@ REALS: tuple[str, ...] = ("images_per_s", "step_ms_p50", "step_ms_p99", "step_ms
 REALS += ("bytes_sent_per_step", "efficiency", "efficiency_ci95", "baseline_images_per_s", "loss", "consensus", "top1")
 REALS += ("cores_used", "cores_waited", "cores_others", "cores_stolen", "step_ms", "predicted_step_ms", "predicted_efficiency")
 REALS += ("image_wait_ms", "prediction_error", "host_ms", "efficiency_with_host")
+REALS += ("network_error", "step_ms_slower", "step_ms_faster")
 
 
 def number(text):
@@ -112,10 +114,9 @@ def header_of(sheet) -> list[str]:
     """Return the headings. In a table of an earlier layout, a user's own column gives way to a new one of its name."""
     names = list(map(spreadsheet.column_name, sheet.header))
     versions = {number(dict(zip(names, record.fields or ())).get("table_version")) for record in sheet.records}
-    is_earlier = any(version < 6 for version in versions) and 6 not in versions
-    if not is_earlier or set(ADDED_IN_LAYOUT_6) <= set(names):
-        return list(sheet.header)
-    return [f"own {text}" if name in ADDED_IN_LAYOUT_6 else text for name, text in zip(names, sheet.header)]
+    latest = max((version for version in versions if not math.isnan(version)), default=VERSION)
+    later = [added for layout, added in ADDED_IN_LAYOUT.items() if layout > latest and not set(added) <= set(names)]
+    return [f"own {text}" if any(name in added for added in later) else text for name, text in zip(names, sheet.header)]
 
 
 def check_version(rows: list[dict[str, str]]) -> None:
@@ -148,7 +149,7 @@ def parse(data: bytes) -> Table:
     if "table_version" not in names and "defaults" not in names:
         released.migrate(rows, 3 if "launcher" in names else 2 if {"program", "doubt"}.intersection(names) else 1)
     elif "defaults" not in names:
-        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5", "6")], 3)
+        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5", "6", "7")], 3)
     for row in rows:
         version = number(row["table_version"])  # The user may have removed that column.
         if version < 5 or math.isnan(version) and "library_network" not in names:
