@@ -336,6 +336,14 @@ SIMULATION = [
         passed_as="inject",
     ),
     Setting(
+        "host-overhead",
+        "CPU time to issue each simulated send and receive, such as 7us, as in chorale sim",
+        Type("seconds", values.seconds),
+        use=Use.SIM,
+        scope=scopes.SIMULATED,
+        spell=lambda seconds: f"{1e6 * seconds:.12g}us",
+    ),
+    Setting(
         "staging",
         "add the copies between GPU and host memory, as in chorale sim",
         choice("none", "vector", "segments"),

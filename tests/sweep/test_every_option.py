@@ -65,6 +65,7 @@ VALUES = {
     "inject": "straggler=1:2",
     "intra-rate": "230GB/s",
     "simulated-inject": "straggler=1:2",
+    "host-overhead": "9us",
     "staging": "vector",
     "reduce-on": "platform",
     "overlap-reduction": "no",
