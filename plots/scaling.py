@@ -87,7 +87,8 @@ def curves_of(network: Network, specs: Sequence[str]) -> list[Curve]:
 
 
 def label_of(cell: Cell) -> str:
-    return cell.label.replace(cell.spec, SHORT_NAMES.get(cell.spec, cell.spec))
+    algorithm = cell.row["allreduce"]
+    return cell.label.replace(algorithm, SHORT_NAMES.get(algorithm, algorithm))
 
 
 def gossip_level(spec: str, found: Sequence[Network]) -> str:

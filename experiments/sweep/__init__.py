@@ -3,7 +3,7 @@
 main.py takes a command through these stages:
 
   options.py, resolve.py       read the options of setting_table.py, and fill in their defaults
-  plan.py                      lists the cells (cells.py) of each mode (modes.py)
+  plan.py                      lists the cells (cells.py) from entries.py and modes.py
   describe.py, commands.py     give each cell its key and its commands
   work.py                      finds the cells whose keys have no row in runs.csv
   runner.py                    runs them with simulation.py or real_runs.py; login.py submits them

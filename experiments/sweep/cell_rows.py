@@ -11,7 +11,7 @@ from chorale.results import released, runs
 from chorale.results.cells import MEETINGS
 
 from . import catalogue, commands
-from .cells import Cell, Row
+from .cells import Cell, Row, spelt
 from .describe import key_of
 from .settings import Settings
 from .values import stem
@@ -36,7 +36,7 @@ def complete(fields: Mapping[str, Any]) -> Row:
 
 
 def _fields_of_simulation(settings: Settings, cell: Cell) -> Fields:
-    options = settings.options
+    options = {**settings.options, **dict(cell.own)}
     return {
         "baseline": f"1 worker, key={key_of(settings, cell.baseline)}",
         "platform": stem(settings.platforms[cell.platform].source),
@@ -64,10 +64,11 @@ def _fields_of_workers(settings: Settings, cell: Cell) -> Fields:
 
 def planned_row(settings: Settings, cell: Cell) -> Row:
     """Return a row with the fields that are known before anything has run."""
-    options = settings.options
+    options = {**settings.options, **dict(cell.own)}
     fields = {
         "key": key_of(settings, cell),
         "allreduce": cell.spec,
+        "entry_options": spelt(cell.own),
         "kind": settings.kind(cell),
         "workers": cell.workers,
         "mode": cell.mode.name,

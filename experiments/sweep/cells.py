@@ -7,7 +7,7 @@ describe.py derives the second from the first.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Dict
+from typing import Dict, Tuple
 
 from chorale.lab.emulated import Link, link_name
 from chorale.results.runs import stored_text
@@ -16,7 +16,13 @@ from .modes import NO_LINK, Mode
 from .scopes import Scope
 
 Row = Dict[str, str]  # a row of runs.csv, by column
+OwnOptions = Tuple[Tuple[str, str], ...]  # the names and texts of an entry's settings, sorted
 BASELINE_SPEC = "none"
+
+
+def spelt(own: OwnOptions) -> str:
+    """Spell an entry's options as in the column entry_options."""
+    return " ".join(f"--{name}={text}" for name, text in own)
 
 
 @dataclass(frozen=True)
@@ -26,6 +32,11 @@ class Cell:
     workers: int
     link: Link = NO_LINK  # of the emulated hosts
     platform: int = 0  # of a simulated cell, as an index of Settings.platforms
+    own: OwnOptions = ()  # These replace the sweep's values.
+
+    @property
+    def name(self) -> str:
+        return f"{self.spec} {spelt(self.own)}".strip()
 
     @property
     def link_name(self) -> str:

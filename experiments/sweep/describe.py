@@ -12,6 +12,8 @@ import os
 import re
 from typing import Any
 
+from chorale.results.keys import ENTRY_PREFIX
+
 from . import connections, model_size, scopes
 from .cells import BASELINE_SPEC, Cell, Description
 from .setting import Setting, Use
@@ -64,6 +66,10 @@ def _applies(setting: Setting, description: Description) -> bool:
 def _add_setting(description: Description, setting: Setting, text: str | None) -> None:
     if text or setting.key_if_unset:
         description.parts[setting.name] = text or setting.key_if_unset
+    own = dict(description.cell.own)
+    if setting.name in own:  # The sweep's value stays in the key, and keeps the rivals together.
+        text = own[setting.name]
+        description.parts[ENTRY_PREFIX + setting.name] = text
     is_spared = setting.spares_control and description.cell.spec == BASELINE_SPEC
     if not text or is_spared:
         return

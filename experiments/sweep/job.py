@@ -71,6 +71,8 @@ class Job:
     after: str = ""  # the name of the job on one or two nodes that must pass first
     defaults: str = ""  # the release whose defaults apply
     tries_network: bool = False  # It begins with a network test, for the large jobs.
+    # The options of each cell's entry. It is empty in the jobs of earlier releases.
+    own: list[dict[str, str]] = dataclasses.field(default_factory=list)
     folder: str = dataclasses.field(default="", compare=False)
 
     @property

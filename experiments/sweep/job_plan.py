@@ -26,8 +26,12 @@ def name_of(cell: Cell) -> CellName:
     return CellName(cell.mode.name, cell.spec, cell.workers)
 
 
-def cell_named(name: CellName) -> Cell:
-    return Cell(modes.BY_NAME[name.mode], name.spec, name.workers)
+def cells_of(job: Job) -> list[Cell]:
+    options = job.own or [{}] * len(job.cells)
+    return [
+        Cell(modes.BY_NAME[name.mode], name.spec, name.workers, own=tuple(sorted(own.items())))
+        for name, own in zip(job.cells, options)
+    ]
 
 
 def _jobs(batch: Batch, settings: Any, cells: Sequence[Cell]) -> list[Job]:
@@ -43,6 +47,7 @@ def _jobs(batch: Batch, settings: Any, cells: Sequence[Cell]) -> list[Job]:
         names = [name_of(cell) for cell in group]
         keys = [key_of(settings, cell) for cell in group]
         job = batch.plan(nodes, names, keys, settings.data)
+        job.own = [dict(cell.own) for cell in group]
         job.tries_network = needs_trial and nodes == NETWORK_NODES
         jobs.append(job)
     return jobs

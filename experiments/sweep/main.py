@@ -19,6 +19,7 @@ from chorale.lab.options import Values, platform_notes
 from . import (
     connections,
     dry_run,
+    entries,
     in_job,
     job_plan,
     login,
@@ -89,23 +90,23 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     resolve.choose_release(options, job)
     resolve.apply_defaults(options)
     _note_assumptions(options["platforms"])
-    specs = plan.specs_of(options)
+    rivals = entries.of_options(options)
     starts_workers = any(mode.starts_workers for mode in modes.of_options(options))
     cluster = Cluster(options) if starts_workers and options["launcher"] != "local" else None
     counts = plan.counts_of(options, cluster)
     most_training = max(counts.get(modes.MEASURED) or [1])
     threads = options["threads"] or max(1, CORES // most_training)
-    resolve.fit_to_cells(options, specs, counts)
+    resolve.fit_to_cells(options, {entry.spec for entry in rivals}, counts)
     hosts = resolve.emulation(options)
 
     # Wrong usage has been rejected by now, so it leaves no folder behind.
     with _opened(folder, options["dry-run"]) as (table, writable):
-        settings = Settings(options, specs, threads, writable, hosts, cluster)
+        settings = Settings(options, rivals, threads, writable, hosts, cluster)
         if cluster:
             settings.default_connections = connections.choose_default(options, bool(table.by_key))
         work = Work(settings, table)
         if job:
-            return in_job.run_job(work, [job_plan.cell_named(name) for name in job.cells], job)
+            return in_job.run_job(work, job_plan.cells_of(job), job)
         return _carry_out(work, plan.cells_of(settings, counts), argv, folder)
 
 

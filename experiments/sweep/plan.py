@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
+import itertools
 from typing import Any, Dict, Iterator, List, Mapping, Sequence
 
 from chorale.lab.machine import CORES
 
-from . import catalogue, forms, modes, origin, releases
+from . import catalogue, modes, releases
 from .cells import BASELINE_SPEC, Cell
 from .cluster import Cluster
+from .entries import Entry
 from .modes import Mode
 from .running import log
+from .setting_table import SETTINGS
 from .settings import Settings
 
 Options = Mapping[str, Any]
@@ -37,46 +41,42 @@ def counts_of(options: Options, cluster: Cluster | None) -> Counts:
     return counts
 
 
-def specs_of(options: Options) -> dict[str, bool]:
-    """Map each canonical spec to True if the sweep may choose its schedule.
+def _narrowed(settings: Settings, specs: str) -> list[Entry]:
+    """Return some of the default algorithms, and all default entries that have options."""
+    plain = map(Entry, catalogue.canonical(settings.program.path, specs))
+    return [*plain, *(entry for entry in settings.entries if entry.own)]
 
-    The canonical spelling omits inner=ring. That stays only where the list also has the same
-    method without `inner`.
+
+def _cells_beside(
+    settings: Settings, place: Cell, entries: Sequence[Entry], counts: Sequence[int]
+) -> Iterator[Cell]:
+    """Yield the cells that have the mode, the link and the platform of `place`.
+
+    A cell loses the options that cannot affect it, so that its name says what has run.
     """
-    typed = options["allreduce"]
-    plain = catalogue.canonical(origin.BUILT, typed)
-    marked = catalogue.canonical(origin.BUILT, forms.keep_inner(typed))
-    may_choose = releases.of_options(options).defaults.chooses_schedules
-    free = {spec for spec, mark in zip(plain, marked) if spec == mark and may_choose}
-    adapter = releases.Adapter(options, origin.BUILT)
-    specs = {}
-    for spec, mark in zip(plain, marked):
-        if spec != mark and spec in free:
-            schedule = forms.Forms(origin.BUILT).schedule(spec)
-            spec = mark.replace(forms.NAMED_MARK, f"inner={schedule}")
-        specs[adapter.spec(spec)] = spec in free
-    return specs
-
-
-def _specs_of_mode(settings: Settings, mode: Mode) -> Sequence[str]:
-    if settings.options["given"] & {"allreduce", "modes"}:
-        return list(settings.specs)
-    return catalogue.canonical(settings.program.path, mode.default_specs(settings.defaults))
+    scopes = settings.scopes(place)
+    for count, entry in itertools.product(counts, entries):
+        own = tuple((name, text) for name, text in entry.own if SETTINGS[name].scope in scopes)
+        if count > 1 or not own:  # The row of one worker is only a copy of the baseline.
+            yield dataclasses.replace(place, spec=entry.spec, workers=count, own=own)
 
 
 def _cells_of_mode(settings: Settings, mode: Mode, counts: Sequence[int]) -> Iterator[Cell]:
-    specs = _specs_of_mode(settings, mode)
+    entries = settings.entries
+    if not settings.options["given"] & {"allreduce", "entry", "modes"}:
+        entries = _narrowed(settings, mode.default_specs(settings.defaults))
     for link in mode.links(settings.options):
-        yield Cell(mode, BASELINE_SPEC, 1, link)
-        for count in counts:
-            yield from (Cell(mode, spec, count, link) for spec in specs)
+        baseline = Cell(mode, BASELINE_SPEC, 1, link)
+        yield baseline
+        yield from _cells_beside(settings, baseline, entries, counts)
     if mode.starts_workers:
         return
     # The further platforms share the baseline of the first.
     exchanging_counts = [count for count in counts if count > 1]
     for index, platform in enumerate(settings.platforms[1:], 1):
-        for count in exchanging_counts:
-            yield from (Cell(mode, spec, count, platform=index) for spec in platform.specs or specs)
+        place = Cell(mode, BASELINE_SPEC, 1, platform=index)
+        its_entries = _narrowed(settings, " ".join(platform.specs)) if platform.specs else entries
+        yield from _cells_beside(settings, place, its_entries, exchanging_counts)
 
 
 def cells_of(settings: Settings, counts: Counts) -> list[Cell]:

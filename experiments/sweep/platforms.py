@@ -34,7 +34,7 @@ def of_options(options: Mapping[str, Any]) -> list[Platform]:
     found = [Platform(source, per_node) for source in options["platforms"]]
     if "simulated" not in options["modes"]:
         return found[:1]
-    has_own_choice = options["given"] & {"allreduce", "platform"}
+    has_own_choice = options["given"] & {"allreduce", "entry", "platform"}
     if releases.of_options(options).defaults.has_second_platform and not has_own_choice:
         second = values.platform(SECOND)
         found.append(Platform(second, per_node or SECOND_PER_NODE, SECOND_SPECS))

@@ -12,7 +12,7 @@ import os
 from typing import Any, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
-from chorale.results.cells import library_of
+from chorale.results.cells import library_of, name_of
 
 from . import running, slow_paths, trial
 from .cells import BASELINE_SPEC, Cell
@@ -166,4 +166,4 @@ def flaw(work: Work, cells: Sequence[Cell], nodes: int, pending: Sequence[Cell] 
 
 
 def _describe(row: Row) -> str:
-    return f"{row['allreduce']} on {row['workers']} {row['status']}: {row['reason']}"
+    return f"{name_of(row)} on {row['workers']} {row['status']}: {row['reason']}"

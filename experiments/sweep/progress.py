@@ -7,6 +7,8 @@ import sys
 import threading
 from typing import Mapping
 
+from chorale.results.cells import name_of
+
 from .running import CLEAR_LINE, is_on_terminal, log
 
 # The pause between two lines of a log grows, so that a long sweep does not bury its result.
@@ -25,7 +27,7 @@ def log_cell(folder: str, row: Mapping[str, str], seconds: float) -> None:
     if row["doubt"]:
         outcome += f", uncertain: {row['doubt']}"
     network = row["link"] or row["platform"]
-    cell = f"{row['mode']} {row['allreduce']} on {row['workers']}"
+    cell = f"{row['mode']} {name_of(row)} on {row['workers']}"
     if network:
         cell += f" at {network}"
     with open(os.path.join(folder, CELL_LOG), "a", encoding="utf-8") as file:

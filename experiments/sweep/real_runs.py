@@ -205,7 +205,8 @@ def _processor_limit(settings: Settings, cell: Cell, steps: Steps, fields: Field
             return fields["step_ms"]
         faultless = copy.copy(settings)
         faultless.options = {**settings.options, "inject": None}
-        unlimited = dataclasses.replace(cell, link=emulated.UNLIMITED)
+        own = tuple((name, text) for name, text in cell.own if name != "inject")
+        unlimited = dataclasses.replace(cell, link=emulated.UNLIMITED, own=own)
         out = os.path.join(folder_of(settings, cell), "unlimited")
         return _train(faultless, unlimited, out, steps).step_ms
 

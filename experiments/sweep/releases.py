@@ -168,7 +168,7 @@ class Adapter:
         """True if the cell may give another result than under the rules before the release's."""
         if scopes.CPU_TRAINING not in description.scopes:
             return self._release.rules >= (0, 5)
-        wire = description.parts.get("wire")
+        wire = description.parts.get("wire")  # An entry's own format must not split the ranking.
         exchanges_models = description.kind == "method" and description.cell.workers > 1
         if not wire or not exchanges_models or self._release.rules < (0, 6):
             return False

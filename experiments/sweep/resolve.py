@@ -52,8 +52,6 @@ def apply_defaults(options: Options) -> None:
     """Set the options that depend on --defaults."""
     defaults = releases.of_options(options).defaults
     given = options["given"]
-    if "allreduce" not in given:
-        options["allreduce"] = defaults.specs
     if options["measured-link"] is not None:
         return
     is_on_this_cpu = options["launcher"] == "local" and options["device"] == "cpu"

@@ -9,6 +9,7 @@ import time
 from typing import Callable, Sequence
 
 from chorale._common.text import duration
+from chorale.results.cells import name_of
 
 from . import cell_rows, real_runs, simulation, slow_paths
 from .cells import Cell, Row
@@ -23,7 +24,7 @@ def failure_line(rows: Sequence[Row]) -> str:
     """Describe rows that have failed for the same reason."""
     first, *others = rows
     more = f" and {len(others)} more" if others else ""
-    cell = f"{first['mode']} {first['allreduce']} on {first['workers']}"
+    cell = f"{first['mode']} {name_of(first)} on {first['workers']}"
     return f"failed: {cell}{more}: {first['reason']}"
 
 
@@ -89,7 +90,7 @@ class Runner:
         count = len(self._cells)
         number = count - len(self._pending) + 1
         failed = f", {self._failures} failed" if self._failures else ""
-        name = f"{cell.mode.name} {cell.spec} on {cell.workers}"
+        name = f"{cell.mode.name} {cell.name} on {cell.workers}"
         return f"[{number}/{count}] {self._clock.left(self._pending)} left{failed}: {name}"
 
     def _run_cell(self, cell: Cell, ahead: Simulator) -> None:

@@ -37,6 +37,7 @@ class Setting(NamedTuple):
     effect: scopes.Scope | None = None  # if the warning about an unused option needs another scope
     spares_baseline: bool = False  # A cell of one worker does not have it.
     spares_control: bool = False  # The commands of the algorithm `none` leave it out.
+    per_entry: bool = False  # An --entry may set it, because it does not change the baseline.
 
     spell: Callable[[Any], str] = str  # turns the value into the text of keys and commands
     passed_as: str = ""  # the option of the command, if it has another name

@@ -24,6 +24,13 @@ BASICS = [
         "allreduce", "algorithms and methods, or all; may be repeated", default=SPECS, joiner=" "
     ),
     Setting(
+        "entry",
+        "an algorithm with options of its own, as in `--entry='ring --bucket=4M'`; the default "
+        "algorithms are then left out; may be repeated",
+        str.splitlines,
+        joiner="\n",
+    ),
+    Setting(
         "gpus",
         "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated",
         values.counts,
@@ -258,6 +265,7 @@ EXCHANGE = [
         use=Use.BOTH,
         spares_control=True,
         key_if_unset="auto",
+        per_entry=True,
     ),
     Setting(
         "overlap",
@@ -266,6 +274,7 @@ EXCHANGE = [
         spares_control=True,
         key_if_unset="auto",
         checked_by_train=True,
+        per_entry=True,
     ),
     Setting(
         "wire",
@@ -274,6 +283,7 @@ EXCHANGE = [
         use=Use.BOTH,
         spares_control=True,
         checked_by_train=True,
+        per_entry=True,
     ),
     Setting(
         "transport",
@@ -298,6 +308,7 @@ EXCHANGE = [
         whole(64, 2**30, "size"),
         use=Use.BOTH,
         key_if_unset="auto",
+        per_entry=True,
     ),
     Setting(
         "window",
@@ -306,6 +317,7 @@ EXCHANGE = [
         whole(1, 1024),
         use=Use.BOTH,
         key_if_unset="auto",
+        per_entry=True,
     ),
     Setting(
         "inject",
@@ -314,6 +326,7 @@ EXCHANGE = [
         use=Use.TRAIN,
         scope=scopes.REAL,
         spares_baseline=True,
+        per_entry=True,
     ),
 ]
 
@@ -334,6 +347,7 @@ SIMULATION = [
         scope=scopes.SIMULATED,
         spares_baseline=True,
         passed_as="inject",
+        per_entry=True,
     ),
     Setting(
         "host-overhead",
@@ -342,6 +356,7 @@ SIMULATION = [
         use=Use.SIM,
         scope=scopes.SIMULATED,
         spell=lambda seconds: f"{1e6 * seconds:.12g}us",
+        per_entry=True,
     ),
     Setting(
         "staging",
@@ -349,6 +364,7 @@ SIMULATION = [
         choice("none", "vector", "segments"),
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "reduce-on",
@@ -356,6 +372,7 @@ SIMULATION = [
         choice("platform", "gpu"),
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "overlap-reduction",
@@ -363,6 +380,7 @@ SIMULATION = [
         choice("yes", "no"),
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "tiny-buckets",
@@ -370,6 +388,7 @@ SIMULATION = [
         choice("keep", "join"),
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "whole-tensors",
@@ -377,6 +396,7 @@ SIMULATION = [
         FLAG,
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "as-library",
@@ -384,6 +404,7 @@ SIMULATION = [
         FLAG,
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "library-overhead",
@@ -391,6 +412,7 @@ SIMULATION = [
         FLAG,
         use=Use.SIM,
         scope=scopes.SIMULATED,
+        per_entry=True,
     ),
     Setting(
         "accumulate",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from typing import Any, Mapping, NamedTuple, Type, Union
+from typing import Any, Mapping, NamedTuple, Sequence, Type, Union
 
 from chorale.lab import emulated, machine
 from chorale.results import released
@@ -14,6 +14,7 @@ from . import catalogue, dataset, forms, model_size, origin, platforms, releases
 from .cells import BASELINE_SPEC, Cell
 from .cluster import Cluster
 from .defaults import Steps
+from .entries import Entry
 from .modes import Mode
 from .running import Local
 from .values import stem
@@ -35,21 +36,22 @@ def _copy_at(path: str) -> Copy:
 class Settings:
     """Creating the settings copies the program and its input files into `folder`/program.
 
-    `specs` maps each canonical spec to True if the sweep may choose its schedule. `cluster` is None
-    if all workers run on this machine. Otherwise no key is valid before preflight.check_nodes().
+    `cluster` is None if all workers run on this machine. Otherwise no key is valid before
+    preflight.check_nodes().
     """
 
     def __init__(
         self,
         options: Mapping[str, Any],
-        specs: Mapping[str, bool],
+        entries: Sequence[Entry],
         threads: int,
         folder: str,
         hosts: Type[Hosts] = emulated.Namespaces,
         cluster: Cluster | None = None,
     ) -> None:
         self.options = options
-        self.specs = specs
+        self.entries = entries
+        self.specs = list(dict.fromkeys(entry.spec for entry in entries))
         self.folder = folder
         self.release = releases.of_options(options)
         self.defaults = self.release.defaults
@@ -65,8 +67,9 @@ class Settings:
         self.program = origin.Program(os.path.join(folder, "program"), local=cluster is None)
         self.adapter = releases.Adapter(options, self.program.path)
         self.kinds = catalogue.kinds(self.program.path)
-        self.identities = catalogue.identities(self.program.path, specs)
-        self.forms = forms.Forms(self.program.path, [spec for spec in specs if specs[spec]])
+        self.identities = catalogue.identities(self.program.path, self.specs)
+        free_specs = [entry.spec for entry in entries if entry.may_choose]
+        self.forms = forms.Forms(self.program.path, free_specs)
 
         self.platforms = platforms.of_options(options)
         self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]

@@ -64,7 +64,7 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         _write_log(settings, words)
     result = outcome.result
     if outcome.with_host.failure:
-        lack = f"{cell.spec} on {cell.workers} has no estimate of the host overhead"
+        lack = f"{cell.name} on {cell.workers} has no estimate of the host overhead"
         log(f"warning: {lack}: {outcome.with_host.failure}")
     if cell == cell.baseline:
         baseline_images_per_s = result["images_per_s"]

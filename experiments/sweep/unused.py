@@ -61,10 +61,12 @@ def warnings(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) -
     """Return one line for each cause."""
     options = settings.options
     present = _scopes(settings, planned, argv)
+    of_entries = {name for entry in settings.entries for name, _ in entry.own}
+    given = options["given"] | of_entries
     flags_by_lack: dict[str, list[str]] = {}
     for name, setting in SETTINGS.items():
         needed = setting.effect or setting.scope
-        if name in options["given"] and needed not in present:
+        if name in given and needed not in present:
             flags_by_lack.setdefault(needed.lack, []).append(f"--{name}")
     lines = []
     for lack, flags in flags_by_lack.items():
@@ -74,7 +76,7 @@ def warnings(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) -
         lines.append("warning: only the mode simulated uses more than the first --platform")
     if sum(name == "platform" for name, _ in COMMAND.pairs(argv)) > 1:
         lines.append("warning: only the last --platform counts: separate several by commas")
-    if options["inject"] and scopes.SIMULATED in present and not options["simulated-inject"]:
+    if "inject" in given and "simulated-inject" not in given and scopes.SIMULATED in present:
         lines.append("to give the simulated cells stragglers too, add --simulated-inject")
     return lines
 

@@ -102,7 +102,7 @@ class Work:
         if cell.workers == 1:
             return cell.baseline
         is_plain_schedule = settings.kind(cell) == "schedule" and not settings.options["wire"]
-        if not cell.mode.trains or not is_plain_schedule:
+        if not cell.mode.trains or not is_plain_schedule or cell.own:
             return cell
         return twins.messages(settings.program.path, cell.spec, settings.node_sizes(cell)) or cell
 

@@ -8,7 +8,7 @@ import tempfile
 import unittest
 from unittest import mock
 
-from experiments.sweep import options, plan, resolve
+from experiments.sweep import entries, options, resolve
 from experiments.sweep.settings import Settings
 from tests.running import run_chorale
 
@@ -42,4 +42,4 @@ def settings_of(folder, *words):
     given = options.parse([*words, "--data=synthetic"])
     resolve.apply_defaults(given)
     with mock.patch.dict(os.environ):
-        return Settings(given, plan.specs_of(given), 1, folder)
+        return Settings(given, entries.of_options(given), 1, folder)

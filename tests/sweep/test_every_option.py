@@ -20,6 +20,7 @@ BASE = {"allreduce": "ring,rd,auto", "gpus": "3"}
 # Each value differs from the default. None stands for a flag.
 VALUES = {
     "allreduce": "naive",
+    "entry": "ring --bucket=2M",
     "gpus": "2",
     "workers": "2",
     "gpus-per-node": "1",

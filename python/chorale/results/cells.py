@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from typing import Dict, Iterable
+from typing import Dict, Iterable, Mapping
 
 from chorale._common import spec as specs
 from chorale.results import runs
@@ -36,7 +36,11 @@ MARK_OF_LIMIT = {"processors": "!", "images": "#", "host": "@"}  # by the column
 SKIPPED_LEVEL = re.compile(r"\b(inter|intra)=\[?none\b")  # in a hierarchical spec, at any depth
 # The sweep copies these between cells that share a run. Two real runs never agree in all of them.
 TIME_COLUMNS = ("images_per_s", "step_ms_p50", "step_ms_ci95", "compute_ms")
-OVERLAPS = {"bucket": "during", "none": "after"}  # by the column overlap
+OVERLAPS = {
+    "bucket": "during",
+    "none": "after",
+    "forward": "during forward and",
+}  # by the column overlap
 KIB = 1 << 10
 MIB = 1 << 20
 
@@ -61,6 +65,11 @@ def library_of(spec: str) -> str:
     return allreduce if allreduce in LIBRARIES else ""
 
 
+def name_of(row: Mapping[str, str]) -> str:
+    """Return the algorithm with the options of its entry, such as `ring --bucket=4M`."""
+    return f"{row['allreduce']} {row.get('entry_options', '')}".strip()
+
+
 def has_copied_times(row: Row) -> bool:
     """True if a measured cell has not trained itself: it has times and a reason, but no loss."""
     return row["status"] == "ok" and bool(row["reason"]) and not row["loss"]
@@ -72,7 +81,7 @@ class Cell:
     A missing number is nan. Cells compare by identity, so a ranking needs one Cell for each row.
 
     row                the row, as a dictionary from column names to texts
-    spec               the algorithm or method, with its options
+    spec               the algorithm or method, with its options and those of its --entry
     workers            the worker count
     ok                 whether the run succeeded
     step, step_error   the step time in milliseconds, and the half-width of its 95 % interval
@@ -82,10 +91,10 @@ class Cell:
 
     def __init__(self, row: Row) -> None:
         self.row = row
-        self.spec = row["allreduce"]
+        self.spec = name_of(row)
         self.workers = int(row["workers"])
         self.ok = row["status"] == "ok"
-        self.control = self.spec == CONTROL
+        self.control = row["allreduce"] == CONTROL
         self.simulated = row["mode"] == "simulated"
         # number() needs `row` and `ok`, so the figures come last.
         self.step = self._step_ms()
@@ -111,7 +120,7 @@ class Cell:
         """True if the updates differ from synchronous SGD's by more than the order of additions."""
         if self.control:
             return False
-        name, _ = specs.parse(self.spec)
+        name, _ = specs.parse(self.row["allreduce"])
         is_other_method = self.row["kind"] in ("method", "strategy") and name != "synchronous"
         skips_a_level = SKIPPED_LEVEL.search(self.spec) is not None
         has_lossy_wire = self.row["wire"] not in ("", "f32")
@@ -155,10 +164,11 @@ class Cell:
     @property
     def spec_with_period(self) -> str:
         """The canonical spec omits a default period, without which a reader cannot judge it."""
-        name, options = specs.parse(self.spec)
+        name, options = specs.parse(self.row["allreduce"])
         if name not in DEFAULT_PERIODS or "period" in options:
             return self.spec
-        return specs.join(name, {"period": DEFAULT_PERIODS[name], **options})
+        with_period = specs.join(name, {"period": DEFAULT_PERIODS[name], **options})
+        return name_of({**self.row, "allreduce": with_period})
 
     @property
     def label(self) -> str:
@@ -230,6 +240,8 @@ def _bucket_phrase(size: str) -> str:
 def exchange_settings(cells: Iterable[Cell]) -> str:
     """Name the wire formats, buckets and overlap of these cells, as far as their rows have them."""
     rows = [cell.row for cell in cells if cell.ok and not cell.control and cell.workers > 1]
+    # An entry's name states its own options.
+    rows = [row for row in rows if not row.get("entry_options")] or rows
 
     def values(column: str) -> list[str]:
         return list(dict.fromkeys(row[column] for row in rows if row[column]))

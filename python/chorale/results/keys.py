@@ -10,6 +10,7 @@ from __future__ import annotations
 from chorale.results import released
 
 # The rows of one ranking may differ in these.
+ENTRY_PREFIX = "entry-"  # begins the name of each setting that an entry has for itself
 OF_THE_RIVAL = ("spec", "workers", "schedule", "chosen-for", "weights")
 OF_THE_TIMING = ("steps", "timing-skip", "warmup-steps", "repeats", "seed")
 OF_THE_ORIGIN = ("program", "host", "processor", "threads", "launcher")
@@ -28,5 +29,6 @@ def conditions_of(key: str) -> dict[str, str]:
         auto_is_default = is_on_cluster or name != "connections"
         return auto_is_default and parts[name] == "auto"
 
-    names = [name for name in parts if name not in NO_CONDITIONS]
+    shared = [name for name in parts if not name.startswith(ENTRY_PREFIX)]
+    names = [name for name in shared if name not in NO_CONDITIONS]
     return {name: parts[name] for name in names if not is_default(name)}

@@ -20,7 +20,7 @@ UNKNOWN = "unknown"  # In a key from a login node, this stands for a fact that o
 
 def entry_of(row: Mapping[str, Any]) -> Row:
     """Return the entry for a cell, from the fields that are known before it runs."""
-    return {column: runs.stored_text(row[column]) for column in COLUMNS}
+    return {name: runs.stored_text(row.get(name, "")) for name in (*COLUMNS, "entry_options")}
 
 
 def _is_valid(entry: Any) -> bool:

@@ -199,7 +199,8 @@ def chosen(rows, notes):
 
     def best_of(some, platform_of):
         def point(row):
-            return row["allreduce"], row["mode"], row["workers"], row["link"], row["scaling"] or "weak", platform_of(row)
+            entry = row["allreduce"], row.get("entry_options", "")
+            return entry, row["mode"], row["workers"], row["link"], row["scaling"] or "weak", platform_of(row)
 
         best = {point(row): row for row in sorted(some, key=lambda row: (row["key"] in keys, row["started"]))}
         return [row for row in some if best[point(row)] is row]

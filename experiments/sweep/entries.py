@@ -1,0 +1,84 @@
+"""The rivals of a sweep. An entry is an algorithm or a method, and may have options of its own."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any, Mapping, NamedTuple, Sequence
+
+from . import catalogue, forms, origin, releases
+from .cells import OwnOptions
+from .options import COMMAND, checked_by_train, usage_error, warn_of_tiny_bucket
+from .setting_table import SETTINGS
+
+EXAMPLE = "--entry='ring --bucket=4M'"
+
+
+class Entry(NamedTuple):
+    spec: str  # canonical
+    own: OwnOptions = ()
+    may_choose: bool = False  # If it is a method with an allreduce, the sweep chooses its schedule.
+
+
+class _Typed(NamedTuple):
+    specs: str  # a list, in any spelling
+    own: OwnOptions = ()
+
+
+def _own_text(name: str, typed: str) -> str:
+    """Return the value of an entry's option as keys spell it. Raises ValueError."""
+    setting = SETTINGS[name]
+    if not setting.per_entry:
+        allowed = ", ".join(f"--{each.name}" for each in SETTINGS.values() if each.per_entry)
+        raise ValueError(f"all entries share --{name}: an entry can set {allowed}")
+    if name == "bucket":
+        warn_of_tiny_bucket(typed)
+    value = checked_by_train(name, typed) if setting.checked_by_train else setting.type(typed)
+    text = setting.text(value)
+    if text is None:
+        raise ValueError(f"--{name} has no value: give one, or leave it out")
+    return text
+
+
+def _read(line: str) -> _Typed:
+    """Read one value of --entry. Exits after wrong usage."""
+    try:
+        pairs = list(COMMAND.pairs(shlex.split(line)))
+        if not pairs or pairs[0][0] is not None:
+            raise ValueError(f"begin with an algorithm, as in {EXAMPLE}")
+        own = {name: _own_text(name, text) for name, text in pairs if name}
+    except ValueError as error:
+        usage_error(f"--entry={shlex.quote(line)}: {error}")
+    specs = " ".join(word for name, word in pairs if name is None)
+    return _Typed(specs, tuple(sorted(own.items())))
+
+
+def _canonical(lists: Sequence[_Typed], options: Mapping[str, Any]) -> list[Entry]:
+    """The canonical spelling omits inner=ring. That stays if a rival lets the sweep choose."""
+    may_choose = releases.of_options(options).defaults.chooses_schedules
+    spellings = []
+    for typed in lists:
+        plain = catalogue.canonical(origin.BUILT, typed.specs)
+        marked = catalogue.canonical(origin.BUILT, forms.keep_inner(typed.specs))
+        spellings += [(spec, mark, typed.own) for spec, mark in zip(plain, marked)]
+    free = {spec for spec, mark, _ in spellings if spec == mark and may_choose}
+    adapter = releases.Adapter(options, origin.BUILT)
+    found = []
+    for spec, mark, own in spellings:
+        if spec != mark and spec in free:
+            schedule = forms.Forms(origin.BUILT).schedule(spec)
+            spec = mark.replace(forms.NAMED_MARK, f"inner={schedule}")
+        found.append(Entry(adapter.spec(spec), own, spec in free))
+    return list(dict.fromkeys(found))
+
+
+def of_options(options: Mapping[str, Any]) -> list[Entry]:
+    """Return the entries of --method and --entry, or else the default ones. May exit."""
+    given = options["given"]
+    lists = []
+    if "allreduce" in given:
+        lists.append(_Typed(options["allreduce"]))
+    if "entry" in given:
+        lists += map(_read, options["entry"] or [""])
+    if not lists:
+        lists.append(_Typed(releases.of_options(options).defaults.specs))
+    return _canonical(lists, options)
