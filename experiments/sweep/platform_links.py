@@ -1,9 +1,15 @@
-"""Reads the links of a platform, in the plain form that `chorale parse network` prints."""
+"""Reads and scales a platform's links, in the plain form that `chorale parse network` prints."""
 
 from __future__ import annotations
 
+import re
+
 from chorale._common.errors import Failure
 from chorale.lab.options import plain
+
+# These statements describe the network. The others describe the workers, or the quality of a fit.
+OF_THE_NETWORK = ("link", "site", "piece", "connection", "adapter", "fanout", "nominal", "times")
+QUANTITY = re.compile(r"(?<==)(?P<number>[0-9.]+(?:e[-+]?[0-9]+)?)(?P<unit>us|ns/B|GB/s|Gbit/s)$")
 
 
 def _lines(platform: str) -> list[list[str]]:
@@ -27,3 +33,19 @@ def note_on_rate(rate: str) -> str:
         f"a bandwidth as --platform is that of each node; it assumes {link(rate, 'inter')['latency']}"
         f" between nodes, and without --intra-rate {link(rate, 'intra')['bandwidth']} within one"
     )
+
+
+def scaled_text(platform: str, factor: float) -> str:
+    """Return a platform file in which every transfer takes `factor` times as long."""
+
+    def scaled(quantity: re.Match[str]) -> str:
+        number, unit = float(quantity["number"]), quantity["unit"]
+        is_bandwidth = unit.endswith("/s")
+        return f"{number / factor if is_bandwidth else number * factor:.12g}{unit}"
+
+    lines = []
+    for words in _lines(platform):
+        if words[0] in OF_THE_NETWORK:
+            words = [QUANTITY.sub(scaled, word) for word in words]
+        lines.append(" ".join(words) + "\n")
+    return "".join(lines)

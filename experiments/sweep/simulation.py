@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any, NamedTuple
 
-from . import commands, host_overhead, platform_links
+from . import commands, host_overhead, network_error, platform_links
 from .cell_rows import Fields
 from .cells import Cell
 from .running import log
@@ -14,6 +14,7 @@ from .settings import Settings
 
 class Outcome(NamedTuple):
     result: dict[str, Any]  # the JSON of `chorale sim train`
+    ends: network_error.Ends
     with_host: host_overhead.Estimate = host_overhead.Estimate()
 
 
@@ -24,9 +25,10 @@ def simulate(settings: Settings, cell: Cell) -> Outcome:
     """
     words = commands.sim_words(settings, cell)
     result = settings.forms.query(words)
+    ends = network_error.ends_of(settings, cell)
     if not settings.issues_messages(cell):
-        return Outcome(result)
-    return Outcome(result, host_overhead.estimate(settings, words))
+        return Outcome(result, ends)
+    return Outcome(result, ends, host_overhead.estimate(settings, words))
 
 
 def _write_log(settings: Settings, words: list[str]) -> None:
@@ -66,6 +68,9 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
     if outcome.with_host.failure:
         lack = f"{cell.name} on {cell.workers} has no estimate of the host overhead"
         log(f"warning: {lack}: {outcome.with_host.failure}")
+    if outcome.ends.failure:
+        lack = f"{cell.name} on {cell.workers} has no times for a slower and a faster network"
+        log(f"warning: {lack}: {outcome.ends.failure}")
     if cell == cell.baseline:
         baseline_images_per_s = result["images_per_s"]
     efficiency = result["images_per_s"] / (cell.workers * baseline_images_per_s)
@@ -87,5 +92,8 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         "nodes": settings.nodes(cell) or result["nodes"],
         "intra_rate": _intra_rate(settings, cell),
         "prediction_error": result["trust"]["error"],
+        "network_error": outcome.ends.error,
+        "step_ms_slower": outcome.ends.slower_ms,
+        "step_ms_faster": outcome.ends.faster_ms,
         "wire": settings.adapter.wire_to_store(result["wire"]),
     }

@@ -4,6 +4,7 @@ import csv
 import json
 import lzma
 import os
+import re
 import unittest
 
 from tests.running import ROOT
@@ -11,6 +12,8 @@ from tests.sweep import stand_ins
 
 with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
     RECORDS = json.load(file)
+# These further simulations ask for a platform's error, and try both of its ends.
+OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-[01]\.5 )")
 
 
 def parts_of(key, words):
@@ -35,7 +38,8 @@ class Recorded(unittest.TestCase):
             with self.subTest(words), stand_ins.world() as world:
                 new = world.sweep(words, **old["variables"])
                 self.assertEqual((new["code"], new["unused"]), (old["code"], old["unused"]))
-                self.assertEqual(set(new["commands"]), set(old["commands"]))
+                added = set(filter(OF_THE_COMMON_ERROR.search, new["commands"]))
+                self.assertEqual(set(new["commands"]), set(old["commands"]) | added)
                 self.assertCountEqual(
                     *([parts_of(key, words) for key in each["queued"]] for each in (old, new))
                 )

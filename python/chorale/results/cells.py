@@ -203,6 +203,12 @@ class Cell:
         return self.number("prediction_error") if self.row["prediction_error"] else UNFITTED_ERROR
 
     @property
+    def steps_at_ends(self) -> list[float]:
+        """The simulated step times on a slower and on a faster network, if the row has both."""
+        steps = [runs.number(self.row.get(f"step_ms_{end}")) for end in ("slower", "faster")]
+        return steps if all(step > 0 for step in steps) else []
+
+    @property
     def run(self) -> tuple[str, ...]:
         """A value that is equal for cells that were timed in one run.
 

@@ -3,6 +3,9 @@
 Each cell gets a score with an interval. A cell beats another only if its whole interval lies
 above the other's. So a cell's place is a range: at best it follows only those that beat it, and
 at worst also all those whose intervals overlap its own.
+
+Simulated cells share the error of their platform. Two cells that were also simulated at both ends
+of the same error are compared at these ends, and not by their intervals.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from chorale.results.cells import Cell
 
 # A simulation is never accurate enough to rank two efficiencies that are closer than this.
 RESOLUTION = 0.01
+CLEAR_LEAD = 0.05  # A loser's step is longer by over this share, at both ends of a common error.
 MOST_STEP_ERROR = 0.99  # At 1, a simulated step could take no time, and its score had no limit.
 
 
@@ -51,10 +55,19 @@ class Score(NamedTuple):
     high: float
 
     def beats(self, other: Score) -> bool:
-        return self.low > other.high
+        if not _share_their_error(self.cell, other.cell):
+            return self.low > other.high
+        ends = zip(self.cell.steps_at_ends, other.cell.steps_at_ends)
+        leads_at_both_ends = all(theirs > (1 + CLEAR_LEAD) * ours for ours, theirs in ends)
+        return leads_at_both_ends and self.value > other.value
 
     def overlaps(self, other: Score) -> bool:
-        return self.low <= other.high and self.high >= other.low
+        return not self.beats(other) and not other.beats(self)
+
+
+def _share_their_error(one: Cell, other: Cell) -> bool:
+    have_ends = bool(one.steps_at_ends and other.steps_at_ends)
+    return have_ends and one.number("network_error") == other.number("network_error")
 
 
 def _needs_ranking_by_time(cell: Cell) -> bool:

@@ -9,7 +9,7 @@ from typing import NamedTuple, Sequence
 from chorale.results import conclusion, networks
 from chorale.results.cells import Cell, rounded_up
 from chorale.results.networks import Network
-from chorale.results.places import RESOLUTION, Place
+from chorale.results.places import CLEAR_LEAD, RESOLUTION, Place
 
 WIDTH = 100  # of the terminal, in characters
 INDENT = "  "  # before each column
@@ -47,6 +47,11 @@ def notes(found: list[Network]) -> list[str]:
     error_note = networks.error_note(found)
     if error_note:
         lines.append(error_note)
+    if any(cell.steps_at_ends for cell in cells):
+        lines.append(
+            "At the largest worker count, a simulated lead counts if it exceeds "
+            f"{100 * CLEAR_LEAD:g} % both with the network that much slower and that much faster."
+        )
     lines += [f"{mark} {meaning}." for mark, meaning in networks.marks_of(found).items()]
     if any(cell.control for cell in cells):
         lines.append("The control exchanges nothing and has no place.")

@@ -1,0 +1,66 @@
+"""Simulates a cell again on a slower and on a faster network.
+
+An error in a platform affects all algorithms alike. chorale/results/places.py therefore compares
+rivals at each end of that error, instead of giving each an interval of its own.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from typing import NamedTuple
+
+from chorale._common.errors import Failure
+from chorale.results import runs
+
+from . import commands, platform_links, values
+from .cells import BASELINE_SPEC, Cell
+from .settings import Settings
+
+LEAST_FACTOR = 0.01  # With an error of 100 %, the faster network would take no time.
+
+
+class Ends(NamedTuple):
+    error: float | None = None  # relative
+    slower_ms: float | None = None  # the step time
+    faster_ms: float | None = None
+    failure: str = ""  # why the simulator gave no step times
+
+
+def applies(settings: Settings, cell: Cell) -> bool:
+    """Only the rivals at the largest worker count, which decide the places, need the ends."""
+    if cell.mode.starts_workers or cell.spec == BASELINE_SPEC or cell.workers == 1:
+        return False
+    counts = settings.options["gpus"] or cell.mode.default_counts(settings.defaults)
+    return cell.workers == max(counts)
+
+
+def _error_of(settings: Settings, cell: Cell) -> float:
+    return float(settings.forms.query(commands.sim_words(settings, cell))["trust"]["error"])
+
+
+def _step_ms(settings: Settings, cell: Cell, factor: float) -> float:
+    """The cell keeps the schedule that was chosen for the platform as it is."""
+    original = settings.platform_files[cell.platform].path
+    scaled = f"{original}.times-{factor:.6g}"
+    if not os.path.exists(scaled):  # Two threads may both write it, because that is atomic.
+        runs.write(scaled, platform_links.scaled_text(original, factor).encode())
+    changes = {"platform": scaled}
+    if settings.options["intra-rate"]:
+        changes["intra-rate"] = values.in_gigabytes(settings.options["intra-rate"] / factor)
+    return float(settings.forms.query(commands.sim_words(settings, cell, changes))["step_ms"])
+
+
+def ends_of(settings: Settings, cell: Cell) -> Ends:
+    """The error is that of chorale's schedules on the cell's nodes, unless its own is larger."""
+    if not applies(settings, cell):
+        return Ends()
+    error = _error_of(settings, cell)
+    try:
+        control = dataclasses.replace(cell, spec=BASELINE_SPEC, own=())
+        error = max(error, _error_of(settings, control))
+        slower_ms = _step_ms(settings, cell, 1 + error)
+        faster_ms = _step_ms(settings, cell, max(1 - error, LEAST_FACTOR))
+    except Failure as failure:  # The cell's own result is worth keeping without them.
+        return Ends(error, failure=str(failure))
+    return Ends(error, slower_ms, faster_ms)
