@@ -6,13 +6,14 @@ import re
 from typing import Any, Sequence
 
 from chorale._common.errors import Failure
-from chorale.plots import efficiency, scaling
+from chorale.plots import bandwidth_figure, efficiency, scaling
 from chorale.plots.page import MARGIN, Page
 from chorale.plots.wording import Wording
-from chorale.results import published
+from chorale.results import bandwidths, published
 from chorale.results.networks import Network
 
 SCALING = "scaling"
+BANDWIDTH = "bandwidth"
 CHAINERMN = "chainermn"
 
 
@@ -24,6 +25,8 @@ def _choices(found: Sequence[Network]) -> str:
     choices = [f"{number} ({network.heading})" for number, network in enumerate(found, 1)]
     if any(network.has_curves for network in found):
         choices.append(SCALING)
+    if bandwidths.series_of(found):
+        choices.append(BANDWIDTH)
     if any(map(published.applies, found)):
         choices.append(CHAINERMN)
     return ", ".join(choices)
@@ -55,6 +58,8 @@ def draw(
     name = name.strip()
     if name.lower() == SCALING:
         return scaling.draw(pyplot, found, width, wording)
+    if name.lower() == BANDWIDTH and bandwidths.series_of(found):
+        return bandwidth_figure.draw(pyplot, found, width, wording)
     on_its_cluster = [network for network in found if published.applies(network)]
     if name.lower() == CHAINERMN and on_its_cluster:
         page = Page(pyplot, width, wording)

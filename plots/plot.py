@@ -11,6 +11,7 @@ from typing import Any
 from chorale._common.errors import FAILED, Failure
 from chorale.lab.options import FILE, FLAG, REAL, Command, Option, Values, choice
 from chorale.plots import (
+    bandwidth_figure,
     bench_figure,
     canvas,
     curves,
@@ -23,7 +24,7 @@ from chorale.plots import (
 )
 from chorale.plots.page import COLUMN_INCHES, PAGE_INCHES
 from chorale.plots.wording import Wording
-from chorale.results import bench, networks, runs, timelines, traces, trainings
+from chorale.results import bandwidths, bench, networks, runs, timelines, traces, trainings
 from chorale.results.inputs import CURE, Inputs, recognise
 
 USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
@@ -79,7 +80,9 @@ OPTIONS = [
         "width", "page", "page (7in), column (3.4in), or a length such as 8.5cm or 241pt", inches
     ),
     Option(
-        "panel", None, "one panel of a sweep: scaling, chainermn, a number, or words of its title"
+        "panel",
+        None,
+        "one panel of a sweep: scaling, bandwidth, chainermn, a number, or words of its title",
     ),
     Option("x", None, "horizontal axis of a study's curves (default time)", choice(*curves.AXES)),
     Option(
@@ -191,7 +194,10 @@ def write_report(table: str, details: Any, out: str) -> None:
     overview = None
     if any(network.has_curves for network in found):
         overview = canvas.rendered(scaling.draw(canvas.import_pyplot(), found), ".png")
-    report.write(rows, table, canvas.rendered(details, ".png"), out, overview)
+    by_bandwidth = None
+    if bandwidths.series_of(found):
+        by_bandwidth = canvas.rendered(bandwidth_figure.draw(canvas.import_pyplot(), found), ".png")
+    report.write(rows, table, canvas.rendered(details, ".png"), out, overview, by_bandwidth)
 
 
 def plot(options: Values) -> None:

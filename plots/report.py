@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Writes a self-contained HTML report of a sweep, with ranking, plot, table and provenance.
 
-usage: report.py RUNS.csv report.html      (embeds scaling.png and efficiency.png from the folder of RUNS.csv)
+usage: report.py RUNS.csv report.html      (embeds the figures from the folder of RUNS.csv)
 """
 
 from __future__ import annotations
@@ -186,21 +186,23 @@ def origin(rows: list[Row], path: str) -> str:
     return "<dl>" + "".join(f"<dt>{name}</dt><dd>{escape(str(text))}</dd>" for name, text in facts if text) + "</dl>"
 
 
-def page(rows: list[Row], path: str, png: bytes | None, scaling: bytes | None = None) -> str:
+def page(rows: list[Row], path: str, png: bytes | None, scaling: bytes | None = None, bandwidth: bytes | None = None) -> str:
     own = [row for row in rows if not Cell(row).is_copy]  # The sweep's progress counts only these.
     count = {status: sum(row["status"] == status for row in own) for status in runs.STATES}
     summary = f"{len(own)} cells: {count['ok']} with results, {count['refused']} refused, {count['failed']} failed; "
     summary += f"{sum(bool(row['doubt']) for row in own)} uncertain."
     if len(own) < len(rows):
         summary += f" Further rows that repeat the times of these cells: {len(rows) - len(own)}."
-    step_times = f"<details><summary>Step times</summary>{picture(png)}</details>" if scaling else ""
+    overview = picture(bandwidth, "Parallel efficiency by bandwidth") if bandwidth else ""
+    overview += picture(scaling, "Parallel efficiency by worker count") if scaling else ""
+    step_times = f"<details><summary>Step times</summary>{picture(png)}</details>" if scaling or bandwidth else ""
     found = networks.group(rows)
     style, script = ((HERE / name).read_text(encoding="utf-8") for name in ("report.css", "report.js"))
     return f"""<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"><title>Parallel efficiency by algorithm</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><style>{style}</style></head><body>
 <h1>Parallel efficiency by algorithm</h1>
-{picture(scaling, "Parallel efficiency by worker count") if scaling else picture(png)}
+{overview or picture(png)}
 <h2>Conclusion</h2>
 {conclusion(found, pending.of_table(path, rows))}
 {step_times}
@@ -221,8 +223,8 @@ schedule's fails. Cores used, CPU wait and other load are in CPU seconds per sec
 """
 
 
-def write(rows: list[Row], path: str, png: bytes | None, result: str, scaling: bytes | None = None) -> None:
-    runs.write(result, page(rows, path, png, scaling).encode("utf-8", "replace"))
+def write(rows: list[Row], path: str, png: bytes | None, result: str, scaling: bytes | None = None, bandwidth: bytes | None = None) -> None:
+    runs.write(result, page(rows, path, png, scaling, bandwidth).encode("utf-8", "replace"))
 
 
 def main(path: str, result: str) -> None:
@@ -230,9 +232,9 @@ def main(path: str, result: str) -> None:
     if same or result.lower().endswith((".csv", ".tsv", ".json")):
         raise Failure(f"{result}: the report would replace a table: name a file that ends in .html")
     rows = networks.current_rows(path)
-    figure = pathlib.Path(os.path.abspath(path)).with_name("efficiency.png")
-    scaling = figure.with_name("scaling.png")
-    write(rows, path, figure.read_bytes() if figure.exists() else None, result, scaling.read_bytes() if scaling.exists() else None)
+    files = [pathlib.Path(os.path.abspath(path)).with_name(f"{name}.png") for name in ("efficiency", "scaling", "by-bandwidth")]
+    figure, scaling, bandwidth = (file.read_bytes() if file.exists() else None for file in files)
+    write(rows, path, figure, result, scaling, bandwidth)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ SMALLEST_LIKELY_BUCKET = 1024  # bytes
 USAGE = """usage: chorale sweep [[--method=]SPECS] [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
 Runs each algorithm at each worker count, and ranks the algorithms by parallel efficiency. Writes
-runs.csv, ranking.txt, two figures and report.html to --out. Repeat the command to resume.
+runs.csv, ranking.txt, figures and report.html to --out. Repeat the command to resume.
 In messages, a "cell" is the measurement of one algorithm at one worker count.
 --modes selects how the times are obtained (each mode's default worker counts are in parentheses):
   simulated  predicts the times from --platform and --profile (2,4,8,16,32,64,128)

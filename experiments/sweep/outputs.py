@@ -12,7 +12,7 @@ import sys
 from typing import Any, Mapping
 
 from chorale._common.errors import Failure
-from chorale.results import networks, pending, ranking, runs, summary
+from chorale.results import bandwidths, networks, pending, ranking, runs, summary
 
 from .running import log
 from .values import ROOT
@@ -20,6 +20,7 @@ from .values import ROOT
 TABLE = "runs.csv"
 RANKING = "ranking.txt"
 SCALING = "scaling.png"
+BANDWIDTH = "by-bandwidth.png"
 REPORT = "report.html"
 
 
@@ -43,21 +44,25 @@ def _run_scripts(settings: Any, scripts: Mapping[str, str]) -> dict[str, bool]:
     return {result: process.returncode == 0 for result, process in processes.items()}
 
 
-def _has_curves(folder: str) -> bool:
+def _networks(folder: str) -> list[networks.Network]:
     try:
-        found = networks.group(networks.rows_of(os.path.join(folder, TABLE)))
-    except Failure:  # The other figure reports a table that it cannot read.
-        return False
-    return any(network.has_curves for network in found)
+        return networks.group(networks.rows_of(os.path.join(folder, TABLE)))
+    except Failure:  # efficiency.py reports a table that it cannot read.
+        return []
 
 
 def draw_figures(settings: Any) -> dict[str, bool]:
     """Return for each figure's file whether it was made."""
-    scripts = {SCALING: "scaling.py", "efficiency.png": "efficiency.py"}
-    if not _has_curves(settings.folder):
-        del scripts[SCALING]
+    found = _networks(settings.folder)
+    scripts = {}
+    if any(network.has_curves for network in found):
+        scripts[SCALING] = "scaling.py"
+    if bandwidths.series_of(found):
+        scripts[BANDWIDTH] = "bandwidth_figure.py"
+    scripts["efficiency.png"] = "efficiency.py"
+    for outdated in {SCALING, BANDWIDTH} - scripts.keys():
         with contextlib.suppress(FileNotFoundError):  # An earlier sweep may have left one.
-            os.remove(os.path.join(settings.folder, SCALING))
+            os.remove(os.path.join(settings.folder, outdated))
     return _run_scripts(settings, scripts)
 
 

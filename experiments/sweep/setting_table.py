@@ -49,15 +49,15 @@ BASICS = [
     ),
     Setting(
         "link",
-        "link bandwidths of the emulated hosts, per direction, e.g. 1Gbit/s,2Gbit/s; "
-        "500Mbit/s+1Gbit/s slows host 0",
+        "link bandwidths of the emulated hosts, per direction, as a list or a range like that of "
+        "--platform; 500Mbit/s+1Gbit/s slows host 0",
         values.links,
         default="1Gbit/s",
     ),
     Setting(
         "platform",
-        "clusters to simulate, separated by commas: names, platform files, tables of links or "
-        "bandwidths",
+        "clusters to simulate, separated by commas: names, platform files, tables of links, "
+        "bandwidths, or a range such as 1Gbit/s..100Gbit/s:x2",
         values.platforms,
         default="fdr-4gpu",
         use=Use.KEY,

@@ -7,7 +7,7 @@ import os
 import re
 
 from chorale import _places
-from chorale.lab.emulated import BITS_PER_GIGABYTE, Link
+from chorale.lab.emulated import BITS_PER_GIGABYTE, Link, link_name
 from chorale.lab.options import choice, plain
 
 from .modes import BY_NAME, NO_LINK
@@ -19,6 +19,10 @@ MOST_CONNECTIONS = 16
 SLOWEST_LINK = 1e6  # bit/s
 FASTEST_LINK = 1e12
 BETWEEN_HOSTS = re.compile(r"(?<![\d.][eE])\+")  # 1e+9bit/s is one rate.
+RATE_RANGE = re.compile(
+    r"(?P<first>\d[^:]*?)\s*\.\.\s*(?P<last>\d[^:]*)(?::[xX](?P<factor>\d{1,9}(?:\.\d+)?))?"
+)
+MOST_RATES_IN_RANGE = 64
 SIZE_UNITS = {"G": 1 << 30, "M": 1 << 20, "K": 1 << 10}
 
 
@@ -76,8 +80,30 @@ def connection_count(text: str) -> str:
 # ---- bandwidths, in bit/s ----
 
 
+def _rates_in_range(text: str) -> list[str]:
+    """Expand a range such as 1Gbit/s..100Gbit/s:x4, with both ends. Other text stays as it is."""
+    match = RATE_RANGE.fullmatch(text.strip())
+    if not match or _located(text):
+        return [text]
+    first, last = rate(match["first"]), rate(match["last"])
+    factor = float(match["factor"] or 2)
+    if first > last or factor <= 1:
+        raise ValueError("a range needs rising bandwidths and a factor above 1, as in :x4")
+    # Without round(), an error in the logarithm could list the last bandwidth twice.
+    steps = math.ceil(round(math.log(last / first, factor), 3))
+    if steps >= MOST_RATES_IN_RANGE:
+        raise ValueError(f"a range has at most {MOST_RATES_IN_RANGE} bandwidths: raise its factor")
+    between = [float(f"{first * factor**step:.4g}") for step in range(1, steps)]
+    return [link_name(each) for each in (first, *between, last)]
+
+
+def _expanded(text: str) -> list[str]:
+    """Return the items of a list, with its ranges of bandwidths written out."""
+    return [each for item in text.split(",") for each in _rates_in_range(item)]
+
+
 def _link_rates(text: str) -> list[float]:
-    rates = list(map(float, plain("rates", text)))
+    rates = list(map(float, plain("rates", ",".join(_expanded(text)))))
     if not rates or not all(SLOWEST_LINK <= rate <= FASTEST_LINK for rate in rates):
         raise ValueError("use bandwidths from 1Mbit/s to 1000Gbit/s")
     return rates
@@ -194,7 +220,7 @@ def platforms(text: str) -> list[str]:
     try:
         return [platform(text)]
     except ValueError:
-        parts = [part.strip() for part in text.split(",")]
+        parts = [part.strip() for part in _expanded(text)]
         if len(parts) == 1 or not all(parts):
             raise
     found = list(dict.fromkeys(map(platform, parts)))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import NamedTuple, Sequence
 
-from chorale.results import doubts, layouts, networks
+from chorale.results import bandwidths, doubts, layouts, networks
 from chorale.results.cells import Cell
 from chorale.results.networks import Network
 from chorale.results.places import Place, scores_of
@@ -234,4 +234,7 @@ def verdicts(
     for network in pending:
         if not any(map(network.has_conditions_of, found)):
             said.append(Verdict(network.title, _missing(network.cells)))
+    for series in bandwidths.series_of(found):
+        text = " ".join(bandwidths.sentences(series))
+        said.append(Verdict(f"{series.heading}, by bandwidth", text))
     return [verdict for verdict in said if verdict.text]

@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import os
 import re
-from typing import Iterable, NamedTuple
+from typing import Hashable, Iterable, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
@@ -111,6 +111,11 @@ class Network:
     def has_conditions_of(self, other: Network) -> bool:
         """True if the cells of both would form one network."""
         return _conditions_of(self.cells[0]) == _conditions_of(other.cells[0])
+
+    @property
+    def conditions_but_link(self) -> Hashable:
+        """A value that is equal for networks that differ only in link, platform or layout."""
+        return _conditions_of(self.cells[0])._replace(link="", platform=None)
 
     def _cells_of(self, workers: int) -> list[Cell]:
         return [cell for cell in self.cells if cell.workers == workers]

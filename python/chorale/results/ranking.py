@@ -151,12 +151,10 @@ def _width_of(columns: list[list[str]]) -> int:
     return sum(len(INDENT) + max(map(len, column)) for column in columns)
 
 
-def _matrices(network: Network) -> list[Table]:
-    """Return one matrix, or several if it would be wider than the terminal."""
-    labels = ["workers", *network.labels.values()]
+def side_by_side(caption: str, labels: list[str], all_columns: list[list[str]]) -> list[Table]:
+    """Return one table, or several if it would be wider than the terminal."""
     parts: list[list[list[str]]] = []  # Each is a list of columns, which starts with the labels.
-    for count in network.rankings:
-        column = _matrix_column(network, count)
+    for column in all_columns:
         if parts and _width_of([*parts[-1], column]) <= WIDTH:
             parts[-1].append(column)
         else:
@@ -164,8 +162,7 @@ def _matrices(network: Network) -> list[Table]:
     tables = []
     for index, columns in enumerate(parts):
         head, *lines = (list(line) for line in zip(*columns))
-        caption = "efficiency % (place)" if index == 0 else ""
-        tables.append(Table(caption, head, lines, text_columns=(0,)))
+        tables.append(Table(caption if index == 0 else "", head, lines, text_columns=(0,)))
     return tables
 
 
@@ -174,7 +171,8 @@ def tables_of(network: Network) -> list[Table]:
     has_predictions = any(cell.predicted > 0 for cell in network.cells)
     if has_predictions or len(network.rankings) <= LISTED_COUNTS:
         return [_listing(network, count) for count in network.rankings]
-    return _matrices(network)
+    columns = [_matrix_column(network, count) for count in network.rankings]
+    return side_by_side("efficiency % (place)", ["workers", *network.labels.values()], columns)
 
 
 # ---- the terminal ----

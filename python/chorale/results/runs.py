@@ -195,7 +195,8 @@ def chosen(rows, notes):
         return row["host"] == notes.get("host", row["host"]) and notes.get("launcher") not in CLUSTER_LAUNCHERS
 
     def further_platform(row):  # Only the keys on a sweep's second and later platforms have `nodes`.
-        return row["platform"] if row["mode"] == "simulated" and "nodes" in released.settings_of(row["key"]) else ""
+        is_rate = row["platform"].endswith("bit/s")  # It is a point of a curve, which another rate must not replace.
+        return row["platform"] if row["mode"] == "simulated" and (is_rate or "nodes" in released.settings_of(row["key"])) else ""
 
     def best_of(some, platform_of):
         def point(row):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from typing import Sequence
 
-from chorale.results import caveats, conclusion, networks, ranking
+from chorale.results import bandwidths, caveats, conclusion, networks, ranking
 from chorale.results.cells import Cell
 from chorale.results.networks import PICTURED, Network
 from chorale.results.places import Place
@@ -32,11 +32,11 @@ def _efficiency_text(cell: Cell | None) -> str:
     return cell.percent(0).replace(" ", "") if cell.ok else cell.row["status"]
 
 
-def _column(network: Network, count: int, specs: Sequence[str]) -> list[str]:
+def _column(heading: str, places: Sequence[Place], specs: Sequence[str]) -> list[str]:
     """Return the heading and the efficiencies. The signs are padded, so that digits line up."""
-    by_spec = {place.cell.spec: place.cell for place in network.rankings[count]}
+    by_spec = {place.cell.spec: place.cell for place in places}
     cells = [by_spec.get(spec) for spec in specs]
-    figures = [f"n={count}", *map(_efficiency_text, cells)]
+    figures = [heading, *map(_efficiency_text, cells)]
     signs = ["", *(cell.signs if cell else "" for cell in cells)]
     width = max(map(len, signs))
     return [figure + sign.ljust(width) for figure, sign in zip(figures, signs)]
@@ -62,7 +62,7 @@ def _table(network: Network, room: int) -> list[str]:
     counts = list(network.rankings)[-MOST_COUNTS:]
     while True:
         columns = [[corner, *(labels[spec] for spec in specs)]]
-        columns += [_column(network, count, specs) for count in counts]
+        columns += [_column(f"n={count}", network.rankings[count], specs) for count in counts]
         columns += _last_columns(network.rankings[counts[-1]], specs)
         head, *rows = (list(row) for row in zip(*columns))
         lines = ranking.aligned(ranking.Table("", head, rows, text_columns=(0,)))
@@ -71,11 +71,29 @@ def _table(network: Network, room: int) -> list[str]:
         counts = counts[1:]
 
 
+def _tables_by_bandwidth(series: bandwidths.Series) -> list[str]:
+    """Return the lines of a table with a column for each bandwidth."""
+    specs = list(series.labels)
+    columns = [
+        _column(point.name, point.network.rankings[series.workers], specs)
+        for point in series.points
+    ]
+    tables = ranking.side_by_side("", ["efficiency %", *series.labels.values()], columns)
+    return [line for table in tables for line in ranking.aligned(table)]
+
+
 def text(found: list[Network], pending: Sequence[Network] = ()) -> str:
     """Return the summary. `pending` is from pending.of_table()."""
     room = max(LEAST_LINES, ALL_LINES // max(1, len(found)))
     lines = []
-    for network in found:
+    alone = found
+    for series in bandwidths.series_of(found):
+        if len(series.points) >= networks.CURVES_FROM:
+            lines += ranking.wrapped(f"{series.heading}: {series.network.short_workload}")
+            lines += _tables_by_bandwidth(series)
+            joined = [point.network for point in series.points]
+            alone = [network for network in alone if network not in joined]
+    for network in alone:
         lines += ranking.wrapped(f"{network.heading}: {network.short_workload}")
         lines += _table(network, room)
     for sentence in caveats.sentences(networks.cells_of(found)):
