@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import shutil
 import signal
 import sys
@@ -15,11 +16,13 @@ from chorale import _places
 from chorale._common.errors import FAILED, Failure, Interrupted
 from chorale.lab.machine import CORES
 from chorale.lab.options import Values, platform_notes
+from chorale.results.ranking import printable
 
 from . import (
     connections,
     dry_run,
     entries,
+    history,
     in_job,
     job_plan,
     login,
@@ -39,7 +42,7 @@ from .cells import Cell, Row
 from .cluster import Cluster
 from .in_job import SIGNAL_EXIT_BASE
 from .job import Job
-from .options import SCRIPT_RESULTS, check_choices, parse
+from .options import SCRIPT_RESULTS, check_choices, parse, whole_command
 from .runner import Runner, failure_line
 from .running import log
 from .settings import Settings
@@ -78,7 +81,7 @@ def _note_assumptions(platforms: Sequence[str]) -> None:
     """Say once what the simulations assume, because their own messages stay hidden."""
     notes = [text for source in platforms for text in platform_notes(source)]
     rates = [source for source in platforms if not os.path.isfile(source)]
-    for text in *notes, *map(platform_links.note_on_rate, rates[:1]):
+    for text in [*notes, *map(platform_links.note_on_rate, rates[:1])]:
         log(text)
 
 
@@ -122,8 +125,11 @@ def _carry_out(work: Work, planned: Sequence[Cell], argv: Sequence[str], folder:
         dry_run.show(work, work.missing(planned), batch, folder)
         return 0
     code = _run_cells(work, planned, batch, argv)
+    handlers = {number: signal.getsignal(number) for number in SIGNALS}
     _ignore_signals()  # The remaining work takes only seconds.
     has_succeeded = _report(work, planned, batch, argv)
+    for number, handler in handlers.items():  # --recompute may have further commands.
+        signal.signal(number, handler)
     return code or (0 if has_succeeded else FAILED)
 
 
@@ -131,8 +137,12 @@ def _run_cells(
     work: Work, planned: Sequence[Cell], batch: Batch | None, argv: Sequence[str]
 ) -> int:
     """Run or submit the missing cells, and return the exit code."""
+    recorder = history.Recorder(work.settings, argv)
 
     def record() -> None:
+        has_results = any(work.row(cell) for cell in planned if cell.workers > 1)
+        if batch or has_results:  # A login node calls this after it has submitted its jobs.
+            recorder.add()
         provenance.write(work, planned, argv)
 
     def show_figures() -> None:
@@ -147,7 +157,7 @@ def _run_cells(
             return login.run_by_jobs(work, planned, batch, record)
         preflight.check_allocation(work, planned)
         record()  # A sweep that is killed cannot say later what it had planned.
-        Runner(work, planned).run(show_figures)
+        Runner(work, planned, recorder.add).run(show_figures)
     except Interrupted as stop:
         log("interrupted: run the same command to resume")
         return SIGNAL_EXIT_BASE + stop.number
@@ -182,6 +192,22 @@ def _report(work: Work, planned: Sequence[Cell], batch: Batch | None, argv: Sequ
     return outputs.write_all(settings) and not failed_by_reason
 
 
+def _recompute(options: Values) -> int:
+    """Run the commands of another folder. Only an interrupt or an error of the sweep stops them."""
+    os.environ.pop("CHORALE_CONNECTIONS", None)  # The stored commands have their own value.
+    environment = dict(os.environ)
+    commands = [(parse(argv), argv) for argv in history.commands_of(options)]
+    worst_code = 0
+    for number, (its_options, argv) in enumerate(commands, 1):
+        log(printable(f"command {number} of {len(commands)}: {shlex.join(whole_command(argv))}"))
+        worst_code = max(worst_code, _sweep(its_options, argv))
+        if worst_code > SIGNAL_EXIT_BASE:
+            break
+        os.environ.clear()  # A sweep adapts it to its launcher and to its copy of the program.
+        os.environ.update(environment)
+    return worst_code
+
+
 def main() -> int:
     argv = sys.argv[1:]
     is_started_by_python = "CHORALE_PROGRAM" not in os.environ and not _places.INSTALLED
@@ -198,7 +224,7 @@ def main() -> int:
         if not is_under_nohup:
             signal.signal(number, _interrupt)
     try:
-        return _sweep(options, argv)
+        return _sweep(options, argv) if options["recompute"] is None else _recompute(options)
     except Interrupted as stop:
         log("interrupted before the first cell: run the same command to start over")
         return SIGNAL_EXIT_BASE + stop.number

@@ -133,9 +133,10 @@ def warn_of_tiny_bucket(size: str) -> None:
 
 
 def parse(argv: Sequence[str]) -> Values:
-    """Return the value of every option, or exit after wrong usage. There are two further items.
+    """Return the value of every option, or exit after wrong usage. There are further items.
 
-    given      the names of the options that were typed, without aliases
+    typed      the text of each option that was typed, by its main name
+    given      the names of these options
     platforms  all platforms, of which `platform` is the first
     """
     # --check-options may run before the program is built. Some values are then None.
@@ -150,6 +151,10 @@ def parse(argv: Sequence[str]) -> Values:
     options["out"] = options["out"] or os.path.join(options["results"], options["name"])
     options["platforms"] = options["platform"] or [None]
     options["platform"] = options["platforms"][0]
+    options["typed"] = {SETTINGS[name].same_as or name: given[name] for name in given}
+    options["given"] = set(options["typed"])
+    if options["recompute"] is not None:
+        return options  # They are checked together with those of each stored command.
     _apply_launcher(options)
     if "parameters" in given or "pass" in given:
         _apply_model_size(options)
@@ -157,7 +162,6 @@ def parse(argv: Sequence[str]) -> Values:
     if not only_checks:
         warn_of_tiny_bucket(given.get("bucket", ""))
     _check_links(options)
-    options["given"] = {SETTINGS[name].same_as or name for name in given}
     return options
 
 

@@ -29,10 +29,9 @@ def link(platform: str, name: str) -> dict[str, str]:
 
 def note_on_rate(rate: str) -> str:
     """Say what the simulator assumes for a platform that is only a bandwidth."""
-    return (
-        f"a bandwidth as --platform is that of each node; it assumes {link(rate, 'inter')['latency']}"
-        f" between nodes, and without --intra-rate {link(rate, 'intra')['bandwidth']} within one"
-    )
+    between = f"{link(rate, 'inter')['latency']} between nodes"
+    within = f"{link(rate, 'intra')['bandwidth']} within a node unless --intra-rate sets that"
+    return f"a bandwidth as --platform is that of each node; it assumes {between}, and {within}"
 
 
 def scaled_text(platform: str, factor: float) -> str:

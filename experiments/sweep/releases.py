@@ -42,8 +42,9 @@ def _before(later: Release, name: str, rules: tuple[int, int], **former: Any) ->
     return Release(name, name, rules, later.defaults._replace(**former))
 
 
-_TODAY = Release(CURRENT, "0.6.0", (0, 6), Defaults())
-_0_6_0 = _before(_TODAY, "0.6.0", (0, 6), cluster_connections="1")
+_TODAY = Release("0.8.0", "0.8.0", (0, 6), Defaults())
+_0_7_0 = _before(_TODAY, "0.7.0", (0, 6))._replace(stored_as="0.6.0")
+_0_6_0 = _before(_0_7_0, "0.6.0", (0, 6), cluster_connections="1")
 _0_5_0 = _before(_0_6_0, "0.5.0", (0, 5))
 _0_4_0 = _before(
     _0_5_0,
@@ -69,7 +70,10 @@ _0_3_0 = _before(  # It stands for all earlier releases too.
     least_rounds=0,
     skips_captures=False,
 )
-RELEASES = {release.name: release for release in (_TODAY, _0_6_0, _0_5_0, _0_4_0, _0_3_0)}
+RELEASES = {
+    CURRENT: _TODAY,
+    **{release.name: release for release in (_TODAY, _0_7_0, _0_6_0, _0_5_0, _0_4_0, _0_3_0)},
+}
 
 
 def of_options(options: Options) -> Release:

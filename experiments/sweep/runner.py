@@ -50,8 +50,11 @@ class Clock:
 
 
 class Runner:
-    def __init__(self, work: Work, planned: Sequence[Cell]) -> None:
+    def __init__(
+        self, work: Work, planned: Sequence[Cell], before_row: Callable[[], None] = lambda: None
+    ) -> None:
         self._work = work
+        self._before_row = before_row
         self._settings = work.settings
         self._pending = work.missing(planned)
         self._cells = [cell for cell in planned if not work.shared(cell)]
@@ -99,6 +102,7 @@ class Runner:
         ahead.wait_for(cell)
         run = self._timer.fields_of if cell.mode.starts_workers else self._simulate
         row = cell_rows.finished_row(self._settings, cell, run)
+        self._before_row()
         self._work.table.put(row)
         self._pending.remove(cell)
         seconds = time.monotonic() - began

@@ -46,6 +46,7 @@ class Setting(NamedTuple):
 
     checked_by_train: bool = False  # `chorale train` checks the value, and gives its spelling.
     launchers: tuple[str, ...] = ()  # if only these kinds of launcher accept it
+    is_local: bool = False  # --recompute drops it, as it drops all options of a launcher.
     letter: str | None = None
     same_as: str | None = None  # if it is an alias, the name of the original
     joiner: str = ""  # joins the texts of a repeated option; otherwise the last one counts

@@ -112,8 +112,13 @@ BASICS = [
         whole(1, 65536),
         use=Use.KEY,
     ),
-    Setting("out", "output folder (default results/default)", FILE),
-    Setting("dry-run", "print the commands and the estimated node-hours, and run nothing", FLAG),
+    Setting("out", "output folder (default results/default)", FILE, is_local=True),
+    Setting(
+        "dry-run",
+        "print the commands and the estimated node-hours, and run nothing",
+        FLAG,
+        is_local=True,
+    ),
 ]
 
 RESULTS = [
@@ -122,6 +127,7 @@ RESULTS = [
         "instead of --out: name of the output folder inside --results",
         values.name,
         default="default",
+        is_local=True,
     ),
     Setting(
         "results",
@@ -129,9 +135,20 @@ RESULTS = [
         FILE,
         default="results",
         effect=scopes.USES_RESULTS,
+        is_local=True,
     ),
     Setting(
-        "keep", "when resuming, also reuse the results of other builds or releases of chorale", FLAG
+        "keep",
+        "when resuming, also reuse the results of other builds or releases of chorale",
+        FLAG,
+        is_local=True,
+    ),
+    Setting(
+        "recompute",
+        "run all commands of this sweep's folder again, with its copies of their platforms and "
+        "profiles, and write to --out; further options replace the stored ones",
+        FILE,
+        is_local=True,
     ),
     Setting(
         "defaults",
@@ -148,7 +165,11 @@ RESULTS = [
         scope=scopes.CLUSTER,
     ),
     Setting(
-        "retry", "repeat the measurements that are marked as uncertain", FLAG, scope=scopes.REAL
+        "retry",
+        "repeat the measurements that are marked as uncertain",
+        FLAG,
+        scope=scopes.REAL,
+        is_local=True,
     ),
 ]
 
@@ -475,6 +496,7 @@ HOSTS = [
         launchers.parse,
         default="local",
         effect=scopes.USES_LAUNCHER,
+        is_local=True,
     ),
     Setting(
         "launcher-options",
@@ -562,8 +584,9 @@ OTHER = [
         "with experiments/sweep.sh: do not install or build anything first",
         FLAG,
         effect=scopes.BY_SCRIPT,
+        is_local=True,
     ),
-    Setting("check-options", "check the syntax of the options and exit", FLAG),
+    Setting("check-options", "check the syntax of the options and exit", FLAG, is_local=True),
 ]
 
 GROUPS = {  # of --help

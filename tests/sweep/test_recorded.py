@@ -16,6 +16,10 @@ with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
 OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-[01]\.5 )")
 
 
+def with_its_defaults(words):
+    return ["--defaults=0.7.0", *(word for word in words if word != "--defaults=current")]
+
+
 def parts_of(key, words):
     """Return a key's parts in any order, without those that the release's keys wrongly lacked."""
     added = {"weights=rounded"}
@@ -36,7 +40,7 @@ class Recorded(unittest.TestCase):
         for old in RECORDS:
             words = old["words"]
             with self.subTest(words), stand_ins.world() as world:
-                new = world.sweep(words, **old["variables"])
+                new = world.sweep(with_its_defaults(words), **old["variables"])
                 self.assertEqual((new["code"], new["unused"]), (old["code"], old["unused"]))
                 added = set(filter(OF_THE_COMMON_ERROR.search, new["commands"]))
                 self.assertEqual(set(new["commands"]), set(old["commands"]) | added)
@@ -51,7 +55,7 @@ class Recorded(unittest.TestCase):
         finished = [old for old in RECORDS if old["rows"] and not old["queued"] and not old["code"]]
         self.assertGreater(len(finished), 90)
         for old in finished:
-            words = [word for word in old["words"] if word != "--retry"]
+            words = [word for word in old["words"] if word not in ("--retry", "--defaults=current")]
             with self.subTest(words), stand_ins.world() as world:
                 os.mkdir("out")
                 with open("out/connections.json", "w", encoding="utf-8") as file:

@@ -195,7 +195,7 @@ class Released(unittest.TestCase):
         self.assertEqual(trained(), {"int8:decay=0.5,weights=rounded", "int8:decay=0.5"})
         table = runs.load(os.path.join(folder, "runs.csv"))
         stored_wires = [(row["defaults"], row["wire"]) for row in table if "int8" in row["wire"]]
-        self.assertEqual(stored_wires, [("0.5.0", "int8:decay=0.5"), ("0.6.0", "int8:decay=0.5")])
+        self.assertEqual(stored_wires, [("0.5.0", "int8:decay=0.5"), ("0.8.0", "int8:decay=0.5")])
 
     def test_a_waiting_job_of_0_5_0_keeps_its_meaning(self):
         """Its program is imitated: it refuses what 0.5.0 does not know, and notes its commands."""

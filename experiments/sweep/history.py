@@ -1,0 +1,165 @@
+"""Keeps what it takes to compute a results folder again elsewhere, and reads it for --recompute.
+
+inputs/CHECKSUM/ has a copy of each of the user's platforms and profiles. commands.json has the
+fields `format` and `commands`, which lists the folder's commands with the latest last:
+
+  command   the command as it was typed, for the reader
+  options   the text of each option that holds anywhere, by its name
+  inputs    for `platform` and `profile`: a list of bundled names, bandwidths and paths of copies
+  launcher  the kind of launcher that started its workers
+
+Of a command that a release without this file has run, only the first field is known.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from typing import Any, Sequence
+
+from chorale._common.errors import Failure
+from chorale._places import EXPERIMENTS
+from chorale.lab.options import FLAG, Values
+from chorale.results import runs
+
+from . import json_files, origin, rows
+from .options import usage_error, whole_command
+from .running import log
+from .setting_table import SETTINGS
+from .settings import Copy, Settings
+from .values import stem
+
+FILE = "commands.json"
+FORMAT = 1
+INPUTS = "inputs"
+
+
+def _holds_anywhere(name: str) -> bool:
+    """This also keeps a folder from elsewhere from starting a launch command of its choice."""
+    return not SETTINGS[name].is_local and not SETTINGS[name].launchers
+
+
+def _stored(folder: str) -> list[dict[str, Any]]:
+    """Return the folder's commands. Raises Failure."""
+    path = os.path.join(folder, FILE)
+    if not os.path.exists(path):
+        notes = runs.provenance(path)
+        return [{"command": notes["command"]}] if notes.get("keys") and "command" in notes else []
+    document = runs.json_object(path)
+    commands = document.get("commands")
+    is_list = isinstance(commands, list) and all(isinstance(each, dict) for each in commands)
+    if document.get("format") != FORMAT or not is_list:
+        raise Failure(f"{path}: damaged, or from a newer chorale: upgrade, or move the file away")
+    return document["commands"]
+
+
+# ---- writing ----
+
+
+def _kept(settings: Settings, kind: str, source: str, copy: Copy) -> str:
+    """Return the name of an input for commands.json. The user's own file is copied."""
+    is_bundled = os.path.realpath(source) == str(EXPERIMENTS / f"{kind}s" / f"{stem(source)}.txt")
+    if is_bundled or not os.path.isfile(source):
+        return stem(source)
+    checksum = copy.fingerprint.rpartition("@")[2]
+    name = os.path.join(INPUTS, checksum, os.path.basename(copy.path))
+    os.makedirs(os.path.join(settings.folder, INPUTS, checksum), exist_ok=True)
+    rows.replace(os.path.join(settings.folder, name), origin.read(copy.path))
+    return name
+
+
+def _record(settings: Settings, argv: Sequence[str]) -> dict[str, Any]:
+    options = settings.options
+    inputs = {}
+    if "platform" in options["given"]:
+        pairs = zip(options["platforms"], settings.platform_files)
+        inputs["platform"] = [_kept(settings, "platform", *pair) for pair in pairs]
+    if "profile" in options["given"]:
+        inputs["profile"] = [_kept(settings, "profile", options["profile"], settings.profile)]
+    names = [name for name in options["typed"] if _holds_anywhere(name) and name not in inputs]
+    texts = {name: options["typed"][name] for name in names}
+    # These may have come from the folder, the environment or the cluster.
+    texts["defaults"] = settings.release.name
+    texts.update({name: options[name] for name in ("connections", "overlap") if options[name]})
+    # Simulated cells have had the nodes of their platform, and must keep them.
+    if settings.cluster and "simulated" not in options["modes"]:
+        texts["gpus-per-node"] = str(settings.cluster.launcher.per_node)
+    return {
+        "command": shlex.join(whole_command(argv)),
+        "options": texts,
+        "inputs": inputs,
+        "launcher": settings.cluster.name if settings.cluster else "local",
+    }
+
+
+class Recorder:
+    """Create it before provenance.json is replaced, which may have an unrecorded command."""
+
+    def __init__(self, settings: Settings, argv: Sequence[str]) -> None:
+        self._settings = settings
+        self._argv = argv
+        self._earlier = _stored(settings.folder)
+        self._is_added = False
+        self._store(self._earlier)
+
+    def _store(self, commands: list[dict[str, Any]]) -> None:
+        path = os.path.join(self._settings.folder, FILE)
+        json_files.store(path, {"format": FORMAT, "commands": commands})
+
+    def add(self) -> None:
+        """Record the running command, in place of an earlier call with the same meaning."""
+        if self._is_added:
+            return
+        record = _record(self._settings, self._argv)
+        typed = {"command": record["command"]}
+        self._store([*(each for each in self._earlier if {**each, **typed} != record), record])
+        self._is_added = True
+
+
+# ---- reading ----
+
+
+def _words(name: str, text: str) -> list[str]:
+    if SETTINGS[name].type is FLAG:
+        return [f"--{name}"]
+    return [f"--{name}={line}" for line in (text.splitlines() if SETTINGS[name].joiner else [text])]
+
+
+def _arguments(record: dict[str, Any], folder: str, typed: dict[str, str]) -> list[str]:
+    texts = {name: text for name, text in record["options"].items() if _holds_anywhere(name)}
+    for kind in sorted({"platform", "profile"} & record["inputs"].keys()):
+        texts[kind] = ",".join(
+            os.path.join(folder, name) if name.startswith(f"{INPUTS}/") else name
+            for name in record["inputs"][kind]
+        )
+    ran_on_cluster = record["launcher"] != "local"
+    if ran_on_cluster and "launcher" not in typed:
+        usage_error(f"--recompute: some of {folder} ran on a cluster: add your own --launcher")
+    for name, text in typed.items():
+        is_for_clusters = name == "launcher" or bool(SETTINGS[name].launchers)
+        if name != "recompute" and (ran_on_cluster or not is_for_clusters):
+            texts[name] = text
+    # With --results in front, a command still counts as one of sweep.sh.
+    names = sorted(texts, key=lambda name: name != "results")
+    return [word for name in names for word in _words(name, texts[name])]
+
+
+def commands_of(options: Values) -> list[list[str]]:
+    """Return the arguments of each command that --recompute runs. Raises Failure, or exits."""
+    folder = options["recompute"]
+    if os.path.realpath(folder) == os.path.realpath(options["out"]):
+        usage_error(f"--recompute would write into {folder} itself: name a new folder with --out")
+    records = _stored(folder)
+    complete = [record for record in records if "options" in record]
+    if not complete:
+        cure = "pass a sweep of release 0.8.0 or later, or run the command in its provenance.json"
+        raise Failure(f"--recompute={folder}: no commands are recorded in {FILE}: {cure}")
+    for record in records:
+        if record not in complete:
+            command = record.get("command")
+            log(f"warning: an earlier release kept no inputs, so this skips {command!r}")
+    try:
+        return [_arguments(record, folder, options["typed"]) for record in complete]
+    except (KeyError, TypeError, AttributeError):
+        path = os.path.join(folder, FILE)
+        raise Failure(f"{path}: damaged, or from a newer chorale: upgrade chorale") from None
