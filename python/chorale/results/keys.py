@@ -32,3 +32,19 @@ def conditions_of(key: str) -> dict[str, str]:
     shared = [name for name in parts if not name.startswith(ENTRY_PREFIX)]
     names = [name for name in shared if name not in NO_CONDITIONS]
     return {name: parts[name] for name in names if not is_default(name)}
+
+
+def own_files_of(key: str) -> frozenset[str]:
+    """Return the fingerprints of the user's platform and profile, which an edit changes.
+
+    A bundled file may have several, because a release has changed only its comments.
+    """
+    parts = released.settings_of(key)
+    bundled = {fingerprint.partition("@")[0] for fingerprint in released.BUNDLED}
+    found = set()
+    for part in "platform", "profile", "device":
+        name, _, checksum = parts.get(part, "").replace("replay:", "").rpartition("@")
+        is_rate = name.endswith("bitps")  # as the sweep names its file
+        if name and name not in bundled and not is_rate:
+            found.add(f"{name}@{checksum}")
+    return frozenset(found)

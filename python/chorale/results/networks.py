@@ -310,6 +310,7 @@ class _Conditions(NamedTuple):
     strong: bool
     batch: str | None  # only with weak scaling, because otherwise it follows the worker count
     settings: frozenset[tuple[str, str]]
+    files: frozenset[str]
 
 
 def _conditions_of(cell: Cell) -> _Conditions:
@@ -323,6 +324,7 @@ def _conditions_of(cell: Cell) -> _Conditions:
         strong=strong,
         batch=None if strong else row["batch"],
         settings=frozenset(settings_of(row).items()),
+        files=keys.own_files_of(row["key"]),
     )
 
 

@@ -17,7 +17,7 @@ from chorale._common import program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.results import layouts, runs
-from chorale.results.networks import Network
+from chorale.results.networks import Network, settings_of
 from chorale.results.rows import from_csv
 
 POINTS = pathlib.Path(__file__).with_name("chainermn-2017.csv")
@@ -34,6 +34,8 @@ SETTINGS = ("--allreduce=chainermn-hierarchical", "--overlap=none", "--batch=32"
 # A sweep with these values in its columns has ChainerMN's GPU, batch, overlap and precision.
 # They must say the same as SETTINGS and INPUTS.
 ASSUMPTIONS = {"device": PROFILE, "batch": "32", "overlap": "none", "wire": "f32"}
+# Any other setting, such as a straggler, describes another experiment.
+FREE_SETTINGS = {"overlap", "wire", "bucket", "segment", "window", "connections", "defaults"}
 # The abstract of Akiba, Fukuda and Suzuki 2017 (arXiv:1710.11351) states this. POINTS are earlier.
 PAPER_WORKERS = 128
 PAPER_EFFICIENCY = 0.90
@@ -61,7 +63,7 @@ def applies(network: Network) -> bool:
 
 def shares_assumptions(network: Network) -> bool:
     """True if the network's own curves are comparable with ChainerMN's points."""
-    if not applies(network):
+    if not applies(network) or settings_of(network.cells[0].row).keys() - FREE_SETTINGS:
         return False
     return all(network.field(column) == value for column, value in ASSUMPTIONS.items())
 
