@@ -5,12 +5,16 @@ from __future__ import annotations
 import shlex
 from typing import Any, Mapping, NamedTuple, Sequence
 
+from chorale.lab.options import Command
+
 from . import catalogue, forms, origin, releases
 from .cells import OwnOptions
 from .options import COMMAND, checked_by_train, usage_error, warn_of_tiny_bucket
 from .setting_table import SETTINGS
 
 EXAMPLE = "--entry='ring --bucket=4M'"
+# Unlike the sweep's own parser, this proposes no corrected command, which would lack the rest.
+ENTRY = Command("sweep: --entry", COMMAND.usage, list(COMMAND.options.values()), words=True)
 
 
 class Entry(NamedTuple):
@@ -42,7 +46,7 @@ def _own_text(name: str, typed: str) -> str:
 def _read(line: str) -> _Typed:
     """Read one value of --entry. Exits after wrong usage."""
     try:
-        pairs = list(COMMAND.pairs(shlex.split(line)))
+        pairs = list(ENTRY.pairs(shlex.split(line)))
         if not pairs or pairs[0][0] is not None:
             raise ValueError(f"begin with an algorithm, as in {EXAMPLE}")
         own = {name: _own_text(name, text) for name, text in pairs if name}

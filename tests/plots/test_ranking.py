@@ -122,7 +122,7 @@ class Ranking(Folder):
         on_one_node = row("nccl", kind="external")
         on_sockets = row("nccl", kind="external", workers=3, library_network="Socket")
         out = " ".join(self.printed(row("ring", **verbs), on_one_node, on_sockets).split())
-        self.assertRegex(out, "libfabric verbs;ofi_rxm, nccl over Socket [^,]*:")
+        self.assertRegex(out, "libfabric verbs;ofi_rxm, nccl over Socket; [^,]*:")
         of_layout_4 = row("nccl", kind="external", **verbs)
         for text in self.printed(of_layout_4), report.page([of_layout_4], self.path, None):
             self.assertIn("nccl over its own network", " ".join(text.split()))

@@ -16,6 +16,7 @@ import re
 import subprocess
 import sys
 import tempfile
+import unittest
 import zlib
 from unittest import mock
 
@@ -203,3 +204,10 @@ def world():
         ):
             stack.enter_context(patch)
         yield found
+
+
+class InWorld(unittest.TestCase):
+    def setUp(self):
+        stack = contextlib.ExitStack()
+        self.addCleanup(stack.close)
+        self.world = stack.enter_context(world())

@@ -6,7 +6,6 @@ import random
 import re
 import shutil
 import types
-import unittest
 from unittest import mock
 
 from chorale._common.errors import Failure
@@ -25,14 +24,7 @@ from tests.sweep.test_every_option import COMPANIONS, VALUES
 OF_THE_SITE = {"out", "name", "results", "job", "launcher-options"}
 
 
-class InWorld(unittest.TestCase):
-    def setUp(self):
-        opened = stand_ins.world()
-        self.world = opened.__enter__()
-        self.addCleanup(opened.__exit__, None, None, None)
-
-
-class Property(InWorld):
+class Property(stand_ins.InWorld):
     def note_commands(self, work, missing, _batch, _folder):
         settings = work.settings
         for cell in missing:
@@ -74,7 +66,7 @@ class Property(InWorld):
         self.assertGreater(min(len(self.commands), self.compared), 300)
 
 
-class Keys(InWorld):
+class Keys(stand_ins.InWorld):
     def settings(self, *words, **facts):
         shutil.rmtree("program", ignore_errors=True)
         settings = settings_of(self.world.folder, "--method=ring", *words)

@@ -1,0 +1,111 @@
+"""Asks a simulated sweep a researcher's questions, and checks them against `chorale sim`."""
+
+import json
+import shlex
+import shutil
+
+from chorale.results import networks, runs
+from experiments.sweep import platform_links, values
+from tests.running import ROOT, run_chorale
+from tests.sweep.sweep_case import SweepCase
+
+A100S = "--profile=a100-amp --batch=128"
+PLATFORM = """platform ours
+node workers=2
+link intra latency={0}us bandwidth={1}GB/s
+link inter latency={2}us bandwidth={3}GB/s
+reduce cost=0.009ns/B
+"""
+
+
+class Answers(SweepCase):
+    def sweep(self, line):
+        words = ["sweep", "--modes=simulated", *shlex.split(line)]
+        return run_chorale(words, cwd=self.folder).stdout
+
+    def assert_simulates(self, text, line):
+        self.assertAlmostEqual(float(text) / self.query(f"sim train {line}")["step_ms"], 1, 4)
+
+    def write_platform(self, name, factor=1.0):
+        figures = 2 * factor, 187.25 / factor, 25 * factor, 2.8125 / factor
+        (self.folder / name).write_text(PLATFORM.format(*figures))
+
+    def test_half_the_step_time_is_first_and_the_assumed_link_is_stated(self):
+        said = self.sweep(f"ring,gossip -n32 --gpus-per-node=4 --platform=1Gbit/s {A100S}")
+        self.assertRegex(said, r"(?m)^ +gossip .* 1$")
+        for text in said, (self.out / "ranking.txt").read_text():
+            self.assertIn(" 5 GB/s within a node", " ".join(text.split()))
+
+    def test_the_settings_reach_the_simulator_the_heading_and_both_ends(self):
+        shared = f"{A100S} --host-overhead=90us --accumulate=2"
+        self.write_platform("ours.txt")
+        said = self.sweep(
+            f"ring --entry='ring --wire fp16' -n3,5 --platform=ours.txt --intra-rate=3GB/s {shared}"
+            " --simulated-inject=straggler=1:1.2 --inject=straggler=0:9"
+        )
+        for phrase in "3 GB/s within", "host-overhead=90us", "straggler=1:1.2", "accumulate=2":
+            self.assertIn(phrase, " ".join(said.split()))
+        rows = self.rows()
+        self.assertEqual([row["network_error"] for row in rows], ["", "", "0.5", "0.5"])
+        for column, factor in ("step_ms", 1), ("step_ms_slower", 1.5), ("step_ms_faster", 0.5):
+            self.write_platform("end.txt", factor)
+            line = f"ring -n5 --platform=end.txt --intra-rate={3 / factor}GB/s {shared}"
+            for row, wire in zip(rows[2:], ("f32", "f16")):
+                self.assert_simulates(row[column], f"{line} --inject=straggler=1:1.2 --wire={wire}")
+        (network,) = networks.of_sweeps([self.out / "runs.csv"])
+        self.assertCountEqual(network.labels.values(), ["ring --wire=f16 *", "ring"])
+
+    def test_every_kind_of_link_is_scaled(self):
+        for name, spec in (
+            ("dgx-a100", "nccl"),
+            ("aws-p3", "ring"),
+            ("aws-regions", "ring"),
+            ("wan-1g", "ring"),
+            ("slow-node", "ring"),
+        ):
+            (self.folder / "slow.txt").write_text(platform_links.scaled_text(name, 3))
+            line = f"sim allreduce {spec} -n24 --bytes=8M --reduce-on=gpu --platform="
+            slow, usual = (self.query(line + each)["time_us"] for each in ("slow.txt", name))
+            self.assertAlmostEqual(slow / usual, 3, delta=0.1, msg=name)
+
+    def test_one_command_says_up_to_which_bandwidth_the_choice_matters(self):
+        model = "-n5 --parameters=10M --pass=100ms"
+        said = self.sweep(f"ring,naive {model} --platform=1Gbit/s..1000Gbit/s:x10")
+
+        def gap(gigabits):
+            ring, naive = self.query(f"sim train ring,naive {model} --platform={gigabits}Gbit/s")[
+                "rows"
+            ]
+            return abs(ring["efficiency"] - naive["efficiency"])
+
+        first = 10 * max(each for each in (1, 10, 100, 1000) if gap(each) > 0.05)
+        self.assertIn(f"From {first} Gbit/s on, ", " ".join(said.split()))
+        self.assertTrue((self.out / "by-bandwidth.png").read_bytes().startswith(b"\x89PNG"))
+        self.assertIn("efficiency by bandwidth", (self.out / "report.html").read_text())
+
+    def test_ranges_of_bandwidths(self):
+        self.assertEqual(values.links("500Mbit/s..3Gbit/s,7GbE"), [5e8, 1e9, 2e9, 3e9, 7e9])
+        self.assertEqual(values.platforms("1GbE .. 10GbE:x10"), ["1Gbit/s", "10Gbit/s"])
+        for wrong in "2GbE..1GbE", "1GbE..2GbE:x1", "1GbE..9GbE:x1.01", "1..9GbE", "1GbE..":
+            self.assertRaises(ValueError, values.platforms, wrong)
+
+    def test_a_folder_is_computed_again_without_the_users_files(self):
+        self.write_platform("ours.txt")
+        shutil.copy(ROOT / "experiments/profiles/v100-fp32.txt", self.folder / "my gpu.txt")
+        files = "-n3 --platform=ours.txt,ethernet-1g '--profile=my gpu.txt'"
+        self.sweep(f"ring {files}")
+        self.write_platform("ours.txt", 2)
+        self.sweep(f"--entry='naive --bucket=1M' --entry=gossip {files}")
+        for name in "ours.txt", "my gpu.txt":
+            (self.folder / name).unlink()
+        sent = self.out.rename(self.folder / "sent")
+        copies = [path.read_text() for path in sent.glob("inputs/*/ours.txt")]
+        self.assertEqual(sorted("187.25GB/s" in text for text in copies), [False, True])
+        self.assertEqual(len(json.loads((sent / "commands.json").read_text())["commands"]), 2)
+
+        self.chorale("sweep --recompute=sent")
+        old, new = (runs.load(folder / "runs.csv") for folder in (sent, self.out))
+        self.assertEqual(*([{**row, "started": ""} for row in rows] for rows in (old, new)))
+        self.assertEqual(*((folder / "ranking.txt").read_text() for folder in (sent, self.out)))
+        # The edited platform has a ranking of its own.
+        self.assertEqual([len(each.cells) for each in networks.group(new)], [1, 3, 2])

@@ -1,0 +1,150 @@
+"""Follows entries and recorded commands through sweeps whose workers are stand-ins."""
+
+import json
+import os
+import pathlib
+import shlex
+
+from chorale.results import networks
+from tests.sweep import stand_ins
+
+ON_CLUSTER = "--launcher=slurm --gpus-per-node=2 --data=synthetic"
+
+
+class Case(stand_ins.InWorld):
+    def sweep(self, line, code=0, **variables):
+        outcome = self.world.sweep(shlex.split(line), **variables)
+        self.assertEqual(outcome["code"], code, self.world.messages)
+        return outcome
+
+    def trainings(self, spec):
+        """Return the words of each real run of this spec."""
+        commands = [line.split() for line in self.world.commands]
+        return [each for each in commands if {f"--allreduce={spec}", "--eval=never"} <= set(each)]
+
+    def assert_rejects(self, line, code, cause):
+        self.sweep(line, code)
+        self.assertRegex(self.world.messages, f"^sweep: .*{cause}.*\n$")
+
+
+class Entries(Case):
+    def test_entries_share_a_ranking_but_no_run(self):
+        line = "ring --entry='rhd --bucket=2M' --entry='ring --bucket=3M' --bucket=1M -n1,2"
+        self.sweep(line)
+        found = networks.of_sweeps(["out/runs.csv"])
+        self.assertEqual([each.mode for each in found], ["emulated", "measured", "simulated"])
+        for network in found:  # The stand-ins report the bucket that they were given.
+            self.assertEqual(
+                {cell.spec: cell.row["bucket_bytes"] for cell in network.cells},
+                {
+                    "ring": "1M",
+                    "recursive-halving-doubling --bucket=2M": "2M",
+                    "ring --bucket=3M": "3M",
+                },
+            )
+        self.assertEqual(self.sweep(line)["commands"], [])
+
+    def test_a_batch_job_runs_each_entry_with_its_options(self):
+        line = f"ring --entry='ring --wire=f16' -n2 {ON_CLUSTER}"
+        self.sweep(line)
+        (job,) = pathlib.Path("out/jobs").resolve().iterdir()
+        self.sweep(f"{line} --job={job}", **stand_ins.ALLOCATION)
+        rows = self.sweep(line)["rows"][1:]
+        found = [(row["entry_options"], row["wire"]) for row in rows]
+        self.assertEqual(found, [("", "f32"), ("wire=f16", "f16")])
+        self.assertEqual(self.world.commands, [])
+
+    def test_a_row_names_no_option_that_had_no_effect(self):
+        outcome = self.sweep("--entry='ring --inject=straggler=0:2' -n3 --modes=simulated")
+        self.assertEqual([row["entry_options"] for row in outcome["rows"]], ["", ""])
+        self.assertEqual(outcome["unused"], ["--inject"])
+        self.assertIn("add --simulated-inject", self.world.messages)
+
+    def test_a_wrong_entry_gets_one_line(self):
+        for entry, cause in (
+            ("", "begin with an algorithm"),
+            ("--wire=f16", "begin with an algorithm"),
+            ("ring --batch=3", "all entries share --batch"),
+            ("ring --buckit=1M", r"did you mean --bucket\?$"),
+            ("ring --overlap=never-ever", "overlap"),
+            ("ring --inject=", "no value"),
+            ("ring 'a", "quotation"),
+        ):
+            self.assert_rejects(shlex.quote(f"--entry={entry}"), 2, cause)
+        self.assertFalse(os.path.exists("out"))
+
+
+class Rows(Case):
+    def test_gpus_without_peer_access_are_ranked(self):
+        self.world.further_results = {"peer_access": False}
+        self.sweep("ring,naive -n3 --modes=measured --device=cuda")
+        (network,) = networks.of_sweeps(["out/runs.csv"])
+        found = [(place.text, place.cell.mark) for place in network.rankings[3]]
+        self.assertEqual(found, [("1", ""), ("2", "")])
+        self.assertIn("no peer access", network.short_workload)
+
+    def test_a_model_without_images_has_no_pixels(self):
+        self.world.further_results = {"image_size": 0}
+        self.sweep("ring -n3 --modes=emulated --parameters=1M --pass=20ms")
+        self.assertNotIn("px", networks.of_sweeps(["out/runs.csv"])[0].setup)
+
+    def test_a_repeated_platform_gets_a_warning(self):
+        self.sweep("ring -n3 --modes=simulated --platform=ideal --platform=aws-p3")
+        self.assertIn("only the last --platform counts", self.world.messages)
+
+    def test_a_count_gets_its_ends_once_it_is_the_largest(self):
+        for counts, errors in ("3,5", ["", "", "0.5"]), ("3", ["", "0.5", "0.5"]):
+            rows = self.sweep(f"ring --modes=simulated -n{counts}")["rows"]
+            self.assertEqual([row["network_error"] for row in rows], errors)
+
+
+class Recompute(Case):
+    def send(self, line, **variables):
+        outcome = self.sweep(line, **variables)
+        os.rename("out", "sent")
+        return outcome
+
+    def test_a_command_keeps_its_defaults_and_its_environment(self):
+        line = "gossip -n3 --defaults=0.4.0 --as-library"
+        first = self.sweep(line, CHORALE_CONNECTIONS="2")
+        self.send(f"{line} --retry", CHORALE_CONNECTIONS="2")
+        self.assertEqual(
+            self.sweep("--recompute=sent", CHORALE_CONNECTIONS="5")["rows"], first["rows"]
+        )
+        self.assertIn("command 1 of 1", self.world.messages)
+
+    def test_a_cluster_is_the_recipients_own(self):
+        self.send(f"ring -n3 {ON_CLUSTER} --interface=ib0", **stand_ins.ALLOCATION)
+        self.assert_rejects("--recompute=sent", 2, "add your own --launcher")
+        self.sweep("--recompute=sent --launcher=mpirun --hostfile=hosts")
+        (words,) = self.trainings("ring")
+        self.assertEqual(words[:5], ["mpirun", "-n", "3", "--host", "n1:2,n2:1"])
+        self.assertNotIn("--interface=ib0", words)
+
+    def test_a_folder_chooses_no_launcher_and_no_output(self):
+        first = self.send("ring -n3 --modes=replayed")
+        path = pathlib.Path("sent/commands.json")
+        document = json.loads(path.read_text())
+        document["commands"][0]["options"].update(launcher="other {workers}", name="elsewhere")
+        path.write_text(json.dumps(document))
+        self.assertEqual(self.sweep("--recompute=sent"), first)
+
+    def test_the_command_of_an_earlier_release_is_kept_and_named(self):
+        self.sweep("ring -n3 --modes=simulated")
+        os.remove("out/commands.json")
+        self.send("naive -n3 --modes=simulated")
+        self.sweep("--recompute=sent")
+        self.assertRegex(self.world.messages, "warning: .* skips .* ring -n3")
+
+    def test_an_unusable_folder_gets_one_line(self):
+        self.assert_rejects("--recompute=out", 2, "name a new folder")
+        self.assert_rejects("--recompute=sent", 1, "no commands are recorded")
+        os.mkdir("sent")
+        wrong = ([3], [{"options": 3}], [{"options": {"future": "1"}}])
+        for text in [
+            "{",
+            '{"format": 2}',
+            *(json.dumps({"format": 1, "commands": each}) for each in wrong),
+        ]:
+            pathlib.Path("sent/commands.json").write_text(text)
+            self.assert_rejects("--recompute=sent", 1, "damaged, or from a newer")
