@@ -11,7 +11,7 @@ from chorale.results import released, runs
 from chorale.results.cells import MEETINGS
 
 from . import catalogue, commands
-from .cells import Cell, Row, spelt
+from .cells import Cell, Row
 from .describe import key_of
 from .settings import Settings
 from .values import stem
@@ -68,7 +68,7 @@ def planned_row(settings: Settings, cell: Cell) -> Row:
     fields = {
         "key": key_of(settings, cell),
         "allreduce": cell.spec,
-        "entry_options": spelt(cell.own),
+        "entry_options": " ".join(f"{name}={text}" for name, text in cell.own),
         "kind": settings.kind(cell),
         "workers": cell.workers,
         "mode": cell.mode.name,

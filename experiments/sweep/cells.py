@@ -20,11 +20,6 @@ OwnOptions = Tuple[Tuple[str, str], ...]  # the names and texts of an entry's se
 BASELINE_SPEC = "none"
 
 
-def spelt(own: OwnOptions) -> str:
-    """Spell an entry's options as in the column entry_options."""
-    return " ".join(f"--{name}={text}" for name, text in own)
-
-
 @dataclass(frozen=True)
 class Cell:
     mode: Mode
@@ -36,7 +31,7 @@ class Cell:
 
     @property
     def name(self) -> str:
-        return f"{self.spec} {spelt(self.own)}".strip()
+        return " ".join([self.spec, *(f"--{name}={text}" for name, text in self.own)])
 
     @property
     def link_name(self) -> str:

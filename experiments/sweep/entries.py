@@ -40,6 +40,8 @@ def _own_text(name: str, typed: str) -> str:
     text = setting.text(value)
     if text is None:
         raise ValueError(f"--{name} has no value: give one, or leave it out")
+    if text.split() != [text]:  # Spaces separate the options in keys and rows.
+        raise ValueError(f"the value of --{name} has spaces: remove them")
     return text
 
 

@@ -67,7 +67,7 @@ def library_of(spec: str) -> str:
 
 def name_of(row: Mapping[str, str]) -> str:
     """Return the algorithm with the options of its entry, such as `ring --bucket=4M`."""
-    return f"{row['allreduce']} {row.get('entry_options', '')}".strip()
+    return " --".join([row["allreduce"], *row.get("entry_options", "").split()])
 
 
 def has_copied_times(row: Row) -> bool:
