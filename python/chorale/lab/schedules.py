@@ -144,7 +144,8 @@ def _finalists(query: Query, options: Sequence[str], step: Row) -> list[str]:
     candidates += _hierarchies(BETWEEN_NODES)
     bucket_bytes = step["bucket_bytes"] or step["bytes"]  # --bucket=all is reported as 0.
     size = min(bucket_bytes, step["bytes"], MOST_SCREENED_BYTES)
-    network = _words_of(options, "platform", "nodes", "wire", "segment", "window", "host-overhead")
+    network = _words_of(options, "platform", "nodes", "intra-rate", "host-overhead")
+    network += _words_of(options, "wire", "segment", "window")
     words = ["-n", str(workers), f"--bytes={size}", *network]
 
     # Schedules with equal times are usually the same schedule here, so only the first one stays.
