@@ -83,6 +83,22 @@ class Rows(Case):
         self.assertEqual(found, [("1", ""), ("2", "")])
         self.assertIn("no peer access", network.short_workload)
 
+    def test_a_method_over_a_library_is_launched_like_the_library(self):
+        spec = "double-buffered:inner=mpi"
+        row = self.sweep(f"ring {spec} -n3 {ON_CLUSTER}", **stand_ins.ALLOCATION)["rows"][-1]
+        (words,) = self.trainings(spec)
+        self.assertIn("--mpi=pmix", words)
+        self.assertNotIn("--overlap=none", words)
+        self.assertEqual((row["schedule"], row["transport"], row["host_ms"]), ("mpi", "", ""))
+        self.assertIn("+modules", row["key"])
+
+        line = f"local:inner=nccl -n5 {ON_CLUSTER}"
+        self.sweep(line, 1, **stand_ins.ALLOCATION)
+        self.assertIn("needs GPU memory", self.world.messages)
+        self.sweep(f"{line} --device=cuda", **stand_ins.ALLOCATION)
+        network_tests = [len(self.trainings(each)) for each in ("nccl", "ring")]
+        self.assertEqual(network_tests, [1, 0])
+
     def test_a_model_without_images_has_no_pixels(self):
         self.world.further_results = {"image_size": 0}
         self.sweep("ring -n3 --modes=emulated --parameters=1M --pass=20ms")
