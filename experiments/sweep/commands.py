@@ -10,6 +10,9 @@ import math
 import os
 from typing import Mapping, NamedTuple
 
+from chorale._common import spec as specs
+from chorale.results.cells import library_of
+
 from . import connections, scopes
 from .cells import Cell
 from .defaults import HOST_OVERHEAD_US, Steps
@@ -80,12 +83,20 @@ def sim_words(
 # ---- chorale train ----
 
 
+def _without_library(method: str) -> str:
+    """Most platforms cannot simulate NCCL or MPI, and a cycle does not depend on the allreduce."""
+    if not library_of(method):
+        return method
+    name, options = specs.parse(method)
+    return specs.join(name, {**options, "inner": "ring"})
+
+
 def cycle_of(settings: Settings, cell: Cell) -> Cycle:
     """A simulation of one step reports the cycle of a real cell's method. Raises Failure."""
     if settings.kind(cell) != "method":
         return Cycle()
     options = {
-        "allreduce": cell.spec,
+        "allreduce": _without_library(cell.spec),
         "nodes": settings.nodes(cell),
         "platform": settings.platform_files[0].path,
         "profile": settings.profile.path,

@@ -83,6 +83,10 @@ class Answers(SweepCase):
         self.assertTrue((self.out / "by-bandwidth.png").read_bytes().startswith(b"\x89PNG"))
         self.assertIn("efficiency by bandwidth", (self.out / "report.html").read_text())
 
+    def test_a_method_over_nccl_is_timed_over_whole_rounds(self):
+        line = "sweep diloco:inner=nccl,period=30 -n3 --launcher=slurm --device=cuda --dry-run"
+        self.assertIn(f"--steps={91 + 7 * 30} --timing-skip=91", self.chorale(line).stdout)
+
     def test_ranges_of_bandwidths(self):
         self.assertEqual(values.links("500Mbit/s..3Gbit/s,7GbE"), [5e8, 1e9, 2e9, 3e9, 7e9])
         self.assertEqual(values.platforms("1GbE .. 10GbE:x10"), ["1Gbit/s", "10Gbit/s"])
