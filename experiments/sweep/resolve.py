@@ -92,13 +92,13 @@ def _check_memory(options: Options, counts: Counts) -> None:
 
 
 def _choose_overlap(options: Options, specs: Collection[str]) -> None:
-    """On a cluster, no algorithm overlaps unless all can."""
+    """On a cluster, no algorithm overlaps unless all do by default."""
     kinds = catalogue.kinds(origin.BUILT)
     overlapping = releases.of_options(options).defaults.overlapping_libraries
     blocking = [spec for spec in specs if kinds.get(spec) == "external" and spec not in overlapping]
     if not blocking or len(blocking) == len(specs):
         return
-    reason = f"{blocking[0]} cannot overlap the exchange with the backward pass"
+    reason = f"{blocking[0]} does not overlap with the backward pass by default"
     if options["launcher"] == "local":
         cure = "add --overlap=none to compare them on equal terms"
         log(f"{reason}, but the other algorithms do: {cure}")
