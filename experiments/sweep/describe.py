@@ -109,6 +109,7 @@ def _add_workload(settings: Settings, description: Description) -> None:
     if settings.nodes(cell):
         sim["nodes"] = settings.nodes(cell)
     if is_simulated and model_size.is_given(settings.options):
+        del sim["profile"]
         sim.update({name: description.parts[name] for name in ("parameters", "pass")})
     else:
         sim["profile"] = settings.profile.path

@@ -60,7 +60,7 @@ BASICS = [
         "bandwidths, or a range such as 1Gbit/s..100Gbit/s:x2",
         values.platforms,
         default="fdr-4gpu",
-        use=Use.KEY,
+        use=Use.SIM,
         scope=scopes.SIMULATED,
         effect=scopes.USES_PLATFORM,
     ),
@@ -70,7 +70,7 @@ BASICS = [
         "profile file",
         values.profile,
         default="p100-fp32",
-        use=Use.KEY,
+        use=Use.SIM,
         scope=scopes.SIMULATED,
         effect=scopes.USES_PROFILE,
     ),
@@ -101,7 +101,7 @@ BASICS = [
         "workers may share a GPU",
         values.device,
         default="cpu",
-        use=Use.KEY,
+        use=Use.TRAIN,
         scope=scopes.REAL,
         effect=scopes.USES_DEVICE,
     ),
@@ -110,7 +110,7 @@ BASICS = [
         "batch size per worker (default 16 when measured, 128 when emulated, and 32 in other "
         "modes or on a cluster's GPUs)",
         whole(1, 65536),
-        use=Use.KEY,
+        use=Use.BOTH,
     ),
     Setting("out", "output folder (default results/default)", FILE, is_local=True),
     Setting(
@@ -224,7 +224,7 @@ TRAINING = [
         "data set, as in chorale train (default: Fashion-MNIST if it is installed, else generated "
         "images)",
         values.data_set,
-        use=Use.KEY,
+        use=Use.TRAIN,
         scope=scopes.TRAINING,
     ),
     Setting(

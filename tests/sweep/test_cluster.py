@@ -508,7 +508,7 @@ class Login(Folder):
         words = "--dry-run --launcher=slurm --device=cuda --gpus=2 --allreduce=ring,nccl".split()
         self.assertNotRegex(self.sweep(*words).stdout, r"\n +.*--(overlap|bucket|tiny-buckets)=")
         former = self.sweep(*words, "--defaults=0.4.0").stdout
-        self.assertRegex(former, "--allreduce=nccl .*--overlap=none --tiny-buckets=keep ")
+        self.assertRegex(former, "--allreduce=nccl .*--overlap=none .*--tiny-buckets=keep ")
         former = self.sweep(*words[:-1], "--allreduce=ring", "--defaults=0.4.0").stdout
         self.assertRegex(former, "--allreduce=ring .*--tiny-buckets=keep --bucket=4M ")
 
