@@ -52,7 +52,11 @@ def efficiencies(rows: Rows) -> str:
 
 def rival(rows: Rows) -> str:
     least = min(column(rows, "efficiency", setting="16 bits"))
-    return f"With 16-bit messages, all of them reach at least {100 * least:.0f} %"
+    (ring,) = column(rows, "efficiency", setting="forward overlap", method="ring")
+    return (
+        f"With `--overlap=forward`, `ring` reaches {100 * ring:.0f} % and stays exact. "
+        f"With 16-bit messages, all five reach at least {100 * least:.0f} %"
+    )
 
 
 class Ranking(Experiment):
