@@ -44,6 +44,12 @@ def means(worker: Any, tensors: list[Tensor]) -> list[Tensor]:
     return [part.view(tensor.shape) for part, tensor in zip(parts, tensors)]
 
 
+def orthonormalized(p: Tensor) -> Tensor:
+    """QR leaves rounding noise in a row of zeros, which Adam would turn into whole steps."""
+    is_zero_row = ~p.any(1, keepdim=True)
+    return torch.linalg.qr(p).Q.masked_fill(is_zero_row & p.any(), 0)
+
+
 def clear_unused(worker: Any) -> list[str]:
     """Zero the gradients that no worker has had, and return their names."""
     tensors = worker.split(worker.gradient)
@@ -84,7 +90,7 @@ def before_step(worker: Any, rank: int = 2, warmup: int = 0, seconds: float = 0.
     first = means(worker, [m @ factors[name] for name, m in matrices.items()] + rest)
     for tensor, mean in zip(rest, first[len(matrices) :]):
         tensor.copy_(mean)
-    ps = [torch.linalg.qr(p).Q for p in first[: len(matrices)]]
+    ps = [orthonormalized(p) for p in first[: len(matrices)]]
     own_qs = [m.T @ p for m, p in zip(matrices.values(), ps)]
     qs = means(worker, own_qs)
     unused = clear_unused(worker)
