@@ -8,11 +8,13 @@ further call of this worker, so one worker can end an exchange alone, as it must
 from __future__ import annotations
 
 import concurrent.futures
+import contextlib
 import functools
 import multiprocessing.util
 import os
 import queue
 import threading
+import time
 from typing import Any, Callable, Protocol
 
 import torch
@@ -22,6 +24,7 @@ End = Callable[[], None]  # waits for a job, and raises its exception
 
 _EXIT_PRIORITY = 99  # This is after the groups have told the other workers of a failure.
 EXIT_WAIT_S = 5  # A worker that ends or fails waits so long for its jobs.
+_POLL_S = 0.01
 
 
 class _JobThread(threading.Thread):
@@ -93,12 +96,26 @@ class Stream:
         self._device = device
         self._module = getattr(torch, device.type)
         self._stream = self._module.Stream(device)
+        self._last: Any = None  # the event after the latest job
 
     def start(self, job: Job, writes_host: bool = False) -> End:
         self._stream.wait_stream(self._module.current_stream(self._device))
         with self._module.stream(self._stream):
             job()
-        return functools.partial(self._end, job, self._stream.record_event(), writes_host)
+        self._last = self._stream.record_event()
+        return functools.partial(self._end, job, self._last, writes_host)
+
+    def drain(self, seconds: float | None) -> None:
+        """Make the host wait for all jobs. Without `seconds`, the backend's timeout applies."""
+        if self._last is None:
+            return
+        if seconds is None:
+            self._last.synchronize()
+            return
+        deadline = time.monotonic() + seconds
+        with contextlib.suppress(RuntimeError):  # The device's error must not hide the script's.
+            while not self._last.query() and time.monotonic() < deadline:
+                time.sleep(_POLL_S)
 
     def _end(self, job: Job, done: Any, writes_host: bool) -> None:
         """The argument `job` keeps the job's tensors from being reused while the stream runs."""
@@ -134,9 +151,11 @@ class Backgrounds:
         return self._streams[group, device]
 
     def drain(self, seconds: float | None) -> None:
-        """Wait for the jobs of all threads, at most so long for each thread."""
+        """Wait for the jobs of all threads and streams, at most so long for each."""
         for thread in self._threads().values():
             thread.drain(seconds)
+        for stream in self._streams.values():
+            stream.drain(seconds)
 
     def close(self) -> None:
         for thread in self._threads().values():

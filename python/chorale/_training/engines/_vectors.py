@@ -55,6 +55,7 @@ _MOMENTS = {
     SQUARES: _Moment("squares", ("exp_avg_sq", "square_avg")),
 }
 _NEGATIVE_ZERO_BITS = -(1 << 31)  # the float32 -0.0, read as an int32
+_WIRES_OF_FULL_RANGE = ("f32", "bf16")  # Any other can round a small gradient to -0.0.
 
 # A sum works piece by piece, so that its products need little memory.
 _PIECES_PER_VECTOR = 128
@@ -82,6 +83,12 @@ def _storage_id(tensor: Any) -> int:
     """Return the address of torch's C++ storage object, which all views of a tensor share."""
     storage = tensor.untyped_storage() if hasattr(tensor, "untyped_storage") else tensor.storage()
     return private(storage, "_cdata")
+
+
+def _marks_of(parts: Sequence[Tensor]) -> list[bool]:
+    """Return for each part whether it is marked as a missing gradient. This waits for a GPU."""
+    first_elements = torch.cat([part.view(-1)[:1] for part in parts])
+    return [bits == _NEGATIVE_ZERO_BITS for bits in first_elements.view(torch.int32).tolist()]
 
 
 def _is_copy(act: Act) -> bool:
@@ -134,6 +141,9 @@ class Vectors:
         self.unused: set[int] = set()  # An update gives the parameters at these positions None.
         # What error feedback has sent for them meanwhile, which their next gradient gets.
         self.withheld: dict[int, Tensor] = {}
+        # A mean has the mark of a missing gradient only if this worker's own term had it. The value
+        # is None while the vectors may have marks from a checkpoint or from an earlier engine.
+        self._may_have_marks: bool | None = None
         offsets = [0, *itertools.accumulate(replica.sizes)]
         # The library's acts begin and end only at the borders between parameters.
         self._position_at = {offset: position for position, offset in enumerate(offsets)}
@@ -203,6 +213,7 @@ class Vectors:
         """Let these vectors have the values of tensors on the host, which stay as they are."""
         self.drop(flats)
         self._parked.update(flats)
+        self._may_have_marks = None
 
     def fetch_parked(self) -> None:
         for vector in list(self._parked):
@@ -463,16 +474,25 @@ class Vectors:
         for parameter, part in zip(self._replica.trained, self.split(flat)):
             if parameter.grad is None:
                 part.fill_(-0.0)
+                self._may_have_marks = True
             else:
                 part.copy_(local(parameter.grad).detach())
                 part.view(-1)[:1].add_(0.0)  # This turns a first element of -0.0 into 0.0.
 
+    def _find_marks(self, parts: Sequence[Tensor]) -> list[bool]:
+        """Like _marks_of(), but a worker that has had all its gradients waits only once."""
+        if self._may_have_marks is None:
+            flats = self.own.values()
+            self._may_have_marks = any(any(_marks_of(self.split(flat))) for flat in flats)
+        if self._may_have_marks or self._facts.wire not in _WIRES_OF_FULL_RANGE:
+            return _marks_of(parts)
+        return [False] * len(parts)
+
     def _set_gradients(self, parts: Sequence[Tensor]) -> None:
         """Give the parameters these gradients. The optimizer must skip those that were missing."""
-        first_elements = torch.cat([part.view(-1)[:1] for part in parts])
-        first_bits = first_elements.view(torch.int32).tolist()
+        marks = self._find_marks(parts)
         for position, (parameter, part) in enumerate(zip(self._replica.trained, parts)):
-            is_marked = first_bits[position] == _NEGATIVE_ZERO_BITS
+            is_marked = marks[position]
             # Replicated workers must all decide alike, so they rely on the mark alone.
             is_missing_here = parameter.grad is None and not has_equal_updates(self._facts)
             if position in self.withheld:
