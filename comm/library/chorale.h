@@ -79,8 +79,9 @@ const char *chorale_status_name(int status);
 
 /* ---- parsing times and sizes ---- */
 
-/* The kind of value that chorale_parse() reads, and the unit of its result. */
-typedef enum { CHORALE_SECONDS, CHORALE_BYTES } chorale_unit;
+/* The kind of value that chorale_parse() reads, and the unit of its result. CHORALE_NUMBER is a plain number such as
+ * "10k", and exists since 0.8.0. */
+typedef enum { CHORALE_SECONDS, CHORALE_BYTES, CHORALE_NUMBER } chorale_unit;
 /* Convert a time such as "15ms" to seconds, or a size such as "8GiB" to bytes, as chorale's command-line options do.
  * docs/values.md lists the accepted spellings. A number without a unit is taken to be in `unit` already. The result is
  * finite and not negative, and a size is not rounded to whole bytes.

@@ -64,6 +64,7 @@ def _parser() -> _command.Parser:
     )
     parser.add_argument(
         "--connections",
+        type=str.lower,
         choices=["auto", *map(str, range(1, 17))],
         metavar="N",
         help="number of chorale's TCP connections to each peer or site: 1 to 16, or `auto` to "
@@ -118,7 +119,7 @@ def _add_site_options(parser: _command.Parser) -> None:
     )
     parser.add_argument(
         "--update-limit",
-        type=float,
+        type=_command.number,
         metavar="FACTOR",
         help="with --sites: discard this site's round if its update is this many times as large as "
         "those of most other sites and all its own earlier ones; `inf` keeps every round "
@@ -155,6 +156,10 @@ def _sites_of(options: argparse.Namespace) -> Optional[_settings.Sites]:
         )
     if options.update_limit is not None and not options.update_limit > 1:
         raise Error("--update-limit would discard ordinary rounds: use a factor above 1, or inf")
+    if options.wait_timeout and _seconds_of(options, "wait_timeout") == 0:
+        raise Error("--wait-timeout=0 leaves the sites no time to meet: use a time such as 30s")
+    if options.site_timeout and _seconds_of(options, "site_timeout") == 0:
+        sys.stderr.write("chorale.launch: warning: --site-timeout=0 selects the default, 10min\n")
     return _settings.Sites(
         count=options.sites,
         number=options.site,

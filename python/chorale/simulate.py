@@ -78,6 +78,7 @@ def _add_simulation_flags(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--reduce-on",
+        type=str.lower,
         choices=["platform", "gpu"],
         help="simulate the summing of gradients at the platform file's speed or at a GPU's speed, "
         "as in chorale sim train (default: gpu, unless the compute time is measured on a CPU)",

@@ -10,7 +10,7 @@ SONAME = "libchorale.so.0"
 F32, F64, I32, I64, F16, BF16 = range(6)
 OPS = {"sum": 0, "min": 1, "max": 2, "avg": 3}
 ALLREDUCE = 0
-SECONDS, BYTES = range(2)
+SECONDS, BYTES, NUMBER = range(3)
 USAGE, UNAVAILABLE = -1, -9
 
 Done = ctypes.CFUNCTYPE(None, c_void_p, c_int, c_char_p)

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import ctypes
 import importlib
 import re
 import sys
 import textwrap
 from pathlib import Path
 from types import ModuleType
-from typing import NoReturn, Sequence
+from typing import Any, NoReturn, Sequence
 
 from ... import Error
-from ..._bindings import _turns
+from ..._bindings import _library, _turns
 from ..._common import commands
 
 CARRIERS = ("auto", "chorale", "torch")
@@ -20,15 +22,32 @@ _LARGEST_INT = 2**31 - 1  # of the library's type int
 _HELP_COLUMNS = 100
 
 
+def number(text: str) -> float:
+    """Read an option's value as Python does, or else as docs/values.md describes."""
+    with contextlib.suppress(ValueError):
+        return float(text)
+    value = ctypes.c_double()
+    library = _library.load()
+    if library.chorale_parse(text.encode(errors="replace"), _library.NUMBER, value) < 0:
+        raise argparse.ArgumentTypeError(library.chorale_error().decode(errors="replace"))
+    return value.value
+
+
 def positive(text: str) -> int:
     """Read an option's value as a positive integer."""
-    if not text.isdecimal() or not 1 <= int(text) <= _LARGEST_INT:
-        raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {_LARGEST_INT}")
-    return int(text)
+    with contextlib.suppress(argparse.ArgumentTypeError):
+        value = number(text)
+        if value.is_integer() and 1 <= value <= _LARGEST_INT:
+            return int(value)
+    raise argparse.ArgumentTypeError(f"{text!r} is not an integer from 1 to {_LARGEST_INT}")
 
 
 def _replica_option(text: str) -> str:
-    return text if text == "node" else str(positive(text))
+    return "node" if text.lower() == "node" else str(positive(text))
+
+
+def _plain(name: str) -> str:
+    return re.sub("[-_]", "", name.lower())
 
 
 def replica_size(replica: str, node_workers: int, workers: int) -> int:
@@ -75,6 +94,14 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise Error(f"{message}: see --help")
 
+    def _parse_optional(self, arg_string: str) -> Any:
+        """Accept any spelling of an option's name. The script's own arguments stay as they are."""
+        name, equals, value = arg_string.partition("=")
+        flags = {_plain(flag): flag for flag in self._option_string_actions if flag[:2] == "--"}
+        if name.startswith("--"):
+            name = flags.get(_plain(name), name)
+        return super()._parse_optional(name + equals + value)
+
     def add_shared_options(self) -> None:
         """Add the options that both launchers have. Call this once, after the launcher's own."""
         self.add_argument(
@@ -100,6 +127,7 @@ class Parser(argparse.ArgumentParser):
         )
         self.add_argument(
             "--carrier",
+            type=str.lower,
             choices=CARRIERS,
             help="communication backend for the method: chorale = chorale's own library, which "
             "sends from host memory; torch = the script's backend, such as NCCL, which then "
