@@ -14,7 +14,8 @@ static enum status parse(const char *text, chorale_unit unit, double *value)
     case CHORALE_NUMBER:
         return units_number(text, value);
     }
-    return fail(STATUS_USAGE, "parse: unit %d is unknown: use CHORALE_SECONDS, CHORALE_BYTES or CHORALE_NUMBER", (int)unit);
+    return fail(STATUS_USAGE, "parse: unit %d is unknown: use CHORALE_SECONDS, CHORALE_BYTES or CHORALE_NUMBER",
+                (int)unit);
 }
 
 int chorale_parse(const char *text, chorale_unit unit, double *value)

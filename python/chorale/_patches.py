@@ -40,8 +40,6 @@ _ANY_METHOD = "Under both launchers, and with `Method`"
 _SYNCHRONOUS = "With the method `synchronous`, and with error feedback"
 _DIFFERING = "With any method other than `synchronous`"
 _REPLACED_MODEL = "With `--shared-model` or `--average-model`"
-_SHARED_MODEL = "With `--shared-model`"
-_WATCHED = "With any method other than `synchronous`, and on simulated workers"
 _SITES = "With `--sites`"
 _SIMULATED = "On simulated workers"
 _BACKEND = "With the backend `chorale`, from torch 2.14 on"
@@ -148,26 +146,26 @@ PATCHES = (
     Patch(
         "torch.optim.swa_utils:AveragedModel",
         ("update_parameters",),
-        "compute the moving average from the method's shared model",
-        _SHARED_MODEL,
+        "see which weights a moving average reads, and apply `--shared-model` to it",
+        _DIFFERING,
     ),
     Patch(
         "torch.distributed:ProcessGroup",
         ("*",),
-        "time, list or reject the script's own collectives",
-        _WATCHED,
+        "count, time or reject the script's own collectives",
+        _ANY_METHOD,
     ),
     Patch(
         "torch._C._distributed_c10d:Work",
         ("wait",),
-        "exclude waiting from the measured compute time",
-        _WATCHED,
+        "report a long wait, and exclude it from the measured compute time",
+        _ANY_METHOD,
     ),
     Patch(
         _DDP,
         ("_distributed_broadcast_coalesced",),
         "time or reject DDP's broadcast of buffers",
-        _WATCHED,
+        _ANY_METHOD,
     ),
     Patch("torch:Tensor", ("backward",), "record the loss", _SIMULATED),
     Patch("torch.amp:GradScaler", ("scale",), "record the loss before it is scaled", _SIMULATED),

@@ -150,6 +150,12 @@ def _add_output_flags(parser: argparse.ArgumentParser) -> None:
         "(default: the figure's name with .csv, or else simulated.csv)",
     )
     parser.add_argument(
+        "--summary-out",
+        type=Path,
+        metavar="FILE",
+        help="write the summary of each training as JSON, with its steps, exchanges and bytes",
+    )
+    parser.add_argument(
         "--profile-out",
         type=Path,
         metavar="FILE",

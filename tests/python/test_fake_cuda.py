@@ -15,6 +15,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_flatten
 
 from chorale._training import _session
+from chorale._training.context._background import Backgrounds
 from chorale._training.context._claims import Claim
 from tests.python.launchers import launched
 from tests.python.test_method import SGD
@@ -161,6 +162,14 @@ class FakeCuda(unittest.TestCase):
         ):
             for (_, letters, _), pattern in zip(run(*options)[0], patterns):
                 self.assertRegex(f"{letters}.", f"^{pattern}[.]$", options)
+
+    def test_a_shutdown_waits_for_the_stream(self):
+        streams = Streams()
+        with streams.patch():
+            backgrounds = Backgrounds()
+            backgrounds.of("group", torch.device("cuda")).start(lambda: None)
+            backgrounds.drain(None)
+        self.assertEqual(streams.letters, "oh")
 
     def test_the_outer_state_can_stay_on_the_host(self):
         for spec in "diloco:period=2", "streaming-diloco:period=4":

@@ -47,6 +47,14 @@ class Sample(unittest.TestCase):
                 judgement = judge.judge(PRODUCT, judge.for_this_torch(cases.draw(seed)))
                 self.assertEqual(judgement[:2], (judge.WARNED, messages.RATES))
 
+    def test_a_script_that_contradicts_its_method_is_named(self):
+        for habit, method, kind in (
+            ("bypass_ddp", "synchronous", messages.UNEQUAL_WORKERS),
+            ("own_allreduce", "diloco", messages.EQUAL_WORKERS),
+        ):
+            case = case_with(habit, "method_with_ddp", route="method", method=method)
+            self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.WARNED, kind))
+
     def test_rates_that_differ_only_in_the_last_steps_of_ddp_are_named(self):
         judgement = judge.judge(PRODUCT, cases.draw(40099))
         self.assertEqual(judgement[:2], (judge.WARNED, messages.RATES))
@@ -89,7 +97,7 @@ class Sample(unittest.TestCase):
 
 
 class Judge(unittest.TestCase):
-    """These scripts use plain DDP, so their verdicts do not depend on chorale."""
+    """Most scripts use plain DDP, so their verdicts do not depend on chorale."""
 
     def verdict_after(self, line, addition, *names, **options):
         case = case_with(*names, route="plain")
@@ -113,6 +121,11 @@ class Judge(unittest.TestCase):
                 f"        print('chorale: warning: {name} was unfrozen')"
             )
             self.assertEqual(self.verdict_after(UPDATE, addition, "unfreeze"), expected)
+
+    def test_an_uncounted_collective_is_a_wrong_summary(self):
+        case = case_with(method="local")
+        planted = script.compose(case).replace(UPDATE, f"{UPDATE}        dist.barrier()\n")
+        self.assertEqual(judge.judge(PRODUCT, case, planted).verdict, judge.WRONG_SUMMARY)
 
     def test_waiting_for_ever_is_a_hang(self):
         verdict = self.verdict_after(END, "import signal; signal.pause()", idle_s=2)

@@ -50,7 +50,7 @@ FLOAT32_ROUNDING = 2**-21
 # chorale's own small collectives are not reported. The workers compare a few numbers at the start
 # and at the end of a training. No worker sends as little as that in a mean step.
 CONTROL_BYTES = 640  # of all workers
-ROLL_CALL_BYTES = 18 * 8 * (WORKERS - 1)  # of one worker, per audit or exchange that torch carries
+ROLL_CALL_BYTES = 22 * 8 * (WORKERS - 1)  # of one worker, per audit or exchange that torch carries
 
 # ---- the combinations ----
 

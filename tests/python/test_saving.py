@@ -383,6 +383,7 @@ class Outputs(unittest.TestCase):
             self.assertEqual(len(found), len(cases))
             for (case, text), (_, warnings) in zip(cases.items(), found):
                 with self.subTest(case, method=method):
+                    warnings = [each for each in warnings if "has no shared model" not in each]
                     if text is None:
                         self.assertEqual(warnings, [])
                         continue

@@ -15,6 +15,7 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 from tests.python import oracle
+from tests.python.generated import messages
 from tests.python.launchers import launched, simulated
 from tests.python.support import Job
 from tests.python.test_method import SGD, assert_close, network, values
@@ -148,6 +149,11 @@ class Trainers(unittest.TestCase):
             run = launched(3, script, spec)
             results = run.results
             self.assertEqual(findings(run.output), [])
+            self.assertEqual(run.output.count("chorale: method="), 1)
+            self.assertEqual(messages.summary(run.output)["steps"], 8)
+            for warning in messages.warnings(run.output):
+                self.assertRegex(warning, r"--steps|--shared-model")
+                self.assertNotIn("()", warning)  # An unchanged script can make no further call.
             self.assertEqual([len(batches) for _, batches in results], [16] * 3)
             assert_close([found for found, _ in results], expected(name, results), 1e-5)
         run = simulated(3, script, spec)

@@ -22,6 +22,7 @@ from torch import Tensor
 import chorale
 
 from .._bindings import _exit, _library, _traffic
+from . import _totals
 from ._gloo_copies import Copies, CopyingWork, needs_copies
 from ._memory import Buckets, Host, local_pids, print_once, size_of
 from ._residual_watch import ResidualWatch
@@ -225,6 +226,7 @@ class Calls:
         self._copying: Set[CopyingWork] = set()  # the same among the collectives of gloo
         self._gloo: Optional[_Gloo] = None
         self._gloo_may_run = False  # gloo has started a collective since the last barrier.
+        self._add_to_summary: Callable[[], object] = lambda: None
         try:
             self._pids = local_pids(self.group)
             self._check_spec()
@@ -235,6 +237,8 @@ class Calls:
         except BaseException:
             self.shutdown()
             raise
+        if self.job_ranks[rank] == 0:
+            self._add_to_summary = _totals.add_group(self.group, counts)
         if rank == 0:
             print_once(f"allreduce={options.allreduce}, workers={size}, {self.group.description}")
 
@@ -261,6 +265,7 @@ class Calls:
         cause = _exit.describe(sys.exc_info()[1])
         if self._wire_report:
             self._wire_report.finish()
+        self._add_to_summary()
         _exit.closer().close(self.group, cause, seconds=1)
         self._gloo = None
         self._buckets = Buckets(self.group, share=False)  # This releases the staging buffers.

@@ -40,6 +40,7 @@ class Options:
     csv: Path
     figure: Optional[Path]
     profile_out: Optional[Path]
+    summary_out: Optional[Path]
     jobs: Optional[int]
     memory: Optional[int]  # bytes
 
@@ -117,6 +118,7 @@ def from_arguments(arguments: argparse.Namespace) -> Options:
         csv=_csv_path(arguments.csv, arguments.figure),
         figure=arguments.figure,
         profile_out=arguments.profile_out,
+        summary_out=arguments.summary_out,
         jobs=arguments.jobs,
         memory=arguments.memory,
     )
@@ -132,7 +134,7 @@ def check_outputs(options: Options) -> None:
     """Raise Error if a result could not be written, before any training has taken time."""
     if options.csv.suffix != ".csv":
         raise Error(f"--csv={options.csv}: unknown format: use .csv")
-    for path in (options.csv, options.figure, options.profile_out):
+    for path in (options.csv, options.figure, options.profile_out, options.summary_out):
         if path and not _is_writable(path):
             raise Error(
                 f"cannot write {path}: it is not a writable file in an existing folder: "

@@ -234,6 +234,9 @@ class Record(Recorder):
     def evaluated(self, steps: int, value: float) -> None:
         self.write("evaluation", steps, value)
 
+    def summarized(self, summary: Dict[str, Any]) -> None:
+        self.write("summary", summary)
+
     def log(self, values: Dict[str, Any], model: str) -> None:
         # A value that follows backward() belongs to the step that is about to be made.
         step = self.steps + 1 if self.losses else self.steps

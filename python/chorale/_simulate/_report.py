@@ -1,11 +1,12 @@
 """Collects the curves of finished trainings, and presents them as a table, files and a figure."""
 
+import json
 import math
 import re
 import shlex
 import textwrap
 from pathlib import Path
-from typing import Dict, List, NamedTuple, Optional, Set
+from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
 
 from .. import Error
 from .._common.python_methods import shipped_path
@@ -86,6 +87,7 @@ class Report:
         self._wires: Set[str] = set()  # those of all trainings
         self._free_methods: Set[str] = set()  # those in Python that have stated no time
         self._shorter_graces: Dict[str, str] = {}  # the option to recommend, by the method
+        self._summaries: Dict[Tuple[str, str], Any] = {}  # by the method and the platform
         self._files = Files()
 
     @property
@@ -110,6 +112,7 @@ class Report:
             for platform in task.platforms:
                 if platform not in unserved:
                     self._add_curve(_curve(run, task.method, platform, timing, outcome.status))
+                    self._summaries[task.method, platform] = run.summary
             self._note_model(run)
             if outcome.status == "ok":
                 self._note_method(run, task, timing)
@@ -119,6 +122,8 @@ class Report:
 
         if self.has_steps:
             self._write_csv(timing)
+            if self._options.summary_out:
+                self._write_summaries(self._options.summary_out)
         if run.steps and run.first.meetings:
             self._write_meetings(job.name, run.first.meetings)
         return unserved
@@ -158,6 +163,17 @@ class Report:
             "ready": " ".join(map(str, timing.ready or ())),
         }
         self._files.write(options.csv, _curves.csv_text(self._curves, settings))
+
+    def _write_summaries(self, path: Path) -> None:
+        trainings = [
+            {
+                "method": curve.method,
+                "platform": curve.platform,
+                "summary": self._summaries.get((curve.method, curve.platform)),
+            }
+            for curve in self._curves
+        ]
+        self._files.write(path, json.dumps({"trainings": trainings}, indent=2) + "\n")
 
     def _write_meetings(self, job_name: str, meetings: str) -> None:
         name = re.sub(r"[^\w.=-]+", "_", job_name)

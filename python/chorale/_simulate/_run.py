@@ -102,6 +102,7 @@ class Run:
         self.backwards = 0  # the most calls of backward() in one pass
         self.parts: Dict[int, Part] = {}  # by the number of their training
         self.evaluations: Dict[int, float] = {}  # by step
+        self.summary: Optional[Dict[str, Any]] = None  # rank 0's, once its script has ended
         self.errors: List[WorkerError] = []
         self.left_at: Dict[int, float] = {}  # when a rank last left its peers amid an exception
         self.finished_ranks: Set[int] = set()  # These reached the end of the script.
@@ -143,6 +144,9 @@ class Run:
 
     def _on_evaluation(self, rank: int, step: int, value: float) -> None:
         self.evaluations[step] = value
+
+    def _on_summary(self, rank: int, summary: Dict[str, Any]) -> None:
+        self.summary = summary
 
     def _on_call(self, rank: int, step: int, event: Event) -> None:
         self.calls[step].append(event)

@@ -6,6 +6,8 @@ all state:
     _method      The script wraps its optimizer in chorale.torch.Method.
     _launcher    A launcher runs an unchanged DDP or FSDP2 script, and intercepts its optimizers.
 
+Either kind of script may call _common_model to evaluate or save.
+
 Each folder has one job, and may import only from those above it in this list:
 
     context      the settings, the recorder and the groups, which all other folders are handed

@@ -4,7 +4,7 @@ chorale.launch and chorale.simulate call start() and then run(). The take-over h
 
 1. DDP and FSDP2 stop averaging the gradients between replicas. In synchronous training they go on.
 2. The method makes the step of each optimizer that has their parameters.
-3. When the script ends, its trainings are finished.
+3. When the script ends, its trainings are finished, and rank 0 prints their summary.
 
 In a job that is one of several sites, DDP goes on averaging too. sites/ has its engine.
 """
@@ -51,6 +51,7 @@ def run(session: Session, command: Sequence[str], module: bool) -> None:
             "the method never took effect: check that it trains",
             "script",
         )
+    session.summarize()
 
 
 def _run_script(command: Sequence[str], module: bool) -> None:
@@ -89,7 +90,8 @@ def _finish_all(session: Session) -> None:
     needs_warning = [_finish(training) for training in trainings]
     if any(needs_warning):
         steps = max(training.steps for training in trainings)
-        session.context.warn(
+        session.context.findings.warn_once(
+            "--steps",
             f"the workers' models differed after step {steps}, so a saved model is one worker's "
-            f"own: pass --steps={steps} to end with their average"
+            f"own: pass --steps={steps} to end with their average",
         )

@@ -19,6 +19,7 @@ from .checkpoints import _checkpoint
 from .context._settings import Settings, absolute
 from .model._replica import Replica, optimized
 from .patches import _dcp, _ddp, _feedback, _install, _optimizer_steps
+from .stepping import _summary
 from .stepping._training import Choices
 
 
@@ -196,6 +197,14 @@ class Method(torch.optim.Optimizer):
         worker's own model instead of the average.
         """
         self._training.finish(extensible=True)
+
+    def summary(self) -> Dict[str, Any]:
+        """Return the measured facts of this worker's run so far, without any communication.
+
+        The dictionary covers all Methods of the script, and is complete after finish().
+        docs/pytorch/summary.md describes its keys.
+        """
+        return _summary.facts_of(self._training.context)
 
     def state_dict(self) -> dict:
         """Return this worker's optimizer state together with the state of the training method.

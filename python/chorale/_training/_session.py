@@ -10,6 +10,8 @@ still save a checkpoint after its last line.
 
 from __future__ import annotations
 
+import contextlib
+import multiprocessing.util
 import os
 import weakref
 from typing import Any
@@ -18,6 +20,8 @@ from torch.nn import Module
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from .. import _active
+from .._backend import _totals
+from .._bindings import _exit
 from .attaching._takeover import Takeover
 from .attaching._wrapped import Wrappers
 from .checkpoints._checkpoint import LoadedEntries
@@ -25,8 +29,11 @@ from .context._context import Context
 from .context._record import Recorder
 from .context._settings import Settings
 from .sites._takeover import SiteTakeover
+from .stepping import _summary
 from .stepping._training import Training
 from .stepping._trainings import Trainings
+
+_EXIT_PRIORITY = 101  # The summary follows the final acts, and precedes the closing of the groups.
 
 
 class Session:
@@ -52,6 +59,10 @@ class Session:
         self.first_inputs = weakref.WeakKeyDictionary()
         self.script_has_ended = False  # _launcher.py sets this.
         self._pid = os.getpid()
+        # A launcher calls this earlier. It runs at most once, and never in a forked process.
+        self.summarize = multiprocessing.util.Finalize(
+            None, self._summarize, exitpriority=_EXIT_PRIORITY
+        )
 
     def add_model(self, model: DDP) -> None:
         """Put a new DDP model under the method that trains it, if any. This is collective."""
@@ -74,9 +85,28 @@ class Session:
         results = self.trainings.idle_steps.results_among(values, watch.has_evaluated())
         self.context.record.log(results, watch.scored_model())
 
+    def compare_last_weights(self) -> None:
+        """Complete the comparisons on the board, while torch's store still exists."""
+        self.context.rank()  # The summary needs it later.
+        for training in self.trainings.unfinished:
+            training.compare_ranks(follows_step=False)
+        self.context.readings.deliver(waits=True)
+        self.context.board.collect_last()
+
+    def _summarize(self) -> None:
+        if self.context.tally.steps == 0 or _exit.closer()._cause():
+            return
+        _totals.silence()
+        # The script may have closed standard error, or have survived a failure of its device.
+        with contextlib.suppress(OSError, ValueError, RuntimeError):
+            self.compare_last_weights()
+            if self.context.rank() == 0:
+                _summary.report(self.context, self.trainings.output_watch.has_used_final_model)
+
     def _close(self) -> None:
         if self._pid == os.getpid():  # A forked process leaves its parent's session alone.
             self.trainings.shut_down()
+            self.summarize()
             self.context.close()
 
 

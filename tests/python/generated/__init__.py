@@ -9,6 +9,7 @@ oracle.py        runs the same script in plain torch, with stand-ins for DDP and
 equations.py     the oracle's training methods
 lockstep.py      the oracle's workers, which are threads that take turns
 faults.py        compares results with the oracle's, and checks the invariants
+summaries.py     compares chorale's summary of a run with the oracle's counts
 messages.py      decides whether a message of chorale is true, and whether it names a cause
 judge.py         gives the verdict, and shrinks a case
 

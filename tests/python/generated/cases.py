@@ -46,6 +46,7 @@ class Case(NamedTuple):
 
     def on_plain_ddp(self):
         case = self.without("communication_hook", "method_with_ddp", "replicas_of_two")
+        case = case.without("skip_on_one_worker")
         return case._replace(route="plain", method="synchronous", wire="f32")
 
     @property
@@ -138,8 +139,8 @@ def _add_habits(generator, case):
     for name, share in habits.HABITS.items():
         own = random.Random(f"{salt} {name}")
         if own.random() < share:
-            drawn.append((own.random(), name))
-    for _, name in sorted(drawn):
+            drawn.append((name in habits.YIELDING, own.random(), name))
+    for *_, name in sorted(drawn):
         extended = case._replace(habits=case.habits | {name})
         if habits.make_sense(extended):
             case = extended

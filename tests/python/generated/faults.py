@@ -30,6 +30,7 @@ class Expected(NamedTuple):
     rates_differ: bool = False
     with_gradient: frozenset = frozenset()
     deadlocks: bool = False
+    summary: dict = {}  # the facts of worker 0 in the whole run
 
 
 def _distance(one, other):
@@ -145,7 +146,7 @@ def find(case, results, expected, least_tolerance=0.0):
         yield from _compare("skipped batch is applied", workers, others, "parameters", 0)
     if case.has_ledger:
         yield from _check_ledger(case, workers)
-    for section in ("parameters", "buffers"):
+    for section in ("parameters", "buffers", "outputs"):
         yield from _compare(f"wrong {section}", workers, right, section, tolerance)
     if "resumed" in results:
         yield from _check_resume(case, results, expected, tolerance)

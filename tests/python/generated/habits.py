@@ -15,6 +15,7 @@ HABITS = {
     "teacher": 0.06,
     "outside_parameter": 0.015,
     "local_head": 0.015,
+    "eval_mode": 0.05,
     # freezing
     "frozen": 0.1,
     "freeze_later": 0.04,
@@ -31,6 +32,9 @@ HABITS = {
     "reload_weights": 0.06,
     "moving_average": 0.1,
     "averaged_model": 0.06,
+    "reset_weights": 0.03,
+    "prune_and_save": 0.06,
+    "reload_final_model": 0.08,
     # the optimizer, which is otherwise SGD with momentum
     "adamw": 0.45,
     "master_weights": 0.08,
@@ -51,6 +55,8 @@ HABITS = {
     "zero_in_place": 0.15,
     "zero_by_model": 0.1,
     "zero_after_step": 0.25,
+    "own_allreduce": 0.04,
+    "skip_on_one_worker": 0.04,
     # the learning rate
     "step_scheduler": 0.2,
     "epoch_scheduler": 0.1,
@@ -63,12 +69,15 @@ HABITS = {
     "communication_hook": 0.3,
     "method_with_ddp": 0.25,
     "replicas_of_two": 0.12,
+    "bypass_ddp": 0.04,
     # around the loop
     "validation": 0.2,
     "validation_on_rank_0": 0.1,
     "resume": 0.18,
     "resume_from_rank_0": 0.07,
     "no_final_average": 0.12,
+    "shared_model": 0.25,
+    "common_model": 0.1,
 }
 
 UNFREEZING = {"unfreeze", "unfreeze_and_wrap_again", "unfreeze_unknown_to_ddp", "add_param_group"}
@@ -76,6 +85,8 @@ CLOSURES = {"closure", "sam", "lbfgs"}
 PLATEAUS = {"plateau_of_mean_loss", "plateau_of_own_loss"}
 RESUMES = {"resume", "resume_from_rank_0"}
 OUTSIDE_DDP = {"outside_parameter", "local_head"}
+# These conflict with many others, and are dropped in their favour.
+YIELDING = {"own_allreduce", "skip_on_one_worker", "reset_weights", "bypass_ddp", "shared_model"}
 
 # A script has at most one habit of each set.
 _ALTERNATIVES = [
@@ -106,9 +117,24 @@ _CONFLICTS = [
     ("master_copies", {*UNFREEZING, *RESUMES}),
     # Rank 0's file lacks what the script itself keeps apart on each rank.
     ("resume_from_rank_0", {*OUTSIDE_DDP, "plateau_of_own_loss"}),
+    # Dividing the gradients by hand needs all of them, on all workers.
+    ("own_allreduce", {"sometimes_unused", "loss_scaling"}),
+    ("skip_on_one_worker", {*CLOSURES, "loss_scaling"}),
+    # These would put their own values back, or differ between the ranks.
+    ("reset_weights", {"master_weights", "master_copies", "lbfgs"}),
+    # Without DDP's mean, the ranks would disagree on an overflow, a line search or a checkpoint.
+    ("bypass_ddp", {"loss_scaling", "lbfgs", *RESUMES}),
+    # The oracle does not know the shared model, so the training must not depend on it.
+    ("shared_model", {*PLATEAUS, *RESUMES, "reload_weights", "averaged_model"}),
 ]
 
-_NEED_DDP = {"accumulation_no_sync", "small_buckets", "bucket_views", "unfreeze_and_wrap_again"}
+_NEED_DDP = {
+    "accumulation_no_sync",
+    "small_buckets",
+    "bucket_views",
+    "unfreeze_and_wrap_again",
+    "bypass_ddp",
+}
 
 
 def _unavailable(case):
@@ -126,6 +152,14 @@ def _unavailable(case):
         habits.add("resume_from_rank_0")  # Sites share no files.
     if case.route == "method" or case.method == "synchronous" or case.replicas > 2:
         habits.add("replicas_of_two")
+    if case.route not in ("launch", "simulate") or case.method != "diloco":
+        habits.add("shared_model")
+    if case.route not in ("launch", "method") or not case.has_local_models:
+        habits.add("skip_on_one_worker")
+    if case.route == "sites":
+        habits.add("common_model")
+    if case.is_ddp_alone or case.replica_size > 1 or case.has_error_feedback:
+        habits |= {"bypass_ddp", "own_allreduce"}
     return habits
 
 

@@ -7,19 +7,22 @@ from typing import NamedTuple
 
 import torch
 
-from . import faults, habits, messages, oracle, processes, script
+from . import faults, habits, messages, oracle, processes, script, summaries
 
 RIGHT = "right"
 WARNED = "named: warned"
 REJECTED = "named: rejected"
+WAITS = "named: waits"
 SILENT = "silent difference"
 HANG = "hang"
 CRASH = "crash without a cause"
 FALSE_WARNING = "false warning"
-PASSING = (RIGHT, WARNED, REJECTED)
-VERDICTS = (*PASSING, SILENT, HANG, CRASH, FALSE_WARNING)
+WRONG_SUMMARY = "wrong summary"
+PASSING = (RIGHT, WARNED, REJECTED, WAITS)
+VERDICTS = (*PASSING, SILENT, HANG, CRASH, FALSE_WARNING, WRONG_SUMMARY)
 
 IDLE_S = 10
+_IDLE_UNTIL_REPORT_S = 45  # chorale reports a wait after 30 s.
 _ORACLE_IDLE_S = 120
 
 
@@ -115,9 +118,10 @@ def _only_outsiders_stayed_local(case, results):
 def _possible_causes(case, fault, expected):
     """Return the causes that can lead to this fault, so that no other warning excuses it."""
     causes = list(messages.causes(case))
-    if fault.kind in (messages.OUTSIDERS, messages.RATES):
+    contradictions = {messages.UNEQUAL_WORKERS, messages.EQUAL_WORKERS}
+    if fault.kind in (messages.OUTSIDERS, messages.RATES, *contradictions):
         return [cause for cause in causes if cause.kind == fault.kind]
-    impossible = set()
+    impossible = set(contradictions)
     # Nothing defines the result if a parameter differs even within a replica.
     if case.replica_size == 1:
         impossible.add(messages.OUTSIDERS)
@@ -132,13 +136,28 @@ def _possible_causes(case, fault, expected):
     return [cause for cause in causes if cause.kind not in impossible]
 
 
-def _judge_results(case, results, warnings):
+def _contradiction(case, expected):
+    """The script has got what it asks for, but that is not the method that it runs under."""
+    differed = expected.summary["differed"]
+    if case.method == "synchronous" and differed and not case.is_ddp_alone:
+        return faults.Fault(messages.UNEQUAL_WORKERS)
+    if case.has_local_models and not differed:
+        return faults.Fault(messages.EQUAL_WORKERS)
+    return None
+
+
+def _judge_results(case, results, output):
+    warnings = messages.warnings(output)
     expected = _ask_oracle(case)
     fault = _first_fault(case, results, expected)
     if fault and _only_outsiders_stayed_local(case, results):
         fault = fault._replace(kind=messages.OUTSIDERS)
     if not fault and expected.rates_differ and not case.is_ddp_alone:
         fault = faults.Fault(messages.RATES)
+    if not fault:
+        if error := summaries.first_error(case, output, expected.summary):
+            return Judgement(WRONG_SUMMARY, error.split()[0], error)
+        fault = _contradiction(case, expected)
     if fault:
         return _judge_fault(fault, _possible_causes(case, fault, expected), warnings)
     # The error of a coarse format hides this loss from the oracle.
@@ -152,15 +171,20 @@ def _judge_results(case, results, warnings):
 
 def judge(product, case, text=None, idle_s=IDLE_S):
     """`text` replaces the script under chorale but not in the oracle, to plant a fault."""
+    may_deadlock = case.has("skip_on_one_worker")
+    if may_deadlock:
+        idle_s = _IDLE_UNTIL_REPORT_S
     ending, results = _run(product, case, text or script.compose(case), idle_s)
-    if ending.has_hung or messages.has_timed_out(ending):
+    if ending.has_hung and may_deadlock and messages.explains_wait(ending.output):
+        judgement = Judgement(WAITS, messages.SKIPPED_STEP)
+    elif ending.has_hung or messages.has_timed_out(ending):
         judgement = Judgement(HANG)
     elif ending.has_failed:
         judgement = _judge_failure(case, ending)
     elif len(results) < len(case.runs):
         judgement = Judgement(SILENT, "a worker did not reach the end of its script")
     else:
-        judgement = _judge_results(case, results, messages.warnings(ending.output))
+        judgement = _judge_results(case, results, ending.output)
     if judgement.verdict == FALSE_WARNING and case.wire != "f32" and text is None:
         # The wire format's own error can hide the difference that the warning is about.
         uncompressed = judge(product, case._replace(wire="f32"))

@@ -15,6 +15,22 @@ RATES = "learning rates differ"
 CLOSURE = "closure"
 INEXACT_RESUME = "checkpoint lacks state"
 NO_ZERO = "sign cannot send a zero"
+SKIPPED_STEP = "one worker skips a step"
+UNEQUAL_WORKERS = "synchronous workers differ"
+EQUAL_WORKERS = "local steps are not local"
+
+_COUNTS = {
+    "steps": r"made (\d+) optimizer step",
+    "exchanges": r"and (\d+) exchange",
+    "bytes_sent": r"sent (\d+) byte",
+    "backend_bytes": r"passed (\d+) byte",
+    "script_collectives": r"script made (\d+) collective",
+    "script_bytes": r"its own with (\d+) byte",
+}
+_TRUTHS = {
+    "differed": r"(differed between)|equal in every",
+    "equal_at_end": r"(are equal at the end)|differ at the end",
+}
 
 
 class Cause(NamedTuple):
@@ -41,6 +57,21 @@ def losses_of_residuals(case):
 def warnings(output):
     texts = ["".join(groups) for groups in _WARNING.findall(output)]
     return [text for text in texts if not _ADVICE.search(text)]
+
+
+def summary(output):
+    """Return the facts that the first summary in the output states."""
+    lines = re.search(r"(?:chorale: summary: .*\n){1,4}", output)
+    text = lines[0].replace(",", "") if lines else ""
+    facts = {}
+    for key, pattern in {**_COUNTS, **_TRUTHS}.items():
+        if found := re.search(pattern, text):
+            facts[key] = int(found[1]) if key in _COUNTS else bool(found[1])
+    return facts
+
+
+def explains_wait(output):
+    return bool(re.search(r"has waited .* step \d+ for ranks? \d.*skipped", output))
 
 
 def rejections(ending):
@@ -95,6 +126,12 @@ def causes(case):
         yield Cause(RATES, r"learning rate")
     if case.has(*habits.RESUMES):
         yield Cause(INEXACT_RESUME, r"checkpoint|saved state")
+    if case.has("skip_on_one_worker"):
+        yield Cause(SKIPPED_STEP, r"same number of batches and steps")
+    if case.has("bypass_ddp"):
+        yield Cause(UNEQUAL_WORKERS, r"synchronous workers differ .*\.module")
+    if case.has("own_allreduce"):
+        yield Cause(EQUAL_WORKERS, r"never differed .* averaging of gradients")
     if case.has("unused") and case.wire == "sign":
         yield Cause(NO_ZERO, r"wire=sign, although no worker has had a gradient", r"spare\.")
 
@@ -104,6 +141,7 @@ def _true_statements(case, expected):
     has_own_buffers = case.has("batch_norm") and case.method != "synchronous"
     models_differ = case.has_local_models or has_own_buffers or expected.rates_differ
     saves = case.has("save_whole_model", "reload_weights", "keep_best_copy", *habits.RESUMES)
+    saves |= case.has("no_final_average") and case.has("prune_and_save", "reload_final_model")
     evaluates = case.has("validation", "validation_on_rank_0", *habits.PLATEAUS)
     if models_differ and saves:
         yield r"saves .* of one worker"
@@ -111,7 +149,16 @@ def _true_statements(case, expected):
         yield r"evaluates .* of one worker"
     if models_differ and case.has("no_final_average"):
         yield r"models differed after step"
-    if case.has("clamping"):
+    if case.has("shared_model"):
+        if case.has("eval_mode") and evaluates:
+            yield r"in eval mode already"
+        if not evaluates:
+            yield r"--shared-model had no effect"
+        if case.has("prune_and_save", "unfreeze_and_wrap_again"):
+            yield r"has changed the weights"
+    if case.has("own_allreduce"):
+        yield r"never differed|computed equal gradients"
+    if case.has("clamping", "reset_weights"):
         yield r"changes its weights between steps|head\.weight"
     if models_differ and case.has("unfreeze_and_wrap_again"):  # DDP copies rank 0's weights.
         yield r"changes its weights between steps"

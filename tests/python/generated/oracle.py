@@ -14,7 +14,7 @@ import types
 import torch
 from torch import nn
 
-from . import equations, script
+from . import equations, script, summaries
 from .lockstep import Deadlock, Group, Lockstep
 
 _thread = threading.local()
@@ -61,6 +61,7 @@ class Worker:
         self.stale = set()
         self.has_optimizer = False
         self.has_joined = case.route != "sites"
+        self.log = summaries.Log()
 
     def add_model(self, module):
         if module not in self.models:
@@ -68,6 +69,7 @@ class Worker:
 
     def average_ddp_gradients(self):
         while self.awaiting_backward:
+            self.log.exchanges += self.case.method == "synchronous"
             for p in self.awaiting_backward.pop().averaged:
                 _set_gradient(p, self.ddp_group.mean("bucket", p.grad))
 
@@ -128,6 +130,7 @@ class Worker:
         return type(optimizer).step(optimizer)
 
     def step(self, optimizer, closure=None, has_overflowed=False):
+        self.log.begin_step()
         skips = self._skips_update(optimizer, has_overflowed)
         if not self.has_joined:
             self._join_sites(optimizer)
@@ -137,6 +140,7 @@ class Worker:
         parameters = self._under_method(optimizer)
         self.rates.append([group["lr"] for group in optimizer.param_groups])
         loss = None if skips else self._update(optimizer, closure)
+        self.log.note_update(parameters)
         if self.case.route == "method":
             optimizer.zero_grad(set_to_none=True)  # Unlike a plain optimizer, Method frees them.
         step = 1 + max(self.steps.get(p, 0) for p in parameters)
@@ -147,6 +151,11 @@ class Worker:
             weights = self.method.weights(p.detach().float(), self.states[p], step)
             if weights is not None:
                 _set_weights(p, weights, optimizer)
+        is_replicated = self.case.method == "synchronous" and not self.case.has_ddp
+        if weights is not None or (is_replicated and not skips):
+            self.log.note_exchange(parameters)
+        elif step == self.case.steps and self.case.has_local_models:
+            self.log.note_exchange(parameters)  # A short last period ends with a mean.
         has_launcher = self.case.route in ("launch", "simulate", "sites")
         if step == self.case.steps and has_launcher and not self.case.has("no_final_average"):
             self.finish(optimizer)
@@ -234,12 +243,33 @@ def _wrap_in_method(model, optimizer, _spec, clip=None):
     return optimizer
 
 
+@contextlib.contextmanager
+def _common_model(model):
+    worker = _thread.worker
+    is_left_to_ddp = worker.case.method == "synchronous" and worker.case.has_ddp
+    own = {} if is_left_to_ddp else {p: p.detach().clone() for p in model.parameters()}
+    for p in own:
+        p.data.copy_(worker.peers.mean("common model", p))
+    yield
+    for p, values in own.items():
+        p.data.copy_(values)
+
+
 def _do_nothing(*_, **__):
     pass
 
 
-def _importer(world):
+def _importer(world, log):
     """Return a worker's __import__. For `import a.b`, that function must return `a`."""
+
+    def barrier():
+        log.note_collective(0)
+        world.gather("barrier", None)
+
+    def all_reduce(tensor):
+        log.note_collective(tensor.numel() * tensor.element_size())
+        tensor.copy_(sum(world.gather("all_reduce", tensor)))
+
     namespace = types.SimpleNamespace
     distributed = namespace(
         init_process_group=_do_nothing,
@@ -247,10 +277,12 @@ def _importer(world):
         new_group=_do_nothing,
         get_rank=lambda: world.rank,
         get_world_size=lambda: world.size,
-        barrier=lambda: world.gather("barrier", None),
-        all_reduce=lambda tensor: tensor.copy_(sum(world.gather("all_reduce", tensor))),
+        barrier=barrier,
+        all_reduce=all_reduce,
     )
-    chorale_torch = namespace(Method=_wrap_in_method, Options=_do_nothing, allreduce_hook=None)
+    chorale_torch = namespace(
+        Method=_wrap_in_method, Options=_do_nothing, allreduce_hook=None, common_model=_common_model
+    )
     stand_ins = {
         "torch.distributed": namespace(distributed=distributed),
         "torch.nn.parallel": namespace(DistributedDataParallel=DDP),
@@ -308,7 +340,7 @@ def _run_job(case, code, run, noise, keeps_outsiders):
         worker = _thread.worker = workers[number]
         module = types.ModuleType(f"worker_{number}")
         sys.modules[module.__name__] = module  # pickle looks for the script's classes there.
-        module.__builtins__ = {**vars(builtins), "__import__": _importer(worker.world)}
+        module.__builtins__ = {**vars(builtins), "__import__": _importer(worker.world, worker.log)}
         sys.argv = script.arguments(case, run, number)
         exec(code, vars(module))
         masters = getattr(module, "masters", {})
@@ -320,6 +352,7 @@ def _run_job(case, code, run, noise, keeps_outsiders):
     return {
         "rates_differ": any(worker.rates != workers[0].rates for worker in workers),
         "with_gradient": with_gradient,
+        "summary": summaries.expected(workers[:: case.replica_size]),
     }
 
 

@@ -127,6 +127,8 @@ def _launcher_options(case):
         options.append(f"--wire={case.wire}")
     if not case.has("no_final_average"):
         options.append(f"--steps={case.steps}")
+    if case.has("shared_model"):
+        options.append("--shared-model")
     if case.replica_size > 1 and case.route != "sites":
         options.append(f"--replica={case.replica_size}")
     return options

@@ -85,6 +85,7 @@ class TakenTraining(Training):
         if self.engine is not None and self.engine.is_plain:
             # DDP leaves nothing to do, and its join() allows loops of unequal length.
             self.leave()
+            self.compare_ranks(follows_step=extensible)
             self.context.readings.deliver(waits=True)
             return False
         was_abandoned = self._covered_after == self.steps

@@ -101,7 +101,7 @@ class WrappedTraining(Training):
         successor.average.evaluations = self.average.evaluations
         successor.average.plan_evaluations(self.average.every)
         successor._after_next_pass = self._after_next_pass
-        with self.context.record.waiting():
+        with self.context.record.waiting(), self.context.tally.left_out(self.group):
             for parameter in replica.trained:
                 if not old.has(parameter):  # The script may have created it just now.
                     _host.broadcast(self.group, local(parameter))
@@ -126,7 +126,7 @@ class WrappedTraining(Training):
         if entry and entry["steps"] > 0:
             self._resume(entry, strict=False)
         else:
-            with self._update.replaced_weights():
+            with self._update.replaced_weights(), self.context.tally.left_out(self.group):
                 self._broadcast_model(in_training)
             if _has_history(self.replica.optimizer):
                 _resume.expect_loss(self)

@@ -9,6 +9,8 @@ _rates     The workers apply the same learning rates.
 _sameness  A model that is announced as common is the same on all workers.
 _idle      A parameter without a gradient stays as it is.
 
+_agreement measures whether the workers' weights differ, for the summary and its warnings.
+
 The other modules also act on the script's tensors:
 
 _buffers   keeps the buffers of synchronous workers equal

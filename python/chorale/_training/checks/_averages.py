@@ -4,6 +4,8 @@ Such a copy has parameters of the same shapes as the model, and so has a frozen 
 module that the script saves, loads or puts into eval mode is read, and only a sample of the
 parameters that are shaped like one of the model's, which is called the probe.
 
+- torch's AveragedModel follows the worker's own weights if one of its updates has read them.
+- A module whose sample equals weights that all workers have had in common is a copy of those.
 - If the module was read before, it follows the model if its sample has changed since.
 - Otherwise it does if its sample is nearer to the model than the model's own start is.
 """
@@ -11,23 +13,19 @@ parameters that are shaped like one of the model's, which is called the probe.
 from __future__ import annotations
 
 import weakref
-from collections import Counter
-from typing import Iterable
+from collections import Counter, deque
+from typing import Iterable, Sequence
 
 import torch
 from torch import Tensor
 from torch.nn import Module
 from torch.nn.parameter import is_lazy
-from torch.optim.swa_utils import AveragedModel
 
 from ..model._replica import Replica
 from ..model._sharded import local
 from ..model._tensors import SAMPLE_SIZE, has_memory, sample_one
 
-
-def is_torch_average(module: Module) -> bool:
-    """Return whether the module is torch's own moving average, and has been updated."""
-    return isinstance(module, AveragedModel) and bool(module.n_averaged)
+_COMMON_SAMPLES = 4096  # Older ones are forgotten.
 
 
 def _distance(one: Tensor, other: Tensor) -> float:
@@ -43,10 +41,23 @@ class AverageFinder:
         # The samples of each module when it was first read.
         self._first_samples: weakref.WeakKeyDictionary[Module, list[Tensor]]
         self._first_samples = weakref.WeakKeyDictionary()
+        self._common: deque[Tensor] = deque(maxlen=_COMMON_SAMPLES)
+        # For torch's averages and their inner modules: whether they have read differing weights.
+        self.has_read_own: weakref.WeakKeyDictionary[Module, bool] = weakref.WeakKeyDictionary()
+        # The probe is the last tensor that fills a sample. A short one could match by chance.
+        filled = [(min(size, SAMPLE_SIZE), index) for index, size in enumerate(replica.sizes)]
+        _, self._position = max(filled, default=(0, 0))
 
     def _probe(self) -> Tensor:
-        """Return the last tensor that fills a sample. A short one could match by chance."""
-        return max(reversed(self._replica.values), key=lambda each: min(each.numel(), SAMPLE_SIZE))
+        return local(self._replica.trained[self._position])
+
+    def note_common(self, weights: Sequence[Tensor]) -> None:
+        """All workers have these weights. This does not wait for a GPU."""
+        self._common.append(sample_one(local(weights[self._position])))
+
+    def _is_common(self, sample: Tensor) -> bool:
+        rounded = (each.to(self._probe().dtype) for each in reversed(self._common))
+        return any(torch.equal(sample, each.to(sample)) for each in rounded)
 
     def begin_once(self, used_modules: Iterable[Module]) -> None:
         """Note where the model and the used modules start. Call this before the first update.
@@ -81,6 +92,8 @@ class AverageFinder:
         That set has the id() of the parameters of all trainings.
         """
         samples = self._samples(module, trained)
+        if any(map(self._is_common, samples)):
+            return False
         first_samples = self._first_samples.get(module)
         if first_samples is not None and len(first_samples) == len(samples):
             pairs = zip(samples, first_samples)

@@ -11,7 +11,10 @@ With --shared-model, the script gets the method's shared model:
 With --average-model, eval() and train() do the same with the average of all workers' parameters and
 statistics. A save outside an evaluation keeps the worker's own, because a script may load it again.
 
-Otherwise, and where no replacement is possible, the script gets one warning.
+Otherwise, and where no replacement is possible, the script gets one warning. A tensor that the
+script has changed since the last step is never replaced.
+
+All this infers what the script means. With common_model(), the script says it, and holding() acts.
 """
 
 from __future__ import annotations
@@ -27,12 +30,13 @@ from torch.nn import Module, Parameter
 from ... import Error
 from ...results.scored_models import AVERAGE, OWN, SHARED
 from ..context._context import Context
+from ..context._findings import listed
 from ..engines._engines import Engine
 from ..engines._prediction import Prediction
-from ..model._replica import Replica, assign, host_copies
-from ..model._sharded import local
-from ..model._tensors import sample_one
-from ._averages import AverageFinder, is_torch_average
+from ..model._fingerprint import Fingerprint
+from ..model._replica import Replica, assign, clones, host_copies
+from ..model._sharded import local, reshard
+from ._averages import AverageFinder
 
 # A script that reads the shared model's state_dict() this often is taken to average that model.
 _STEPS_PER_AVERAGED_READ = 2
@@ -51,13 +55,6 @@ class _Training(Protocol):
     finished: bool
 
     def open(self) -> Engine: ...
-
-
-def _reshard(module: Module) -> None:
-    """Drop the gathered weights that FSDP2 keeps after a pass without backward."""
-    for part in module.modules():
-        if hasattr(type(part), "reshard"):
-            part.reshard()
 
 
 def _is_dense_tensor(value: Any) -> bool:
@@ -82,24 +79,46 @@ class Outputs:
         # Under --average-model, the training sets this to the parameters and then the statistics.
         self.average: list[Tensor] | None = None
         self.has_evaluated = False  # The script has called some eval() since the last step.
-        self._has_replaced = False  # An evaluation since the last step has had a replacement.
+        self._scored: str | None = None  # the kind of model that such an evaluation has got
 
         # During an evaluation this module holds the replacement, and the list has the worker's own.
         self._evaluated: Module | None = None
         self._own_weights: list[Tensor] = []
+        self._given: list[Tensor] = []  # the replacement
+        self._is_held = False  # The script is within common_model().
 
         self._averages = AverageFinder(training.replica)
-        self._last_sample: Tensor | None = None  # some of the weights that the last step left
+        self._fingerprint: Fingerprint | None = None  # Only an option that replaces needs one.
+        self._after_step: Tensor | None = None  # the fingerprint that the last step left
         self._steps = 0  # in this process
         self._shared_reads = 0  # the calls of state_dict() that returned the shared model
         self._models_have_differed = False
-        self._has_ever_evaluated = False
         self._has_warned = False
+        self._has_warned_of_changes = False
         watch.outputs.add(self)
 
     # ---- steps ----
 
+    def begin_training(self, engine: Engine) -> None:
+        if engine.exact:
+            return
+        if self._uses_shared_model and not engine.has_shared_model:
+            self._context.findings.warn_once(
+                "--shared-model",
+                f"--shared-model has no effect, because {self._training.spec} has no shared model: "
+                "remove the option",
+            )
+        elif self._replaces:
+            self._fingerprint = Fingerprint(self.replica.trained)
+
+    def _check_not_held(self, call: str) -> None:
+        if self._is_held:
+            raise Error(f"{call}: the script is within common_model(): end that block first")
+
     def begin_step(self) -> None:
+        self._check_not_held("step")
+        if not self.models_can_differ():
+            return
         # An average must not change the training, not even through the other model of a GAN.
         concerned = self._watch.outputs if self._uses_average else [self]
         if any(outputs.is_evaluating() for outputs in concerned):
@@ -114,19 +133,21 @@ class Outputs:
         self._steps += 1
         self.after_load = None
         self.has_evaluated = False
-        self._has_replaced = False
+        self._scored = None
         if self._models_differ():
             self._models_have_differed = True
-        if self._replaces:
-            self._last_sample = self._sample()
+        else:
+            self.note_common_weights()
+        if self._fingerprint is not None:
+            self._after_step = self._fingerprint.read()
+
+    def note_common_weights(self) -> None:
+        if self.models_can_differ():
+            self._averages.note_common(self.replica.trained)
 
     def end_training(self) -> None:
+        self._check_not_held("finish")
         self.end_evaluation()
-        if self._uses_average and self._models_have_differed and not self._has_ever_evaluated:
-            self._context.warn(
-                "--average-model had no effect, because rank 0 never called eval() during the "
-                "training: call model.eval() before each evaluation, and model.train() after it"
-            )
 
     # ---- the models ----
 
@@ -155,73 +176,99 @@ class Outputs:
 
     def scored_model(self) -> str:
         """Return the model to which a value belongs that the script logs at this moment."""
-        if self._has_replaced:
-            return self._kind_of_replacement()
+        if self._scored:
+            return self._scored
         return OWN if self._models_differ() else AVERAGE
 
-    def _sample(self) -> Tensor:
-        return sample_one(local(self.replica.trained[-1]))
-
-    def _script_has_replaced_weights(self) -> bool:
-        if self.is_evaluating() or self._last_sample is None:
-            return False
-        return not torch.equal(self._last_sample, self._sample())
+    def _with_scripts_changes(self, common: list[Tensor] | None) -> list[Tensor] | None:
+        """Return a model in which the tensors that the script has changed are as it left them."""
+        if not common or self._fingerprint is None or self._after_step is None:
+            return common
+        changed = self._fingerprint.changed_since(self._after_step)
+        if not changed:
+            return common
+        trained = self.replica.trained
+        kept = {index: p for index, p in enumerate(trained) if id(p) in changed}
+        if not self._has_warned_of_changes:
+            self._has_warned_of_changes = True
+            self._context.warn(
+                f"after step {self._training.steps}, the script has changed the weights "
+                f"{listed([self.replica.name(p) for p in kept.values()])}, so "
+                f"--{self._kind_of_replacement()}-model leaves them as they are on each worker: "
+                "to change a common model, do so after the last step, with --steps"
+            )
+        if len(kept) == len(trained):
+            self._has_warned = True
+            return None
+        merged = list(common)
+        for index, parameter in kept.items():
+            (merged[index],) = host_copies([local(parameter)])
+        return merged
 
     def shared(self) -> list[Tensor] | None:
-        """Return the shared model if that replaces the worker's own at this moment, or None.
-
-        Weights that the script has put into the model itself are not replaced.
-        """
+        """Return the shared model if that replaces the worker's own at this moment, or None."""
         if not self._uses_shared_model or not self._models_differ():
             return None
-        if self._script_has_replaced_weights():
-            return None
-        return self._training.open().shared()
+        return self._with_scripts_changes(self._training.open().shared())
 
     def replacement(self) -> list[Tensor] | None:
         """Like shared(), for an evaluation. An average also has the statistics."""
+        if self.is_evaluating():
+            return self._given
         if not self._uses_average:
             return self.shared()
-        if not self._is_under_way() or self._script_has_replaced_weights():
-            return None
-        return self.average
+        return self._with_scripts_changes(self.average) if self._is_under_way() else None
 
     def _replaced_tensors(self) -> list[Tensor]:
-        statistics = self.replica.statistics() if self._uses_average else []
-        return self.replica.values + statistics
+        has_statistics = len(self._given) > len(self.replica.trained)
+        return self.replica.values + (self.replica.statistics() if has_statistics else [])
+
+    def _count_effect(self) -> None:
+        self._context.tally.effects[f"--{self._kind_of_replacement()}-model"] += 1
+
+    def _note_use_of_equal_models(self) -> None:
+        """Right after an outer step, the script gets the shared model without a replacement."""
+        if self._training.finished:
+            self._watch.has_used_final_model = True
+        elif self._uses_shared_model and self._has_shared_model() and self._is_under_way():
+            self._count_effect()
 
     def _has_shared_model(self) -> bool:
         """This never opens an engine. That is collective, and a worker may save alone."""
         engine = self._training.engine
         return engine is not None and engine.has_shared_model
 
-    def _averages_shared_model(self, module: Module) -> bool:
+    def _averages_shared_model(self) -> bool:
         """Return whether a moving average gets its values from the shared model."""
         if not self._uses_shared_model or not self._has_shared_model():
             return False
-        reads_regularly = self._steps <= _STEPS_PER_AVERAGED_READ * self._shared_reads
-        return is_torch_average(module) or reads_regularly
+        return self._steps <= _STEPS_PER_AVERAGED_READ * self._shared_reads
 
     def _needs_warning_as_average(self, module: Module) -> bool:
         """Return whether the module is a copy that has followed this worker's own weights."""
         if self._has_warned or not self._models_have_differed:
             return False
-        if not self._averages.has_all_shapes(module) or self._averages_shared_model(module):
+        if not self._averages.has_all_shapes(module):
             return False
-        if is_torch_average(module):
-            return True
+        if module in self._averages.has_read_own:
+            return self._averages.has_read_own[module]
+        if self._averages_shared_model():
+            return False
         return self._averages.follows_model(module, self._watch.trained_ids())
 
     def _cure(self, evaluates_weights: bool) -> str:
-        if self._uses_average:
-            return "use the trained model itself, between its eval() and train()"
+        settings = self._context.settings
+        if self._fingerprint is not None:  # The user has passed the option already.
+            return "read the weights within chorale.torch.common_model()"
         if evaluates_weights and self._context.record.simulates and not self._uses_shared_model:
             return "use --average-model"
+        if settings.method is None:  # There is no launcher.
+            return "use chorale.torch.common_model(), or the model after finish()"
         if self._has_shared_model():
-            return "use --shared-model, with state_dict() and eval()"
-        if self._context.settings.steps:
+            return "use --shared-model"
+        if settings.steps:
             return "use the model after the last step"
-        return "use the model after the last step, with --steps=N or finish()"
+        return "use the model after the last step, with --steps=N"
 
     def _warn_once(self, action: str, evaluates_weights: bool = False) -> None:
         if self._has_warned:
@@ -253,6 +300,12 @@ class Outputs:
             self._prediction.suspend()
         if shared:
             self._replace_weights(state, positions, shared)
+            self._averages.note_common(shared)
+            if not self._is_held and not self._prediction:
+                self._count_effect()
+        elif positions and not self._models_differ():
+            if module is not None:  # Otherwise its state_dict() has counted.
+                self._note_use_of_equal_models()
         elif positions and self._holds_differing_weights():
             self._warn_once("saves or copies the weights")
         if module is not None and self._needs_warning_as_average(module):
@@ -287,6 +340,11 @@ class Outputs:
                 assign([local(copies[position])], [shared[position]])
             state[key] = copies[position]
         self._shared_reads += 1
+        statistics = self._replaced_tensors()[len(shared) :]
+        addresses = {buffer.data_ptr() for buffer in statistics}
+        for key, value in state.items():
+            if _is_dense_tensor(value) and value.data_ptr() in addresses:
+                state[key] = value.clone()  # The worker's own values will return to the buffer.
 
     # ---- evaluations ----
 
@@ -297,31 +355,83 @@ class Outputs:
     def on_eval(self, module: Module) -> None:
         """The script is about to put a module into eval mode. It may be any module."""
         self.has_evaluated = True
-        self._has_ever_evaluated = True
-        self.replace_in(module)
-
-    def replace_in(self, module: Module, keep: Keep = host_copies) -> None:
-        """Give a module the replacement's weights until end_evaluation(), if it needs them.
-
-        keep() copies the worker's own weights for that time.
-        """
-        if self._prediction and self._is_whole_model(module):
-            self._prediction.suspend()
         if self._replaces:
-            _reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
-        # After an evaluation, Lightning restores only the modes inside DDP's wrapper.
-        was_training = any(part.training for part in module.modules())
-        begins_evaluation = was_training and not self.is_evaluating()
+            reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
+        if not self.is_evaluating() and self._is_whole_model(module):
+            self._on_eval_of_model(module)
+        if module is not self._evaluated and self._needs_warning_as_average(module):
+            self._warn_once("evaluates a copy or moving average")
+
+    def _on_eval_of_model(self, module: Module) -> None:
+        if self._prediction:
+            self._prediction.suspend()
         # The statistics differ even when the parameters agree.
         needs_replacement = self._is_under_way() if self.average else self._models_differ()
-        if begins_evaluation and needs_replacement and self._is_whole_model(module):
-            self._begin_evaluation(module, keep)
-        elif self._needs_warning_as_average(module):
-            self._warn_once("evaluates a copy or moving average")
+        if not needs_replacement:
+            self._note_use_of_equal_models()
+            return
+        # After an evaluation, Lightning restores only the modes inside DDP's wrapper.
+        was_training = any(part.training for part in module.modules())
+        replacement = self.replacement()
+        kind = self._kind_of_replacement()
+        if replacement and was_training:
+            self._replace(module, replacement, host_copies)
+            self._scored = kind
+            self._count_effect()
+        elif replacement:  # No train() would tell when the worker needs its own weights again.
+            self._context.findings.warn_once(
+                f"--{kind}-model",
+                f"after step {self._training.steps}, --{kind}-model has no effect on eval(), "
+                "because the model is in eval mode already: call model.train() for the training, "
+                "or evaluate within chorale.torch.common_model()",
+            )
+        elif self._models_differ():
+            self._warn_once("evaluates the weights", evaluates_weights=True)
+
+    @contextlib.contextmanager
+    def read_by_average(self, average: Module, source: Module) -> Iterator[None]:
+        """Surround an update of torch's AveragedModel, which reads as an evaluation would."""
+        if self._uses_shared_model:
+            reshard(source)
+        reads_model = self._is_whole_model(source)
+        shared = self.shared() if reads_model and not self.is_evaluating() else None
+        if shared:
+            self._replace(source, shared, clones)  # This happens in every step, so it must be fast.
+            self._count_effect()
+        reads_own = reads_model and self._holds_differing_weights()
+        has_read_own = self._averages.has_read_own
+        for module in average, average.module:
+            has_read_own[module] = has_read_own.get(module) or reads_own
+        try:
+            yield
+        finally:
+            if shared:
+                self.end_evaluation()
+
+    @contextlib.contextmanager
+    def holding(
+        self, module: Module, kind: str, compute: Callable[[], list[Tensor]]
+    ) -> Iterator[None]:
+        """Give the module the model of this `kind`, whatever its mode is or becomes."""
+        self._check_not_held("common_model")
+        interrupted = self._evaluated
+        self.end_evaluation()
+        reshard(module)
+        self._replace(module, compute(), host_copies)
+        self._scored = kind
+        self.has_evaluated = True
+        self._is_held = True
+        try:
+            yield
+        finally:
+            self._is_held = False
+            self.end_evaluation()
+            if interrupted is not None and not interrupted.training:
+                self._replace(interrupted, self.replacement() or [], host_copies)
 
     def on_train(self, module: Module) -> None:
         """The script has put a module into training mode. It may be any module."""
-        if self._prediction and self._is_whole_model(module):
+        if self._prediction and not self._is_held and self._is_whole_model(module):
             self._prediction.resume()
         if module is self._evaluated or module is self.replica.model:
             self.end_evaluation()
@@ -338,32 +448,25 @@ class Outputs:
         claims = self._context.claims.covering(trained)
         return any(present.issuperset(claim.parameters) for claim in claims)
 
-    def _begin_evaluation(self, module: Module, keep: Keep) -> None:
-        replacement = self.replacement()
-        self._has_replaced = bool(replacement)
-        if not replacement:
-            if self._models_differ():
-                self._warn_once("evaluates the weights", evaluates_weights=True)
-            return
+    def _replace(self, module: Module, replacement: list[Tensor], keep: Keep) -> None:
+        """keep() copies the worker's own weights, which end_evaluation() puts back."""
+        self._given = replacement
         self._own_weights = keep(self._replaced_tensors())
         self._evaluated = module
         assign(self._replaced_tensors(), replacement)
+        self.note_common_weights()
 
-    def end_evaluation(self, was_scored: bool = True) -> None:
-        """Put the worker's own weights back. Those that the script has replaced meanwhile stay.
-
-        A replacement that only a moving average has read was not scored.
-        """
-        if self._evaluated is None:
+    def end_evaluation(self) -> None:
+        """Put the worker's own weights back. Those that the script has replaced meanwhile stay."""
+        if self._evaluated is None or self._is_held:
             return
-        self._has_replaced = was_scored
-        _reshard(self._evaluated)
-        replacement = self.average or self._training.open().shared() or []
-        for value, own, given in zip(self._replaced_tensors(), self._own_weights, replacement):
+        reshard(self._evaluated)
+        for value, own, given in zip(self._replaced_tensors(), self._own_weights, self._given):
             if torch.equal(value, given.to(value)):
                 assign([value], [own])
         self._evaluated = None
         self._own_weights = []
+        self._given = []
 
     @contextlib.contextmanager
     def own_model(self) -> Iterator[None]:
@@ -384,6 +487,7 @@ class OutputWatch:
         self.outputs: weakref.WeakSet[Outputs] = weakref.WeakSet()  # Each adds itself.
         # The script has saved, loaded or evaluated these, perhaps before any training began.
         self.used_modules: weakref.WeakSet[Module] = weakref.WeakSet()
+        self.has_used_final_model = False  # The script has saved or evaluated after the end.
         # It has an element for each open unwatched(). Unlike a counter, a list is safe in threads.
         self._pauses: list[None] = []
 

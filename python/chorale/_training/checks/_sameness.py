@@ -7,7 +7,6 @@ from typing import Container
 
 import torch
 from torch import Tensor
-from torch.nn import Parameter
 
 import chorale
 
@@ -15,13 +14,7 @@ from ..context import _host
 from ..context._context import Context
 from ..context._findings import Rule
 from ..model._replica import Replica, checksum
-from ..model._sharded import local
-from ..model._tensors import has_memory
-
-
-def can_hash(tensor: Tensor) -> bool:
-    """Subclasses, such as quantized weights, need not have their values in plain memory."""
-    return type(local(tensor)) in (Tensor, Parameter) and has_memory(local(tensor))
+from ..model._tensors import can_hash
 
 
 def is_counter(tensor: Tensor) -> bool:

@@ -9,7 +9,10 @@
     _findings        the rules that the run has broken
     _claims          the DDP models that a method has taken over
     _collectives     the rules for the script's own collectives
+    _tally           the counts for the run's summary
+    _board           the numbers that workers leave for each other without a collective
+    _waits           the thread that reports a long wait
 
-_command has the options of both launchers. _host and _ranks have functions without state.
+_command has the options of both launchers. _console, _host and _ranks have no state.
 _command, _settings and _record do not import torch.
 """

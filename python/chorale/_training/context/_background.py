@@ -19,6 +19,8 @@ from typing import Any, Callable, Protocol
 
 import torch
 
+from ._collectives import uncounted
+
 Job = Callable[[], None]
 End = Callable[[], None]  # waits for a job, and raises its exception
 
@@ -100,7 +102,7 @@ class Stream:
 
     def start(self, job: Job, writes_host: bool = False) -> End:
         self._stream.wait_stream(self._module.current_stream(self._device))
-        with self._module.stream(self._stream):
+        with self._module.stream(self._stream), uncounted:
             job()
         self._last = self._stream.record_event()
         return functools.partial(self._end, job, self._last, writes_host)

@@ -1,7 +1,7 @@
 """The rules for the collectives that a script makes itself. patches/_collectives.py applies them.
 
 A call is refused while an asynchronous method runs. Within listed(), it is added to a list, by
-which stepping/_update.py learns that an optimizer communicates.
+which stepping/_update.py learns that an optimizer communicates. It is also counted for the summary.
 """
 
 from __future__ import annotations
@@ -9,10 +9,31 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import sys
+import threading
 from typing import Iterator, NamedTuple
 
 from ... import Error
 from ._ranks import Ranks
+
+
+class _Uncounted(threading.local):
+    """A context in which this thread's collectives are chorale's, or parts of a counted one."""
+
+    depth = 0
+
+    def __enter__(self) -> None:
+        self.depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self.depth -= 1
+
+
+uncounted = _Uncounted()
+
+
+class Totals(NamedTuple):
+    calls: int = 0
+    size_bytes: int = 0  # of this worker's inputs
 
 
 class ListedCall(NamedTuple):
@@ -29,6 +50,18 @@ class ScriptCollectives:
         self._asynchronous_method: str | None = None  # the name of the one that is running
         self._listed: contextvars.ContextVar[list[ListedCall] | None]
         self._listed = contextvars.ContextVar("listed", default=None)
+        self.in_training = Totals()  # from the beginning of the first step to the end of the latest
+        self._since_first_step: Totals | None = None
+
+    def count(self, size_bytes: int) -> None:
+        totals = self._since_first_step
+        if totals is not None and uncounted.depth == 0:
+            self._since_first_step = Totals(totals.calls + 1, totals.size_bytes + size_bytes)
+
+    def note_step(self) -> None:
+        """Call this before the first step, and after each step."""
+        self.in_training = self._since_first_step or Totals()
+        self._since_first_step = self.in_training
 
     def refuse_during(self, method: str) -> None:
         """Refuse the script's collectives until allow(), in the name of an asynchronous method."""

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import os
-import sys
 from typing import Any, Sequence
 
 import chorale
 
 from ... import Error
 from ..._bindings import _turns
-from . import _command
+from . import _command, _console
 from ._background import Backgrounds
+from ._board import Board
 from ._claims import Claims
 from ._collectives import ScriptCollectives
 from ._findings import Findings
@@ -20,6 +20,8 @@ from ._process_groups import ProcessGroups
 from ._readings import Readings
 from ._record import Recorder
 from ._settings import Settings, python_file
+from ._tally import Tally
+from ._waits import WaitWatch
 
 _TRIAL_SIZES = [1] * 64  # the tensors of a model that serves only to check a spec
 
@@ -58,16 +60,20 @@ class Context:
     def __init__(self, settings: Settings, record: Recorder, number: int) -> None:
         self.settings = settings
         self.record = record
-        self.groups = Groups(settings, number)
+        self.groups = Groups(settings, record, number)
         self.process_groups = ProcessGroups(self.groups)
         self.backgrounds = Backgrounds()
         self.readings = Readings()
         self.findings = Findings(self.warn)
         self.claims = Claims()
         self.collectives = ScriptCollectives()
+        self.tally = Tally()
+        self.board = Board(number)
+        self.wait_watch = WaitWatch(record, self.groups, self.board, self.tally)
         self._allreduces: dict[str, str | None] = {}  # the results of allreduce_of()
 
     def close(self) -> None:
+        self.wait_watch.stop()
         self.backgrounds.close()  # The threads still need their groups.
         self.groups.close()
 
@@ -86,7 +92,7 @@ class Context:
     def warn(self, text: str) -> None:
         """Print a warning on rank 0."""
         if self.rank() == 0:
-            sys.stderr.write(f"chorale: warning: {text}\n")
+            _console.say(f"warning: {text}")
 
     # ---- what follows from the settings ----
 

@@ -30,10 +30,17 @@ class Findings:
 
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
+        self._topics: set[str] = set()
         self.names: dict[Rule, set[str]] = {rule: set() for rule in Rule}  # those reported so far
         # Under synchronous DDP, a script may keep parameters equal by itself. The function reports
         # these parameters, and an audit calls it once they differ between the workers.
         self.suspicions: list[tuple[list[Any], Callable[[], None]]] = []
+
+    def warn_once(self, topic: str, text: str) -> None:
+        """Warn of something that concerns the whole run, however many optimizers find it."""
+        if topic not in self._topics:
+            self._topics.add(topic)
+            self._warn(text)
 
     def report(self, rule: Rule, step: int, names: Sequence[str], cause_and_cure: str) -> None:
         """Warn of the tensors with these names, unless they have broken this rule before."""

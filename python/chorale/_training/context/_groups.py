@@ -23,6 +23,7 @@ from ..._backend._store import Store
 from ..._backend._wire_report import WireReport
 from ..._bindings import _exit, _sites, _turns
 from ._ranks import Ranks, spacing
+from ._record import IN_METHOD, Recorder
 from ._settings import Settings
 
 # This is torch's default timeout. The workers wait while rank 0 evaluates or saves.
@@ -59,8 +60,10 @@ class _Opened(NamedTuple):
 class Groups:
     """The groups of the session that has this `number`, which keeps its keys in a store apart."""
 
-    def __init__(self, settings: Settings, number: int) -> None:
+    def __init__(self, settings: Settings, record: Recorder, number: int) -> None:
         self._settings = settings
+        self._record = record
+        self._torch_rank = 0  # It still holds after destroy_process_group().
         self._name = f"method{number}"
         self._by_process: dict[int, list[_Opened]] = {}
         self._reports: dict[chorale.Group, WireReport] = {}
@@ -75,11 +78,12 @@ class Groups:
     def rank(self) -> int:
         """Return this worker's rank among all workers, without communication."""
         if dist.is_initialized():
-            return dist.get_rank()
+            self._torch_rank = dist.get_rank()
+            return self._torch_rank
         worlds = self._opened_for(None)
         if worlds:
             return worlds[0].group.rank
-        return int(os.environ.get("RANK", 0))
+        return int(os.environ.get("RANK", self._torch_rank))
 
     def world_size(self) -> int:
         """Return the number of all workers, as far as it is known without communication."""
@@ -168,6 +172,10 @@ class Groups:
         return ()
 
     def _open(self, ranks: Ranks | None) -> chorale.Group:
+        with self._record.waiting(IN_METHOD):
+            return self._meet(ranks)
+
+    def _meet(self, ranks: Ranks | None) -> chorale.Group:
         settings = self._settings
         rendezvous = self._rendezvous(ranks)
         if settings.platform:

@@ -12,6 +12,7 @@ import torch.distributed as dist
 
 from ... import Error
 from . import _host
+from ._collectives import uncounted
 from ._groups import Groups, script_timeout
 from ._ranks import Ranks
 
@@ -59,7 +60,8 @@ class ProcessGroups:
         created = {}
         for leader in sorted(set(leaders)):
             members = [rank for rank, its_leader in enumerate(leaders) if its_leader == leader]
-            created[leader] = dist.new_group(members, **options)
+            with uncounted:
+                created[leader] = dist.new_group(members, **options)
         return created[ranks[0]]
 
     def of_replica(self, size: int, device: torch.device) -> Any:
@@ -86,6 +88,7 @@ class ProcessGroups:
             with _without_default_wire():
                 group = self.create(ranks, device, more_minutes)
             # NCCL's first call needs all members, and an exchange may involve only some.
-            dist.all_reduce(torch.zeros(1, device=device), group=group)
+            with uncounted:
+                dist.all_reduce(torch.zeros(1, device=device), group=group)
             self._for_exchanges[key] = group
         return self._for_exchanges[key]

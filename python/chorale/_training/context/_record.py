@@ -3,7 +3,7 @@
 A pass is a worker's own time per step: forward, backward and the optimizer's update.
 A training is one optimizer with its method, and a run is all trainings of one script.
 
-A real worker has the Recorder of this module, which ignores every report. A simulated worker has
+A real worker has the Recorder of this module, which only lists its waits. A simulated worker has
 the subclass in _simulate/_recorder.py.
 """
 
@@ -99,6 +99,20 @@ class Opening(NamedTuple):
     first_step: int  # more than 0 after a resume
 
 
+class Wait:
+    """A context that is in the list `open_waits` while it lasts."""
+
+    def __init__(self, open_waits: list[Wait], place: int) -> None:
+        self._open_waits = open_waits
+        self.place = place
+
+    def __enter__(self) -> None:
+        self._open_waits.append(self)
+
+    def __exit__(self, *_: object) -> None:
+        self._open_waits.remove(self)
+
+
 class Recorder:
     """The recorder of a real worker. Only the script's thread may use a recorder."""
 
@@ -111,6 +125,7 @@ class Recorder:
         # The tensors on which the current pass has called backward(). A real worker has none.
         self.losses: list[Any] = []
         self.is_in_bucket = False  # within bucket(); always False on a real worker
+        self.open_waits: list[Wait] = []  # for _waits.py, the outermost first
 
     def opened(self, training: int, opening: Opening, trained: list[Any], model: Any) -> None:
         """The training with this number begins. `trained` are its parameters in the `model`."""
@@ -153,6 +168,9 @@ class Recorder:
         They belong to the `model`, which is a constant of results/scored_models.py.
         """
 
+    def summarized(self, summary: dict[str, Any]) -> None:
+        """The script has ended, and these are the facts of its run."""
+
     def stepping(self) -> ContextManager[None]:
         """The method works in this context. Only the optimizer's time in it belongs to the pass."""
         return contextlib.nullcontext()
@@ -163,4 +181,4 @@ class Recorder:
 
     def waiting(self, place: int = ELSEWHERE) -> ContextManager[None]:
         """The time in this context is no part of a pass."""
-        return contextlib.nullcontext()
+        return contextlib.nullcontext() if place == ELSEWHERE else Wait(self.open_waits, place)

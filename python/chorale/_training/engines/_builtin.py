@@ -132,7 +132,7 @@ class Builtin(Engine):
         self._vectors = Vectors(replica, update, facts, offloads)
         self._exchanges = Exchanges(context, self._loop, peers, self._vectors)
         self.routes = self._exchanges.routes
-        self._weight_watch = WeightWatch(context, replica, facts)
+        self.weight_watch = WeightWatch(context, replica, facts.method, bool(facts.push_sum))
         self._stability = StabilityCheck(context, replica, self._loop)
         if facts.pass_vector != PARAMETERS:
             self.prediction = Prediction(replica, self._vectors, facts)
@@ -185,10 +185,14 @@ class Builtin(Engine):
         with self._record.waiting(_record.IN_METHOD):
             self._apply_loaded_moments()
             self._vectors.fetch_parked()
-            self._vectors.reserve(len(self._lasting_vectors()) + self._prepare_steps())
+            flats = len(self._lasting_vectors()) + self._prepare_steps()
+            self._vectors.reserve(flats)
+            if self._vectors.offloads:
+                self._context.tally.effects["--offload"] += flats
             for vector in members(facts.model_vectors & facts.saved_vectors):
                 if vector != PARAMETERS and vector not in self._resumed_vectors:
-                    self._exchanges.broadcast(vector)
+                    with self._context.tally.left_out(self.group):
+                        self._exchanges.broadcast(vector)
 
     def _prepare_steps(self) -> int:
         """Return the most flat tensors that a step needs besides the lasting vectors.
@@ -209,6 +213,8 @@ class Builtin(Engine):
             needed = borrowed + widens_model + self._vectors.scratch_needed(acts)
             if not are_final:
                 most = max(most, needed)
+            elif any(vector >= OWN for act in acts for vector in act.reads):
+                self.ends_from_own_state = True
         return most
 
     # ---- steps ----
@@ -235,7 +241,6 @@ class Builtin(Engine):
             self._run_to_next_pass()
         rate = self._end_pass(allows_sparse=False)
         self._apply_loaded_moments()
-        self._weight_watch.compare()  # This must precede the acts, which change the weights too.
         self._stability.before_step()
         if self._loop.facts.needs_sgd and not self.prediction:
             self._check_one_rate()
@@ -245,9 +250,11 @@ class Builtin(Engine):
             with self._record.waiting(_record.IN_METHOD):
                 self._vectors.unused = set(_usage.find_unused(self.group, has_gradient))
         self._last_rate = rate
-        result = self._run_to_next_pass(rate)
-        self._weight_watch.remember()
-        return result
+        return self._run_to_next_pass(rate)
+
+    def remembers_weights(self) -> bool:
+        has_own_vectors = self._loop.facts.push_sum or (self.keeps_state and not self.replicated)
+        return bool(has_own_vectors) and not self.over
 
     def finish(self, steps: int) -> None:
         if self.over:
@@ -263,7 +270,7 @@ class Builtin(Engine):
         self._exchanges.wait_for_all()
         if self._has_saved_last:
             self._vectors.free_all()
-        self._weight_watch.forget()
+        self.weight_watch.forget()
 
     def close(self) -> None:
         if self.prediction:
@@ -365,7 +372,7 @@ class Builtin(Engine):
                 result = self._update(act, later)
             elif act.kind == _turns.ACT_EXCHANGE:
                 with self._record.waiting(_record.IN_METHOD):
-                    self._weight_watch.report()
+                    self.weight_watch.report()
                     self._exchanges.start(index, act, step)
                     is_deferred = self._defer_if_possible(act, later)
             elif not is_deferred:
@@ -410,6 +417,7 @@ class Builtin(Engine):
         return True
 
     def _update(self, act: Act, later: list[Act]) -> Any:
+        self.update_is_local = act.term[0] not in self._equal
         with self._record.waiting(_record.IN_METHOD):
             self._exchanges.wait({act.vector, *act.reads, *_SCRIPT_VECTORS})
             self._vectors.round_model()
@@ -510,8 +518,8 @@ class Builtin(Engine):
         self._apply_loaded_moments()
         self._exchanges.wait_for_all()
         if self._loop.facts.push_sum:  # Otherwise a script may swap other weights in to save them.
-            self._weight_watch.compare()
-        self._weight_watch.report()
+            self.weight_watch.compare()
+        self.weight_watch.report()
         self._exchanges.check_finite(self._vectors.parts(PARAMETERS), "parameters", self._turn.step)
         self._context.readings.deliver(waits=True)
 
@@ -537,7 +545,7 @@ class Builtin(Engine):
         else:
             # An older entry does not list them. A method with a shared model shares all its own.
             self._equal = set(own) if self.has_shared_model else set()
-        self._weight_watch.forget()
+        self.weight_watch.forget()
         if facts.wire != self.wire:
             self._context.warn(
                 f"the checkpoint is of an earlier release, so the run continues with "

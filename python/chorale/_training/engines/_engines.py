@@ -14,6 +14,7 @@ import chorale
 from ..context._record import Route
 from ..model._replica import Replica
 from ._prediction import Prediction
+from ._weight_watch import WeightWatch
 
 
 class Handover(NamedTuple):
@@ -43,6 +44,9 @@ class Engine:
     agrees = True  # All workers have the same model at this moment.
     can_compare = True  # Otherwise `agrees` is False even if the models are equal.
     keeps_state = False  # The method has state besides the model and the optimizer's.
+    update_is_local = False  # The present update applies a gradient that is the worker's own.
+    ends_from_own_state = False  # finish() may compute the weights from the method's state.
+    weight_watch: WeightWatch  # An engine needs one if it ever remembers_weights().
     has_warmup = False  # The method begins with synchronous steps.
     has_residuals = False  # The wire format keeps errors for later exchanges.
     has_shared_model = False  # shared() returns a model.
@@ -94,6 +98,10 @@ class Engine:
         update may run the script's closure.
         """
         return True
+
+    def remembers_weights(self) -> bool:
+        """Return whether the method's state could undo or amplify a change by the script."""
+        return False
 
     def shared(self) -> list[Tensor] | None:
         """Return the model that all workers hold without communication, or None.

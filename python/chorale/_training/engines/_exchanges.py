@@ -29,7 +29,7 @@ from ..._bindings._turns import PARAMETERS, Act
 from ..context import _host
 from ..context._background import End
 from ..context._context import Context
-from ..context._record import BACKENDS_ALLREDUCE, BY_LIBRARY, BY_TORCH, Route
+from ..context._record import BACKENDS_ALLREDUCE, BY_LIBRARY, BY_TORCH, IN_METHOD, Route
 from ..exchanging._batches import TORCH_DTYPES
 from ..exchanging._carrier import Backend
 from ..exchanging._peers import Peers
@@ -214,6 +214,7 @@ class Exchanges:
 
     def start(self, index: int, act: Act, step: int) -> None:
         """Start the exchange that has this index in the turn's acts, or end it if it was early."""
+        self._context.tally.exchanges += 1
         self._slices.report(act.count * len(_written(act)))
         # An early exchange is its step's first act, so the next start() is always its own.
         if self._early is not None:
@@ -361,7 +362,8 @@ class Exchanges:
                 running.then()
 
     def _await(self, end: End) -> None:
-        end()
+        with self._context.record.waiting(IN_METHOD):
+            end()
         if self._report is not None:
             self._report.check()
 

@@ -19,6 +19,7 @@ from ..exchanging._peers import Peers
 from ..model._replica import Replica, assign, checksum, flatten, unflatten
 from . import _plugin, _worker_state
 from ._engines import Engine, Handover
+from ._weight_watch import WeightWatch
 from ._worker import Worker
 from ._worker_exchanges import WorkerExchanges
 
@@ -45,6 +46,9 @@ class Plugin(Engine):
         self.name = method.name
         self.wire = context.settings.chosen_wire() or "f32"
         self.keeps_state = "start" in method.functions
+        self.update_is_local = "before_step" not in method.functions
+        self.ends_from_own_state = "finish" in method.functions
+        self.weight_watch = WeightWatch(context, replica, self.name)
         self._slices = peers.slices
         self._functions = method.functions
         self._exchanges = WorkerExchanges(context, replica, peers, self.routes)
@@ -60,6 +64,10 @@ class Plugin(Engine):
 
     def updates_first(self, steps: int) -> bool:
         return "before_step" not in self._functions
+
+    def remembers_weights(self) -> bool:
+        """A method without step() works on gradients, as PowerSGD does."""
+        return "step" in self._functions and bool(self._worker.state)
 
     def _start_once(self, steps: int) -> None:
         if not self._has_started:
@@ -120,6 +128,7 @@ class Plugin(Engine):
             raise Error("load: the state has another method or model: resume with the same ones")
         self._worker.state = _worker_state.state_of(entry, self._exchanges.device)
         self._exchanges.load(entry)
+        self.weight_watch.forget()
         self._has_started = True
         self._loaded_model = entry["vectors"]
         self._has_compared = False

@@ -10,8 +10,6 @@ gets a warning.
 
 from __future__ import annotations
 
-from typing import Any
-
 import torch
 from torch import Tensor
 
@@ -22,13 +20,16 @@ from ..model._replica import Replica, flatten
 
 
 class WeightWatch:
-    """Watches one replica under the method that has these `facts`."""
+    """Watches one replica under the method with this `name`, whichever engine runs it."""
 
-    def __init__(self, context: Context, replica: Replica, facts: Any) -> None:
+    def __init__(
+        self, context: Context, replica: Replica, name: str, is_push_sum: bool = False
+    ) -> None:
         self._context = context
         self._replica = replica
-        self._facts = facts
-        self._is_active = facts.push_sum or (facts.keeps_vectors and not facts.replicated)
+        self._name = name
+        self._is_push_sum = is_push_sum
+        self._is_active = True
         self._snapshot: Tensor | None = None
         self._changed: Tensor | None = None  # a truth value on the device
         self._probe = Probe(replica.trained)
@@ -59,8 +60,8 @@ class WeightWatch:
     def _judge(self, has_changed: bool) -> None:
         if not has_changed or not self._is_active:
             return
-        name = self._facts.method
-        if self._facts.push_sum:
+        name = self._name
+        if self._is_push_sum:
             raise Error(
                 f"{name}: push-sum would undo a change of the weights between steps: use gossip",
                 "refused",
@@ -69,12 +70,12 @@ class WeightWatch:
         self.forget()
         self._context.warn(
             f"the script changes its weights between steps: {name} counts that as progress of the "
-            "training: its momentum or corrections can carry a large change further"
+            "training: its own state can undo a large change, or carry it further"
         )
 
     def _current_bits(self) -> Tensor:
         """Return the watched elements as integers, so that a NaN equals itself."""
         replica = self._replica
-        if self._facts.push_sum:
+        if self._is_push_sum:
             return flatten(replica.values, torch.float32, replica.device).view(torch.int32)
         return self._probe.read().view(torch.int32)

@@ -85,6 +85,7 @@ class WorkerExchanges:
         self._group = context.groups.with_chosen_wire(peers.ranks)
         self._report = context.groups.wire_report(self._group, self._wire)
         self._routes = routes
+        context.tally.add_group(self._group)
         self._means = 0  # the calls of mean() since restart_count()
         self._all_means = 0  # those of the whole run, which seed the compression
         self.has_residuals = self._wire != "f32" and _traffic.has_error_feedback(self._group)
@@ -173,6 +174,7 @@ class WorkerExchanges:
 
     def _perform(self, exchange: _Exchange, waits: bool) -> Any:
         """Return the result if it `waits`, and otherwise a Pending."""
+        self._context.tally.exchanges += 1
         if waits:
             self.wait_for_all()
             self._record.call(exchange.call)

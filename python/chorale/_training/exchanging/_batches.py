@@ -60,6 +60,16 @@ class Workspace:
         return self._memory.view(dtype)[:count]
 
 
+def sent_bytes(program: Program, dtype: torch.dtype) -> int:
+    """Return what this worker sends in a program on a vector of this type."""
+    mail_type = TORCH_DTYPES[program.mail_type]
+    return sum(
+        step.count * _bytes_of(mail_type if step.source.memory == _programs.MAIL else dtype)
+        for step in program.steps
+        if step.kind == _programs.SEND
+    )
+
+
 def _has_exact_products(factor: float) -> bool:
     """A power of two does not round, so a fused operation gives the same bits."""
     return abs(math.frexp(factor)[0]) == 0.5

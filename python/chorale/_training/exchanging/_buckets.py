@@ -7,6 +7,7 @@ claim how the bucket has travelled.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from typing import Any, Callable, NamedTuple
 
@@ -16,11 +17,13 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Mismatch
+from ..._backend._memory import size_of
 from ..._bindings import _library, _programs, _traffic
 from ..._common import spec as specs
 from ..context import _host, _record
 from ..context._background import End
 from ..context._claims import Claim
+from ..context._collectives import uncounted
 from ..context._context import Context
 from ..context._ranks import spacing
 from ..context._record import BY_LIBRARY, BY_TORCH, Route
@@ -40,6 +43,7 @@ class _Program(NamedTuple):
 
     steps: _programs.Program
     summed_type: torch.dtype  # The steps work on a copy unless this is the bucket's type.
+    sent_bytes: int
 
 
 class BucketHook:
@@ -67,6 +71,7 @@ class BucketHook:
         self._report = None
         if schedule is not None:
             claim.wire = self._wire
+            context.tally.add_group(self._group)
             self._report = context.groups.wire_report(self._group, self._wire)
         self.after_pass: Callable[[], None] = lambda: None  # It may be collective.
         self._advised: set[str] = set()  # the fixes that a warning has named
@@ -93,7 +98,9 @@ class BucketHook:
         is_last = bucket.is_last()
         hook = self._claim.hook
         if hook is not None:
-            with self._record.bucket(bucket.buffer().numel(), is_last):
+            is_scripts_hook = self._schedule is not None  # Otherwise it serves --replica.
+            counting = contextlib.nullcontext() if is_scripts_hook else uncounted
+            with self._record.bucket(bucket.buffer().numel(), is_last), counting:
                 return hook.function(hook.state, bucket)
 
         gradients = bucket.buffer().div_(divisor(self._group.size))
@@ -102,7 +109,10 @@ class BucketHook:
             route = Route(BY_TORCH, type_name(gradients.dtype), _record.BACKENDS_ALLREDUCE)
             kind = "sparse" if gradients.is_sparse else route.wire
             self._note_route(route, f"{kind} gradients", _USE_COMMON_TYPES)
-            dist.all_reduce(gradients, group=self._process_group)
+            values = gradients._values() if gradients.is_sparse else gradients
+            self._context.tally.backend_bytes += size_of([values])
+            with uncounted:
+                dist.all_reduce(gradients, group=self._process_group)
             future = self._running.add(gradients, end=lambda: None)
         else:
             future = self._running.add(gradients, self._start(bucket, gradients, waits))
@@ -111,6 +121,7 @@ class BucketHook:
         if waits:
             self._complete_running()
         if is_last:
+            self._context.tally.exchanges += 1
             self.after_pass()
         return future
 
@@ -141,7 +152,9 @@ class BucketHook:
         steps = _programs.of_call(
             self._group, _record.ALLREDUCE, self._schedule, count, room, dtype=DTYPES[summed_type]
         )
-        return None if steps is None else _Program(steps, summed_type)
+        if steps is None:
+            return None
+        return _Program(steps, summed_type, _batches.sent_bytes(steps, summed_type))
 
     def _note_route(self, route: Route, obstacle: str, fix: str) -> None:
         """The two texts are for the warning, in case that the route lacks the chosen format."""
@@ -177,6 +190,7 @@ class BucketHook:
         if device not in self._runners:
             self._runners[device] = _batches.Runner(self._process_group, self._claim.ranks, device)
         rounding = Rounding(self._context.readings, self._report)
+        self._context.tally.message_bytes += program.sent_bytes
         summed = gradients.to(program.summed_type)
         run_program = self._runners[device].job(program.steps, summed, rounding)
 

@@ -15,6 +15,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from ... import Error
+from ..._backend._memory import size_of
 from ..._bindings._programs import Program
 from ..context import _host, _record
 from ..context._background import End, Job
@@ -77,6 +78,7 @@ class Backend:
     ) -> None:
         self.is_named = is_named
         self.room = min(max(elements // _PIECES, _LEAST_ROOM), _MOST_ROOM)
+        self._tally = context.tally
         self._ranks = ranks
         self._slices = slices
         self._roll_call = roll_call
@@ -103,6 +105,7 @@ class Backend:
 
     def program(self, program: Program, flat: Tensor, rounding: Rounding) -> Job:
         """The tensor must be on the device."""
+        self._tally.message_bytes += _batches.sent_bytes(program, flat.dtype)
         return self._runner.job(program, flat, rounding)
 
     def mean(self, part: Tensor, on_host: bool = False) -> Job:
@@ -110,6 +113,7 @@ class Backend:
             dist.all_reduce(piece, group=self._group)
             piece.div_(len(self._ranks))
 
+        self._tally.backend_bytes += size_of([part])
         return self._in_place(average, part, on_host)
 
     def broadcast(self, part: Tensor, on_host: bool = False) -> Job:
@@ -119,6 +123,7 @@ class Backend:
 
     def gather(self, own: Tensor, stacked: Tensor) -> Job:
         """Fill row r of `stacked` with rank r's tensor. It travels as bytes, so any type works."""
+        self._tally.backend_bytes += size_of([own])
         rows = list(stacked.view(torch.uint8))
         return lambda: dist.all_gather(rows, own.view(torch.uint8), self._group)
 

@@ -21,6 +21,7 @@ class Peers:
         has_others = len(ranks) > 1
         self.ranks = ranks
         self.group = context.group(ranks)
+        context.tally.add_group(self.group)
         slice_owners = replica_ranks(context, replica.trained) if has_others else (context.rank(),)
         self.slices = Slices(context, slice_owners)
         self.roll_call = RollCall(self.group)

@@ -20,7 +20,7 @@ import chorale
 from ... import Error, Mismatch
 
 _CAUSE_WAIT_S = 2  # A failure that has reached the backend reaches the library within this time.
-_ROOM = 7  # numbers; all calls have one length, so that any two of them match
+_ROOM = 9  # numbers; all calls have one length, so that any two of them match
 
 
 class Range(NamedTuple):
@@ -69,6 +69,12 @@ class RollCall:
         self._read_answers()
         call = self._start([self.step, True], numbers, receiver)
         return lambda: self._wait_for(call)
+
+    def collect(self) -> None:
+        """Judge the calls that have ended. The next call raises the error of a failed one."""
+        if self._pending:
+            with contextlib.suppress(Error):
+                self._read_answers()
 
     def end(self, steps: int, numbers: Sequence[float], receiver: Receiver) -> None:
         """Like announce(), but wait, and raise Mismatch unless all end after these steps."""

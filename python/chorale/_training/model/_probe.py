@@ -42,6 +42,10 @@ class Probe:
             return torch.cat(self._views).float()
         return flatten(self._views, torch.float32, values[0].device)
 
+    def lengths(self) -> list[int]:
+        """Return each parameter's number of elements in the latest sample."""
+        return [len(view) for view in self._views]
+
     def owner_of(self, element: int) -> Tensor:
         """Return the parameter that has this element of a sample."""
         for parameter, view in zip(self.parameters, self._views):

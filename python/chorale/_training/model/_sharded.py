@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Sequence
 
 from torch import Tensor
+from torch.nn import Module
 
 from ... import _patches
 
@@ -17,6 +18,13 @@ def is_sharded(tensor: Tensor) -> bool:
 def local(tensor: Any) -> Tensor:
     """Return this worker's shard of a DTensor. Any other value is returned as it is."""
     return getattr(tensor, "_local_tensor", tensor)
+
+
+def reshard(module: Module) -> None:
+    """Drop the gathered weights that FSDP2 keeps after a pass without backward."""
+    for part in module.modules():
+        if hasattr(type(part), "reshard"):
+            part.reshard()
 
 
 def check_recognised(parameters: Sequence[Tensor]) -> None:

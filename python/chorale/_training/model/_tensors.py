@@ -6,9 +6,11 @@ from typing import Any, Sequence
 
 import torch
 from torch import Tensor
+from torch.nn import Parameter
 from torch.optim import Optimizer
 
 from ._replica import optimized
+from ._sharded import local
 
 SAMPLE_SIZE = 64  # A sample has about so many elements of a tensor.
 # This reaches the tensors of a checkpoint such as {"models": [state_dict]}. Without a limit, a
@@ -23,6 +25,11 @@ def has_memory(tensor: Tensor) -> bool:
     if hasattr(tensor, "untyped_storage"):
         return tensor.untyped_storage().nbytes() > 0
     return tensor.storage().size() > 0
+
+
+def can_hash(tensor: Tensor) -> bool:
+    """Subclasses, such as quantized weights, need not have their values in plain memory."""
+    return type(local(tensor)) in (Tensor, Parameter) and has_memory(local(tensor))
 
 
 def checksum_on_device(tensor: Tensor) -> Tensor:

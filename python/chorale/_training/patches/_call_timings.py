@@ -18,6 +18,7 @@ from ..context._ranks import Ranks, spacing
 from ..context._record import ALLGATHER, ALLREDUCE, BROADCAST, MIX, REDUCE_SCATTER, Call
 
 _I32_BYTES = 4  # Every reduction of torch's is timed as one of int32.
+_ELEMENT_BYTES = {_library.F16: 2, _library.BF16: 2, _library.F64: 8, _library.I64: 8}
 _IGNORED_DTYPE = 0  # A call whose length is in bytes has no type.
 
 # The methods of torch's ProcessGroup take their outputs first, and their inputs second. One that
@@ -105,6 +106,15 @@ def _length(timing: _Timing, workers: int, arguments: tuple, named: dict[str, An
     return elements
 
 
+def input_bytes(name: str, arguments: tuple, named: dict[str, Any]) -> int:
+    """Return the size of what this worker passes to one of TORCH_METHODS."""
+    timing = TORCH_METHODS[name]
+    if timing.sized_by is None:
+        return 0
+    position = _INPUTS if timing is _AS_REDUCE_SCATTER else timing.sized_by
+    return _data_bytes(position, arguments, named)
+
+
 def of_torch(name: str, group: Any, ranks: Ranks, arguments: tuple, named: dict[str, Any]) -> Call:
     """Describe group.NAME(...) for one of TORCH_METHODS. `ranks` are the group's global ranks."""
     timing = TORCH_METHODS[name]
@@ -129,6 +139,16 @@ def of_torch(name: str, group: Any, ranks: Ranks, arguments: tuple, named: dict[
 
 def _decoded(spec: bytes | None) -> str | None:
     return spec.decode() if spec else None
+
+
+def library_input_bytes(name: str, call: Call) -> int:
+    """Like input_bytes(), for a result of of_library()."""
+    if name == "barrier":
+        return 0
+    if call.collective in (BROADCAST, ALLGATHER):
+        return call.length
+    blocks = call.workers if call.collective == REDUCE_SCATTER else 1
+    return blocks * call.length * _ELEMENT_BYTES.get(call.dtype, _I32_BYTES)
 
 
 def of_library(name: str, workers: int, arguments: tuple) -> Call:

@@ -6,7 +6,7 @@ Three things can happen to such a call, in this order:
 2. It is listed while an optimizer updates (the same module).
 3. On a simulated worker it takes simulated time, which _call_timings.py describes.
 
-The call then runs as usual. Calls of a chorale.Group are never listed.
+The call is then counted, and runs as usual. Calls of a chorale.Group are never listed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ..._backend._process_group import ProcessGroup
 from ..._backend._work import Work
 from .. import _session
 from ..context import _background, _record
-from ..context._collectives import ListedCall
+from ..context._collectives import ListedCall, uncounted
 from ..context._context import Context
 from ..context._ranks import Ranks, ranks_of
 from . import _call_timings
@@ -95,7 +95,9 @@ def _watch_method(owner: type, name: str, is_collective: bool) -> None:
         context = _session.current().context
         if is_collective and not _is_accounted_for(context):
             _note_torch_call(context, name, self, arguments, named)
-        with context.record.waiting(_record.IN_SCRIPT):
+        if is_collective:
+            context.collectives.count(_call_timings.input_bytes(name, arguments, named))
+        with context.record.waiting(_record.IN_SCRIPT), uncounted:
             work = original(self, *arguments, **named)
             if is_collective and context.record.is_in_bucket:
                 _complete_in_hook(name, work)
@@ -114,7 +116,7 @@ def _broadcast_buffers(
     """DDP broadcasts its buffers from C++, past the patches of ProcessGroup."""
     context = _session.current().context
     _note_torch_call(context, "broadcast", model.process_group, (tensors,), named={})
-    with context.record.waiting(_record.IN_SCRIPT):
+    with context.record.waiting(_record.IN_SCRIPT), uncounted:
         original(model, tensors, *arguments, **named)
 
 
@@ -125,10 +127,13 @@ def _call_library(
     if _background.is_inside():
         return original(group, name, arguments, *rest, **named)
     context = _session.current().context
-    if not _is_accounted_for(context) and not context.groups.has(group):
+    is_scripts = not context.groups.has(group)
+    if is_scripts and not _is_accounted_for(context):
         context.collectives.check_allowed(name)
-        context.record.call(_call_timings.of_library(name, group.size, arguments))
-    with context.record.waiting(_record.IN_SCRIPT):
+        call = _call_timings.of_library(name, group.size, arguments)
+        context.record.call(call)
+        context.collectives.count(_call_timings.library_input_bytes(name, call))
+    with context.record.waiting(_record.IN_SCRIPT if is_scripts else _record.IN_METHOD):
         return original(group, name, arguments, *rest, **named)
 
 

@@ -20,6 +20,7 @@ from ... import Error, _patches
 from .. import _session
 from ..attaching._ddp import BY_SCRIPTS_HOOK, own_hook_error
 from ..context._claims import Claim, CommHook, parameters_of
+from ..context._collectives import uncounted
 from ..context._settings import SYNCHRONOUS_NAMES
 from ..exchanging import _backend_buckets, _reducer
 from . import _feedback
@@ -63,7 +64,8 @@ def _create(original: Callable, model: DDP, *arguments: Any, **named: Any) -> No
     """This serves both for the constructor, and for a model that is copied or unpickled."""
     if _session.has_started():
         session = _session.current()
-        with session.context.record.waiting():
+        session.context.board.clean_once()
+        with session.context.record.waiting(), uncounted:
             original(model, *arguments, **named)
         session.add_model(model)
     else:

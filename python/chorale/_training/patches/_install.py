@@ -36,6 +36,9 @@ def for_method(session: Session, spec: str) -> None:
     _ddp.install()
     _scalers.install()
     _processes.install_draining()
+    _collectives.install()
+    session.context.board.clean_once()
+    session.context.wait_watch.start_once()
     if session.takeover is None:
         _optimizer_steps.watch_without_launcher()
     may_replace_a_method = bool(session.context.claims.every())
@@ -45,14 +48,11 @@ def for_method(session: Session, spec: str) -> None:
         _ddp.install_join()
         return
     session.models_can_differ = True
-    _collectives.install()
     _dcp.install()
     _modules.install()
     settings = session.context.settings
     if settings.shared_model or settings.average_model:
         _modules.install_end_of_evaluation()
-    if settings.shared_model:
-        _modules.install_shared_model()
 
 
 def for_fsdp(session: Session, spec: str) -> None:
@@ -110,8 +110,6 @@ def for_launcher(session: Session, spec: str) -> None:
     if session.context.settings.sites:
         return
     for_fsdp(session, spec)
-    if session.context.record.simulates:
-        _collectives.install()
     if not session.context.is_synchronous(spec):
         # An exchange can be in flight while the script uses other groups. With this variable,
         # NCCL 2.26 and later start the calls of all groups in the host's order.

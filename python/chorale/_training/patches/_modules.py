@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from typing import Any, Callable
 
@@ -11,7 +12,6 @@ from torch.optim.swa_utils import AveragedModel
 from ... import _patches
 from .. import _session
 from ..checks._outputs import OutputWatch
-from ..model._replica import clones
 from ..model._tensors import leaves
 
 
@@ -64,6 +64,13 @@ def _train(original: Callable, module: Module, mode: bool = True) -> Module:
     return result
 
 
+def _update_average(original: Callable, averaged: AveragedModel, model: Module) -> None:
+    with contextlib.ExitStack() as stack:
+        for outputs in _watch().watching():
+            stack.enter_context(outputs.read_by_average(averaged, model))
+        original(averaged, model)
+
+
 @functools.lru_cache(maxsize=None)
 def install() -> None:
     """Install the patches that any method with differing models needs. Further calls do nothing."""
@@ -71,6 +78,7 @@ def install() -> None:
     _patches.around("torch.save", _save)
     _patches.around("Module.load_state_dict", _load_state_dict)
     _patches.around("Module.train", _train)
+    _patches.around("AveragedModel.update_parameters", _update_average)
 
 
 def _set_attribute(original: Callable, module: Module, name: str, value: Any) -> None:
@@ -81,25 +89,7 @@ def _set_attribute(original: Callable, module: Module, name: str, value: Any) ->
             outputs.on_train(module)
 
 
-def _update_average(original: Callable, averaged: AveragedModel, model: Module) -> None:
-    """Let torch's moving average read the shared model, as an evaluation would."""
-    replacing = [each for each in _watch().watching() if not each.is_evaluating() and each.shared()]
-    for outputs in replacing:
-        outputs.replace_in(model, keep=clones)  # This happens in every step, so it must be fast.
-    try:
-        original(averaged, model)
-    finally:
-        for outputs in replacing:
-            outputs.end_evaluation(was_scored=False)
-
-
 @functools.lru_cache(maxsize=None)
 def install_end_of_evaluation() -> None:
     """Install the patch that gives a worker its own model back. Further calls do nothing."""
     _patches.around("Module.__setattr__", _set_attribute)
-
-
-@functools.lru_cache(maxsize=None)
-def install_shared_model() -> None:
-    """Install the further patch of --shared-model. Further calls do nothing."""
-    _patches.around("AveragedModel.update_parameters", _update_average)

@@ -6,15 +6,24 @@ import functools
 import sys
 from typing import Any, Callable
 
+import torch.distributed as dist
+
 from ... import Error, _patches
 from .. import _session
 from ..context._background import EXIT_WAIT_S
+from ..context._record import IN_METHOD
 
 
 def _destroy_process_group(original: Callable, *arguments: Any, **named: Any) -> Any:
     # A script that fails must not wait long for workers that may be waiting for it.
     handles_exception = sys.exc_info()[1] is not None
-    _session.current().context.backgrounds.drain(EXIT_WAIT_S if handles_exception else None)
+    session = _session.current()
+    with session.context.record.waiting(IN_METHOD):
+        session.context.backgrounds.drain(EXIT_WAIT_S if handles_exception else None)
+    group = arguments[0] if arguments else named.get("group")
+    ends_store = group is None or group is dist.group.WORLD
+    if ends_store and not handles_exception:
+        session.compare_last_weights()
     return original(*arguments, **named)
 
 

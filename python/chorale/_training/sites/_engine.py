@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from ..context._context import Context
 from ..engines._engines import Engine
+from ..engines._weight_watch import WeightWatch
 from ..model._replica import Replica
 from ..stepping._update import Update
 from ._site import Site
@@ -17,14 +19,24 @@ class SiteEngine(Engine):
     replicated = False
     can_compare = False
 
-    def __init__(self, replica: Replica, update: Update, site: Site, spec: str) -> None:
+    def __init__(
+        self, context: Context, replica: Replica, update: Update, site: Site, spec: str
+    ) -> None:
         super().__init__(replica, update)
         self.is_plain = False
         self.name = spec
         self._update = update
         self._site = site
         self._ids = frozenset(map(id, replica.trained))
-        site.after_exchange[self._ids] = update.move_masters
+        self.weight_watch = WeightWatch(context, replica, spec)
+        site.after_exchange[self._ids] = self._follow_exchange
+
+    def _follow_exchange(self) -> None:
+        self._update.move_masters()
+        self.weight_watch.forget()
+
+    def remembers_weights(self) -> bool:
+        return self._site.has_outer_state()
 
     @property
     def agrees(self) -> bool:  # type: ignore[override]

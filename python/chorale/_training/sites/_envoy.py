@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import struct
-import sys
 from typing import Any, NamedTuple, Sequence
 
 import torch
 
 from ..._bindings._sites import Handle, Round
 from ..checkpoints._checkpoint import Entry
+from ..context._console import say
 from ..context._context import Context
 from ..context._findings import Rule
 from ._fixed import DIGEST_BYTES, FixedTensors
@@ -139,11 +139,13 @@ class Envoy:
             wait_patience=sites.wait_patience_s,
             update_limit=sites.update_limit,
         )
-        self._lacks_state = state is None and self._handle.state_count() > 0
+        self.has_state = self._handle.state_count() > 0
+        self._lacks_state = state is None and self.has_state
+        context.tally.has_several_replicas = sites.count > 1
         self._living: list[int] | None = None  # None before the first round
         self._told_wait = ""
         self._has_warned_of_inputs = False
-        self._say(
+        say(
             f"site {sites.number} of {sites.count} trains {model.count:,} parameters with "
             f"{settings.method}, and sends {settings.chosen_wire() or 'f32'} over TCP"
         )
@@ -180,6 +182,12 @@ class Envoy:
         for warning in round_.warnings():
             self._context.warn(warning)
         self._tell_changes(round_)
+        if is_first and round_.step == 0 and not keeps_gradient:
+            say(
+                "this site's own initial weights differed and were replaced, but not in a copy "
+                "such as a moving average: if the script has one, use the same seed on all sites"
+            )
+        self._count(round_, has_exchanged=not is_first and round_.donor < 0)
         notes = self._notes_of_others()
         self._warn_of_equal_inputs(own, notes)
         living = {site: notes[site] for site in round_.living_sites() if site in notes}
@@ -203,6 +211,14 @@ class Envoy:
             reference=self._reference_among(living, has_joined=round_.donor >= 0),
         )
 
+    def _count(self, round_: Round, has_exchanged: bool) -> None:
+        tally = self._context.tally
+        tally.exchanges += has_exchanged
+        tally.message_bytes = round_.bytes_sent
+        all_have_final_model = round_.steps == 0 and len(round_.living_sites()) == self._sites.count
+        if all_have_final_model and tally.has_several_replicas:
+            tally.note_last_comparison(differ=False)
+
     def _reference_among(self, living: dict[int, Note], has_joined: bool) -> Reference:
         """The script that has missed the fewest steps defines the job's learning rate."""
         own = self._sites.number
@@ -222,14 +238,10 @@ class Envoy:
 
     # ---- messages ----
 
-    def _say(self, text: str) -> None:
-        sys.stderr.write(f"chorale: {text}\n")
-        sys.stderr.flush()
-
     def _tell_wait(self) -> None:
         if self._handle.waits_for != self._told_wait:
             self._told_wait = self._handle.waits_for
-            self._say(self._told_wait)
+            say(self._told_wait)
 
     def _tell_changes(self, round_: Round) -> None:
         number = self._sites.number
@@ -241,11 +253,11 @@ class Envoy:
                 "if neither its network nor its host has failed, raise --site-timeout"
             )
         if round_.donor >= 0:
-            self._say(f"site {number} has joined at {when}, with the model of site {round_.donor}")
+            say(f"site {number} has joined at {when}, with the model of site {round_.donor}")
         elif self._living is None:
             self._tell_beginning(when)
         elif living != self._living and round_.steps > 0:
-            self._say(f"from {when} on, the job has {_named(living)}")
+            say(f"from {when} on, the job has {_named(living)}")
         # A job begins with all its sites, although they receive the model one after another.
         self._living = living if round_.step > 0 else list(range(self._sites.count))
 
@@ -253,16 +265,16 @@ class Envoy:
         result = "a common model" if is_common else "common trained parameters"
         sites = round_.living_sites()
         how = f"with {result} on {_named(sites)}" if len(sites) > 1 else "on this site alone"
-        self._say(
+        say(
             f"the job has ended {how}; "
             f"site {self._sites.number} has sent {round_.bytes_sent:,} bytes"
         )
 
     def _tell_beginning(self, when: str) -> None:
-        self._say(f"the job begins at {when}, with the model of site {self._sites.number}")
+        say(f"the job begins at {when}, with the model of site {self._sites.number}")
         if self._start_step == 0:
             return
-        self._say("the job resumes from this site's checkpoint")
+        say("the job resumes from this site's checkpoint")
         if self._lacks_state:
             self._context.warn(
                 "the checkpoint has no outer momentum for this --method and model, so that starts "

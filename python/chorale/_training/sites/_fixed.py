@@ -11,8 +11,9 @@ import zlib
 
 from torch import Tensor
 
-from ..checks._sameness import can_hash, is_counter
+from ..checks._sameness import is_counter
 from ..model._replica import Replica, checksum
+from ..model._tensors import can_hash
 from ._model import Model
 
 _TOTAL_BYTES = 4

@@ -12,6 +12,7 @@ from torch.nn import Module
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Error
+from ..context._collectives import uncounted
 from ..model._inputs import dense_tensors, may_be_compiling
 from ..model._replica import Replica, assign, checksum, flatten, unflatten
 
@@ -103,7 +104,8 @@ class Model:
         Otherwise Gloo's thread could be the tensor's last owner. That thread would need the GIL to
         free it, and abort the process if Python is ending by then.
         """
-        work = dist.broadcast(tensor, 0, group=self._group, async_op=True)
+        with uncounted:
+            work = dist.broadcast(tensor, 0, group=self._group, async_op=True)
         work.wait()
         self._works.append(work)
 
@@ -121,7 +123,8 @@ class Model:
         if site_size() == 1:
             return False
         extremes = torch.tensor([number, -number], device=self._replica.device)
-        work = dist.all_reduce(extremes, dist.ReduceOp.MAX, group=self._group, async_op=True)
+        with uncounted:
+            work = dist.all_reduce(extremes, dist.ReduceOp.MAX, group=self._group, async_op=True)
         work.wait()
         self._works.append(work)
         return bool(extremes.sum() != 0)

@@ -120,6 +120,9 @@ class Site:
     def is_training(self) -> bool:
         return not self.is_over and not self._has_step_to_spare
 
+    def has_outer_state(self) -> bool:
+        return self._envoy is not None and self._envoy.has_state and not self.is_over
+
     def has_stale_gradient(self, ids: AbstractSet[int]) -> bool:
         return not self._stale.isdisjoint(ids)
 
@@ -301,6 +304,7 @@ class Site:
         """The script that is nearest to the end of its loop always gets there."""
         self._final_statistics = clones(self._model.statistics())
         self.is_over = True
+        self._context.tally.effects["--steps"] += 1
         self._rates.end()
         self.close()
         left = self._length - self._steps

@@ -20,6 +20,7 @@ from ..checkpoints._checkpoint import Entry, LoadedEntries
 from ..context._claims import Claim, parameters_of
 from ..context._context import Context
 from ..context._findings import Rule, listed
+from ..context._ranks import Ranks
 from ..engines._engines import Engine
 from ..model._replica import Replica, optimized
 from ..model._sharded import is_sharded
@@ -36,14 +37,18 @@ class SiteTraining(TakenTraining):
     site: Site  # SiteTakeover sets it.
 
     def _create_engine(self) -> Engine:
-        return SiteEngine(self.replica, self._update, self.site, self.spec)
+        return SiteEngine(self.context, self.replica, self._update, self.site, self.spec)
+
+    def _ranks_kept_equal(self, engine: Engine) -> Ranks:
+        return tuple(range(site_size()))
 
     def _report_beginning(self, engine: Engine, spec: str, prints_banner: bool) -> None:
         pass
 
     def finish(self, extensible: bool = False) -> bool:
         self.leave()
-        self.rules.undoing.judge()
+        self.compare_ranks(follows_step=extensible)
+        self.rules.judge_own(self.engine)
         self.context.readings.deliver(waits=True)
         return False
 

@@ -8,9 +8,10 @@ nothing, and only tells the recorder.
 
 from __future__ import annotations
 
-import sys
+import re
 from typing import Iterable
 
+from ..context._console import say
 from ..context._context import Context
 from ..context._record import BY_LIBRARY, BY_TORCH, Route
 from ..engines._engines import Engine
@@ -18,6 +19,11 @@ from ..model._replica import Replica
 from ..model._sharded import is_sharded
 
 _BY_FSDP = Route(BY_TORCH, wire=None, schedule="FSDP2's own collectives")
+# These parts of a group's description are internal, or do not apply to a method's exchanges.
+_INTERNAL_SETTINGS = re.compile(
+    r", (?:node memory \w+|CMA \w+|no libfabric|in order|segment .*)"
+    r"|: node memory .*? between hosts [^,]*"
+)
 
 
 def _joined(names: Iterable[str | None]) -> str:
@@ -66,10 +72,10 @@ class Announcer:
             workers += f" replicas of {context.replica_size()}"
         fields = [f"method={name}", _wire_field(routes), workers, _schedule_field(routes)]
         if engine.group is not None:
-            fields.append(engine.group.description)
+            fields.append("transport=" + _INTERNAL_SETTINGS.sub("", engine.group.description))
         if context.world_size() > 1:
             fields.append(_carrier_field(routes))
-        sys.stderr.write(f"chorale: {', '.join(filter(None, fields))}\n")
+        say(", ".join(filter(None, fields)))
         self._has_printed_banner = True
 
     def report_new_routes(self, engine: Engine, step: int) -> None:
@@ -78,11 +84,14 @@ class Announcer:
         if not new:
             return
         self._reported += new
+        is_left_to_ddp = any(claim.is_left_to_ddp for claim in self._claims)
+        if is_left_to_ddp or any(route.wire is None for route in new):
+            self._context.tally.has_unseen_exchanges = True
         self._context.record.routed(self._number, new)
         if self._has_printed_banner:
             fields = [_wire_field(new), _schedule_field(new), _carrier_field(new)]
             line = ", ".join(filter(None, fields))
-            sys.stderr.write(f"chorale: step {step}: an exchange uses {line}\n")
+            say(f"step {step}: an exchange uses {line}")
 
     def _routes(self, engine: Engine) -> list[Route]:
         if not engine.is_plain:

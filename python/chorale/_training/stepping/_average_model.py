@@ -9,7 +9,6 @@ from __future__ import annotations
 import array
 import contextlib
 import math
-import sys
 from typing import Any, Callable, Iterator
 
 import torch
@@ -17,7 +16,7 @@ from torch import Tensor
 
 from ..._bindings import _library
 from ..checks._outputs import OutputWatch
-from ..context import _host
+from ..context import _console, _host
 from ..context._context import Context
 from ..context._ranks import Ranks
 from ..context._record import IN_METHOD
@@ -100,10 +99,13 @@ class AverageModel:
         """A single worker gets an empty list, which leaves its model as it is."""
         if len(self._ranks) == 1 and engine.is_plain:
             return []
-        statistics = self._mean_statistics(engine)
-        if engine.is_plain:  # The models are equal, and a float32 copy could round them.
-            return self._replica.values + statistics
-        return unflatten(engine.average(), self._replica.shapes) + statistics
+        if engine.is_plain and not self._replica.statistics():
+            return self._replica.values
+        with self._context.tally.left_out(self._context.group(self._ranks)):
+            statistics = self._mean_statistics(engine)
+            if engine.is_plain:  # The models are equal, and a float32 copy could round them.
+                return self._replica.values + statistics
+            return unflatten(engine.average(), self._replica.shapes) + statistics
 
     def _mean_statistics(self, engine: Engine) -> list[Tensor]:
         statistics = self._replica.statistics()
@@ -143,7 +145,7 @@ class AverageModel:
             if context.record.simulates:
                 context.record.evaluated(steps, value)
             elif value != self.evaluations.get(steps):
-                sys.stderr.write(f"chorale: step {steps}: evaluation {value:.9g}\n")
+                _console.say(f"step {steps}: evaluation {value:.9g}")
         if not self._trains_alone:
             value = context.group(self._ranks).broadcast(array.array("d", [value]))[0]
         self.evaluations[steps] = value

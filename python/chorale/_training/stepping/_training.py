@@ -35,6 +35,7 @@ import chorale
 from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit, _turns
 from ..checks import _sameness
+from ..checks._agreement import RankAgreement
 from ..checks._buffers import EqualBuffers
 from ..checks._outputs import Outputs
 from ..checks._rules import Rules, is_audit_due
@@ -77,6 +78,10 @@ def _run_and_clear(callbacks: list[Callable[[], None]]) -> None:
         callback()
 
 
+def _is_capturing() -> bool:
+    return torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
+
+
 class Training:
     """The training of one replica. Creating it sends nothing, and adds it to the `trainings`."""
 
@@ -93,6 +98,7 @@ class Training:
         self.engine: Engine | None = None
         self._peers: Peers | None = None  # those of the latest engine that exchanges
         self._announcer: Announcer | None = None  # It exists once a method has begun.
+        self._rank_agreement: RankAgreement | None = None  # So does this.
 
         self.steps = 0  # including those before a resume
         self.began = False  # It has begun a step in this process.
@@ -101,6 +107,7 @@ class Training:
         self.pace = Pace()
         self.last_state: dict[str, Any] | None = None  # the engine's state before the final acts
         self._has_finished_with_another = False
+        self._has_final_average = False  # of an asynchronous run
         self._before_next_step: list[Callable[[], None]] = []
         self._after_next_pass: list[Callable[[], None]] = []
         self._at_exit: multiprocessing.util.Finalize | None = None  # set while it is unfinished
@@ -245,10 +252,28 @@ class Training:
             )
         if self.spec:
             self._report_beginning(engine, self.spec, prints_banner=is_first_training)
+            self._begin_measuring(engine, self.spec)
         self.average.evaluate_start(self.steps)
         if self.context.settings.average_model and engine.asynchronous:
             # A fast worker can evaluate before the run's first step has ended.
             self.outputs.average = host_copies(self.replica.values + self.replica.statistics())
+
+    def _begin_measuring(self, engine: Engine, spec: str) -> None:
+        context = self.context
+        context.tally.methods.append(spec)
+        context.tally.position = self.steps
+        context.tally.has_several_replicas |= len(self.ranks) > 1
+        context.collectives.note_step()
+        self._rank_agreement = RankAgreement(
+            context, self.replica, self._ranks_kept_equal(engine), self.number, engine.is_plain
+        )
+        self.outputs.begin_training(engine)
+        if not context.is_synchronous(spec):
+            self.rules.check_layers(spec, self.ranks)
+
+    def _ranks_kept_equal(self, engine: Engine) -> Ranks:
+        """Return the ranks among which DDP or FSDP2 averages this worker's gradients."""
+        return self.ranks if engine.is_plain or not self._peers else self._peers.slices.ranks
 
     def _report_beginning(self, engine: Engine, spec: str, prints_banner: bool) -> None:
         record = self.context.record
@@ -324,7 +349,8 @@ class Training:
         self._check_not_captured()
         self._check_not_finished()
         with self._guarded():
-            self.context.readings.deliver()
+            if not _is_capturing():  # A capture forbids asking the device.
+                self.context.readings.deliver()
             if self.engine and self.engine.prediction:
                 self.engine.prediction.suspend()
             _run_and_clear(self._before_next_step)
@@ -335,19 +361,40 @@ class Training:
                 self._peers.roll_call.step = self.steps + 1
             engine.begin()  # A resume may have replaced the engine.
             with self.context.record.stepping():
-                if not engine.exact:
-                    self.outputs.begin_step()
+                self.outputs.begin_step()
                 result = self._step_engine(engine, skips, call, closure)
                 if not engine.asynchronous:  # An asynchronous engine makes this call itself.
                     self._step_ended(self.steps + 1)
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
-                    self.average.become_final(engine, self.steps)
+                    self._take_final_average(engine)
                     self._note_idle_step(engine)
                 self.outputs.end_step()
+        self._count_step()
         self._trainings.note_step(self)
         if not engine.asynchronous:
             self._trainings.finish_those_due(self)
         return result
+
+    def _count_step(self) -> None:
+        if self._rank_agreement is None:
+            return
+        self.context.tally.steps += 1
+        self.context.tally.position = self.steps
+        self.context.collectives.note_step()
+        if not _is_capturing():
+            self._rank_agreement.end_step(self.steps)
+
+    def _take_final_average(self, engine: Engine) -> None:
+        """Asynchronous workers meet only in their first call, so they are compared there."""
+        tally = self.context.tally
+        compares = not self._has_final_average
+        self._has_final_average = True
+        if compares:
+            tally.note_comparison(self._weights_differ())
+        self.average.become_final(engine, self.steps)
+        if compares:
+            tally.note_last_comparison(self._weights_differ())
+            tally.effects["--steps"] += 1
 
     def _note_idle_step(self, engine: Engine) -> None:
         length = self.choices.length or self.context.settings.length
@@ -355,8 +402,7 @@ class Training:
             self._trainings.idle_steps.note_step(self.spec, engine.passes, length)
 
     def _check_not_captured(self) -> None:
-        is_capturing = torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
-        if is_capturing and not self.is_averaged():
+        if _is_capturing() and not self.is_averaged():
             raise Error(
                 f"{self.spec}: a CUDA graph would repeat this step without the method: "
                 "capture only the forward and backward pass"
@@ -401,7 +447,7 @@ class Training:
             self._pass_ended(engine)
         if skips:
             self.replica.drop_gradients()
-        self.rules.idle.begin_step()
+        self.rules.begin_step(engine)
         result = engine.step(self.steps, skips)
         if passes_inside:
             self._pass_ended(engine)
@@ -446,23 +492,40 @@ class Training:
         if self.engine is None and not self.began:
             return False
         engine = self.open()
-        differed = False
-        if not engine.is_plain and not engine.asynchronous:
-            differed = self._compare_workers()
+        self.compare_ranks(follows_step=False)
+        compares = not engine.is_plain and not engine.asynchronous
+        differed = compares and self._compare_workers()
+        if differed and not engine.exact:
+            self.context.tally.note_comparison(differ=True)
         with self._guarded():
             engine.begin()
             if engine.replicated and not engine.is_plain:
                 self._buffers.keep_equal(engine, compares=True)
+            if extensible and engine.ends_from_own_state:
+                engine.weight_watch.compare()
             self.last_state = engine.save_last() if extensible else None
             engine.finish(self.steps)
             self._report_new_routes(engine, self.steps)
-            self.rules.undoing.judge()
+            self.rules.judge_own(engine)
             self.context.readings.deliver(waits=True)
             self.average.become_final(engine, self.steps)
+            self.outputs.note_common_weights()
             if extensible and self.spec:  # Otherwise the script has ended, and gets no model.
                 self._check_common_model()
+            if compares:
+                self._note_end(self._weights_differ() if extensible else differed)
         self.average.drop_final()
         return differed
+
+    def _note_end(self, weights_differ: bool) -> None:
+        self.rules.check_finite(self.steps)
+        if len(self.ranks) > 1:
+            self.context.tally.note_last_comparison(weights_differ)
+
+    def compare_ranks(self, follows_step: bool) -> None:
+        """Offer the last weights to the ranks that DDP or FSDP2 keeps equal, without waiting."""
+        if self._rank_agreement is not None:
+            self._rank_agreement.end(self.steps if follows_step else None)
 
     def finish_with_another(self) -> None:
         """Finish because another optimizer has reached --steps. A further step starts anew."""
@@ -490,11 +553,15 @@ class Training:
     def _compare_workers(self) -> bool:
         """Check that all workers have made the same steps. Return whether their models differ."""
         assert self._peers
-        own_model = checksum(*self.replica.values)
         with self._guarded(), self.context.record.waiting(_record.IN_METHOD):
+            self.context.readings.deliver(waits=True)
             self._peers.roll_call.end(self.steps, *self.rules.question(self.open(), self.steps))
-            models = _host.gather_one(self.group, own_model)
-        return _host.differ(models)
+            return self._weights_differ()
+
+    def _weights_differ(self) -> bool:
+        """This is collective."""
+        with self.context.record.waiting(_record.IN_METHOD):
+            return _host.differ(_host.gather_one(self.group, checksum(*self.replica.values)))
 
     def _check_common_model(self) -> None:
         still_training = {
@@ -502,6 +569,9 @@ class Training:
         }
         with self.context.record.waiting():
             _sameness.check(self.context, self.group, self.replica, still_training, self.steps)
+            if self.is_averaged():  # All ranks learn the result for Method.summary().
+                self.context.board.collect()
+                self.group.barrier()  # Rank 0 may host the store.
 
     def _finish_at_exit(self) -> None:
         if self.failed or _exit.closer()._cause():

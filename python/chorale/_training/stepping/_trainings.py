@@ -49,6 +49,7 @@ class Trainings(Generic[Member]):
         self.coverage = Coverage(context)
         self.is_busy = False  # Some training is within a step, or within its final acts.
         self.idle_steps = IdleSteps(context)
+        self._context = context
         self._length = context.settings.steps
         self._numbers = itertools.count()
         self._by_number: weakref.WeakValueDictionary[int, Member] = weakref.WeakValueDictionary()
@@ -61,6 +62,10 @@ class Trainings(Generic[Member]):
         self._by_number[number] = training
         self._by_optimizer[id(optimizer)] = training
         return number
+
+    def every(self) -> list[Member]:
+        """Return the trainings in the order of their creation."""
+        return list(self._by_number.values())
 
     def is_empty(self) -> bool:
         return not self._by_optimizer
@@ -92,6 +97,8 @@ class Trainings(Generic[Member]):
             training.finish(extensible=True)
         if not has_reached_length:
             return
+        if not self._context.settings.sites:  # There the job ends the training.
+            self._context.tally.effects["--steps"] += 1
         for other in list(self.unfinished):
             reaches_length_next = other.steps == training.steps - 1
             if reaches_length_next or other.is_averaged():

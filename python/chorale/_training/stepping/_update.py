@@ -27,6 +27,7 @@ from ..context import _host
 from ..context._collectives import ListedCall
 from ..context._context import Context
 from ..context._ranks import Ranks
+from ..context._record import IN_METHOD
 from ..engines._engines import Engine
 from ..model._replica import Replica, checksum
 from ..model._tensors import sample
@@ -131,6 +132,7 @@ class Update:
         with self._copies.followed(self._updates) as before, collectives.listed() as calls:
             with undoing.watched(self._training.steps + 1):
                 result = call()
+        self._training.rules.agreement.read_if_due(self._training.open().update_is_local)
         if self.passes_inside:
             self._agree_on_pass(wants_another=False)
         if self._passes > 1 or self._copies.has_warned:
@@ -179,7 +181,7 @@ class Update:
         engine = self._training.open()
         if self._collective_in_pass is None or engine.replicated:
             return
-        with self._record.waiting():
+        with self._record.waiting(IN_METHOD):
             own = array.array("q", [wants_another])
             call = self._training.group.allreduce(own, op="min", wait=False)
             if not wants_another or call.result()[0]:

@@ -1,0 +1,61 @@
+"""Counts what one worker's run has really done. stepping/_summary.py reports it."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+from typing import Iterator
+
+import chorale
+
+from ..._bindings import _traffic
+
+
+class Tally:
+    """The totals of all trainings of one session. None stands for something not measured."""
+
+    def __init__(self) -> None:
+        self.methods: list[str] = []
+        self.steps = 0  # those of all optimizers in this process
+        self.position = 0  # the number of the latest step, which includes those before a resume
+        self.exchanges = 0
+        self.has_unseen_exchanges = False  # DDP, its hook or FSDP2 averages without chorale.
+        self.message_bytes = 0  # sent by torch's isend(), or between sites
+        self.backend_bytes = 0  # passed to torch's collectives, which do not tell what they send
+        self.has_several_replicas = False
+        self.differed: bool | None = None
+        self.equal_at_end: bool | None = None
+        self.effects: collections.Counter[str] = collections.Counter()  # by the option's flag
+        self._library_bytes: dict[chorale.Group, int] = {}  # each group's latest reading
+        self._left_out_bytes = 0
+
+    def note_comparison(self, differ: bool) -> None:
+        self.differed = bool(self.differed) or differ
+
+    def note_last_comparison(self, differ: bool) -> None:
+        self.equal_at_end = self.equal_at_end is not False and not differ
+
+    def add_group(self, group: chorale.Group) -> None:
+        """Count what the group sends from now on, which includes the small messages of checks."""
+        if group not in self._library_bytes:
+            self._left_out_bytes += self._read(group)
+
+    def bytes_sent(self) -> int:
+        by_library = sum(map(self._read, list(self._library_bytes)))
+        return by_library - self._left_out_bytes + self.message_bytes
+
+    def _read(self, group: chorale.Group) -> int:
+        with contextlib.suppress(chorale.Error):  # A closed group keeps its last reading.
+            self._library_bytes[group] = _traffic.totals(group).bytes_sent
+        return self._library_bytes.get(group, 0)
+
+    @contextlib.contextmanager
+    def left_out(self, group: chorale.Group) -> Iterator[None]:
+        """Surround a transfer of the model that is no exchange of the method. It is collective."""
+        self.add_group(group)
+        group.barrier()  # The exchanges that are still running must count.
+        before = self._read(group)
+        backend_bytes = self.backend_bytes
+        yield
+        self._left_out_bytes += self._read(group) - before
+        self.backend_bytes = backend_bytes

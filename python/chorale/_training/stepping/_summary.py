@@ -1,0 +1,98 @@
+"""Reports the measured facts of a run, as data and as a few lines. Nothing here communicates.
+
+docs/pytorch/summary.md defines the fields. They are a public interface, so only add to them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ..._common.text import plural
+from ..context._console import say
+from ..context._context import Context
+
+_DURING = {
+    True: "differed between exchanges",
+    False: "were equal in every comparison",
+    None: "were not compared during the training",
+}
+_AT_END = {
+    True: "are equal at the end",
+    False: "differ at the end",
+    None: "were not compared at the end",
+}
+_USE_THE_CALL = "or use chorale.torch.common_model()"
+_WHY_NO_EFFECT = {
+    "--steps": "the training ended at another step: pass the exact length of the script's loop",
+    "--shared-model": f"evaluate between model.eval() and model.train(), {_USE_THE_CALL}",
+    "--average-model": f"evaluate between model.eval() and model.train(), {_USE_THE_CALL}",
+    "--offload": "this method has no vectors that it could move: remove the option",
+}
+
+
+def _effects(context: Context) -> dict[str, int]:
+    settings = context.settings
+    given = {
+        "--steps": settings.steps,
+        "--shared-model": settings.shared_model,
+        "--average-model": settings.average_model,
+        "--offload": settings.offload,
+    }
+    return {flag: context.tally.effects[flag] for flag, value in given.items() if value}
+
+
+def facts_of(context: Context) -> dict[str, Any]:
+    tally = context.tally
+    is_counted = not tally.has_unseen_exchanges
+    return {
+        "steps": tally.steps,
+        "exchanges": tally.exchanges if is_counted else None,
+        "bytes_sent": tally.bytes_sent() if is_counted else None,
+        "backend_bytes": tally.backend_bytes if is_counted else None,
+        "script_collectives": context.collectives.in_training.calls,
+        "script_bytes": context.collectives.in_training.size_bytes,
+        "differed": tally.differed,
+        "equal_at_end": tally.equal_at_end,
+        "options": _effects(context),
+    }
+
+
+def _work_line(methods: list[str], facts: dict[str, Any]) -> str:
+    line = f"{' and '.join(dict.fromkeys(methods))} made {plural(facts['steps'], 'optimizer step')}"
+    if facts["exchanges"] is None:
+        return f"{line}; the exchanges were left to DDP or FSDP2, and were not counted"
+    line += f" and {plural(facts['exchanges'], 'exchange')}"
+    line += f"; rank 0 sent {plural(facts['bytes_sent'], 'byte')}"
+    if facts["backend_bytes"]:
+        line += f", and passed {facts['backend_bytes']:,} bytes to the backend's collectives"
+    return line
+
+
+def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
+    lines = [
+        _work_line(context.tally.methods, facts),
+        f"the script made {plural(facts['script_collectives'], 'collective')} of its own "
+        f"with {plural(facts['script_bytes'], 'byte')} during the training",
+    ]
+    if context.tally.has_several_replicas:
+        owners = "sites'" if context.settings.sites else "workers'"
+        during = _DURING[facts["differed"]]
+        lines.append(f"the {owners} weights {during}, and {_AT_END[facts['equal_at_end']]}")
+    else:
+        lines.append("the model has one replica")
+    effects = [f"{flag} took effect {plural(n, 'time')}" for flag, n in facts["options"].items()]
+    if effects:
+        lines.append("; ".join(effects))
+    return lines
+
+
+def report(context: Context, has_used_final_model: bool) -> None:
+    """Print the summary. Only rank 0 calls this."""
+    facts = facts_of(context)
+    context.record.summarized(facts)
+    for flag, count in facts["options"].items():
+        # One command line often serves for a method and for its synchronous baseline.
+        is_needless = not facts["differed"] or (flag == "--shared-model" and has_used_final_model)
+        if count == 0 and not is_needless:
+            context.findings.warn_once(flag, f"{flag} had no effect: {_WHY_NO_EFFECT[flag]}")
+    say(*(f"summary: {line}" for line in _lines(context, facts)))
