@@ -249,10 +249,12 @@ static void expect_output_holds(struct outcome ours, struct outcome stored, cons
     json_decref(expected);
 }
 
-/* Run the command line in NAME.options, and expect all that the release printed for it. */
+/* Run the command line in NAME.options, and expect all that the release printed for it. Up to 0.7.0, the
+ * simulator exchanged one bucket at a time. */
 static void expect_prints_as_released(const char *name)
 {
-    expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", name), shell(0, "cat %s.json", name), name);
+    expect_output_holds(shell(0, "CHORALE_SIM_SERIAL=1 \"$CHORALE\" $(cat %s.options)", name),
+                        shell(0, "cat %s.json", name), name);
 }
 
 /* The output of --add-times has the whole summary and the whole platform. */

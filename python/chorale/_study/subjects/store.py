@@ -122,8 +122,10 @@ class Store:
             study.note(
                 "warning: this study reuses runs of an earlier release: "
                 "use another --out if you have changed chorale's code, "
-                "or to get today's simulated times, in which buckets overlap"
+                "or to simulate buckets that overlap"
             )
+        # New runs must be timed like those of the earlier release.
+        self._is_serial = bool(defaults or self._equal_runs.folders)
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
         self._simulations = Simulations()
 
@@ -150,13 +152,14 @@ class Store:
 
     def attempt(self, words: Sequence[str]) -> tuple[subprocess.CompletedProcess[str], set[str]]:
         """Run a command. Return its end, and the paths that it has read."""
+        timing = {"CHORALE_SIM_SERIAL": int(self._is_serial)}
         if list(words[1 : 1 + len(SUBCOMMAND)]) == SUBCOMMAND:
             run = functools.partial(self.study._attempt_by, self._simulations.run, words)
-            done, paths = inputs.logged(run)
+            done, paths = inputs.logged(lambda variables: run({**variables, **timing}))
         else:
             # The variable would change a training's times, but neither its key nor its plan.
             attempt = functools.partial(self.study.attempt, *words, CHORALE_CONNECTIONS="")
-            done, paths = inputs.logged(lambda variables: attempt(**variables))
+            done, paths = inputs.logged(lambda variables: attempt(**variables, **timing))
         if self.program_is_old:
             paths = inputs.named_files(words[1:])
         return done, paths
