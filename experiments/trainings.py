@@ -344,7 +344,12 @@ class Trainings(Experiment):
     @staticmethod
     def table(rows: Rows) -> str:
         fitted = [row for row in rows if row["cluster"] in FITTED_CLUSTERS]
-        return f"{error_table(fitted)}\n{speed_up_table(fitted)}"
+        legend = (
+            "The next tables fit one rate to a series' smallest multi-node allreduce run: per "
+            "connection over TCP, and otherwise per worker.\n"
+        )
+        parts = [transport_table(rows), legend, error_table(fitted), speed_up_table(fitted)]
+        return "\n".join(parts)
 
     def finish(self, rows: Rows) -> None:
         if self.args.record:

@@ -114,13 +114,15 @@ class Results(unittest.TestCase):
     def test_every_published_run_is_recorded(self):
         rows = recorded.rows_of("trainings")
         for run in trainings.published_runs():
-            if run["cluster"] in trainings.FITTED_CLUSTERS:
-                shared = {key: run[key] for key in run.keys() & rows[0].keys()}
-                self.assertEqual(len(where(rows, **shared)), 1, run)
+            self.assertEqual(len(where(rows, **run)), 1, run)
 
     def test_the_simulator_still_gives_the_recorded_times(self):
-        rows = where(recorded.rows_of("trainings"), series="BlueFog batch 32", nodes=2)
-        runs = where(trainings.published_runs(), series="BlueFog batch 32", nodes=2)
-        for old, new in zip(rows, predict(runs)):
-            for key in "limit_gbit_s", "before_ms", "after_ms":
-                self.assertAlmostEqual(new[key] / old[key], 1, delta=0.01, msg="record them again")
+        for series in "BlueFog batch 32", "HKBU TCP 10 per tensor", "HAL":
+            rows = where(recorded.rows_of("trainings"), series=series, nodes=2)
+            self.assertTrue(rows, series)
+            for old, new in zip(rows, predict(rows)):
+                self.assertAlmostEqual(new["limit_gbit_s"], old["limit_gbit_s"], delta=0.15)
+                for key in "before_ms", "after_ms", "from_node_ms":
+                    self.assertAlmostEqual(
+                        new[key] / old[key], 1, delta=0.01, msg="record them again"
+                    )
