@@ -730,6 +730,8 @@ static enum status print_notes(struct run *run)
     const enum status status = has_hints ? note_hints(run) : STATUS_OK;
     run->hinted = 0;
     if (run->train) {
+        if (run->simulated > 0)
+            text_addf(&run->notes, "# %s\n", trust_step_note);
         workload_assumptions(&run->model, &run->notes);
         workload_check_memory(&run->model, run->given, "# ", &run->notes);
     }

@@ -74,6 +74,7 @@ static void add_expected_errors(const struct advice *advice, struct shown_rows s
         const struct candidate *last = &advice->exact.row[advice->exact.count - 1]; /* Derived rows come last. */
         add_trust("The less certain rows", &last->trust, text);
     }
+    text_addf(text, "# %s\n", trust_step_note);
 }
 
 static void add_stand_in(const struct planning *planning, struct text *text)

@@ -9,6 +9,7 @@
 #include "cli/train/times.h"
 #include "nn/train/files/checkpoint.h"
 #include "nn/train/files/metrics.h"
+#include "sim/advice/trust.h"
 
 /* ---- printing ---- */
 
@@ -62,6 +63,7 @@ void times_print_totals(const struct times *times, const json_t *summary)
                        (size_t)json_integer_value(json_object_get(summary, "parameters")));
     for (size_t k = 0; k < json_array_size(limits); k++)
         printf("%s\n", json_string_value(json_array_get(limits, k)));
+    printf("%s\n", trust_step_note);
     for (const struct time_column *column = times->column; column < times->column + times->columns; column++) {
         const double bytes = column->bytes[times->steps - 1];
         printf("%s: %.3f s, %.5g %s sent per worker", text_string(&column->key), column->seconds[times->steps - 1],

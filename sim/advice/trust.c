@@ -148,6 +148,11 @@ struct trust trust_of_training(const struct sim_train_request *request, const st
     return trust_of(network->platform, result->library, network->layout, bytes);
 }
 
+/* tests/experiments/test_trainings.py checks these figures against the recorded rows. */
+const char trust_step_note[] =
+    "Published trainings were usually slower than simulated (median error: RDMA 11 %, TCP 20 %). "
+    "For TCP, enter the bandwidth that you measure.";
+
 static const char *basis_words(const struct trust *trust)
 {
     if (trust->basis == TRUST_DATA_SHEET)

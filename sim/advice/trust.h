@@ -29,4 +29,7 @@ struct trust trust_of_training(const struct sim_train_request *request, const st
 /* Append words such as "fitted, within the measured range; expect an error of about 10 %". */
 void trust_describe(const struct trust *trust, struct text *text);
 
+/* One line, without a newline, on the error of whole training steps, given one GPU's step (docs/published.md). */
+extern const char trust_step_note[];
+
 #endif

@@ -3,11 +3,12 @@
 import sys
 import tempfile
 import unittest
+from statistics import median
 
 from chorale._common.errors import Failure
 from chorale.lab import recorded
 from chorale.lab.tables import where
-from tests.running import PROGRAM
+from tests.running import PROGRAM, run_chorale
 
 Trainings = recorded.experiment("trainings")
 trainings = sys.modules[Trainings.__module__]
@@ -126,3 +127,31 @@ class Results(unittest.TestCase):
                     self.assertAlmostEqual(
                         new[key] / old[key], 1, delta=0.01, msg="record them again"
                     )
+
+
+class PrintedError(unittest.TestCase):
+    def expected_line(self):
+        errors = {"RDMA": [], "TCP": []}
+        for row in where(recorded.rows_of("trainings"), base="gpu"):
+            transport = trainings.CLUSTERS[row["cluster"]].transport
+            errors[transport].append(100 * (row["before_ms"] / row["published_ms"] - 1))
+        for percents in errors.values():
+            self.assertLess(median(percents), 0, "most runs are no longer slower")
+        rdma, tcp = (median(map(abs, percents)) for percents in errors.values())
+        return (
+            f"usually slower than simulated (median error: RDMA {rdma:.0f} %, TCP {tcp:.0f} %). "
+            "For TCP, enter the bandwidth that you measure."
+        )
+
+    def test_each_prediction_of_a_training_states_the_recorded_error_once(self):
+        shared = ["-n3", "--platform=10GbE", "--profile=v100-fp32"]
+        for command in (
+            "sim train --method=ring,gossip",
+            "plan",
+            "train --model=lenet --data=synthetic --steps=1 --batch=2 --out=run",
+            "sweep --modes=simulated --method=ring --out=sweep",
+        ):
+            with self.subTest(command), tempfile.TemporaryDirectory() as folder:
+                printed = run_chorale([*command.split(), *shared], cwd=folder).stdout
+                unwrapped = " ".join(printed.split())
+                self.assertEqual(unwrapped.count(self.expected_line()), 1, printed)

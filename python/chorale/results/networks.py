@@ -39,6 +39,11 @@ SETTINGS_WITH_PHRASES = (
     "pass",
     "intra-rate",
 )
+# tests/experiments/test_trainings.py checks these figures against the recorded rows.
+STEP_NOTE = (
+    "Published trainings were usually slower than simulated (median error: RDMA 11 %, TCP 20 %). "
+    "For TCP, enter the bandwidth that you measure."
+)
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 # A sweep's one picture shows these, if it has too many algorithms to show all.
 PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffered", "gossip")
@@ -415,7 +420,8 @@ def error_note(networks: Iterable[Network]) -> str:
     errors = [cell.prediction_error for cell in cells_of(networks) if cell.simulated and cell.ok]
     if not errors:
         return ""
-    return f"Simulated times of communication may be wrong by about {100 * max(errors):.0f} %."
+    percent = 100 * max(errors)
+    return f"{STEP_NOTE} Simulated times of communication may be wrong by about {percent:.0f} %."
 
 
 def marks_of(networks: Iterable[Network]) -> dict[str, str]:
