@@ -288,3 +288,11 @@ class UsersText(unittest.TestCase):
                 self.assertIn(rf"\<{name}\>", text)
             self.assertIn("**The tuning effort differs**", text)
             self.assertIn("<a>", report.conclusion(verdicts.Panel(runs)), "JSON has plain names")
+
+
+class SimulatorsError(unittest.TestCase):
+    def test_only_a_table_with_simulated_times_states_it(self):
+        for seconds, count in (2.0, 1), (0.0, 0):
+            runs = runs_of({"a": [0.5], "b": [0.6]}, {"x": [0.7]})
+            text = report.table([{**run, "simulated_s": seconds} for run in runs])
+            self.assertEqual(text.count("usually slower than simulated"), count)

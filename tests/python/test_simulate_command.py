@@ -16,7 +16,7 @@ from unittest import mock
 from tests.python import launchers  # noqa: F401 (It imports what every run needs.)
 from tests.python.support import DEADLINE, Job, execute
 
-from chorale.results import _curves
+from chorale.results import _curves, networks
 from chorale._simulate import _memory, _processes, _queue, _run, _units
 from chorale import simulate
 from chorale.plots.curves import simulation_figure
@@ -77,7 +77,8 @@ class Command(unittest.TestCase):
                     self.assertAlmostEqual(self.column("simulated_s", **key)[6], 0.06 + sent / rate, 5)
 
     def test_injection_and_wire_format_apply(self):
-        self.launch("-n 3 --method=ring --pass=1 --inject=straggler=1:4 --wire=bf16 s.py")
+        output = self.launch("-n 3 --method=ring --pass=1 --inject=straggler=1:4 --wire=bf16 s.py")
+        self.assertIn(networks.STEP_NOTE, " ".join(output.split()))
         self.assertAlmostEqual(self.column("simulated_s")[6], 24, 1)
         self.assertEqual(self.column("bytes_per_worker")[6], 6 * 2800)
 

@@ -14,6 +14,7 @@ from .._training.context._settings import python_file
 from ..plots import canvas
 from ..plots.curves import simulation_figure
 from ..results import _curves
+from ..results.networks import STEP_NOTE
 from . import _grace, _profile, _times, _validity
 from ._options import Options
 from ._output import Files, note
@@ -191,7 +192,7 @@ class Report:
         if self._free_methods:
             free = " and ".join(sorted(self._free_methods))
             paragraphs.append(f"The times count the method's own computation as free under {free}.")
-        for paragraph in (*paragraphs, explanation):
+        for paragraph in (*paragraphs, explanation, STEP_NOTE):
             print(textwrap.fill(paragraph, _TEXT_WIDTH), flush=True)
         self._warn()
         if options.profile_out and profiled and timing.pass_seconds:

@@ -9,6 +9,7 @@ from chorale._common.text import plural
 from chorale.lab import stats
 from chorale.lab.tables import Row, Rows, markdown, where
 from chorale.results import scored_models
+from chorale.results.networks import STEP_NOTE
 
 from . import paired, verdicts
 from .markup import literal
@@ -323,4 +324,6 @@ def table(runs: Rows) -> str:
     for title, panel in verdicts.panels(runs).items():
         parts.append(f"{literal(title)}: {conclusion(panel, literal)}.\n\n{panel_table(panel)}")
         parts += [f"{literal(sentence)}\n" for sentence in remarks(panel)]
+    if any(run["simulated_s"] for run in runs):
+        parts.append(f"{STEP_NOTE}\n")
     return "\n".join([*parts, f"{literal(limits(runs))}\n"])
