@@ -8,6 +8,7 @@ import pathlib
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, column, from_csv, markdown, where
 from chorale.results import runs
+from chorale.results.cells import name_of
 
 KEPT_COLUMNS = (  # of the sweep's runs.csv
     "mode",
@@ -25,6 +26,7 @@ KEPT_COLUMNS = (  # of the sweep's runs.csv
     "gossip_over",
     "step_ms_ci95",
     "platform",
+    "entry_options",
 )
 
 
@@ -37,10 +39,10 @@ def rows_of_last_sweep(table: pathlib.Path) -> Rows:
 def algorithm_name(row: Row) -> str:
     """Name the algorithm, with the form that it chose at run time."""
     if row.get("schedule"):
-        return f"{row['allreduce']} ({row['schedule']})"
+        return f"{name_of(row)} ({row['schedule']})"
     if row.get("gossip_over"):
-        return f"{row['allreduce']} (between {row['gossip_over']})"
-    return row["allreduce"]
+        return f"{name_of(row)} (between {row['gossip_over']})"
+    return name_of(row)
 
 
 def step_table(rows: Rows, activity: str, headings: dict[str, str]) -> str:

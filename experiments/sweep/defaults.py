@@ -34,6 +34,9 @@ class Defaults(NamedTuple):
     # On two workers, schedules and gossip send the same bytes. A second period shows what fewer
     # bytes gain.
     measured_specs: str = f"{SHORT_SPECS} diloco:period=2"
+    # These join the algorithms in every mode, unless the user sets one of their options for all.
+    # `synchronous` stands for the fastest exact algorithm, because the sweep chooses its schedule.
+    entries: tuple[str, ...] = ("synchronous --overlap=forward",)
     simulated_counts: tuple[int, ...] = (2, 4, 8, 16, 32, 64, 128)
     has_second_platform: bool = True  # See platforms.py.
     # In bit/s. ResNet-50's gradients need over twice as long on this link as a core needs to

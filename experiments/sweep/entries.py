@@ -86,5 +86,7 @@ def of_options(options: Mapping[str, Any]) -> list[Entry]:
     if "entry" in given:
         lists += map(_read, options["entry"] or [""])
     if not lists:
-        lists.append(_Typed(releases.of_options(options).defaults.specs))
+        defaults = releases.of_options(options).defaults
+        lists.append(_Typed(defaults.specs))
+        lists += [each for each in map(_read, defaults.entries) if given.isdisjoint(dict(each.own))]
     return _canonical(lists, options)

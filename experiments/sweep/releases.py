@@ -43,7 +43,7 @@ def _before(later: Release, name: str, rules: tuple[int, int], **former: Any) ->
 
 
 _TODAY = Release("0.8.0", "0.8.0", (0, 6), Defaults())
-_0_7_0 = _before(_TODAY, "0.7.0", (0, 6))._replace(stored_as="0.6.0")
+_0_7_0 = _before(_TODAY, "0.7.0", (0, 6), entries=())._replace(stored_as="0.6.0")
 _0_6_0 = _before(_0_7_0, "0.6.0", (0, 6), cluster_connections="1")
 _0_5_0 = _before(_0_6_0, "0.5.0", (0, 5))
 _0_4_0 = _before(

@@ -92,6 +92,12 @@ class Summary(unittest.TestCase):
                 spec,
             )
 
+    def test_an_entry_gets_its_schedule_and_its_bucket_stated(self):
+        own = {"entry_options": "overlap=forward", "schedule": "ring", "bucket_bytes": 8 << 20}
+        found = networks.group([row(bucket_bytes=25 << 20), row("synchronous", 125, **own)])
+        self.assertIn("synchronous --overlap=forward (80 %, by ring)", summary.text(found))
+        self.assertIn("25 MiB, buckets of 8 MiB for synchronous --", found[0].full_setup)
+
     def test_a_single_network_shows_all_its_algorithms(self):
         lines = summary.text(networks.group(curves())).splitlines()
         self.assertEqual([line.split()[0] for line in lines[2:14]], list(SPECS[::-1]))

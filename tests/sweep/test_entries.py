@@ -44,6 +44,14 @@ class Entries(Case):
             )
         self.assertEqual(self.sweep(line)["commands"], [])
 
+    def test_the_default_sweep_adds_forward_overlap_and_leaves_its_bucket_open(self):
+        rows = [row for row in self.sweep("-n3")["rows"] if row["entry_options"]]
+        found = [(row["allreduce"], row["schedule"], row["overlap"]) for row in rows]
+        self.assertEqual(found, [("synchronous", "hierarchical", "forward")] * 4)
+        self.assertNotIn("--bucket", " ".join(self.world.commands))
+        self.sweep("-n3 --overlap=none")
+        self.assertNotIn("forward", " ".join(self.world.commands))
+
     def test_a_batch_job_runs_each_entry_with_its_options(self):
         line = f"ring --entry='ring --wire=f16' -n2 {ON_CLUSTER}"
         self.sweep(line)

@@ -246,7 +246,7 @@ def _bucket_phrase(size: str) -> str:
 def exchange_settings(cells: Iterable[Cell]) -> str:
     """Name the wire formats, buckets and overlap of these cells, as far as their rows have them."""
     rows = [cell.row for cell in cells if cell.ok and not cell.control and cell.workers > 1]
-    # An entry's name states its own options.
+    entries = [row for row in rows if row.get("entry_options")]
     rows = [row for row in rows if not row.get("entry_options")] or rows
 
     def values(column: str) -> list[str]:
@@ -259,4 +259,9 @@ def exchange_settings(cells: Iterable[Cell]) -> str:
         " or ".join(map(_bucket_phrase, values("bucket_bytes"))),
         f"sent {overlaps} backward" if overlaps else "",
     ]
-    return ", ".join(phrase for phrase in phrases if phrase)
+    # An entry's name states its options, but not the bucket size that follows from them.
+    for row in entries:
+        size = row["bucket_bytes"]
+        if size and size not in values("bucket_bytes") and "bucket=" not in row["entry_options"]:
+            phrases.append(f"{_bucket_phrase(size)} for {name_of(row)}")
+    return ", ".join(dict.fromkeys(phrase for phrase in phrases if phrase))

@@ -46,6 +46,8 @@ def _with_efficiency(cell: Cell) -> str:
     if math.isnan(cell.efficiency):
         return cell.label
     facts = [f"{100 * cell.efficiency:.0f} %"]
+    if cell.row["allreduce"] == "synchronous" and cell.row["schedule"]:
+        facts.append(f"by {cell.row['schedule']}")
     if cell.mark:
         facts.append("uncertain")
     if cell.loses_to_host:
