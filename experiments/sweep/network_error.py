@@ -17,8 +17,6 @@ from . import commands, platform_links, values
 from .cells import BASELINE_SPEC, Cell
 from .settings import Settings
 
-LEAST_FACTOR = 0.01  # With an error of 100 %, the faster network would take no time.
-
 
 class Ends(NamedTuple):
     error: float | None = None  # relative
@@ -60,7 +58,7 @@ def ends_of(settings: Settings, cell: Cell) -> Ends:
         control = dataclasses.replace(cell, spec=BASELINE_SPEC, own=())
         error = max(error, _error_of(settings, control))
         slower_ms = _step_ms(settings, cell, 1 + error)
-        faster_ms = _step_ms(settings, cell, max(1 - error, LEAST_FACTOR))
+        faster_ms = _step_ms(settings, cell, 1 / (1 + error))
     except Failure as failure:  # The cell's own result is worth keeping without them.
         return Ends(error, failure=str(failure))
     return Ends(error, slower_ms, faster_ms)

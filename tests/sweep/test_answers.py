@@ -47,7 +47,7 @@ class Answers(SweepCase):
             self.assertIn(phrase, " ".join(said.split()))
         rows = self.rows()
         self.assertEqual([row["network_error"] for row in rows], ["", "", "0.5", "0.5"])
-        for column, factor in ("step_ms", 1), ("step_ms_slower", 1.5), ("step_ms_faster", 0.5):
+        for column, factor in ("step_ms", 1), ("step_ms_slower", 1.5), ("step_ms_faster", 2 / 3):
             self.write_platform("end.txt", factor)
             line = f"ring -n5 --platform=end.txt --intra-rate={3 / factor}GB/s {shared}"
             for row, wire in zip(rows[2:], ("f32", "f16")):

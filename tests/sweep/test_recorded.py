@@ -13,7 +13,7 @@ from tests.sweep import stand_ins
 with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
     RECORDS = json.load(file)
 # These further simulations ask for a platform's error, and try both of its ends.
-OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-[01]\.5 )")
+OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-)")
 
 
 def with_its_defaults(words):
