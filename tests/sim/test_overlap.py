@@ -1,6 +1,7 @@
 """Tests what `chorale sim train` says about the kinds of overlap, for ResNet-50 on 128 GPUs."""
 
 import json
+import tempfile
 import unittest
 
 from tests.running import run_chorale
@@ -65,3 +66,21 @@ class LongRun(unittest.TestCase):
         row = json.loads(run_chorale([*words.split(), "--profile=a100-amp", "--segment=1M"]).stdout)
         link_ms = 2 * 5 / 6 * 102228128 / 118e3
         self.assertAlmostEqual(row["step_ms"] / link_ms, 1, delta=0.005)
+
+
+class Training(unittest.TestCase):
+    def test_simulated_workers_and_added_times_overlap_the_forward_pass(self):
+        timed = ["--profile=p100-fp32", "--json"]
+        shared = ["-n3", "--steps=4", "--batch=2", "--bucket=8M", "--tiny-buckets=join", FORWARD]
+        tiny = ["--model=lenet", "--image-size=8", "--data=synthetic", "--eval=never"]
+        with tempfile.TemporaryDirectory() as folder:
+            run_chorale(
+                ["train", *shared, *tiny, *timed, "--platform=ethernet-10g", f"--out={folder}"]
+            )
+            added = run_chorale(
+                ["train", f"--add-times={folder}", *timed, "--platform=ethernet-25g"]
+            )
+        for platform in "ethernet-10g", "ethernet-25g":
+            wanted = run_chorale(["sim", "train", *shared, *timed, f"--platform={platform}"])
+            seconds = json.loads(added.stdout)["simulated_s"][platform]
+            self.assertAlmostEqual(seconds, json.loads(wanted.stdout)["run_s"], places=5)
