@@ -46,7 +46,8 @@ def efficiencies(rows: Rows) -> str:
     parts = []
     for row in where(rows, setting="the picture"):
         name = HEADINGS.get(row["method"], row["method"])
-        parts.append(f"{100 * row['efficiency']:.0f} % with `{name}`")
+        inner = " over a ring" if name == "double-buffered" else ""
+        parts.append(f"{100 * row['efficiency']:.0f} % with `{name}`{inner}")
     return f"{', '.join(parts[:-1])} and {parts[-1]}"
 
 
