@@ -5,7 +5,7 @@ import os
 import pathlib
 import shlex
 
-from chorale.results import networks
+from chorale.results import networks, summary
 from tests.sweep import stand_ins
 
 ON_CLUSTER = "--launcher=slurm --gpus-per-node=2 --data=synthetic"
@@ -51,6 +51,12 @@ class Entries(Case):
         self.assertNotIn("--bucket", " ".join(self.world.commands))
         self.sweep("-n3 --overlap=none")
         self.assertNotIn("forward", " ".join(self.world.commands))
+
+    def test_the_default_summary_leaves_room_for_the_progress_within_70_lines(self):
+        self.sweep("")
+        lines = summary.text(networks.of_sweeps(["out/runs.csv"])).splitlines()
+        progress_lines = 15  # of a sweep of ten minutes, with its other messages
+        self.assertLessEqual(len(lines) + progress_lines, 70)
 
     def test_a_batch_job_runs_each_entry_with_its_options(self):
         line = f"ring --entry='ring --wire=f16' -n2 {ON_CLUSTER}"
