@@ -195,8 +195,8 @@ def _report(work: Work, planned: Sequence[Cell], batch: Batch | None, argv: Sequ
 def _recompute(options: Values) -> int:
     """Run the commands of another folder. Only an interrupt or an error of the sweep stops them."""
     os.environ.pop("CHORALE_CONNECTIONS", None)  # The stored commands have their own value.
-    environment = dict(os.environ)
     commands = [(parse(argv), argv) for argv in history.commands_of(options)]
+    environment = dict(os.environ)
     worst_code = 0
     for number, (its_options, argv) in enumerate(commands, 1):
         log(printable(f"command {number} of {len(commands)}: {shlex.join(whole_command(argv))}"))

@@ -87,6 +87,12 @@ class Answers(SweepCase):
         line = "sweep diloco:inner=nccl,period=30 -n3 --launcher=slurm --device=cuda --dry-run"
         self.assertIn(f"--steps={91 + 7 * 30} --timing-skip=91", self.chorale(line).stdout)
 
+    def test_a_variable_that_no_key_holds_changes_no_row(self):
+        line = "hierarchical -n12 --platform=fdr-4gpu --profile=a100-amp"
+        done = self.chorale(f"sweep --modes=simulated {line}", CHORALE_SIM_SERIAL="1")
+        self.assertIn("ignores CHORALE_SIM_SERIAL", done.stderr)
+        self.assert_simulates(self.rows()[0]["step_ms"], line)
+
     def test_ranges_of_bandwidths(self):
         self.assertEqual(values.links("500Mbit/s..3Gbit/s,7GbE"), [5e8, 1e9, 2e9, 3e9, 7e9])
         self.assertEqual(values.platforms("1GbE .. 10GbE:x10"), ["1Gbit/s", "10Gbit/s"])
