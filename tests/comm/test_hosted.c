@@ -14,6 +14,7 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/un.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -44,13 +45,26 @@ static bool is_free(int number)
     return free;
 }
 
-/* Returns the first of two consecutive free ports below the ephemeral range. */
+/* Keep other cases away from a port until this process ends, even while no worker has bound it. */
+static bool claim(int number)
+{
+    struct sockaddr_un name = {.sun_family = AF_UNIX};
+    (void)snprintf(name.sun_path + 1, sizeof name.sun_path - 1, "chorale-test-port-%d", number);
+    const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    cr_assert_geq(fd, 0);
+    const bool is_ours = bind(fd, (struct sockaddr *)&name, sizeof name) == 0;
+    if (!is_ours)
+        close(fd);
+    return is_ours;
+}
+
+/* Returns the first of two consecutive free ports. Other suites take theirs from 10000 on. */
 static int free_port(void)
 {
     const uint64_t key = rng_key(clock_ns(), "port", (uint64_t)getpid(), 0);
     for (uint64_t turn = 0;; turn++) {
-        const int found = 10000 + (int)rng_below(key, turn, 22000);
-        const bool both = is_free(found) && is_free(found + 1);
+        const int found = 7000 + 2 * (int)rng_below(key, turn, 1500);
+        const bool both = claim(found) && is_free(found) && is_free(found + 1);
         if (both)
             return found;
     }
@@ -688,7 +702,7 @@ static bool stop_rank_0_unawaited(const char *variables)
     for (int rank = 0; rank < 2; rank++)
         if (folder_number(folder, rank, "") < 0)
             return false;
-    clock_sleep_ns(100000000); /* let the first heartbeat arrive, which announces the interval */
+    /* The first heartbeat, which announces the interval, has preceded the end of the barrier in job_join(). */
     cr_assert_eq(kill((pid_t)pids[0], SIGSTOP), 0);
     cr_expect_neq(end_of(1), 0);
     return printed(1, ": no heartbeat for ");

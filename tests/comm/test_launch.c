@@ -286,10 +286,10 @@ Test(launch, a_death_explains_the_loss_that_a_peer_reports)
     bool explained = false;
     for (int turn = 0; turn < 10 && !explained; turn++) {
         run_mode("rumour", NULL, 4, &result);
-        cr_expect_eq(result.exit_code, 1);
         explained = strstr(result.message, "SIGKILL") != NULL;
     }
     cr_expect(explained, "%s", result.message);
+    cr_expect_eq(result.exit_code, 1);
     expect_contains(result.message, "rank 1 on ");
 }
 
@@ -449,6 +449,21 @@ Test(launch, ends_children_of_workers_after_failure)
 
 /* --- signals to the launcher --- */
 
+static bool is_pending(pid_t pid, int number)
+{
+    static const char key[] = "ShdPnd:";
+    char path[64], line[256];
+    unsigned long long pending = 0;
+    (void)snprintf(path, sizeof path, "/proc/%d/status", (int)pid);
+    FILE *file = fopen(path, "r");
+    cr_assert_not_null(file);
+    while (fgets(line, sizeof line, file) != NULL)
+        if (strncmp(line, key, strlen(key)) == 0)
+            pending = strtoull(line + strlen(key), NULL, 16);
+    (void)fclose(file);
+    return (pending >> (number - 1) & 1) != 0;
+}
+
 /* Returns the seconds until the launcher returned. */
 static double signal_launcher(const char *mode, int number, int times, const char *name)
 {
@@ -464,8 +479,9 @@ static double signal_launcher(const char *mode, int number, int times, const cha
         pids[i] = folder_number(folder, i, "");
     double start = clock_seconds();
     for (int i = 0; i < times; i++) {
+        for (const uint64_t due = deadline_after(LIMIT); is_pending(background.pid, number); clock_sleep_ns(1000000))
+            cr_assert_not(deadline_passed(due)); /* Two pending signals would merge into one. */
         cr_assert_eq(kill(background.pid, number), 0);
-        clock_sleep_ns(50000000);
     }
     cr_assert(background_wait(&background, &outcome));
     double seconds = clock_seconds() - start;
@@ -712,11 +728,12 @@ Test(launch, runs_despite_invalid_connections)
     cr_expect_eq(noted(NULL), 9);
 }
 
-/* Connect before the workers do. The workers start after `silence` seconds, or after the warning if that is 0. */
+/* Connect before the workers do. They start after the warning, unless `silence` sets a deadline in seconds. In both cases
+ * they stay until the warning has come, or for 30 s. */
 static void receive_client(const char *bytes, size_t length, bool closes, double silence, struct outcome *outcome)
 {
-    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)(GATED "exec " WORKER " happy $0"),
-                    folder, NULL};
+    char script[] = GATED WORKER " happy $0 && for i in $(seq 600); do test -s $0/notes && break; sleep 0.05; done";
+    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", script, folder, NULL};
     const struct launch_request request = {
         .workers = 3, .argv = argv, .must_join = true, .deadline = silence, .note = note, .context = folder};
     struct background background = {.unwanted = 0};
@@ -728,7 +745,6 @@ static void receive_client(const char *bytes, size_t length, bool closes, double
         close(fd);
     for (uint64_t deadline = deadline_after(30); silence == 0 && noted(NULL) == 0 && !deadline_passed(deadline);)
         clock_sleep_ns(2000000);
-    clock_sleep_ns((uint64_t)(silence * 1.2e9));
     cr_assert(folder_touch(folder, "go"));
     cr_assert(background_wait(&background, outcome));
     if (!closes)
