@@ -494,6 +494,7 @@ Test(hosted, rejects_late_clients_of_any_rank_and_size)
 {
     static const char secret[] = "CHORALE_JOB_TOKEN=0123456789abcdef";
     static const int ranks[] = {0, 1, 1, 2}, sizes[] = {2, 2, 3, 3};
+    cr_assert_eq(setenv("TEST_SLOW_NOTE", "1", 1), 0); /* A note that followed its reply would then be missing. */
     for (int rank = 0; rank < 2; rank++)
         (void)start("gather", rank, 2, "127.0.0.1", secret);
     for (int rank = 0; rank < 2; rank++)

@@ -763,6 +763,7 @@ static void expect_rejected(const struct outcome *outcome, const char *why)
 Test(launch, warns_once_of_a_silent_connection)
 {
     struct outcome outcome = {.why = ""};
+    cr_assert_eq(setenv("TEST_DEADLINE", "100", 1), 0); /* The short deadline is only for the launcher. */
     for (int turn = 0; turn < DEADLINE_TURNS; turn++) {
         receive_client("", 0, false, DEADLINE_OF(turn, 1), &outcome);
         if (strstr(outcome.result.message, "not joined within") == NULL)

@@ -40,6 +40,8 @@ static void job_failed(void *context, enum status status, const char *message, b
 static void print_note(void *context, const char *line)
 {
     (void)context;
+    if (getenv("TEST_SLOW_NOTE") != NULL)
+        clock_sleep_ns(100000000);
     (void)fprintf(stderr, "note: %s\n", line);
 }
 
