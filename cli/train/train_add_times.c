@@ -5,6 +5,7 @@
 
 #include "algos/interpreter/progression.h"
 #include "algos/plan/bucket.h"
+#include "algos/plan/spec_shape.h"
 #include "cli/common/program.h"
 #include "cli/train/times.h"
 #include "cli/train/train_simulated.h"
