@@ -41,7 +41,7 @@ def reference_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
 
 def stale_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:
     """Return the right text of each page that is stale or missing."""
-    stale = recorded.stale(answer=readme.answer(build), counts=readme.counts(build))
+    stale = recorded.stale(counts=readme.counts(build))
     for page, text in reference_pages(build).items():
         if not page.exists() or page.read_text(encoding="utf-8") != text:
             stale[page] = text

@@ -801,20 +801,14 @@ class Allreduce(peers.Comparison):
     @staticmethod
     def highlight(rows: Rows) -> str:
         found = against_mpi(rows)
-        if not found:
+        if not found or busy_processes_text(rows):
             return ""
-        times = f"{found.least:.2f} to {found.most:.2f} times as long as"
-        if busy_processes_text(rows):
-            verdict = ", so an MPI can be faster" if found.most > 1 else ""
-            return (
-                "When a busy process competes for the cores, an allreduce takes "
-                f"{times} with the fastest MPI{verdict}"
-            )
         if found.networks != ["shm"]:  # One idle network suffices for the README.
             return ""
         return (
-            f"An allreduce of {found.workers} workers {found.networks_text} takes {times} with "
-            "the faster of Open MPI and MPICH"
+            f"On an idle host, an allreduce of {found.workers} workers {found.networks_text} takes "
+            f"{found.least:.2f} to {found.most:.2f} times as long as with the faster of Open MPI "
+            "and MPICH"
         )
 
 

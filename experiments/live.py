@@ -185,9 +185,9 @@ class Live(Experiment):
     def highlight(rows: Rows) -> str:
         over_ring, over_fewer = speedups(rows)
         return (
-            f"When one worker is {MAIN_SLOWDOWN} times slower, asynchronous gossip (AD-PSGD) makes "
-            f"{over_ring} times as many iterations per second as a ring allreduce, and at most "
-            f"{over_fewer:.1f} times as many as a ring without that worker"
+            f"When one worker is {MAIN_SLOWDOWN} times slower, asynchronous gossip has {over_ring} "
+            f"times the throughput of a ring, and at most {over_fewer:.1f} times that of a ring "
+            "without this worker"
         )
 
 

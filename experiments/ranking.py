@@ -102,9 +102,15 @@ class Ranking(Experiment):
 
     @staticmethod
     def highlight(rows: Rows) -> str:
+        def percent(method: str, setting: str = "the picture") -> str:
+            (efficiency,) = column(rows, "efficiency", setting=setting, method=method)
+            return f"{100 * efficiency:.0f} %"
+
         return (
-            "On 128 P100 GPUs with 10 Gbit/s Ethernet, ResNet-50 has a parallel efficiency of "
-            f"{efficiencies(rows)}. {rival(rows)}"
+            "On 128 P100 GPUs with 10 Gbit/s Ethernet, `ring` has an efficiency of "
+            f"{percent('ring')}, or {percent('ring', 'forward overlap')} with `--overlap=forward`, "
+            f"which stays exact. `double-buffered` reaches {percent('double-buffered')} and "
+            f"`gossip` {percent('gossip')}, but both change what the model learns"
         )
 
 

@@ -181,18 +181,23 @@ def spread_text(percents: list[float]) -> str:
     return f"{median(map(abs, percents)):.1f} % ({max(percents, key=abs):+.0f} %)"
 
 
+def slower_text(runs: Rows) -> str:
+    """Return the share of the compared runs that were slower than simulated."""
+    slower = sum(run["error"] < 0 for run in runs)
+    return f"{100 * slower / len(runs):.0f} %"
+
+
 def summary_cells(runs: Rows) -> dict[str, str]:
     """Summarize comparisons. The keys are the labels of the table's lines."""
     errors = column(runs, "error")
-    slower_share = sum(error < 0 for error in errors) / len(errors)
     others = [run["error"] for run in runs if run["source"] != LARGEST_SOURCE]
     large = [run["error"] for run in runs if run["workers"] >= MANY_WORKERS]
     return {
         "runs (sources)": f"{len(runs)} ({len(groups(runs, 'source'))})",
-        "slower than simulated": f"{100 * slower_share:.0f} %",
+        "slower than simulated": slower_text(runs),
         "median (worst) error": spread_text(errors),
         f"without the largest source, {LARGEST_SOURCE}": spread_text(others),
-        f"from {MANY_WORKERS} GPUs": f"{spread_text(large)}, {len(large)} runs",
+        f"on {MANY_WORKERS} or more GPUs": f"{spread_text(large)}, {len(large)} runs",
     }
 
 
@@ -350,6 +355,16 @@ class Trainings(Experiment):
         )
         parts = [transport_table(rows), legend, error_table(fitted), speed_up_table(fitted)]
         return "\n".join(parts)
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        runs = where(comparisons(rows), given="one GPU")
+        rdma, tcp = (median(map(abs, column(runs, "error", transport=name))) for name in LIMITS)
+        return (
+            f"The simulator counts only the network, so it is optimistic: {slower_text(runs)} of "
+            f"{len(runs)} published runs were slower, and its median error is {rdma:.0f} % over "
+            f"RDMA and {tcp:.0f} % over TCP"
+        )
 
     def finish(self, rows: Rows) -> None:
         if self.args.record:

@@ -26,6 +26,7 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots", "tests", "docs")
 READS = r"\b(?:getenv|environment_variable|environment_number)\("
 UNLISTED = "<!-- not in the navigation -->"  # Such a page only points onwards from a path that a release names.
+README_WORDS = 850
 BLOCK = re.compile(r"(?:<!-- needs: (.*?) -->\s*)?^ *```(\w*)\n((?s:.*?))^ *```$", re.M)
 
 
@@ -71,9 +72,11 @@ def check_references(path):
     if path == ROOT / "README.md":
         typed = re.sub(r"(?s)<!-- begin .*?<!-- end -->", "", path.read_text()).splitlines()
         yield "width", None if max(map(len, typed)) <= 100 else "a line has over 100 characters"
-        for _, language, block in BLOCK.findall(path.read_text()):
-            if language == "c":
-                yield block, None if any(block in text for text in sources().values()) else "no source has these lines"
+        words = len(path.read_text().split())
+        yield "length", None if words <= README_WORDS else f"it has {words} words, but may have {README_WORDS}"
+        (excerpt,) = [block for _, language, block in BLOCK.findall(path.read_text()) if language == "c"]
+        linked = [(ROOT / link).read_text() for link in links(path) if link.endswith(".c")]
+        yield excerpt, None if any(excerpt in text for text in linked) else "the linked source lacks these lines"
         reached = reachable_from(path)
         for page in sorted((ROOT / "docs").rglob("*.md")):
             is_fine = page in reached or UNLISTED in page.read_text().splitlines()

@@ -1,6 +1,6 @@
 """The generators of the manual's text. docs/tables.py runs them all.
 
-    readme           the README's simulated example, and its counts of algorithms and methods
+    readme           the README's counts of algorithms and methods
     commands         docs/reference/commands.md and its children
     catalogue        the entries of `chorale list`, their figures and their counts
     catalogue_entry  the section of one entry

@@ -58,9 +58,10 @@ class Comparisons(unittest.TestCase):
         )
         self.assertEqual(experiment.headline([{**row, "cores": 1} for row in rows]), [])
 
-        self.assertNotIn("an MPI can be faster", experiment.highlight(rows))
-        slower = [{**row, "time_us": "30"} if row["system"] == "ordinary" else row for row in rows]
-        self.assertRegex(experiment.highlight(slower), r"to 1\.50 times .* an MPI can be faster")
+        shared = [{**row, "network": "shm"} for row in rows]
+        self.assertEqual(experiment.highlight(shared), "")
+        idle = [{**row, "busy": 0} for row in shared]
+        self.assertRegex(experiment.highlight(idle), r"^On an idle host, .* 0\.50 to 0\.50 times")
 
     def test_a_run_beside_a_busy_process(self):
         """The loop inherits the output's pipe, so run() would hang if it outlived the script."""

@@ -18,11 +18,15 @@ class Claims(unittest.TestCase):
         self.assertNotIn("**", bodies[recorded.SUMMARY] + bodies[recorded.README_SUMMARY])
 
     def test_each_item_of_the_readme_links_its_kind_to_a_heading(self):
-        items = recorded.bodies()[recorded.README_SUMMARY].split("* ")[1:]
-        self.assertEqual(len(items), 7)
-        self.assertRegex(items[0], "(?s)ring.*halving-doubling.*hierarchical.*double-.*gossip")
-        self.assertRegex(items[1], "(?s)accuracy.*synchronous.*double-.*gossip")
-        for item in items:
+        bodies = recorded.bodies()
+        items = bodies[recorded.README_SUMMARY].split("* ")[1:]
+        self.assertEqual(len(items), 4)
+        placed = [body for name, body in bodies.items() if name.startswith(recorded.OWN_PLACE)]
+        speed, accuracy, error = placed
+        self.assertRegex(speed, "(?s)ring.*--overlap=forward.*double-.*gossip")
+        self.assertRegex(accuracy, "(?s)accuracy.*synchronous.*double-.*gossip")
+        self.assertRegex(error, "(?s)optimistic.*RDMA.*TCP")
+        for item in [*items, *placed]:
             kind, page, anchor = re.search(r"\[(.*)\]\((.*)#(.*?)\)", item).groups()
             self.assertRegex(kind, r"^(simulated|(measured|emulated) on \d+ CPU cores?)$")
             heading = "(?im)^##? " + anchor.replace("-", ",?[ -]") + "$"

@@ -90,11 +90,16 @@ class WithoutAFit(unittest.TestCase):
             "| slower than simulated | 67 % | 100 % |",
             "| median (worst) error | 20.0 % (-40 %) | 5.0 % (-5 %) |",
             "| without the largest source, HKBU | 30.0 % (-40 %) | 5.0 % (-5 %) |",
-            "| from 128 GPUs | 40.0 % (-40 %), 1 runs | 5.0 % (-5 %), 1 runs |",
+            "| on 128 or more GPUs | 40.0 % (-40 %), 1 runs | 5.0 % (-5 %), 1 runs |",
         ]
         self.assertEqual(trainings.transport_table(rows).splitlines(), expected)
         point = trainings.comparisons(rows)[1]
         self.assertEqual((point["published"], point["simulated"]), (50, 62.5))
+
+        rdma = {**rows[-1], "base": "gpu", "before_ms": 188}
+        self.assertRegex(
+            Trainings.highlight([*rows, rdma]), "75 % of 4 .* 6 % over RDMA and 20 % over TCP$"
+        )
 
 
 class Results(unittest.TestCase):

@@ -140,7 +140,9 @@ class Published(unittest.TestCase):
         files = sorted(path.stem for path in recorded.FOLDER.glob("*.csv"))
         may_be_empty = {"train-cuda", "time-to-accuracy", "method-step", "small-gpt"} - set(files)
         self.assertEqual(sorted(recorded.section_names()), sorted([*files, *may_be_empty]))
-        self.assertEqual(pages.names(recorded.README), ["counts", "answer", "headlines"])
+        in_readme = pages.names(recorded.README)
+        self.assertEqual(len(set(in_readme)), len(in_readme))
+        self.assertEqual(set(in_readme) - set(recorded.bodies()), {"counts"})
 
     def test_no_recorded_file_cites_uncommitted_code(self):
         for path in recorded.FOLDER.glob("*.csv"):

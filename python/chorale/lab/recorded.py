@@ -28,6 +28,7 @@ _LEADING_PAGES = (ROOT / "docs/results/sweep.md", ROOT / "docs/results/resnet50.
 README = ROOT / "README.md"
 SUMMARY = "results-summary"  # This section of RESULTS is a table of all headlines.
 README_SUMMARY = "headlines"  # This section of the README lists the highlights.
+OWN_PLACE = "highlight-"  # The README's section highlight-NAME takes one highlight off that list.
 
 
 class Recording(NamedTuple):
@@ -130,18 +131,25 @@ def _kind_text(recording: Recording) -> str:
     return f"{kind.lower()} on {cores[1]} CPU {cores[2]}"
 
 
-def _readme_summary(recordings: list[Recording]) -> str:
-    items = []
+def _readme_sections(recordings: list[Recording]) -> dict[str, str]:
+    """Return the README's list of highlights, and each highlight that has its own section."""
+    own_places = pages.names(README)
+    sections = {README_SUMMARY: ""}
     for recording in recordings:
         sentence = recording.made_by.highlight(recording.rows)
-        if sentence:
-            link = f"[{_kind_text(recording)}]({_link(recording, README)})"
-            items.append(pages.wrapped(f"* {sentence}").rstrip() + f"\n  ({link}).\n")
-    return "".join(items)
+        link = f"([{_kind_text(recording)}]({_link(recording, README)}))."
+        place = OWN_PLACE + recording.name
+        if place in own_places:
+            text = pages.wrapped(sentence).rstrip()
+            sections[place] = f"{text}\n{link}\n" if sentence else ""
+        elif sentence:
+            text = pages.wrapped(f"* {sentence}").rstrip()
+            sections[README_SUMMARY] += f"{text}\n  {link}\n"
+    return sections
 
 
 def bodies() -> dict[str, str]:
-    """Return each section of the result pages, and the two summaries.
+    """Return each section of the result pages, the summary, and the README's highlights.
 
     A section without rows is empty, so readers do not see it.
     """
@@ -153,8 +161,7 @@ def bodies() -> dict[str, str]:
             sections[f"{recording.name}-{part}"] = pages.wrapped(text)
     recordings.sort(key=lambda recording: [recording.page != page for page in _LEADING_PAGES])
     sections[SUMMARY] = _summary(recordings)
-    sections[README_SUMMARY] = _readme_summary(recordings)
-    return sections
+    return {**sections, **_readme_sections(recordings)}
 
 
 def stale(**others: str) -> dict[pathlib.Path, str]:
