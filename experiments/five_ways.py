@@ -10,6 +10,7 @@ checkpoint. A rebuilt chorale starts anew, so pass a copy as --program."""
 from __future__ import annotations
 
 import functools
+import itertools
 import json
 import math
 import pathlib
@@ -40,6 +41,8 @@ TORCH_KEYS = (
 TORCH_FIXED = {"allreduce": "ring", "augment": "none", "lr-schedule": "cosine"}
 CLOCK_KEYS = ("nodes", "profile", "batch", "bucket", "tiny-buckets")
 REPORT_KEYS = ("platform", "eval-workers")  # These change no weight.
+# The clock's changes to the recipe for each overlap. Other buckets change only the rounding.
+OVERLAPS: dict[str, Settings] = {"bucket": {}, "forward": {"bucket": "8M"}}
 FIGURE = "five-ways.png"
 DIVERGED = {"top1": None, "loss": None}
 
@@ -285,14 +288,13 @@ class FiveWays(Experiment):
 
     def clocks(self) -> Iterator[Row]:
         """Yield the simulated step times. They need no run's folder, unlike --add-times."""
-        shared = words_of({key: self.recipe[key] for key in CLOCK_KEYS})
-        specs = dict.fromkeys(report.options_of(each)["allreduce"] for each in report.TRAINED_AS)
-        for platform in report.NETWORKS:
-            for wire in ("f32", "f16"):
-                for spec in specs:
-                    case = {"allreduce": spec, "platform": platform, "wire": wire}
-                    row = self.chorale("sim", "train", *shared, *words_of(case))
-                    yield {"purpose": "clock", **case, "step_ms": round(row["step_ms"], 3)}
+        shared = {key: self.recipe[key] for key in CLOCK_KEYS}
+        cases = itertools.product(report.NETWORKS, report.TRAINED_AS, OVERLAPS)
+        for platform, method, overlap in cases:
+            case = {"platform": platform, "overlap": overlap}
+            options = {**shared, **OVERLAPS[overlap], **report.options_of(method), **case}
+            step_ms = self.chorale("sim", "train", *words_of(options))["step_ms"]
+            yield {"purpose": "clock", "allreduce": method, **case, "step_ms": round(step_ms, 3)}
 
     def side_by_side(self, tasks: list[Callable[[], Rows]]) -> Rows:
         # Unlike ThreadPoolExecutor, this pool does not wait for its tasks after Ctrl-C.

@@ -79,8 +79,9 @@ class Tables(unittest.TestCase):
         for platform in report.NETWORKS:
             for method in report.TRAINED_AS:
                 clock = {"purpose": "clock", "platform": platform, "allreduce": method}
-                rows.append({**clock, "wire": "f32", "step_ms": 2000})
-                rows.append({**clock, "wire": "f16", "step_ms": 1500})
+                forward_ms = {"ring": 1500, "halving-doubling": 1530}.get(method, 1990)
+                rows.append({**clock, "overlap": "bucket", "step_ms": 2000})
+                rows.append({**clock, "overlap": "forward", "step_ms": forward_ms})
         return rows
 
     def test_intervals_and_times(self):
@@ -89,8 +90,17 @@ class Tables(unittest.TestCase):
         self.assertIn("| 3 | 90.00 ± 2.48 |", text)
         self.assertIn("-1.00 (-4.58..+2.58)", text)
         # The curves cross 88 % after 166.7, 150 and 140 steps.
-        self.assertIn("`hierarchical` | 304 (280..333) | 2000 | 1500 |", text)
-        self.assertIn("`gossip` | reached by 2 of 3 seeds |", text)
+        self.assertIn("`hierarchical` | 2000 | 304 (280..333) | reached by 2 of 3 seeds |", text)
+        self.assertIn("`ring` | 1500 (forward; 2000) | 228 (210..250) |", text)
+        self.assertIn("`gossip` | 2000 | reached by 2 of 3 seeds | reached by 1 of 3 seeds |", text)
+
+    def test_curves_share_a_line_only_if_their_steps_and_accuracies_agree(self):
+        accuracies = {"ring": [0.90, 0.91], "gossip": [0.90, 0.912], "double-buffered": [0.9, 0.9]}
+        charts = [axes for axes in report.figure(self.rows(**accuracies)).axes if axes.collections]
+        wanted = ["ring, halving-doubling", "hierarchical, gossip", "double-buffered"]
+        labels = [[line.get_label() for line in axes.lines] for axes in charts]
+        self.assertEqual(labels, [wanted, wanted])
+        self.assertEqual(list(charts[0].lines[0].get_xdata()), [150, 300])
 
     def test_the_summaries_need_an_interval_for_every_method(self):
         others = {"ring": [0.89, 0.90, 0.91], "double-buffered": [0.8, 0.8]}
@@ -141,11 +151,11 @@ class Trainings(unittest.TestCase):
         plain = column(report.finals(self.rows, allreduce="ring"), "options")
         half = column(report.finals(self.rows, allreduce="ring --wire=f16"), "options")
         self.assertEqual([each.replace(" --seed", " --wire=f16 --seed") for each in plain], half)
-        (clock,) = where(self.rows, allreduce="ring", platform="ethernet-10g", wire="f16")
-        step = f"{clock['step_ms']:.0f}"
-        self.assertRegex(
-            report.table(self.rows), f"Ethernet . `ring --wire=f16`.* {step} . {step} "
-        )
+        case = {"platform": "ethernet-10g", "overlap": "forward"}
+        (clock,) = where(self.rows, allreduce="ring --wire=f16", **case)
+        words = "sim train --nodes=3x2 --profile=p100-fp32 --batch=32 --wire=f16 --json".split()
+        wanted = json.loads(run_chorale([*words, *script.words_of(case)]).stdout)
+        self.assertAlmostEqual(clock["step_ms"], wanted["step_ms"], places=2)
 
     def test_a_rows_options_repeat_its_accuracy_and_its_time(self):
         (run,) = report.finals(self.rows, allreduce="gossip", seed=2)
@@ -154,7 +164,7 @@ class Trainings(unittest.TestCase):
         self.assertAlmostEqual(run["top1"], summary["top1_average"], places=5)
         self.assertEqual([point.split(":")[0] for point in run["curve"].split()], ["2", "4", "5"])
         for platform, seconds in summary["simulated_s"].items():
-            (clock,) = where(self.rows, allreduce="gossip", platform=platform, wire="f32")
+            (clock,) = where(self.rows, allreduce="gossip", platform=platform, overlap="bucket")
             self.assertAlmostEqual(5 * clock["step_ms"] / 1000, seconds, places=3)
 
     def test_only_the_same_build_and_options_reuse_a_folder(self):
@@ -196,4 +206,7 @@ class Trainings(unittest.TestCase):
 
     def test_each_network_has_a_curve_for_each_method(self):
         charts = [axes for axes in report.figure(self.rows).axes if axes.collections]
-        self.assertEqual([len(axes.lines) for axes in charts], [9, 9])
+        self.assertEqual(len(charts), 2)
+        for axes in charts:
+            drawn = [name for line in axes.lines for name in line.get_label().split(", ")]
+            self.assertCountEqual(drawn, report.TRAINED_AS)

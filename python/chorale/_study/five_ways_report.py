@@ -31,7 +31,11 @@ TRAINED_AS = {
 }
 MAIN_METHODS = ("double-buffered", "gossip")  # Every summary compares these with ring.
 NETWORKS = {"fdr-4gpu": "InfiniBand FDR", "ethernet-10g": "10 Gbit/s Ethernet"}
-TARGET = 0.88  # test accuracy
+TARGETS = (0.88, 0.90)  # test accuracies
+FORWARD_GAINS = 0.99  # Forward overlap is used where it multiplies the step by at most this.
+# Two curves share a line if their steps and their late accuracies differ by at most this much.
+SAME_STEP = 0.03  # as a share
+SAME_TOP1 = 0.003
 
 
 def options_of(method: str) -> Row:
@@ -64,18 +68,28 @@ def _curve(run: Row) -> dict[int, float]:
     return {int(step): float(top1) for step, top1 in pairs}
 
 
-def _step_s(rows: Rows, method: str, platform: str, wire: str = "f32") -> float:
-    case = {"platform": platform, "wire": wire, **options_of(method)}
+def _step_s(rows: Rows, method: str, platform: str, overlap: str) -> float:
+    case = {"purpose": "clock", "allreduce": method, "platform": platform, "overlap": overlap}
     (step_ms,) = column(rows, "step_ms", **case)
     return float(step_ms) / 1000
 
 
-def steps_to_target(run: Row) -> float | None:
-    """Return when the accuracy first reaches TARGET, interpolated between two evaluations."""
+def _best_overlap(rows: Rows, method: str, platform: str) -> str:
+    forward_s = _step_s(rows, method, platform, "forward")
+    gains = forward_s <= FORWARD_GAINS * _step_s(rows, method, platform, "bucket")
+    return "forward" if gains else "bucket"
+
+
+def _best_step_s(rows: Rows, method: str, platform: str) -> float:
+    return _step_s(rows, method, platform, _best_overlap(rows, method, platform))
+
+
+def steps_to_target(run: Row, target: float) -> float | None:
+    """Return when the accuracy first reaches `target`, interpolated between two evaluations."""
     step_before, top1_before = 0, 0.0
     for step, top1 in _curve(run).items():
-        if top1 >= TARGET:
-            share = (TARGET - top1_before) / (top1 - top1_before)
+        if top1 >= target:
+            share = (target - top1_before) / (top1 - top1_before)
             return step_before + share * (step - step_before)
         step_before, top1_before = step, top1
     return None
@@ -104,8 +118,9 @@ def _lead_cell(runs: Rows, rows: Rows) -> str:
     return f"{lead.mean:+.2f} ({lead.interval[0]:+.2f}..{lead.interval[1]:+.2f})"
 
 
-def _time_cell(runs: Rows, step_s: float) -> str:
-    seconds = [steps * step_s for steps in map(steps_to_target, runs) if steps is not None]
+def _time_cell(runs: Rows, step_s: float, target: float) -> str:
+    needed = [steps_to_target(run, target) for run in runs]
+    seconds = [steps * step_s for steps in needed if steps is not None]
     if len(seconds) < len(runs):
         return f"reached by {len(seconds)} of {len(runs)} seeds"
     return f"{fmean(seconds):.0f} ({min(seconds):.0f}..{max(seconds):.0f})"
@@ -136,19 +151,21 @@ def _time_table(rows: Rows) -> str:
             runs = finals(rows, allreduce=trained_as)
             if not runs:
                 continue
-            step_s = _step_s(rows, method, platform)
-            half_s = _step_s(rows, method, platform, wire="f16")
-            cells = [_time_cell(runs, step_s), f"{1000 * step_s:.0f}", f"{1000 * half_s:.0f}"]
-            lines.append([network, f"`{method}`", *cells])
-    in_16_bits = f"only `{HALF_RING}`" if finals(rows, allreduce=HALF_RING) else "nothing"
+            step_s = _best_step_s(rows, method, platform)
+            step = f"{1000 * step_s:.0f}"
+            if _best_overlap(rows, method, platform) == "forward":
+                step += f" (forward; {1000 * _step_s(rows, method, platform, 'bucket'):.0f})"
+            times = [_time_cell(runs, step_s, target) for target in TARGETS]
+            lines.append([network, f"`{method}`", step, *times])
     legend = (
-        f"The next table shows the simulated time until the test accuracy first reaches "
-        f"{100 * TARGET:g} %, as the mean over the seeds with the smallest and largest in "
-        "parentheses. Each time is interpolated between two evaluations. The last column shows "
-        f"the step with 16-bit messages, with which {in_16_bits} was trained."
+        "The next table shows the simulated time until the test accuracy first reaches a target, "
+        "as the mean over the seeds with the smallest and largest in parentheses. Each time is "
+        "interpolated between two evaluations. A method uses `--overlap=forward --bucket=8M` where "
+        'that shortens its step by at least 1 %. Its step is then marked "forward", and is '
+        "followed by the step with the default overlap."
     )
-    head = ["network", "method", "time to target, s", "step, ms", "step with `--wire=f16`, ms"]
-    return f"{legend}\n\n{markdown(head, lines, texts=2)}"
+    targets = [f"time to {100 * target:g} %, s" for target in TARGETS]
+    return f"{legend}\n\n{markdown(['network', 'method', 'step, ms', *targets], lines, texts=2)}"
 
 
 def _tuning_table(trials: Rows) -> str:
@@ -241,7 +258,7 @@ def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
         settings=(
             "16 workers on 8 nodes train ResNet-50 on Fashion-MNIST at 32 pixels, not on ImageNet",
             "The clock uses the compute times of a Tesla P100 at 224 pixels",
-            "The three synchronous algorithms share their trainings",
+            "Each method overlaps the next forward pass where that is faster",
         ),
         seed=str(run["seed"]),
         status="ok" if points else "diverged",
@@ -249,12 +266,43 @@ def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
     )
 
 
+def _late_accuracies(runs: Rows) -> list[float]:
+    """Return the mean over the seeds at each evaluation that the figure's range covers."""
+    means = [fmean(seeds) for seeds in zip(*(_curve(run).values() for run in runs))]
+    return means[len(means) // curves.TRACE_START_PARTS :]
+
+
+def _coincide(rows: Rows, one: str, other: str) -> bool:
+    for platform in NETWORKS:
+        ratio = _best_step_s(rows, one, platform) / _best_step_s(rows, other, platform)
+        if abs(ratio - 1) > SAME_STEP:
+            return False
+    ones = _late_accuracies(finals(rows, allreduce=TRAINED_AS[one]))
+    others = _late_accuracies(finals(rows, allreduce=TRAINED_AS[other]))
+    gaps = [abs(a - b) for a, b in zip(ones, others)]
+    return bool(gaps) and max(gaps) <= SAME_TOP1
+
+
+def _lines(rows: Rows) -> list[list[str]]:
+    """Return the methods of each line of the figure. A line shows the runs of its first method."""
+    lines: list[list[str]] = []
+    for method, trained_as in TRAINED_AS.items():
+        if not finals(rows, allreduce=trained_as):
+            continue
+        shared = [line for line in lines if _coincide(rows, line[0], method)]
+        if shared:
+            shared[0].append(method)
+        else:
+            lines.append([method])
+    return lines
+
+
 def figure(rows: Rows) -> Any:
     """Draw the test accuracy against the simulated time, with one chart for each network."""
     traces = []
     for platform, network in NETWORKS.items():
-        for method, trained_as in TRAINED_AS.items():
-            for run in finals(rows, allreduce=trained_as):
-                step_s = _step_s(rows, method, platform)
-                traces.append(_trace(run, method, network, step_s))
+        for methods in _lines(rows):
+            step_s = _best_step_s(rows, methods[0], platform)
+            for run in finals(rows, allreduce=TRAINED_AS[methods[0]]):
+                traces.append(_trace(run, ", ".join(methods), network, step_s))
     return curves.figure(traces, y_range=curves.LATE)
