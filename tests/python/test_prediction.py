@@ -180,9 +180,12 @@ class Prediction(unittest.TestCase):
             model, optimizer = wrapped()
             with expect.assertRaisesRegex(chorale.Error, "not computed at the predicted weights"):
                 train(model.eval(), optimizer, rank, range(2))
-            model, optimizer = wrapped()
-            with expect.assertRaisesRegex(chorale.Error, "changes its weights between"):
-                train(model, optimizer, rank, range(2), lambda *_: nn.init.zeros_(model[0].bias))
+            for change in (
+                lambda model, _: nn.init.zeros_(model[0].bias),
+                lambda model, _: model[0].weight.data.mul_(0.99),
+            ):
+                with expect.assertRaisesRegex(chorale.Error, "changes its weights between"):
+                    train(*wrapped(), rank, range(2), change)
             model = nn.Linear(2, 2)
             with expect.assertRaisesRegex(chorale.Error, "AdamW .*: use torch.optim.SGD"):
                 chorale.torch.Method(model, torch.optim.AdamW(model.parameters()), SPEC).step()

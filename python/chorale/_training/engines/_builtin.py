@@ -135,7 +135,7 @@ class Builtin(Engine):
         self.weight_watch = WeightWatch(context, replica, facts.method, bool(facts.push_sum))
         self._stability = StabilityCheck(context, replica, self._loop)
         if facts.pass_vector != PARAMETERS:
-            self.prediction = Prediction(replica, self._vectors, facts)
+            self.prediction = Prediction(replica, self._vectors, facts, context.readings)
 
         # These vectors are the same on all workers.
         self._equal = set(members(facts.saved_vectors))

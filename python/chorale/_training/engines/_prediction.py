@@ -20,7 +20,9 @@ from torch.nn import Module
 from ... import Error
 from ..._bindings._turns import ACT_UPDATE, GRADIENT, MOMENTUM, Act
 from ..._patches import private
+from ..context._readings import Readings
 from ..model._inputs import may_be_compiling
+from ..model._probe import Probe
 from ..model._replica import Replica
 from ..model._sharded import is_sharded
 from ._vectors import Vectors
@@ -46,16 +48,21 @@ def _sgd_direction(group: dict, weights: Tensor, gradient: Tensor, buffer: Tenso
 class Prediction:
     """The predicted weights of one replica. It watches all forward passes until close()."""
 
-    def __init__(self, replica: Replica, vectors: Vectors, facts: Any) -> None:
+    def __init__(self, replica: Replica, vectors: Vectors, facts: Any, readings: Readings) -> None:
         self._name = facts.method
         if any(map(is_sharded, replica.trained)):
             raise Error(f"{self._name}: FSDP's weights cannot be predicted: remove predict=")
         self._replica = replica
         self._vectors = vectors
+        self._readings = readings
         self._vector = facts.pass_vector
         self._is_in_pass = False  # A forward pass has begun since the last step.
         self._is_in_model = False
         self._versions: list[int] = []  # of the parameters, when they got the prediction
+        # A write to a parameter's `data` changes no version, so a sample is compared too.
+        self._probe = Probe(replica.trained)
+        self._sample: Tensor | None = None
+        self._sample_has_changed: Tensor | None = None  # a truth value on the device
         self._has_missed_gradient = False
         self._script_has_written = False
         self._is_trained: weakref.WeakKeyDictionary[Module, bool] = weakref.WeakKeyDictionary()
@@ -107,11 +114,21 @@ class Prediction:
         if self._is_in_pass and not self._is_in_model and self._vectors.exists(self._vector):
             self._versions = [private(each, "_version") for each in self._replica.trained]
             self._swap()
+            self._sample = self._sampled_bits()
 
     def suspend(self) -> None:
         """Put the common weights into the model."""
-        if self._is_in_model:
-            self._swap()
+        if not self._is_in_model:
+            return
+        has_changed = (self._sampled_bits() != self._sample).any()
+        if self._sample_has_changed is not None:
+            has_changed |= self._sample_has_changed
+        self._sample_has_changed = has_changed
+        self._swap()
+
+    def _sampled_bits(self) -> Tensor:
+        """As an integer, a NaN equals itself."""
+        return self._probe.read().view(torch.int32)
 
     def displaced_weights(self) -> list[Tensor] | None:
         """Return the common weights if the model does not hold them."""
@@ -123,6 +140,7 @@ class Prediction:
         self._is_in_pass = False
         self._has_missed_gradient = False
         self._script_has_written = False
+        self._sample_has_changed = None
 
     def end_pass(self) -> None:
         self.suspend()
@@ -132,7 +150,13 @@ class Prediction:
                 f"{self._name}: the gradient was not computed at the predicted weights: "
                 "call the model as model(inputs), after model.train()"
             )
-        if self._script_has_written:
+        self._check_unchanged(self._script_has_written)
+        if self._sample_has_changed is not None:  # On a GPU, a later step gets the answer.
+            self._readings.read(self._sample_has_changed, self._check_unchanged)
+            self._sample_has_changed = None
+
+    def _check_unchanged(self, has_changed: bool) -> None:
+        if has_changed:
             raise Error(
                 f"{self._name}: the script changes its weights between the forward pass and "
                 "step(), while they are a prediction: remove predict="
