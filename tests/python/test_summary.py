@@ -249,6 +249,18 @@ class Waits(unittest.TestCase):
         text = _waits._whom_and_why(in_method, [in_method] * 127 + [in_script])
         self.assertRegex(text, r"^rank 127 \(in a collective of the script after step 6\).*skipped")
 
+    def test_one_of_many_waiting_ranks_speaks_and_the_others_spare_the_store(self):
+        state = 4 * 7 + _waits.IN_METHOD
+        board = mock.Mock()
+        board.add.side_effect = lambda key, _: _waits._NOT_WAITING if key == "wait/0" else state
+        with contextlib.redirect_stderr(io.StringIO()) as errors:
+            for rank in range(1, 128):
+                groups = mock.Mock(rank=lambda rank=rank: rank, world_size=lambda: 128)
+                _waits.WaitWatch(None, groups, board, None)._report(state)
+        (line,) = errors.getvalue().splitlines()
+        self.assertRegex(line, r"rank 1 has waited .* for rank 0 \(busy\).*skipped")
+        self.assertLess(board.add.call_count, 6 * 128)
+
     def test_a_message_does_not_continue_a_progress_bar(self):
         tqdm = types.SimpleNamespace(tqdm=types.SimpleNamespace(_instances={"bar"}))
         with mock.patch.dict(sys.modules, tqdm=tqdm):

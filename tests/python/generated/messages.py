@@ -71,7 +71,7 @@ def summary(output):
 
 
 def explains_wait(output):
-    return bool(re.search(r"has waited .* step \d+ for ranks? \d.*skipped", output))
+    return bool(re.search(r"has waited .* step \d+ for ranks? \d.*skipped optimizer", output))
 
 
 def rejections(ending):

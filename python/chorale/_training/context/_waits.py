@@ -32,7 +32,8 @@ _NOT_WAITING = 0
 _PLACES = 4
 _PLACE_NAMES = {IN_METHOD: "in the training method", IN_SCRIPT: "in a collective of the script"}
 
-_IF_BUSY = "usually a rank evaluates, saves or loads data alone, or has fewer batches"
+# A rank that waits for NCCL after a skipped step looks busy too.
+_IF_BUSY = "usually a rank evaluates or saves alone, has fewer batches, or has skipped a step"
 _IF_ELSEWHERE = "usually a rank has skipped optimizer.step() or a collective: skip on all or none"
 _IF_TOGETHER = "usually the network is slow, or the ranks have made different calls"
 
@@ -47,7 +48,7 @@ def _described(state: int) -> str:
 def _whom_and_why(own: int, states: list[int]) -> str:
     """`states` has those of all ranks, or is empty if they are unknown."""
     if not states:
-        return f"the other ranks: {_IF_BUSY}, or has skipped optimizer.step()"
+        return f"the other ranks: {_IF_BUSY}"
     others = collections.defaultdict(list)
     for rank, state in enumerate(states):
         if state != own:
@@ -120,8 +121,21 @@ class WaitWatch:
         if not self._stopped.is_set():
             self._visit_board(_NOT_WAITING, ranks=0)
 
+    def _read_states(self, own: int, ranks: int) -> list[int]:
+        """Stop at an earlier rank that will speak, because one store serves all workers."""
+        own_rank = self._groups.rank()
+        states = []
+        for rank in range(ranks):
+            state = self._board.add(f"wait/{rank}", 0)
+            if state is None:
+                return []
+            states.append(state)
+            if state == own and rank < own_rank:
+                break
+        return states
+
     def _visit_board(self, own: int, ranks: int) -> list[int]:
-        """Post the own state, and return those of so many ranks, or else an empty list.
+        """Post the own state, and return the result of _read_states(), or else an empty list.
 
         This needs a further thread, because a store is locked while the script waits in it.
         """
@@ -131,8 +145,7 @@ class WaitWatch:
             with self._posting:
                 key = f"wait/{self._groups.rank()}"
                 self._board.add(key, own - (self._board.add(key, 0) or 0))
-            found = (self._board.add(f"wait/{rank}", 0) for rank in range(ranks))
-            states.extend([state for state in found if state is not None])
+            states.extend(self._read_states(own, ranks))
 
         thread = threading.Thread(target=visit, daemon=True)
         try:
@@ -140,7 +153,7 @@ class WaitWatch:
         except RuntimeError:  # Some Python versions start no threads in exit handlers.
             return []
         thread.join(_STORE_WAIT_S)
-        return states if len(states) == ranks else []
+        return list(states)
 
     def _report(self, own: int) -> None:
         rank = self._groups.rank()
