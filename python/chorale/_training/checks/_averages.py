@@ -56,7 +56,8 @@ class AverageFinder:
         self._common.append(sample_one(local(weights[self._position])))
 
     def _is_common(self, sample: Tensor) -> bool:
-        rounded = (each.to(self._probe().dtype) for each in reversed(self._common))
+        dtype = self._probe().dtype
+        rounded = (each.to(dtype) for each in reversed(self._common))
         return any(torch.equal(sample, each.to(sample)) for each in rounded)
 
     def begin_once(self, used_modules: Iterable[Module]) -> None:
@@ -92,12 +93,16 @@ class AverageFinder:
         That set has the id() of the parameters of all trainings.
         """
         samples = self._samples(module, trained)
+        first_samples = self._first_samples.get(module, [])
+        was_read = len(first_samples) == len(samples)
+        pairs = zip(samples, first_samples)
+        # This comes first, because a script may call its teacher's eval() in every step.
+        if was_read and all(torch.equal(now, first.to(now.dtype)) for now, first in pairs):
+            return False
         if any(map(self._is_common, samples)):
             return False
-        first_samples = self._first_samples.get(module)
-        if first_samples is not None and len(first_samples) == len(samples):
-            pairs = zip(samples, first_samples)
-            return not all(torch.equal(now, first.to(now.dtype)) for now, first in pairs)
+        if was_read:
+            return True
         self._first_samples[module] = samples
         return any(map(self._has_left_start_towards_model, samples))
 
