@@ -6,6 +6,15 @@ chorale uses the hook instead.
 
 This module also reads torch's private names. If a release of torch lacks one, the user gets one
 line that names it. Importing this module does not import torch.
+
+Besides patching, the package looks into the running script in four ways:
+
+- It inspects the call stack where torch offers no hook.
+- It reads the tensors of modules that the script trains, calls, saves, loads or evaluates, and of
+  no others.
+- It searches Python's objects for schedulers, for residuals that were loaded early, and for a name
+  in a warning.
+- When a simulated worker ends, it finds and flushes the script's open files.
 """
 
 from __future__ import annotations
