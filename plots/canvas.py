@@ -40,8 +40,8 @@ COLORS = (
     "#8b3fa0",
     "#b3262e",
     "#12848c",
-    "#8a6d1d",
     "#3f4752",
+    "#8a6d1d",
     "#c2408f",
 )
 MARKERS = "os^DvPX<>ph"

@@ -156,7 +156,7 @@ def draw_chainermn(page: Page, network: Network, top: float) -> float:
 def notes(found: list[Network], bars: list[Bar], origins: list[dict[str, Any]]) -> list[str]:
     """Return the caption: marks, machine and commit."""
     lines = [f"{mark} {meaning}." for mark, meaning in networks.marks_of(found).items()]
-    lines += filter(None, [networks.error_note(found)])
+    lines += filter(None, [networks.error_note(found, "Real steps are usually slower.")])
     if any(" = " in bar.label for bar in bars):
         lines.append("= identical schedules at this worker count, timed in one run.")
     cells = [cell for network in found for cell in network.cells]

@@ -14,11 +14,11 @@ from typing import Any, Mapping, NamedTuple, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.plots import canvas
-from chorale.plots.canvas import INK, QUIET, Style
+from chorale.plots.canvas import QUIET, Style
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
-from chorale.results import conclusion, layouts, networks, published, runs
+from chorale.results import conclusion, layouts, networks, published, released, runs
 from chorale.results.cells import MARKS, MEETINGS, Cell, exchange_settings
 from chorale.results.networks import PICTURED, Network
 
@@ -28,14 +28,8 @@ PLATFORM_TITLES = {
     published.PLATFORM: "ChainerMN's FDR InfiniBand",
     "ethernet-10g": "Ethernet at 10 Gbit/s",
 }
-PUBLISHED: Style = {
-    "color": INK,
-    "marker": "*",
-    "markersize": 8,
-    "markeredgewidth": 0,
-    "linestyle": "none",
-    "zorder": 6,
-}
+FURTHER_COSTS = ("inject", "host-overhead", "staging")  # Settings that end so are not the network.
+BOLD_LINES: Style = {"linewidth": 1.4, "markersize": 4}
 
 CHART_INCHES = 1.9  # the height of the axes
 VALUES_INCHES = 0.3  # beside the axes, for each curve's last value
@@ -114,10 +108,14 @@ def counts_gpus(network: Network) -> bool:
     return network.field("device") != "cpu"
 
 
+def worker_noun(network: Network) -> str:
+    return "GPU" if counts_gpus(network) else "worker"
+
+
 def title_of(network: Network) -> Title:
     platform = network.field("platform")
     is_described = network.mode == "simulated" and platform in PLATFORM_TITLES and not network.name
-    layout = layouts.phrase(network.cells, "GPU" if counts_gpus(network) else "worker")
+    layout = layouts.phrase(network.cells, worker_noun(network))
     if not is_described:
         return Title(network.title, f", {layout}" if layout else "")
     size = max(layouts.of_cell(cell).size for cell in network.cells)
@@ -176,28 +174,6 @@ def write_last_values(axes: Any, curves: Sequence[Curve], styles: Mapping[str, S
         )
 
 
-def shows_published(network: Network) -> bool:
-    return published.applies(network) and published.PAPER_WORKERS in network.rankings
-
-
-def draw_published(axes: Any) -> None:
-    workers = published.PAPER_WORKERS
-    points = {
-        "paper": published.PAPER_EFFICIENCY,
-        "earlier blog post": published.points()[workers],
-    }
-    for source, efficiency in points.items():
-        axes.plot(workers, 100 * efficiency, label="published", **PUBLISHED)
-        axes.annotate(
-            f"ChainerMN's {source}: {100 * efficiency:.0f} %",
-            (workers, 100 * efficiency),
-            xytext=(-6, -4),
-            textcoords="offset points",
-            ha="right",
-            va="center",
-        )
-
-
 def draw_network(
     page: Page,
     network: Network,
@@ -211,7 +187,19 @@ def draw_network(
         left, top, width, page.wording.with_suffix(*title_of(network)), TEXT_POINTS, "bold"
     )
     top = page.paragraph(left, top, width, network.assumptions, color=QUIET)
-    unit = "GPUs" if counts_gpus(network) else "workers"
+    return draw_chart(page, network, styles, limits, left, top, width)
+
+
+def draw_chart(
+    page: Page,
+    network: Network,
+    styles: Mapping[str, Style],
+    limits: tuple[float, float],
+    left: float,
+    top: float,
+    width: float,
+) -> float:
+    unit = f"{worker_noun(network)}s"
     y_label = "parallel efficiency" if page.wording.is_bare else ""  # Otherwise the title says it.
     axes, bottom = page.chart(left, top, width - VALUES_INCHES, "", unit, CHART_INCHES, y_label)
     curves = curves_of(network, list(styles))
@@ -223,8 +211,6 @@ def draw_network(
     axes.yaxis.set_major_formatter(lambda value, _: f"{value:g} %")
     if curves:
         write_last_values(axes, curves, styles)
-    if shows_published(network):
-        draw_published(axes)
     return bottom
 
 
@@ -234,13 +220,29 @@ def settings_of(network: Network) -> str:
     return f"{network.mode}: {network.workload}" + (f"; {exchange}" if exchange else "")
 
 
+def heading_of(cells: Sequence[Cell], plain_title: str) -> str:
+    """The title of modelled curves says so, because a figure travels without its text."""
+    modes = dict.fromkeys(cell.row["mode"] for cell in cells)
+    if "measured" in modes:
+        return plain_title
+    title = f"{' and '.join(modes)} parallel efficiency".capitalize()
+    settings = [name for cell in cells for name in released.settings_of(cell.row["key"])]
+    has_further_costs = any(name.endswith(FURTHER_COSTS) for name in settings)
+    return title if has_further_costs else f"{title}, counting only the network"
+
+
 def subtitle_of(found: Sequence[Network]) -> str:
     text = "; ".join(dict.fromkeys(map(settings_of, found)))
     return f"{text[0].upper()}{text[1:]}."
 
 
+def marks_note(cells: Sequence[Cell]) -> str:
+    used = {sign for cell in cells for sign in cell.signs} | {"*" for cell in cells if cell.inexact}
+    return " ".join(f"{mark} {meaning}." for mark, meaning in MARKS.items() if mark in used)
+
+
 def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
-    """Return at most two notes: how to read the curves and the stars, and the marks."""
+    """Return at most two notes: how to read the curves, and the marks."""
     notes = ["100 % means that n workers train n times as fast as one."]
     modelled = dict.fromkeys(network.mode for network in found if network.mode != "measured")
     if modelled:
@@ -248,15 +250,10 @@ def notes_of(found: Sequence[Network], cells: Sequence[Cell]) -> list[str]:
             f"The {' and '.join(modelled)} curves count only the network: "
             "real trainings also lose time to data loading and to stragglers."
         )
-        notes.append(f"{limit} {networks.error_note(found)}".strip())
+        notes.append(networks.error_note(found, limit) or limit)
     if any(cell.row["gossip_over"] == "nodes" for cell in cells):
         notes.append("Gossip between nodes follows an exact mean within each node.")
-    if any(shows_published(network) and not published.has_its_gpu(network) for network in found):
-        notes.append(f"The stars are from other GPUs ({published.GPU}) than the curves.")
-    used = {sign for cell in cells for sign in cell.signs} | {"*" for cell in cells if cell.inexact}
-    marks = [f"{mark} {meaning}." for mark, meaning in MARKS.items() if mark in used]
-    paragraph = " ".join(notes)
-    return [paragraph, " ".join(marks)] if marks else [paragraph]
+    return [note for note in (" ".join(notes), marks_note(cells)) if note]
 
 
 def draw(
@@ -274,12 +271,10 @@ def draw(
     cells = [cell for cell in networks.cells_of(found) if cell.spec in specs]
     labels = {cell.spec: key_of(cell, found) for cell in cells}
     page = Page(pyplot, width, wording)
-    top = page.heading("Parallel efficiency by way of exchanging", subtitle_of(found))
+    top = page.heading(heading_of(cells, "Parallel efficiency by algorithm"), subtitle_of(found))
     shared = styles_of(sweeps)
-    styles = {spec: {**shared[spec], "linewidth": 1.4, "markersize": 4} for spec in specs}
+    styles = {spec: {**shared[spec], **BOLD_LINES} for spec in specs}
     keys = [(styles[spec], labels[spec]) for spec in specs]
-    if any(map(shows_published, found)):
-        keys.append((PUBLISHED, "published"))
     top = page.keys(MARGIN, top, page.inner, keys) + 0.08
     limits = limits_of(cells)
     tiles = [functools.partial(draw_network, page, network, styles, limits) for network in found]

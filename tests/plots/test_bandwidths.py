@@ -4,7 +4,7 @@ import unittest
 
 from chorale.plots import canvas, panels
 from chorale.results import bandwidths, networks
-from tests.plots.support import failed, row
+from tests.plots.support import Folder, failed, labelled, row, texts
 
 
 def simulated(spec, step, slower="", faster="", error=0.5):
@@ -59,3 +59,37 @@ class Series(unittest.TestCase):
         (axes,) = panels.draw(canvas.import_pyplot(), "bandwidth", found, [], 3.4).axes
         (curve,) = [line for line in axes.lines if line.get_label() == "naive"]
         self.assertEqual(curve.get_xydata().tolist(), [[1, 25], [2, 50], [3, 80]])
+
+
+class TwoPanels(Folder):
+    def figure(self, width):
+        waits = {1: 20, 2: 30, 4: 0.2, 8: 0.1}  # of `naive`, in ms per worker, by Gbit/s
+        rows = [
+            row(spec, step, mode="simulated", platform=f"{gigabits}Gbit/s", workers=workers)
+            for gigabits, wait in waits.items()
+            for workers in (2, 5, 10)
+            for spec, step in (("gossip", 100), ("naive", 100 + wait * workers))
+        ]
+        return panels.draw(self.pyplot, "bandwidth", networks.group(rows), [], width)
+
+    def test_the_worker_counts_are_shown_where_the_algorithms_differ_most(self):
+        figure = self.figure(7)
+        by_count, by_bandwidth = labelled(figure, "naive")
+        self.assertIn("at 2 Gbit/s per node", texts(figure))
+        self.assertEqual(by_count.get_xydata().tolist(), [[1, 100], [2, 62.5], [5, 40], [10, 25]])
+        self.assertEqual(by_bandwidth.get_xydata().tolist()[1], [2, 25])
+        self.assertEqual(by_count.axes.get_ylim(), by_bandwidth.axes.get_ylim())
+
+    def test_the_bandwidths_without_a_difference_are_shaded(self):
+        axes = self.figure(7).axes[1]
+        (shade,) = axes.patches
+        corners = shade.get_patch_transform().transform(shade.get_path().vertices)
+        self.assertEqual(set(corners[:, 0]), {4, 8})
+
+    def test_the_title_names_the_limit_and_the_caption_has_two_lines(self):
+        figure = self.figure(7)
+        title, *others = (text.get_text() for text in figure.texts)
+        self.assertEqual(title, "Simulated parallel efficiency, counting only the network")
+        self.assertRegex(" | ".join(others[-3:]), r"^bandwidth .* \| Published .* \| \* changes")
+        for width in 3.4, 7:
+            self.assert_tidy(self.figure(width))

@@ -57,12 +57,16 @@ class Scaling(Folder):
             self.assertAlmostEqual(value, 1e4 / step_ms("ethernet-10g", "gossip", workers))
         self.assertIn("count only the network", texts(drawing))
 
-    def test_names_the_source_of_each_published_point(self):
-        left, right = self.panel("scaling").axes
-        labels = [text.get_text() for text in left.texts]
-        self.assertIn("ChainerMN's paper: 90 %", labels)
-        self.assertIn("ChainerMN's earlier blog post: 77 %", labels)
-        self.assertNotIn("published", [line.get_label() for line in right.lines])
+    def test_has_no_published_point_beside_curves_with_other_settings(self):
+        for name in "scaling", "fdr-4gpu":
+            self.assertEqual(labelled(self.panel(name), "published"), [], name)
+
+    def test_the_title_says_what_the_curves_count(self):
+        self.assertIn(
+            "Simulated parallel efficiency, counting only the network", texts(self.panel("scaling"))
+        )
+        self.write(*({**one, "key": f"{one['key']} simulated-inject=x"} for one in self.rows))
+        self.assertRegex(texts(self.panel("scaling")), "^Simulated parallel efficiency Simulated:")
 
     def test_states_the_settings_of_its_rows(self):
         def with_settings(**settings):
@@ -83,11 +87,9 @@ class Scaling(Folder):
             self.assertIn("f32 on the wire, buckets of 25 MiB, sent during backward", words)
         self.assertIn("gossip between nodes", picture)
         self.assertNotIn("ring between", picture)
-        self.assertIn("stars are from other GPUs", picture)
 
         picture, _ = with_settings(wire="f16", bucket_bytes=0, overlap="none", device="titanx-fp32")
         self.assertIn("f16 on the wire, one bucket, sent after backward", picture)
-        self.assertNotIn("other GPUs", picture)
 
     def test_is_tidy_at_both_widths(self):
         for width in ("page", "column"):

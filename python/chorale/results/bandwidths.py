@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from typing import Hashable, NamedTuple, Sequence
 
@@ -72,16 +73,47 @@ def _gap(point: Point, specs: Sequence[str]) -> float:
     return math.nan if any(map(math.isnan, values)) else max(values) - min(values)
 
 
-def _statement(points: Sequence[Point], specs: Sequence[str]) -> str:
-    """`points` have a result for all these specs."""
+def spread(point: Point) -> float:
+    """Return the distance from the best efficiency to the worst, among those with a result."""
+    values = [cell.efficiency for cell in point.cells.values() if not math.isnan(cell.efficiency)]
+    return max(values, default=0.0) - min(values, default=0.0)
+
+
+def _compared_specs(series: Series) -> list[str]:
+    return list(dict.fromkeys(cell.spec for cell in _usable_cells(series)))
+
+
+def _usable_cells(series: Series) -> list[Cell]:
+    return [cell for cell in series.cells if cell.row["status"] != "refused" and cell.trainable]
+
+
+def _complete_points(series: Series) -> list[Point]:
+    """Return the points at which all algorithms have a result, if there are two to compare."""
+    specs = _compared_specs(series)
+    if len(specs) < 2:
+        return []
+    return [point for point in series.points if not math.isnan(_gap(point, specs))]
+
+
+def alike_points(series: Series) -> list[Point]:
+    """Return the highest bandwidths, as far down as they leave little to choose."""
+    specs = _compared_specs(series)
+    falling = reversed(_complete_points(series))
+    return list(itertools.takewhile(lambda point: _gap(point, specs) <= ALIKE, falling))[::-1]
+
+
+def _statement(series: Series) -> str:
+    """The series must have a complete point."""
+    specs = _compared_specs(series)
+    points = _complete_points(series)
+    alike = alike_points(series)
     within = f"within {100 * ALIKE:g} points of each other"
-    apart = [index for index, point in enumerate(points) if _gap(point, specs) > ALIKE]
-    if not apart:
+    if len(alike) == len(points):
         # On a slow network, all efficiencies are near 0 although the step times differ.
         steps = [points[0].cells[spec].step for spec in specs]
         ratio = f"their steps differ by a factor of {max(steps) / min(steps):.2f}"
         return f"The algorithms are {within} at all bandwidths; at {points[0].name}, {ratio}."
-    last, *alike = points[apart[-1] :]
+    last = points[-len(alike) - 1]
     gap = f"{100 * _gap(last, specs):.1f} points apart"
     if alike:
         since = f"From {alike[0].name} on, the algorithms are {within}"
@@ -92,15 +124,13 @@ def _statement(points: Sequence[Point], specs: Sequence[str]) -> str:
 
 def sentences(series: Series) -> list[str]:
     """Say from which bandwidth on the algorithms are alike, and what that leaves out."""
-    usable = [cell for cell in series.cells if cell.row["status"] != "refused" and cell.trainable]
-    specs = list(dict.fromkeys(cell.spec for cell in usable))
+    specs = _compared_specs(series)
     if len(specs) < 2:
         return []
-    complete = [point for point in series.points if not math.isnan(_gap(point, specs))]
-    found = [_statement(complete, specs)] if complete else []
+    found = [_statement(series)] if _complete_points(series) else []
     lacking = [point.name for point in series.points if math.isnan(_gap(point, specs))]
     if lacking:
         found.append(f"Not compared, because results are missing: {', '.join(lacking)}.")
-    if any(cell.mark for cell in usable):
+    if any(cell.mark for cell in _usable_cells(series)):
         found.append("Some of these runs are uncertain.")
     return found

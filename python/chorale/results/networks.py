@@ -40,10 +40,10 @@ SETTINGS_WITH_PHRASES = (
     "intra-rate",
 )
 # tests/experiments/test_trainings.py checks these figures against the recorded rows.
-STEP_NOTE = (
-    "Published trainings were usually slower than simulated (median error: RDMA 11 %, TCP 20 %). "
-    "For TCP, enter the bandwidth that you measure."
+STEP_ERROR = (
+    "Published trainings were usually slower than simulated (median error: RDMA 11 %, TCP 20 %)."
 )
+STEP_NOTE = f"{STEP_ERROR} For TCP, enter the bandwidth that you measure."
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 # A sweep's one picture shows these, if it has too many algorithms to show all.
 PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffered", "gossip")
@@ -415,13 +415,13 @@ def cells_of(networks: Iterable[Network]) -> list[Cell]:
     return [cell for network in networks for cell in network.cells]
 
 
-def error_note(networks: Iterable[Network]) -> str:
+def error_note(networks: Iterable[Network], about_steps: str = STEP_NOTE) -> str:
     """Return the simulator's expected error in words, or "" if nothing is simulated."""
     errors = [cell.prediction_error for cell in cells_of(networks) if cell.simulated and cell.ok]
     if not errors:
         return ""
     percent = 100 * max(errors)
-    return f"{STEP_NOTE} Simulated times of communication may be wrong by about {percent:.0f} %."
+    return f"{about_steps} Simulated times of communication may be wrong by about {percent:.0f} %."
 
 
 def marks_of(networks: Iterable[Network]) -> dict[str, str]:

@@ -24,7 +24,6 @@ POINTS = pathlib.Path(__file__).with_name("chainermn-2017.csv")
 PLATFORM = "fdr-4gpu"
 GPUS_PER_NODE = 4
 PROFILE = "titanx-fp32"
-GPU = "TITAN X"
 MODEL = "resnet50"
 INPUTS = {
     "platform": EXPERIMENTS / f"platforms/{PLATFORM}.txt",
@@ -36,9 +35,6 @@ SETTINGS = ("--allreduce=chainermn-hierarchical", "--overlap=none", "--batch=32"
 ASSUMPTIONS = {"device": PROFILE, "batch": "32", "overlap": "none", "wire": "f32"}
 # Any other setting, such as a straggler, describes another experiment.
 FREE_SETTINGS = {"overlap", "wire", "bucket", "segment", "window", "connections", "defaults"}
-# The abstract of Akiba, Fukuda and Suzuki 2017 (arXiv:1710.11351) states this. POINTS are earlier.
-PAPER_WORKERS = 128
-PAPER_EFFICIENCY = 0.90
 STORED = "chainermn-prediction.json"
 STORED_FORMAT = 1
 TIMEOUT_S = 120
@@ -66,11 +62,6 @@ def shares_assumptions(network: Network) -> bool:
     if not applies(network) or settings_of(network.cells[0].row).keys() - FREE_SETTINGS:
         return False
     return all(network.field(column) == value for column, value in ASSUMPTIONS.items())
-
-
-def has_its_gpu(network: Network) -> bool:
-    """True if the network's profile is that of ChainerMN's GPU."""
-    return network.field("device").startswith(PROFILE)
 
 
 def points() -> dict[int, float]:
