@@ -1,116 +1,179 @@
 #!/usr/bin/env python3
-"""Simulates the Ethernet of the README's figure on 128 GPUs, with one setting changed per row."""
+"""Runs the sweep that draws the README's first figure, then changes one setting at a time."""
 
 from __future__ import annotations
 
+import shlex
 from typing import Iterator
 
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
-from chorale.results.networks import PICTURED
+from chorale.results import bandwidths, networks
 
-PICTURE = {
-    "platform": "ethernet-10g",
-    "nodes": "32x4",
-    "profile": "p100-fp32",
-    "batch": "32",
-    "bucket": "25M",
-    "wire": "f32",
-}
+WORKERS = 128
+FORWARD = "hierarchical --overlap=forward"
+STALE_GOSSIP = "gossip:order=overlapped"
+EXACT = ("ring", "recursive-halving-doubling", "hierarchical")
+METHODS = (*EXACT, FORWARD, "double-buffered", "gossip", STALE_GOSSIP)
+SWEEP = (  # in the lines that the manual shows
+    "ring,halving-doubling,hierarchical,double-buffered,gossip",
+    f"--entry='{FORWARD}' --entry={STALE_GOSSIP}",
+    f"--modes=simulated -n 1..{WORKERS}:x2 --gpus-per-node=4 --profile=p100-fp32 --bucket=4M",
+    "--platform=1Gbit/s,2.5Gbit/s,5Gbit/s,10Gbit/s,15Gbit/s,25Gbit/s,100Gbit/s",
+)
+SIMULATION = ("--nodes=32x4", "--profile=p100-fp32", "--bucket=4M")  # SWEEP, for chorale sim
+SLOW, MIDDLE, FAST = COMPARED_GBIT_PER_S = (5, 10, 15)
+PICTURE = "the picture"
 CHANGES = {
-    "the picture": {},
-    "forward overlap": {"overlap": "forward", "bucket": "8M"},
-    "small buckets": {"bucket": "4M"},
-    "16 bits": {"wire": "f16"},
-    "NVLink": {"intra-rate": "230GB/s"},
-    "an A100": {"profile": "a100-amp", "batch": "256"},
+    PICTURE: "",
+    "DDP's bucket size": "--bucket=25M",
+    "16-bit gradients": "--wire=f16",
+    "NVLink": "--intra-rate=230GB/s",
+    "host overhead": "--staging=segments --segment=2M",
+    "a straggler": "--inject=straggler=0:1.12",
+    "an A100": "--profile=a100-amp --batch=256",
 }
+# In the sweep, double buffering gets its fastest allreduce, which is this one on slow links.
+SIMULATED_AS = {"double-buffered": "double-buffered:inner=hierarchical"}
 HEADINGS = {"recursive-halving-doubling": "halving-doubling"}
-# The keys of CHANGES are values in the rows. The table shows some of them in other words.
-SETTING_TITLES = {"the picture": "as in the figure", "16 bits": "16-bit gradients"}
 
 
-def words_of(options: dict[str, str]) -> list[str]:
-    return [f"--{key}={value}" for key, value in options.items()]
+def efficiency(rows: Rows, method: str, gbit_per_s: float, setting: str = PICTURE) -> float:
+    place = {"setting": setting, "gbit_per_s": gbit_per_s, "workers": WORKERS}
+    (found,) = column(rows, "efficiency", method=method, **place)
+    return float(found)
 
 
-def ranked_percents(rows: Rows) -> list[str]:
-    """Format each efficiency with its rank. Equal whole percents share a rank."""
-    percents = [round(100 * row["efficiency"]) for row in rows]
-    ranks = [1 + sum(other > percent for other in percents) for percent in percents]
-    cells = [f"{percent} ({rank})" for percent, rank in zip(percents, ranks)]
-    return [f"**{cell}**" if rank == 1 else cell for cell, rank in zip(cells, ranks)]
+def percent(rows: Rows, method: str, gbit_per_s: float, setting: str = PICTURE) -> str:
+    return f"{100 * efficiency(rows, method, gbit_per_s, setting):.0f}"
 
 
-def efficiencies(rows: Rows) -> str:
-    parts = []
-    for row in where(rows, setting="the picture"):
-        name = HEADINGS.get(row["method"], row["method"])
-        inner = " over a ring" if name == "double-buffered" else ""
-        parts.append(f"{100 * row['efficiency']:.0f} % with `{name}`{inner}")
-    return f"{', '.join(parts[:-1])} and {parts[-1]}"
+def best_exact(rows: Rows, gbit_per_s: float) -> str:
+    """Return the percent of the fastest exact algorithm that overlaps only with backward."""
+    return f"{100 * max(efficiency(rows, method, gbit_per_s) for method in EXACT):.0f}"
 
 
-def rival(rows: Rows) -> str:
-    least = min(column(rows, "efficiency", setting="16 bits"))
-    (ring,) = column(rows, "efficiency", setting="forward overlap", method="ring")
+def figure_rates(rows: Rows) -> list[float]:
+    return sorted(groups(where(rows, setting=PICTURE), "gbit_per_s"))
+
+
+def alike_from(rows: Rows) -> float:
+    """Return the bandwidth from which on the figure's algorithms leave little to choose."""
+
+    def gap(gbit_per_s: float) -> float:
+        values = [efficiency(rows, method, gbit_per_s) for method in METHODS]
+        return max(values) - min(values)
+
+    rates = figure_rates(rows)
+    last_apart = max(rate for rate in rates if gap(rate) > bandwidths.ALIKE)
+    return min(rate for rate in rates if rate > last_apart)
+
+
+def on_faster_networks(rows: Rows) -> str:
     return (
-        f"With `--overlap=forward`, `ring` reaches {100 * ring:.0f} % and stays exact. "
-        f"With 16-bit messages, all five reach at least {100 * least:.0f} %"
+        f"At {MIDDLE} Gbit/s, `--overlap=forward` lifts the exact allreduce from "
+        f"{best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and from "
+        f"{alike_from(rows):g} Gbit/s on, all are within {100 * bandwidths.ALIKE:g} points"
     )
+
+
+def figure_table(rows: Rows) -> str:
+    rates = figure_rates(rows)
+    lines = [
+        [f"`{HEADINGS.get(method, method)}`", *(percent(rows, method, rate) for rate in rates)]
+        for method in METHODS
+    ]
+    command = " \\\n    ".join(SWEEP)
+    legend = (
+        "This sweep draws the figure as `results/figure/by-bandwidth.png`:\n\n"
+        "<!-- needs: several minutes -->\n"
+        f"```sh\nchorale sweep --out=results/figure {command}\n```\n\n"
+        f"Each cell is the parallel efficiency in percent on {WORKERS} GPUs.\n\n"
+    )
+    return legend + markdown(["algorithm", *(f"{rate:g} Gbit/s" for rate in rates)], lines)
+
+
+def table_of_changes(rows: Rows) -> str:
+    def cell(method: str, setting: str) -> str:
+        return " / ".join(percent(rows, method, rate, setting) for rate in COMPARED_GBIT_PER_S)
+
+    shown = ("ring", *METHODS[METHODS.index("hierarchical") :])
+    lines = []
+    for setting, its_rows in groups(rows, "setting").items():
+        options = its_rows[0]["options"]
+        title = f"{setting}, `{options}`" if options else "as in the figure"
+        lines.append([title, *(cell(method, setting) for method in shown)])
+    legend = (
+        "Each row of the next table changes one setting. A cell has the efficiencies at "
+        f"{SLOW}, {MIDDLE} and {FAST} Gbit/s.\n\n"
+    )
+    return legend + markdown(["setting", *(f"`{method}`" for method in shown)], lines)
 
 
 class Ranking(Experiment):
     kind = "Simulated"
     timed = False
+    pictures = {"figure/by-bandwidth.png": "plots/scaling-and-bandwidth.png"}
 
     def cases(self) -> Iterator[Row]:
-        for setting in CHANGES:
-            yield {"setting": setting}
+        for setting, options in CHANGES.items():
+            yield {"setting": setting, "options": options}
 
-    def measure(self, setting: str) -> Iterator[Row]:
-        words = words_of({**PICTURE, **CHANGES[setting]})
-        result = self.chorale("sim", "train", f"--method={' '.join(PICTURED)}", *words)
-        for method, row in zip(PICTURED, result["rows"]):
-            yield {
-                "options": " ".join(words_of(CHANGES[setting])),
-                "method": method,
-                "step_ms": round(row["step_ms"], 2),
-                "efficiency": round(row["efficiency"], 4),
-            }
+    def measure(self, setting: str, options: str) -> Iterator[Row]:
+        return self.swept() if setting == PICTURE else self.simulated(options)
+
+    def swept(self) -> Iterator[Row]:
+        folder = self.out / "figure"
+        self.output(self.program, "sweep", f"--out={folder}", *shlex.split(" ".join(SWEEP)))
+        (series,) = bandwidths.series_of(networks.of_sweeps([str(folder / "runs.csv")]))
+        for point in series.points:
+            for cell in point.network.cells:
+                yield {
+                    "method": cell.spec,
+                    "gbit_per_s": point.bits_per_s / 1e9,
+                    "workers": cell.workers,
+                    "step_ms": round(cell.step, 2),
+                    "efficiency": round(cell.efficiency, 4),
+                }
+
+    def simulated(self, options: str) -> Iterator[Row]:
+        platforms = ",".join(f"{rate}Gbit/s" for rate in COMPARED_GBIT_PER_S)
+        for method in METHODS:
+            words = [*SIMULATED_AS.get(method, method).split(), *SIMULATION, *options.split()]
+            result = self.chorale("sim", "train", *words, f"--platform={platforms}")
+            for rate, row in zip(COMPARED_GBIT_PER_S, result["rows"]):
+                yield {
+                    "method": method,
+                    "gbit_per_s": rate,
+                    "workers": row["workers"],
+                    "step_ms": round(row["step_ms"], 2),
+                    "efficiency": round(row["efficiency"], 4),
+                }
 
     @staticmethod
     def table(rows: Rows) -> str:
-        lines = []
-        for setting, its_rows in groups(rows, "setting").items():
-            options = its_rows[0]["options"]
-            title = SETTING_TITLES.get(setting, setting)
-            lines.append([title, f"`{options}`" if options else "", *ranked_percents(its_rows)])
-        methods = [HEADINGS.get(method, method) for method in groups(rows, "method")]
-        legend = (
-            "Each cell is the parallel efficiency in percent, followed by the method's rank in its "
-            "row. The first row is the result of "
-            f"`chorale sim train {' '.join(words_of(PICTURE))}`.\n\n"
-        )
-        return legend + markdown(["setting", "changed options", *methods], lines, texts=2)
+        return f"{figure_table(rows)}\n{table_of_changes(rows)}"
 
     @staticmethod
     def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        comparison = "ResNet-50 on 128 P100 GPUs with 10 Gbit/s Ethernet (simulated)"
-        result = f"The parallel efficiency is {efficiencies(rows)}."
-        return [(comparison, result, f"{rival(rows)}. Efficiency does not show accuracy.")]
+        parts = [
+            f"{percent(rows, method, SLOW)} % with `{HEADINGS.get(method, method)}`"
+            for method in METHODS
+        ]
+        comparison = f"ResNet-50 on {WORKERS} P100 GPUs with {SLOW} Gbit/s per node (simulated)"
+        result = f"The parallel efficiency is {', '.join(parts[:-1])} and {parts[-1]}."
+        limits = f"{on_faster_networks(rows)}. Efficiency does not show accuracy."
+        return [(comparison, result, limits)]
 
     @staticmethod
     def highlight(rows: Rows) -> str:
-        def percent(method: str, setting: str = "the picture") -> str:
-            (efficiency,) = column(rows, "efficiency", setting=setting, method=method)
-            return f"{100 * efficiency:.0f} %"
-
         return (
-            "On 128 P100 GPUs with 10 Gbit/s Ethernet, `ring` has an efficiency of "
-            f"{percent('ring')}, or {percent('ring', 'forward overlap')} with `--overlap=forward`, "
-            f"which stays exact. `double-buffered` reaches {percent('double-buffered')} and "
-            f"`gossip` {percent('gossip')}, but both change what the model learns"
+            f"On {WORKERS} P100 GPUs with {SLOW} Gbit/s per node, `ring` reaches "
+            f"{percent(rows, 'ring', SLOW)} %, and the best exact allreduce "
+            f"{percent(rows, FORWARD, SLOW)} %. `double-buffered` reaches "
+            f"{percent(rows, 'double-buffered', SLOW)} % and `gossip` "
+            f"{percent(rows, 'gossip', SLOW)} to {percent(rows, STALE_GOSSIP, SLOW)} %, but both "
+            f"change what the model learns. {on_faster_networks(rows)}"
         )
 
 
