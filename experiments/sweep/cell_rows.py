@@ -115,6 +115,17 @@ def check_files(settings: Settings, cell: Cell) -> None:
         raise Failure("a file that the spec names changed meanwhile: run the sweep again")
 
 
+def _reason(settings: Settings, error: Exception) -> str:
+    """Name the user's files instead of the sweep's copies, which it deletes when it ends."""
+    sources = [platform.source for platform in settings.platforms]
+    originals = {copy.path: source for copy, source in zip(settings.platform_files, sources)}
+    originals[settings.profile.path] = settings.options["profile"] or settings.profile.path
+    text = str(error)
+    for copy, original in originals.items():
+        text = text.replace(copy, original)
+    return text
+
+
 def finished_row(settings: Settings, cell: Cell, run: Callable[[Cell], Fields]) -> Row:
     """Run the cell. If that fails, the row has the reason."""
     fields: Fields = planned_row(settings, cell)
@@ -124,9 +135,9 @@ def finished_row(settings: Settings, cell: Cell, run: Callable[[Cell], Fields]) 
         check_files(settings, cell)
         fields.update(results, **_form_fields(settings, cell), status="ok")
     except Refused as refusal:
-        fields.update(status="refused", reason=str(refusal))
+        fields.update(status="refused", reason=_reason(settings, refusal))
     except Failure as failure:
-        fields.update(status="failed", reason=str(failure))
+        fields.update(status="failed", reason=_reason(settings, failure))
     except (OSError, KeyError, ValueError, ZeroDivisionError) as error:
         fields.update(status="failed", reason=f"{type(error).__name__}: {error}")
     return complete(fields)

@@ -149,6 +149,8 @@ def commands_of(options: Values) -> list[list[str]]:
     folder = options["recompute"]
     if os.path.realpath(folder) == os.path.realpath(options["out"]):
         usage_error(f"--recompute would write into {folder} itself: name a new folder with --out")
+    if not os.path.isdir(folder):
+        raise Failure(f"--recompute={folder}: no such folder: pass the --out of an earlier sweep")
     records = _stored(folder)
     complete = [record for record in records if "options" in record]
     if not complete:

@@ -93,6 +93,12 @@ class Answers(SweepCase):
         self.assertIn("ignores CHORALE_SIM_SERIAL", done.stderr)
         self.assert_simulates(self.rows()[0]["step_ms"], line)
 
+    def test_a_fault_in_a_platform_names_the_users_file(self):
+        (self.folder / "ours.txt").write_text(PLATFORM.format(1, 2, 3, 4).partition("reduce")[0])
+        words = "sweep ring --modes=simulated -n3 --platform=ours.txt".split()
+        said = run_chorale(words, 1, cwd=self.folder).stderr
+        self.assertIn(f"{self.folder.resolve() / 'ours.txt'} lacks a required line", said)
+
     def test_ranges_of_bandwidths(self):
         self.assertEqual(values.links("500Mbit/s..3Gbit/s,7GbE"), [5e8, 1e9, 2e9, 3e9, 7e9])
         self.assertEqual(values.platforms("1GbE .. 10GbE:x10"), ["1Gbit/s", "10Gbit/s"])

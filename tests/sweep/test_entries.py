@@ -168,8 +168,9 @@ class Recompute(Case):
 
     def test_an_unusable_folder_gets_one_line(self):
         self.assert_rejects("--recompute=out", 2, "name a new folder")
-        self.assert_rejects("--recompute=sent", 1, "no commands are recorded")
+        self.assert_rejects("--recompute=sent", 1, "no such folder")
         os.mkdir("sent")
+        self.assert_rejects("--recompute=sent", 1, "no commands are recorded")
         wrong = ([3], [{"options": 3}], [{"options": {"future": "1"}}])
         for text in [
             "{",
