@@ -3,7 +3,7 @@
 import unittest
 
 from chorale.plots import canvas, panels
-from chorale.results import bandwidths, networks
+from chorale.results import bandwidths, conclusion, networks
 from tests.plots.support import Folder, failed, labelled, row, texts
 
 
@@ -35,6 +35,16 @@ class Places(unittest.TestCase):
             rows = [simulated("ring", 700, 1000, 400), simulated("naive", 900, *ends)]
             (network,) = networks.group(rows)
             self.assertEqual([place.text for place in network.rankings[2]], places, ends)
+
+    def test_the_conclusion_says_why_a_large_lead_is_a_tie(self):
+        for steps, ending in (
+            ((500, 700, 390), "(20 %), whose lead fades if the network is faster than assumed."),
+            ((690, 990, 390), "(14 %)."),
+        ):
+            rows = [simulated("ring", 700, 1000, 400), simulated("gossip", *steps)]
+            (network,) = networks.group(rows)
+            expected = f"No method with * is clearly faster; the best is gossip * {ending}"
+            self.assertEqual(conclusion.sentences(network)[-1], expected)
 
 
 class Series(unittest.TestCase):

@@ -12,7 +12,7 @@ from typing import NamedTuple, Sequence
 from chorale.results import bandwidths, doubts, layouts, networks
 from chorale.results.cells import Cell
 from chorale.results.networks import Network
-from chorale.results.places import Place, scores_of
+from chorale.results.places import CLEAR_LEAD, Place, scores_of
 
 MOST_NAMES = 3  # A longer list of specs ends in "and 5 more".
 CLEARLY_FEWER = 0.9  # Below this share of the rival's bytes, they count as the reason.
@@ -131,6 +131,16 @@ def _about_exact(exact: list[Place], is_alone: bool, explains: bool) -> str:
     return _fastest("Fastest exact", exact, explains and (is_alone or not has_tie))
 
 
+def _fading_lead(leader: Cell, rival: Cell) -> str:
+    """Explain the tie between two simulations whose steps are far apart."""
+    ends = leader.steps_at_ends, rival.steps_at_ends
+    if not all(ends) or rival.step <= (1 + CLEAR_LEAD) * leader.step:
+        return ""
+    pairs = zip(("slower", "faster"), *ends)
+    tied = [name for name, ours, theirs in pairs if theirs <= (1 + CLEAR_LEAD) * ours]
+    return f", whose lead fades if the network is {' or '.join(tied)} than assumed" if tied else ""
+
+
 def _about_inexact(places: list[Place], exact: list[Place], explains: bool) -> str:
     """Compare the methods that change what is learnt with the fastest exact algorithm."""
     inexact = [place for place in places if place.cell.inexact]
@@ -143,7 +153,8 @@ def _about_inexact(places: list[Place], exact: list[Place], explains: bool) -> s
     first, best_exact = inexact[0], exact[0]
     beats_exact = first is places[0] and best_exact.cell not in first.ties
     if not beats_exact:
-        return f"No method with * is clearly faster; the best is {_with_efficiency(first.cell)}."
+        best = _with_efficiency(first.cell) + _fading_lead(first.cell, best_exact.cell)
+        return f"No method with * is clearly faster; the best is {best}."
     tied = [place for place in inexact if place.cell in first.ties]
     return _fastest("Fastest of all", [first, *tied, best_exact], explains)
 
