@@ -24,10 +24,11 @@ SWEEP = (  # in the lines that the manual shows
 SIMULATION = ("--nodes=32x4", "--profile=p100-fp32", "--bucket=4M")  # SWEEP, for chorale sim
 SLOW, MIDDLE, FAST = COMPARED_GBIT_PER_S = (5, 10, 15)
 PICTURE = "the picture"
+HALF = "16-bit gradients"
 CHANGES = {
     PICTURE: "",
     "DDP's bucket size": "--bucket=25M",
-    "16-bit gradients": "--wire=f16",
+    HALF: "--wire=f16",
     "NVLink": "--intra-rate=230GB/s",
     "host overhead": "--staging=segments --segment=2M",
     "a straggler": "--inject=straggler=0:1.12",
@@ -71,7 +72,7 @@ def alike_from(rows: Rows) -> float:
 
 def on_faster_networks(rows: Rows) -> str:
     return (
-        f"At {MIDDLE} Gbit/s, `--overlap=forward` lifts the exact allreduce from "
+        f"At {MIDDLE} Gbit/s, forward overlap lifts exact allreduce from "
         f"{best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and from "
         f"{alike_from(rows):g} Gbit/s on, all are within {100 * bandwidths.ALIKE:g} points"
     )
@@ -162,14 +163,17 @@ class Ranking(Experiment):
         ]
         comparison = f"ResNet-50 on {WORKERS} P100 GPUs with {SLOW} Gbit/s per node (simulated)"
         result = f"The parallel efficiency is {', '.join(parts[:-1])} and {parts[-1]}."
-        limits = f"{on_faster_networks(rows)}. Efficiency does not show accuracy."
+        limits = (
+            f"With 16-bit gradients, `{FORWARD}` reaches {percent(rows, FORWARD, SLOW, HALF)} %. "
+            f"{on_faster_networks(rows)}. Efficiency does not show accuracy."
+        )
         return [(comparison, result, limits)]
 
     @staticmethod
     def highlight(rows: Rows) -> str:
         return (
             f"On {WORKERS} P100 GPUs with {SLOW} Gbit/s per node, `ring` reaches "
-            f"{percent(rows, 'ring', SLOW)} %, and the best exact allreduce "
+            f"{percent(rows, 'ring', SLOW)} %, and exact allreduce with `--overlap=forward` "
             f"{percent(rows, FORWARD, SLOW)} %. `double-buffered` reaches "
             f"{percent(rows, 'double-buffered', SLOW)} % and `gossip` "
             f"{percent(rows, 'gossip', SLOW)} to {percent(rows, STALE_GOSSIP, SLOW)} %, but both "

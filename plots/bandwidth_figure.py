@@ -65,7 +65,7 @@ def _shade_alike(axes: Any, series: Series) -> None:
         return
     first, last = alike[0].bits_per_s / BITS_PER_GIGABIT, alike[-1].bits_per_s / BITS_PER_GIGABIT
     axes.axvspan(first, last, color=ALIKE_COLOR, linewidth=0, zorder=0)
-    text = f"all within\n{100 * bandwidths.ALIKE:g} points"
+    text = f"from {alike[0].name},\nall within\n{100 * bandwidths.ALIKE:g} points"
     place = {"transform": axes.get_xaxis_transform(), "ha": "center"}
     axes.text(math.sqrt(first * last), ALIKE_TEXT_HEIGHT, text, color=QUIET, **place)
 

@@ -189,7 +189,7 @@ def plain_numbers(axes: Any) -> None:
 
 
 def _ticks(counts: Sequence[float], label: Callable[[float], str]) -> list[float]:
-    """Choose the values whose labels fit: the largest, then powers of two, then the others."""
+    """Choose the values whose labels fit: the largest, then powers of 2 and 10, then others."""
     falling = sorted(set(counts), reverse=True)
     whole_factor = falling[0] / falling[-1]
 
@@ -199,8 +199,9 @@ def _ticks(counts: Sequence[float], label: Callable[[float], str]) -> list[float
         return bool(max(one / other, other / one) >= whole_factor**share)
 
     powers_of_two = [count for count in falling if math.log2(count).is_integer()]
+    powers_of_ten = [count for count in falling if math.log10(count).is_integer()]
     ticks: list[float] = []
-    for count in dict.fromkeys([falling[0], *powers_of_two, *falling]):
+    for count in dict.fromkeys([falling[0], *powers_of_two, *powers_of_ten, *falling]):
         if all(are_apart(count, tick) for tick in ticks):
             ticks.append(count)
     return sorted(ticks, reverse=True)
