@@ -24,6 +24,7 @@ SWEEP = (  # in the lines that the manual shows
 SIMULATION = ("--nodes=32x4", "--profile=p100-fp32", "--bucket=4M")  # SWEEP, for chorale sim
 SLOW, MIDDLE, FAST = COMPARED_GBIT_PER_S = (5, 10, 15)
 PICTURE = "the picture"
+HALF_WIRE = "16-bit gradients"
 HALF = "16-bit gradients"
 CHANGES = {
     PICTURE: "",
@@ -172,12 +173,15 @@ class Ranking(Experiment):
     @staticmethod
     def highlight(rows: Rows) -> str:
         return (
-            f"On {WORKERS} P100 GPUs with {SLOW} Gbit/s per node, `ring` reaches "
-            f"{percent(rows, 'ring', SLOW)} %, and exact allreduce with `--overlap=forward` "
-            f"{percent(rows, FORWARD, SLOW)} %. `double-buffered` reaches "
-            f"{percent(rows, 'double-buffered', SLOW)} % and `gossip` "
-            f"{percent(rows, 'gossip', SLOW)} to {percent(rows, STALE_GOSSIP, SLOW)} %, but both "
-            f"change what the model learns. {on_faster_networks(rows)}"
+            f"For ResNet-50 on {WORKERS} P100 GPUs, use any exact allreduce, such as `ring`, if "
+            f"each node achieves {alike_from(rows):g} Gbit/s; faster GPUs need more. "
+            f"At {MIDDLE} Gbit/s, `--overlap=forward` with small buckets raises the efficiency "
+            f"from {best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and stays "
+            f"exact. At {SLOW} Gbit/s, that option reaches {percent(rows, FORWARD, SLOW)} % and "
+            f"double buffering {percent(rows, 'double-buffered', SLOW)} %, so send less: add "
+            f"16-bit gradients ({percent(rows, FORWARD, SLOW, HALF_WIRE)} %), or use gossip "
+            f"({percent(rows, 'gossip', SLOW)} to {percent(rows, STALE_GOSSIP, SLOW)} %), which "
+            "changes what the model learns"
         )
 
 

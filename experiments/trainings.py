@@ -361,9 +361,9 @@ class Trainings(Experiment):
         runs = where(comparisons(rows), given="one GPU")
         rdma, tcp = (median(map(abs, column(runs, "error", transport=name))) for name in LIMITS)
         return (
-            f"The simulator counts only the network, so it is optimistic: {slower_text(runs)} of "
-            f"{len(runs)} published runs were slower, and its median error is {rdma:.0f} % over "
-            f"RDMA and {tcp:.0f} % over TCP"
+            f"The simulator counts only the network, so it is usually optimistic. Of {len(runs)} "
+            f"published runs, {slower_text(runs)} were slower than simulated, and the median error "
+            f"of a step is {rdma:.0f} % over RDMA and {tcp:.0f} % over TCP"
         )
 
     def finish(self, rows: Rows) -> None:

@@ -98,7 +98,7 @@ class WithoutAFit(unittest.TestCase):
 
         rdma = {**rows[-1], "base": "gpu", "before_ms": 188}
         self.assertRegex(
-            Trainings.highlight([*rows, rdma]), "75 % of 4 .* 6 % over RDMA and 20 % over TCP$"
+            Trainings.highlight([*rows, rdma]), "4 .* 75 % .* 6 % over RDMA and 20 % over TCP$"
         )
 
 
