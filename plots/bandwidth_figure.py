@@ -141,7 +141,7 @@ def draw(
     keys = {cell.spec: (styles[cell.spec], scaling.key_of(cell, shown)) for cell in cells}
     page = Page(pyplot, width, wording)
     title = scaling.heading_of(cells, "Parallel efficiency by bandwidth")
-    top = page.heading(title, scaling.subtitle_of(shown))
+    top = page.heading(title, scaling.subtitle_of(shown, list(styles)))
     top = page.keys(MARGIN, top, page.inner, list(keys.values())) + MARGIN
     top = page.tiles(top, [tile for series in found for tile in _tiles_of(page, series, styles)])
     error_note = networks.STEP_ERROR if any(cell.simulated for cell in cells) else ""

@@ -214,8 +214,8 @@ def draw_chart(
     return bottom
 
 
-def settings_of(network: Network) -> str:
-    pictured = [cell for curve in curves_of(network, specs_of([network])) for cell in curve.cells]
+def settings_of(network: Network, specs: Sequence[str]) -> str:
+    pictured = [cell for curve in curves_of(network, specs) for cell in curve.cells]
     exchange = exchange_settings(pictured)
     return f"{network.mode}: {network.workload}" + (f"; {exchange}" if exchange else "")
 
@@ -231,8 +231,8 @@ def heading_of(cells: Sequence[Cell], plain_title: str) -> str:
     return title if has_further_costs else f"{title}, counting only the network"
 
 
-def subtitle_of(found: Sequence[Network]) -> str:
-    text = "; ".join(dict.fromkeys(map(settings_of, found)))
+def subtitle_of(found: Sequence[Network], specs: Sequence[str]) -> str:
+    text = "; ".join(dict.fromkeys(settings_of(network, specs) for network in found))
     return f"{text[0].upper()}{text[1:]}."
 
 
@@ -271,7 +271,8 @@ def draw(
     cells = [cell for cell in networks.cells_of(found) if cell.spec in specs]
     labels = {cell.spec: key_of(cell, found) for cell in cells}
     page = Page(pyplot, width, wording)
-    top = page.heading(heading_of(cells, "Parallel efficiency by algorithm"), subtitle_of(found))
+    title = heading_of(cells, "Parallel efficiency by algorithm")
+    top = page.heading(title, subtitle_of(found, specs))
     shared = styles_of(sweeps)
     styles = {spec: {**shared[spec], **BOLD_LINES} for spec in specs}
     keys = [(styles[spec], labels[spec]) for spec in specs]

@@ -91,6 +91,16 @@ class Scaling(Folder):
         picture, _ = with_settings(wire="f16", bucket_bytes=0, overlap="none", device="titanx-fp32")
         self.assertIn("f16 on the wire, one bucket, sent after backward", picture)
 
+    def test_settings_are_stated_once_if_an_entry_wins_on_one_network(self):
+        entry = {"entry_options": "overlap=forward", "bucket_bytes": 8 * 2**20}
+        rows = [{**one, **entry} for one in self.rows if one["allreduce"] == "ring"]
+        for one in rows:
+            one["key"] += " entry-overlap=forward"
+            one["efficiency"] = "1.5" if one["platform"] == "ethernet-10g" else "0.1"
+        slow = [{**self.rows[0], "allreduce": f"slow-{number}"} for number in range(3)]
+        self.write(*self.rows, *rows, *slow)
+        self.assertEqual(texts(self.panel("scaling")).count("resnet50"), 1)
+
     def test_is_tidy_at_both_widths(self):
         for width in ("page", "column"):
             self.assert_tidy(self.panel("scaling", f"--width={width}"))
