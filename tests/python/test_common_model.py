@@ -127,6 +127,23 @@ class BestEffort(unittest.TestCase):
         self.assertEqual([saved for saved, _ in run.results], [[0] * 4] * 3)
         self.assertIn("has changed the weights 0.weight,", run.output)
 
+    def test_copies_of_common_weights_that_the_script_has_clamped_get_no_warning(self):
+        def work(rank, size):
+            init("gloo")
+            model = DDP(network())
+            optimizer = RULE(model.parameters())
+            copies = []
+            for first, last in (0, 4), (4, STEPS):
+                steps(model, optimizer, first, last)
+                for parameter in model.parameters():
+                    parameter.data.clamp_(-0.1, 0.1)
+                copies.append(copy.deepcopy(model.module))
+            for each in copies:
+                each.eval()
+
+        run = launched(3, work, "local:period=4", f"--steps={STEPS}")
+        self.assertEqual(warnings(run.output), [])
+
     def test_copies_of_common_weights_get_no_warning(self):
         def work(rank, size):
             init("gloo")

@@ -128,6 +128,7 @@ class Outputs:
                 f"{kind} model: call model.train() after each evaluation"
             )
         self._averages.begin_once(self._watch.used_modules)
+        self._note_weights_if_common()
 
     def end_step(self) -> None:
         self._steps += 1
@@ -136,14 +137,18 @@ class Outputs:
         self._scored = None
         if self._models_differ():
             self._models_have_differed = True
-        else:
-            self.note_common_weights()
+        self._note_weights_if_common()
         if self._fingerprint is not None:
             self._after_step = self._fingerprint.read()
 
     def note_common_weights(self) -> None:
         if self.models_can_differ():
             self._averages.note_common(self.replica.trained)
+
+    def _note_weights_if_common(self) -> None:
+        """A script may change equal weights between steps, as by clamping, and then copy them."""
+        if not self._models_differ():
+            self.note_common_weights()
 
     def end_training(self) -> None:
         self._check_not_held("finish")
@@ -254,6 +259,7 @@ class Outputs:
             return self._averages.has_read_own[module]
         if self._averages_shared_model():
             return False
+        self._note_weights_if_common()
         return self._averages.follows_model(module, self._watch.trained_ids())
 
     def _cure(self, evaluates_weights: bool) -> str:
@@ -304,6 +310,7 @@ class Outputs:
             if not self._is_held and not self._prediction:
                 self._count_effect()
         elif positions and not self._models_differ():
+            self.note_common_weights()
             if module is not None:  # Otherwise its state_dict() has counted.
                 self._note_use_of_equal_models()
         elif positions and self._holds_differing_weights():
