@@ -89,6 +89,10 @@ class Sample(unittest.TestCase):
         case = cases.draw(70207)._replace(habits=frozenset(["outside_parameter", "resume"]))
         self.assertEqual(judge.judge(PRODUCT, case)[:2], (judge.WARNED, messages.OUTSIDERS))
 
+    def test_sites_whose_line_searches_differ_keep_their_counts_of_batches(self):
+        case = cases.draw(810067)._replace(habits=frozenset(["lbfgs", "batch_norm", "mean_loss"]))
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
+
     def test_master_weights_that_differ_only_before_rounding_do_not_count_as_merged(self):
         self.assertEqual(judge.judge(PRODUCT, cases.draw(60496)).verdict, judge.RIGHT)
 

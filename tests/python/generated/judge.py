@@ -24,6 +24,7 @@ VERDICTS = (*PASSING, SILENT, HANG, CRASH, FALSE_WARNING, WRONG_SUMMARY)
 IDLE_S = 10
 _IDLE_UNTIL_REPORT_S = 45  # chorale reports a wait after 30 s.
 _ORACLE_IDLE_S = 120
+_LINE_SEARCH_TRIALS = 20
 
 
 class Judgement(NamedTuple):
@@ -82,8 +83,16 @@ def _first_fault(case, results, expected, **options):
         return faults.Fault("collectives do not match")
     if not any(faults.find(case, results, expected)):
         return None
-    perturbed = _ask_oracle(case, noise=faults.noise_of(case), **options)
-    return next(faults.find(case, results, expected, faults.slack(expected, perturbed)), None)
+    # Rounding changes the course of a line search only now and then, so one trial can miss that.
+    has_line_search = case.has("lbfgs") and case.has("mean_loss")
+    trials = _LINE_SEARCH_TRIALS if has_line_search else 1
+    for trial in range(trials):
+        noise = faults.noise_of(case) * (1 - trial / trials)
+        slack = faults.slack(expected, _ask_oracle(case, noise=noise, **options))
+        fault = next(faults.find(case, results, expected, slack), None)
+        if fault is None:
+            break
+    return fault
 
 
 def _judge_failure(case, ending):

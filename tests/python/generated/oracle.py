@@ -178,7 +178,7 @@ class Worker:
         for buffer in model.buffers():
             if buffer.is_floating_point():
                 buffer.copy_(self.peers.mean("buffer", buffer))
-            else:
+            elif self.case.route != "sites":  # Each site keeps its own count of batches.
                 self.peers.broadcast([buffer])
 
     def state_dict(self, optimizer):
