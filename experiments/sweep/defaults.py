@@ -44,6 +44,7 @@ class Defaults(NamedTuple):
     measured_link: float = 1e9
     cluster_connections: str = "auto"
 
+    overlaps_buckets: bool = True  # Otherwise the simulator exchanges one bucket at a time.
     chooses_schedules: bool = True  # A method gets the allreduce that is fastest in a simulation.
     choice_pays_host: bool = True  # That simulation charges HOST_OVERHEAD_US.
     overlapping_libraries: tuple[str, ...] = ("nccl",)  # These run during the backward pass.

@@ -91,7 +91,7 @@ def _apply_model_size(options: Values) -> None:
 
 def _apply_environment(options: Values) -> None:
     if os.environ.pop("CHORALE_SIM_SERIAL", None):
-        log("warning: the sweep ignores CHORALE_SIM_SERIAL, because its rows could not show it")
+        log("warning: the sweep ignores CHORALE_SIM_SERIAL, because --defaults decides that")
     text = os.environ.get("CHORALE_CONNECTIONS")
     if text and not options["connections"]:
         try:

@@ -27,6 +27,7 @@ Options = Mapping[str, Any]
 CURRENT = "current"
 LAYOUT_OF_0_3_0 = 3  # of runs.csv
 LAYOUT_OF_0_5_0 = 4
+FIRST_THAT_OVERLAPS = "0.8.0"  # Its simulator has several buckets in flight.
 UNRECORDED_CONNECTIONS = "1"  # of a cluster's sweep that began before connections.json existed
 
 
@@ -43,7 +44,8 @@ def _before(later: Release, name: str, rules: tuple[int, int], **former: Any) ->
 
 
 _TODAY = Release("0.8.0", "0.8.0", (0, 6), Defaults())
-_0_7_0 = _before(_TODAY, "0.7.0", (0, 6), entries=())._replace(stored_as="0.6.0")
+_0_7_0 = _before(_TODAY, "0.7.0", (0, 6), entries=(), overlaps_buckets=False)
+_0_7_0 = _0_7_0._replace(stored_as="0.6.0")
 _0_6_0 = _before(_0_7_0, "0.6.0", (0, 6), cluster_connections="1")
 _0_5_0 = _before(_0_6_0, "0.5.0", (0, 5))
 _0_4_0 = _before(
@@ -139,6 +141,9 @@ class Adapter:
         self._wires = FormerWires(self._release.name, ask)
         self._wires_of_0_5_0 = FormerWires(LAST_THAT_ROUNDED, ask)
         self.program_takes_connections = self._version >= (0, 7)
+        # A resumed sweep must not rank the release's simulated times against corrected ones.
+        is_serial = not self._release.defaults.overlaps_buckets
+        self.variables = {"CHORALE_SIM_SERIAL": "1"} if is_serial else {}
 
     def spec(self, canonical: str) -> str:
         """Return the spec with which the program runs the release's algorithm of this name."""
@@ -160,6 +165,8 @@ class Adapter:
         """Change today's description of a cell into the release's."""
         if self._key_names_rules(description):
             description.parts["defaults"] = "{}.{}.0".format(*self._release.rules)
+        if self._release.defaults.overlaps_buckets:
+            _name_the_simulator(description)
         if self._release.rules < (0, 6):
             self._round_weights(description)
             description.sim.setdefault("reduce-on", "platform")  # A GPU's sums cost a CPU's time.
@@ -197,6 +204,14 @@ class Adapter:
         if "transport" in up_to_0_7_0 and not self._options["transport"]:
             spellings.append({**up_to_0_7_0, "transport": "auto"})  # once the default everywhere
         return [dataclasses.replace(description, parts=parts).key for parts in spellings]
+
+
+def _name_the_simulator(description: Description) -> None:
+    """A real cell depends on the simulator only by its schedule, and stays with its rivals."""
+    if scopes.SIMULATED in description.scopes:
+        description.parts["defaults"] = FIRST_THAT_OVERLAPS
+    elif "schedule" in description.parts:
+        description.parts["chosen-by"] = FIRST_THAT_OVERLAPS
 
 
 def _exchange_as_0_4_0(description: Description) -> None:

@@ -69,7 +69,7 @@ class Settings:
         self.kinds = catalogue.kinds(self.program.path)
         self.identities = catalogue.identities(self.program.path, self.specs)
         free_specs = [entry.spec for entry in entries if entry.may_choose]
-        self.forms = forms.Forms(self.program.path, free_specs)
+        self.forms = forms.Forms(self.program.path, free_specs, self.adapter.variables)
 
         self.platforms = platforms.of_options(options)
         self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]

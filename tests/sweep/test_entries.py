@@ -118,6 +118,14 @@ class Rows(Case):
         self.sweep("ring -n3 --modes=emulated --parameters=1M --pass=20ms")
         self.assertNotIn("px", networks.of_sweeps(["out/runs.csv"])[0].setup)
 
+    def test_times_of_the_simulator_of_0_7_0_are_neither_reused_nor_ranked_with_todays(self):
+        line = "-n3 --modes=simulated --keep"
+        self.sweep(f"ring naive {line} --defaults=0.7.0")
+        self.sweep(f"ring gossip {line} --defaults=current")
+        self.assertIn(" 0 done before", self.world.messages)
+        rankings = [set(each.labels) for each in networks.of_sweeps(["out/runs.csv"])]
+        self.assertCountEqual(rankings, [{"ring", "naive"}, {"ring", "gossip"}])
+
     def test_a_repeated_platform_gets_a_warning(self):
         self.sweep("ring -n3 --modes=simulated --platform=ideal --platform=aws-p3")
         self.assertIn("only the last --platform counts", self.world.messages)

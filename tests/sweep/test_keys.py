@@ -32,6 +32,8 @@ class Property(stand_ins.InWorld):
                 words = commands.train_command(settings, cell, "out", Steps(1, 1))
             else:
                 words = commands.sim_words(settings, cell)
+            if settings.chooses(cell) or not cell.mode.starts_workers:
+                words += settings.forms.variables
             text = " ".join(words).replace(settings.folder, "")
             # One worker has no layout, and only a method exchanges weights.
             if cell.workers == 1:

@@ -155,7 +155,7 @@ class Released(unittest.TestCase):
 
     def test_the_defaults_of_a_release_repeat_its_simulations(self):
         columns = "allreduce", "device", "step_ms", "exposed_ms", "bytes_sent_per_step"
-        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0":
             folder = self.copy(release)
             table = os.path.join(folder, "runs.csv")
             old = [row for row in runs.load(table) if row["mode"] == "simulated"]
