@@ -153,7 +153,8 @@ def _about_inexact(places: list[Place], exact: list[Place], explains: bool) -> s
     first, best_exact = inexact[0], exact[0]
     beats_exact = first is places[0] and best_exact.cell not in first.ties
     if not beats_exact:
-        best = _with_efficiency(first.cell) + _fading_lead(first.cell, best_exact.cell)
+        reason = _fading_lead(first.cell, best_exact.cell) if explains else ""
+        best = _with_efficiency(first.cell) + reason
         return f"No method with * is clearly faster; the best is {best}."
     tied = [place for place in inexact if place.cell in first.ties]
     return _fastest("Fastest of all", [first, *tied, best_exact], explains)
