@@ -97,10 +97,14 @@ static enum status start_apart(struct network *network, uint64_t exchange, doubl
     return outcomes_find(&network->outcomes, &query, &flight->alone);
 }
 
+/* The executor sends the oldest collective's payload first. That matters only if a pass waits for the buckets one by one,
+ * which is when their number is limited. */
 static enum status take_turn(struct network *network, uint64_t exchange)
 {
     struct network_traffic *traffic = &network->traffic;
-    const double end_s = sharing_take_turn(&traffic->sharing, &flight_of(network, exchange)->sharer, traffic->now_s);
+    struct flight *flight = flight_of(network, exchange);
+    flight->sharer.has_priority = flight->aligned->in_flight > 1 && exchange == traffic->ended + 1;
+    const double end_s = sharing_take_turn(&traffic->sharing, &flight->sharer, traffic->now_s);
     return event_queue_push(&traffic->turns, end_s, 0, 0, (uint32_t)exchange);
 }
 

@@ -23,7 +23,7 @@ bool sharer_has_turns(const struct sharer *sharer)
 double sharing_take_turn(struct sharing *sharing, struct sharer *sharer, double now_s)
 {
     const double *busy = sharer->usage->stage[sharer->stage].busy;
-    const bool stage_goes_on = sharer->left_s > LONGEST_TURN * sharer->turn_s;
+    const bool stage_goes_on = !sharer->has_priority && sharer->left_s > LONGEST_TURN * sharer->turn_s;
     const double seconds = stage_goes_on ? sharer->turn_s : sharer->left_s;
     const double alone_end_s = now_s + seconds;
     double end_s = alone_end_s;

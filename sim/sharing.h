@@ -19,7 +19,8 @@ struct sharing {
 /* An exchange in flight. */
 struct sharer {
     const struct usage *usage;
-    double turn_s; /* the usual length of a turn */
+    double turn_s;     /* the usual length of a turn */
+    bool has_priority; /* It books each stage in one turn, so the others queue behind all of that. */
     int stage;
     double left_s; /* of that stage, after the current turn */
     double lost_s; /* how much later the exchange ends because of the others */

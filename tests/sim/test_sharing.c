@@ -193,6 +193,40 @@ Test(sharing, latencies_overlap_up_to_the_limit)
     expect_relative(3 * 8, modelled_s(&trial, false), 1e-9, "the model, one at a time");
 }
 
+static double first_bucket_s(const struct trial *trial)
+{
+    const struct sim_request request = request_of(trial);
+    struct act_task task = {0};
+    struct method_plan *plan = plan_of(trial, &task.act);
+    struct region region = {0};
+    struct network network;
+    double clock_s[WORKERS_MOST] = {0};
+    EXPECT_OK(network_init(&network, &request, plan, &region));
+    network.outcomes.limits_in_flight = trial->is_limited;
+    for (size_t b = 0; b < trial->buckets; b++)
+        EXPECT_OK(network_add(&network, &task, trial->count[b], trial->ready_s[b], 0));
+    EXPECT_OK(network_wait(&network, 1, clock_s));
+    network_release(&network);
+    region_release(&region);
+    plan_destroy(plan);
+    return clock_s[0];
+}
+
+/* Each of 5 nodes sends 8/5 vectors. With equal shares, the first bucket would take nearly twice as long as that. */
+Test(sharing, with_forward_overlap_the_older_bucket_goes_first)
+{
+    const struct trial trial = {
+        .spec = "hierarchical",
+        .platform = {.node_workers = 2, .intra.seconds_per_byte = 1e-11, .inter.seconds_per_byte = 1e-9},
+        .workers = 10,
+        .buckets = 2,
+        .count = {1000000, 1000000},
+        .is_limited = true};
+    const double link_s = 1.6 * 4e6 * 1e-9;
+    expect_relative(link_s, first_bucket_s(&trial), 0.2, "the older bucket");
+    expect_relative(2 * link_s, modelled_s(&trial, false), 0.02, "both");
+}
+
 /* In a hierarchy of N nodes, each node sends 2 (N - 1) / N vectors. */
 Test(sharing, no_interface_exceeds_its_bandwidth)
 {
