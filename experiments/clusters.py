@@ -370,11 +370,12 @@ class Clusters(Experiment):
         with_log = where(rows, part="larger")
         if not with_log:
             return ""
-        median_error, tail_error = errors(with_log)
+        of_mpi = where(rows, part="mpi")
+        mpi_error = f" (MPI's: {errors(of_mpi)[0]})" if of_mpi else ""
         return (
-            "From a small nccl-tests run, the simulator predicts NCCL's times on more nodes "
-            f"with a median error of {median_error} (95th percentile: {tail_error}), on the "
-            "published logs that it was developed with"
+            "From a small benchmark, the simulator predicts NCCL's times on more nodes with a "
+            f"median error of {errors(with_log)[0]}{mpi_error}, on the published logs that it "
+            "was developed with"
         )
 
     def finish(self, rows: Rows) -> None:

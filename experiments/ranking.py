@@ -24,7 +24,6 @@ SWEEP = (  # in the lines that the manual shows
 SIMULATION = ("--nodes=32x4", "--profile=p100-fp32", "--bucket=4M")  # SWEEP, for chorale sim
 SLOW, MIDDLE, FAST = COMPARED_GBIT_PER_S = (5, 10, 15)
 PICTURE = "the picture"
-HALF_WIRE = "16-bit gradients"
 HALF = "16-bit gradients"
 CHANGES = {
     PICTURE: "",
@@ -173,15 +172,15 @@ class Ranking(Experiment):
     @staticmethod
     def highlight(rows: Rows) -> str:
         return (
-            f"For ResNet-50 on {WORKERS} P100 GPUs, use any exact allreduce, such as `ring`, if "
-            f"each node achieves {alike_from(rows):g} Gbit/s; faster GPUs need more. "
-            f"At {MIDDLE} Gbit/s, `--overlap=forward` with small buckets raises the efficiency "
-            f"from {best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and stays "
-            f"exact. At {SLOW} Gbit/s, that option reaches {percent(rows, FORWARD, SLOW)} % and "
-            f"double buffering {percent(rows, 'double-buffered', SLOW)} %, so send less: add "
-            f"16-bit gradients ({percent(rows, FORWARD, SLOW, HALF_WIRE)} %), or use gossip "
-            f"({percent(rows, 'gossip', SLOW)} to {percent(rows, STALE_GOSSIP, SLOW)} %), which "
-            "changes what the model learns"
+            f"For ResNet-50 on {WORKERS} P100 GPUs at batch 32, `ring`, `halving-doubling` and "
+            f"`hierarchical` suffice from {alike_from(rows):g} Gbit/s per node; faster steps need "
+            f"more. At {MIDDLE} Gbit/s, also communicating during the next forward pass "
+            f"(`--overlap=forward --bucket=4M`) raises the efficiency from "
+            f"{best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and stays exact. "
+            f"At {SLOW} Gbit/s, send less: combine that overlap with 16-bit gradients "
+            f"({percent(rows, FORWARD, SLOW, HALF)} %), or use gossip, which averages models "
+            f"between neighbours ({percent(rows, 'gossip', SLOW)} %, or "
+            f"{percent(rows, STALE_GOSSIP, SLOW)} % with stale models)"
         )
 
 

@@ -360,10 +360,13 @@ class Trainings(Experiment):
     def highlight(rows: Rows) -> str:
         runs = where(comparisons(rows), given="one GPU")
         rdma, tcp = (median(map(abs, column(runs, "error", transport=name))) for name in LIMITS)
+        large = [run for run in where(runs, transport="TCP") if run["workers"] >= MANY_WORKERS]
+        large_tcp = median(map(abs, column(large, "error")))
         return (
             f"The simulator counts only the network, so it is usually optimistic. Of {len(runs)} "
             f"published runs, {slower_text(runs)} were slower than simulated, and the median error "
-            f"of a step is {rdma:.0f} % over RDMA and {tcp:.0f} % over TCP"
+            f"of a step is {rdma:.0f} % over RDMA and {tcp:.0f} % over TCP "
+            f"({large_tcp:.0f} % from {MANY_WORKERS} GPUs on)"
         )
 
     def finish(self, rows: Rows) -> None:
