@@ -3,22 +3,25 @@
 
 Two workers under chorale.launch have 25M parameters in float32. Memory is counted in vectors of the
 model's size, beyond the model, its gradient and the optimizer's state. The peak includes the
-optimizer's temporary tensors and the transport's buffers, but not the end of the run."""
+optimizer's temporary tensors and the transport's buffers, but not the end of the run.
 
-# Two workers run bench/torch_step.py under chorale.launch, for two of DiLoCo's periods. Each run
-# is one row, and a cell of the table is the median over the rounds.
+The added time is what a step takes outside the optimizer's update, as a mean over the second half
+of the run. With --steps=128, it includes the checks that only every 64th step makes."""
+
+# Two workers run bench/torch_step.py under chorale.launch. Each run is one row, and a cell of the
+# table is the median over the rounds.
 
 from __future__ import annotations
 
 import json
 import pathlib
-from statistics import median
+from statistics import mean, median
 from typing import Iterator, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment, alternate
-from chorale.lab.options import FILE, Option, whole
+from chorale.lab.options import FILE, Option, choice, whole
 from chorale.lab.peers import PYTHON
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown
@@ -31,21 +34,27 @@ class Column(NamedTuple):
 
 
 PERIOD = 5
-SPECS = {"diloco": f"diloco:period={PERIOD}", "gossip": "gossip"}
-METHODS_AND_OPTIMIZERS = (("diloco", "sgd"), ("diloco", "adamw"), ("gossip", "adamw"))
+SPECS = {"diloco": f"diloco:period={PERIOD}", "gossip": "gossip", "synchronous": "synchronous"}
+METHODS_AND_OPTIMIZERS = (
+    ("synchronous", "sgd"),
+    ("diloco", "sgd"),
+    ("diloco", "adamw"),
+    ("gossip", "adamw"),
+)
 COLUMNS = (
     Column("plain_ms", "plain step, ms", ".1f"),
     Column("ms", "step, ms", ".1f"),
     Column("ratio", "step ÷ plain", ".2f"),
+    Column("added_ms", "added, ms", ".3f"),
     Column("last_ms", "step with exchange, ms", ".0f"),
     Column("held", "vectors held", ".2f"),
     Column("peak", "peak vectors", ".2f"),
 )
 
 
-def ordinary_steps(steps: Rows) -> Rows:
-    """Leave out the first step, which sets up, and the steps that end a period of DiLoCo."""
-    return [step for number, step in enumerate(steps, 1) if number > 1 and number % PERIOD != 0]
+def ordinary_steps(steps: Rows, after: int) -> Rows:
+    """Return the steps after this one, without those that end a period of DiLoCo."""
+    return [step for number, step in enumerate(steps, 1) if number > after and number % PERIOD != 0]
 
 
 def variables_for(checkout: pathlib.Path) -> dict[str, str]:
@@ -74,6 +83,10 @@ class MethodStep(Experiment):
             "of each of the 50 layers; the default gives 25M parameters",
             whole(1, 9999),
         ),
+        Option("steps", "10", "of each run", whole(PERIOD, 9999)),
+        Option(
+            "optimizer", "all", "run only the cases with this one", choice("sgd", "adamw", "all")
+        ),
         PYTHON,
     )
 
@@ -81,6 +94,8 @@ class MethodStep(Experiment):
         checkouts = ["this", "other"] if self.args.other else ["this"]
         turns = []
         for method, optimizer in METHODS_AND_OPTIMIZERS:
+            if self.args.optimizer not in (optimizer, "all"):
+                continue
             case = {"method": method, "optimizer": optimizer}
             turns.append([{**case, "checkout": checkout} for checkout in checkouts])
         for number, turn in alternate(self.args.rounds, *turns):
@@ -104,14 +119,17 @@ class MethodStep(Experiment):
             version = f"chorale {self.commit}"
         two_workers = [self.program, "run", "-n2", "--"]
         launch = [self.python("torch"), "-m", "chorale.launch", f"--method={SPECS[method]}"]
-        script = [EXPERIMENTS / "bench/torch_step.py", optimizer, 2 * PERIOD, self.args.width]
+        script = [EXPERIMENTS / "bench/torch_step.py", optimizer, self.args.steps, self.args.width]
         result = json.loads(self.output(*two_workers, *launch, *script, **variables))
         steps = result["steps"]
-        ordinary = ordinary_steps(steps)
+        ordinary = ordinary_steps(steps, after=1)  # The first step sets up.
+        second_half = ordinary_steps(steps, after=len(steps) // 2)
+        period_ends = steps[PERIOD - 1 :: PERIOD]
         return {
             "plain_ms": round(median(column(ordinary, "plain_ms")), 2),
             "ms": round(median(column(ordinary, "ms")), 2),
-            "last_ms": round(steps[-1]["ms"], 2),  # This step ends a period.
+            "added_ms": round(mean(column(second_half, "added_ms")), 3),
+            "last_ms": round(period_ends[-1]["ms"], 2),
             "held": round(max(column(steps, "held")), 2),
             "peak": round(result["peak"], 2),
             "torch": result["torch"],
@@ -121,15 +139,16 @@ class MethodStep(Experiment):
     @staticmethod
     def table(rows: Rows) -> str:
         rows = [{**row, "ratio": row["ms"] / row["plain_ms"]} for row in rows]
+        columns = [each for each in COLUMNS if each.key in rows[0]]  # Release 0.7.0 had fewer.
         lines = []
         for runs in groups(rows, "method", "optimizer", "checkout").values():
             first = runs[0]
-            cells = [spread(column(runs, shown.key), shown.form) for shown in COLUMNS]
+            cells = [spread(column(runs, shown.key), shown.form) for shown in columns]
             checkout = f"{first['checkout']}: {first['version']}"
             lines.append([first["method"], first["optimizer"], checkout, *cells])
         rounds = max(column(rows, "round"))
         legend = f"PyTorch {rows[0]['torch']}. Medians of {rounds} rounds (smallest..largest).\n\n"
-        head = ["method", "optimizer", "checkout", *(shown.heading for shown in COLUMNS)]
+        head = ["method", "optimizer", "checkout", *(shown.heading for shown in columns)]
         return legend + markdown(head, lines)
 
 

@@ -6,6 +6,7 @@ Rank 0 prints JSON. Memory is counted in vectors of the model's size, beyond the
 process has before the method's first step.
 """
 
+import gc
 import json
 import re
 import sys
@@ -48,6 +49,17 @@ def time_ms(step: Callable[[], Any]) -> float:
     return 1e3 * (time.perf_counter() - began)
 
 
+def timed_class(optimizer_class: type, plain_step: Callable[[Any], Any]) -> Any:
+    """Return a subclass whose `update_ms` is the time of its latest update, without the method."""
+
+    def step(optimizer: Any) -> None:
+        began = time.perf_counter()
+        plain_step(optimizer)
+        optimizer.update_ms = 1e3 * (time.perf_counter() - began)
+
+    return type(optimizer_class.__name__, (optimizer_class,), {"step": step})
+
+
 def new_model() -> torch.nn.Module:
     return torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(LAYERS)))
 
@@ -67,12 +79,14 @@ def main() -> None:
     # The method applies only to the model under DDP.
     method_model = torch.nn.parallel.DistributedDataParallel(new_model())
     plain_model = new_model()
-    method_optimizer = optimizer_class(method_model.parameters(), 1e-3, **options)
+    method_class = timed_class(optimizer_class, plain_step)
+    method_optimizer = method_class(method_model.parameters(), 1e-3, **options)
     plain_optimizer = optimizer_class(plain_model.parameters(), 1e-3, **options)
     for model, optimizer in (method_model, method_optimizer), (plain_model, plain_optimizer):
         set_random_gradients(model)
         plain_step(optimizer)  # This allocates the optimizer's state, which must not be counted.
 
+    gc.collect()  # Otherwise one step would pay for the full collection that the imports made due.
     reset_peak_memory()
     held_before = held_vectors()
     resident_before = memory_in_vectors("status", "VmRSS")
@@ -80,7 +94,9 @@ def main() -> None:
     for _ in range(STEPS):
         plain_ms = time_ms(lambda: plain_step(plain_optimizer))
         method_ms = time_ms(method_optimizer.step)
-        steps.append({"plain_ms": plain_ms, "ms": method_ms, "held": held_vectors() - held_before})
+        added_ms = method_ms - method_optimizer.update_ms
+        held = held_vectors() - held_before
+        steps.append({"plain_ms": plain_ms, "ms": method_ms, "added_ms": added_ms, "held": held})
     peak = memory_in_vectors("status", "VmHWM") - resident_before
     if dist.get_rank() == 0:
         print(json.dumps({"steps": steps, "peak": peak, "torch": torch.__version__}))
