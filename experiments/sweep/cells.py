@@ -39,7 +39,11 @@ class Cell:
 
     @property
     def baseline(self) -> Cell:
-        """The cell of one worker against which this one's efficiency is computed."""
+        """The cell of one worker against which this one's efficiency is computed.
+
+        One worker uses no network, so all platforms share it. plan.py puts it before its cells, and
+        each row names its key in the column `baseline`.
+        """
         return Cell(self.mode, BASELINE_SPEC, 1, self.link)
 
 

@@ -2,6 +2,9 @@
 
 What is added here follows from the description, but needs an answer of the program: the fastest
 schedule, the steps of a method's whole rounds, and the measured number of connections.
+
+The rules and constants of this file are in no key. To change one, make it a field of Defaults, and
+let releases.py give the affected cells a new key.
 """
 
 from __future__ import annotations

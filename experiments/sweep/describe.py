@@ -38,6 +38,7 @@ def describe(settings: Settings, cell: Cell) -> Description:
         if _applies(setting, description):
             _add_setting(description, setting, setting.text(values[setting.name]))
     _add_workload(settings, description)
+    description.parts.update(_timing_parts(settings, cell))
     if settings.chooses(cell):
         description.parts.update(_choice_parts(settings, cell))
     settings.adapter.translate(description)
@@ -139,6 +140,16 @@ def _layout_parts(settings: Settings, cell: Cell) -> dict[str, str]:
     elif per_node and cell.workers > 1:
         parts["per-node"] = str(per_node)
     return parts
+
+
+def _timing_parts(settings: Settings, cell: Cell) -> dict[str, str]:
+    """A method lengthens the default steps, but not the same numbers if the user gave them."""
+    if not cell.mode.starts_workers or settings.kind(cell) != "method":
+        return {}
+    usual = cell.mode.default_steps(settings.options, settings.defaults)
+    defaults = {"steps": usual.timed, "timing-skip": usual.untimed}
+    repeated = [name for name, value in defaults.items() if settings.options[name] == value]
+    return {"exactly": "+".join(repeated)} if repeated else {}
 
 
 def _choice_parts(settings: Settings, cell: Cell) -> dict[str, str]:

@@ -1,4 +1,9 @@
-"""The modes of a sweep, which decide what really runs and what is modelled."""
+"""The modes of a sweep, which decide what really runs and what is modelled.
+
+The defaults that stand here as numbers are those of all releases. To change one, first move it into
+Defaults, so that releases.py can keep its former value. options.py overrides some on GPU clusters,
+and the help texts there and in setting_table.py repeat them.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,9 @@ and a batch job that it has submitted runs its program under today's sweep. The 
 are the subject of chorale/results/released.py, because the plots need them too.
 
 To change a default, add a field to Defaults, and give the last release its former value here.
+To begin a release, rename _TODAY, derive the previous one from it with _before(), and list that in
+RELEASES. Raise `rules` only if all GPU, replayed and simulated cells now run differently, because
+that gives them all new keys. A narrower change adds a part to its own cells' keys in translate().
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ UNRECORDED_CONNECTIONS = "1"  # of a cluster's sweep that began before connectio
 class Release(NamedTuple):
     name: str  # as --defaults takes it
     stored_as: str  # in the column `defaults`, and in job.json
-    # The last release up to this one that changed how a given cell runs. Keys name it.
+    # The last release up to this one that changed how all kinds of cells run. Keys name it.
     rules: tuple[int, int]
     defaults: Defaults
 
@@ -45,7 +48,7 @@ def _before(later: Release, name: str, rules: tuple[int, int], **former: Any) ->
 
 _TODAY = Release("0.8.0", "0.8.0", (0, 6), Defaults())
 _0_7_0 = _before(_TODAY, "0.7.0", (0, 6), entries=(), overlaps_buckets=False)
-_0_7_0 = _0_7_0._replace(stored_as="0.6.0")
+_0_7_0 = _0_7_0._replace(stored_as="0.6.0")  # Its rows and jobs name the release before.
 _0_6_0 = _before(_0_7_0, "0.6.0", (0, 6), cluster_connections="1")
 _0_5_0 = _before(_0_6_0, "0.5.0", (0, 5))
 _0_4_0 = _before(
@@ -84,7 +87,7 @@ def of_options(options: Options) -> Release:
 
 def of_stored(text: str) -> Release:
     """Return the latest release that stores this text in a row or a job."""
-    if text in ("", CURRENT):
+    if text in ("", CURRENT):  # Release 0.4.0 was the last that stored no number.
         return _0_4_0
     return next((each for each in RELEASES.values() if each.stored_as == text), _TODAY)
 
@@ -198,6 +201,7 @@ class Adapter:
         """Return the keys under which earlier releases stored the cell, for --keep."""
         up_to_0_7_0 = dict(description.parts)
         up_to_0_7_0.pop("weights", None)
+        up_to_0_7_0.pop("exactly", None)
         if not self._options["connections"]:  # A cluster's default was no part of the key.
             up_to_0_7_0.pop("connections", None)
         spellings = [up_to_0_7_0]

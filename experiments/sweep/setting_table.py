@@ -177,8 +177,8 @@ TIMING = [
     Setting(
         "steps",
         "timed steps per run, rounded up to whole periods of a method such as diloco. The default "
-        "is 10 steps, but 3 in the `emulated` mode, 8 with --measured-link, and 200 on GPUs. For "
-        "an asynchronous method, the default is at least 32",
+        "is 10 steps, but 3 in the `emulated` mode, 8 with --measured-link, and 200 on GPUs. The "
+        "default covers at least three periods, and 32 steps of an asynchronous method",
         whole(2, 1000000),
         use=Use.KEY,
         scope=scopes.REAL,

@@ -12,7 +12,6 @@ from chorale._common.errors import Failure
 from chorale.lab import emulated
 from experiments.sweep import catalogue, cell_rows, commands, dry_run, limits, releases
 from experiments.sweep.cells import Cell
-from experiments.sweep.defaults import Steps
 from experiments.sweep.describe import key_of
 from experiments.sweep.modes import EMULATED, MEASURED, REPLAYED, SIMULATED
 from experiments.sweep.work import Work
@@ -29,7 +28,8 @@ class Property(stand_ins.InWorld):
         settings = work.settings
         for cell in missing:
             if cell.mode.starts_workers:
-                words = commands.train_command(settings, cell, "out", Steps(1, 1))
+                steps = commands.steps_of(settings, cell)
+                words = commands.train_command(settings, cell, "out", steps)
             else:
                 words = commands.sim_words(settings, cell)
             if settings.chooses(cell) or not cell.mode.starts_workers:
@@ -54,11 +54,12 @@ class Property(stand_ins.InWorld):
             changes.append(
                 [f"--{one}={VALUES[one]}" if VALUES[one] else f"--{one}" for one in names]
             )
+        changes += [["--steps=10"], ["--steps=200"], ["--timing-skip=20"]]  # Each is a default.
         chance = random.Random(2)
         every_mode = "simulated,emulated,replayed,measured"
         lines = [
             ["--method=ring,gossip,local", "-n3", "--wire=f16", f"--modes={every_mode}"],
-            ["--method=ring,local", "-n5", "--launcher=slurm", "--device=cuda"],
+            ["--method=ring,local:period=80", "-n5", "--launcher=slurm", "--device=cuda"],
             record.random_line(chance, "local", every_mode),
             record.random_line(chance, "mpirun", "simulated,replayed"),
         ]
