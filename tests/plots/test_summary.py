@@ -98,6 +98,12 @@ class Summary(unittest.TestCase):
         self.assertIn("synchronous --overlap=forward (80 %, by ring)", summary.text(found))
         self.assertIn("25 MiB, buckets of 8 MiB for synchronous --", found[0].full_setup)
 
+    def test_the_heading_does_not_deny_an_entrys_wire_format(self):
+        for wire, is_excepted in ("f16", True), ("f32", False):
+            entry = row("hierarchical", 125, entry_options=f"wire={wire}", wire=wire)
+            (found,) = networks.group([row(wire="f32"), entry])
+            self.assertEqual("f32 on the wire unless" in found.full_setup, is_excepted)
+
     def test_a_single_network_shows_all_its_algorithms(self):
         lines = summary.text(networks.group(curves())).splitlines()
         self.assertEqual([line.split()[0] for line in lines[2:14]], list(SPECS[::-1]))

@@ -254,8 +254,10 @@ def exchange_settings(cells: Iterable[Cell]) -> str:
 
     wires = " or ".join(values("wire"))
     overlaps = " or ".join(OVERLAPS.get(value, value) for value in values("overlap"))
+    has_other_wires = any(row["wire"] not in ("", *values("wire")) for row in entries)
+    exception = " unless a name has --wire" if has_other_wires else ""
     phrases = [
-        f"{wires} on the wire" if wires else "",
+        f"{wires} on the wire{exception}" if wires else "",
         " or ".join(map(_bucket_phrase, values("bucket_bytes"))),
         f"sent {overlaps} backward" if overlaps else "",
     ]
