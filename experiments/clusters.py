@@ -373,9 +373,9 @@ class Clusters(Experiment):
         of_mpi = where(rows, part="mpi")
         mpi_error = f" (MPI's: {errors(of_mpi)[0]})" if of_mpi else ""
         return (
-            "From a small benchmark, the simulator predicts NCCL's times on more nodes with a "
-            f"median error of {errors(with_log)[0]}{mpi_error}, on the published logs that it "
-            "was developed with"
+            "From nccl-tests on a few nodes, the simulator predicts NCCL's times on more nodes "
+            f"with a median error of {errors(with_log)[0]}{mpi_error}. It was developed on these "
+            "same published logs"
         )
 
     def finish(self, rows: Rows) -> None:

@@ -180,7 +180,7 @@ class Ranking(Experiment):
             f"At {SLOW} Gbit/s, send less: combine that overlap with 16-bit gradients "
             f"({percent(rows, FORWARD, SLOW, HALF)} %), or use gossip, which averages models "
             f"between neighbours ({percent(rows, 'gossip', SLOW)} %, or "
-            f"{percent(rows, STALE_GOSSIP, SLOW)} % with stale models)"
+            f"{percent(rows, STALE_GOSSIP, SLOW)} % if overlapped)"
         )
 
 
