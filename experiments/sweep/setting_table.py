@@ -24,13 +24,6 @@ BASICS = [
         "allreduce", "algorithms and methods, or all; may be repeated", default=SPECS, joiner=" "
     ),
     Setting(
-        "entry",
-        "an algorithm with options of its own, as in `--entry='ring --bucket=4M'`; the default "
-        "algorithms are then left out; may be repeated",
-        str.splitlines,
-        joiner="\n",
-    ),
-    Setting(
         "gpus",
         "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated",
         values.counts,
@@ -49,15 +42,15 @@ BASICS = [
     ),
     Setting(
         "link",
-        "link bandwidths of the emulated hosts, per direction, as a list or a range like that of "
-        "--platform; 500Mbit/s+1Gbit/s slows host 0",
+        "link bandwidths of the emulated hosts, per direction, as a list or a range; "
+        "500Mbit/s+1Gbit/s slows host 0",
         values.links,
         default="1Gbit/s",
     ),
     Setting(
         "platform",
-        "clusters to simulate, separated by commas: names, platform files, tables of links, "
-        "bandwidths, or a range such as 1Gbit/s..100Gbit/s:x2",
+        "list of clusters to simulate: names, files, tables of links, bandwidths, "
+        "or a range such as 1Gbit/s..100Gbit/s:x2",
         values.platforms,
         default="fdr-4gpu",
         use=Use.SIM,
@@ -278,6 +271,13 @@ TRAINING = [
 ]
 
 EXCHANGE = [
+    Setting(
+        "entry",
+        "an algorithm with options of its own, as in `--entry='ring --bucket=4M'`; the default "
+        "algorithms are then left out; may be repeated",
+        str.splitlines,
+        joiner="\n",
+    ),
     Setting(
         "bucket",
         "gradient bucket size: a size in bytes, `tensor` or `all` (default with overlap: 25M for "
