@@ -371,7 +371,7 @@ class Clusters(Experiment):
         if not with_log:
             return ""
         of_mpi = where(rows, part="mpi")
-        mpi_error = f" (MPI's: {errors(of_mpi)[0]})" if of_mpi else ""
+        mpi_error = f" ({errors(of_mpi)[0]} for MPI's times)" if of_mpi else ""
         return (
             "From nccl-tests on a few nodes, the simulator predicts NCCL's times on more nodes "
             f"with a median error of {errors(with_log)[0]}{mpi_error}. It was developed on these "

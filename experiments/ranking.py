@@ -173,8 +173,9 @@ class Ranking(Experiment):
     def highlight(rows: Rows) -> str:
         return (
             f"For ResNet-50 on {WORKERS} P100 GPUs at batch 32, `ring`, `halving-doubling` and "
-            f"`hierarchical` suffice from {alike_from(rows):g} Gbit/s per node; faster steps need "
-            f"more. At {MIDDLE} Gbit/s, also communicating during the next forward pass "
+            f"`hierarchical` hide almost all communication from {alike_from(rows):g} Gbit/s per "
+            "node on; faster GPUs or smaller batches need more. "
+            f"At {MIDDLE} Gbit/s, also communicating during the next forward pass "
             f"(`--overlap=forward --bucket=4M`) raises the efficiency from "
             f"{best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and stays exact. "
             f"At {SLOW} Gbit/s, send less: combine that overlap with 16-bit gradients "
