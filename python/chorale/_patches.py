@@ -176,6 +176,7 @@ PATCHES = (
         "time or reject DDP's broadcast of buffers",
         _ANY_METHOD,
     ),
+    Patch("torch:Tensor", ("backward",), "count the backward passes", _ANY_METHOD),
     Patch("torch:Tensor", ("backward",), "record the loss", _SIMULATED),
     Patch("torch.amp:GradScaler", ("scale",), "record the loss before it is scaled", _SIMULATED),
     Patch(

@@ -111,6 +111,27 @@ class BestEffort(unittest.TestCase):
             (warning,) = warnings(start(3, work, DILOCO, option, f"--steps={STEPS}").output)
             self.assertRegex(warning, f"after step 5, {option} .* in eval mode already")
 
+    def test_a_backup_changes_the_training_only_if_it_is_taken_in_eval_mode(self):
+        def swap(backs_up_first):
+            def action(model, _):
+                if not backs_up_first:
+                    model.eval()
+                backup = [p.detach().clone() for p in model.parameters()]
+                for parameter in model.eval().parameters():
+                    parameter.data.mul_(0.5)
+                for parameter, kept in zip(model.train().parameters(), backup):
+                    parameter.data.copy_(kept)
+
+            return launched(2, after_five_steps(action), DILOCO, "--shared-model")
+
+        plain = launched(2, after_five_steps(lambda *_: None), DILOCO)
+        right = swap(backs_up_first=True)
+        self.assertEqual(right.results, plain.results)
+        self.assertEqual(warnings(right.output), [])
+        wrong = swap(backs_up_first=False)
+        self.assertNotEqual(wrong.results, plain.results)
+        self.assertRegex(wrong.output, r"changes its weights .*--shared-model .* before eval\(\)")
+
     def test_one_changed_element_of_any_tensor_is_saved(self):
         def create():
             return DDP(nn.Sequential(nn.Linear(5, 500), nn.Tanh(), nn.Linear(500, 1)))

@@ -149,6 +149,76 @@ class Facts(unittest.TestCase):
             self.expect(summary(launched(3, work).output), steps=10, equal_at_end=None)
 
 
+class BuffersAndPasses(unittest.TestCase):
+    @staticmethod
+    def with_codebook(rank, size):
+        init("gloo")
+        module = nn.Sequential(layer(), nn.BatchNorm1d(WIDTH), nn.Identity())
+        module[2].register_buffer("constant", torch.ones(3))
+        module[2].register_buffer("book", torch.zeros(3))
+        model = DDP(module)
+        optimizer = torch.optim.SGD(model.parameters(), 0.1)
+        train(model, optimizer, rank, 4, lambda *_: module[2].book.add_(rank))
+
+    @staticmethod
+    def with_passes(passes_by_step):
+        """The function returns a rank's number of backward passes before a step."""
+
+        def work(rank, size):
+            def further_passes(model, step):
+                for _ in range(passes_by_step(rank, step) - 1):
+                    model(torch.randn(2, WIDTH)).square().mean().backward()
+
+            script(rank, size, steps=8, before_step=further_passes)
+
+        return work
+
+    def test_a_differing_buffer_is_named_before_the_statistics(self):
+        for start, spec in (launched, "powersgd"), (launched, DILOCO), (simulated, "powersgd"):
+            output = start(3, self.with_codebook, spec).output
+            self.assertIn("equal at the end; their buffers differ at the end: 2.book and 2", output)
+            self.assertEqual(warnings(output), [])
+
+    def test_the_final_average_leaves_no_differing_buffer(self):
+        output = launched(3, self.with_codebook, DILOCO, "--steps=4").output
+        self.assertIsNone(summary(output)["differing_buffer"])
+
+    def test_workers_with_other_buffers_end_normally(self):
+        def add_cache(model, step):
+            if dist.get_rank() == 1:
+                model.module.register_buffer("cache", torch.ones(1), persistent=False)
+
+        output = launched(3, script_with(before_step=add_cache), "powersgd").output
+        self.assertIsNone(summary(output)["differing_buffer"])
+
+    def test_steps_that_the_ranks_skip_in_different_iterations(self):
+        work = self.with_passes(lambda rank, step: 2 if step == (0, 5)[rank] else 1)
+        for start in launched, simulated:
+            output = start(2, work, "powersgd", "--steps=8").output
+            self.assertEqual((summary(output)["uneven_steps"], warnings(output)), (5, []))
+            self.assertEqual(output.count("chorale: summary: "), 5)
+
+    def test_accumulation_gets_no_warning(self):
+        for passes, uneven in (lambda rank, _: 1 + rank, 8), (lambda _, step: 1 + step % 2, 0):
+            output = launched(2, self.with_passes(passes), DILOCO).output
+            self.assertEqual((summary(output)["uneven_steps"], warnings(output)), (uneven, []))
+
+    def test_a_method_has_both_as_data(self):
+        def work(rank, size):
+            model = layer()
+            model.register_buffer("seen", torch.zeros(2, dtype=torch.int32))
+            optimizer = Method(model, torch.optim.SGD(model.parameters(), 0.1), DILOCO)
+            train(model, optimizer, rank, 3, lambda *_: model.seen.add_(rank))
+            if rank == 1:
+                model.weight.sum().backward()
+            train(model, optimizer, rank, 1)
+            optimizer.finish()
+            return optimizer.summary()
+
+        for facts in Job(3, work).results:
+            self.assertEqual((facts["differing_buffers"], facts["uneven_steps"]), (["seen"], 1))
+
+
 class Contradictions(unittest.TestCase):
     def only_warning(self, run):
         self.assertEqual(len(warnings(run.output)), 1, run.output)
@@ -209,7 +279,9 @@ class Contradictions(unittest.TestCase):
 
         work = script_with(steps=8, before_step=reset)
         for spec in DILOCO, "sparseloco:period=4":
-            self.assertIn("changes its weights", self.only_warning(launched(3, work, spec)))
+            warning = self.only_warning(launched(3, work, spec))
+            self.assertIn("changes its weights", warning)
+            self.assertNotIn("--shared-model", warning)
         self.assertEqual(warnings(launched(3, work, "powersgd").output), [])
 
     def test_a_method_in_python_that_has_diverged(self):

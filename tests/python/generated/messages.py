@@ -29,7 +29,7 @@ _COUNTS = {
 }
 _TRUTHS = {
     "differed": r"(differed between)|equal in every",
-    "equal_at_end": r"(are equal at the end)|differ at the end",
+    "equal_at_end": r"(are equal at the end)|and differ at the end",
 }
 
 
@@ -61,12 +61,17 @@ def warnings(output):
 
 def summary(output):
     """Return the facts that the first summary in the output states."""
-    lines = re.search(r"(?:chorale: summary: .*\n){1,4}", output)
+    lines = re.search(r"(?:chorale: summary: .*\n){1,5}", output)
     text = lines[0].replace(",", "") if lines else ""
     facts = {}
     for key, pattern in {**_COUNTS, **_TRUTHS}.items():
         if found := re.search(pattern, text):
             facts[key] = int(found[1]) if key in _COUNTS else bool(found[1])
+    if facts:  # The summary is silent about these two unless the workers differ.
+        buffer = re.search(r"buffers differ at the end: (\S+)", text)
+        uneven = re.search(r"at (\d+) steps? the workers had run different numbers", text)
+        facts["differing_buffer"] = buffer[1] if buffer else None
+        facts["uneven_steps"] = int(uneven[1]) if uneven else 0
     return facts
 
 

@@ -296,6 +296,7 @@ def _patch_backward():
 
     def backward(loss):
         original(loss)
+        _thread.worker.log.passes += 1
         _thread.worker.average_ddp_gradients()
 
     torch.Tensor.backward = backward

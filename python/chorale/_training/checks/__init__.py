@@ -10,6 +10,7 @@ _sameness  A model that is announced as common is the same on all workers.
 _idle      A parameter without a gradient stays as it is.
 
 _agreement measures whether the workers' weights differ, for the summary and its warnings.
+_last_facts compares their buffers and their counts of backward passes, for the summary alone.
 
 The other modules also act on the script's tensors:
 

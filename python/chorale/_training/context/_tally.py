@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import array
 import collections
 import contextlib
 from typing import Iterator
@@ -25,6 +26,10 @@ class Tally:
         self.has_several_replicas = False
         self.differed: bool | None = None
         self.equal_at_end: bool | None = None
+        self.differing_buffers: list[str] | None = None
+        self.passes = 0  # the script's calls of backward()
+        self.passes_before_steps = array.array("q")  # that count in each of the steps
+        self.uneven_steps: int | None = None  # those in which the workers' counts differed
         self.effects: collections.Counter[str] = collections.Counter()  # by the option's flag
         self._library_bytes: dict[chorale.Group, int] = {}  # each group's latest reading
         self._left_out_bytes = 0
@@ -34,6 +39,9 @@ class Tally:
 
     def note_last_comparison(self, differ: bool) -> None:
         self.equal_at_end = self.equal_at_end is not False and not differ
+
+    def note_buffers(self, differing: list[str]) -> None:
+        self.differing_buffers = list(dict.fromkeys([*(self.differing_buffers or []), *differing]))
 
     def add_group(self, group: chorale.Group) -> None:
         """Count what the group sends from now on, which includes the small messages of checks."""

@@ -13,6 +13,7 @@ so it asks _session.current() in each call whether it has anything to do.
     _modules           notices saves and evaluations
     _dcp               makes torch.distributed.checkpoint store one replica
     _collectives       watches the script's own collectives, which _call_timings describes
+    _passes            counts the script's backward passes
     _processes         concerns the start and the end of workers
 
 _install chooses those that a session needs.

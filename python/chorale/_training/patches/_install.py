@@ -22,6 +22,7 @@ from . import (
     _fsdp,
     _modules,
     _optimizer_steps,
+    _passes,
     _processes,
     _scalers,
 )
@@ -37,6 +38,7 @@ def for_method(session: Session, spec: str) -> None:
     _scalers.install()
     _processes.install_draining()
     _collectives.install()
+    _passes.install()
     session.context.board.clean_once()
     session.context.wait_watch.start_once()
     if session.takeover is None:

@@ -53,6 +53,8 @@ def facts_of(context: Context) -> dict[str, Any]:
         "script_bytes": context.collectives.in_training.size_bytes,
         "differed": tally.differed,
         "equal_at_end": tally.equal_at_end,
+        "differing_buffers": tally.differing_buffers,
+        "uneven_steps": tally.uneven_steps,
         "options": _effects(context),
     }
 
@@ -68,6 +70,13 @@ def _work_line(methods: list[str], facts: dict[str, Any]) -> str:
     return line
 
 
+def _buffers_clause(names: list[str] | None) -> str:
+    if not names:
+        return ""
+    more = f" and {len(names) - 1:,} more" if len(names) > 1 else ""
+    return f"; their buffers differ at the end: {names[0]}{more}"
+
+
 def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
     lines = [
         _work_line(context.tally.methods, facts),
@@ -77,9 +86,15 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
     if context.tally.has_several_replicas:
         owners = "sites'" if context.settings.sites else "workers'"
         during = _DURING[facts["differed"]]
-        lines.append(f"the {owners} weights {during}, and {_AT_END[facts['equal_at_end']]}")
+        weights = f"the {owners} weights {during}, and {_AT_END[facts['equal_at_end']]}"
+        lines.append(weights + _buffers_clause(facts["differing_buffers"]))
     else:
         lines.append("the model has one replica")
+    if facts["uneven_steps"]:
+        lines.append(
+            f"at {plural(facts['uneven_steps'], 'step')}, the workers had run different numbers of "
+            "backward passes, as when they skip different steps or accumulate differently"
+        )
     effects = [f"{flag} took effect {plural(n, 'time')}" for flag, n in facts["options"].items()]
     if effects:
         lines.append("; ".join(effects))

@@ -34,7 +34,7 @@ import chorale
 
 from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit, _turns
-from ..checks import _sameness
+from ..checks import _last_facts, _sameness
 from ..checks._agreement import RankAgreement
 from ..checks._buffers import EqualBuffers
 from ..checks._outputs import Outputs
@@ -379,6 +379,7 @@ class Training:
         if self._rank_agreement is None:
             return
         self.context.tally.steps += 1
+        self.context.tally.passes_before_steps.append(self.context.tally.passes)
         self.context.tally.position = self.steps
         self.context.collectives.note_step()
         if not _is_capturing():
@@ -394,6 +395,7 @@ class Training:
         self.average.become_final(engine, self.steps)
         if compares:
             tally.note_last_comparison(self._weights_differ())
+            self._compare_buffers()
             tally.effects["--steps"] += 1
 
     def _note_idle_step(self, engine: Engine) -> None:
@@ -498,6 +500,8 @@ class Training:
         if differed and not engine.exact:
             self.context.tally.note_comparison(differ=True)
         with self._guarded():
+            if compares and not extensible:  # The script has ended with these buffers.
+                self._compare_buffers()
             engine.begin()
             if engine.replicated and not engine.is_plain:
                 self._buffers.keep_equal(engine, compares=True)
@@ -512,6 +516,8 @@ class Training:
             self.outputs.note_common_weights()
             if extensible and self.spec:  # Otherwise the script has ended, and gets no model.
                 self._check_common_model()
+            if compares and extensible:
+                self._compare_buffers()
             if compares:
                 self._note_end(self._weights_differ() if extensible else differed)
         self.average.drop_final()
@@ -521,6 +527,12 @@ class Training:
         self.rules.check_finite(self.steps)
         if len(self.ranks) > 1:
             self.context.tally.note_last_comparison(weights_differ)
+            _last_facts.compare_passes(self.context, self.group)
+
+    def _compare_buffers(self) -> None:
+        """This is collective."""
+        if len(self.ranks) > 1:
+            _last_facts.compare_buffers(self.context, self.group, self.replica.model)
 
     def compare_ranks(self, follows_step: bool) -> None:
         """Offer the last weights to the ranks that DDP or FSDP2 keeps equal, without waiting."""

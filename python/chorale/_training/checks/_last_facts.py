@@ -1,0 +1,67 @@
+"""Compares the workers' buffers and their counts of backward passes, at the end of a training.
+
+Either may rightly differ, so the summary states them as facts, and nothing here warns. The
+functions are collective. They send only a few numbers unless the workers differ.
+"""
+
+from __future__ import annotations
+
+import array
+import zlib
+from typing import Sequence
+
+import torch
+from torch import Tensor
+from torch.nn import Module
+
+import chorale
+
+from ... import _patches
+from ..context._context import Context
+from ..model._replica import checksum
+from ..model._tensors import can_hash
+
+
+def _differ(group: chorale.Group, numbers: Sequence[int]) -> list[bool]:
+    """Return for each number whether the workers differ. All must pass equally many."""
+    own = array.array("q", (signed for each in numbers for signed in (-each, each)))
+    extremes = group.allreduce(own, op="max")
+    return [-negated != most for negated, most in zip(extremes[::2], extremes[1::2])]
+
+
+def _differences(
+    context: Context, group: chorale.Group, layout: int, numbers: array.array
+) -> list[bool] | None:
+    """Like _differ(), but return None if the workers' `layout` of the numbers is not the same."""
+    with context.record.waiting(), context.tally.left_out(group):
+        shape_and_content = [len(numbers), layout, zlib.crc32(numbers)]
+        lengths_differ, layouts_differ, contents_differ = _differ(group, shape_and_content)
+        if lengths_differ or layouts_differ:
+            return None
+        if not contents_differ:
+            return [False] * len(numbers)
+        return _differ(group, numbers)
+
+
+def _buffers_of(model: Module) -> dict[str, Tensor]:
+    """Return the buffers by name. The statistics of norm layers come last."""
+    norm_layer = _patches.private(torch.nn.modules.batchnorm, "_NormBase")
+    norms = [module for module in model.modules() if isinstance(module, norm_layer)]
+    statistics = {id(buffer) for norm in norms for buffer in norm.buffers()}
+    return dict(sorted(model.named_buffers(), key=lambda named: id(named[1]) in statistics))
+
+
+def compare_buffers(context: Context, group: chorale.Group, model: Module) -> None:
+    buffers = _buffers_of(model)
+    checksums = array.array("q", (checksum(b) if can_hash(b) else 0 for b in buffers.values()))
+    layout = zlib.crc32(repr(list(buffers)).encode())
+    differences = _differences(context, group, layout, checksums)
+    if differences is not None:
+        context.tally.note_buffers([name for name, differs in zip(buffers, differences) if differs])
+
+
+def compare_passes(context: Context, group: chorale.Group) -> None:
+    tally = context.tally
+    differences = _differences(context, group, 0, tally.passes_before_steps)
+    if differences is not None and (tally.passes > 0 or any(differences)):
+        tally.uneven_steps = sum(differences)
