@@ -98,6 +98,8 @@ static enum status open_routes(struct exchanges *exchanges)
 {
     const struct exchange_request *request = &exchanges->request;
     const size_t buckets = exchanges->request.buckets;
+    /* Without a progress thread, a collective advances only between layers, and alone it would leave the link idle. */
+    const bool limits_in_flight = request->overlaps_forward && comm_has_thread(request->comm);
     struct exchange_call *call;
     TRY(plan_routes_list(request->plan, &exchanges->memory, &exchanges->routes));
     exchanges->calls = (struct exchange_calls){.comm = request->comm,
@@ -106,7 +108,7 @@ static enum status open_routes(struct exchanges *exchanges)
                                                .bucket = request->bucket,
                                                .buckets = buckets,
                                                .spec = request->spec,
-                                               .overlaps_forward = request->overlaps_forward};
+                                               .limits_in_flight = limits_in_flight};
     TRY(exchange_calls_open(&exchanges->calls, &exchanges->memory));
     TRY(open_feedback(exchanges));
     for (size_t r = 0; r < exchanges->routes.count; r++)

@@ -25,7 +25,7 @@ struct exchange_calls {
     const struct bucket *bucket;
     size_t buckets;
     const struct spec *spec; /* names the collectives whose request has no name */
-    bool overlaps_forward;   /* limits the collectives in flight, as overlap_in_flight() says */
+    bool limits_in_flight;   /* as overlap_in_flight() says */
     struct call_cache {
         size_t slots;
         struct exchange_call *call;

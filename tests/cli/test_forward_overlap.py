@@ -112,8 +112,16 @@ class ForwardOverlap(InFolder):
             "-n 4 --nodes=2x2 --bucket=tensor --overlap=forward --inject=delay=1ms --trace=trace"
         )
         for method, limit in ("ring", 1), ("hierarchical", 2):
-            self.train(f"{words} --method={method}")
+            self.train(f"{words} --method={method} {TOY}")
             self.assertLessEqual(most_at_once(spans("in flight")), limit, method)
+
+    def test_a_worker_without_a_progress_thread_holds_nothing_back(self):
+        """Workers that share one core have none. The postponed buckets start together."""
+        cores = os.sched_getaffinity(0)
+        self.addCleanup(os.sched_setaffinity, 0, cores)
+        os.sched_setaffinity(0, {min(cores)})
+        self.train("-n 3 --bucket=tensor --overlap=forward --inject=delay=1ms --trace=trace")
+        self.assertGreater(most_at_once(spans("in flight")), 1)
 
     def test_the_first_layers_overtake_later_ones(self):
         self.train("-n 3 --bucket=tensor --overlap=forward --trace=trace")
