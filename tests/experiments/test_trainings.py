@@ -98,7 +98,8 @@ class WithoutAFit(unittest.TestCase):
 
         rdma = {**rows[-1], "base": "gpu", "before_ms": 188}
         self.assertRegex(
-            Trainings.highlight([*rows, rdma]), "4 .* 75 % .* 6 % over RDMA and 20 % over TCP$"
+            Trainings.highlight([*rows, rdma]),
+            r"4 .* 75 % .* 6 % over RDMA and 20 % over TCP \(40 % from 128 GPUs on\)$",
         )
 
 
