@@ -74,6 +74,15 @@ void calls_remove_team(struct calls *calls, struct team *team)
     free(team->job_ranks);
 }
 
+/* With equal shares of the network, collectives would reach their rounds within the node together, and leave the network
+ * idle meanwhile. But halving-doubling on other worker counts than a power of two lets some workers run ahead, and equal
+ * shares are then faster, unless the number of collectives in flight is limited. */
+static bool should_overtake(const struct collective *c)
+{
+    const bool is_power_of_two = (c->team->size & (c->team->size - 1)) == 0;
+    return is_power_of_two || c->in_flight > 0;
+}
+
 void collective_link(struct collective *c)
 {
     struct team *team = c->team;
@@ -82,7 +91,8 @@ void collective_link(struct collective *c)
                                    .team = team->id,
                                    .epoch = epoch,
                                    .hash = c->signature,
-                                   .oldest = TAILQ_EMPTY(&team->running)};
+                                   .oldest = TAILQ_EMPTY(&team->running),
+                                   .overtakes = should_overtake(c)};
     TAILQ_INSERT_TAIL(&team->running, c, entry);
     c->calls->active++;
 }

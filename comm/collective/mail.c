@@ -238,12 +238,10 @@ enum status mail_post_receives(struct mail *mail, bool *moved)
 
 static bool is_older(const struct task_owner *a, const struct task_owner *b)
 {
-    return a != NULL && b != NULL && a->team == b->team && (int32_t)(a->epoch - b->epoch) < 0;
+    return b != NULL && a->team == b->team && (int32_t)(a->epoch - b->epoch) < 0;
 }
 
-/* An older collective's payload overtakes that of later ones. With equal shares, the collectives would reach their
- * rounds within the node together, and leave the network idle meanwhile. Each payload has its own tag, so the receiver
- * accepts any order. */
+/* Queue a payload before those of later collectives. Each has its own tag, so the receiver accepts any order. */
 static void insert_payload(struct task_list *list, struct task *task)
 {
     struct task *before = TAILQ_LAST(list, task_list);
@@ -260,7 +258,7 @@ static enum status submit_send(struct mail *mail, struct task *task)
     struct outbox *outbox = &mail->outbox[task->peer];
     struct task_list *list = task->kind == TASK_SEND ? &outbox->payload : &outbox->small;
     bool moved = false;
-    if (task->kind == TASK_SEND)
+    if (task->kind == TASK_SEND && task->owner != NULL && task->owner->overtakes)
         insert_payload(list, task);
     else
         TAILQ_INSERT_TAIL(list, task, entry);

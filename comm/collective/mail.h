@@ -27,6 +27,7 @@ struct task_owner {
     uint32_t epoch;
     uint64_t hash;
     bool oldest;     /* no earlier collective of its team is still running */
+    bool overtakes;  /* its payloads go before those of its team's later collectives */
     size_t outgoing; /* unsent small messages plus pending device tasks; must be 0 for the collective to finish */
     size_t control_messages;
     unsigned connections; /* per peer, over which its payloads may be spread */

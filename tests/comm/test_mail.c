@@ -20,13 +20,12 @@ static enum status note_send(struct transport *transport, int peer, uint64_t tag
     return STATUS_OK;
 }
 
-Test(mail, an_older_collective_overtakes_only_those_of_its_team)
+static void expect_order(bool overtakes, const uint64_t *expected)
 {
-    struct task_owner older = {.epoch = UINT32_MAX, .connections = 1};
-    struct task_owner newer = {.epoch = 0, .connections = 1}; /* The counter has wrapped around. */
-    struct task_owner foreign = {.team = 1, .epoch = 5, .connections = 1};
+    struct task_owner older = {.epoch = UINT32_MAX, .connections = 1, .overtakes = overtakes};
+    struct task_owner newer = {.epoch = 0, .connections = 1, .overtakes = overtakes}; /* The counter has wrapped. */
+    struct task_owner foreign = {.team = 1, .epoch = 5, .connections = 1, .overtakes = overtakes};
     struct task_owner *const owner[PAYLOADS] = {&foreign, &newer, &older, &newer, &older, &foreign};
-    const uint64_t expected[PAYLOADS] = {0, 2, 4, 1, 3, 5};
     struct transport *transport[2];
     bool moved = false;
     EXPECT_OK(loopback_open(2, LOOPBACK_IN_ORDER, 0, transport));
@@ -49,4 +48,14 @@ Test(mail, an_older_collective_overtakes_only_those_of_its_team)
     cr_expect_arr_eq(sent, expected, sizeof sent);
     mail_close(&mail);
     transport[1]->ops->close(transport[1]);
+}
+
+Test(mail, an_older_collective_overtakes_only_those_of_its_team)
+{
+    expect_order(true, (const uint64_t[]){0, 2, 4, 1, 3, 5});
+}
+
+Test(mail, other_collectives_keep_their_order)
+{
+    expect_order(false, (const uint64_t[]){0, 1, 2, 3, 4, 5});
 }
