@@ -92,7 +92,7 @@ def error_percent(row: Row) -> float:
 class OverlapPredictions(Experiment):
     options = (
         Option("clusters", "6", "number of clusters", whole(1)),
-        Option("seed", "101", "seed of the first cluster", whole(0)),
+        Option("seed", "201", "seed of the first cluster", whole(0)),
     )
     kind = "Emulated"
 

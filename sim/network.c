@@ -108,6 +108,12 @@ static enum status take_turn(struct network *network, uint64_t exchange)
     return event_queue_push(&traffic->turns, end_s, 0, 0, (uint32_t)exchange);
 }
 
+/* A turn cannot be interrupted. So it must be short if an older exchange has priority and could wait behind it. */
+static double turns_of(const struct outcome *aligned)
+{
+    return aligned->in_flight > 1 ? TURNS_MOST : fmax(1, fmin(aligned->rounds, TURNS_MOST));
+}
+
 static enum status start(struct network *network, uint64_t exchange)
 {
     struct network_traffic *traffic = &network->traffic;
@@ -132,7 +138,7 @@ static enum status start(struct network *network, uint64_t exchange)
     }
     const double duration_s = joins_others ? flight->aligned->duration_s : flight->alone->duration_s;
     flight->sharer.usage = flight->aligned->usage;
-    flight->sharer.turn_s = duration_s / fmax(1, fmin(flight->aligned->rounds, TURNS_MOST));
+    flight->sharer.turn_s = duration_s / turns_of(flight->aligned);
     sharer_place(&flight->sharer, duration_s);
     traffic->team[flight->team].first = flight->next;
     traffic->team[flight->team].running++;
