@@ -22,6 +22,8 @@ BASELINE_SPEC = "none"
 
 @dataclass(frozen=True)
 class Cell:
+    """A new field must reach the key in describe.py, `baseline`, and on a cluster job.CellName."""
+
     mode: Mode
     spec: str  # canonical
     workers: int

@@ -26,7 +26,9 @@ class Mode:
     name: str
     starts_workers = True
     trains = False
-    is_predicted = False  # Its rows also get the simulator's step time.
+    # Its rows also get the simulator's step time. Its keys must then determine the platform and the
+    # profile, as a link and a replayed device do; describe.py adds no checksums of these files.
+    is_predicted = False
     default_batch = 32
     # With more, a measurement reflects the OS scheduler rather than the algorithm.
     most_workers_per_core: float = 16

@@ -5,7 +5,7 @@ and a batch job that it has submitted runs its program under today's sweep. The 
 are the subject of chorale/results/released.py, because the plots need them too.
 
 To change a default, add a field to Defaults, and give the last release its former value here.
-To begin a release, rename _TODAY, derive the previous one from it with _before(), and list that in
+To begin a release, rename _TODAY, put the previous one into the chain of _before(), and list it in
 RELEASES. Raise `rules` only if all GPU, replayed and simulated cells now run differently, because
 that gives them all new keys. A narrower change adds a part to its own cells' keys in translate().
 """
@@ -197,8 +197,13 @@ class Adapter:
                 if description.kind == "method" and description.cell.workers > 1:
                     description.parts["weights"] = "rounded"
 
-    def former_keys(self, description: Description) -> list[str]:
-        """Return the keys under which earlier releases stored the cell, for --keep."""
+    def former_keys(self, description: Description, row: Mapping[str, str]) -> list[str]:
+        """Return the keys that an earlier release may have given this row of the cell, for --keep.
+
+        They are also today's keys of other cells, so they must not match a row of today.
+        """
+        if of_stored(row.get("defaults", "")) == _TODAY:
+            return []
         up_to_0_7_0 = dict(description.parts)
         up_to_0_7_0.pop("weights", None)
         up_to_0_7_0.pop("exactly", None)

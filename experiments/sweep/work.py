@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from typing import Any, Hashable, Mapping, Sequence
 
@@ -47,10 +48,11 @@ class Work:
         found = [row for row in near if self._is_result(row, cell)]
         return max(found, key=lambda row: (row["status"] != "failed", row["started"]), default=None)
 
-    def _keys(self, cell: Cell) -> list[str]:
+    def _keys(self, cell: Cell, stored: Mapping[str, str]) -> list[str]:
+        """Return the keys under which a stored row counts as the cell's."""
         description = describe(self.settings, cell)
         if self.settings.options["keep"]:
-            return [description.key, *self.settings.adapter.former_keys(description)]
+            return [description.key, *self.settings.adapter.former_keys(description, stored)]
         return [description.key]
 
     def _has_key(self, row: Mapping[str, str], key: str) -> bool:
@@ -65,11 +67,12 @@ class Work:
         def with_facts(key: str) -> str:
             return UNKNOWN_PART.sub(lambda part: f"{part['name']}={facts.get(part['name'])}", key)
 
-        return any(self._has_key(row, with_facts(key)) for key in self._keys(cell))
+        return any(self._has_key(row, with_facts(key)) for key in self._keys(cell, row))
 
     def is_queued_as(self, job_key: str, cell: Cell) -> bool:
         """True if this key of a batch job is the cell's. With --keep, any build's key counts."""
-        return any(self._has_key({"key": job_key}, key) for key in self._keys(cell))
+        queued = {"key": job_key}
+        return any(self._has_key(queued, key) for key in self._keys(cell, queued))
 
     def rows(self, planned: Sequence[Cell]) -> list[Row]:
         """Return the existing rows of these cells, without the copied ones."""
@@ -111,7 +114,9 @@ class Work:
         is_plain_schedule = settings.kind(cell) == "schedule" and not settings.options["wire"]
         if not cell.mode.trains or not is_plain_schedule or cell.own:
             return cell
-        return twins.messages(settings.program.path, cell.spec, settings.node_sizes(cell)) or cell
+        sent = twins.messages(settings.program.path, cell.spec, settings.node_sizes(cell))
+        all_but_algorithm = dataclasses.replace(cell, spec="")
+        return (all_but_algorithm, sent) if sent else cell
 
     def shared(self, cell: Cell) -> bool:
         """True if the cell's result is copied from another cell."""

@@ -125,3 +125,17 @@ class Keys(stand_ins.InWorld):
             (["--retry"], [False, False, False]),
         ):
             self.assertEqual(list(map(Work(self.settings(*words), table).is_done, cells)), done)
+
+    def test_a_former_key_matches_only_rows_of_earlier_releases(self):
+        """Today, the key that a cell once had belongs to a cell with another command."""
+        for cell, stored_by, asked_by in (
+            (Cell(REPLAYED, "diloco:period=8", 2), [], ["--steps=10"]),
+            (Cell(MEASURED, "ring", 2), ["--transport=auto"], []),
+        ):
+            modes = f"--modes={cell.mode.name}"
+            row = {**cell_rows.planned_row(self.settings(modes, *stored_by), cell), "status": "ok"}
+            table = types.SimpleNamespace(by_key={row["key"]: row})
+            work = Work(self.settings(modes, "--keep", *asked_by), table)
+            self.assertFalse(work.is_done(cell), cell)
+            row["defaults"] = "0.6.0"
+            self.assertTrue(work.is_done(cell), cell)
