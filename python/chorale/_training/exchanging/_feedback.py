@@ -81,6 +81,7 @@ class Feedback:
         self._format = _traffic.format_name(group)
         # Every other format always sends a value that is not finite.
         self._may_hide_overflow = self._format == "random-k"
+        self._omits_values = self._format in ("random-k", "top-k")
         self._may_skip_copies = model.find_unused_parameters and not model.gradient_as_bucket_view
         self._rebuilds_buckets = model.static_graph or not model.find_unused_parameters
         self._versions: dict[int, int] = {}  # of the gradients, when they were sent in this pass
@@ -244,7 +245,10 @@ class Feedback:
 
         def end() -> None:
             wait()
-            self._has_overflowed |= not _is_finite(gradients)
+            if not _is_finite(gradients):
+                self._has_overflowed = True
+                if self._omits_values:  # A GradScaler looks at each optimizer's gradients alone.
+                    gradients.fill_(math.inf)
             residual.div_(scale)
             self._latest.update(trained)
 
