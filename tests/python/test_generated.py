@@ -93,6 +93,20 @@ class Sample(unittest.TestCase):
         case = cases.draw(810067)._replace(habits=frozenset(["lbfgs", "batch_norm", "mean_loss"]))
         self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
 
+    def test_top_k_shows_an_overflow_to_both_optimizers(self):
+        names = frozenset(["loss_scaling", "two_optimizers", "unused"])
+        case = judge.for_this_torch(cases.draw(920201)._replace(habits=names))
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
+
+    def test_sites_resume_with_the_changed_weights_as_their_shared_model(self):
+        case = cases.draw(920280)._replace(habits=frozenset(["clamping", "resume"]))
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
+
+    def test_the_summary_counts_the_exchanges_of_both_ddp_and_the_method(self):
+        names = frozenset(["method_with_ddp", "outside_parameter"])
+        case = cases.draw(920212)._replace(habits=names)
+        self.assertEqual(judge.judge(PRODUCT, case).verdict, judge.RIGHT)
+
     def test_master_weights_that_differ_only_before_rounding_do_not_count_as_merged(self):
         self.assertEqual(judge.judge(PRODUCT, cases.draw(60496)).verdict, judge.RIGHT)
 

@@ -161,6 +161,9 @@ def _true_statements(case, expected):
             yield r"--shared-model had no effect"
         if case.has("prune_and_save", "unfreeze_and_wrap_again"):
             yield r"has changed the weights"
+    is_inexact_gossip = case.method == "gossip" and case.replicas > 2
+    if is_inexact_gossip and case.route == "method" and case.has("replace_optimizer"):
+        yield r"new Method, so gossip starts anew"  # Its graph may happen to be at its start.
     if case.has("own_allreduce"):
         yield r"never differed|computed equal gradients"
     if case.has("clamping", "reset_weights"):

@@ -156,6 +156,8 @@ class Worker:
             self.log.note_exchange(parameters)
         elif step == self.case.steps and self.case.has_local_models:
             self.log.note_exchange(parameters)  # A short last period ends with a mean.
+        elif self.case.method == "synchronous" and not self.known_to_ddp.issuperset(parameters):
+            self.log.exchanges += not skips  # The method exchanges what DDP does not know.
         has_launcher = self.case.route in ("launch", "simulate", "sites")
         if step == self.case.steps and has_launcher and not self.case.has("no_final_average"):
             self.finish(optimizer)
@@ -191,6 +193,9 @@ class Worker:
             self.steps[p] = steps
             if state is not None:
                 self.states[p] = state
+            if state and "anchor" in state and self.case.route == "sites":
+                master = optimizer.state.get(p, {}).get("master", p)
+                state["anchor"] = master.detach().float().clone()  # Sites store no shared model.
 
 
 class DDP(nn.Module):
