@@ -8,8 +8,10 @@ import collections
 
 from tests.cli.hint_cases import (
     ADD_TIMES,
+    ASYNCHRONOUS,
     BENCH,
     EVAL,
+    MODEL,
     MPI_CASES,
     REMOVE,
     SIMULATED,
@@ -141,7 +143,7 @@ OTHERS = [
         "{kept} {}=1G",
     ),
     (
-        "chorale plan --platform=1000Gbit/s --nodes=2x8 --parameters=100M --pass=0.01s",
+        "chorale plan --platform=1000Gbit/s --nodes=1x8 --parameters=100M --pass=0.01s",
         r"pass (--intra-rate), or add",
         "{kept} {}=230GB/s",
     ),
@@ -165,7 +167,29 @@ OTHERS = [
     ),
 ]
 
-FAULT_CASES = DIVERGENCE + FOLDERS + FILES + OTHERS
+FORWARD = f"{TRAIN} -n 2 --overlap=forward"
+SCALED = f"{TOY} {FORWARD} --device=cuda --precision=f16"
+MEETING = f"chorale sim train --platform=ideal -n 2 {MODEL} --method=ad-psgd --steps=4"
+ONE_VALUE = f"{TRAIN} --model=resnet18 --image-size=32 --batch=1"
+
+OVERLAP = [
+    (f"{FORWARD} --clip=1", r"use (--overlap=bucket), or (--clip=0)"),
+    (SCALED, r"use (--loss-scaling=fixed), (--precision=bf16) or (--overlap=bucket)"),
+    (f"{ASYNCHRONOUS} | --overlap=forward", r"(--overlap=forward): .* remove the option", REMOVE),
+    (f"{MEETING} | --overlap=forward", r"whole models: use (--overlap=bucket)"),
+    (
+        f"{MEETING} | --trace=new",
+        r"no timeline .* use chorale train (--trace)",
+        f"{ASYNCHRONOUS} {{}}=new",
+    ),
+]
+
+NORMS = [
+    (ONE_VALUE, r"one value per channel.* raise (--batch)", "{kept} {}=2"),
+    (ONE_VALUE, r"one value per channel.* or (--image-size)", "{kept} {}=64"),
+]
+
+FAULT_CASES = DIVERGENCE + FOLDERS + FILES + OTHERS + OVERLAP + NORMS
 
 FAKE = 'CHORALE_MODULES="$BUILD/fake"'
 ON_GPU = f"{TRAIN} --model=cnn --image-size=8 --deterministic --device=cuda"
@@ -207,6 +231,10 @@ NCCL_CASES = [
 ]
 
 FABRIC_CASES = [
+    (
+        f"mkdir -p sys/class/cxi/cxi0 && {NODES} {TRAIN} --json",
+        r"set LD_PRELOAD .* pass (--transport=tcp)",
+    ),
     (
         f"{ACTIVE_ADAPTER} && FI_PROVIDER=tcp,net,ofi_rxm {NODES} {TRAIN} --json",
         r"unset FI_PROVIDER, .* pass (--transport=tcp)",
