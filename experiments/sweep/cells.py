@@ -22,7 +22,10 @@ BASELINE_SPEC = "none"
 
 @dataclass(frozen=True)
 class Cell:
-    """A new field must reach the key in describe.py, `baseline`, and on a cluster job.CellName."""
+    """A new field must reach the key in describe.py, and `baseline` if it affects one worker.
+
+    A cluster's jobs store cells as job.CellName, which job_plan.py converts field by field.
+    """
 
     mode: Mode
     spec: str  # canonical

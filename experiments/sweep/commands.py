@@ -1,20 +1,16 @@
 """Completes a cell's description into the commands that run it.
 
 What is added here follows from the description, but needs an answer of the program: the fastest
-schedule, the steps of a method's whole rounds, and the measured number of connections.
+schedule, and the measured number of connections.
 
-The rules and constants of this file are in no key. To change one, make it a field of Defaults, and
-let releases.py give the affected cells a new key.
+How full_spec() chooses is in no key. To change that, make it a field of Defaults, and let
+releases.py give the affected cells a new value of their part `chosen-by`.
 """
 
 from __future__ import annotations
 
-import math
 import os
-from typing import Mapping, NamedTuple
-
-from chorale._common import spec as specs
-from chorale.results.cells import library_of
+from typing import Mapping
 
 from . import connections, scopes
 from .cells import Cell
@@ -22,19 +18,7 @@ from .defaults import HOST_OVERHEAD_US, Steps
 from .describe import describe, folder_of
 from .settings import Settings
 
-# A GPU captures a graph at its third use, and the step after an exchange has a graph of its own.
-CAPTURE_ROUNDS = 3
-# The steps of an asynchronous method differ by chance, and a straggler is in only some of them.
-MEETING_STEPS = 32
-QUEUE_STEPS = 3  # A late exchange fills the queue of a limited link only in this step.
 LAYOUT_OPTIONS = ("nodes", "platform")
-
-
-class Cycle(NamedTuple):
-    """A method repeats itself every `period` steps, from the step `start` on."""
-
-    start: int = 0
-    period: int = 1
 
 
 def _words(options: Mapping[str, object]) -> list[str]:
@@ -84,57 +68,6 @@ def sim_words(
 
 
 # ---- chorale train ----
-
-
-def _without_library(method: str) -> str:
-    """Most platforms cannot simulate NCCL or MPI, and a cycle does not depend on the allreduce."""
-    if not library_of(method):
-        return method
-    name, options = specs.parse(method)
-    return specs.join(name, {**options, "inner": "ring"})
-
-
-def cycle_of(settings: Settings, cell: Cell) -> Cycle:
-    """A simulation of one step reports the cycle of a real cell's method. Raises Failure."""
-    if settings.kind(cell) != "method":
-        return Cycle()
-    options = {
-        "allreduce": _without_library(cell.spec),
-        "nodes": settings.nodes(cell),
-        "platform": settings.platform_files[0].path,
-        "profile": settings.profile.path,
-        "steps": 1,
-        "segment": 0,
-    }
-    result = settings.forms.query(["sim", "train", "-n", str(cell.workers), *_words(options)])
-    return Cycle(result["cycle_start"], result["cycle_period"])
-
-
-def whole_rounds(steps: Steps, cycle: Cycle) -> Steps:
-    """The first round is untimed, because it never waits for an earlier round's exchange."""
-    first_round = cycle.period if cycle.period > 1 else 0
-    rounds = math.ceil(steps.timed / cycle.period)
-    return Steps(max(steps.untimed, cycle.start + first_round), rounds * cycle.period)
-
-
-def steps_of(settings: Settings, cell: Cell) -> Steps:
-    """Return the steps of each run of a real cell. Raises Failure."""
-    untimed, timed = settings.steps(cell.mode)
-    if settings.kind(cell) != "method":
-        return Steps(untimed, timed)
-    cycle = cycle_of(settings, cell)
-    if settings.options["steps"] is None:
-        timed = max(timed, settings.defaults.least_rounds * cycle.period)
-        if settings.forms.meets(cell.spec, cell.workers):
-            timed = max(timed, MEETING_STEPS)
-    is_on_gpus = scopes.GPU_TRAINING in settings.scopes(cell)
-    if is_on_gpus and settings.defaults.skips_captures and settings.options["timing-skip"] is None:
-        untimed = max(untimed, cycle.start + CAPTURE_ROUNDS * cycle.period + 1)
-    # A worker maps a peer's memory on first use. Gossip meets lg n peers in turn, and alternates
-    # between two arenas. A limited link hides that.
-    mapping_steps = 2 * math.ceil(math.log2(cell.workers))
-    untimed = max(untimed, QUEUE_STEPS if cell.link else mapping_steps)
-    return whole_rounds(Steps(untimed, timed), cycle)
 
 
 def train_command(settings: Settings, cell: Cell, out: str, steps: Steps) -> list[str]:

@@ -12,9 +12,10 @@ import os
 import re
 from typing import Any
 
+from chorale._common.errors import Failure
 from chorale.results.keys import ENTRY_PREFIX
 
-from . import connections, model_size, scopes
+from . import connections, model_size, run_length, scopes
 from .cells import BASELINE_SPEC, Cell, Description
 from .setting import Setting, Use
 from .setting_table import SETTINGS
@@ -143,13 +144,14 @@ def _layout_parts(settings: Settings, cell: Cell) -> dict[str, str]:
 
 
 def _timing_parts(settings: Settings, cell: Cell) -> dict[str, str]:
-    """A method lengthens the default steps, but not the same numbers if the user gave them."""
+    """A method may run more steps than the settings say."""
     if not cell.mode.starts_workers or settings.kind(cell) != "method":
         return {}
-    usual = cell.mode.default_steps(settings.options, settings.defaults)
-    defaults = {"steps": usual.timed, "timing-skip": usual.untimed}
-    repeated = [name for name, value in defaults.items() if settings.options[name] == value]
-    return {"exactly": "+".join(repeated)} if repeated else {}
+    try:
+        steps = run_length.steps_of(settings, cell)
+    except Failure:
+        return {}  # The cell's run meets the same error, and reports it.
+    return {"run-length": f"{steps.untimed}+{steps.timed}"}
 
 
 def _choice_parts(settings: Settings, cell: Cell) -> dict[str, str]:

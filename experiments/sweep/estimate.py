@@ -10,7 +10,7 @@ from typing import Any
 
 from chorale._common.errors import Failure
 
-from . import commands, model_size, scopes
+from . import model_size, run_length, scopes
 from .cells import Cell
 from .defaults import Steps
 from .origin import GENERATED
@@ -32,7 +32,7 @@ def has_own_data(settings: Any) -> bool:
 def steps_of(settings: Any, cell: Cell) -> Steps:
     """Return the cell's untimed and timed steps, even if chorale will refuse the cell."""
     try:
-        return commands.steps_of(settings, cell)
+        return run_length.steps_of(settings, cell)
     except Failure:
         return settings.steps(cell.mode)
 

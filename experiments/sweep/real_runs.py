@@ -15,16 +15,21 @@ from typing import Any, Mapping
 from chorale._common.errors import Failure
 from chorale.lab import emulated, stats
 
-from . import commands, connections, interval, limits, turns
+from . import commands, connections, interval, limits, run_length, turns
 from .cell_rows import Fields
 from .cells import BASELINE_SPEC, Cell
 from .defaults import Steps
 from .describe import describe, folder_of
-from .modes import Mode
+from .modes import NO_LINK
 from .running import result_of
 from .settings import Settings
 
 IN_MEMORY = ("synthetic", "idx", "cifar")  # These formats of data sets are not read image by image.
+
+
+def _without_link(baseline: Cell) -> Cell:
+    """One worker takes the same time on every link."""
+    return dataclasses.replace(baseline, link=NO_LINK)
 
 
 class Timer:
@@ -33,13 +38,13 @@ class Timer:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         # The baseline's run after one cell is also the one before the next.
-        self._latest_baseline: dict[Mode, turns.Run] = {}
+        self._latest_baseline: dict[Cell, turns.Run] = {}
         self._cached_steps: dict[int, int] = {}  # whose images have been read, by worker count
 
     def fields_of(self, cell: Cell) -> Fields:
         """Raises Failure."""
         settings = self._settings
-        steps = commands.steps_of(settings, cell)
+        steps = run_length.steps_of(settings, cell)
         result = self._run_in_turns(cell, steps)
         summary = result.runs[0].summary
         fields = {**_time_fields(settings, cell, result), **_run_fields(settings, cell, summary)}
@@ -54,7 +59,7 @@ class Timer:
             limits.mark(fields, limits.PROCESSORS, _processor_limit(settings, cell, steps, fields))
         limits.mark_host(settings, cell, result, fields)
         limits.mark_fallbacks(result, fields)
-        self._latest_baseline[cell.mode] = (result.bases or result.runs)[-1]
+        self._latest_baseline[_without_link(cell.baseline)] = (result.bases or result.runs)[-1]
         return fields
 
     def _run_in_turns(self, cell: Cell, steps: Steps) -> turns.Result:
@@ -63,7 +68,7 @@ class Timer:
         shutil.rmtree(folder, ignore_errors=True)  # An interrupted run may have left it.
         os.makedirs(folder)
         numbers = itertools.count(1)
-        latest = self._latest_baseline.get(cell.mode)
+        latest = self._latest_baseline.get(_without_link(cell.baseline))
 
         def run_cell() -> turns.Run:
             return self._train_cached(cell, os.path.join(folder, f"run-{next(numbers)}"), steps)
@@ -111,7 +116,7 @@ def _train(settings: Settings, cell: Cell, out: str, steps: Steps) -> turns.Run:
     connections.remember(settings, summary, len(settings.node_sizes(cell)), cell.link_name)
     with open(os.path.join(out, "metrics.jsonl"), encoding="utf-8") as file:
         times_ms = [json.loads(line)["step_ms"] for line in file]
-    period = commands.cycle_of(settings, cell).period
+    period = run_length.cycle_of(settings, cell).period
     return turns.run_of(times_ms[steps.untimed :], summary, watch, period)
 
 

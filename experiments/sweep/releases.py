@@ -75,6 +75,7 @@ _0_3_0 = _before(  # It stands for all earlier releases too.
     least_rounds=0,
     skips_captures=False,
 )
+_WITH_FORMER_KEYS = (_0_7_0, _0_6_0, _0_5_0, _0_4_0, _0_3_0)  # A new release does not join these.
 RELEASES = {
     CURRENT: _TODAY,
     **{release.name: release for release in (_TODAY, _0_7_0, _0_6_0, _0_5_0, _0_4_0, _0_3_0)},
@@ -198,15 +199,15 @@ class Adapter:
                     description.parts["weights"] = "rounded"
 
     def former_keys(self, description: Description, row: Mapping[str, str]) -> list[str]:
-        """Return the keys that an earlier release may have given this row of the cell, for --keep.
+        """Return the keys that releases up to 0.7.0 may have given the cell's row, for --keep.
 
-        They are also today's keys of other cells, so they must not match a row of today.
+        They can be today's keys of other cells, so they must not match a later row.
         """
-        if of_stored(row.get("defaults", "")) == _TODAY:
+        if of_stored(row.get("defaults", "")) not in _WITH_FORMER_KEYS:
             return []
         up_to_0_7_0 = dict(description.parts)
         up_to_0_7_0.pop("weights", None)
-        up_to_0_7_0.pop("exactly", None)
+        up_to_0_7_0.pop("run-length", None)
         if not self._options["connections"]:  # A cluster's default was no part of the key.
             up_to_0_7_0.pop("connections", None)
         spellings = [up_to_0_7_0]

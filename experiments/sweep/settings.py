@@ -122,7 +122,7 @@ class Settings:
         return max(1, self.batch(cell.mode) // sharing_workers)
 
     def steps(self, mode: Mode) -> Steps:
-        """Return the steps that were asked for. commands.steps_of() fits them to a method."""
+        """Return the steps that were asked for. run_length.py fits them to a method."""
         usual = mode.default_steps(self.options, self.defaults)
         untimed = self.options["timing-skip"]
         timed = self.options["steps"] or usual.timed

@@ -17,7 +17,7 @@ from unittest import mock
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.lab import emulated
 from chorale.results.cells import has_copied_times
-from experiments.sweep import commands, limits, model_size, turns
+from experiments.sweep import commands, limits, model_size, run_length, turns
 from experiments.sweep.cells import Cell
 from experiments.sweep.defaults import Steps
 from experiments.sweep.describe import key_of
@@ -312,7 +312,7 @@ class Sweeps(unittest.TestCase):
         settings = settings_of(self.folder, *words, "--loaders=0", "--loss-scaling=fixed")
         planned = [Cell(MEASURED, spec, 8) for spec in settings.specs]
         self.assertEqual(
-            [commands.steps_of(settings, cell) for cell in planned],
+            [run_length.steps_of(settings, cell) for cell in planned],
             [(20, 200), (20, 200), (25, 200)],
         )
         command = commands.train_command(settings, planned[0], "out", Steps(20, 200))

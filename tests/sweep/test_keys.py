@@ -10,7 +10,7 @@ from unittest import mock
 
 from chorale._common.errors import Failure
 from chorale.lab import emulated
-from experiments.sweep import catalogue, cell_rows, commands, dry_run, limits, releases
+from experiments.sweep import catalogue, cell_rows, commands, dry_run, limits, releases, run_length
 from experiments.sweep.cells import Cell
 from experiments.sweep.describe import key_of
 from experiments.sweep.modes import EMULATED, MEASURED, REPLAYED, SIMULATED
@@ -28,7 +28,7 @@ class Property(stand_ins.InWorld):
         settings = work.settings
         for cell in missing:
             if cell.mode.starts_workers:
-                steps = commands.steps_of(settings, cell)
+                steps = run_length.steps_of(settings, cell)
                 words = commands.train_command(settings, cell, "out", steps)
             else:
                 words = commands.sim_words(settings, cell)
@@ -55,11 +55,13 @@ class Property(stand_ins.InWorld):
                 [f"--{one}={VALUES[one]}" if VALUES[one] else f"--{one}" for one in names]
             )
         changes += [["--steps=10"], ["--steps=200"], ["--timing-skip=20"]]  # Each is a default.
+        changes += [["--defaults=0.3.0", "--steps=8"]]  # Today's default, but not that release's.
         chance = random.Random(2)
         every_mode = "simulated,emulated,replayed,measured"
         lines = [
             ["--method=ring,gossip,local", "-n3", "--wire=f16", f"--modes={every_mode}"],
             ["--method=ring,local:period=80", "-n5", "--launcher=slurm", "--device=cuda"],
+            ["diloco:period=8,inner=rhd", "-n2", "--modes=measured", "--measured-link=1Gbit/s"],
             record.random_line(chance, "local", every_mode),
             record.random_line(chance, "mpirun", "simulated,replayed"),
         ]
@@ -126,6 +128,13 @@ class Keys(stand_ins.InWorld):
         ):
             self.assertEqual(list(map(Work(self.settings(*words), table).is_done, cells)), done)
 
+    def test_a_queued_cell_with_other_steps_is_another_cell(self):
+        cell = Cell(REPLAYED, "diloco:period=8", 2)
+        queued = key_of(self.settings(), cell)
+        for words, is_queued in ([], True), (["--steps=10"], False):
+            work = Work(self.settings("--keep", *words), None)
+            self.assertEqual(work.is_queued_as(queued, cell), is_queued)
+
     def test_a_former_key_matches_only_rows_of_earlier_releases(self):
         """Today, the key that a cell once had belongs to a cell with another command."""
         for cell, stored_by, asked_by in (
@@ -138,4 +147,5 @@ class Keys(stand_ins.InWorld):
             work = Work(self.settings(modes, "--keep", *asked_by), table)
             self.assertFalse(work.is_done(cell), cell)
             row["defaults"] = "0.6.0"
+            row["key"] = re.sub(r" run-length=\S+", "", row["key"])
             self.assertTrue(work.is_done(cell), cell)

@@ -25,7 +25,7 @@ def parts_of(key, words):
     added = {"weights=rounded"}
     if "launcher=" in key and "--connections=auto" not in words:
         added.add("connections=auto")
-    return sorted(set(key.split()) - added)
+    return sorted(part for part in set(key.split()) - added if not part.startswith("run-length="))
 
 
 def comparable(row, columns, words):

@@ -9,7 +9,7 @@ import tempfile
 import unittest
 from unittest import mock
 
-from experiments.sweep import commands
+from experiments.sweep import run_length
 from experiments.sweep import origin
 from experiments.sweep import turns
 
@@ -121,7 +121,7 @@ class Turns(unittest.TestCase):
 class Rounds(unittest.TestCase):
     def test_times_whole_rounds_after_the_warm_up(self):
         for cycle, wanted in (((0, 1), (2, 10)), ((7, 1), (7, 10)), ((0, 4), (4, 12)), ((3, 30), (33, 30))):
-            self.assertEqual(commands.whole_rounds(commands.Steps(2, 10), commands.Cycle(*cycle)), wanted)
+            self.assertEqual(run_length.whole_rounds(run_length.Steps(2, 10), run_length.Cycle(*cycle)), wanted)
 
 
 class Origin(unittest.TestCase):

@@ -12,7 +12,7 @@ from chorale.results import released
 # The rows of one ranking may differ in these.
 ENTRY_PREFIX = "entry-"  # begins the name of each setting that an entry has for itself
 OF_THE_RIVAL = ("spec", "workers", "schedule", "chosen-for", "chosen-by", "weights")
-OF_THE_TIMING = ("steps", "timing-skip", "exactly", "warmup-steps", "repeats", "seed")
+OF_THE_TIMING = ("steps", "timing-skip", "run-length", "warmup-steps", "repeats", "seed")
 OF_THE_ORIGIN = ("program", "host", "processor", "threads", "launcher")
 # networks.py and layouts.py compare and state these in their own ways.
 OF_THE_NETWORK = ("mode", "link", "platform", "nodes", "per-node")
