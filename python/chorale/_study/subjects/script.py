@@ -319,5 +319,6 @@ class Script(Subject):
         if not result.diverged:
             outcome = _outcome_in(result.folder)
             outcome = outcome._replace(wire=self._wire_of(run, outcome))
-        warnings = warnings_in(result.output(), "chorale: ", "chorale.simulate: warning: ")
+        messages = warnings_in(result.output(), "chorale: ", "chorale.simulate: warning: ")
+        warnings = [text for text in messages if not text.startswith("summary: ")]
         return outcome._replace(warnings=warnings)
