@@ -25,6 +25,7 @@ from chorale._bindings import _traffic, _turns
 from chorale._simulate import _times
 from chorale._simulate._run import Run
 from chorale._training import _session
+from chorale._training.checks import _last_facts
 from chorale._training.context._record import Call, Opening, Recorder, Route
 from chorale._training.context._settings import Settings
 from chorale._training.engines._builtin import Builtin
@@ -272,6 +273,9 @@ class Meter:
         self._leave_out(Exchanges, "broadcast")
         self._leave_out(Builtin, "average")
         self._leave_out(Plugin, "average")
+        # The summary's last comparisons send more if the workers differ.
+        self._leave_out(_last_facts, "compare_buffers")
+        self._leave_out(_last_facts, "compare_passes")
 
     def sent(self) -> dict[str, float]:
         """Return the bytes so far, by carrier."""
