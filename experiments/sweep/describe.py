@@ -144,8 +144,8 @@ def _layout_parts(settings: Settings, cell: Cell) -> dict[str, str]:
 
 
 def _timing_parts(settings: Settings, cell: Cell) -> dict[str, str]:
-    """A method may run more steps than the settings say."""
-    if not cell.mode.starts_workers or settings.kind(cell) != "method":
+    """A method may run more steps than the settings say. One worker only copies the baseline."""
+    if not cell.mode.starts_workers or settings.kind(cell) != "method" or cell.workers == 1:
         return {}
     try:
         steps = run_length.steps_of(settings, cell)

@@ -14,6 +14,8 @@ with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
     RECORDS = json.load(file)
 # These further simulations ask for a platform's error, and try both of its ends.
 OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-)")
+# A key needs a method's cycle, so the sweep also asks for it if the cell does not run here.
+OF_THE_CYCLE = re.compile(r"sim train .* --segment=0 --steps=1 ")
 
 
 def with_its_defaults(words):
@@ -43,6 +45,7 @@ class Recorded(unittest.TestCase):
                 new = world.sweep(with_its_defaults(words), **old["variables"])
                 self.assertEqual((new["code"], new["unused"]), (old["code"], old["unused"]))
                 added = set(filter(OF_THE_COMMON_ERROR.search, new["commands"]))
+                added.update(filter(OF_THE_CYCLE.search, new["commands"]))
                 self.assertEqual(set(new["commands"]), set(old["commands"]) | added)
                 self.assertCountEqual(
                     *([parts_of(key, words) for key in each["queued"]] for each in (old, new))
