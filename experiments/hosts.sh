@@ -171,6 +171,19 @@ make_cable() {
     ip -n "$(switch)" link set eth0 mtu "$mtu" netns "$(space "$n")"
 }
 
+# make_mount_space FILE COMMAND...: run COMMAND in a new mount namespace, which FILE keeps alive.
+# Linux binds such a namespace to a file only if its number is higher than that of ours. Linux 6.18 gives each CPU its
+# own range of numbers, so that only the CPU that made our namespace is certain to work. No file names that CPU.
+make_mount_space() {
+    local cpu cpus create=(unshare "--mount=$1" "${@:2}")
+    "${create[@]}" && return 0
+    cpus=$(nproc --all)
+    for ((cpu = 0; cpu < cpus; cpu++)); do
+        taskset --cpu-list "$cpu" "${create[@]}" 2>/dev/null && return 0
+    done
+    return 1
+}
+
 # Give a host its own name, /dev/shm and /etc/hosts. Bind mounts keep the namespaces alive without a process.
 make_host() {
     local n=$1 name rate=${rates[$1 - 1]:-${rates[0]:-}}
@@ -187,10 +200,10 @@ make_host() {
     fi
     : >"$folder/h$n.uts"
     : >"$folder/h$n.mnt"
-    # shellcheck disable=SC2016 # the inner shell expands these
-    unshare "--uts=$folder/h$n.uts" "--mount=$folder/h$n.mnt" bash -c \
-        'hostname "$1" && mount -t tmpfs -o size=50%,mode=1777 chorale /dev/shm && mount --bind "$2" /etc/hosts' \
-        bash "h$n" "$folder/names"
+    unshare "--uts=$folder/h$n.uts" hostname "h$n" || return 1
+    # shellcheck disable=SC2016 # the inner shell expands it
+    make_mount_space "$folder/h$n.mnt" bash -c \
+        'mount -t tmpfs -o size=50%,mode=1777 chorale /dev/shm && mount --bind "$1" /etc/hosts' bash "$folder/names"
 }
 
 write_names() {

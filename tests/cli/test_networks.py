@@ -58,6 +58,20 @@ class Case(unittest.TestCase):
         return done.stdout + done.stderr
 
 
+class Namespaces(unittest.TestCase):
+    def test_hosts_start_on_another_cpu_than_the_surrounding_namespace(self):
+        """Linux 6.18 numbers namespaces per CPU, so one of the two orders gives a lower number."""
+        cpus = sorted(os.sched_getaffinity(0))
+        hosts = ["bash", ROOT / "experiments/hosts.sh"]
+        check = '"$@" up 1 --set=inner && "$@" exec 1 --set=inner -- stat --format=%d /dev/shm'
+        for outer, inner in ((cpus[0], cpus[-1]), (cpus[-1], cpus[0])):
+            surrounding = ["taskset", "--cpu-list", str(outer), *hosts, "once", "1", "--"]
+            script = ["sh", "-c", f"stat --format=%d /dev/shm && {check}", "sh", *hosts]
+            done = run_command([*surrounding, "taskset", "--cpu-list", str(inner), *script])
+            around, inside = done.stdout.split()
+            self.assertNotEqual(around, inside)
+
+
 class Bridges(Case):
     def test_training_needs_no_flags(self):
         train = (
