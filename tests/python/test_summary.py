@@ -139,6 +139,17 @@ class Facts(unittest.TestCase):
         self.assertIn("own initial weights differed", output)
         self.assertIn("changes its weights", output)
 
+    def test_only_an_exception_of_this_run_withholds_the_summary(self):
+        """A notebook keeps the exception of an earlier cell, as the interpreter does at its end."""
+
+        def failing(rank, size):
+            script(rank, size)
+            sys.last_value = ValueError("this run")
+
+        with mock.patch.object(sys, "last_value", ValueError("earlier"), create=True):
+            self.assertEqual(summary(launched(3, script, DILOCO).output)["steps"], 10)
+            self.assertEqual(summary(launched(3, failing, DILOCO).output), {})
+
     def test_a_rank_that_never_answers_costs_only_the_last_fact(self):
         def work(rank, size):
             if rank == 1:

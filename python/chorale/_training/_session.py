@@ -126,6 +126,7 @@ def start(settings: Settings, record: Recorder | None = None) -> Session:
     if has_started():
         current()._close()
         number = current().number + 1
+    _exit.closer().ignore_earlier_error()
     _active.session = Session(settings, record or Recorder(), number)
     return current()
 
