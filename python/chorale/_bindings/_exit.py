@@ -40,7 +40,7 @@ class Closer:
         self.groups = []
         self._threads = []
         self._error_file = _spawn_error_file()
-        self._survived: Optional[BaseException] = None
+        self._earlier_error: Optional[BaseException] = None
         # Children of multiprocessing skip atexit, but they run these finalizers.
         multiprocessing.util.Finalize(None, self._at_exit, exitpriority=100)
 
@@ -59,11 +59,13 @@ class Closer:
 
     def ignore_earlier_error(self) -> None:
         """Notebooks and test runners go on after an exception, but leave it in sys.last_value."""
-        self._survived = getattr(sys, "last_value", None)
+        self._earlier_error = getattr(sys, "last_value", None)
 
     def _cause(self) -> Optional[str]:
-        last = getattr(sys, "last_value", None)
-        cause = describe(sys.exc_info()[1] or (None if last is self._survived else last))
+        uncaught = getattr(sys, "last_value", None)
+        if uncaught is self._earlier_error:
+            uncaught = None
+        cause = describe(sys.exc_info()[1] or uncaught)
         if cause is None and self._error_file:
             with contextlib.suppress(OSError, EOFError, IndexError), open(self._error_file, "rb") as file:
                 cause = re.findall(r"^  .*\n(\S.*)", pickle.load(file), re.M)[-1]
