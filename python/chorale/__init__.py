@@ -149,7 +149,7 @@ class Group:
         self.size: int = self._library.chorale_size(handle)
         self.description: str = self._library.chorale_describe(handle).decode()
         self._closer = _exit.closer()
-        self._closer.groups.append(self)
+        self._closer.add(self)
 
     def __repr__(self) -> str:
         return f"<chorale.Group: rank {self.rank} of {self.size}, {self.description}>"

@@ -149,6 +149,7 @@ class Facts(unittest.TestCase):
         with mock.patch.object(sys, "last_value", ValueError("earlier"), create=True):
             self.assertEqual(summary(launched(3, script, DILOCO).output)["steps"], 10)
             self.assertEqual(summary(launched(3, failing, DILOCO).output), {})
+            self.assertIn("bytes_sent", summary(Job(3, script_with(backend="chorale")).output))
 
     def test_a_rank_that_never_answers_costs_only_the_last_fact(self):
         def work(rank, size):

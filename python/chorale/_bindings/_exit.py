@@ -44,6 +44,11 @@ class Closer:
         # Children of multiprocessing skip atexit, but they run these finalizers.
         multiprocessing.util.Finalize(None, self._at_exit, exitpriority=100)
 
+    def add(self, group) -> None:
+        if not self.groups:  # Open groups must still report an exception to their peers.
+            self.ignore_earlier_error()
+        self.groups.append(group)
+
     def close(self, group, cause: Optional[str], seconds: float) -> None:
         """Close a group, in the background after `seconds`. A peer may be waiting for this worker in another group."""
         if cause:
