@@ -222,3 +222,15 @@ enum status usage_summarise(struct usage_log *log, double duration_s, struct usa
     memcpy(usage->stage, stage, (size_t)stages * sizeof *stage);
     return STATUS_OK;
 }
+
+double usage_busiest_s(const struct usage *usage)
+{
+    double most_s = 0;
+    for (int kind = 0; kind < USAGE_KINDS; kind++) {
+        double busy_s = 0;
+        for (int i = 0; i < usage->stages; i++)
+            busy_s += usage->stage[i].busy[kind] * usage->stage[i].seconds;
+        most_s = fmax(most_s, busy_s);
+    }
+    return most_s;
+}

@@ -51,5 +51,7 @@ void usage_log_worker(struct usage_log *log, enum usage_kind kind, int worker, d
                       double share);
 /* Summarise an exchange that lasted from 0 to `duration_s`. Fails if the log has run out of memory. */
 enum status usage_summarise(struct usage_log *log, double duration_s, struct usage *usage) MUST_CHECK;
+/* Return the longest time for which one resource is busy. */
+double usage_busiest_s(const struct usage *usage);
 
 #endif

@@ -38,12 +38,15 @@ struct samples {
 /* Return the request that simulates the job's calls on `platform`. */
 struct sim_request stopwatch_network(const struct stopwatch *watch, const struct platform *platform);
 /* After a barrier, call `spec` for about `seconds`, and at least twice. The first third warms up connections and uses up
- * a rate limiter's burst. With 0 seconds, make a single call. */
+ * a rate limiter's burst. */
 enum status stopwatch_time(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
                            double seconds, struct lap *lap) MUST_CHECK;
 /* The same for one group. All workers add the time of its slowest worker to the samples. */
 enum status stopwatch_sample(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
                              double seconds, struct samples *samples) MUST_CHECK;
+/* After a barrier, start all buckets of a vector of `bytes` at once (sim/fit/schedules.h), and add the slowest time. */
+enum status stopwatch_sample_buckets(const struct stopwatch *watch, const char *spec, size_t bytes,
+                                     struct samples *samples) MUST_CHECK;
 /* Of two middle values the smaller counts, because disturbances only add time. */
 double samples_median(const struct samples *samples);
 

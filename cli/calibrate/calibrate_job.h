@@ -7,9 +7,9 @@
  *    fit is stable, which means that a repetition changes the predicted times by at most 5 % on average. A busy
  *    network may never get there, so none starts after the seventh, or after 20 s.
  * 3. From three nodes on, every pair of nodes is timed, to find slow nodes and pairs (calibrate/pairs.c).
- * 4. The schedules within 25 % of the best one are timed in turns, with one large vector. Over TCP, the simulator can
- *    misjudge them by that much (calibrate/race.c). Calls below 10 ms are too short for this, because the workers'
- *    unequal starts would decide.
+ * 4. The schedules within 25 % of the best one are timed in turns, with the buckets of one large vector in flight
+ *    together. Over TCP, the simulator can misjudge them by that much (calibrate/race.c). Times below 10 ms are too
+ *    short for this, because the workers' unequal starts would decide.
  *
  * Before all this, one connection, one worker and one node are timed alone (calibrate/limits.c). */
 #ifndef CHORALE_CLI_CALIBRATE_JOB_H

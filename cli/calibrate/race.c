@@ -45,7 +45,7 @@ static enum status simulate_candidates(const struct sim_request *network, size_t
         if (!wanted)
             continue;
         best_s = fmin(best_s, next.estimate_s);
-        TRY(schedules_predict(network, next.spec, bytes, &next.estimate_s));
+        TRY(schedules_predict_buckets(network, next.spec, bytes, &next.estimate_s));
         list->row[list->count++] = next;
     }
     qsort(list->row, list->count, sizeof *list->row, by_estimate);
@@ -72,7 +72,6 @@ static enum status choose(const struct sim_request *network, size_t bytes, struc
     return status;
 }
 
-/* Each call runs alone, because the calls of a tree overlap if they follow each other. */
 static enum status run_rounds(const struct stopwatch *watch, size_t bytes, const struct race *race, double *seconds)
 {
     struct samples samples[TIMED_MOST] = {0};
@@ -82,7 +81,7 @@ static enum status run_rounds(const struct stopwatch *watch, size_t bytes, const
             best_s = fmin(best_s, seconds[i]);
         for (int i = 0; i < race->count; i++) {
             if (samples[i].seconds[0] <= BEHIND * best_s)
-                TRY(stopwatch_sample(watch, (struct group){0}, race->runner[i].spec, bytes, 0, &samples[i]));
+                TRY(stopwatch_sample_buckets(watch, race->runner[i].spec, bytes, &samples[i]));
             seconds[i] = samples_median(&samples[i]);
         }
     }

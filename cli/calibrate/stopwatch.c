@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/sort.h"
 #include "cli/calibrate/calibrate.h"
+#include "sim/fit/schedules.h"
 
 struct sim_request stopwatch_network(const struct stopwatch *watch, const struct platform *platform)
 {
@@ -74,16 +75,58 @@ done:
     return status;
 }
 
+static enum status add_slowest(const struct stopwatch *watch, double seconds, struct samples *samples)
+{
+    TRY(job_reduce(watch->worker.job, &seconds, 0, 1));
+    samples->seconds[samples->count++] = seconds;
+    qsort(samples->seconds, (size_t)samples->count, sizeof(double), compare_doubles);
+    return STATUS_OK;
+}
+
 enum status stopwatch_sample(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
                              double seconds, struct samples *samples)
 {
     struct lap lap;
     TRY(stopwatch_time(watch, group, spec, bytes, seconds, &lap));
-    double slowest_s = lap.mean_s;
-    TRY(job_reduce(watch->worker.job, &slowest_s, 0, 1));
-    samples->seconds[samples->count++] = slowest_s;
-    qsort(samples->seconds, (size_t)samples->count, sizeof(double), compare_doubles);
-    return STATUS_OK;
+    return add_slowest(watch, lap.mean_s, samples);
+}
+
+static enum status time_buckets(const struct stopwatch *watch, struct collective **bucket, size_t count,
+                                struct samples *samples)
+{
+    TRY(job_barrier(watch->worker.job));
+    const double began = clock_seconds();
+    for (size_t b = 0; b < TIMED_BUCKETS; b++)
+        TRY(collective_start(bucket[b], watch->vector + b * count, watch->vector + b * count));
+    for (size_t b = 0; b < TIMED_BUCKETS; b++)
+        TRY(collective_wait(bucket[b]));
+    return add_slowest(watch, clock_seconds() - began, samples);
+}
+
+enum status stopwatch_sample_buckets(const struct stopwatch *watch, const char *spec, size_t bytes,
+                                     struct samples *samples)
+{
+    struct collective_request request = {.team = comm_world(watch->worker.comm),
+                                         .name = spec,
+                                         .count = schedules_bucket_count(bytes),
+                                         .dtype = DTYPE_F32,
+                                         .op = REDUCE_SUM};
+    struct collective *bucket[TIMED_BUCKETS] = {NULL};
+    struct shape *shape = NULL;
+    struct spec parsed;
+    enum status status;
+    TRY(spec_parse(spec, &parsed));
+    TRY_TO(done, spec_shape(&parsed, &watch->worker.layout, 0, request.count, &shape));
+    request.shape = shape;
+    for (size_t b = 0; b < TIMED_BUCKETS; b++)
+        TRY_TO(done, collective_create(&request, &bucket[b]));
+    status = time_buckets(watch, bucket, request.count, samples);
+done:
+    for (size_t b = 0; b < TIMED_BUCKETS; b++)
+        collective_destroy(bucket[b]);
+    shape_destroy(shape);
+    spec_release(&parsed);
+    return status;
 }
 
 double samples_median(const struct samples *samples)

@@ -22,8 +22,22 @@ enum status schedules_fit(const struct measurement *rows, size_t count, size_t s
 /* Simulate one allreduce of `bytes`. The request needs a layout. */
 enum status schedules_predict(const struct sim_request *network, const char *spec, size_t bytes,
                               double *seconds) MUST_CHECK;
-/* Set `extra` of each schedule in platform->measured.timed, from the `seconds` that it took for `bytes`. The fastest one
- * then wins in the simulator too. `platform` is that of the request. */
+
+/* Schedules are timed as a training runs them, with so many equal buckets in flight. The time of a single allreduce does
+ * not show how much of its delay other buckets can fill. */
+enum { TIMED_BUCKETS = 8 };
+static inline size_t schedules_bucket_count(size_t bytes)
+{
+    return bytes / sizeof(float) / TIMED_BUCKETS;
+}
+
+/* Find the least time for the buckets of a vector of `bytes`: that of one bucket, or that of the busiest resource for all.
+ * The simulator's gaps on a link come and go with the size of the buckets, so they must not explain a measured delay. The
+ * request needs a layout. */
+enum status schedules_predict_buckets(const struct sim_request *network, const char *spec, size_t bytes,
+                                      double *seconds) MUST_CHECK;
+/* Set `extra` of each schedule in platform->measured.timed, from the `seconds` that it took for the buckets of `bytes`.
+ * The fastest one then also has the least time in schedules_predict_buckets(). `platform` is that of the request. */
 enum status schedules_fit_extras(const struct sim_request *network, size_t bytes, const double *seconds,
                                  struct platform *platform, struct text *report) MUST_CHECK;
 

@@ -55,18 +55,26 @@ Test(schedules, a_slow_node_stays_apart_from_the_others)
     layout_release(&healthy);
 }
 
-static const char *const runners[] = {"double-binary-tree", "hierarchical", "ring"};
+enum { RUNNERS = 3 };
 
-/* Give `fitted` the costs for runners that took `factor` times as long as on `truth`. It passes through its text. */
-static void fit_extras(const struct layout *layout, const double *factor)
+static double predict_buckets(const struct platform *platform, const struct layout *layout, const char *spec,
+                              size_t bytes)
+{
+    const struct sim_request network = {
+        .platform = platform, .layout = layout, .segment = SEGMENT, .overlap_reduction = true};
+    double seconds = 0;
+    EXPECT_OK(schedules_predict_buckets(&network, spec, bytes, &seconds));
+    return seconds;
+}
+
+/* Give `fitted` the costs for runners that took `seconds` on the links of `truth`. It passes through its text. */
+static void fit_extras(const struct layout *layout, const char *const *runners, const double *seconds)
 {
     const struct sim_request network = {
         .platform = &fitted, .layout = layout, .segment = SEGMENT, .overlap_reduction = true};
     struct text report = {0}, text = {0};
-    double seconds[3];
-    EXPECT_OK(platform_parse(LINKS, "truth", &truth));
     fitted = truth;
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < RUNNERS; i++) {
         struct timed_schedule *timed = &fitted.measured.timed[fitted.measured.timed_count++];
         struct shape *shape = NULL;
         struct spec spec;
@@ -76,7 +84,6 @@ static void fit_extras(const struct layout *layout, const double *factor)
         EXPECT_OK(sim_work_hash(shape, layout, &hash));
         (void)snprintf(timed->spec, sizeof timed->spec, "%s", runners[i]);
         timed->hash = (uint32_t)hash;
-        seconds[i] = factor[i] * predict(&truth, layout, runners[i], LARGE);
         shape_destroy(shape);
         spec_release(&spec);
     }
@@ -94,19 +101,69 @@ Test(schedules, timed_schedules_keep_their_measured_ratios_on_their_own_layout_o
     } cases[] = {{{1.25, 1, 1.1}, {1.25, 1, 1.1}},
                  {{1.08, 0.9, 0.8}, {1.2, 1, 1}}, /* No cost is negative. */
                  {{3, 2, 2.2}, {1.5, 1, 1.1}}};   /* The machine was busy. */
+    static const char *const runners[RUNNERS] = {"double-binary-tree", "hierarchical", "ring"};
     struct layout own, other;
+    EXPECT_OK(platform_parse(LINKS, "truth", &truth));
     EXPECT_OK(layout_parse("2x3", 0, &own));
     EXPECT_OK(layout_parse("3x2", 0, &other));
     for (int k = 0; k < 3; k++) {
-        fit_extras(&own, cases[k].measured);
-        for (int i = 0; i < 3; i++) {
-            cr_expect_float_eq(predict(&fitted, &own, runners[i], LARGE) / predict(&truth, &own, runners[i], LARGE),
-                               cases[k].simulated[i], 0.01, "case %d, %s", k, runners[i]);
+        double plain_s[RUNNERS], seconds[RUNNERS];
+        for (int i = 0; i < RUNNERS; i++) {
+            plain_s[i] = predict_buckets(&truth, &own, runners[i], LARGE);
+            seconds[i] = cases[k].measured[i] * plain_s[i];
+        }
+        fit_extras(&own, runners, seconds);
+        for (int i = 0; i < RUNNERS; i++) {
+            cr_expect_float_eq(predict_buckets(&fitted, &own, runners[i], LARGE) / plain_s[i], cases[k].simulated[i],
+                               0.01, "case %d, %s", k, runners[i]);
             cr_expect_eq(predict(&fitted, &other, runners[i], LARGE), predict(&truth, &other, runners[i], LARGE));
         }
     }
     layout_release(&own);
     layout_release(&other);
+}
+
+/* Return the step of a training on `fitted` that only communicates. */
+static double step_s(const struct layout *layout, const char *name, size_t bucket)
+{
+    const struct profile model = {.parameters = LARGE, .affine = true};
+    struct sim_train_result result;
+    struct spec spec;
+    EXPECT_OK(spec_parse(name, &spec));
+    const struct sim_train_request request = {
+        .network = {.platform = &fitted, .layout = layout, .segment = SEGMENT, .overlap_reduction = true},
+        .spec = &spec,
+        .profile = &model,
+        .workers = layout->workers,
+        .batch = 1,
+        .bucket = bucket,
+        .overlap = OVERLAP_BUCKET};
+    EXPECT_OK(sim_train(&request, &result));
+    spec_release(&spec);
+    return result.step_s;
+}
+
+/* All three send 4/3 of the vector over each node's link. Alone, the last two leave gaps in the simulator, which would
+ * explain their measured delay. Other buckets fill those gaps, so the delay needs a cost of its own. */
+Test(schedules, a_measured_delay_remains_when_buckets_overlap)
+{
+    static const char *const runners[RUNNERS] = {"hierarchical", "k-nomial-sra", "hierarchical:inter=all-pairs"};
+    const double link_s = 4.0 / 3 * LARGE / 0.1e9;
+    const double seconds[RUNNERS] = {1.02 * link_s, 1.1 * link_s, 1.1 * link_s};
+    struct layout layout;
+    EXPECT_OK(platform_parse(LINKS, "truth", &truth));
+    EXPECT_OK(layout_parse("3x3", 0, &layout));
+    fit_extras(&layout, runners, seconds);
+    for (int i = 0; i < RUNNERS; i++)
+        cr_expect_float_eq(predict_buckets(&truth, &layout, runners[i], LARGE) / link_s, 1, 0.005, "%s", runners[i]);
+    for (int i = 1; i < RUNNERS; i++) {
+        cr_expect_gt(predict(&truth, &layout, runners[i], LARGE), seconds[i], "%s", runners[i]);
+        for (size_t bucket = 128 << 10; bucket <= LARGE; bucket *= 2) {
+            const double ratio = step_s(&layout, runners[i], bucket) / step_s(&layout, runners[0], bucket);
+            cr_expect_gt(ratio, 1.04, "%s, buckets of %zu bytes: %g", runners[i], bucket, ratio);
+        }
+    }
+    layout_release(&layout);
 }
 
 Test(schedules, malformed_lines_are_refused)
