@@ -22,12 +22,12 @@ from typing import Any, Callable, Dict, Iterator, NamedTuple
 from chorale._common import program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
-from chorale._study import five_ways_report as report
 from chorale.lab import machine, peers, recorded, tables
 from chorale.lab.experiment import Experiment, digest
 from chorale.lab.options import FLAG, REAL, Option, choice, whole
 from chorale.lab.tables import Row, Rows, where
 from chorale.plots import canvas
+from reports import five_ways as report
 
 Settings = Dict[str, Any]  # options of chorale train
 

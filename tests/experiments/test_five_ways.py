@@ -11,13 +11,13 @@ import unittest
 from unittest import mock
 
 from chorale._common.errors import Failure
-from chorale._study import five_ways_report as report
 from chorale.lab import recorded, tables
 from chorale.lab.tables import column, where
 from tests.running import PROGRAM, run_chorale
 
 FiveWays = recorded.experiment("five_ways")
 script = sys.modules[FiveWays.__module__]
+report = script.report
 TINY = {"model": "lenet", "image-size": 16, "nodes": "3x2", "eval": 2, "eval-images": 64}
 SHORT = {"epochs": 0.015, "warmup-epochs": 0.003}  # 5 steps
 

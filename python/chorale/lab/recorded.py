@@ -48,7 +48,11 @@ def experiment(name: str) -> Any:
     assert spec and spec.loader
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module
-    spec.loader.exec_module(module)
+    sys.path.append(str(EXPERIMENTS))  # A script can import from its own folder.
+    try:
+        spec.loader.exec_module(module)
+    finally:
+        sys.path.remove(str(EXPERIMENTS))
     for value in vars(module).values():
         # The module of Experiment imports this one, so a method stands in for issubclass().
         is_experiment = isinstance(value, type) and hasattr(value, "headline")
