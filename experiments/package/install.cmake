@@ -26,7 +26,7 @@ foreach(target ${program_targets})
     endif()
 endforeach()
 set(data ${prefix}share/chorale)
-install(DIRECTORY convex links platforms profiles recipes sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
+install(DIRECTORY convex links platforms profiles recipes reports sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
 # Scripts of 0.4.0 find all of plots/ here. Its CSV file is a link, so an installation gets the target.
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
