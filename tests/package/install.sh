@@ -42,6 +42,10 @@ test -x moved/share/chorale/hosts.sh
 has_manual moved/share/chorale/docs
 shows 'DiLoCo' moved/share/chorale/studies/bandwidth.sh --models=1B --workers=2
 test -s results/bandwidth/table.md
+# Every script finds what it imports. chorale.py only leads them to the package.
+for script in moved/share/chorale/*.py; do
+    [[ $script == */chorale.py ]] || shows '^usage' "$python" "$script" --help
+done
 
 for module in "$build"/*chorale-*.so; do
     test -f "moved/lib/chorale/${module##*/}"
