@@ -63,6 +63,16 @@ def _compared(rows: Rows) -> list[str]:
     return [method for method in methods if method != "ring"]
 
 
+def _summarized(rows: Rows) -> list[str]:
+    """Return the compared methods without the variants that have fewer seeds than ring."""
+    seeds = len(finals(rows, allreduce="ring"))
+    return [
+        method
+        for method in _compared(rows)
+        if method in MAIN_METHODS or len(finals(rows, allreduce=method)) >= seeds
+    ]
+
+
 def _curve(run: Row) -> dict[int, float]:
     pairs = [pair.split(":") for pair in (run.get("curve") or "").split()]
     return {int(step): float(top1) for step, top1 in pairs}
@@ -211,7 +221,7 @@ def table(rows: Rows) -> str:
 def _accuracies(rows: Rows) -> str:
     """Return one clause with all methods' accuracies, or "" unless each has an interval."""
     methods = {"ring": "the three synchronous algorithms"}
-    methods.update({name: f"`{name}`" for name in _compared(rows)})
+    methods.update({name: f"`{name}`" for name in _summarized(rows)})
     parts = []
     for method, name in methods.items():
         runs = finals(rows, allreduce=method)
@@ -222,7 +232,8 @@ def _accuracies(rows: Rows) -> str:
 
 
 def _intervals(rows: Rows) -> str:
-    counts = sorted({len(runs) for runs in groups(finals(rows), "allreduce").values()})
+    methods = ["ring", *_summarized(rows)]
+    counts = sorted({len(finals(rows, allreduce=method)) for method in methods})
     return f"The intervals have 95 % confidence, from {' or '.join(map(str, counts))} seeds"
 
 

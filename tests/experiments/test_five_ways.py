@@ -111,6 +111,13 @@ class Tables(unittest.TestCase):
             self.assertEqual(report.highlight(self.rows(**others, gossip=gossip)), "")
             self.assertEqual(report.headline(self.rows(**others, gossip=gossip)), [])
 
+    def test_an_unfinished_variant_leaves_the_summary_as_it_is(self):
+        main = {name: [0.89, 0.90, 0.91] for name in ("ring", "double-buffered", "gossip")}
+        for variant in [0.5], [0.5, 0.6]:
+            rows = self.rows(**main, **{report.HALF_RING: variant})
+            self.assertEqual(report.highlight(rows), report.highlight(self.rows(**main)))
+            self.assertIn(f"| `{report.HALF_RING}` | {len(variant)} |", report.table(rows))
+
     def test_a_diverged_seed_is_not_averaged_away(self):
         text = report.table(self.rows(ring=[0.89, 0.90], gossip=[None, 0.95]))
         self.assertIn("1 of 2 diverged", text)
