@@ -150,13 +150,19 @@ def _spec_in(label: str) -> str:
     return full_name + colon + options
 
 
+def _distance_from_plain(label: str) -> tuple[bool, int]:
+    """Order labels by length, but put those whose spec has flags, as in "ring --wire=f16", last."""
+    has_flags = " " in label.split(", ")[0]
+    return has_flags, len(label)
+
+
 def _fixed_numbers(labels: Sequence[str]) -> dict[str, int]:
-    """If an algorithm has several curves, the one with the shortest label gets its style."""
+    """If an algorithm has several curves, the one with the plainest label gets its style."""
     fixed = {}
     for number, spec in enumerate(FIXED_STYLES):
         own = [label for label in labels if _spec_in(label) == spec]
         if own:
-            fixed[min(own, key=len)] = number
+            fixed[min(own, key=_distance_from_plain)] = number
     return fixed
 
 

@@ -33,3 +33,8 @@ class Styles(unittest.TestCase):
         half, plain = canvas.curve_styles(["ring --wire=f16", "ring"]).values()
         self.assertEqual(plain, style_of("ring"))
         self.assertNotEqual(half["color"], plain["color"])
+
+    def test_a_variant_with_a_shorter_label_does_not_take_the_style(self):
+        for plain in "ring, halving-doubling, hierarchical", "chainermn-single-node":
+            styles = canvas.curve_styles(["ring --wire=f16", plain])
+            self.assertEqual(styles[plain], style_of("ring"))
