@@ -270,6 +270,7 @@ def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
             "16 workers on 8 nodes train ResNet-50 on Fashion-MNIST at 32 pixels, not on ImageNet",
             "The clock uses the compute times of a Tesla P100 at 224 pixels",
             "Each method overlaps the next forward pass where that is faster",
+            "Methods whose curves nearly coincide share the line of the first",
         ),
         seed=str(run["seed"]),
         status="ok" if points else "diverged",
