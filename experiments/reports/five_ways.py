@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from statistics import fmean, stdev
-from typing import Any
+from typing import Any, NamedTuple
 
 from chorale._study import paired
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
@@ -29,13 +29,34 @@ TRAINED_AS = {
     "gossip:order=overlapped": "gossip:order=overlapped",
     HALF_RING: HALF_RING,
 }
-MAIN_METHODS = ("double-buffered", "gossip")  # Every summary compares these with ring.
+MAIN_METHODS = ("double-buffered", "gossip")  # Every table compares these with ring.
 NETWORKS = {"fdr-4gpu": "InfiniBand FDR", "ethernet-10g": "10 Gbit/s Ethernet"}
 TARGETS = (0.88, 0.90)  # test accuracies
 FORWARD_GAINS = 0.99  # Forward overlap is used where it multiplies the step by at most this.
 # Two curves share a line if their steps and their late accuracies differ by at most this much.
 SAME_STEP = 0.03  # as a share
 SAME_TOP1 = 0.003
+
+
+class Family(NamedTuple):
+    """A method and one of its variants, with the words for them in a summary."""
+
+    method: str
+    words: str
+    variant: str
+    variant_words: str
+
+
+FAMILIES = (
+    Family("ring", "with exact allreduce", HALF_RING, "with 16-bit gradients"),
+    Family("gossip", "with gossip", "gossip:order=overlapped", "if overlapped"),
+    Family(
+        "double-buffered",
+        "with ChainerMN's double buffering",
+        "double-buffered:predict=local",
+        "with weight prediction",
+    ),
+)
 
 
 def options_of(method: str) -> Row:
@@ -64,13 +85,11 @@ def _compared(rows: Rows) -> list[str]:
 
 
 def _summarized(rows: Rows) -> list[str]:
-    """Return the compared methods without the variants that have fewer seeds than ring."""
+    """Return the methods of the summaries. A variant needs as many seeds as ring."""
     seeds = len(finals(rows, allreduce="ring"))
-    return [
-        method
-        for method in _compared(rows)
-        if method in MAIN_METHODS or len(finals(rows, allreduce=method)) >= seeds
-    ]
+    variants = [family.variant for family in FAMILIES]
+    finished = [variant for variant in variants if len(finals(rows, allreduce=variant)) >= seeds]
+    return [family.method for family in FAMILIES] + finished
 
 
 def _curve(run: Row) -> dict[int, float]:
@@ -105,15 +124,23 @@ def steps_to_target(run: Row, target: float) -> float | None:
     return None
 
 
-def _accuracy_cell(runs: Rows, digits: int = 2) -> str:
-    percents = [100 * run["top1"] for run in runs if run["top1"] is not None]
+def _percents(runs: Rows) -> list[float]:
+    return [100 * run["top1"] for run in runs if run["top1"] is not None]
+
+
+def _margin(values: list[float]) -> float:
+    """Return half the width of the 95 % confidence interval of the mean."""
+    error = stdev(values) / math.sqrt(len(values))
+    return paired.critical_t(paired.RISK, len(values) - 1) * error
+
+
+def _accuracy_cell(runs: Rows) -> str:
+    percents = _percents(runs)
     if len(percents) < len(runs):
         return f"{len(runs) - len(percents)} of {len(runs)} diverged"
     if len(percents) == 1:
-        return f"{percents[0]:.{digits}f}"
-    error = stdev(percents) / math.sqrt(len(percents))
-    margin = paired.critical_t(paired.RISK, len(percents) - 1) * error
-    return f"{fmean(percents):.{digits}f} ± {margin:.{digits}f}"
+        return f"{percents[0]:.2f}"
+    return f"{fmean(percents):.2f} ± {_margin(percents):.2f}"
 
 
 def _lead_cell(runs: Rows, rows: Rows) -> str:
@@ -219,22 +246,30 @@ def table(rows: Rows) -> str:
 
 
 def _accuracies(rows: Rows) -> str:
-    """Return one clause with all methods' accuracies, or "" unless each has an interval."""
-    methods = {"ring": "the three synchronous algorithms"}
-    methods.update({name: f"`{name}`" for name in _summarized(rows)})
-    parts = []
-    for method, name in methods.items():
+    """Return one clause with the families' mean accuracies, or "" unless each has an interval."""
+    means = {}
+    for method in _summarized(rows):
         runs = finals(rows, allreduce=method)
         if len(runs) < 2 or None in column(runs, "top1"):
             return ""
-        parts.append(f"{_accuracy_cell(runs, digits=1)} % with {name}")
-    return f"{', '.join(parts[:-1])} and {parts[-1]}"
+        means[method] = f"{fmean(_percents(runs)):.1f} %"
+    parts = []
+    for family in FAMILIES:
+        part = f"{means[family.method]} {family.words}"
+        if family.variant in means:
+            part += f" ({means[family.variant]} {family.variant_words})"
+        parts.append(part)
+    return f"{', '.join(parts[:-1])}, and {parts[-1]}"
 
 
 def _intervals(rows: Rows) -> str:
-    methods = ["ring", *_summarized(rows)]
-    counts = sorted({len(finals(rows, allreduce=method)) for method in methods})
-    return f"The intervals have 95 % confidence, from {' or '.join(map(str, counts))} seeds"
+    samples = [_percents(finals(rows, allreduce=method)) for method in _summarized(rows)]
+    counts = " or ".join(map(str, sorted(set(map(len, samples)))))
+    widest = math.ceil(10 * max(map(_margin, samples))) / 10
+    return (
+        f"These are means of {counts} seeds, "
+        f"with 95 % confidence intervals of at most ±{widest:.1f} points"
+    )
 
 
 def headline(rows: Rows) -> list[tuple[str, str, str]]:

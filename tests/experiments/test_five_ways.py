@@ -105,8 +105,8 @@ class Tables(unittest.TestCase):
     def test_the_summaries_need_an_interval_for_every_method(self):
         others = {"ring": [0.89, 0.90, 0.91], "double-buffered": [0.8, 0.8]}
         sentence = report.highlight(self.rows(**others, gossip=[0.87, 0.89, 0.91]))
-        self.assertRegex(sentence, "90.0 ± 2.5 % with the three .* 89.0 ± 5.0 % with `gossip`")
-        self.assertIn("from 2 or 3 seeds", sentence)
+        self.assertIn("90.0 % with exact allreduce, 89.0 % with gossip, and 80.0 % with", sentence)
+        self.assertRegex(sentence, "2 or 3 seeds, .* at most ±5.0 points")  # 4.303 × 2 / √3
         for gossip in [], [0.9], [None, 0.9, 0.9]:
             self.assertEqual(report.highlight(self.rows(**others, gossip=gossip)), "")
             self.assertEqual(report.headline(self.rows(**others, gossip=gossip)), [])
@@ -117,6 +117,19 @@ class Tables(unittest.TestCase):
             rows = self.rows(**main, **{report.HALF_RING: variant})
             self.assertEqual(report.highlight(rows), report.highlight(self.rows(**main)))
             self.assertIn(f"| `{report.HALF_RING}` | {len(variant)} |", report.table(rows))
+
+    def test_a_finished_variant_follows_its_method_and_widens_the_interval(self):
+        main = {name: [0.90, 0.90, 0.90] for name in ("ring", "double-buffered", "gossip")}
+        variants = {
+            report.HALF_RING: [0.70, 0.71, 0.72],
+            "gossip:order=overlapped": [0.6] * 3,
+            "double-buffered:predict=local": [0.5] * 3,
+        }
+        sentence = report.highlight(self.rows(**main, **variants))
+        self.assertIn("exact allreduce (71.0 % with 16-bit gradients)", sentence)
+        self.assertIn("gossip (60.0 % if overlapped)", sentence)
+        self.assertIn("double buffering (50.0 % with weight prediction)", sentence)
+        self.assertIn("at most ±2.5 points", sentence)
 
     def test_a_diverged_seed_is_not_averaged_away(self):
         text = report.table(self.rows(ring=[0.89, 0.90], gossip=[None, 0.95]))
