@@ -278,7 +278,7 @@ def headline(rows: Rows) -> list[tuple[str, str, str]]:
     comparison = "Accuracy of ResNet-50 on 16 workers at equal steps (simulated)"
     limits = (
         f"{finals(rows)[0]['epochs']:g} epochs of SGD on Fashion-MNIST at 32 pixels, not ImageNet. "
-        f"Each method has its own tuned learning rate and momentum. {_intervals(rows)}."
+        f"The learning rate and the momentum are tuned for each algorithm. {_intervals(rows)}."
     )
     return [(comparison, f"The test accuracy is {_accuracies(rows)}.", limits)]
 
