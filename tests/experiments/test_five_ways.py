@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 import unittest
+from statistics import fmean
 from unittest import mock
 
 from chorale._common.errors import Failure
@@ -135,6 +136,46 @@ class Tables(unittest.TestCase):
         text = report.table(self.rows(ring=[0.89, 0.90], gossip=[None, 0.95]))
         self.assertIn("1 of 2 diverged", text)
         self.assertNotIn("95.00", text)
+
+
+class RecordedClaims(unittest.TestCase):
+    """The hand-written sentences of the README and the study's page follow from the rows."""
+
+    PREDICTING = "double-buffered:predict=local"
+    rows = recorded.rows_of("five-ways")
+
+    def values(self, method, key):
+        return column(report.finals(self.rows, allreduce=method), key)
+
+    def step_ms(self, platform, **case):
+        return column(self.rows, "step_ms", purpose="clock", platform=platform, **case)
+
+    def seconds(self, method, platform, target):
+        step_ms = min(self.step_ms(platform, allreduce=method))
+        runs = report.finals(self.rows, allreduce=report.TRAINED_AS[method])
+        steps = [report.steps_to_target(run, target) for run in runs]
+        return [math.inf if each is None else each * step_ms / 1000 for each in steps]
+
+    def test_prediction_recovers_most_of_the_loss_with_the_values_of_ring(self):
+        methods = "ring", self.PREDICTING, "double-buffered"
+        for ring, predicting, plain in zip(*(self.values(each, "top1") for each in methods)):
+            self.assertGreater(ring - plain, 0.03)
+            self.assertGreater(ring, predicting)
+            self.assertLess(ring - predicting, 0.005)
+        for key in "lr", "momentum":
+            self.assertEqual(self.values(self.PREDICTING, key), self.values("ring", key))
+
+    def test_no_method_reaches_90_percent_clearly_sooner_than_ring(self):
+        for platform in report.NETWORKS:
+            ring = self.seconds("ring", platform, 0.9)
+            for method in report.TRAINED_AS:
+                self.assertGreater(fmean(self.seconds(method, platform, 0.9)), min(ring))
+
+    def test_on_ethernet_ring_needs_forward_overlap_or_16_bits(self):
+        limit = 1.05 * min(self.step_ms("ethernet-10g"))
+        cases = ("ring", "bucket"), ("ring", "forward"), (report.HALF_RING, "bucket")
+        steps = [self.step_ms("ethernet-10g", allreduce=one, overlap=how) for one, how in cases]
+        self.assertEqual([step_ms <= limit for (step_ms,) in steps], [False, True, True])
 
 
 class Trainings(unittest.TestCase):
