@@ -24,7 +24,7 @@ class Claims(unittest.TestCase):
         placed = [body for name, body in bodies.items() if name.startswith(recorded.OWN_PLACE)]
         speed, accuracy, error = placed
         self.assertRegex(speed, "(?s)ring.*--overlap=forward.*exact.*double.*16-bit.*gossip")
-        self.assertRegex(accuracy, "(?s)accuracy.*synchronous.*double-.*gossip")
+        self.assertRegex(accuracy, r"(?s)accuracy.*exact.*gossip.*double\sbuffering.*prediction")
         self.assertRegex(error, "(?s)optimistic.*RDMA.*TCP")
         for item in [*items, *placed]:
             kind, page, anchor = re.search(r"\[(.*)\]\((.*)#(.*?)\)", item).groups()
