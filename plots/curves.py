@@ -224,17 +224,19 @@ def _failure_note(panel: Panel, label: str, seeds: Sequence[Trace]) -> str | Non
 
 
 def _notes(panels: dict[Panel, SeedsByLabel]) -> list[str]:
-    most_seeds = 0
+    seed_counts = set()
     failure_notes = []
     for panel, seeds_by_label in panels.items():
         for label, seeds in seeds_by_label.items():
-            most_seeds = max(most_seeds, len(seeds))
+            seed_counts.add(len(seeds))
             note = _failure_note(panel, label, seeds)
             if note:
                 failure_notes.append(note)
     meaning = "one seed"
+    most_seeds = max(seed_counts, default=0)
     if most_seeds > 1:
-        meaning = f"the mean of up to {most_seeds} seeds, and its band is their range"
+        count = f"up to {most_seeds}" if len(seed_counts) > 1 else most_seeds
+        meaning = f"the mean of {count} seeds, and its band is their range"
     first = f"The training is real, and its time is simulated. Each line is {meaning}."
     return [first, *failure_notes]
 
