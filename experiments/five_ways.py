@@ -42,7 +42,13 @@ TORCH_FIXED = {"allreduce": "ring", "augment": "none", "lr-schedule": "cosine"}
 CLOCK_KEYS = ("nodes", "profile", "batch", "bucket", "tiny-buckets")
 REPORT_KEYS = ("platform", "eval-workers")  # These change no weight.
 # The clock's changes to the recipe for each overlap. Other buckets change only the rounding.
-OVERLAPS: dict[str, Settings] = {"bucket": {}, "forward": {"bucket": "8M"}}
+OVERLAPS: dict[str, Settings] = {"bucket": {}, "forward": {"bucket": report.FORWARD_BUCKET}}
+# The clock runs these with the fastest allreduce on slow links, which also changes only rounding.
+CLOCKED_AS = {
+    "double-buffered": "double-buffered:inner=hierarchical",
+    "double-buffered:predict=local": "double-buffered:predict=local,inner=hierarchical",
+    "local:period=1,late=1": "local:period=1,late=1,inner=hierarchical",
+}
 FIGURE = "five-ways.png"
 DIVERGED = {"top1": None, "loss": None}
 
@@ -292,7 +298,8 @@ class FiveWays(Experiment):
         cases = itertools.product(report.NETWORKS, report.TRAINED_AS, OVERLAPS)
         for platform, method, overlap in cases:
             case = {"platform": platform, "overlap": overlap}
-            options = {**shared, **OVERLAPS[overlap], **report.options_of(method), **case}
+            selection = report.options_of(CLOCKED_AS.get(method, method))
+            options = {**shared, **OVERLAPS[overlap], **selection, **case}
             step_ms = self.chorale("sim", "train", *words_of(options))["step_ms"]
             yield {"purpose": "clock", "allreduce": method, **case, "step_ms": round(step_ms, 3)}
 
@@ -305,7 +312,6 @@ class FiveWays(Experiment):
         tunings = [functools.partial(self.tune, method) for method in FIRST_CHOICES]
         rows = self.side_by_side([self.plateau, *tunings])
         if self.args.stage == "final":
-            # The manual names the commit of the first row.
             rows = self.side_by_side(list(self.final_trainings(rows))) + rows
         if where(rows, purpose="final"):
             rows += self.clocks()

@@ -30,12 +30,15 @@ TRAINED_AS = {
     HALF_RING: HALF_RING,
 }
 MAIN_METHODS = ("double-buffered", "gossip")  # Every table compares these with ring.
-NETWORKS = {"fdr-4gpu": "InfiniBand FDR", "ethernet-10g": "10 Gbit/s Ethernet"}
+NETWORKS = {
+    "fdr-4gpu": "InfiniBand FDR",
+    "ethernet-10g": "10 Gbit/s Ethernet",
+    "5Gbit/s": "5 Gbit/s per node",
+}
+DRAWN_NETWORKS = ("ethernet-10g", "5Gbit/s")  # InfiniBand's chart would repeat Ethernet's.
 TARGETS = (0.88, 0.90)  # test accuracies
 FORWARD_GAINS = 0.99  # Forward overlap is used where it multiplies the step by at most this.
-# Two curves share a line if their steps and their late accuracies differ by at most this much.
-SAME_STEP = 0.03  # as a share
-SAME_TOP1 = 0.003
+FORWARD_BUCKET = "2M"  # Of 1M, 2M, 4M and 8M, it is within 1 % of the best for every method.
 
 
 class Family(NamedTuple):
@@ -76,6 +79,11 @@ def loss_of(run: Row) -> float:
 
 def finals(rows: Rows, **wanted: Any) -> Rows:
     return where(rows, purpose="final", trainer="chorale", **wanted)
+
+
+def _timed_with(trained_as: str) -> list[str]:
+    """Return the methods that share the trainings of this one."""
+    return [method for method, own in TRAINED_AS.items() if own == trained_as]
 
 
 def _compared(rows: Rows) -> list[str]:
@@ -166,7 +174,7 @@ def _time_cell(runs: Rows, step_s: float, target: float) -> str:
 def _accuracy_table(rows: Rows) -> str:
     lines = []
     for method, runs in groups(finals(rows), "allreduce").items():
-        names = ", ".join(f"`{name}`" for name, own in TRAINED_AS.items() if own == method)
+        names = ", ".join(f"`{name}`" for name in _timed_with(method))
         lead = "" if method == "ring" else _lead_cell(runs, rows)
         lines.append([names, len(runs), _accuracy_cell(runs), lead])
     for version, runs in groups(where(rows, trainer="pytorch"), "version").items():
@@ -197,9 +205,10 @@ def _time_table(rows: Rows) -> str:
     legend = (
         "The next table shows the simulated time until the test accuracy first reaches a target, "
         "as the mean over the seeds with the smallest and largest in parentheses. Each time is "
-        "interpolated between two evaluations. A method uses `--overlap=forward --bucket=8M` where "
-        'that shortens its step by at least 1 %. Its step is then marked "forward", and is '
-        "followed by the step with the default overlap."
+        "interpolated between two evaluations. A method uses `--overlap=forward "
+        f"--bucket={FORWARD_BUCKET}` where that shortens its step by at least 1 %. Its step is "
+        'then marked "forward", and is followed by the step with the default overlap. Double '
+        "buffering and delayed averaging are timed with `inner=hierarchical`."
     )
     targets = [f"time to {100 * target:g} %, s" for target in TARGETS]
     return f"{legend}\n\n{markdown(['network', 'method', 'step, ms', *targets], lines, texts=2)}"
@@ -304,8 +313,8 @@ def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
         settings=(
             "16 workers on 8 nodes train ResNet-50 on Fashion-MNIST at 32 pixels, not on ImageNet",
             "The clock uses the compute times of a Tesla P100 at 224 pixels",
-            "Each method overlaps the next forward pass where that is faster",
-            "Methods whose curves nearly coincide share the line of the first",
+            "Each method overlaps the next forward pass where that gains at least 1 %",
+            "The three exact algorithms share the line of the fastest",
         ),
         seed=str(run["seed"]),
         status="ok" if points else "diverged",
@@ -313,43 +322,14 @@ def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
     )
 
 
-def _late_accuracies(runs: Rows) -> list[float]:
-    """Return the mean over the seeds at each evaluation that the figure's range covers."""
-    means = [fmean(seeds) for seeds in zip(*(_curve(run).values() for run in runs))]
-    return means[len(means) // curves.TRACE_START_PARTS :]
-
-
-def _coincide(rows: Rows, one: str, other: str) -> bool:
-    for platform in NETWORKS:
-        ratio = _best_step_s(rows, one, platform) / _best_step_s(rows, other, platform)
-        if abs(ratio - 1) > SAME_STEP:
-            return False
-    ones = _late_accuracies(finals(rows, allreduce=TRAINED_AS[one]))
-    others = _late_accuracies(finals(rows, allreduce=TRAINED_AS[other]))
-    gaps = [abs(a - b) for a, b in zip(ones, others)]
-    return bool(gaps) and max(gaps) <= SAME_TOP1
-
-
-def _lines(rows: Rows) -> list[list[str]]:
-    """Return the methods of each line of the figure. A line shows the runs of its first method."""
-    lines: list[list[str]] = []
-    for method, trained_as in TRAINED_AS.items():
-        if not finals(rows, allreduce=trained_as):
-            continue
-        shared = [line for line in lines if _coincide(rows, line[0], method)]
-        if shared:
-            shared[0].append(method)
-        else:
-            lines.append([method])
-    return lines
-
-
 def figure(rows: Rows) -> Any:
-    """Draw the test accuracy against the simulated time, with one chart for each network."""
+    """Draw the test accuracy against the simulated time, with one chart for each network.
+
+    Methods that share their trainings also share a line."""
     traces = []
-    for platform, network in NETWORKS.items():
-        for methods in _lines(rows):
-            step_s = _best_step_s(rows, methods[0], platform)
-            for run in finals(rows, allreduce=TRAINED_AS[methods[0]]):
-                traces.append(_trace(run, ", ".join(methods), network, step_s))
+    for platform in DRAWN_NETWORKS:
+        for trained_as, runs in groups(finals(rows), "allreduce").items():
+            methods = _timed_with(trained_as)
+            step_s = min(_best_step_s(rows, method, platform) for method in methods)
+            traces += [_trace(run, ", ".join(methods), NETWORKS[platform], step_s) for run in runs]
     return curves.figure(traces, y_range=curves.LATE)

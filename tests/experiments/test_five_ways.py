@@ -95,13 +95,18 @@ class Tables(unittest.TestCase):
         self.assertIn("`ring` | 1500 (forward; 2000) | 228 (210..250) |", text)
         self.assertIn("`gossip` | 2000 | reached by 2 of 3 seeds | reached by 1 of 3 seeds |", text)
 
-    def test_curves_share_a_line_only_if_their_steps_and_accuracies_agree(self):
-        accuracies = {"ring": [0.90, 0.91], "gossip": [0.90, 0.912], "double-buffered": [0.9, 0.9]}
-        charts = [axes for axes in report.figure(self.rows(**accuracies)).axes if axes.collections]
-        wanted = ["ring, halving-doubling", "hierarchical, gossip", "double-buffered"]
+    def test_only_shared_trainings_share_a_line_and_it_has_their_shortest_step(self):
+        rows = self.rows(ring=[0.90, 0.91], gossip=[0.90, 0.91])
+        charts = [axes for axes in report.figure(rows).axes if axes.collections]
+        wanted = ["ring, halving-doubling, hierarchical", "gossip"]
         labels = [[line.get_label() for line in axes.lines] for axes in charts]
         self.assertEqual(labels, [wanted, wanted])
         self.assertEqual(list(charts[0].lines[0].get_xdata()), [150, 300])
+
+    def test_the_figure_says_up_to_only_if_the_seed_counts_differ(self):
+        for gossip, count in ([0.9] * 3, "of 3 seeds"), ([0.9] * 2, "of up to 3 seeds"):
+            drawing = report.figure(self.rows(ring=[0.9] * 3, gossip=gossip))
+            self.assertIn(count, " ".join(text.get_text() for text in drawing.texts))
 
     def test_the_summaries_need_an_interval_for_every_method(self):
         others = {"ring": [0.89, 0.90, 0.91], "double-buffered": [0.8, 0.8]}
@@ -156,6 +161,9 @@ class RecordedClaims(unittest.TestCase):
         steps = [report.steps_to_target(run, target) for run in runs]
         return [math.inf if each is None else each * step_ms / 1000 for each in steps]
 
+    def test_the_page_does_not_cite_one_commit_for_all_runs(self):
+        self.assertRegex(recorded.bodies()["five-ways"], r"^\S+ from \S+ to \S+ at several commits")
+
     def test_prediction_recovers_most_of_the_loss_with_the_values_of_ring(self):
         methods = "ring", self.PREDICTING, "double-buffered"
         for ring, predicting, plain in zip(*(self.values(each, "top1") for each in methods)):
@@ -165,17 +173,29 @@ class RecordedClaims(unittest.TestCase):
         for key in "lr", "momentum":
             self.assertEqual(self.values(self.PREDICTING, key), self.values("ring", key))
 
-    def test_no_method_reaches_90_percent_clearly_sooner_than_ring(self):
-        for platform in report.NETWORKS:
-            ring = self.seconds("ring", platform, 0.9)
-            for method in report.TRAINED_AS:
-                self.assertGreater(fmean(self.seconds(method, platform, 0.9)), min(ring))
+    def test_on_fast_networks_the_target_decides_between_gossip_and_ring(self):
+        for platform in "fdr-4gpu", "ethernet-10g":
+            early = [self.seconds(method, platform, 0.88) for method in ("gossip", "ring")]
+            self.assertEqual([gossip < ring for gossip, ring in zip(*early)], [True] * 3)
+            late = [fmean(self.seconds(method, platform, 0.9)) for method in ("gossip", "ring")]
+            self.assertGreater(*late)
 
-    def test_on_ethernet_ring_needs_forward_overlap_or_16_bits(self):
-        limit = 1.05 * min(self.step_ms("ethernet-10g"))
-        cases = ("ring", "bucket"), ("ring", "forward"), (report.HALF_RING, "bucket")
-        steps = [self.step_ms("ethernet-10g", allreduce=one, overlap=how) for one, how in cases]
-        self.assertEqual([step_ms <= limit for (step_ms,) in steps], [False, True, True])
+    def test_all_steps_agree_on_fast_networks_but_ethernet_needs_forward_overlap(self):
+        limit = 1.02 * min(self.step_ms("fdr-4gpu"))
+        for platform in "fdr-4gpu", "ethernet-10g":
+            for method in report.TRAINED_AS:
+                self.assertLess(min(self.step_ms(platform, allreduce=method)), limit)
+        for method in "ring", "halving-doubling", "hierarchical":
+            (step_ms,) = self.step_ms("ethernet-10g", allreduce=method, overlap="bucket")
+            self.assertGreater(step_ms, 1.2 * limit)
+
+    def test_at_5_gbit_every_run_that_sends_less_arrives_first(self):
+        sending_less = {"gossip", "gossip:order=overlapped", report.HALF_RING}
+        others = set(report.TRAINED_AS) - sending_less
+        for target in report.TARGETS:
+            last = max(max(self.seconds(method, "5Gbit/s", target)) for method in sending_less)
+            first = min(min(self.seconds(method, "5Gbit/s", target)) for method in others)
+            self.assertLess(1.3 * last, first)
 
 
 class Trainings(unittest.TestCase):
@@ -215,8 +235,17 @@ class Trainings(unittest.TestCase):
         case = {"platform": "ethernet-10g", "overlap": "forward"}
         (clock,) = where(self.rows, allreduce="ring --wire=f16", **case)
         words = "sim train --nodes=3x2 --profile=p100-fp32 --batch=32 --wire=f16 --json".split()
+        words.append(f"--bucket={report.FORWARD_BUCKET}")
         wanted = json.loads(run_chorale([*words, *script.words_of(case)]).stdout)
         self.assertAlmostEqual(clock["step_ms"], wanted["step_ms"], places=2)
+
+    def test_a_delayed_allreduce_is_timed_with_the_fastest_algorithm(self):
+        case = {"platform": "5Gbit/s", "overlap": "bucket"}
+        words = "sim train --nodes=3x2 --profile=p100-fp32 --allreduce=double-buffered --json"
+        with_ring = json.loads(run_chorale([*words.split(), *script.words_of(case)]).stdout)
+        for method in script.CLOCKED_AS:
+            (step_ms,) = column(self.rows, "step_ms", allreduce=method, **case)
+            self.assertLess(step_ms, 0.9 * with_ring["step_ms"])
 
     def test_a_rows_options_repeat_its_accuracy_and_its_time(self):
         (run,) = report.finals(self.rows, allreduce="gossip", seed=2)

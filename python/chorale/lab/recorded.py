@@ -102,8 +102,12 @@ def _origin(recording: Recording) -> str:
     kind = recording.made_by.kind
     machine = "" if kind == "Simulated" else f" Machine: {row['machine']}."
     file = os.path.relpath(FOLDER / f"{recording.name}.csv", recording.page.parent)
+    dates = sorted({each["date"] for each in recording.rows if each["date"]})
+    commits = {each["commit"] for each in recording.rows if each["commit"]}
+    when = f"from {dates[0]} to {dates[-1]}" if len(dates) > 1 else f"on {row['date']}"
+    code = "several commits" if len(commits) > 1 else f"commit {row['commit']}"
     return (
-        f"**{kind}** on {row['date']} at commit {row['commit']}, with the command "
+        f"**{kind}** {when} at {code}, with the command "
         f"`{row['command']}`.{machine} The [raw data]({file}) is a CSV file."
     )
 
