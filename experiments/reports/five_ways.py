@@ -57,7 +57,7 @@ FAMILIES = (
         "double-buffered",
         "with ChainerMN's double buffering",
         "double-buffered:predict=local",
-        "with weight prediction",
+        "with the weight prediction of `predict=local`",
     ),
 )
 
@@ -325,11 +325,16 @@ def _trace(run: Row, method: str, network: str, step_s: float) -> Trace:
 def figure(rows: Rows) -> Any:
     """Draw the test accuracy against the simulated time, with one chart for each network.
 
-    Methods that share their trainings also share a line."""
+    The charts have the same time axis. Methods that share their trainings also share a line."""
     traces = []
     for platform in DRAWN_NETWORKS:
         for trained_as, runs in groups(finals(rows), "allreduce").items():
             methods = _timed_with(trained_as)
             step_s = min(_best_step_s(rows, method, platform) for method in methods)
             traces += [_trace(run, ", ".join(methods), NETWORKS[platform], step_s) for run in runs]
-    return curves.figure(traces, y_range=curves.LATE)
+    drawing = curves.figure(traces, y_range=curves.LATE)
+    charts = [axes for axes in drawing.axes if axes.lines]
+    end_s = max(axes.get_xlim()[1] for axes in charts)
+    for axes in charts:
+        axes.set_xlim(right=end_s)
+    return drawing

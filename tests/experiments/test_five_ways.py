@@ -134,7 +134,7 @@ class Tables(unittest.TestCase):
         sentence = report.highlight(self.rows(**main, **variants))
         self.assertIn("exact allreduce (71.0 % with 16-bit gradients)", sentence)
         self.assertIn("gossip (60.0 % if overlapped)", sentence)
-        self.assertIn("double buffering (50.0 % with weight prediction)", sentence)
+        self.assertIn("double buffering (50.0 % with the weight prediction of", sentence)
         self.assertIn("at most ±2.5 points", sentence)
 
     def test_a_diverged_seed_is_not_averaged_away(self):
@@ -297,6 +297,7 @@ class Trainings(unittest.TestCase):
     def test_each_network_has_a_curve_for_each_method(self):
         charts = [axes for axes in report.figure(self.rows).axes if axes.collections]
         self.assertEqual(len(charts), 2)
+        self.assertEqual(charts[0].get_xlim(), charts[1].get_xlim())
         for axes in charts:
             drawn = [name for line in axes.lines for name in line.get_label().split(", ")]
             self.assertCountEqual(drawn, report.TRAINED_AS)
