@@ -113,6 +113,8 @@ static bool try_member(const unsigned char *data, size_t length)
     (void)!send(far[size - 1], data, length, MSG_NOSIGNAL | MSG_DONTWAIT);
     members_read(&server, size - 1);
     const bool alive = server.verdict.certainty == VERDICT_NONE;
+    /* close() alone is delayed while another process inspects the socket in /proc. */
+    (void)shutdown(far[size - 1], SHUT_RDWR);
     close(far[size - 1]);
     members_read(&server, size - 1);
     members_check_deadlines(&server);
