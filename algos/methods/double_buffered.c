@@ -13,7 +13,8 @@
  *   y_i = w - lr (m u + g_i + d w)
  *
  * w and u stay equal on all workers.
- * Cost: one allreduce per step. The prediction adds a vector, an update, and copies of w and u.
+ * Cost: one allreduce per step. The prediction adds a vector and an update. Except in the trainer's real workers on a
+ * CPU, it also copies w and u.
  * Pitfall: without prediction, stale gradients lower the largest stable learning rate, especially with momentum.
  * Source: ChainerMN 1.2 (chainermn pull request 134). The paper, T. Akiba et al., arXiv:1710.11351, is older.
  * The prediction: Y. Chen et al., "SAPipe", NeurIPS 2022.

@@ -96,6 +96,18 @@ static bool begins_gossip(const struct method_plan *plan, const struct act *act)
     return plan_carrier(plan, act->by)->mixing != NULL && !plan_centres(plan, act);
 }
 
+static void claim_direct_prediction(struct agenda *agenda, struct pending *pending)
+{
+    struct act_task *task = &pending->task;
+    task->direct = true;
+    task->origin = agenda->arena[task->act.vector];
+    task->to = agenda_detach(agenda, task->act.vector);
+    task->momentum = agenda->arena[MOMENTUM];
+    task->squares = agenda->arena[SQUARES];
+    pending->reads |= BIT(task->origin) | BIT(task->momentum);
+    pending->writes |= BIT(task->to);
+}
+
 static enum status claim_outputs(struct agenda *agenda, struct pending *pending)
 {
     const struct method_plan *plan = agenda->request.plan;
@@ -107,13 +119,11 @@ static enum status claim_outputs(struct agenda *agenda, struct pending *pending)
         move_to_free_arena(agenda, act->vector);
     TRY(claim(agenda, pending, act->vector, &task->to));
     if (act->kind == ACT_UPDATE) {
-        task->number = ++agenda->state.updates;
         TRY(claim(agenda, pending, MOMENTUM, &task->momentum));
         TRY(claim(agenda, pending, SQUARES, &task->squares));
     }
     if (act->kind == ACT_PASS)
         pending->writes |= STATISTICS;
-    pending->whole = act->kind == ACT_PASS || (act->kind == ACT_UPDATE && agenda->request.whole_updates);
     return STATUS_OK;
 }
 
@@ -143,7 +153,13 @@ static enum status add_act(struct agenda *agenda, struct pending *pending)
         pending->reads |= BIT(pending->task.from[k]);
     }
     select_buckets(&agenda->request, pending);
-    TRY(claim_outputs(agenda, pending));
+    pending->whole = act->kind == ACT_PASS || (act->kind == ACT_UPDATE && agenda->request.whole_updates);
+    if (act->kind == ACT_UPDATE)
+        pending->task.number = ++agenda->state.updates;
+    if (act->predicts && agenda->request.direct_predictions)
+        claim_direct_prediction(agenda, pending);
+    else
+        TRY(claim_outputs(agenda, pending));
     return append(agenda, pending);
 }
 

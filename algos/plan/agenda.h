@@ -37,6 +37,9 @@ struct agenda_request {
     uint64_t shuffle;
     bool pass_first;       /* prefer a pass instead, because the caller starts the other tasks while the pass runs */
     bool overlaps_forward; /* see above; excludes whole_updates */
+    /* The caller computes a prediction (algos/prediction.h) from the task's `origin`, and only reads the optimizer's
+     * state. The agenda then adds no copies of the parameters and the momentum. */
+    bool direct_predictions;
 };
 
 /* One act on one bucket. Use the arenas below, not the act's vectors. The agenda adds COMBINE tasks that copy an
@@ -46,7 +49,9 @@ struct act_task {
     struct plan_step when;
     size_t bucket;
     int from[MAX_TERMS]; /* the arena of each term */
-    int to;              /* the arena that is written; an UPDATE also reads it */
+    int to;              /* the arena that is written; an UPDATE also reads it, unless it is `direct` */
+    bool direct;         /* UPDATE: it is a direct prediction from the weights in arena `origin` */
+    int origin;
     /* UPDATE: the arenas of the optimizer's state. Unless facts.uses_squares is set, arena SQUARES appears only in
      * `squares`, so optimizers without a second moment need no memory for it. */
     int momentum, squares;

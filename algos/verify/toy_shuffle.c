@@ -90,16 +90,21 @@ static enum status fault(const struct worker *w, const struct act_task *task, co
 static void update(const struct shuffle *s, struct worker *w, const struct act_task *task)
 {
     const struct toy_settings *settings = &s->reference->settings;
+    if (settings->clip > 0 && task->bucket > 0)
+        return;
+    const struct bucket part = settings->clip > 0 ? whole(s) : s->bucket[task->bucket];
+    double spare[TOY_MAX_ELEMENTS];
+    for (size_t e = part.offset; task->direct && e < part.offset + part.count; e++) {
+        w->arena[task->to][e] = w->arena[task->origin][e];
+        spare[e] = w->arena[task->momentum][e];
+    }
     const struct toy_update operands = {.parameters = w->arena[task->to],
-                                        .momentum = w->arena[task->momentum],
+                                        .momentum = task->direct ? spare : w->arena[task->momentum],
                                         .squares = w->arena[task->squares],
                                         .gradient = w->arena[task->from[0]],
                                         .rate = task->when.rate,
                                         .number = task->number};
-    if (settings->clip == 0)
-        toy_optimize(settings, &operands, s->bucket[task->bucket]);
-    else if (task->bucket == 0)
-        toy_optimize(settings, &operands, whole(s));
+    toy_optimize(settings, &operands, part);
 }
 
 static void combine(const struct shuffle *s, struct worker *w, const struct act_task *task)
@@ -264,7 +269,8 @@ static enum status new_agenda(const struct shuffle *s, int rank, struct agenda *
                                            .buckets = s->buckets,
                                            .whole_updates = s->reference->settings.clip > 0,
                                            .shuffle = s->request.seed * (uint64_t)(rank + 1),
-                                           .overlaps_forward = s->request.overlaps_forward};
+                                           .overlaps_forward = s->request.overlaps_forward,
+                                           .direct_predictions = rng_below(s->request.seed, 0, 2) == 0};
     return agenda_create(&request, agenda);
 }
 

@@ -10,7 +10,8 @@
 struct shuffle_request {
     const struct method_plan *plan;
     uint64_t steps;
-    /* Selects the order, and also the bucket size, the optimizer and clipping. Seed 0 is the trainer's order. */
+    /* Selects the order, and also the bucket size, the optimizer, clipping and whether predictions are direct. Seed 0 is
+     * the trainer's order. */
     uint64_t seed;
     bool restarts;         /* after every step, each worker keeps only the contents of a checkpoint */
     bool overlaps_forward; /* see agenda.h; there is no clipping then */

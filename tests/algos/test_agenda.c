@@ -2,6 +2,7 @@
 #include <criterion/criterion.h>
 #include <stdlib.h>
 
+#include "algos/plan/agenda.h"
 #include "algos/verify/toy_shuffle.h"
 #include "base/rng.h"
 
@@ -110,6 +111,42 @@ Test(agenda, local_weights_equal_weights_that_are_sent)
 {
     for (int workers = 1; workers <= 7; workers += 2)
         shuffle_acts(workers, true, 14);
+}
+
+/* Return the number of copies that a worker makes in four steps of double buffering with prediction. */
+static int copies_for_predictions(bool direct)
+{
+    const struct bucket all = {.count = 8};
+    struct spec spec;
+    struct layout layout;
+    struct method_plan *plan;
+    struct agenda *agenda;
+    struct act_task task;
+    int copies = 0;
+    OK(spec_parse("double-buffered:predict=local", &spec));
+    OK(layout_flat(3, &layout));
+    OK(plan_create(&spec, &layout, 0, &plan));
+    const struct agenda_request request = {.plan = plan, .bucket = &all, .buckets = 1, .direct_predictions = direct};
+    OK(agenda_create(&request, &agenda));
+    for (uint64_t step = 0; step < 4; step++) {
+        OK(agenda_add(agenda, (struct plan_step){.step = step, .rate = 0.1}));
+        while (agenda_next(agenda, &task)) {
+            copies += task.act.kind == ACT_COMBINE;
+            agenda_done(agenda, &task);
+        }
+    }
+    cr_assert(agenda_is_idle(agenda));
+    agenda_destroy(agenda);
+    plan_destroy(plan);
+    layout_release(&layout);
+    spec_release(&spec);
+    return copies;
+}
+
+Test(agenda, a_direct_prediction_needs_no_copies)
+{
+    cr_expect_eq(copies_for_predictions(false), 8);
+    cr_expect_eq(copies_for_predictions(true), 0);
 }
 
 /* Check the buckets, and store where each fragment begins. */

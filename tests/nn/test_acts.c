@@ -428,6 +428,25 @@ Test(acts, a_nan_stays_with_its_worker_or_stops_all_in_one_step)
                 expect_no_infection(variant.spec, n, n % 2 == 1);
 }
 
+/* The host predicts directly. A lazy optimizer copies the weights first, as on a GPU. */
+Test(acts, both_forms_of_a_prediction_have_the_same_bits_and_withhold_a_nan)
+{
+    static const char spec[] = "double-buffered:predict=local,inner=one-shot";
+    for (int n = 3; n <= MOST; n += 2) {
+        struct member direct[MOST], copied[MOST];
+        struct trial trial = {
+            .spec = spec, .workers = n, .bucket = BUCKET_TENSOR, .overlap = n > 3 ? OVERLAP_FORWARD : OVERLAP_BUCKET};
+        run(&trial, direct);
+        expect_like_toy(&trial, direct);
+        trial.lazy = true;
+        run(&trial, copied);
+        for (int r = 0; r < n; r++)
+            cr_expect_arr_eq(direct[r].result, copied[r].result, sizeof direct[r].result, "worker %d of %d", r, n);
+        expect_no_infection(spec, n, false);
+        expect_no_infection(spec, n, true);
+    }
+}
+
 Test(acts, steps_after_the_last_round_can_be_unused)
 {
     static const struct {

@@ -248,6 +248,33 @@ Test(rules, parts_are_the_whole)
     }
 }
 
+Test(rules, a_prediction_has_the_bits_of_an_update_and_changes_no_input)
+{
+    for (int k = 0; k < 6; k++) {
+        const struct optimizer_settings by = {.rule = (enum update_rule)(k % 3),
+                                              .momentum = 0.9,
+                                              .weight_decay = 0.01,
+                                              .bias_decay = 0.02,
+                                              .clip = k < 3 ? 0 : 2};
+        float w[ALL], g[ALL], predicted[ALL];
+        bool finite = true;
+        struct rig rig = rig_open(&model, &by);
+        const struct update update = {0.1, 1, 0, ALL, g, w, rig.momentum, NULL};
+        make(w, 0.5);
+        for (int step = 0; step < 3; step++) {
+            make(g, step);
+            EXPECT_OK(optimizer_predict(rig.optimizer, &update, predicted, &finite));
+            cr_expect(finite_step(&rig, 0.1, g, w)); /* It would differ if the prediction had changed an input. */
+            cr_expect_arr_eq(predicted, w, sizeof w, "case %d, step %d", k, step);
+        }
+        cr_expect(finite);
+        g[FIRST + 1] = NAN;
+        EXPECT_OK(optimizer_predict(rig.optimizer, &update, predicted, &finite));
+        cr_expect_not(finite);
+        rig_close(&rig);
+    }
+}
+
 /* One tensor is large enough to be split among threads, and one is not. */
 enum { LONG = 131101, SHORT = 19 };
 static struct tensor uneven_tensors[] = {{.layer = 0, .offset = 0, .count = LONG, .decays = true},

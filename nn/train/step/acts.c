@@ -26,6 +26,7 @@ struct acts {
     size_t awaited;       /* this pass has not yet asked for the buckets below this number */
     bool abandoned;       /* this pass cannot get its parameters, because the run has stopped */
     bool unchecked;       /* an update or sum has run since optimizer_finite() */
+    bool *inspected;      /* for each bucket: a direct prediction has read the latest gradient, and so checked it */
     bool stopped;         /* an exchange was withheld, because its input might not be finite */
     struct acts_report report;
 };
@@ -41,7 +42,7 @@ static enum status run_update(struct acts *acts, const struct act_task *task, bo
                                   .offset = range.offset,
                                   .count = range.count,
                                   .gradient = acts->arena[task->from[0]],
-                                  .parameters = acts->arena[task->to],
+                                  .parameters = acts->arena[task->direct ? task->origin : task->to],
                                   .momentum = acts->arena[task->momentum],
                                   .squares = acts->arena[task->squares]};
     const struct acts_screen *screen = &acts->request.screen;
@@ -53,6 +54,8 @@ static enum status run_update(struct acts *acts, const struct act_task *task, bo
         acts_state(acts)->updates--; /* Adam's bias correction counts only the updates that ran. */
         return STATUS_OK;
     }
+    if (task->direct)
+        return optimizer_predict(acts->request.optimizer, &update, acts->arena[task->to], finite);
     return optimizer_update(acts->request.optimizer, &update, finite);
 }
 
@@ -111,7 +114,9 @@ static enum status run_local(struct acts *acts, const struct act_task *task)
 static enum status check_input(struct acts *acts, const struct act_task *exchange)
 {
     const int input = exchange->from[0];
-    if (input == acts->pass.to) { /* The gradient might be unchecked. Copying it onto itself checks it. */
+    const bool is_unchecked_gradient = input == acts->pass.to && !acts->inspected[exchange->bucket];
+    acts->inspected[exchange->bucket] = false; /* The exchange may overwrite the gradient. */
+    if (is_unchecked_gradient) {               /* Copying it onto itself checks it. */
         struct act_task copy = *exchange;
         copy.to = input;
         TRY(run_local(acts, &copy));
@@ -169,6 +174,7 @@ static enum status release_bucket(struct acts *acts)
     if (acts->request.accumulate > 1)
         TRY(add_gradients(acts, acts->arena[acts->pass.to], 1 / (float)acts->request.accumulate,
                           acts->bucket[acts->computed]));
+    acts->inspected[acts->computed] = false;
     acts->computed++;
     agenda_done(acts->agenda, &acts->pass);
     return STATUS_OK;
@@ -262,6 +268,8 @@ static enum status run_task(struct acts *acts, const struct act_task *task)
     if (task->act.kind == ACT_EXCHANGE)
         return start_exchange(acts, task);
     TRY(run_local(acts, task));
+    if (task->direct && task->from[0] == acts->pass.to)
+        acts->inspected[task->bucket] = true;
     agenda_done(acts->agenda, task);
     return STATUS_OK;
 }
@@ -423,6 +431,7 @@ static enum status set_up(struct acts *acts)
     for (int arena = 0; arena < MAX_ARENAS; arena++)
         acts->written_in[arena] = request->first - (request->first > 0);
     TRY(NEW(acts->cut, acts->buckets));
+    TRY(NEW(acts->inspected, acts->buckets));
     for (size_t b = 0; b < acts->buckets; b++)
         acts->cut[b] = acts->bucket[b].offset;
     for (int arena = 0; arena < agenda_arenas(request->plan); arena++)
@@ -430,6 +439,8 @@ static enum status set_up(struct acts *acts)
             TRY(provide(acts, arena));
     if (adds_gradients(request))
         TRY(arena_create(&request->space, acts->count, &acts->earlier));
+    /* A screen may discard an update, which must then leave a copy of the weights as the prediction. */
+    const bool direct_predictions = request->optimizer != NULL && optimizer_can_predict(request->optimizer) && !screens;
     /* Starting an exchange can copy a bucket. A GPU does that beside its pass, so a replayed pass must not wait. */
     const struct agenda_request agenda = {.plan = request->plan,
                                           .rank = comm_rank(request->space.comm),
@@ -438,7 +449,8 @@ static enum status set_up(struct acts *acts)
                                           .whole_updates = acts->whole_updates,
                                           .one_team = exchanges_share_team(request->exchanges),
                                           .pass_first = request->optimizer == NULL && request->overlap != OVERLAP_NONE,
-                                          .overlaps_forward = acts->overlaps_forward};
+                                          .overlaps_forward = acts->overlaps_forward,
+                                          .direct_predictions = direct_predictions};
     return agenda_create(&agenda, &acts->agenda);
 }
 
@@ -464,5 +476,6 @@ void acts_destroy(struct acts *acts, bool in_flight)
     arena_destroy(&acts->request.space, acts->earlier);
     agenda_destroy(acts->agenda);
     free(acts->cut);
+    free(acts->inspected);
     free(acts);
 }

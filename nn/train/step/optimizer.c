@@ -86,6 +86,11 @@ bool optimizer_takes_parts(const struct optimizer *optimizer)
     return optimizer->settings.clip == 0;
 }
 
+bool optimizer_can_predict(const struct optimizer *optimizer)
+{
+    return optimizer->on.ops == NULL && !optimizer_needs_squares(&optimizer->settings);
+}
+
 /* ---- loops on the host ---- */
 
 /* A caller passes a constant rule to these functions, and the compiler generates a loop for it. */
@@ -125,6 +130,7 @@ static bool run_slices(const struct optimizer *optimizer, slice_fn *run, const v
 struct coefficients {
     enum update_rule rule;
     const struct update *update;
+    float *predicted; /* NULL, or the only arena that is written */
     float scale, rate, momentum, decay;
     struct adamw_factors adamw;
 };
@@ -167,11 +173,29 @@ SPECIALISED int update_piece(enum update_rule rule, const struct coefficients *w
     return bad;
 }
 
+/* Like update_piece(), for a prediction. */
+SPECIALISED int predict_piece(enum update_rule rule, const struct coefficients *with, size_t begin, size_t end)
+{
+    const float *g = with->update->gradient, *u = with->update->momentum, *w = with->update->parameters;
+    float *predicted = with->predicted;
+    int bad = 0;
+#pragma omp simd reduction(| : bad)
+    for (size_t i = begin; i < end; i++) {
+        float momentum = u[i], weight = w[i];
+        bad |= not_finite(g[i]);
+        sgd_element(rule, with, g[i], &momentum, &weight);
+        predicted[i] = weight;
+    }
+    return bad;
+}
+
 /* Memory limits the update. Prefetching saves about a tenth of its time on Skylake. */
 SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *with, size_t begin, size_t end)
 {
     enum { LINE = 16, PIECE = 4 * LINE, AHEAD = 4 * PIECE };
     int bad = 0;
+    if (with->predicted != NULL)
+        return predict_piece(rule, with, begin, end) == 0;
     for (; begin + AHEAD + PIECE <= end; begin += PIECE) {
         for (size_t k = 0; k < PIECE; k += LINE) {
             __builtin_prefetch(with->update->gradient + begin + AHEAD + k);
@@ -261,11 +285,12 @@ static struct run intersect(const struct run *run, size_t offset, size_t count)
 }
 
 /* Returns false if a gradient is not finite. */
-static bool update_on_host(const struct optimizer *optimizer, const struct update *update)
+static bool update_on_host(const struct optimizer *optimizer, const struct update *update, float *predicted)
 {
     const struct optimizer_settings *settings = &optimizer->settings;
     struct coefficients with = {.rule = settings->rule,
                                 .update = update,
+                                .predicted = predicted,
                                 .scale = gradient_scale(optimizer, update->gradient),
                                 .momentum = (float)settings->momentum};
     bool finite = true;
@@ -282,16 +307,32 @@ static bool update_on_host(const struct optimizer *optimizer, const struct updat
     return finite;
 }
 
-enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite)
+static enum status check_range(const struct optimizer *optimizer, const struct update *update)
 {
     if (update->count < optimizer->parameters && !optimizer_takes_parts(optimizer))
         return fail(STATUS_INTERNAL,
                     "optimizer: a partial update is impossible, because this optimizer needs the whole gradient");
+    return STATUS_OK;
+}
+
+enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite)
+{
+    TRY(check_range(optimizer, update));
     if (optimizer_needs_squares(&optimizer->settings) && (update->squares == NULL || update->number == 0))
         return fail(STATUS_INTERNAL, "optimizer: adamw needs a vector of squares and the number of the update");
     if (optimizer->on.ops != NULL)
         return optimizer->on.ops->update(optimizer->on.backend, &optimizer->settings, update);
-    if (!update_on_host(optimizer, update))
+    if (!update_on_host(optimizer, update, NULL))
+        optimizer->finite = *finite = false;
+    return STATUS_OK;
+}
+
+enum status optimizer_predict(struct optimizer *optimizer, const struct update *update, float *predicted, bool *finite)
+{
+    TRY(check_range(optimizer, update));
+    if (!optimizer_can_predict(optimizer))
+        return fail(STATUS_INTERNAL, "optimizer: a direct prediction needs host memory, and sgd, nesterov or lars");
+    if (!update_on_host(optimizer, update, predicted))
         optimizer->finite = *finite = false;
     return STATUS_OK;
 }
