@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 3.22...3.25)
-project(chorale VERSION 0.8.0 LANGUAGES C DESCRIPTION "Gossip and allreduce research testbed")
+project(chorale VERSION 0.9.0 LANGUAGES C DESCRIPTION "Gossip and allreduce research testbed")
 
 set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_STANDARD_REQUIRED ON)
