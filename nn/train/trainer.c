@@ -8,7 +8,6 @@
 #include <string.h>
 #include <sys/stat.h>
 
-#include "algos/explain/stability.h"
 #include "algos/plan/plan_routes.h"
 #include "base/clock.h"
 #include "base/file.h"
@@ -18,6 +17,7 @@
 #include "nn/emulated/emulated.h"
 #include "nn/train/files/checkpoint.h"
 #include "nn/train/live.h"
+#include "nn/train/method_setup.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/classes.h"
 
@@ -376,43 +376,6 @@ enum status trainer_check_memory(const struct trainer *trainer, int workers, int
     return together_first_failure(trainer->job, status, &rank);
 }
 
-/* Meetings ignore the nodes, and the list keeps the workers that are missing now. */
-static enum status create_tolerant_plan(struct trainer *trainer)
-{
-    struct layout layout;
-    TRY(layout_flat(job_full_size(trainer->job), &layout));
-    const enum status status = plan_create(&trainer->settings->spec, &layout, trainer->settings->seed, &trainer->plan);
-    layout_release(&layout);
-    TRY(status);
-    plan_tolerate(trainer->plan);
-    return NEW_IN(&trainer->memory, trainer->alive, (size_t)job_full_size(trainer->job));
-}
-
-static enum status open_plan(struct trainer *trainer)
-{
-    const struct train_settings *settings = trainer->settings;
-    if (settings->live && settings->tolerate > 0)
-        TRY(create_tolerant_plan(trainer));
-    else
-        TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
-    TRY(plan_use_wire(trainer->plan, &settings->wire));
-    trainer->exact = trainer->plan->facts.exact;
-    if (trainer->plan->gathering != NULL && settings->keep_last)
-        return fail(STATUS_REFUSED, "--last=keep: asynchronous workers share no last batch: use --last=drop");
-    const enum update_rule rule = settings->optimizer.rule;
-    if (trainer->plan->method->needs_sgd && rule != UPDATE_SGD && rule != UPDATE_NESTEROV)
-        return fail(STATUS_REFUSED, "--optimizer=%s: %s works on the momentum of SGD: use sgd or nesterov",
-                    option_text(settings->options, "optimizer"), trainer->plan->method->name);
-    if (trainer->plan->facts.predicts && optimizer_needs_squares(&settings->optimizer))
-        return fail(STATUS_REFUSED,
-                    "--optimizer=%s: %s cannot predict the weights of this optimizer: use sgd, nesterov or lars",
-                    option_text(settings->options, "optimizer"), trainer->plan->method->name);
-    if (settings->bn == BN_SYNC && !trainer->exact)
-        return fail(STATUS_REFUSED, "--bn=sync: all workers need identical models, which this --method does not "
-                                    "ensure; use --bn=averaged or local");
-    return STATUS_OK;
-}
-
 static bool same_folder(const char *a, const char *b)
 {
     struct stat one, other;
@@ -465,28 +428,6 @@ static enum status open_folder(struct trainer *trainer, FILE **log)
     return tolerance_claim_folder(trainer);
 }
 
-/* Test the highest rate that is still to come. A failure of the test only costs the warning. */
-static void warn_if_unstable(const struct trainer *trainer)
-{
-    const struct optimizer_settings *optimizer = &trainer->settings->optimizer;
-    const uint64_t warm = (uint64_t)trainer->rate.warmup_began + trainer->rate.warmup;
-    const uint64_t peak = trainer->first > warm ? trainer->first : warm < trainer->steps ? warm : trainer->steps;
-    const struct sgd_setting sgd = {learning_rate_at(&trainer->rate, peak), optimizer->momentum,
-                                    optimizer->rule == UPDATE_NESTEROV};
-    const struct train_settings *settings = trainer->settings;
-    struct text warning = {0};
-    if ((!sgd.nesterov && optimizer->rule != UPDATE_SGD) || trainer->first >= trainer->steps)
-        return;
-    enum status status = stability_warning(trainer->plan, sgd, &warning);
-    if (status >= 0 && warning.length == 0 && trainer->model->state == 0 && warm + trainer->first == 0 &&
-        optimizer->clip == 0)
-        status = stability_warning_alone(trainer->plan, sgd, settings->batch * settings->accumulate,
-                                         !option_given(settings->options, "wire"), &warning);
-    if (status >= 0 && warning.length > 0)
-        trainer->request->note(trainer->request->context, text_string(&warning));
-    text_release(&warning);
-}
-
 /* Such a batch norm outputs its bias whatever its input is. */
 static void warn_of_single_values(const struct trainer *trainer)
 {
@@ -527,7 +468,7 @@ void trainer_report_start(const struct trainer *trainer)
     if (trainer->request->started != NULL && job_rank(trainer->job) == 0)
         trainer->request->started(trainer->request->context, &start);
     if (job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0) {
-        warn_if_unstable(trainer);
+        method_setup_report(trainer);
         warn_of_single_values(trainer);
     }
     job_enter(trainer->job, JOB_COMPUTES);
@@ -563,7 +504,7 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
     const char *ignored = settings_ignored(settings->options);
     if (ignored != NULL)
         note(trainer, ignored);
-    TRY(open_plan(trainer));
+    TRY(method_setup_open(trainer));
     TRY(tolerance_begin(trainer));
     TRY(open_folder(trainer, &trainer->log)); /* a bad --out should fail before any slow work */
     TRY(settings_agree(settings, job));       /* differing options would lead to mismatched collectives */

@@ -1,0 +1,12 @@
+/* method_setup.h - sets up the training method of a run. It is private to nn/train. */
+#ifndef CHORALE_NN_TRAIN_METHOD_SETUP_H
+#define CHORALE_NN_TRAIN_METHOD_SETUP_H
+
+#include "nn/train/trainer.h"
+
+/* Create trainer->plan, and refuse the options that do not fit its method. */
+enum status method_setup_open(struct trainer *trainer) MUST_CHECK;
+/* Note a setting that is known to be unstable. Call this on one rank, after trainer_plan_steps(). */
+void method_setup_report(const struct trainer *trainer);
+
+#endif
