@@ -1,0 +1,24 @@
+/* output.h - the rule for which files a command may replace.
+ *
+ * A command replaces only its own output that it can recompute cheaply, such as an exported schedule. It never replaces
+ * a user's file, a model, a checkpoint or a measurement. Call one of these functions before the work begins, so that a
+ * refusal loses nothing. An empty file, a device and a pipe hold nothing to lose, and are always accepted.
+ *
+ * Both functions return STATUS_IO if `path` cannot be written, and STATUS_REFUSED if it must be kept. The message
+ * begins with `option`, such as "--out".
+ */
+#ifndef CHORALE_BASE_OUTPUT_H
+#define CHORALE_BASE_OUTPUT_H
+
+#include "base/status.h"
+
+enum { OUTPUT_MARK_WINDOW = 1024 };
+
+/* For output that is costly or cannot be repeated: refuse any file that holds data. */
+enum status output_check_new(const char *option, const char *path) MUST_CHECK;
+
+/* For output that is cheap to recompute: also accept a file whose first OUTPUT_MARK_WINDOW bytes contain `mark`, a text
+ * that only this command writes. */
+enum status output_check_own(const char *option, const char *path, const char *mark) MUST_CHECK;
+
+#endif
