@@ -144,7 +144,7 @@ class Live(Experiment):
             profile.write_text(PROFILE)
             train = ["train", *shared, f"--device=replay:{profile}", f"--seed={round}"]
             train += [f"--steps={UNTIMED_STEPS + timed}", f"--timing-skip={UNTIMED_STEPS}"]
-            train += [f"--out={folder}/run", "--json"]
+            train += ["--checkpoint=never", f"--out={folder}/run", "--json"]
             measured = json.loads(self.output(*network.command(str(self.program), train, hosts)))
             files = [f"--profile={profile}", f"--platform={network.write_platform(folder)}"]
             sums = "--reduce-on=platform"  # Replayed workers add on this CPU.

@@ -146,7 +146,8 @@ class Top1(Experiment):
             printed = self.output(self.torch, TORCH_TRAIN, *options)
             return json.loads(printed)["top1"]
         with tempfile.TemporaryDirectory() as folder:
-            return self.chorale("train", "-n1", *options, "--eval=end", f"--out={folder}")["top1"]
+            outputs = ["--eval=end", "--checkpoint=never", f"--out={folder}"]
+            return self.chorale("train", "-n1", *options, *outputs)["top1"]
 
     def measure(self, inputs: str, **case: Any) -> Row:
         path = self.out / "accuracy.csv"

@@ -27,7 +27,7 @@ INSTANT_REPORTS = "report=0"
 # chorale.simulate can report these formats although nothing has asked it for compression.
 UNASKED_WIRES = ("f64", "f32", "f16", "bf16", SCRIPTS_WIRE)
 # These options of a stored command change no result.
-NEUTRAL = ("--out=", "--json", "--threads=", "--csv=", "--profile-out=")
+NEUTRAL = ("--out=", "--json", "--checkpoint=never", "--threads=", "--csv=", "--profile-out=")
 PLATFORMS_SUMS = "--reduce-on=platform"  # The releases had no other sums.
 SCRIPTS_ALLREDUCE = "--script-allreduce=auto:release=0.5.0"  # as they timed a script's own calls
 PROFILES = EXPERIMENTS / "profiles"

@@ -288,7 +288,7 @@ class Trainer(Subject):
         invocation = Invocation(
             executable=str(self.study.program),
             subcommand=["train"],
-            neutral_options=["--out={out}", "--json", f"--threads={threads}"],
+            neutral_options=["--out={out}", "--json", "--checkpoint=never", f"--threads={threads}"],
             arguments=[f"--workers={workers}", *words],
         )
         return self.store.run(invocation, _has_diverged, shelf)
