@@ -16,7 +16,7 @@ import runpy
 import sys
 from typing import Sequence
 
-from .. import Error, PeerLost, Timeout
+from .. import Error, Timeout
 from . import _session
 from ._session import Session
 from .attaching._taken import TakenTraining
@@ -45,6 +45,9 @@ def run(session: Session, command: Sequence[str], module: bool) -> None:
         assert session.takeover
         session.takeover.note_end_of_script(has_failed)
     _finish_all(session)
+    session.compare_last_weights()
+    if session.context.findings.fault:  # It was deferred, or the script has caught it.
+        raise session.context.findings.fault
     if not session.trainings.any_began:
         raise Error(
             f"{session.context.settings.method}: {command[0]} made no step with DDP or Method, so "
@@ -75,7 +78,7 @@ def _finish(training: Training) -> bool:
         return False
     try:
         models_differed = training.finish()
-    except (PeerLost, Timeout):  # The script's work is done, and rank 0 may go on alone for long.
+    except Timeout:  # The script's work is done, and rank 0 may go on alone for long.
         return False
     if not models_differed:
         return False

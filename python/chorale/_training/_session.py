@@ -90,8 +90,9 @@ class Session:
         self.context.rank()  # The summary needs it later.
         for training in self.trainings.unfinished:
             training.compare_ranks(follows_step=False)
-        self.context.readings.deliver(waits=True)
-        self.context.board.collect_last()
+        with self.context.findings.deferred():
+            self.context.readings.deliver(waits=True)
+            self.context.board.collect_last()
 
     def _summarize(self) -> None:
         if self.context.tally.steps == 0 or _exit.closer()._cause():

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import ctypes
 import importlib
+import os
 import re
 import sys
 import textwrap
@@ -16,6 +17,7 @@ from typing import Any, NoReturn, Sequence
 from ... import Error
 from ..._bindings import _library, _turns
 from ..._common import commands
+from . import _findings
 
 CARRIERS = ("auto", "chorale", "torch")
 _LARGEST_INT = 2**31 - 1  # of the library's type int
@@ -141,6 +143,18 @@ class Parser(argparse.ArgumentParser):
             help="keep the method's own vectors, such as DiLoCo's outer state, in host memory",
         )
         self.add_argument(
+            "--personal",
+            metavar="NAMES",
+            help="tensors outside the method that each worker keeps for itself on purpose, such as "
+            "`head.*,temperature` (default: CHORALE_PERSONAL)",
+        )
+        self.add_argument(
+            "--allow",
+            metavar="FAULTS",
+            help=f"only warn of these faults, which otherwise stop the run: {_findings.RULE_NAMES} "
+            "(default: CHORALE_ALLOW)",
+        )
+        self.add_argument(
             "-m", "--module", action="store_true", help="run SCRIPT as a module, like python -m"
         )
         self.add_argument("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
@@ -154,6 +168,11 @@ class Parser(argparse.ArgumentParser):
         if not options.command:
             self.error("the script is missing")
         options.program = self.prog
+        if options.personal:
+            os.environ["CHORALE_PERSONAL"] = options.personal
+        if options.allow:
+            os.environ["CHORALE_ALLOW"] = options.allow
+        _findings.allowed_rules()  # A wrong name must fail before the script starts.
         return options
 
     def command(self, summary: str) -> commands.Command:

@@ -1,22 +1,40 @@
-"""Reports the rules that a run has broken. checks/ has the rules.
+"""Stops a run that has gone wrong. checks/ has the rules. This module needs no torch.
 
-A script may break a rule on purpose, so a finding is a warning, and the run goes on.
+A broken rule raises Error on the worker that sees it, whose end then fails the other workers' next
+exchange. Once the training is over, the script may still save its work, and only the exit code
+changes. A rule that the user has named in --allow gives a warning instead.
 """
 
 from __future__ import annotations
 
+import contextlib
+import ctypes
 import enum
-from typing import Any, Callable, Sequence
+import fnmatch
+import multiprocessing.util
+import os
+from typing import Callable, Iterator, Sequence
+
+from ... import Error
+from ..._common.errors import FAILED
+from ._console import say
 
 _LISTED_NAMES = 4
 
 
 class Rule(enum.Enum):
-    UNDER_METHOD = enum.auto()  # Each updated parameter is exchanged, and only by the method.
-    KEEPS_EXCHANGE = enum.auto()  # An update starts from the weights that an exchange has written.
-    SAME_RATE = enum.auto()  # The workers apply the same learning rate.
-    SAME_MODEL = enum.auto()  # A common or average model is the same on all workers.
-    NO_GRADIENT = enum.auto()  # A parameter without a gradient stays as it is.
+    """The values are the names in --allow."""
+
+    UNDER_METHOD = "unexchanged"  # Each updated parameter is exchanged, and only by the method.
+    KEEPS_EXCHANGE = "undone-exchange"  # Updates start from the weights of the last exchange.
+    SAME_RATE = "unequal-rates"  # The workers apply the same learning rate.
+    SAME_MODEL = "unequal-weights"  # A model that should be common is the same on all workers.
+    NO_GRADIENT = "idle-change"  # A parameter without a gradient stays as it is.
+    OWN_BATCHES = "equal-batches"  # Each worker learns from other data.
+    FINITE = "not-finite"  # The weights are numbers.
+
+
+RULE_NAMES = ", ".join(rule.value for rule in Rule)
 
 
 def listed(names: Sequence[str]) -> str:
@@ -25,16 +43,37 @@ def listed(names: Sequence[str]) -> str:
     return f"{shown} and {more} more" if more > 0 else shown
 
 
+def allowed_rules() -> list[Rule]:
+    """Return those of --allow, which sets the variable. An unknown name raises Error."""
+    names = os.environ.get("CHORALE_ALLOW", "")
+    try:
+        return [Rule(name) for name in names.split(",") if name]
+    except ValueError:
+        raise Error(f"--allow={names}: unknown fault: use some of {RULE_NAMES}") from None
+
+
+def is_personal(name: str) -> bool:
+    """Return whether --personal, which sets the variable, names this tensor."""
+    patterns = os.environ.get("CHORALE_PERSONAL", "").split(",")
+    return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
+
+
+def _fail_at_exit() -> None:
+    """Python ignores an exit handler's exception. C's handlers run after its files close."""
+    libc = ctypes.CDLL(None)
+    libc["__cxa_atexit"](libc._exit, ctypes.c_void_p(FAILED), None)
+
+
 class Findings:
     """The findings of one session."""
 
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
         self._topics: set[str] = set()
+        self._defers = False
+        self.fault: Error | None = None  # the first one; a launcher raises it after the script
         self.names: dict[Rule, set[str]] = {rule: set() for rule in Rule}  # those reported so far
-        # Under synchronous DDP, a script may keep parameters equal by itself. The function reports
-        # these parameters, and an audit calls it once they differ between the workers.
-        self.suspicions: list[tuple[list[Any], Callable[[], None]]] = []
+        self.suspicions: list = []
 
     def warn_once(self, topic: str, text: str) -> None:
         """Warn of something that concerns the whole run, however many optimizers find it."""
@@ -43,8 +82,33 @@ class Findings:
             self._warn(text)
 
     def report(self, rule: Rule, step: int, names: Sequence[str], cause_and_cure: str) -> None:
-        """Warn of the tensors with these names, unless they have broken this rule before."""
+        """Like stop(), for those of the named tensors that have not broken this rule before."""
         new = [name for name in dict.fromkeys(names) if name not in self.names[rule]]
         self.names[rule].update(new)
         if new:
             self._warn(f"step {step}: {listed(new)}: {cause_and_cure}")
+
+    def stop(self, rule: Rule, text: str) -> None:
+        """Fail the run with this cause and cure, unless the user allows breaking the rule."""
+        if rule in allowed_rules():
+            self.warn_once(text, text)
+            return
+        status = "format" if rule is Rule.FINITE else "refused"  # The first means "diverged".
+        self.fail(Error(f"{text} (--allow={rule.value} makes this error a warning)", status))
+
+    def fail(self, error: Error) -> None:
+        """Raise the error. Within deferred() and at exit, let the process end with it instead."""
+        self.fault = self.fault or error
+        if not self._defers and not multiprocessing.util.is_exiting():
+            raise error
+        say(f"error: {error}")
+        _fail_at_exit()
+
+    @contextlib.contextmanager
+    def deferred(self) -> Iterator[None]:
+        """Surround checks of a finished training, after which the script may still save."""
+        outer, self._defers = self._defers, True
+        try:
+            yield
+        finally:
+            self._defers = outer

@@ -66,15 +66,14 @@ class RollCall:
         The returned function waits until all workers have made this call. Then, or in a later
         call, the receiver gets the range of each number.
         """
-        self._read_answers()
+        self.collect()
         call = self._start([self.step, True], numbers, receiver)
         return lambda: self._wait_for(call)
 
     def collect(self) -> None:
-        """Judge the calls that have ended. The next call raises the error of a failed one."""
-        if self._pending:
-            with contextlib.suppress(Error):
-                self._read_answers()
+        """Judge the calls that have ended. Raises their errors, and those of their receivers."""
+        while self._pending and self._pending[0].future.done():
+            self._read_oldest()
 
     def end(self, steps: int, numbers: Sequence[float], receiver: Receiver) -> None:
         """Like announce(), but wait, and raise Mismatch unless all end after these steps."""
@@ -90,7 +89,7 @@ class RollCall:
 
         def read_answers(_: concurrent.futures.Future) -> None:
             with contextlib.suppress(Error):
-                self._read_answers()
+                self.collect()
 
         with contextlib.suppress(Error):
             call = self._start([self.step, False], numbers, receiver)
@@ -106,10 +105,6 @@ class RollCall:
 
     def _wait_for(self, call: _Call) -> None:
         while call in self._pending:
-            self._read_oldest()
-
-    def _read_answers(self) -> None:
-        while self._pending and self._pending[0].future.done():
             self._read_oldest()
 
     def _read_oldest(self) -> None:
@@ -129,7 +124,7 @@ class RollCall:
             barrier = self._group.barrier(wait=False)
             assert barrier is not None
             concurrent.futures.wait([barrier], _CAUSE_WAIT_S)
-            self._read_answers()
+            self.collect()
             if barrier.done():
                 barrier.result()
         except Error as error:

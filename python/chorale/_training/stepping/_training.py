@@ -579,7 +579,7 @@ class Training:
         still_training = {
             id(p) for each in self._trainings.unfinished for p in each.replica.trained
         }
-        with self.context.record.waiting():
+        with self.context.record.waiting(), self.context.findings.deferred():
             _sameness.check(self.context, self.group, self.replica, still_training, self.steps)
             if self.is_averaged():  # All ranks learn the result for Method.summary().
                 self.context.board.collect()
@@ -590,5 +590,9 @@ class Training:
             return
         try:
             self.finish()
+        except Timeout:  # The script's work is done, and rank 0 may go on alone for long.
+            pass
+        except Error as error:
+            self.context.findings.fail(error)
         finally:  # An engine that finish() has opened would otherwise outlive its group.
             self.close()
