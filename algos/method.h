@@ -177,6 +177,10 @@ struct method {
     /* The library keeps a wire format's rounding out of the weights if the exchanges average them. A method that
      * instead recovers its neighbours' messages sets this, and sends differences from moment_reference(). */
     bool uses_reference;
+    /* Return the value of an *open* option that the user has not set, or NULL if `key` is not open. An option is open if
+     * the method's stability depends on it. spec_resolve() fills it in, and canonical specs never omit its value.
+     * `can_predict` says that the optimizer allows emit_prediction(). */
+    const char *(*choose)(const struct option_values *options, const char *key, bool can_predict);
 };
 
 #endif

@@ -643,13 +643,44 @@ void spec_identity(const struct spec *spec, struct text *text)
         text_addf(text, "#%016llx", (unsigned long long)hash);
 }
 
+/* ---- open options ---- */
+
+/* Return the method's choice for option i, or NULL if the option is not open. */
+static const char *chosen_value(const struct spec *spec, size_t i, bool can_predict)
+{
+    if (spec->kind != SPEC_METHOD || spec->method->choose == NULL)
+        return NULL;
+    return spec->method->choose(&spec->options, spec->table[i].key, can_predict);
+}
+
+enum status spec_resolve(struct spec *spec, bool can_predict)
+{
+    for (size_t i = 0; i < spec->options.count; i++) {
+        const char *value = chosen_value(spec, i, can_predict);
+        if (value != NULL && spec->options.text[i] == NULL)
+            TRY(option_set(&spec->options, spec->table[i].key, value));
+    }
+    return STATUS_OK;
+}
+
+enum status spec_resolved_name(const char *name, struct text *text)
+{
+    struct spec resolved;
+    TRY(spec_parse(name, &resolved));
+    const enum status status = spec_resolve(&resolved, true);
+    spec_canonical(&resolved, text);
+    spec_release(&resolved);
+    return status < 0 ? status : text_check(text);
+}
+
 /* ---- canonical spelling ---- */
 
-/* True if option i is set to a value other than its default. */
+/* True if option i is set, and omitting it could select another value. */
 static bool is_non_default(const struct spec *spec, size_t i)
 {
     const char *text = spec->options.text[i], *standard = spec->options.table[i].default_text;
-    return text != NULL && (standard == NULL || strcmp(text, standard) != 0);
+    const bool has_fixed_default = standard != NULL && chosen_value(spec, i, true) == NULL;
+    return text != NULL && (!has_fixed_default || strcmp(text, standard) != 0);
 }
 
 /* The non-default option that follows `previous` alphabetically, or NULL. Pass NULL to get the first one. */

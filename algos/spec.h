@@ -66,8 +66,13 @@ enum status spec_parse_graph(const char *text, struct spec *spec) MUST_CHECK;
 enum status spec_parse_collective(const char *text, struct spec *spec) MUST_CHECK;
 void spec_release(struct spec *spec);
 enum status spec_copy(const struct spec *from, struct spec *to) MUST_CHECK;
-/* Append the canonical spelling: full names, presets expanded, keys sorted, defaults omitted. */
+/* Append the canonical spelling: full names, presets expanded, keys sorted, and defaults omitted unless the option is
+ * open (see method.choose). */
 void spec_canonical(const struct spec *spec, struct text *text);
+/* Set a method's open options that are still unset, so that the spec states what runs. Other specs do not change. */
+enum status spec_resolve(struct spec *spec, bool can_predict) MUST_CHECK;
+/* Append the canonical spelling that the spec `name` has after spec_resolve() for the default optimizer, SGD. */
+enum status spec_resolved_name(const char *name, struct text *text) MUST_CHECK;
 const char *spec_name(const struct spec *spec); /* the name alone */
 
 static inline bool spec_option_nests(const struct option *entry)

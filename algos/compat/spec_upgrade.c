@@ -31,6 +31,9 @@ static const struct {
     {SPEC_OF_81D4C50, "auto", "release", "81d4c50"},
     {SPEC_OF_0_3_0, "auto", "release", "0.3.0"},
     {SPEC_OF_0_5_0, "auto", "release", "0.5.0"},
+    {SPEC_OF_0_8_0, "double-buffered", "predict", "none"},
+    {SPEC_OF_0_8_0, "gradient-tracking", "graph", "one-peer-exponential"},
+    {SPEC_OF_0_8_0, "diloco", "momentum", "0.9"}, /* The canonical spelling keeps it only with inner=newest. */
 };
 
 /* The presets that expanded to another spec in e98d41f and 81d4c50. */

@@ -10,8 +10,9 @@
 #include "base/status.h"
 #include "base/text.h"
 
-/* The releases, oldest first. The first two are named by their commits. Specs of 0.4.0 count as those of 0.5.0. */
-enum spec_origin { SPEC_OF_E98D41F, SPEC_OF_81D4C50, SPEC_OF_0_3_0, SPEC_OF_0_5_0 };
+/* The releases, oldest first. The first two are named by their commits. Specs of 0.4.0 count as those of 0.5.0, and
+ * those of 0.6.0 and 0.7.0 as those of 0.8.0. */
+enum spec_origin { SPEC_OF_E98D41F, SPEC_OF_81D4C50, SPEC_OF_0_3_0, SPEC_OF_0_5_0, SPEC_OF_0_8_0 };
 
 /* Append the canonical spelling of the spec that behaves as `spec` did in `release`, bit for bit.
  *

@@ -11,7 +11,7 @@
  * When training ends, rounds in flight are applied. A plain mean then includes any remaining local steps.
  * With inner=quorum, d is the members' mean, and a member that missed a round first gets the latest phi and m.
  * With inner=newest, each worker makes an outer step alone, with d = (phi - x) / workers. This is the baseline of
- * B. Liu et al. (arXiv:2401.09135), and it needs a lower momentum. update=delayed is the remedy in their code: the
+ * B. Liu et al. (arXiv:2401.09135), and its default momentum is 0. update=delayed is the remedy in their code: the
  * workers' d are summed, and every workers-th arrival makes one outer step with the sum.
  * Deviation: the default period of 30 suits short runs. OpenDiLoCo uses 500, which needs far less bandwidth.
  * Cost: one allreduce of the model per period.
@@ -30,7 +30,11 @@ static const struct option diloco_options[] = {
      .help = "allreduce algorithm or partner selection rule for the outer gradient"},
     STEPS_OPTION("period", "30", 1, "number of local steps between outer steps"),
     {.key = "rate", .type = OPTION_REAL, .default_text = "0.7", .max = 10, .help = "outer learning rate"},
-    {.key = "momentum", .type = OPTION_REAL, .default_text = "0.9", .max = 1, .help = "outer momentum"},
+    {.key = "momentum",
+     .type = OPTION_REAL,
+     .default_text = "0.9",
+     .max = 1,
+     .help = "outer momentum; with inner=newest and update=immediate, the default is 0"},
     {.key = "outer",
      .type = OPTION_CHOICE,
      .default_text = "nesterov",
@@ -187,6 +191,14 @@ static enum status diloco_setup(const struct option_values *options, struct cycl
     return setup_period(options, cycle);
 }
 
+/* Momentum amplifies stale outer steps. */
+static const char *diloco_choose(const struct option_values *options, const char *key, bool can_predict)
+{
+    (void)can_predict;
+    const bool has_stale_steps = is_chosen(options, "inner", "newest") && is_chosen(options, "update", "immediate");
+    return has_stale_steps && strcmp(key, "momentum") == 0 ? "0" : NULL;
+}
+
 const struct method method_diloco = {
     .name = "diloco",
     .aliases = "",
@@ -196,6 +208,7 @@ const struct method method_diloco = {
     .step = diloco_step,
     .finish = diloco_finish,
     .setup = diloco_setup,
+    .choose = diloco_choose,
     .gatherings = GATHERS_ARRIVED | GATHERS_NEWEST,
     .own = {{.name = "shared", .from_parameters = true}, {.name = "velocity"}, {.name = "delta"}, {.name = "pending"}},
     .identities = {{.spec = "diloco:momentum=0,rate=1", .equals = "local:period=30"}},

@@ -6,7 +6,7 @@
  *
  * Step 0 makes no update. The last gradient is applied when training ends.
  *
- * With predict=local, worker i computes its next gradient at y_i instead of w. It gets y_i from the updated w by one
+ * With predict=local, the default, worker i computes its next gradient at y_i instead of w. It gets y_i from the updated w by one
  * more optimizer step, in which its own gradient stands for the mean that is still in flight. For SGD with this step's
  * rate, the momentum buffer u and the weight decay d:
  *
@@ -28,11 +28,12 @@ static const struct option double_buffered_options[] = {
     {.key = "inner", .type = OPTION_SPEC, .default_text = "ring", .help = "allreduce algorithm for the gradients"},
     {.key = "predict",
      .type = OPTION_CHOICE,
-     .default_text = "none",
+     .default_text = "local",
      .choices = "none|local",
      .help =
          "where a worker computes its gradient: none = at the weights that lack the mean in flight, as in ChainerMN; "
-         "local = at the next weights, which it predicts from its own last gradient, as in SAPipe"},
+         "local = at the next weights, which it predicts from its own last gradient, as in SAPipe. The default is none "
+         "if the optimizer cannot predict, as with AdamW"},
     {.key = NULL},
 };
 
@@ -60,6 +61,14 @@ static enum status double_buffered_setup(const struct option_values *options, st
     return STATUS_OK;
 }
 
+static const char *double_buffered_choose(const struct option_values *options, const char *key, bool can_predict)
+{
+    (void)options;
+    if (strcmp(key, "predict") != 0)
+        return NULL;
+    return can_predict ? "local" : "none";
+}
+
 const struct method method_double_buffered = {
     .name = "double-buffered",
     .aliases = "db",
@@ -70,4 +79,5 @@ const struct method method_double_buffered = {
     .step = double_buffered_step,
     .setup = double_buffered_setup,
     .finish = apply_previous_mean,
+    .choose = double_buffered_choose,
 };

@@ -6,17 +6,20 @@
  * Both y and the previous gradient start at 0. The optimizer receives y as its gradient.
  * Cost: two models per neighbour and step.
  * Pitfall: the workers' sum of y must equal their sum of g. An error in that sum, as from f16 messages, never decays.
- * On the default graph, momentum makes the equations unstable at common learning rates. graph=ring is stable.
+ * On graphs that change in each step, such as one-peer-exponential, momentum makes the equations unstable at common
+ * learning rates.
  * Source: A. Nedic, A. Olshevsky, W. Shi, SIAM J. Optim. 27(4), 2017 (arXiv:1607.03218), in adapt-then-combine form.
  */
-#include "algos/method.h"
+#include "algos/methods/common.h"
+
+#define STABLE_GRAPH "ring"
 
 enum { TRACKER = OWN, PREVIOUS };
 
 static const struct option tracking_options[] = {
     {.key = "graph",
      .type = OPTION_GRAPH,
-     .default_text = "one-peer-exponential",
+     .default_text = STABLE_GRAPH,
      .help = "communication graph that selects each step's neighbours"},
     {.key = NULL},
 };
@@ -31,6 +34,12 @@ static void tracking_step(const struct moment *now, struct script *script)
     emit_exchange(script, PARAMETERS, "graph", now->step);
 }
 
+static const char *tracking_choose(const struct option_values *options, const char *key, bool can_predict)
+{
+    (void)options, (void)can_predict;
+    return strcmp(key, "graph") == 0 ? STABLE_GRAPH : NULL;
+}
+
 const struct method method_gradient_tracking = {
     .name = "gradient-tracking",
     .aliases = "tracking",
@@ -38,6 +47,7 @@ const struct method method_gradient_tracking = {
     .source = "Nedic, Olshevsky, Shi 2017",
     .options = tracking_options,
     .step = tracking_step,
+    .choose = tracking_choose,
     .own = {{.name = "tracker"}, {.name = "previous"}},
     .identities = {{.spec = "gradient-tracking:graph=complete", .equals = "synchronous"},
                    {.spec = "gradient-tracking", .equals = "synchronous", .bitwise = true, .one_worker = true}},

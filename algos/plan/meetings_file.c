@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/compat/spec_upgrade.h"
 #include "algos/plan/meetings.h"
 #include "base/lines.h"
 
@@ -183,6 +184,18 @@ int meetings_threads(const char *line)
     return threads >= 0 && threads <= MOST_THREADS ? (int)threads : 1;
 }
 
+/* A list of this version names a resolved method, which the upgrade leaves as it is. */
+static enum status check_method(const struct list_reader *reader, const char *stored)
+{
+    struct text upgraded = {0};
+    const char *method = spec_upgrade(SPEC_OF_0_8_0, stored, &upgraded) >= 0 ? text_string(&upgraded) : stored;
+    enum status status = STATUS_OK;
+    if (reader->list == NULL || strcmp(method, reader->list->method) != 0)
+        status = fail(STATUS_USAGE, "the list was made for another method: use --method=%s", method);
+    text_release(&upgraded);
+    return status;
+}
+
 static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
 {
     long long workers = 0, steps = 0, threads = 1;
@@ -205,8 +218,7 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
         plan_tolerate(reader->plan);
     if (reader->plan->gathering != NULL)
         TRY(meetings_create(reader->plan, (uint64_t)steps, &reader->list));
-    if (reader->list == NULL || strcmp(method, reader->list->method) != 0)
-        return fail(STATUS_USAGE, "the list was made for another method: use --method=%s", method);
+    TRY(check_method(reader, method));
     reader->list->live = live;
     reader->list->threads = (int)threads;
     if (workers != reader->list->workers)

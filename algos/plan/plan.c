@@ -367,6 +367,7 @@ enum status plan_create(const struct spec *spec, const struct layout *layout, ui
     *plan = (struct method_plan){.seed = seed, .vectors = OWN, .reference = NO_VECTOR, .cycle = {.period = 1}};
     TRY_TO(failed, layout_copy(layout, &plan->layout));
     TRY_TO(failed, external != NULL ? spec_parse("synchronous", &plan->spec) : spec_as_method(spec, &plan->spec));
+    TRY_TO(failed, spec_resolve(&plan->spec, true));
     plan->method = plan->spec.method;
     status = set_up(plan, external);
     if (status >= 0) {

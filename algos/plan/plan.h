@@ -45,7 +45,7 @@ struct method_facts {
 /* The fields are read-only. Any number of agendas in one thread can share a plan. */
 struct method_plan {
     const struct method *method;
-    struct spec spec; /* the method and its options */
+    struct spec spec; /* the method and its options, after spec_resolve() */
     struct layout layout;
     uint64_t seed;
     int vectors; /* OWN + the number of own vectors that the method needs with these options */
@@ -67,7 +67,8 @@ struct method_plan {
 
 /* Copies `spec` and `layout`. An allreduce algorithm or external library means synchronous training. `seed` is for
  * random graphs. Returns STATUS_USAGE or STATUS_REFUSED for unsuitable options or worker counts, and STATUS_INTERNAL
- * if the method breaks a rule of method.h. */
+ * if the method breaks a rule of method.h. Open options are resolved for SGD, so call spec_resolve() first for another
+ * optimizer. */
 enum status plan_create(const struct spec *spec, const struct layout *layout, uint64_t seed,
                         struct method_plan **plan) MUST_CHECK;
 /* Adapt a new plan to its wire format, which may be NULL. Rounding a model would erase every update below half of

@@ -138,6 +138,14 @@ static json_t *nodes_json(const struct sim_train_request *request)
     return value;
 }
 
+static json_t *resolved_json(const char *spec)
+{
+    struct text name = {0};
+    json_t *json = spec_resolved_name(spec, &name) >= 0 ? json_name(text_string(&name)) : NULL;
+    text_release(&name);
+    return json;
+}
+
 json_t *training_json(const struct sim_train_request *request, const char *name, const struct sim_train_result *result)
 {
     const struct trust trust = trust_of_training(request, result);
@@ -147,9 +155,9 @@ json_t *training_json(const struct sim_train_request *request, const char *name,
     json_t *row =
         prediction_json(&request->network, name, request->workers * shards, request->profile->parameters, &totals);
     return JSON_EXTEND(
-        row, {"step_ms", json_number(result->step_s * 1e3)}, {"compute_ms", json_number(result->compute_s * 1e3)},
-        {"exposed_ms", json_number(result->exposed_s * 1e3)}, {"images_per_s", json_number(result->images_per_s)},
-        {"efficiency", json_number(result->efficiency)},
+        row, {"resolved_method", resolved_json(name)}, {"step_ms", json_number(result->step_s * 1e3)},
+        {"compute_ms", json_number(result->compute_s * 1e3)}, {"exposed_ms", json_number(result->exposed_s * 1e3)},
+        {"images_per_s", json_number(result->images_per_s)}, {"efficiency", json_number(result->efficiency)},
         {"slowest_steps_per_s", json_number(result->slowest_steps_per_s)},
         {"others_steps_per_s", json_number(result->others_steps_per_s)},
         {"run_s", request->steps > 0 ? json_number(result->run_s) : json_null()},

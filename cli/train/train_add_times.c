@@ -36,7 +36,7 @@ static enum status read_settings(struct finished_run *run)
     json_t *bucket;
     int window;
     if (json_unpack(run->settings, "{ss sI sI ss ss ss ss si si si sI so sI si}", "model", &run->model, "parameters",
-                    &run->parameters, "steps", &run->steps, "allreduce", &spec, "wire", &wire, "nodes", &nodes,
+                    &run->parameters, "steps", &run->steps, "resolved_method", &spec, "wire", &wire, "nodes", &nodes,
                     "overlap", &overlap, "workers", &request->workers, "batch", &request->batch, "accumulate",
                     &request->accumulate, "seed", &seed, "bucket_bytes", &bucket, "segment", &segment, "window",
                     &window) != 0 ||

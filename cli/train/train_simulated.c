@@ -144,7 +144,7 @@ static enum status open_times(struct simulated_run *run)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --method");
     TRY(worker_connections(settings->options, &run->times.connections));
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
-    const bool began_earlier = settings->first_version > 0;
+    const bool began_earlier = checkpoint_precedes_0_6_0(settings->first_version);
     const bool ignores_sites = checkpoint_ignores_sites(settings->first_version);
     for (int c = 0; ignores_sites && c < run->times.columns; c++)
         TRY(layout_set_sites(&run->times.column[c].layout, NULL));

@@ -355,6 +355,10 @@ typedef struct {
     /* If not 0, the simulator assumes that a GPU adds, compresses and averages the vectors, unless the platform's own
      * speed for that work is higher. This corresponds to `chorale sim --reduce-on=gpu`. Since 0.6.0. */
     int64_t reduces_on_gpu;
+    /* Set this to 1 if your optimizer is SGD, and keeps its momentum in the turn's `momentum` when the method uses it.
+     * `double-buffered` then means `predict=local`, which tolerates much higher learning rates, and otherwise it means
+     * `predict=none`. `facts.method` shows the choice. Since 0.9.0. */
+    int64_t can_predict;
 } chorale_method_options;
 
 /* The properties of an open training method, as returned by chorale_method_describe(). The comments of other
@@ -364,7 +368,7 @@ typedef struct {
  * `saved_vectors`, `model_vectors` and `scratch_vectors` are sets of these vectors, with the bit `1 << number` for
  * each. */
 typedef struct {
-    const char *method, *wire; /* the method and the wire format in use, in their canonical spellings */
+    const char *method, *wire; /* the resolved method and the wire format, in their canonical spellings */
     const char *platform;      /* the name of the simulated cluster, or an empty string */
     /* The exchanges of an asynchronous run in the format of meetings.txt, or an empty string. */
     const char *meetings;

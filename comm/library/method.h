@@ -9,7 +9,7 @@
 #include "sim/clock.h"
 
 enum { AVERAGE_SLICE = 64 << 10 }; /* elements; models are averaged in slices, which saves a copy of each */
-enum { STATE_VERSION = 4 };
+enum { STATE_VERSION = 5 };
 
 /* The header of a saved state. method_state.c defines its bytes. */
 struct state_header {
@@ -74,6 +74,7 @@ struct chorale_method {
     struct text name, wire_name, meetings, warning, platform_note;
     struct region memory;
     const char *typed;        /* options.method */
+    bool can_predict;         /* options.can_predict */
     uint32_t first_version;   /* see struct state_header */
     size_t first_state_bytes; /* facts.state_bytes before any load */
     chorale_method *former;   /* owns the plan and name that method_adopt() has replaced, or NULL */

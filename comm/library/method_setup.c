@@ -81,6 +81,8 @@ static enum status create_plan(chorale_method *method, const char *text, const s
     TRY(spec_parse(text, &spec));
     enum status status = spec_read_files(&spec, file_read_for_spec, NULL);
     if (status >= 0)
+        status = spec_resolve(&spec, method->can_predict);
+    if (status >= 0)
         status = plan_create(&spec, layout, seed, &method->plan);
     spec_release(&spec);
     return status;
@@ -305,6 +307,7 @@ enum status method_twin(const chorale_method *method, const struct twin_request 
     const struct layout *real = &method->plan->layout;
     const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
     TRY(NEW(*twin, 1));
+    (*twin)->can_predict = method->can_predict;
     TRY(copy_tensors(*twin, &options));
     TRY(create_plan(*twin, request->spec, request->has_sites ? real : &nodes, method->plan->seed));
     TRY(request->rounds_weights ? round_weights(*twin, method) : plan_exchanges(*twin, method->facts.wire));
@@ -328,6 +331,7 @@ static enum status open_method(chorale_group *group, const chorale_method_option
     *method = (chorale_method){.facts = {.platform = method->platform.name, .meetings = "", .steps = options->steps},
                                .group = group,
                                .lists_acts = lists_acts,
+                               .can_predict = options->can_predict != 0,
                                .first_version = STATE_VERSION,
                                .pass_s = options->pass_seconds,
                                .turn.kind = CHORALE_STEP_END};

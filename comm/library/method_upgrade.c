@@ -6,6 +6,8 @@
  *
  * 0.4.0 and 0.5.0 wrote version 3, also in today's layout. Their `auto` chose differently, and such a run keeps that.
  *
+ * 0.6.0 to 0.8.0 wrote version 4, in the same layout. They resolved no open options, and such a run keeps their values.
+ *
  * The 16-bit wire formats rounded the weights up to 0.4.0, and those with error feedback up to 0.5.0. Such a run
  * continues with the format's option weights=rounded, and keeps its identity. */
 #include <string.h>
@@ -19,7 +21,9 @@ static enum spec_origin release_of(uint64_t version)
 {
     if (version == 1)
         return SPEC_OF_81D4C50;
-    return version == 2 ? SPEC_OF_0_3_0 : SPEC_OF_0_5_0;
+    if (version == 2)
+        return SPEC_OF_0_3_0;
+    return version == 3 ? SPEC_OF_0_5_0 : SPEC_OF_0_8_0;
 }
 
 /* Replace a release's identity by today's if the state belongs to `candidate`. Return true if it does. */

@@ -22,6 +22,11 @@ static void describe_spec(const struct train_settings *settings, struct text *te
     spec_canonical(&settings->spec, text);
 }
 
+static void describe_typed_spec(const struct train_settings *settings, struct text *text)
+{
+    text_add(text, text_string(&settings->typed_method));
+}
+
 static void describe_spec_files(const struct train_settings *settings, struct text *text)
 {
     uint64_t hash;
@@ -140,8 +145,10 @@ struct setting {
 /* If the default of option B depends on option A, list A first. When workers disagree, the error names only the first
  * differing option, which should be the one that the user set. */
 static const struct setting table[] = {
-    ROW("allreduce", CUSTOM(describe_spec), RESULT, "basics", VALUE(SPEC, "ring"),
+    ROW("allreduce", CUSTOM(describe_spec), COMPARED, "basics", VALUE(SPEC, "ring"),
         "allreduce algorithm or training method; see chorale list"),
+    {.option.key = "allreduce", CUSTOM(describe_typed_spec), .uses = SUMMARY},
+    {.option.key = "resolved-method", CUSTOM(describe_spec), .uses = SUMMARY},
     ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", model_choices), "model to train"),
     ROW("data", FIELD(data), LOCAL, "basics", STRING(NULL),
         "data set as PATH, FORMAT:PATH or synthetic; see chorale data --help (default Debian's Fashion-MNIST)"),
@@ -401,6 +408,13 @@ static enum status resolve_optimizer(const struct option_values *options, struct
     return STATUS_OK;
 }
 
+static enum status resolve_method(struct train_settings *settings)
+{
+    spec_canonical(&settings->spec, &settings->typed_method);
+    TRY(text_check(&settings->typed_method));
+    return spec_resolve(&settings->spec, !optimizer_needs_squares(&settings->optimizer));
+}
+
 static enum status resolve_schedule(const struct option_values *options, struct train_settings *settings)
 {
     const char *unused = settings_unused_by_schedule(options);
@@ -610,6 +624,7 @@ enum status settings_parse(const struct option_values *options, struct train_set
     TRY(data_shard_parse(option_text(options, "shard"), &settings->shard, &settings->shard_alpha));
     TRY(resolve_eval(option_text(options, "eval"), settings));
     TRY(resolve_optimizer(options, settings));
+    TRY(resolve_method(settings));
     TRY(resolve_schedule(options, settings));
     TRY(resolve_exchange(options, settings));
     TRY(check_forward_overlap(settings));
@@ -624,6 +639,7 @@ enum status settings_parse(const struct option_values *options, struct train_set
 void settings_release(struct train_settings *settings)
 {
     spec_release(&settings->spec);
+    text_release(&settings->typed_method);
     wire_format_release(&settings->wire);
 }
 

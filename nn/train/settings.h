@@ -54,7 +54,8 @@ struct train_settings {
 
     /* settings_parse() derives these fields. */
     const struct option_values *options;
-    size_t bucket; /* bytes, BUCKET_WHOLE or BUCKET_TENSOR */
+    struct text typed_method; /* the canonical spelling of `spec` before its open options were resolved */
+    size_t bucket;            /* bytes, BUCKET_WHOLE or BUCKET_TENSOR */
     struct wire_format wire;
     enum { EVAL_EPOCH, EVAL_END, EVAL_NEVER, EVAL_STEPS } eval;
     uint64_t eval_steps;

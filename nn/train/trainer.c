@@ -15,7 +15,7 @@
 #include "comm/kernels/combine.h"
 #include "comm/machine/host.h"
 #include "nn/emulated/emulated.h"
-#include "nn/train/files/checkpoint.h"
+#include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/live.h"
 #include "nn/train/method_setup.h"
 #include "nn/train/tolerance.h"
@@ -599,11 +599,12 @@ bool trainer_averages_statistics(const struct trainer *trainer)
 
 /* A method with identical models has final acts only if it leaves an exchange in flight after each step. A mean would
  * queue behind that exchange, and so cost the overlap. The statistics are linear, so one mean at the end has the same
- * result, except for rounding. A run of an earlier release keeps its bits. */
+ * result, except for rounding. A run from before 0.6.0 keeps its bits. */
 bool trainer_defers_statistics(const struct trainer *trainer)
 {
     const bool leaves_exchange = trainer->exact && trainer->ending.has_acts;
-    return leaves_exchange && trainer->settings->bn == BN_LOCAL && trainer->settings->first_version == 0;
+    const bool began_earlier = checkpoint_precedes_0_6_0(trainer->settings->first_version);
+    return leaves_exchange && trainer->settings->bn == BN_LOCAL && !began_earlier;
 }
 
 bool trainer_statistics_due(const struct trainer *trainer, uint64_t step)

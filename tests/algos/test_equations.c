@@ -489,7 +489,7 @@ Test(equations, hold_for_1_to_8_workers)
         equations *solver;
     } cases[] = {
         {"synchronous", synchronous},
-        {"double-buffered", double_buffered},
+        {"double-buffered:predict=none", double_buffered},
         {"gossip", gossip},
         {"gossip:graph=ring,order=overlapped,final=mean", gossip},
         {"gossip:period=4,warmup=3", gossip},
@@ -499,6 +499,7 @@ Test(equations, hold_for_1_to_8_workers)
         {"sgp:order=overlapped,graph=base-k", sgp},
         {"sgp:order=combine-then-adapt", sgp},
         {"gradient-tracking", tracking},
+        {"gradient-tracking:graph=one-peer-exponential", tracking},
         {"d2", d2},
         {"d2:gamma=1", d2},
         {"d2:graph=chain,gamma=0.7", d2},

@@ -148,11 +148,33 @@ Test(upgrade, changes_only_auto_in_specs_of_0_5_0)
     }
 }
 
+Test(upgrade, states_the_open_options_of_0_8_0)
+{
+    static const char *const cases[][2] = {
+        {"double-buffered", "double-buffered:predict=none"},
+        {"double-buffered:predict=local", "double-buffered:predict=local"},
+        {"gradient-tracking", "gradient-tracking:graph=one-peer-exponential"},
+        {"gradient-tracking:graph=ring", "gradient-tracking:graph=ring"},
+        {"diloco:inner=newest", "diloco:inner=newest,momentum=0.9"},
+        {"diloco:inner=newest,momentum=0", "diloco:inner=newest,momentum=0"},
+        {"diloco:inner=newest,update=delayed", "diloco:inner=newest,update=delayed"},
+        {"diloco", "diloco"},
+        {"auto", "auto"},
+    };
+    for (size_t i = 0; i < LENGTH(cases); i++) {
+        expect_text(spec_upgrade, SPEC_OF_0_8_0, cases[i][0], cases[i][1]);
+        expect_text(spec_downgrade, SPEC_OF_0_8_0, cases[i][1], cases[i][0]);
+    }
+    expect_text(spec_upgrade, SPEC_OF_0_8_0, "async-diloco", "diloco:inner=newest,momentum=0.9");
+    expect_text(spec_upgrade, SPEC_OF_0_8_0, "tracking:over=workers",
+                "gradient-tracking:graph=[one-peer-exponential:over=workers]");
+}
+
 Test(upgrade, changes_only_auto_in_specs_of_0_3_0)
 {
     static const char *const cases[][2] = {
         {"auto", "auto:release=0.3.0"},
-        {"double-buffered:inner=auto", "double-buffered:inner=[auto:release=0.3.0]"},
+        {"local:inner=auto", "local:inner=[auto:release=0.3.0]"},
         {"auto:release=81d4c50", "auto:release=81d4c50"},
         {"recursive-halving-doubling", "recursive-halving-doubling"},
     };

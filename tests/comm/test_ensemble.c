@@ -139,7 +139,7 @@ Test(ensemble, equal_workers_share_vectors_and_updates)
         const char *spec;
         int shared, updates;
     } cases[] = {{"ring", MOMENTUM, 1},
-                 {"double-buffered", PARAMETERS, 1},
+                 {"double-buffered:predict=none", PARAMETERS, 1},
                  {"diloco:period=3", VELOCITY, 5},
                  {"gossip:warmup=3,final=mean", PARAMETERS, 5}};
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {

@@ -23,7 +23,7 @@
 #include "base/status.h"
 #include "base/text.h"
 
-enum { CHECKPOINT_OLDEST = 2, CHECKPOINT_VERSION = 6 };
+enum { CHECKPOINT_OLDEST = 2, CHECKPOINT_VERSION = 7 };
 
 #define FINAL_MODEL "final-model" /* a file in this format, beside the checkpoints */
 

@@ -43,7 +43,9 @@ static enum spec_origin release_of(int version)
 {
     if (version <= 3)
         return version == 2 ? SPEC_OF_E98D41F : SPEC_OF_81D4C50;
-    return version == 4 ? SPEC_OF_0_3_0 : SPEC_OF_0_5_0;
+    if (version == 4)
+        return SPEC_OF_0_3_0;
+    return version == VERSION_OF_0_5_0 ? SPEC_OF_0_5_0 : SPEC_OF_0_8_0;
 }
 
 enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded)
@@ -54,6 +56,11 @@ enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *
 bool checkpoint_ignores_sites(int first_version)
 {
     return first_version > 0 && first_version < 5;
+}
+
+bool checkpoint_precedes_0_6_0(int first_version)
+{
+    return first_version > 0 && first_version <= VERSION_OF_0_5_0;
 }
 
 const char *checkpoint_former_default(int version, const json_t *options, const char *key)

@@ -4,6 +4,7 @@
  *   version 3   release 81d4c50
  *   version 4   release 0.3.0; it has today's layout, but `auto` had another meaning
  *   version 5   releases 0.4.0 and 0.5.0; the same, with a third meaning of `auto`
+ *   version 6   releases 0.6.0 to 0.8.0; the same, but some methods had other defaults
  *
  * Only this module knows the older layouts. It changes the open checkpoint, never its file. Stored options get today's
  * spelling of their former meaning, and "first_version" records the stored version; see inherit.h.
@@ -24,6 +25,8 @@ enum status checkpoint_upgrade_residuals(struct checkpoint *checkpoint, const st
 enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded) MUST_CHECK;
 /* True if a run with this "first_version" ignores sites. 0 stands for this version. */
 bool checkpoint_ignores_sites(int first_version);
+/* True if a run with this "first_version" began with release 0.5.0 or an earlier one. */
+bool checkpoint_precedes_0_6_0(int first_version);
 /* Return the default of option `key` in the program that wrote `version`, for a run with these upgraded `options`.
  * Returns NULL if today's default has the same effect. */
 const char *checkpoint_former_default(int version, const json_t *options, const char *key);

@@ -12,7 +12,9 @@ static enum spec_origin release_of(const json_t *version, bool first)
 {
     if (version == NULL)
         return first ? SPEC_OF_E98D41F : SPEC_OF_81D4C50;
-    return json_integer_value(version) == 3 ? SPEC_OF_0_3_0 : SPEC_OF_0_5_0;
+    if (json_integer_value(version) == 3)
+        return SPEC_OF_0_3_0;
+    return json_integer_value(version) == 4 ? SPEC_OF_0_5_0 : SPEC_OF_0_8_0;
 }
 
 enum status summary_upgrade(const json_t *stored, json_t **upgraded)
@@ -34,7 +36,8 @@ enum status summary_upgrade(const json_t *stored, json_t **upgraded)
         *upgraded = JSON_EXTEND(*upgraded, {"accumulate", json_integer(1)});
     const enum status status = spec_upgrade(release_of(version, first), spec, &today);
     if (status >= 0)
-        *upgraded = JSON_EXTEND(*upgraded, {"allreduce", json_name(text_string(&today))});
+        *upgraded = JSON_EXTEND(*upgraded, {"allreduce", json_name(text_string(&today))},
+                                {"resolved_method", json_name(text_string(&today))});
     text_release(&today);
     return status < 0 ? status : checked(*upgraded);
 }
