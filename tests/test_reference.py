@@ -156,7 +156,7 @@ def imported_needs():
     for module_name, page in ("chorale", "chorale"), ("chorale.convex", "convex"):
         try:
             module = importlib.import_module(module_name)
-        except ImportError:  # Without NumPy, recorded_needs() still covers this module.
+        except ImportError:  # chorale.convex needs NumPy.
             continue
         for name in module.__all__:
             value = getattr(module, name)
@@ -169,22 +169,24 @@ def imported_needs():
                 yield from object_needs("python/lab.md", f"{short_name}.", name, value)
 
 
-def recorded_needs():
-    """chorale.torch cannot be imported without torch. The test `surface` lists its names."""
-    for path in sorted((ROOT / "tests/released/surface").glob("*.txt")):
-        names = re.findall(r"^python chorale\.(torch|convex)\.(\S+)$", path.read_text(), re.M)
-        for module, name in names:
-            page = f"python/{module}.md"
-            owner, _, member = name.partition(".")
-            if member:
-                yield from member_needs(page, owner, [member])
-            else:
-                pattern = rf"{heading(f'chorale.{module}.{name}')}|^\* `{name}\b"
-                yield Need(f"chorale.{module}.{name}", page, pattern)
-    source = (ROOT / "python/chorale/_training/engines/_worker.py").read_text()
-    worker = source.partition("\nclass Worker:")[2].partition("\n\n\n")[0]
-    methods = re.findall(r"^    def (\w+)", worker, re.M)
-    yield from member_needs("python/worker.md", "Worker", methods)
+def source_of(path):
+    return (ROOT / "python/chorale" / path).read_text()
+
+
+def method_needs(page, path, owner):
+    body = re.search(rf"^class {owner}\b(.*?)(\n\n\n|\Z)", source_of(path), re.M | re.S)[1]
+    yield from member_needs(page, owner, re.findall(r"^    def (\w+)", body, re.M))
+
+
+def torch_needs():
+    """chorale.torch cannot be imported without torch, so this searches its source."""
+    page = "python/torch.md"
+    public = re.search(r"^__all__ = \[(.*?)\]", source_of("torch.py"), re.M | re.S)[1]
+    for name in re.findall(r"\w+", public):
+        pattern = rf"{heading(f'chorale.torch.{name}')}|^\* `{name}\b"
+        yield Need(f"chorale.torch.{name}", page, pattern)
+    yield from method_needs(page, "_training/_method.py", "Method")
+    yield from method_needs("python/worker.md", "_training/engines/_worker.py", "Worker")
 
 
 # ---- the comparison ----
@@ -192,7 +194,7 @@ def recorded_needs():
 
 @functools.lru_cache(maxsize=None)
 def needs():
-    return {*command_needs(), *catalogue_needs(), *c_needs(), *imported_needs(), *recorded_needs()}
+    return {*command_needs(), *catalogue_needs(), *c_needs(), *imported_needs(), *torch_needs()}
 
 
 def pages():

@@ -57,6 +57,13 @@ static struct outcome resume(int exit_code, const char *name, const char *more)
                  name, name, more);
 }
 
+static struct outcome resume_until(const char *name, size_t steps)
+{
+    char option[32];
+    (void)snprintf(option, sizeof option, "--steps=%zu", steps);
+    return resume(0, name, option);
+}
+
 /* Return the lines of a folder's log as an array. */
 static json_t *log_of(const char *name, const char *suffix)
 {
@@ -76,13 +83,13 @@ struct released_run {
     bool has_residuals; /* These are stored in the processor's order of weights, so the losses need the same order. */
 };
 
-static void expect_logs_agree(const struct released_run *run, bool same_backend)
+static void expect_logs_agree(const struct released_run *run, size_t earlier, bool same_backend)
 {
     json_t *ours = log_of(run->name, ""), *theirs = log_of(run->name, ".expected");
-    cr_assert(json_array_size(ours) == 7 && json_array_size(theirs) == 7, "%s", run->name);
-    for (size_t step = 0; step < 7; step++) {
+    cr_assert(json_array_size(ours) == earlier + 7 && json_array_size(theirs) == earlier + 7, "%s", run->name);
+    for (size_t step = 0; step < earlier + 7; step++) {
         const json_t *line = json_array_get(ours, step), *expected = json_array_get(theirs, step);
-        const bool exact = step < 3 || same_backend || !run->has_residuals;
+        const bool exact = step < earlier + 3 || same_backend || !run->has_residuals;
         expect_close(line, expected, "loss", exact ? 1e-4 : 0.2, run->name);
         expect_close(line, expected, "lr", 1e-9, run->name);
         expect_close(line, expected, "images", 0, run->name);
@@ -93,26 +100,33 @@ static void expect_logs_agree(const struct released_run *run, bool same_backend)
     json_decref(theirs);
 }
 
-/* The second resume starts from a checkpoint of this version, which must still know the run's release. */
-static void expect_resumes(const struct released_run *run, int data_rules)
+/* The second resume starts from a checkpoint of this version, which must still know the run's release. The run
+ * has taken `earlier` steps more than the usual 3. */
+static void expect_resumes_after(const struct released_run *run, int data_rules, size_t earlier)
 {
-    drop(resume(0, run->name, "--steps=5"));
-    json_t *ours = output_of(resume(0, run->name, "--steps=7"));
+    drop(resume_until(run->name, earlier + 5));
+    json_t *ours = output_of(resume_until(run->name, earlier + 7));
     json_t *theirs = output_of(shell(0, "cat %s.expected/summary.json", run->name));
     cr_expect_str_eq(string_of(ours, "allreduce"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
     cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
     cr_expect_str_eq(string_of(ours, "pointwise"), data_rules < 3 ? "onednn" : "auto");
-    cr_expect_eq(integer_of(ours, "resumed_at"), 5);
+    cr_expect_eq(integer_of(ours, "resumed_at"), (json_int_t)earlier + 5);
     cr_expect_str_eq(string_of(ours, "overlap"), string_of(theirs, "overlap"));
     expect_close(ours, theirs, "bucket_bytes", 0, run->name);
     expect_close(ours, theirs, "loss_first", 1e-9, run->name);
     expect_close(ours, theirs, "steps_timed", 0, run->name);
     expect_close(ours, theirs, "quantiles_of_steps", 0, run->name);
-    expect_logs_agree(run, json_equal(json_object_get(json_object_get(ours, "versions"), "backend"),
-                                      json_object_get(json_object_get(theirs, "versions"), "backend")));
+    expect_logs_agree(run, earlier,
+                      json_equal(json_object_get(json_object_get(ours, "versions"), "backend"),
+                                 json_object_get(json_object_get(theirs, "versions"), "backend")));
     json_decref(ours);
     json_decref(theirs);
+}
+
+static void expect_resumes(const struct released_run *run, int data_rules)
+{
+    expect_resumes_after(run, data_rules, 0);
 }
 
 Test(released_runs, runs_of_e98d41f_continue_as_in_that_release)
@@ -336,14 +350,18 @@ Test(released_runs, a_safetensors_file_of_0_6_0_is_read_whole)
 }
 
 /* The header is the JSON after the first line, which has 62 bytes and states its length. */
+static void expect_header_read_whole(const char *file)
+{
+    expect_output_holds(shell(0, "\"$CHORALE\" data inspect %s", file),
+                        shell(0, "tail -c +63 %s | head -c $(head -n 1 %s | cut -c 30-39)", file, file), file);
+}
+
 static void expect_headers_read_whole(const char *release)
 {
     static const char *const files[] = {"rhd/checkpoint-000000003", "sgp/checkpoint-000000003", "diloco/final-model"};
     unpack(release);
     for (size_t k = 0; k < sizeof files / sizeof *files; k++)
-        expect_output_holds(shell(0, "\"$CHORALE\" data inspect %s", files[k]),
-                            shell(0, "tail -c +63 %s | head -c $(head -n 1 %s | cut -c 30-39)", files[k], files[k]),
-                            files[k]);
+        expect_header_read_whole(files[k]);
 }
 
 Test(released_runs, runs_of_0_7_0_are_read_whole_and_continue_as_in_that_release)
@@ -355,6 +373,48 @@ Test(released_runs, runs_of_0_7_0_are_read_whole_and_continue_as_in_that_release
     expect_headers_read_whole("0.7.0");
     for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
         expect_resumes(&runs[k], 4);
+}
+
+Test(released_runs, runs_of_0_8_0_are_read_whole_and_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {
+        {"rhd", "recursive-halving-doubling", false},      {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+        {"double-buffered", "double-buffered", false},     {"predicted", "double-buffered:predict=local", false},
+        {"gradient-tracking", "gradient-tracking", false}, {"sparta", "sparta", false}};
+    unpack("0.8.0");
+    expect_header_read_whole("rhd/checkpoint-000000003");
+    expect_header_read_whole("diloco/final-model");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 4);
+}
+
+/* The resumed steps include an outer step. */
+Test(released_runs, runs_of_0_8_0_keep_their_default_periods_and_outer_optimizers)
+{
+    unpack("0.8.0");
+    expect_resumes_after(&(struct released_run){"diloco", "diloco", false}, 4, 55);
+    expect_resumes_after(&(struct released_run){"noloco", "noloco", false}, 4, 95);
+}
+
+/* The order of the outer steps depends on timing. So the test spells out that release's defaults, which a resumed
+ * run accepts only if they are its own. */
+Test(released_runs, an_asynchronous_diloco_of_0_8_0_keeps_its_outer_momentum)
+{
+    unpack("0.8.0");
+    json_t *resumed = output_of(resume_until("async-diloco", 62));
+    drop(resume(0, "async-diloco", "--steps=63 --allreduce=diloco:inner=newest,period=30,rate=0.7,momentum=0.9"));
+    cr_expect_eq(integer_of(resumed, "resumed_at"), 58);
+    cr_expect_eq(integer_of(resumed, "steps"), 62);
+    json_decref(resumed);
+}
+
+Test(released_runs, the_platforms_profile_schedule_and_weights_of_0_8_0_are_read_whole)
+{
+    static const char *const names[] = {"allreduce", "train", "added", "invented", "unequal"};
+    expect_weights_read_whole("0.8.0");
+    for (size_t k = 0; k < sizeof names / sizeof *names; k++)
+        expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", names[k]), shell(0, "cat %s.json", names[k]),
+                            names[k]);
 }
 
 Test(released_runs, headers_of_0_3_0_are_read_whole)
@@ -468,6 +528,8 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
     expect_meetings_repeat("0.6.0");
     drop(shell(0, "rm -r ./*"));
     expect_meetings_repeat("0.7.0");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.8.0");
 }
 
 /* The meetings of a live run depend on timing, so only the stored ones can be compared. */

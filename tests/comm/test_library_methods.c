@@ -702,7 +702,8 @@ Test(simulated, platforms_share_a_run_unless_their_nodes_matter)
 /* ---- states of the releases ---- */
 
 /* Load the release's states, and pass through states of this version. The group is NULL for simulated workers. */
-static void resume_on(chorale_group *group, const char *platform, const char *release, const struct released_state *run)
+static void resume_after(chorale_group *group, const char *platform, const char *release,
+                         const struct released_state *run, uint64_t earlier)
 {
     chorale_method_options options = states_options(run);
     options.platform = platform;
@@ -719,7 +720,7 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     const size_t announced = chorale_method_describe(before)->state_bytes;
     const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
     const bool is_int8 = run->wire != NULL && strstr(run->wire, "int8") != NULL;
-    const bool has_current_defaults = strcmp(release, "0.6.0") == 0;
+    const bool has_current_defaults = strcmp(release, "0.6.0") == 0 || strcmp(release, "0.8.0") == 0;
     const bool rounds_weights = (is_int8 && !has_current_defaults) || (is_half && strcmp(release, "0.4.0") == 0);
     const bool lacks_reference = rounds_weights && strncmp(run->file, "local", strlen("local")) == 0;
     const bool lacks_its_weights = rounds_weights && chorale_method_describe(before)->push_sum;
@@ -728,13 +729,13 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     MUST(length == STATES_WORKERS * (bytes + model)); /* Programs size their reads by state_bytes. */
     for (int rank = first; rank < end; rank++)
         OK(chorale_method_load(before, rank, stored + (size_t)rank * bytes, bytes));
-    OK(states_train(before, STATES_SAVED + 2));
+    OK(states_train(before, earlier + STATES_SAVED + 2));
     for (int rank = first; rank < end; rank++) {
         OK(chorale_method_save(before, rank, state));
         OK(chorale_method_load(after, rank, state, announced));
     }
     chorale_method_close(before);
-    OK(states_train(after, STATES_STEPS));
+    OK(states_train(after, earlier + STATES_STEPS));
     for (int rank = first; rank < end; rank++)
         if (memcmp((const char *)chorale_method_parameters(after, rank),
                    stored + STATES_WORKERS * bytes + (size_t)rank * model, model) != 0)
@@ -748,8 +749,15 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
     chorale_method_close(after);
 }
 
+static void resume_on(chorale_group *group, const char *platform, const char *release, const struct released_state *run)
+{
+    resume_after(group, platform, release, run, 0);
+}
+
 static void resume_every_state(chorale_group *group)
 {
+    for (size_t k = 0; k < sizeof states_with_defaults / sizeof *states_with_defaults; k++)
+        resume_after(group, NULL, "0.8.0", &states_with_defaults[k], STATES_EARLIER);
     for (size_t k = 0; k < RELEASED_STATES; k++) {
         resume_on(group, NULL, "81d4c50", &released_states[k]);
         resume_on(group, NULL, "0.3.0", &released_states[k]);

@@ -245,6 +245,8 @@ class StudyOf050(ReleasedStudy):
 
 class StudyOf060(ReleasedStudy):
     release = "0.6.0"
+    method = "gossip"
+    defaults = ("--defaults=0.6.0",)
 
     def resume(self, *more):
         """Return the stored runs that the study has used."""
@@ -261,7 +263,7 @@ class StudyOf060(ReleasedStudy):
         results = self.folder.glob("half/runs/*/result.json")
         finished = {training(json.loads(path.read_text())["command"][1:]) for path in results}
 
-        self.assertGreaterEqual(len(self.resume(f"--defaults={self.release}")), 3)
+        self.assertGreaterEqual(len(self.resume(*self.defaults)), 3)
 
         self.assertEqual({training(line.split()) for line in self.trainings()} & finished, set())
         self.assertEqual({path: path.read_bytes() for path in stored}, stored)
@@ -279,9 +281,10 @@ class StudyOf060(ReleasedStudy):
     def test_its_curves_and_controls_are_drawn(self):
         self.chorale("plot", "whole", "-o", "figure.svg")
         figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
-        self.assertIn("gossip", figure)
+        self.assertIn(self.method, figure)
         self.assertIn("one worker", figure)
 
 
 class StudyOf070(StudyOf060):
     release = "0.7.0"
+    defaults = ("--defaults=0.7.0",)

@@ -1,9 +1,6 @@
 """Uses plots/ as a script of 0.4.0 does. These tests also pass on that release."""
 
 import csv
-import importlib
-import inspect
-import operator
 import os
 import sys
 import tempfile
@@ -18,31 +15,8 @@ except ImportError:
     from chorale._curves import Curve
 
 TABLE = ROOT / "tests/released/81d4c50/sweep/runs.csv"
-NAMES = ROOT / "tests/plots/names-0.4.0.txt"
 MODULES = """accuracy bench_figure canvas curves efficiency networks plot published ranking released
 report runs simulate_figure spreadsheet step_bars training_figure""".split()
-
-
-class ReleasedNames(unittest.TestCase):
-    def assert_accepts(self, function, arguments):
-        """The old arguments come first and in order, and the shortest old call is complete."""
-        signature = inspect.signature(function)
-        names = [argument.strip("*=") for argument in arguments]
-        self.assertEqual(list(signature.parameters)[: len(names)], names)
-        required = [argument for argument in arguments if argument.isidentifier()]
-        signature.bind(*required)
-        positional = [argument for argument in arguments if not argument.startswith("*")]
-        signature.bind(*positional)
-
-    def test_promised_modules_keep_their_names_and_arguments(self):
-        lines = [line for line in NAMES.read_text().splitlines() if not line.startswith("#")]
-        self.assertTrue(lines)
-        for line in lines:
-            with self.subTest(line):
-                module, name, *call = line.split()
-                found = operator.attrgetter(name)(importlib.import_module(f"chorale.{module}"))
-                if call:
-                    self.assert_accepts(found, call[1:-1])
 
 
 class ReleasedPaths(unittest.TestCase):

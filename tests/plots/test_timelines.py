@@ -7,7 +7,7 @@ from unittest import mock
 
 from chorale.plots import canvas, plot
 from tests.plots.support import Folder, call, needs_program, texts
-from tests.running import run_chorale
+from tests.running import ROOT, run_chorale
 
 # Each of three buckets takes 10 ms forward, 20 ms backward, and 30 ms in a ring of three.
 PROFILE = """model thirds parameters=2700
@@ -61,6 +61,13 @@ class Timelines(Folder):
         self.assertEqual(bars(figure, "waiting"), [(0, 30), (40, 60)])
         self.assertEqual(bars(figure, "exchange"), [(100, 130)])
         self.assertIn("rank 2", texts(figure))
+
+    def test_a_timeline_of_0_8_0_is_drawn(self):
+        folder = ROOT / "tests/released/0.8.0/timeline"
+        events = json.loads((folder / "trace.0.json").read_text("utf-8"))
+        forward_us = [event["dur"] for event in events if event["name"] == "forward"]
+        ((begin_ms, end_ms),) = bars(self.drawn(str(folder)), "forward pass")
+        self.assertAlmostEqual(end_ms - begin_ms, forward_us[-1] / 1000, 1)
 
     def test_a_rare_exchange_is_in_the_picture(self):
         run_chorale([*SIMULATE, "--method=diloco:period=7", "--trace=out"])

@@ -17,6 +17,7 @@ from tests.python import launchers  # noqa: F401 (It imports what every run need
 from tests.python.support import Job
 from tests.python.test_method import assert_close
 from tests.python.test_site_recovery import PERIOD, diloco_weight, run_until
+from tests.released.write_runs import TORCH_METHODS
 from tests.released.write_torch_states import METHODS, ROUNDS, train_with_residuals, two_sites
 
 SCRIPT = Path(__file__).resolve().parents[1] / "released/torch_script.py"
@@ -62,6 +63,40 @@ class Released(unittest.TestCase):
             stored = plain(saved["optimizer"]["param_groups"][0][f"chorale {rank}"][0])
             entries.append((entry, stored))
         return entries
+
+    def resume_with_defaults(self, method, saved_at):
+        """Expect each worker's last weight in 0.8.0, whose defaults the method must keep."""
+        folder = (
+            SCRIPT.parent / "0.8.0/torch-methods" / method.replace(":predict=local", "-predicted")
+        )
+
+        def work(rank, _):
+            script = runpy.run_path(str(SCRIPT))
+            steps = saved_at + script["STEPS"] - script["SAVED"]
+            state = torch.load(folder / f"optimizer-{rank}.pt")["optimizer"]
+            # The second resume starts from a state of this version.
+            for first, end in (saved_at, saved_at + 1), (saved_at + 1, steps):
+                model, optimizer = script["build"](steps)
+                optimizer.load_state_dict(state)
+                script["train"](model, optimizer, first, end)
+                state = copy.deepcopy(optimizer.state_dict())
+            own = model.weight.item()
+            optimizer.finish()
+            return own
+
+        job = Job(3, work, CHORALE_METHOD=method)
+        stored = [torch.load(folder / f"optimizer-{rank}.pt")["own"] for rank in range(3)]
+        self.assertEqual(job.results, stored, job.output)
+
+    def test_methods_of_0_8_0_keep_their_defaults(self):
+        for method, saved_at in TORCH_METHODS.items():
+            with self.subTest(method):
+                self.resume_with_defaults(method, saved_at)
+
+    def test_optimizer_states_of_0_8_0_resume(self):
+        for entry, stored in self.resume("0.8.0"):
+            self.assertEqual((stored.pop("layout"), stored["steps"]), (5, 7))
+            self.assertEqual({key: entry[key] for key in stored}, stored)
 
     def test_optimizer_states_of_0_7_0_resume(self):
         for entry, stored in self.resume("0.7.0"):
@@ -155,6 +190,9 @@ class Released(unittest.TestCase):
 
     def test_rows_of_0_7_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.7.0/torch")
+
+    def test_rows_of_0_8_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.8.0/torch")
 
     def compare_rows(self, released):
         def work(*_):

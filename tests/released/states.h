@@ -35,6 +35,17 @@ static const struct released_state states_in_8_bits[] = {{"local-int8", "local:p
                                                          {"gossip-int8", "gossip", "int8:decay=0.5"},
                                                          {"sgp-int8", "sgp:order=overlapped", "int8"},
                                                          {"noloco-int8", "noloco:period=2", "int8"}};
+/* These name no option whose default a later release may change. They take STATES_EARLIER steps more before they save, so
+ * that the resumed part has an outer step of the default periods 30 and 50. */
+enum { STATES_EARLIER = 145 };
+static const struct released_state states_with_defaults[] = {
+    {"default-double-buffered", "double-buffered", NULL},
+    {"default-predicted", "double-buffered:predict=local", NULL},
+    {"default-diloco", "diloco", NULL},
+    {"default-gradient-tracking", "gradient-tracking", NULL},
+    {"default-noloco", "noloco", NULL},
+    {"default-sparta", "sparta", NULL},
+};
 
 static inline chorale_method_options states_options(const struct released_state *state)
 {

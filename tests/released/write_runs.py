@@ -66,6 +66,28 @@ RUNS["0.6.0"] = {
     "double-buffered": f"-n 2 --allreduce=double-buffered {FAST}",
 }
 RUNS["0.7.0"] = {name: RUNS["0.6.0"][name] for name in ("rhd", "diloco", "sgp", "double-buffered")}
+RUNS["0.8.0"] = {
+    "rhd": RUNS["0.7.0"]["rhd"],
+    "sgp": SGP,
+    "double-buffered": f"-n 2 --allreduce=double-buffered {FAST}",
+    "predicted": f"-n 2 --allreduce=double-buffered:predict=local {FAST}",
+    "diloco": f"-n 2 --allreduce=diloco {FAST}",
+    "gradient-tracking": f"-n 4 --allreduce=gradient-tracking {FAST}",
+    "noloco": f"-n 2 --allreduce=noloco {FAST}",
+    "sparta": f"-n 2 --allreduce=sparta {FAST}",
+    "async-diloco": f"-n 3 --allreduce=async-diloco {FAST}",
+}
+# A run with a default period takes so many steps first. Its resumed part then has an outer step.
+EARLIER_STEPS = {"diloco": 55, "noloco": 95, "async-diloco": 55}
+# For each method, the step at which torch_script.py saves.
+TORCH_METHODS = {
+    "double-buffered": 7,
+    "double-buffered:predict=local": 7,
+    "diloco": 58,
+    "gradient-tracking": 7,
+    "noloco": 98,
+    "sparta": 7,
+}
 ON_SITES = f"-n 3 --nodes=3x1 --allreduce=hierarchical {FAST}"
 MEETINGS = f"-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32 {FAST}"
 LIVE_RUN = f"-n 3 --allreduce=ad-psgd {FAST}"
@@ -81,6 +103,7 @@ STUDY = (
     "--profile=p100-fp32 --budget=2s --seeds=2 --jobs=1 --out={out} -- "
     "--model=cnn --data=data --image-size=16 --batch=2"
 )
+TIMELINE = "sim train -n 2 --platform=ethernet-10g --profile=p100-fp32 --bucket=64M --steps=2"
 # A study's keys include a checksum of its program. This script is the same for every release.
 PROGRAM_OF_STUDY = '#!/bin/sh\necho "$*" >>calls\nexec "$RELEASE_PROGRAM" "$@"\n'
 HERE = Path(__file__).resolve().parent
@@ -160,7 +183,7 @@ def train(program, work, options):
     )
 
 
-def write_run(program, work, name, options):
+def write_run(program, work, name, options, earlier=0):
     folder, flags = work / name, live_parameters()
     train(program, work, f"{options} --steps=1 --out={name}")
     narrow(
@@ -168,14 +191,11 @@ def write_run(program, work, name, options):
         flags,
         [narrow(path, flags) for path in sorted(folder.glob("*.worker-*"))],
     )
-    train(program, work, f"{options} --steps=3 --out={name} --resume")
+    train(program, work, f"{options} --steps={earlier + 3} --out={name} --resume")
     for path in folder.glob("checkpoint-000000001*"):
         path.unlink()
-    train(
-        program,
-        work,
-        f"{options} --steps=7 --out={name}.expected --resume={name} --checkpoint=never",
-    )
+    resumed = f"--steps={earlier + 7} --out={name}.expected --resume={name} --checkpoint=never"
+    train(program, work, f"{options} {resumed}")
     (folder / "options").write_text(f"{COMMON} {options}\n")
 
 
@@ -207,7 +227,7 @@ def store_outputs(program, work, lines):
 def write_unequal(program, work):
     """Write an invented schedule, and the times that the release derives from it and from sites."""
     for name in "platform-unequal.txt", "pairs.csv":
-        shutil.copy(HERE / "surface/inputs" / name, work)
+        shutil.copy(HERE / "inputs" / name, work)
     (work / "slow-node.txt").write_text(run(program, work, "parse network slow-node"))
     run(program, work, "invent --platform=slow-node.txt -n 7 --bytes=512K --out=slow.trees")
     simulate = "sim allreduce --bytes=1K,8M"
@@ -224,14 +244,14 @@ def write_weights(program, work):
     store_outputs(program, work, {"eval": "eval --init=model.safetensors --data=data --threads=1"})
 
 
-def write_study(program, work, target):
+def write_study(program, work, target, study=STUDY):
     """Write a whole study, and a copy of it that lacks the table and the later half of the runs."""
     work.mkdir()
     write_data(work / "data")
     (work / "program").write_text(PROGRAM_OF_STUDY)
     (work / "program").chmod(0o755)
-    (work / "options").write_text(f"{STUDY}\n")
-    run(program, work, STUDY.format(out="whole"), RELEASE_PROGRAM=program)
+    (work / "options").write_text(f"{study}\n")
+    run(program, work, study.format(out="whole"), RELEASE_PROGRAM=program)
     (work / "calls").unlink()
     results = sorted(work.glob("whole/*/*/result.json"), key=os.path.getmtime)
     for result in results[: len(results) // 2]:
@@ -251,7 +271,7 @@ def write_times(program, work):
     """Write a fitted platform and a measured profile, and the times that the release derives from
     them.
     """
-    shutil.copy(HERE / "surface/inputs/times.csv", work)
+    shutil.copy(HERE / "inputs/times.csv", work)
     run(program, work, "calibrate --from=times.csv --node-rate=100Gbit/s --out=fitted.txt")
     train(
         program, work, "-n 1 --steps=4 --checkpoint=never --out=profiled --profile-out=profile.txt"
@@ -368,19 +388,41 @@ def write_sweeps(program, work, target):
         program,
         work,
         f"{SWEEP} --name=slurm --modes=measured --launcher=slurm --gpus=1",
-        PATH=f"{HERE}/surface/inputs/slurm:{os.environ['PATH']}",
+        PATH=f"{HERE}/inputs/slurm:{os.environ['PATH']}",
     )
-    copy(work, target, "sweep/runs.csv", "sweep/provenance.json")
+    copy(work, target, "sweep/runs.csv", "sweep/provenance.json", "sweep/commands.json")
     shutil.copy(next(work.glob("slurm/jobs/1-*/job.json")), target)
     copy(work / "slurm", target, "connections.json")
 
 
-def write_torch(program, work, target, method="--method=diloco:period=3"):
+def write_sweep_of_methods(program, work, target):
+    """Write a sweep with a platform of the user's, and with methods that have no options."""
+    shutil.copy(work.parent / "runs/fitted.txt", work)
+    methods = "double-buffered,double-buffered:predict=local,diloco,gradient-tracking"
+    line = f"sweep --modes=simulated --allreduce={methods} -n 3 --platform=fitted.txt"
+    run(program, work, f"{line} --out=sweep-methods")
+    stored = "runs.csv", "provenance.json", "commands.json", "inputs/*/*"
+    copy(work, target, *(f"sweep-methods/{pattern}" for pattern in stored))
+
+
+def simulate_script(program, work, options):
     work.mkdir()
     shutil.copy(HERE / "torch_script.py", work)
-    line = f"-B -m chorale.simulate -n3 {method} --platform=fitted.txt --pass=10ms torch_script.py"
     shutil.copy(work.parent / "runs/fitted.txt", work)
+    line = f"-B -m chorale.simulate -n3 --pass=10ms {options}"
     run(sys.executable, work, line, CHORALE_LIBRARY=str(Path(program).with_name("libchorale.so.0")))
+
+
+def write_torch_methods(program, folder, target):
+    for method, saved in TORCH_METHODS.items():
+        name = method.replace(":predict=local", "-predicted")
+        on_one_node = f"--platform=fdr-4gpu --method={method} torch_script.py {saved}"
+        simulate_script(program, folder / name, on_one_node)
+        copy(folder / name, target / name, "*.pt")
+
+
+def write_torch(program, work, target, method="--method=diloco:period=3"):
+    simulate_script(program, work, f"--platform=fitted.txt {method} torch_script.py")
     copy(work, target, "*.pt", "fitted.txt", "simulated.csv")
 
 
@@ -405,7 +447,10 @@ def main():
         if has_sites:
             write_unequal(program, work)
         for name, options in RUNS[release].items():
-            write_run(program, work, name, options)
+            has_default_period = release == "0.8.0" and name in EARLIER_STEPS
+            write_run(
+                program, work, name, options, EARLIER_STEPS[name] if has_default_period else 0
+            )
         if release != "e98d41f":
             train(program, work, f"{MEETINGS} --steps=7 --out=meetings")
             (work / "meetings/options").write_text(f"{COMMON} {MEETINGS}\n")
@@ -425,6 +470,14 @@ def main():
             write_study(program, Path(folder, "study"), target)
             script = f"-B {HERE}/write_torch_states.py {target}/torch-states"
             run(sys.executable, work, script, CHORALE_PROGRAM=program)
+        if release == "0.8.0":
+            write_unequal(program, work)
+            write_weights(program, work)
+            run(program, work, f"{TIMELINE} --trace={target}/timeline")
+            write_sweep_of_methods(program, Path(folder, "sweeps"), target)
+            write_torch_methods(program, Path(folder), target / "torch-methods")
+            stale = STUDY.replace("gossip", "double-buffered")
+            write_study(program, Path(folder, "study"), target, stale)
         if has_sites:
             with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
                 write_run(program, work, "sites", ON_SITES)

@@ -20,6 +20,7 @@ from tests.running import ROOT, run_chorale, run_command
 
 FAR = "recursive-halving-doubling:order=far"
 GOSSIP = {"e98d41f": "gossip:graph=[one-peer-exponential:over=workers]", "81d4c50": "gossip"}
+METHODS_OF_0_8_0 = ROOT / "tests/released/0.8.0/sweep-methods"
 WORDS = (
     "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic "
     "--cell-seconds=0"
@@ -153,9 +154,27 @@ class Released(unittest.TestCase):
         self.assertEqual([row.pop("table_version") for row in old], ["6"] * 8)
         self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
 
+    def test_tables_of_layout_7_are_read_whole(self):
+        for path in stored("0.8.0"), METHODS_OF_0_8_0 / "runs.csv":
+            old, new = raw(path), runs.load(path)
+            self.assertEqual({row.pop("table_version") for row in old}, {"7"})
+            self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+
+    def test_the_commands_and_inputs_of_0_8_0_recompute_its_times(self):
+        columns = "allreduce", "workers", "step_ms", "exposed_ms", "bytes_sent_per_step"
+        with tempfile.TemporaryDirectory() as folder:
+            run_chorale(["sweep", f"--recompute={METHODS_OF_0_8_0}", f"--out={folder}/again"])
+            new = runs.load(os.path.join(folder, "again", "runs.csv"))
+        old = runs.load(METHODS_OF_0_8_0 / "runs.csv")
+        self.assertEqual(len(old), 5)
+        self.assertEqual(
+            [[row[name] for name in columns] for row in new],
+            [[row[name] for name in columns] for row in old],
+        )
+
     def test_the_defaults_of_a_release_repeat_its_simulations(self):
         columns = "allreduce", "device", "step_ms", "exposed_ms", "bytes_sent_per_step"
-        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0":
             folder = self.copy(release)
             table = os.path.join(folder, "runs.csv")
             old = [row for row in runs.load(table) if row["mode"] == "simulated"]
@@ -266,6 +285,7 @@ class Released(unittest.TestCase):
             ("0.5.0", "ring rhd gossip", 8, 6),
             ("0.6.0", "ring rhd gossip", 8, 6),
             ("0.7.0", "ring rhd gossip", 8, 6),
+            ("0.8.0", "ring rhd gossip", 8, 6),
         ):
             with self.subTest(release):
                 folder = self.copy(release)
@@ -285,7 +305,7 @@ class Released(unittest.TestCase):
                 )
 
     def test_batch_jobs_are_collected(self):
-        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0":
             with self.subTest(release):
                 self.collect_job(release)
 
@@ -296,7 +316,7 @@ class Released(unittest.TestCase):
         copy = shutil.copy(path, os.path.join(folder, "jobs", "old"))
         shutil.copy(os.devnull, os.path.join(folder, "jobs", "old", "log"))  # as after scancel
         # Its queue is always empty.
-        slurm = os.path.join(ROOT, "tests", "released", "surface", "inputs", "slurm")
+        slurm = os.path.join(ROOT, "tests", "released", "inputs", "slurm")
         variables = {
             name: value for name, value in os.environ.items() if not name.startswith("SLURM_")
         }

@@ -31,6 +31,7 @@ MORE = [
     "--allreduce=auto --nodes=2x2",
     "--allreduce=auto --bucket=tensor",
     "--allreduce=double-buffered:inner=rhd",
+    "--allreduce=double-buffered:predict=local",
     "--allreduce=hierarchical --nodes=2x2",
     "--allreduce=chainermn-hierarchical --nodes=2x2",
     "--allreduce=two-dimensional --nodes=2x2",
