@@ -5,7 +5,9 @@
  * receives early, because providers buffer only a limited number of unexpected messages.
  *
  * A message must not be longer than the receive buffer. A longer message causes STATUS_FORMAT, a hang or the loss of
- * the connection. */
+ * the connection.
+ *
+ * Messages from processes outside the job are dropped (fabric/fabric_tags.c). */
 #ifndef CHORALE_COMM_TRANSPORT_H
 #define CHORALE_COMM_TRANSPORT_H
 

@@ -106,6 +106,19 @@ Test(fabric, passes_over_a_stuck_connection_which_need_not_catch_up)
     check("tcp", "shares", 3);
 }
 
+Test(fabric, drops_messages_from_outside_the_job)
+{
+    check("tcp", "strangers", 3);
+    check("tcp;ofi_rxm", "strangers", 3);
+}
+
+Test(fabric, drops_foreign_messages_to_further_connections)
+{
+    cr_assert_eq(setenv("CHORALE_CONNECTIONS", "3", 1), 0);
+    check("tcp", "strangers", 2);
+    check("tcp;ofi_rxm", "strangers", 2);
+}
+
 Test(fabric, cancels_receives)
 {
     check_both("cancel", 2);

@@ -1,5 +1,8 @@
 /* worker_fabric.c - a worker for test_fabric. Opens the transport argv[1] and runs the check argv[2]. A failure
  * prints one line and exits with 1. */
+#include <rdma/fi_cm.h>
+#include <rdma/fi_errno.h>
+#include <rdma/fi_tagged.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -332,6 +335,114 @@ static enum status check_shares(struct worker *worker)
     return STATUS_OK;
 }
 
+/* ---- messages from outside the job ---- */
+
+/* A second transport has another key, and the worker's endpoints do not know its address. */
+struct stranger {
+    struct worker own, *target;
+    fi_addr_t address;
+};
+
+#define NO_TAG UINT64_MAX
+
+static enum status poll_both(struct stranger *stranger, uint64_t deadline)
+{
+    TRY(poll_once(&stranger->own, &(unsigned){0}));
+    TRY(poll_once(stranger->target, &(unsigned){0}));
+    return deadline_passed(deadline) ? fail(STATUS_TIMEOUT, "a stranger's message is stuck") : STATUS_OK;
+}
+
+/* Send with the tag as it is. The send may fail, because a provider may close the connection. */
+static enum status send_foreign(struct stranger *stranger, uint64_t tag, size_t bytes)
+{
+    struct fid_ep *endpoint = ((struct fabric *)stranger->own.transport)->endpoint[0];
+    const uint64_t deadline = deadline_after(PATIENCE);
+    struct tracked sent = {.done = false};
+    ssize_t rc = -FI_EAGAIN;
+    while (rc == -FI_EAGAIN) {
+        TRY(poll_both(stranger, deadline));
+        rc = tag == NO_TAG ? fi_send(endpoint, out_bytes, bytes, NULL, stranger->address, &sent)
+                           : fi_tsend(endpoint, out_bytes, bytes, NULL, stranger->address, tag, &sent);
+    }
+    while (rc == 0 && !sent.done)
+        TRY(poll_both(stranger, deadline));
+    return STATUS_OK;
+}
+
+static enum status aim_at(struct stranger *stranger, unsigned connection)
+{
+    struct fabric *own = (struct fabric *)stranger->own.transport;
+    struct fabric *target = (struct fabric *)stranger->target->transport;
+    char name[256];
+    size_t length = sizeof name;
+    REQUIRE(fi_getname(&target->endpoint[connection]->fid, name, &length) == 0);
+    REQUIRE(fi_av_insert(own->av, name, 1, &stranger->address, 0, NULL) == 1);
+    return STATUS_OK;
+}
+
+/* A receive of any tag finds no message in the provider's queue. */
+static enum status expect_nothing_kept(struct worker *worker)
+{
+    struct fabric *fabric = (struct fabric *)worker->transport;
+    struct tracked any = {.done = false};
+    do
+        TRY(poll_once(worker, &(unsigned){0}));
+    while (fabric->tags.has_idle_sink);
+    REQUIRE(fi_trecv(fabric->endpoint[0], in_bytes, LARGEST, NULL, FI_ADDR_UNSPEC, 0, UINT64_MAX, &any) == 0);
+    worker->transport->ops->cancel(worker->transport, &any.transfer);
+    TRY(wait_for(worker, &any, 1));
+    REQUIRE(any.transfer.status == STATUS_INTERRUPTED);
+    return STATUS_OK;
+}
+
+/* Messages keep their order, so a last one with the key shows that all others have arrived. */
+static enum status drop_short_messages(struct stranger *stranger)
+{
+    struct worker *worker = stranger->target;
+    const struct fabric *fabric = (struct fabric *)worker->transport;
+    const uint64_t right_tag = fabric_wire_tag(fabric, 0, 5), any_tag = (UINT64_C(1) << TRANSPORT_TAG_BITS) - 1;
+    struct tracked received;
+    TRY(receive_from(worker, TRANSPORT_ANY, 0, any_tag, in_bytes, LARGEST, &received));
+    for (uint64_t i = 0; i < MANY; i++) {
+        const uint64_t mark = UINT64_C(1) << (fabric->tags.first_mark + (int)i % fabric->tags.marks);
+        TRY(send_foreign(stranger, i, i % 33));
+        TRY(send_foreign(stranger, right_tag ^ mark, 32));
+        TRY(send_foreign(stranger, NO_TAG, 32));
+    }
+    TRY(send_foreign(stranger, right_tag, 40));
+    TRY(wait_for(worker, &received, 1));
+    REQUIRE(received.transfer.status == STATUS_OK && received.transfer.bytes == 40);
+    return expect_nothing_kept(worker);
+}
+
+static enum status drop_all_messages(struct stranger *stranger)
+{
+    TRY(aim_at(stranger, 0));
+    TRY(drop_short_messages(stranger));
+    TRY(job_barrier(stranger->target->job));
+    for (unsigned connection = 0; connection < stranger->target->transport->connections; connection++) {
+        TRY(aim_at(stranger, connection));
+        for (size_t bytes = 16; bytes < LARGEST; bytes *= 4) {
+            TRY(send_foreign(stranger, 0, bytes));
+            TRY(exchange(stranger->target, bytes));
+        }
+    }
+    return job_barrier(stranger->target->job);
+}
+
+static enum status check_strangers(struct worker *worker)
+{
+    struct stranger stranger = {.own.job = worker->job, .target = worker};
+    const struct fabric_request request = {
+        .job = worker->job, .provider = worker->transport->provider, .connections = "1", .bypasses_node = true};
+    TRY(fabric_open(&request, &stranger.own.transport));
+    const uint64_t other_key = ((struct fabric *)stranger.own.transport)->tags.key;
+    const enum status status = drop_all_messages(&stranger);
+    stranger.own.transport->ops->close(stranger.own.transport);
+    REQUIRE(other_key != ((struct fabric *)worker->transport)->tags.key);
+    return status;
+}
+
 static const struct {
     const char *name;
     enum status (*run)(struct worker *worker);
@@ -341,6 +452,7 @@ static const struct {
     {"wildcards", check_wildcards}, {"matching", check_matching},
     {"cancel", check_cancel},       {"self", check_self},
     {"idle", check_idle},           {"shares", check_shares},
+    {"strangers", check_strangers},
 };
 
 static enum status run_check(struct worker *worker, const char *name)

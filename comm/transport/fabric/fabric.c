@@ -197,6 +197,7 @@ static enum status fabric_send(struct transport *transport, int peer, uint64_t t
         return fail(STATUS_USAGE, "%s: a send needs one peer as its destination, not TRANSPORT_ANY", fabric->name);
     transfer->bytes = bytes; /* libfabric does not report the length when a send completes */
     transfer->backlog = NULL;
+    tag = fabric_wire_tag(fabric, transport->rank, tag);
     if (transport->connections > 1 && transfer->connections > 1)
         return posted(fabric, send_on_least_used(fabric, peer, tag, data, transfer), "send to", peer);
     const ssize_t rc = send_on(fabric, 0, peer, tag, data, transfer);
@@ -211,20 +212,27 @@ static enum status fabric_receive(struct transport *transport, int peer, uint64_
     struct fabric *fabric = (struct fabric *)transport;
     TRY(check_post(fabric, peer, tag | ignore, bytes));
     transfer->backlog = NULL;
-    fi_addr_t from = peer == TRANSPORT_ANY ? FI_ADDR_UNSPEC : fabric->peers[peer];
+    const fi_addr_t from = peer == TRANSPORT_ANY ? FI_ADDR_UNSPEC : fabric->peers[peer];
+    tag = fabric_wire_tag(fabric, peer, tag);
+    if (peer == TRANSPORT_ANY)
+        ignore |= fabric->tags.sender;
     return posted(fabric, fi_trecv(fabric->endpoint[0], data, bytes, NULL, from, tag, ignore, transfer), "receive from",
                   peer);
 }
 
-static struct transfer *completed(const struct fabric *fabric, const struct fi_cq_tagged_entry *entry)
+/* Append the transfer of a completion to `done`, unless it is a foreign message. */
+static void complete(struct fabric *fabric, const struct fi_cq_tagged_entry *entry, struct transfer **done,
+                     size_t *count)
 {
+    if (fabric_take_sink(fabric, entry->op_context))
+        return;
     struct transfer *transfer = transfer_of(fabric, entry->op_context);
     transfer->status = STATUS_OK;
     if (entry->flags & FI_RECV)
         transfer->bytes = entry->len;
     else if (transfer->backlog != NULL)
         --*transfer->backlog;
-    return transfer;
+    done[(*count)++] = transfer;
 }
 
 static enum status failed_status(const struct fabric *fabric, int error)
@@ -251,7 +259,7 @@ static enum status progress_failed(struct fabric *fabric, struct transfer **done
         return STATUS_OK;
     if (rc < 0)
         return fail(STATUS_IO, "%s: completion queue: %s", fabric->name, fabric->fi.strerror((int)-rc));
-    if (entry.op_context == NULL)
+    if (entry.op_context == NULL || fabric_take_sink(fabric, entry.op_context))
         return STATUS_OK;
     struct transfer *transfer = transfer_of(fabric, entry.op_context);
     char text[256] = "";
@@ -271,9 +279,11 @@ static enum status fabric_progress(struct transport *transport, struct transfer 
     if (fabric->has_new_connection && fabric->leaves_host)
         sockets_keep_alive(&fabric->sockets);
     fabric->has_new_connection = false;
+    if (fabric->tags.has_idle_sink)
+        TRY(fabric_post_sinks(fabric));
     if (fabric->stash_full && limit > 0) {
         fabric->stash_full = false;
-        done[(*count)++] = completed(fabric, &fabric->stashed);
+        complete(fabric, &fabric->stashed, done, count);
     }
     while (*count < limit) {
         struct fi_cq_tagged_entry entries[COMPLETION_BATCH];
@@ -288,7 +298,7 @@ static enum status fabric_progress(struct transport *transport, struct transfer 
         if (rc < 0)
             return fail(STATUS_IO, "%s: completion queue: %s", fabric->name, fabric->fi.strerror((int)-rc));
         for (ssize_t i = 0; i < rc; i++)
-            done[(*count)++] = completed(fabric, &entries[i]);
+            complete(fabric, &entries[i], done, count);
         if ((size_t)rc < wanted)
             return STATUS_OK;
     }

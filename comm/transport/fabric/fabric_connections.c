@@ -38,7 +38,7 @@ static enum status agree(struct job *job, enum status status)
     return verdict.status < 0 ? fail(verdict.status, "%s: use fewer connections", verdict.reason) : STATUS_OK;
 }
 
-/* Nobody sends to these addresses, but libfabric 1.17 can crash on a message whose source it does not know. */
+/* Nobody sends to these addresses, but providers buffer early messages only from sources that they know. */
 static enum status insert_sources(struct fabric *fabric, const union socket_address *sources, size_t count)
 {
     for (size_t i = 0; i < count; i++)

@@ -21,6 +21,7 @@ struct address_record {
     int64_t pid;    /* lets a peer test process_vm_readv() on this process */
     uint64_t probe; /* address of the byte that the peer reads in that test */
     uint64_t length;
+    struct fabric_tag_offer tags;
     struct fabric_end end;
     char name[ADDRESS_BYTES];
 };
@@ -106,17 +107,6 @@ static enum status opened(const struct fabric *fabric, int rc, const char *what)
     return fabric->family == FAMILY_DEVICE ? fabric_name_memlock(status) : status;
 }
 
-/* The highest bit of mem_tag_format marks the width (fi_endpoint(3)). A provider that leaves it 0 states no limit. */
-static enum status check_tag_width(const struct fabric *fabric)
-{
-    const uint64_t format = fabric->info->ep_attr->mem_tag_format;
-    const int bits = format != 0 ? 64 - __builtin_clzll(format) : 64;
-    if (bits >= TRANSPORT_TAG_BITS)
-        return STATUS_OK;
-    return fail(STATUS_UNAVAILABLE, "%s: its tags have %d bits, but chorale needs %d: use another provider",
-                fabric->name, bits, TRANSPORT_TAG_BITS);
-}
-
 static enum status queue_open(struct fabric *fabric)
 {
     struct fi_cq_attr attr = {.size = fabric->info->tx_attr->size + fabric->info->rx_attr->size,
@@ -134,6 +124,7 @@ enum status fabric_add_endpoint(struct fabric *fabric)
     const unsigned k = fabric->transport.connections++;
     struct fid_ep **endpoint = &fabric->endpoint[k];
     size_t bytes = sizeof fabric->sockets.own[k];
+    fabric->tags.has_idle_sink = true;
     if (k > 0)
         use_port(fabric->info, 0); /* Nobody connects to this one. */
     TRY(opened(fabric, fi_endpoint(fabric->domain, fabric->info, endpoint, NULL), "endpoint"));
@@ -199,7 +190,7 @@ static enum status open_local(struct fabric *fabric, const struct fabric_request
         TRY(provider_find(fabric, source));
     if (fabric->family == FAMILY_IP && job_port(request->job, JOB_DATA_PORT) != 0)
         use_port(fabric->info, job_port(request->job, JOB_DATA_PORT));
-    TRY(check_tag_width(fabric));
+    TRY(fabric_offer_tags(fabric, &record->tags));
     queue_limits(fabric);
     TRY(endpoint_open(fabric));
     return address_read(fabric, source, record);
@@ -236,6 +227,14 @@ static void ends_keep(struct fabric *fabric, const struct address_record *record
     fabric->transport.adapters = names->length > 0 ? text_string(names) : NULL;
 }
 
+static void tags_agree(struct fabric *fabric, const struct address_record *records)
+{
+    struct fabric_tag_offer common = records[0].tags;
+    for (int rank = 1; rank < fabric->transport.size; rank++)
+        fabric_merge_offer(&common, &records[rank].tags);
+    fabric_set_tags(fabric, &common);
+}
+
 static const char probe_byte = 42;
 
 /* Probe whether the shm provider can use cross-memory attach. */
@@ -260,6 +259,7 @@ static enum status exchange_addresses(struct fabric *fabric, struct job *job, co
     TRY(NEW(records, (size_t)size));
     TRY_TO(done, job_allgather(job, mine, sizeof *mine, records));
     ends_keep(fabric, records);
+    tags_agree(fabric, records);
     for (int peer = 0; peer < fabric->sockets.peers; peer++)
         memcpy(&fabric->sockets.peer[peer], records[peer].name, sizeof(union socket_address));
     fabric->cma = fabric->family == FAMILY_SHARED_MEMORY && memory_readable(&records[(rank + 1) % size]);

@@ -10,6 +10,7 @@
  *   fabric_probe.c, _node.c         the test exchange; shared memory beside the network
  *   fabric_blame.c                  finds the adapters that made an attempt fail
  *   fabric.c, fabric_keeper.c       messages; progress while the worker is elsewhere
+ *   fabric_tags.c                   keeps foreign messages out
  *   fabric_providers.c, _load.c     settings per provider; loading the library */
 #ifndef CHORALE_COMM_FABRIC_INTERNAL_H
 #define CHORALE_COMM_FABRIC_INTERNAL_H
@@ -29,7 +30,8 @@
 #define FABRIC_NAME_BYTES 64
 #define FABRIC_REASON_BYTES 400
 #define FABRIC_CANDIDATES 8
-#define FABRIC_ADAPTERS 32 /* the most adapters of one host that workers spread over */
+#define FABRIC_ADAPTERS 32      /* the most adapters of one host that workers spread over */
+#define FABRIC_TAG_BITS_MOST 62 /* Some providers use a high bit themselves, although they report 64. */
 #define FABRIC_WITH_NODE "shm+"
 
 /* The exported functions that we need. All other fi_*() calls are inline functions of libfabric's headers. */
@@ -149,6 +151,30 @@ struct fabric_link {
     uint32_t used;                      /* a bit for each that has taken a message */
 };
 
+/* What one worker's provider can do with tags. */
+struct fabric_tag_offer {
+    uint64_t key; /* random; that of rank 0 applies */
+    int32_t bits;
+    int32_t matches_addresses;
+};
+
+/* A receive for foreign messages. */
+struct fabric_sink {
+    struct fi_context2 context; /* must be first */
+    bool is_posted;
+};
+
+/* The layout of tags on the wire, which fabric_tags.c describes. */
+struct fabric_tags {
+    uint64_t key;
+    uint64_t sender;    /* the bits of the sender's rank; may be 0 */
+    uint64_t ignorable; /* the bits that a receive's mask may have */
+    int first_mark, marks;
+    bool has_idle_sink;
+    struct fabric_sink sink[CONNECTIONS_MOST][FABRIC_TAG_BITS_MOST - TRANSPORT_TAG_BITS + 1];
+    unsigned char waste[64]; /* the buffer of all sinks, which nobody reads */
+};
+
 struct fabric {
     struct transport transport; /* must be first */
     struct libfabric fi;
@@ -170,6 +196,7 @@ struct fabric {
     struct fid_cq *cq;
     struct fid_ep *endpoint[CONNECTIONS_MOST]; /* only the first one receives */
     struct region memory;                      /* outlives the endpoints */
+    struct fabric_tags tags;
     struct sockets sockets;
     struct fabric_link *links;         /* by rank; NULL without TCP */
     bool leaves_host;                  /* a firewall may lie between the workers */
@@ -185,6 +212,25 @@ extern const struct transport_ops fabric_ops;
 /* Open one more endpoint for sending, or close all but the first `kept`. Both update transport.connections. */
 enum status fabric_add_endpoint(struct fabric *fabric) MUST_CHECK;
 void fabric_close_endpoints(struct fabric *fabric, unsigned kept);
+
+/* ---- fabric_tags.c ---- */
+
+/* Returns STATUS_UNAVAILABLE if the provider's tags are too narrow. */
+enum status fabric_offer_tags(const struct fabric *fabric, struct fabric_tag_offer *offer) MUST_CHECK;
+/* `common` begins as the offer of rank 0. Merge those of all other workers into it, and then set the tags. */
+void fabric_merge_offer(struct fabric_tag_offer *common, const struct fabric_tag_offer *offer);
+void fabric_set_tags(struct fabric *fabric, const struct fabric_tag_offer *common);
+/* Post the sinks that are idle. Call this if tags.has_idle_sink is set. */
+enum status fabric_post_sinks(struct fabric *fabric) MUST_CHECK;
+/* Returns true if the context of a completion is a sink, which is then idle. */
+bool fabric_take_sink(struct fabric *fabric, void *context);
+
+/* Return the tag on the wire for a message from `sender`. */
+static inline uint64_t fabric_wire_tag(const struct fabric *fabric, int sender, uint64_t tag)
+{
+    const uint64_t rank_field = ((uint64_t)sender << TRANSPORT_TAG_BITS) & fabric->tags.sender;
+    return (tag | rank_field) ^ fabric->tags.key;
+}
 
 /* ---- fabric_load.c ---- */
 

@@ -156,7 +156,10 @@ enum status fabric_query(const struct libfabric *fi, const char *provider, const
     }
     hints->ep_attr->type = FI_EP_RDM;
     /* Don't request FI_HMEM (device memory), because it disables the shm provider's single-copy transfers. */
-    hints->caps = FI_TAGGED | FI_DIRECTED_RECV;
+    hints->caps = FI_TAGGED | FI_MSG;
+    /* When `net` matches by address, a message from an unknown one makes it read outside an array (libfabric 1.17). */
+    if (strcmp(provider, "net") != 0)
+        hints->caps |= FI_DIRECTED_RECV;
     hints->mode = MODES; /* no FI_BUFFERED_RECV */
     hints->domain_attr->mr_mode = FI_MR_VIRT_ADDR | FI_MR_ALLOCATED | FI_MR_PROV_KEY | FI_MR_ENDPOINT;
     hints->domain_attr->threading = FI_THREAD_DOMAIN;
