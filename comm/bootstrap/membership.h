@@ -11,7 +11,8 @@
  * These waits run at the same time: a member then calls all others until a lower one answers.
  *
  * Silent members could be alive behind a broken link. The leader therefore needs more present members than silent
- * ones, and each worker accepts one invitation at a time. So two parts of a job cannot both continue.
+ * ones, and each worker accepts one invitation at a time. So two parts of a job cannot both continue,
+ * unless a firewall makes living members look dead. nn/train/tolerance.h covers that case.
  *
  * A new process applies to worker 0. While worker 0 is missing, the leader looks for it at the job's address.
  *

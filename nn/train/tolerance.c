@@ -1,10 +1,14 @@
 /* tolerance.c - see tolerance.h. */
 #include "nn/train/tolerance.h"
 
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -12,6 +16,10 @@
 #include "nn/train/live.h"
 #include "nn/train/survivor.h"
 
+#define GENERATION_PREFIX ".generation-"
+#define SPLIT                                                                                                          \
+    "--tolerate: the network has split the job, and another part continues in %s: restart these workers once they "    \
+    "can reach it"
 #define ALL_LOST "--tolerate: all workers that had the model are lost: start again with --resume"
 
 enum {
@@ -41,6 +49,7 @@ struct throughput {
 /* The facts that all workers share. A failure can interrupt an update, so the highest version wins. */
 struct history {
     uint64_t version;
+    uint32_t job; /* random; tells this job's subfolders from those that a killed job has left */
     int attempts; /* generations since the last progress */
     bool in_memory, has_checkpoint, has_begun;
     char folder[PATH_MAX], started[32];
@@ -76,7 +85,7 @@ struct tolerance {
     double began;         /* this host's clock when the throughput measurement began */
     bool has_joiner;
     char cause[512];                                    /* the error that ended the previous generation */
-    char own_folder[PATH_MAX + 32], way[PATH_MAX + 48]; /* this generation's subfolder, and the path through it */
+    char own_folder[PATH_MAX + 48], way[PATH_MAX + 64]; /* this generation's subfolder, and the path through it */
     bool claimed, removes_own_folder;
 };
 
@@ -84,7 +93,10 @@ enum status tolerance_create(const struct job *job, struct tolerance **tolerance
 {
     if (job_full_size(job) > MAX_WORKERS)
         return fail(STATUS_REFUSED, "--tolerate supports at most %d workers", MAX_WORKERS);
+    uint32_t number;
+    TRY(auth_random((unsigned char *)&number, sizeof number));
     TRY(NEW(*tolerance, 1));
+    (*tolerance)->history.job = number;
     (*tolerance)->mine.restarted = job_generation(job) > 0;
     return STATUS_OK;
 }
@@ -102,22 +114,52 @@ void tolerance_destroy(struct tolerance *tolerance)
 
 /* ---- the run's folder ---- */
 
+/* Remove the subfolders of earlier generations, and at the start those of other jobs. Fails if there is a later one. */
+static enum status depose_others(const char *folder, uint32_t job, int generation)
+{
+    DIR *entries = opendir(folder);
+    bool has_successor = false;
+    if (entries == NULL)
+        return fail(STATUS_IO, "read %s: %s", folder, strerror(errno));
+    /* NOLINTNEXTLINE(concurrency-mt-unsafe): no other thread has this stream */
+    for (const struct dirent *entry; (entry = readdir(entries)) != NULL;) {
+        char *rest;
+        if (strncmp(entry->d_name, GENERATION_PREFIX, strlen(GENERATION_PREFIX)) != 0)
+            continue;
+        const long other = strtol(entry->d_name + strlen(GENERATION_PREFIX), &rest, 10);
+        const bool is_ours = *rest == '-' && strtoul(rest + 1, NULL, 16) == job;
+        has_successor = has_successor || (is_ours && other > generation);
+        if (is_ours ? other < generation : generation == 0)
+            (void)unlinkat(dirfd(entries), entry->d_name, AT_REMOVEDIR);
+    }
+    (void)closedir(entries);
+    return has_successor ? fail(STATUS_MISMATCH, SPLIT, folder) : STATUS_OK;
+}
+
+static enum status create_own_folder(struct tolerance *tolerance, const char *folder, int generation)
+{
+    if (mkdir(tolerance->own_folder, 0777) != 0)
+        return errno == EEXIST ? fail(STATUS_MISMATCH, SPLIT, folder)
+                               : fail(STATUS_IO, "create %s: %s", tolerance->own_folder, strerror(errno));
+    tolerance->removes_own_folder = true;
+    return depose_others(folder, tolerance->history.job, generation);
+}
+
 /* The barrier stops a dropped worker that has created its subfolder anew. */
 enum status tolerance_claim_folder(const struct trainer *trainer)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
     if (tolerance == NULL || tolerance->claimed)
         return STATUS_OK;
-    job_enter(trainer->job, JOB_FILES);
-    for (int generation = 0; generation <= job_generation(trainer->job); generation++) {
-        (void)snprintf(tolerance->own_folder, sizeof tolerance->own_folder, "%s/.generation-%d",
-                       text_string(&trainer->folder), generation);
-        if (generation < job_generation(trainer->job) && job_rank(trainer->job) == 0)
-            (void)rmdir(tolerance->own_folder);
-    }
+    const char *folder = text_string(&trainer->folder);
+    const int generation = job_generation(trainer->job);
+    (void)snprintf(tolerance->own_folder, sizeof tolerance->own_folder, "%s/" GENERATION_PREFIX "%d-%08x", folder,
+                   generation, (unsigned)tolerance->history.job);
     (void)snprintf(tolerance->way, sizeof tolerance->way, "%s/..", tolerance->own_folder);
-    tolerance->removes_own_folder = job_rank(trainer->job) == 0;
-    const enum status status = job_rank(trainer->job) == 0 ? folder_create(tolerance->own_folder) : STATUS_OK;
+    tolerance->removes_own_folder = false;
+    job_enter(trainer->job, JOB_FILES);
+    const enum status status =
+        job_rank(trainer->job) == 0 ? create_own_folder(tolerance, folder, generation) : STATUS_OK;
     job_enter(trainer->job, JOB_COMPUTES);
     TRY(status);
     tolerance->claimed = true;

@@ -5,8 +5,11 @@
  * A live run continues from the present models (survivor.h), and the other methods from the last checkpoint.
  *
  * A dropped worker can wake up in the middle of writing or deleting a file. Each generation therefore reaches the run's
- * folder as FOLDER/.generation-N/.., and the next generation removes that subfolder. All later file operations of the
+ * folder as FOLDER/.generation-N-JOB/.., and the next generation removes that subfolder. All later file operations of the
  * dropped worker then fail, without a gap between a check and the operation.
+ *
+ * Behind a firewall that rejects connections, two parts of a job can each take the other for dead. Only one of them can
+ * create the next subfolder, and the other fails.
  *
  * The trainer calls these functions in the order below. Without --tolerate they do nothing. */
 #ifndef CHORALE_NN_TRAIN_TOLERANCE_H

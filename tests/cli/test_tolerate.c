@@ -244,6 +244,22 @@ Test(tolerate, a_dropped_worker_0_does_not_replace_the_summary)
     run("", "! ls -A a | grep generation");
 }
 
+/* The subfolder stands for the workers behind a rejecting firewall, which are `ahead` generations further. */
+static void expect_yielding(int ahead)
+{
+    run("another part continues",
+        "AHEAD=%d\n%sstart 0; start 1; await loss a/metrics.jsonl\n"
+        "other=$(echo a/.generation-0-* | sed s/-0-/-$AHEAD-/); mkdir $other; kill -KILL $p1\n"
+        "wait $p0; [ $? = 1 ] && [ -d $other ] && [ ! -e a/summary.json ] && rm -r a",
+        ahead, BY_HAND("2", "--steps=1000000 --tolerate=1"));
+}
+
+Test(tolerate, only_one_part_of_a_split_job_continues)
+{
+    expect_yielding(1);
+    expect_yielding(2);
+}
+
 /* Its first fsync() is for the log. After its checkpoint, it would delete the later ones. */
 Test(tolerate, a_dropped_worker_0_does_not_delete_checkpoints)
 {
