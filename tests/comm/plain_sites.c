@@ -285,6 +285,30 @@ static void strangers_do_no_harm(void)
         MUST(is_near(job.final[0][i], (double)LONG_STEPS / job.sites));
 }
 
+/* Sites 0 and 1 go on without site 2, which returns with the checkpoint of another job. */
+static void the_further_checkpoint_of_another_job_is_not_replaced(void)
+{
+    struct job job = {.method = "local", .sites = 3, .steps = 1000};
+    chorale_round round = {.size = sizeof round};
+    chorale_site *handle[3];
+    struct site site[3];
+    for (int number = 0; number < 3; number++) {
+        describe(&job, number, &site[number]);
+        OK(chorale_site_open(&site[number].options, &handle[number]));
+    }
+    for (int number = 0; number < 3; number++)
+        OK(chorale_site_next(handle[number], site[number].model, NULL, 0, &round));
+    chorale_site_close(handle[2]);
+    site[2].options.start_job = round.job + 2;
+    site[2].options.start_step = 500;
+    site[2].model[0] = 7;
+    OK(chorale_site_open(&site[2].options, &handle[2]));
+    FAILS(chorale_site_next(handle[2], site[2].model, NULL, 0, &round), CHORALE_REFUSED, "is from another job");
+    MUST(site[2].model[0] == 7);
+    for (int number = 0; number < 3; number++)
+        chorale_site_close(handle[number]);
+}
+
 static void a_lone_site_begins_no_job(void)
 {
     struct job job = {.method = "local", .sites = 2, .steps = 10};
@@ -384,6 +408,7 @@ int main(void)
     a_waiting_site_says_whom_it_has_refused();
     the_start_note_comes_with_the_first_model();
     the_structs_of_0_6_0_work();
+    the_further_checkpoint_of_another_job_is_not_replaced();
     diloco_follows_its_equations();
     no_step_is_lost_without_a_death();
     strangers_do_no_harm();

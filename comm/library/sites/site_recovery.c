@@ -155,20 +155,30 @@ static struct recovery choose(const struct claim *all, int size, uint64_t steps)
                              .begins_job = running_job == 0};
 }
 
-static void warn_of_foreign_start(struct replica *replica, const struct claim *all, int size)
+/* Joining replaces this site's model, and its next checkpoint would then replace the only copy of another job's work.
+ * A checkpoint that names no job is usually one of this job, whose steps are merely repeated. */
+static enum status check_start(struct replica *replica, const struct claim *all, int size)
 {
     const struct claim *newest = find_newest_log(all, size);
     const struct held_model *own = &replica->held;
     const bool is_ignored =
         newest != NULL && own->job != newest->job && own->step > newest->step + replica->site->method.period;
     if (!is_ignored || replica->has_warned_of_start)
-        return;
+        return STATUS_OK;
+    if (own->job != 0) {
+        replica->is_fatal = true;
+        return fail(STATUS_REFUSED,
+                    "site %d: its checkpoint of step %llu is from another job, and is ahead of the running one: to "
+                    "resume from it, stop all sites and start them again; to join, start without it",
+                    replica->site->request.site, (unsigned long long)own->step);
+    }
     replica->has_warned_of_start = true;
     round_warn(
         replica->site,
         "this site's checkpoint of step %llu is ahead of the running job, but is not known to be from that job, so "
         "it is not used: to resume from it, stop all sites and start them again",
         (unsigned long long)own->step);
+    return STATUS_OK;
 }
 
 enum status recovery_plan(struct replica *replica, struct job *job, struct recovery *plan)
@@ -181,8 +191,7 @@ enum status recovery_plan(struct replica *replica, struct job *job, struct recov
             replica->epoch = all[rank].epoch;
     replica->epoch++;
     *plan = choose(all, job_size(job), replica->site->steps);
-    warn_of_foreign_start(replica, all, job_size(job));
-    return STATUS_OK;
+    return check_start(replica, all, job_size(job));
 }
 
 /* ---- carrying it out ---- */
