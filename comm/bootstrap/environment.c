@@ -8,12 +8,12 @@
 
 #include "base/text.h"
 #include "comm/bootstrap/job.h"
+#include "comm/bootstrap/secret.h"
 #include "comm/control/control.h"
 #include "comm/machine/host.h"
 #include "comm/machine/shell.h"
 
 enum {
-    SECRET_LEAST = 16,      /* characters */
     JOB_PORT_FIRST = 20000, /* lowest default port; all default ports lie below the ephemeral range (32768) */
     JOB_PORTS = 12000,
     PORT_MOST = 65535
@@ -79,22 +79,18 @@ static void add_batch(struct text *text)
     }
 }
 
-/* Derive the token from CHORALE_JOB_TOKEN, or else from values that identify this job and user. */
+/* The user's own secret serves all of that user's jobs, so values that identify this job keep them apart. */
 static enum status choose_token(struct environment *env, const char *job)
 {
-    const char *secret = environment_variable("CHORALE_JOB_TOKEN");
+    struct secret secret;
     struct text text = {.length = 0};
-    env->secret = secret != NULL;
-    if (secret != NULL && strlen(secret) < SECRET_LEAST)
-        return fail(STATUS_USAGE,
-                    "environment: CHORALE_JOB_TOKEN has %zu characters, needs %d or more; use openssl rand -hex 16",
-                    strlen(secret), SECRET_LEAST);
-    if (secret == NULL) {
-        text_addf(&text, "%s %s %s:%d %d user %lu", env->name, job, env->host, env->port, env->size,
-                  (unsigned long)getuid());
+    TRY(secret_read(&secret));
+    env->secret = secret.is_given;
+    if (!secret.is_given) {
+        text_addf(&text, "%s %s %s:%d %d", env->name, job, env->host, env->port, env->size);
         add_batch(&text);
     }
-    auth_token(secret != NULL ? secret : text_string(&text), env->token);
+    secret_derive(&secret, text_string(&text), env->token);
     const enum status status = text_check(&text);
     text_release(&text);
     return status;

@@ -30,7 +30,7 @@ struct environment {
     bool one_host;  /* all workers are known to be on one host */
     char host[ADDRESS_HOST_BYTES];
     int port;
-    bool secret; /* true if the token comes from CHORALE_JOB_TOKEN; the default token is guessable */
+    bool secret; /* true if the token comes from CHORALE_JOB_TOKEN, and not from the user's file (secret.h) */
     unsigned char token[AUTH_TOKEN_BYTES];
 };
 

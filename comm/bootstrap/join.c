@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "base/module.h"
+#include "comm/bootstrap/secret.h"
 #include "comm/bootstrap/store.h"
 #include "comm/machine/host.h"
 
@@ -24,7 +25,8 @@ struct joining {
     const struct job_options *options;
     double deadline;
     const char *host_name;
-    pid_t parent; /* see launcher_above() */
+    pid_t parent;                /* see launcher_above() */
+    const struct secret *secret; /* with the caller's store; otherwise NULL */
     struct joined *joined;
 };
 
@@ -149,7 +151,7 @@ static enum status resolve_until(const char *host, int port, double seconds, str
     return status;
 }
 
-/* Non-loopback addresses require CHORALE_JOB_TOKEN, because the default token is guessable. */
+/* Non-loopback addresses require CHORALE_JOB_TOKEN, because the hosts need not share the user's secret. */
 static enum status check_secret(const struct environment *env, const struct addrinfo *list)
 {
     for (; list != NULL && !env->secret; list = list->ai_next)
@@ -326,6 +328,49 @@ static enum status store_get(const struct joining *joining, const struct store_m
                          : own->get(own->context, rank, key, seconds, value, STORE_VALUE_BYTES);
 }
 
+/* The token also depends on the address, so whoever replaces that in the store cannot relay the connection. */
+static struct endpoint with_secret(const struct joining *joining, const struct endpoint *published)
+{
+    struct endpoint endpoint = *published;
+    char record[STORE_VALUE_BYTES];
+    if (joining->secret != NULL) {
+        join_record_encode(published->address, published->token, record);
+        secret_derive(joining->secret, record, endpoint.token);
+    }
+    return endpoint;
+}
+
+/* Workers publish this, so that different secrets are an error at once, and not after rank 0's deadline. */
+static void fingerprint(const struct secret *secret, char text[CONTROL_TOKEN_TEXT])
+{
+    unsigned char digest[AUTH_TOKEN_BYTES];
+    secret_derive(secret, "fingerprint", digest);
+    control_token_text(digest, text);
+}
+
+static enum status publish_fingerprint(const struct joining *joining)
+{
+    char own[CONTROL_TOKEN_TEXT];
+    fingerprint(joining->secret, own);
+    return store_put(joining, NULL, "chorale-fingerprint", own);
+}
+
+static enum status compare_fingerprints(const struct joining *joining)
+{
+    const struct rank_names names = joining->options->names;
+    char own[CONTROL_TOKEN_TEXT], other[STORE_VALUE_BYTES];
+    fingerprint(joining->secret, own);
+    for (int rank = 1; rank < joining->joined->size; rank++) {
+        TRY(store_get(joining, NULL, rank, "chorale-fingerprint", other));
+        if (strcmp(own, other) != 0)
+            return fail(STATUS_USAGE,
+                        "ranks %s and %s have different secrets: share the home folder, or give all workers the same "
+                        "CHORALE_JOB_TOKEN (openssl rand -hex 16)",
+                        rank_name(names, 0).text, rank_name(names, rank).text);
+    }
+    return STATUS_OK;
+}
+
 /* Start rank 0's server. If all workers run on the same host, it listens only on loopback. */
 static enum status open_server(const struct joining *joining, const struct store_module *store, const char *host,
                                struct endpoint *endpoint)
@@ -337,10 +382,13 @@ static enum status open_server(const struct joining *joining, const struct store
         TRY(store_get(joining, store, rank, "chorale-host", other));
         one_host = strcmp(host, other) == 0;
     }
+    if (joining->secret != NULL)
+        TRY(compare_fingerprints(joining));
     TRY(auth_random(endpoint->token, sizeof endpoint->token));
     TRY(one_host ? listen_loopback(&listener) : listen_outward(joining, &listener));
     address_of(listener, false, endpoint->address);
-    return serve(joining, listener, endpoint->token);
+    const struct endpoint own = with_secret(joining, endpoint);
+    return serve(joining, listener, own.token);
 }
 
 /* Rank 0 publishes the server's address. On failure, rank 0 publishes the error, so that no worker keeps waiting. */
@@ -353,6 +401,8 @@ static enum status share_endpoint(const struct joining *joining, const struct st
     host_identify(&identity);
     (void)snprintf(host, sizeof host, "%016llx", (unsigned long long)identity.network);
     TRY(store_put(joining, store, "chorale-host", host));
+    if (joining->secret != NULL)
+        TRY(publish_fingerprint(joining));
     TRY(store_fence(store));
     if (joining->joined->rank == 0) {
         status = open_server(joining, store, host, endpoint);
@@ -378,16 +428,23 @@ static enum status meet(const struct joining *joining, const struct store_module
     return joined->size > 1 ? share_endpoint(joining, store, endpoint) : STATUS_OK;
 }
 
-static enum status join_callers(const struct joining *joining, const struct environment *env)
+static enum status join_callers(struct joining joining, const struct environment *env)
 {
-    struct joined *joined = joining->joined;
-    struct endpoint endpoint;
-    joined->rank = joining->options->store->rank;
-    joined->size = joining->options->store->size;
-    const enum status status = meet(joining, NULL, &endpoint);
+    struct joined *joined = joining.joined;
+    struct secret secret;
+    struct endpoint published;
+    joined->rank = joining.options->store->rank;
+    joined->size = joining.options->store->size;
+    if (joined->size > 1)
+        TRY(secret_read(&secret));
+    joining.secret = &secret;
+    const enum status status = meet(&joining, NULL, &published);
     if (status != STATUS_OK)
         return fail_context(status, "join through %s", env->name);
-    return joined->size > 1 ? connect_all(joining, &endpoint) : STATUS_OK;
+    if (joined->size == 1)
+        return STATUS_OK;
+    const struct endpoint endpoint = with_secret(&joining, &published);
+    return connect_all(&joining, &endpoint);
 }
 
 static enum status join_stored(const struct joining *joining, const struct environment *env)
@@ -442,7 +499,7 @@ enum status join_hosted(const struct environment *env, const struct job_options 
                                     .joined = joined};
     *joined = (struct joined){.local_rank = -1};
     const enum status status = env->kind == LAUNCHER_ADDRESS  ? join_known(&joining, env)
-                               : env->kind == LAUNCHER_CALLER ? join_callers(&joining, env)
+                               : env->kind == LAUNCHER_CALLER ? join_callers(joining, env)
                                                               : join_stored(&joining, env);
     if (status != STATUS_OK) {
         server_close(joined->server);

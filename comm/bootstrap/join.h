@@ -1,7 +1,9 @@
 /* join.h - joining a job under an external launcher: rank 0 starts the control server and all workers connect.
  *
- * With a key-value store (store.h), rank 0 publishes a free port and a random token there. Otherwise the address comes
- * from the environment, and several hosts require CHORALE_JOB_TOKEN. Rank 0 listens on:
+ * With a key-value store, rank 0 publishes a free port and a random number there. In a launcher's store (store.h), that
+ * number is the token. Others may be able to read the caller's store, such as torch's, so the token is then derived from
+ * the number and a secret (secret.h). Without a store, the address comes from the environment, and several hosts require
+ * CHORALE_JOB_TOKEN. Rank 0 listens on:
  * - One host: loopback.
  * - With a store: the requested interface, else one of NCCL_SOCKET_IFNAME, else the address of the host name, else the
  *   first active interface.

@@ -257,14 +257,13 @@ static void reject_with_reply(struct launcher *launcher, struct client *client, 
 static void refuse_token(struct launcher *launcher, struct client *client, const struct control_hello *hello)
 {
     const char *cure = launcher->hosted ? ": " OTHER_PORT : "";
-    char reply[256], why[128];
+    char reply[320], why[128];
     if (hello->size == (uint32_t)launcher->size) {
-        (void)snprintf(
-            reply, sizeof reply, "join the job: wrong token: %sanother job uses this address%s",
-            launcher->hosted
-                ? "give all workers the same CHORALE_JOB_TOKEN, or else the same user and batch job; otherwise "
-                : "",
-            cure);
+        (void)snprintf(reply, sizeof reply, "join the job: wrong token: %sanother job uses this address%s",
+                       launcher->hosted ? "give all workers the same CHORALE_JOB_TOKEN, or else the same user, home "
+                                          "folder and batch job; otherwise "
+                                        : "",
+                       cure);
         (void)snprintf(why, sizeof why, "it does not know the job's token");
     } else {
         (void)snprintf(reply, sizeof reply,

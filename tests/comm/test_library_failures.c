@@ -2,6 +2,7 @@
 #include <criterion/criterion.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/wait.h>
@@ -248,4 +249,21 @@ static void use_in_child(struct player *p)
 Test(prompt, refuses_a_forked_child_and_keeps_the_group)
 {
     cr_expect(players_run(3, -1, use_in_child));
+}
+
+/* ---- the secret ---- */
+
+static void open_with_two_secrets(struct player *player)
+{
+    chorale_group *group;
+    MUST(setenv("CHORALE_JOB_TOKEN", player->rank == 2 ? "the secret of one worker" : "the secret of the rest", 1) ==
+         0);
+    player->options.deadline = 1000; /* longer than the test may take */
+    MUST(player_try_open(player, &group) < 0 && error_has("ranks 0 and 2 have different secrets"));
+    MUST(error_has("CHORALE_JOB_TOKEN"));
+}
+
+Test(prompt, different_secrets_are_an_error_on_all_workers)
+{
+    cr_expect(players_run(3, -1, open_with_two_secrets));
 }

@@ -51,6 +51,7 @@ shows 'sparseloco:period=30 .* ok$' bash -e -c "$(block sh pytorch/compressed-me
 printf '#!/bin/sh\nshift 2\nexec chorale run -n 2 -- python3 "$@"\n' >bin/torchrun
 chmod +x bin/torchrun
 block python pytorch/sites.md | sed /time.sleep/d >site_train.py
+od -An -tx1 -N16 /dev/urandom | tr -d ' ' >token
 timeout 300 bash -e -c "$(block sh pytorch/sites.md 1)" >site0 2>&1 &
 shows 'common model on sites 0, 1' timeout 300 bash -e -c "$(block sh pytorch/sites.md 2)"
 wait $!
