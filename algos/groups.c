@@ -26,6 +26,17 @@ enum status groups_create(struct region *memory, int workers, int count, const i
     return STATUS_OK;
 }
 
+enum status groups_copy(struct region *memory, const struct groups *from, const int *rank_of, struct groups *to)
+{
+    TRY(groups_create(memory, from->workers, from->count, from->of, to));
+    for (int i = 0; i < from->workers; i++) {
+        const int worker = from->member[i];
+        to->member[i] = rank_of != NULL ? rank_of[worker] : worker;
+        to->of[to->member[i]] = from->of[worker];
+    }
+    return STATUS_OK;
+}
+
 enum status groups_over(struct region *memory, const char *over, const struct layout *layout, struct groups *groups,
                         const char **unit)
 {

@@ -17,6 +17,10 @@ struct groups {
 enum status groups_create(struct region *memory, int workers, int count, const int *group_of,
                           struct groups *groups) MUST_CHECK;
 
+/* Copy `from`. If `rank_of` is not NULL, worker w becomes rank_of[w], and keeps its place in its group. */
+enum status groups_copy(struct region *memory, const struct groups *from, const int *rank_of,
+                        struct groups *to) MUST_CHECK;
+
 static inline int group_size(const struct groups *groups, int group)
 {
     return groups->first[group + 1] - groups->first[group];

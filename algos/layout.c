@@ -34,6 +34,7 @@ enum status layout_copy(const struct layout *from, struct layout *to)
 {
     TRY(layout_flat(from->workers, to));
     to->nodes = from->nodes;
+    to->keeps_rank_order = from->keeps_rank_order;
     memcpy(to->node_of, from->node_of, (size_t)from->workers * sizeof(int));
     return layout_set_sites(to, from->site_of);
 }
@@ -79,6 +80,7 @@ enum status layout_set_sites(struct layout *layout, const int *label)
 enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub)
 {
     TRY(layout_flat(count, sub));
+    sub->keeps_rank_order = real->keeps_rank_order;
     enum status status = renumber(real->node_of, workers, count, sub->node_of, &sub->nodes);
     if (status >= 0)
         status = set_sites(sub, real->site_of, workers);

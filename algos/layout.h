@@ -2,6 +2,8 @@
 #ifndef CHORALE_ALGOS_LAYOUT_H
 #define CHORALE_ALGOS_LAYOUT_H
 
+#include <stdbool.h>
+
 #include "base/status.h"
 #include "base/text.h"
 
@@ -11,6 +13,8 @@ struct layout {
     int *node_of; /* each worker's node; nodes are numbered from 0 by their lowest rank; freed by layout_release() */
     int sites;    /* 0 unless there are several. A site is a group of nodes, far from the others. */
     int *site_of; /* each worker's site, numbered and freed in the same way; NULL if `sites` is 0 */
+    /* Algorithms do not sort the workers by node (node_order.h). Runs that began before 0.9.0 need this. */
+    bool keeps_rank_order;
 };
 
 /* Put all workers on one node. */
@@ -29,6 +33,14 @@ enum status layout_of_members(const struct layout *real, const int *workers, int
 static inline struct layout layout_sites_as_nodes(const struct layout *layout)
 {
     return (struct layout){.workers = layout->workers, .nodes = layout->sites, .node_of = layout->site_of};
+}
+/* Return a view of a layout without its sites. Do not release it. */
+static inline struct layout layout_without_sites(const struct layout *layout)
+{
+    struct layout nodes = *layout;
+    nodes.sites = 0;
+    nodes.site_of = NULL;
+    return nodes;
 }
 void layout_describe(const struct layout *layout, struct text *text);       /* "2x4", "4+2", "1x8" */
 void layout_describe_sites(const struct layout *layout, struct text *text); /* the same, or "2x4/4+2" */

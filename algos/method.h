@@ -107,7 +107,7 @@ void emit_latest(struct script *script, int vector, const char *by, uint64_t tur
 /* The input of a method. */
 struct moment {
     const struct option_values *options;
-    int rank, workers;
+    int rank, workers;  /* with a graph, the rank is the worker's position in it (node_order.h) */
     uint64_t step;      /* counted from 0; in finish(), the number of steps that were run */
     double rate;        /* this step's learning rate; can be 0 */
     unsigned gathering; /* enum gathering_style; 0 if the partners do not depend on time */

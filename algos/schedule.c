@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/ranked_shape.h"
+
 #define MAX_LANES 256
 
 static enum status check_shape(const struct shape *shape)
@@ -14,8 +16,7 @@ static enum status check_shape(const struct shape *shape)
                     "%s: shape() set invalid values for %d workers: chunks=%u lanes=%u split=%u rounds=%u",
                     shape->algorithm->name, shape->workers, shape->chunks, shape->lanes, shape->split, shape->rounds);
     /* A long vector with scratch runs in slices, and each slice would be partitioned separately. */
-    const enum goal goal = shape->algorithm->goal;
-    if ((goal == GOAL_ALLGATHER || goal == GOAL_REDUCE_SCATTER) &&
+    if (goal_has_chunk_per_worker(shape->algorithm->goal) &&
         (shape->chunks != (uint32_t)shape->workers || shape->scratch > 0))
         return fail(STATUS_INTERNAL, "%s: shape() must set one chunk per worker and no scratch",
                     shape->algorithm->name);
@@ -52,17 +53,9 @@ static enum status call_shape(const struct algorithm *algorithm, const struct sh
     return status;
 }
 
-enum status shape_create(const struct algorithm *algorithm, const struct shape_request *request, struct shape **shape)
+static enum status create_unsorted(const struct algorithm *algorithm, const struct shape_request *request, int root,
+                                   struct shape **shape)
 {
-    *shape = NULL;
-    if (request->layout == NULL || request->layout->workers < 1)
-        return fail(STATUS_USAGE, "%s needs at least 1 worker", algorithm->name);
-    TRY(check_workers(algorithm, request->layout->workers));
-    const bool rooted = algorithm->goal == GOAL_BROADCAST && request->options != NULL;
-    const int root = rooted ? (int)option_int(request->options, "root") : 0;
-    if (root >= request->layout->workers)
-        return fail(STATUS_REFUSED, "%s: root %d is not a worker: use a rank from 0 to %d", algorithm->name, root,
-                    request->layout->workers - 1);
     struct shape *made;
     TRY(NEW(made, 1));
     *made = (struct shape){.algorithm = algorithm,
@@ -79,6 +72,38 @@ enum status shape_create(const struct algorithm *algorithm, const struct shape_r
     }
     *shape = made;
     return shape_keep_if(check_shape(made), shape);
+}
+
+static enum status create_sorted(const struct algorithm *algorithm, const struct shape_request *request, int root,
+                                 struct shape **shape)
+{
+    struct node_order *order;
+    struct shape_request sorted = *request;
+    TRY(node_order_create(request->layout, &order));
+    if (order == NULL)
+        return create_unsorted(algorithm, request, root, shape);
+    sorted.layout = &order->layout;
+    enum status status = create_unsorted(algorithm, &sorted, order->position[root], shape);
+    if (status >= 0)
+        status = shape_keep_if(ranked_shape_wrap(order, shape), shape);
+    if (status < 0)
+        node_order_destroy(order);
+    return status;
+}
+
+enum status shape_create(const struct algorithm *algorithm, const struct shape_request *request, struct shape **shape)
+{
+    *shape = NULL;
+    if (request->layout == NULL || request->layout->workers < 1)
+        return fail(STATUS_USAGE, "%s needs at least 1 worker", algorithm->name);
+    TRY(check_workers(algorithm, request->layout->workers));
+    const bool rooted = algorithm->goal == GOAL_BROADCAST && request->options != NULL;
+    const int root = rooted ? (int)option_int(request->options, "root") : 0;
+    if (root >= request->layout->workers)
+        return fail(STATUS_REFUSED, "%s: root %d is not a worker: use a rank from 0 to %d", algorithm->name, root,
+                    request->layout->workers - 1);
+    const bool names_ranks = (algorithm->traits & TRAIT_NEEDS_FILE) != 0;
+    return (names_ranks ? create_unsorted : create_sorted)(algorithm, request, root, shape);
 }
 
 enum status shape_keep_if(enum status status, struct shape **shape)

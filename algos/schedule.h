@@ -11,6 +11,9 @@
  *   segment   The unit of pipelining. The interpreter cuts every op into segments.
  *   halves    A reduce-scatter phase, then an allgather phase. `hierarchical` runs another algorithm between the two.
  *
+ * An algorithm's ranks are sorted by site and node, so each node has consecutive ones. If the launcher has dealt its
+ * ranks otherwise, shape_create() translates between the two (node_order.h).
+ *
  * The rules, which other files cite by number:
  *  1. Matching. Messages between two workers on one lane match in order. A send and its receive have the same lane,
  *     round and size.
@@ -126,6 +129,11 @@ enum goal {
     GOAL_REDUCE_SCATTER /* Worker r gets the sum of chunk r. Its other chunks are undefined. */
 };
 
+static inline bool goal_has_chunk_per_worker(enum goal goal)
+{
+    return goal == GOAL_ALLGATHER || goal == GOAL_REDUCE_SCATTER;
+}
+
 /* Properties that an algorithm declares. The verifier checks EQUAL_BITS, SAME_ORDER, WHOLE_INPUTS and ROTATES. */
 enum trait {
     TRAIT_ANY_SIZE = 1,        /* Any worker count works. */
@@ -139,7 +147,8 @@ enum trait {
     TRAIT_EQUAL_BITS = 256,    /* All workers get bitwise identical results. Training requires this. */
     TRAIT_SAME_ORDER = 512,    /* All chunks add the workers' contributions in the same order. */
     TRAIT_WHOLE_INPUTS = 1024, /* Messages carry one worker's input or a final result, never a partial sum. */
-    TRAIT_NEEDS_FILE = 2048,   /* The algorithm needs an input file, so --allreduce=all skips it. */
+    /* The schedule comes from a file, so --allreduce=all skips it. The file names the launcher's ranks, unsorted. */
+    TRAIT_NEEDS_FILE = 2048,
     /* Worker r runs worker 0's ops, with r added to each peer and chunk, modulo their counts. The simulator then follows
      * only one node. This trait counts only if the algorithm declares it, not if shape() copies it from another. */
     TRAIT_ROTATES = 4096

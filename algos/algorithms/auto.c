@@ -350,7 +350,7 @@ static enum status auto_shape(const struct shape_request *request, struct shape 
     choice->margin =
         auto_is_release(request, "e98d41f") ? 0 : 1e-12; /* The margin ignores differences due to rounding. */
     const struct layout *real = request->layout;
-    const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
+    const struct layout nodes = layout_without_sites(real);
     struct shape_request seen = *request;
     seen.layout = auto_knows_sites(request) ? real : &nodes;
     const enum status status = choose(&seen, choice);

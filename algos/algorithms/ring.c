@@ -8,9 +8,6 @@
  *   round 1: r sends chunk r-1               3 -> 0 -> 1 -> 2 -> (3)
  *   round 2: r sends chunk r-2               2 -> 3 -> 0 -> 1 -> (2)      complete: worker r has chunk r+1
  *
- * Deviation: the ring follows the ranks, whereas NCCL first groups them by node. If the ranks of nodes are interleaved,
- * multi-ring:rings=1 is NCCL's ring.
- *
  * Cost: 2(p-1)(alpha + n/p beta) + (p-1) n/p gamma. Each worker sends 2(p-1)/p n bytes, which is optimal.
  * Source: P. Patarasuk, X. Yuan, JPDC 69(2), 2009; Baidu, Horovod, NCCL.
  */

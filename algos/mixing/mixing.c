@@ -61,6 +61,11 @@ void mixing_apply(const struct mixing *mixing, uint64_t turn, const double *from
 
 /* ---- properties ---- */
 
+const struct node_order *mixing_order(const struct mixing *mixing)
+{
+    return mixing->order;
+}
+
 uint64_t mixing_period(const struct mixing *mixing)
 {
     return mixing->instance.period;
@@ -96,13 +101,35 @@ enum status mixing_require(const struct mixing *mixing, unsigned needs)
 
 /* ---- create, destroy ---- */
 
-static enum status set_up(struct mixing *mixing, const struct shape_request *request)
+static bool names_ranks(const struct graph *graph)
+{
+    for (const struct option *option = graph->options; option != NULL && option->key != NULL; option++)
+        if (option->type == OPTION_FILE)
+            return true;
+    return false;
+}
+
+/* Assign the workers to vertices, and give `request` the layout that the graph sees. */
+static enum status place_workers(struct mixing *mixing, struct shape_request *request)
+{
+    struct graph_instance *instance = &mixing->instance;
+    struct groups positions;
+    if (!names_ranks(mixing->graph))
+        TRY(node_order_create(request->layout, &mixing->order));
+    if (mixing->order != NULL)
+        request->layout = &mixing->order->layout;
+    const char *over = option_text(request->options, "over");
+    TRY(groups_over(&instance->memory, over, request->layout, &positions, &instance->unit));
+    const int *rank_of = mixing->order != NULL ? mixing->order->rank : NULL;
+    return groups_copy(&instance->memory, &positions, rank_of, &mixing->groups);
+}
+
+static enum status set_up(struct mixing *mixing, struct shape_request *request)
 {
     const struct graph *graph = mixing->graph;
     struct graph_instance *instance = &mixing->instance;
     *instance = (struct graph_instance){.seed = request->seed, .period = 1};
-    TRY(groups_over(&instance->memory, option_text(request->options, "over"), request->layout, &mixing->groups,
-                    &instance->unit));
+    TRY(place_workers(mixing, request));
     const int n = instance->vertices = mixing->groups.count;
     TRY(NEW_IN(&instance->memory, mixing->edges, (size_t)n));
     if (graph->setup != NULL)
@@ -123,7 +150,7 @@ static enum status set_up(struct mixing *mixing, const struct shape_request *req
 enum status mixing_from_spec(const struct spec *graph, const struct layout *layout, uint64_t seed,
                              struct mixing **mixing)
 {
-    const struct shape_request request = {
+    struct shape_request request = {
         .layout = layout, .options = &graph->options, .attachments = graph->attachments, .seed = seed};
     *mixing = NULL;
     if (layout->workers < 1)
@@ -153,7 +180,9 @@ enum status mixing_create(const struct shape_request *request, const char *key, 
 
 void mixing_destroy(struct mixing *mixing)
 {
-    if (mixing != NULL)
-        region_release(&mixing->instance.memory);
+    if (mixing == NULL)
+        return;
+    node_order_destroy(mixing->order);
+    region_release(&mixing->instance.memory);
     free(mixing);
 }

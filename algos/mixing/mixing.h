@@ -7,10 +7,14 @@
  *
  * The workers of a node share the rest of each column equally. W therefore has the traits of G, even for unequal nodes.
  * With over=sites, sites take the place of nodes.
+ *
+ * The vertices are numbered in the order of node_order.h, except in a graph from a file, which names ranks. All functions
+ * here take and return ranks.
  */
 #ifndef CHORALE_ALGOS_MIXING_H
 #define CHORALE_ALGOS_MIXING_H
 
+#include "algos/node_order.h"
 #include "algos/spec.h"
 
 struct mixing; /* not thread-safe */
@@ -24,6 +28,8 @@ enum status mixing_from_spec(const struct spec *graph, const struct layout *layo
                              struct mixing **mixing) MUST_CHECK;
 void mixing_destroy(struct mixing *mixing); /* accepts NULL */
 
+/* Return the order of the workers in the graph, or NULL if it is that of their ranks. */
+const struct node_order *mixing_order(const struct mixing *mixing);
 /* Return the number of turns after which W repeats, or 0 if it never repeats. */
 uint64_t mixing_period(const struct mixing *mixing);
 /* Return STATUS_REFUSED, and suggest other graphs, unless the graph has all traits in `needs` (enum graph_trait). */

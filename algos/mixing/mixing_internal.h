@@ -13,7 +13,8 @@ enum { DESCRIPTION_BYTES = 160 };
 struct mixing {
     const struct graph *graph;
     struct graph_instance instance; /* Its region owns all arrays of this struct. */
-    struct groups groups;           /* the workers of each vertex */
+    struct node_order *order;       /* NULL if the vertices follow the ranks */
+    struct groups groups;           /* the ranks of each vertex */
     struct graph_edge *edges;       /* scratch for one row */
     unsigned traits;
     int degree;

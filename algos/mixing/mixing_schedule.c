@@ -107,7 +107,7 @@ static enum status store_matrix(const struct mixing *mixing, uint64_t turn, stru
     TRY(NEW_IN(&shape->memory, matrix, 1));
     shape->state = matrix;
     memcpy(matrix->description, mixing->description, sizeof matrix->description);
-    TRY(groups_create(&shape->memory, shape->workers, mixing->groups.count, mixing->groups.of, &matrix->groups));
+    TRY(groups_copy(&shape->memory, &mixing->groups, NULL, &matrix->groups));
     TRY(store_rows(mixing, turn, &shape->memory, matrix));
     return store_columns(&shape->memory, matrix);
 }

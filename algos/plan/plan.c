@@ -138,13 +138,21 @@ int moment_reference(const struct moment *now)
     return now->plan->spares_weights ? now->plan->reference : NO_VECTOR;
 }
 
+const struct node_order *plan_graph_order(const struct method_plan *plan)
+{
+    for (int i = 0; i < plan->carriers; i++)
+        if (plan->carrier[i].mixing != NULL)
+            return mixing_order(plan->carrier[i].mixing);
+    return NULL;
+}
+
 double moment_share(const struct moment *now, const char *by, uint64_t turn)
 {
     const struct carrier *carrier = plan_carrier(now->plan, by);
     if (carrier == NULL)
         return (double)NAN; /* plan_script() reports the factor */
     if (carrier->mixing != NULL)
-        return mixing_share(carrier->mixing, now->rank, turn);
+        return mixing_share(carrier->mixing, node_order_rank(plan_graph_order(now->plan), now->rank), turn);
     return carrier->averages ? 1.0 / now->workers : 1;
 }
 
@@ -254,7 +262,7 @@ static void drop_latest(struct script *script)
 enum status plan_script(const struct method_plan *plan, int rank, struct plan_step when, struct script *script)
 {
     const struct moment now = {.options = &plan->spec.options,
-                               .rank = rank,
+                               .rank = node_order_position(plan_graph_order(plan), rank),
                                .workers = plan->layout.workers,
                                .step = when.step,
                                .rate = when.rate,

@@ -104,6 +104,8 @@ bool acts_equal(const struct act *a, const struct act *b); /* NULL equals only N
 bool scripts_equal(const struct script *a, const struct script *b);
 /* Return the carrier that option `by` names, or NULL. */
 const struct carrier *plan_carrier(const struct method_plan *plan, const char *by);
+/* Return the workers' order in the method's first graph, or NULL if it is that of their ranks. */
+const struct node_order *plan_graph_order(const struct method_plan *plan);
 /* Create the schedule of an exchange of `count` floats. Run it with REDUCE_SUM if it has TRAIT_MIXING, and with
  * REDUCE_AVG otherwise. Free it with shape_destroy(). */
 enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count,

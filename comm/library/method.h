@@ -128,6 +128,7 @@ size_t method_state_bytes(const chorale_method *method);
 struct twin_request {
     const char *spec;
     bool has_sites;
+    bool keeps_rank_order;
     bool rounds_weights; /* only for a method that spares them */
 };
 /* Set up a method without workers that equals `method`, except as requested. The caller closes *twin in any case. */

@@ -234,6 +234,9 @@ uint64_t method_identity(const chorale_method *method, const char *name)
     hash = hash_bytes(hash, wire, rounded != NULL ? (size_t)(rounded - 1 - wire) : strlen(wire));
     if (method->plan->spares_weights)
         hash = hash_bytes(hash, ":weights=exact", strlen(":weights=exact"));
+    const struct node_order *order = plan_graph_order(method->plan);
+    if (order != NULL && plan_own_vectors(method->plan) > 0) /* These can hold sums over a worker's neighbours. */
+        hash = hash_bytes(hash, order->rank, (size_t)method->facts.workers * sizeof *order->rank);
     return hash_bytes(hash, method->tensor, method->tensors * sizeof *method->tensor);
 }
 
@@ -304,12 +307,12 @@ static enum status round_weights(chorale_method *twin, const chorale_method *met
 enum status method_twin(const chorale_method *method, const struct twin_request *request, chorale_method **twin)
 {
     const chorale_method_options options = {.tensor_sizes = method->tensor, .tensors = method->tensors};
-    const struct layout *real = &method->plan->layout;
-    const struct layout nodes = {.workers = real->workers, .nodes = real->nodes, .node_of = real->node_of};
+    struct layout layout = request->has_sites ? method->plan->layout : layout_without_sites(&method->plan->layout);
+    layout.keeps_rank_order = request->keeps_rank_order;
     TRY(NEW(*twin, 1));
     (*twin)->can_predict = method->can_predict;
     TRY(copy_tensors(*twin, &options));
-    TRY(create_plan(*twin, request->spec, request->has_sites ? real : &nodes, method->plan->seed));
+    TRY(create_plan(*twin, request->spec, &layout, method->plan->seed));
     TRY(request->rounds_weights ? round_weights(*twin, method) : plan_exchanges(*twin, method->facts.wire));
     TRY(find_facts(*twin));
     (*twin)->first_state_bytes = method->first_state_bytes;

@@ -190,9 +190,9 @@ static enum status check_state(const chorale_method *method, int rank, const cha
     if (bytes == method->first_state_bytes && bytes > method->facts.state_bytes)
         bytes = method->facts.state_bytes;
     if (header->identity != method->identity)
-        return fail(
-            STATUS_USAGE,
-            "load: the state has another method, wire format, seed, model or worker count: resume with the same ones");
+        return fail(STATUS_USAGE,
+                    "load: the state has another method, wire format, seed, model or worker count, or "
+                    "other gossip neighbours: resume with the same ones, and the same ranks on each node");
     if (bytes != method->facts.state_bytes || get_word(state, AT_CHECKSUM) != checksum(state, bytes) ||
         header->first_version < 1 || header->first_version > STATE_VERSION)
         return damaged();

@@ -8,6 +8,8 @@
  *
  * 0.6.0 to 0.8.0 wrote version 4, in the same layout. They resolved no open options, and such a run keeps their values.
  *
+ * Up to version 4, the algorithms took the workers in rank order, on any nodes. Such a run keeps that order.
+ *
  * The 16-bit wire formats rounded the weights up to 0.4.0, and those with error feedback up to 0.5.0. Such a run
  * continues with the format's option weights=rounded, and keeps its identity. */
 #include <string.h>
@@ -16,6 +18,7 @@
 #include "comm/library/method.h"
 
 enum { FIRST_WITH_SITES = 3 }; /* It is also the first version in which the weights can be exact. */
+enum { FIRST_IN_NODE_ORDER = 5 };
 
 static enum spec_origin release_of(uint64_t version)
 {
@@ -66,6 +69,7 @@ static enum status open_former(const chorale_method *method, uint32_t first_vers
         status = spec_upgrade(release_of(first_version), method->typed, &spec);
     const struct twin_request request = {.spec = is_former ? text_string(&spec) : method->typed,
                                          .has_sites = first_version >= FIRST_WITH_SITES,
+                                         .keeps_rank_order = first_version < FIRST_IN_NODE_ORDER,
                                          .rounds_weights = rounds_weights};
     if (status >= 0)
         status = method_twin(method, &request, twin);
@@ -99,9 +103,11 @@ static bool needs_twin(const chorale_method *method, struct state_header *header
 {
     if (header->first_version < 1 || header->first_version > STATE_VERSION)
         return false;
-    const bool sees_sites = method->plan->layout.sites > 0 && method->plan->gathering == NULL;
-    const bool ignored_sites = header->first_version < FIRST_WITH_SITES;
-    return (sees_sites && ignored_sites) || !belongs_to(method, header);
+    const struct layout *layout = &method->plan->layout;
+    const bool ignored_sites = layout->sites > 0 && header->first_version < FIRST_WITH_SITES;
+    const bool ignored_order = !node_order_is_by_rank(layout) && header->first_version < FIRST_IN_NODE_ORDER;
+    const bool sees_layout = method->plan->gathering == NULL;
+    return (sees_layout && (ignored_sites || ignored_order)) || !belongs_to(method, header);
 }
 
 enum status method_upgrade(const chorale_method *method, struct state_header *header, chorale_method **twin)
