@@ -7,9 +7,11 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/memory.h"
+#include "base/output.h"
 #include "base/text.h"
 #include "cli/common/program.h"
 #include "comm/machine/host.h"
+#include "nn/data/check.h"
 #include "nn/data/data.h"
 #include "nn/data/fetch.h"
 #include "nn/data/formats/pack.h"
@@ -26,9 +28,9 @@ static const char head[] =
     "       chorale data index FOLDER|FILE.tar ...   write an index file next to each tar file\n"
     "       chorale data fetch fashion-mnist         download the default data set into the user's cache\n"
     "DATA is PATH (the format is detected) or FORMAT:PATH, as for chorale train --data.\n"
-    "If an image can't be decoded, training uses another one; evaluation and `pack` skip it.\n";
+    "Up to 1 % of the images may be undecodable: training replaces them; evaluation and `pack` skip them.\n";
 
-enum { PACK_SIZE = 256, DECODE_SIZE = 224, DECODE_IMAGES = 2000, BATCH = 64, MOST_NAMED = 20 };
+enum { LEAST_SIZE = 8, PACK_SIZE = 256, DECODE_SIZE = 224, DECODE_IMAGES = 2000, BATCH = 64, MOST_NAMED = 20 };
 
 static const struct option options_table[] = {
     {.key = "out",
@@ -47,9 +49,15 @@ static const struct option options_table[] = {
     {.key = "image-size",
      .type = OPTION_INT,
      .unit = "pixels",
-     .min = 8,
+     .min = LEAST_SIZE,
      .max = 1024,
-     .help = "width and height of decoded image files (default 256 for pack, 224 for inspect --decode)"},
+     .help = "width and height of decoded image files (default for pack: their own size, but at most 256; for inspect "
+             "--decode: 224)"},
+    {.key = "check-data",
+     .type = OPTION_CHOICE,
+     .choices = "no|yes",
+     .default_text = "yes",
+     .help = "for chorale data pack: reject a data set that chorale train would reject"},
     {.key = "images",
      .type = OPTION_INT,
      .min = 1,
@@ -73,13 +81,15 @@ static const struct option options_table[] = {
     {.key = NULL},
 };
 
-static enum status open_data(const struct option_values *options, const char *path, int size, struct data **data)
+static enum status open_data(const struct option_values *options, const char *path, int size, bool checks,
+                             struct data **data)
 {
     const struct data_request request = {
         .path = path,
         .image_size = option_given(options, "image-size") ? (int)option_int(options, "image-size") : size,
         .seed = (uint64_t)option_int(options, "seed"),
         .rules = option_given(options, "data-rules") ? (int)option_int(options, "data-rules") : 0,
+        .unchecked = !checks,
     };
     return data_open(&request, data);
 }
@@ -118,7 +128,10 @@ static enum status index_file(const char *tar)
     struct tar_index index;
     bool scanned = false, stored = false;
     const enum tar_contents contents = tar_peek(tar);
-    const bool listed = contents != TAR_SHARD && list_file(tar) >= 0;
+    const enum status listing = contents != TAR_SHARD ? list_file(tar) : STATUS_FORMAT;
+    if (listing == STATUS_IO)
+        return listing;
+    const bool listed = listing >= 0;
     if (listed && contents == TAR_FOLDERS)
         return STATUS_OK;
     TRY(tar_index_open(tar, &index, &scanned, &stored));
@@ -182,7 +195,7 @@ static enum status run_fetch(const struct option_values *options, char **names, 
     if (count != 1 || strcasecmp(names[0], FETCH_NAME) != 0)
         return fail(STATUS_USAGE,
                     "data fetch: only one data set can be downloaded; use chorale data fetch " FETCH_NAME);
-    enum status status = out != NULL ? STATUS_OK : fetch_folder(&cache);
+    enum status status = out != NULL ? fetch_check_folder(out) : fetch_folder(&cache);
     if (status >= 0)
         status = fetch_all(url != NULL ? url : FETCH_URLS, out != NULL ? out : text_string(&cache));
     text_release(&cache);
@@ -191,27 +204,52 @@ static enum status run_fetch(const struct option_values *options, char **names, 
 
 /* ---- pack ---- */
 
+/* Enlarging small images would only waste space, and would hide their size from training. */
+static enum status open_for_packing(const struct option_values *options, const char *path, struct data **data)
+{
+    const bool checks = strcmp(option_text(options, "check-data"), "yes") == 0;
+    struct data_facts facts;
+    int side = PACK_SIZE;
+    TRY(open_data(options, path, PACK_SIZE, checks, data));
+    data_facts(*data, &facts);
+    if ((facts.traits & DATA_DECODED) != 0 && !option_given(options, "image-size"))
+        TRY(data_own_size(*data, &side));
+    if (side < PACK_SIZE) {
+        data_close(*data);
+        TRY(open_data(options, path, side > LEAST_SIZE ? side : LEAST_SIZE, checks, data));
+    }
+    TRY(data_check(*data, false));
+    return data_check(*data, true);
+}
+
+static enum status write_pack(const struct data *data, const char *out)
+{
+    struct stored_images form;
+    struct data_facts facts;
+    struct pack_written written;
+    data_form(data, &form);
+    data_facts(data, &facts);
+    TRY(pack_write(data, out, &written));
+    printf("%s: %zu + %zu images of %d x %d x %d bytes in %d classes, %zu of %zu left out (can't be decoded)%s%s\n",
+           out, written.train, written.test, form.height, form.width, form.channels, data_classes(data),
+           written.left_out, data_train_count(data) + data_test_count(data), facts.notes[0] != '\0' ? "; " : "",
+           facts.notes);
+    return STATUS_OK;
+}
+
 static enum status run_pack(const struct option_values *options, char **paths, size_t count)
 {
     struct data *data = NULL;
-    struct stored_images form;
-    struct data_facts facts;
-    struct pack_written written = {.train = 0};
     const char *out = option_text(options, "out");
-    TRY(allow_options(options, "pack", " out image-size seed data-rules "));
+    TRY(allow_options(options, "pack", " out image-size seed data-rules check-data "));
     if (count != 1)
         return fail(STATUS_USAGE, "data pack: expected exactly one data set; see chorale data --help");
     if (out == NULL || !ends_with(out, ".pack"))
         return fail(STATUS_USAGE, "data pack: --out=FILE.pack is required, and the name must end in .pack");
-    TRY(open_data(options, paths[0], PACK_SIZE, &data));
-    data_form(data, &form);
-    data_facts(data, &facts);
-    enum status status = pack_write(data, out, &written);
+    TRY(output_check_new("--out", out));
+    enum status status = open_for_packing(options, paths[0], &data);
     if (status >= 0)
-        printf("%s: %zu + %zu images of %d x %d x %d bytes in %d classes, %zu of %zu left out (can't be decoded)%s%s\n",
-               out, written.train, written.test, form.height, form.width, form.channels, data_classes(data),
-               written.left_out, data_train_count(data) + data_test_count(data), facts.notes[0] != '\0' ? "; " : "",
-               facts.notes);
+        status = write_pack(data, out);
     data_close(data);
     return status;
 }
@@ -226,6 +264,7 @@ struct inspection {
     size_t looked, bad;
     int width[2], height[2]; /* minimum, maximum */
     json_t *named;           /* names and errors of the first MOST_NAMED bad images */
+    json_t *faults;          /* the errors with which chorale train would reject the set */
     json_t *rates;           /* loading speed for each thread count */
 };
 
@@ -276,6 +315,19 @@ static enum status check_part(struct inspection *inspection, bool test)
     }
     data_scratch_close(scratch);
     return status;
+}
+
+/* Judge the set as chorale train does. */
+static enum status find_faults(struct inspection *inspection)
+{
+    for (int test = 0; test < 2; test++) {
+        const enum status status = data_check(inspection->data, test);
+        if (status != STATUS_REFUSED)
+            TRY(status);
+        else if (json_array_append_new(inspection->faults, json_name(status_message())) != 0)
+            return fail(STATUS_NO_MEMORY, "out of memory for the list of faults");
+    }
+    return STATUS_OK;
 }
 
 /* ---- inspect: loading speed ---- */
@@ -383,6 +435,11 @@ static void print_text(const struct inspection *inspection)
     }
     if (inspection->bad > MOST_NAMED)
         printf("  ...\n");
+    for (size_t i = 0; i < json_array_size(inspection->faults); i++) {
+        printf("training would fail: ");
+        print_name(json_string_value(json_array_get(inspection->faults, i)));
+        printf("\n");
+    }
     if (inspection->rates == NULL)
         return;
     printf("decoding to %d x %d, augmentation %s, measured:\n%8s %12s\n", data_size(inspection->data),
@@ -407,27 +464,30 @@ static enum status print_json(const struct inspection *inspection)
     }
     char hash[17];
     (void)snprintf(hash, sizeof hash, "%016llx", (unsigned long long)facts->class_hash);
-    json_t *document = json_pack(
-        "{ss so so sI sI si so ss so so sI sI sO s[ii] s[ii] sO?}", "format", facts->format, "path",
-        json_name(facts->path), "notes", json_name(facts->notes), "train_images",
-        (json_int_t)data_train_count(inspection->data), "test_images", (json_int_t)data_test_count(inspection->data),
-        "classes", classes, "class_names", names, "class_hash", hash, "train_images_of_class", counts[0],
-        "test_images_of_class", counts[1], "looked_at", (json_int_t)inspection->looked, "bad_images",
-        (json_int_t)inspection->bad, "bad", inspection->named, "width", inspection->width[0], inspection->width[1],
-        "height", inspection->height[0], inspection->height[1], "decode", inspection->rates);
+    json_t *document =
+        json_pack("{ss so so sI sI si so ss so so sI sI sO s[ii] s[ii] sO? sO}", "format", facts->format, "path",
+                  json_name(facts->path), "notes", json_name(facts->notes), "train_images",
+                  (json_int_t)data_train_count(inspection->data), "test_images",
+                  (json_int_t)data_test_count(inspection->data), "classes", classes, "class_names", names, "class_hash",
+                  hash, "train_images_of_class", counts[0], "test_images_of_class", counts[1], "looked_at",
+                  (json_int_t)inspection->looked, "bad_images", (json_int_t)inspection->bad, "bad", inspection->named,
+                  "width", inspection->width[0], inspection->width[1], "height", inspection->height[0],
+                  inspection->height[1], "decode", inspection->rates, "faults", inspection->faults);
     return program_print_json(document);
 }
 
 static enum status inspect(struct inspection *inspection, const char *path)
 {
     const struct option_values *options = inspection->options;
-    TRY(open_data(options, path, DECODE_SIZE, &inspection->data));
+    TRY(open_data(options, path, DECODE_SIZE, true, &inspection->data));
     data_facts(inspection->data, &inspection->facts);
     if (strcmp(inspection->facts.format, "pack") == 0)
         TRY(pack_check(inspection->facts.path));
     TRY(check_part(inspection, false));
     TRY(check_part(inspection, true));
-    if (option_flag(options, "decode"))
+    TRY(find_faults(inspection));
+    const bool is_too_damaged = inspection->bad > 0 && json_array_size(inspection->faults) > 0;
+    if (option_flag(options, "decode") && !is_too_damaged)
         TRY(measure(inspection));
     if (option_flag(options, "json"))
         return print_json(inspection);
@@ -458,9 +518,10 @@ static enum status run_inspect(const struct option_values *options, char **paths
         TRY(allow_options(options, "inspect", " images image-size decode loaders seed json data-rules "));
     else
         TRY(allow_options(options, "inspect without --decode", " images json data-rules "));
-    struct inspection inspection = {.options = options, .named = json_array()};
+    struct inspection inspection = {.options = options, .named = json_array(), .faults = json_array()};
     enum status status = inspect(&inspection, paths[0]);
     json_decref(inspection.named);
+    json_decref(inspection.faults);
     free(inspection.of_class[0]);
     free(inspection.of_class[1]);
     json_decref(inspection.rates);

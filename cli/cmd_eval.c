@@ -13,7 +13,8 @@ static const char head[] = "usage: chorale eval --init=FILE --data=DIR [-n N] [o
                            "Prints the test accuracy and loss of stored weights, and writes no file.\n"
                            "--model and --image-size default to those of the weights.\n";
 
-#define SHARED "model|data|batch|json|image-size|holdout|data-rules|eval-images|loaders|device|threads|precision"
+#define SHARED                                                                                                         \
+    "model|data|batch|json|image-size|holdout|data-rules|check-data|eval-images|loaders|device|threads|precision"
 enum { SHARED_MOST = 16 };
 
 static const struct option *shared_options(void)
@@ -28,6 +29,8 @@ static const struct option *shared_options(void)
             table[count].default_text = NULL;
         if (strcmp(option->key, "model") == 0)
             table[count].help = "model that the weights belong to";
+        if (strcmp(option->key, "image-size") == 0)
+            table[count].help = "resize images to this width and height in pixels";
         count++;
     }
     return table;

@@ -37,8 +37,8 @@ static void print_data(const struct train_settings *settings, const struct train
     if (settings->holdout > 0)
         printf("all test results refer to %d held-out training image%s; the test set is not read\n", settings->holdout,
                plural((size_t)settings->holdout));
-    if (settings->eval_images > 0 && (size_t)settings->eval_images < data_test_count(start->data))
-        printf("evaluations use only the first %d test images, rounded up to whole batches\n", settings->eval_images);
+    if (data_test_count(start->data) < facts.all_tests)
+        printf("evaluations use an even sample of the %zu test images\n", facts.all_tests);
     if (isfinite(start->skew))
         printf("label skew %.3f (0 = equal class proportions on all workers, %.3f = no class in common)\n", start->skew,
                1 - 1.0 / start->order->workers);

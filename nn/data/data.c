@@ -10,13 +10,23 @@
 #include "base/hash.h"
 #include "base/memory.h"
 #include "base/rng.h"
+#include "nn/data/faults.h"
 #include "nn/data/holdout.h"
 #include "nn/data/images/decoder.h"
 #include "nn/data/images/jpeg.h"
 #include "nn/data/images/view.h"
 #include "nn/data/reader.h"
+#include "nn/data/survey.h"
 
 enum { CHANNELS = 3, SUBSTITUTES = 64 };
+/* data_check() sees only a sample. A training that it has admitted stops only for far more undecodable images. */
+enum { RUNNING_LENIENCE = 5 };
+
+/* The images of one part that could not be decoded. */
+struct undecodable {
+    atomic_bool *is; /* per sample; NULL unless the samples are image files */
+    _Atomic size_t count;
+};
 
 struct data {
     struct data_set set;
@@ -24,6 +34,7 @@ struct data {
     char *path;
     int size; /* side of the output images in pixels */
     bool augments;
+    bool checked; /* see struct data_facts */
     bool encoded; /* samples are image files, which can be bad */
     bool decoded; /* samples pass through the decoder: image files, and packs of whole image files */
     struct stored_images form;
@@ -31,8 +42,16 @@ struct data {
     int planes;                 /* the channels to compute; the others are copies of the first */
     uint64_t class_hash, hash;
     const int32_t *test_labels; /* see data_set_test_labels(); may be NULL */
+    size_t tests;               /* the number of test images in use */
+    size_t *tested;             /* their indices in `set`; NULL if all are used */
     _Atomic size_t skipped;
+    struct undecodable *undecodable; /* per part */
 };
+
+static int clamped(int value, int least, int most)
+{
+    return value < least ? least : value > most ? most : value;
+}
 
 /* ---- opening ---- */
 
@@ -79,18 +98,11 @@ static uint64_t hash_labels(uint64_t hash, const struct data_set *set)
     return hash;
 }
 
-/* Replace control characters, which can come from file names, so that the warnings print as one line. */
-static void into_one_line(struct text *notes)
-{
-    for (size_t i = 0; i < notes->length; i++)
-        if ((unsigned char)notes->data[i] < ' ' || notes->data[i] == 127)
-            notes->data[i] = '?';
-}
-
 static enum status open_set(const struct data_request *request, struct data *data)
 {
     struct data_set *set = request->holdout > 0 ? &data->whole : &data->set;
-    *set = (struct data_set){.size = request->image_size, .seed = request->seed, .skips_test = request->holdout > 0};
+    const int size = request->image_size > 0 ? request->image_size : DATA_LEAST_USUAL_SIZE;
+    *set = (struct data_set){.size = size, .seed = request->seed, .skips_test = request->holdout > 0};
     if (request->rules < 0 || request->rules > DATA_RULES_NEWEST)
         return fail(STATUS_USAGE, "data: unknown rules %d; this chorale has rules 1 to %d", request->rules,
                     DATA_RULES_NEWEST);
@@ -101,9 +113,11 @@ static enum status open_set(const struct data_request *request, struct data *dat
     TRY(set->reader->open(data->path, set));
     TRY(set_check_classes(set, data->path));
     TRY(text_check(&set->notes));
-    into_one_line(&set->notes);
+    into_one_line(set->notes.data);
+    TRY(set_find_faults(set));
     if (request->holdout > 0)
         TRY(holdout_open(set, request->holdout, &data->set));
+    TRY(set_find_single_class(&data->set));
     if (!set->has_jpeg)
         return STATUS_OK;
     struct jpeg *jpeg = NULL; /* fail early if the build has no JPEG support */
@@ -112,23 +126,50 @@ static enum status open_set(const struct data_request *request, struct data *dat
     return status;
 }
 
+/* With a holdout, the survey still covers all training images, so that the holdout changes no default. */
+static enum status survey_data(const struct data *data, struct survey *survey)
+{
+    return survey_images(data->whole.reader != NULL ? &data->whole : &data->set, survey);
+}
+
+static enum status choose_size_and_augmentation(const struct data_request *request, struct data *data)
+{
+    const struct data_set *set = &data->set;
+    const bool needs_default = request->image_size == 0 || request->augment == AUGMENT_USUAL;
+    struct survey survey = {.colour_photographs = (set->traits & DATA_PHOTOGRAPHS) != 0 && set->channels != 1};
+    if (needs_default && set->rules > DATA_RULES_UNCHECKED)
+        TRY(survey_data(data, &survey));
+    const int usual_size = clamped(survey.side, DATA_LEAST_USUAL_SIZE, DATA_MOST_USUAL_SIZE);
+    data->size = request->image_size > 0 ? request->image_size : usual_size;
+    data->augments = request->augment == AUGMENT_USUAL ? survey.colour_photographs : request->augment != AUGMENT_NONE;
+    return STATUS_OK;
+}
+
+static enum status open_all(const struct data_request *request, struct data *data)
+{
+    struct data_set *set = &data->set;
+    TRY(open_set(request, data));
+    assert(set->reader != NULL);
+    data->encoded = set->reader->encoded != NULL;
+    data->decoded = (set->traits & DATA_DECODED) != 0;
+    data->checked = !request->unchecked && set->rules > DATA_RULES_UNCHECKED;
+    data->tests = set->count[PART_TEST];
+    TRY(NEW_IN(&set->memory, data->undecodable, PARTS));
+    for (enum part part = PART_TRAIN; data->encoded && part < PARTS; part++)
+        TRY(NEW_IN(&set->memory, data->undecodable[part].is, set->count[part]));
+    return choose_size_and_augmentation(request, data);
+}
+
 enum status data_open(const struct data_request *request, struct data **out)
 {
     *out = NULL;
     struct data *data = NULL;
     TRY(NEW(data, 1));
-    data->size = request->image_size;
-    enum status status = open_set(request, data);
+    const enum status status = open_all(request, data);
     if (status < 0) {
         data_close(data);
         return status;
     }
-    assert(data->set.reader != NULL);
-    data->encoded = data->set.reader->encoded != NULL;
-    data->decoded = (data->set.traits & DATA_DECODED) != 0;
-    data->augments =
-        request->augment == AUGMENT_CROP_FLIP ||
-        (request->augment == AUGMENT_USUAL && (data->set.traits & DATA_PHOTOGRAPHS) != 0 && data->set.channels != 1);
     data->class_hash = hash_classes(&data->set);
     data->hash = hash_labels(data->class_hash, &data->set);
     data->form = (struct stored_images){.height = data->decoded ? data->size : data->set.height,
@@ -155,7 +196,17 @@ size_t data_train_count(const struct data *data)
 
 size_t data_test_count(const struct data *data)
 {
-    return data->set.count[PART_TEST];
+    return data->tests;
+}
+
+enum status data_sample_tests(struct data *data, size_t count)
+{
+    if (count == 0 || count >= data->set.count[PART_TEST])
+        return STATUS_OK;
+    TRY(NEW_IN(&data->set.memory, data->tested, count));
+    TRY(holdout_choose(&data->set, PART_TEST, count, data->tested));
+    data->tests = count;
+    return STATUS_OK;
 }
 
 int data_classes(const struct data *data)
@@ -166,6 +217,14 @@ int data_classes(const struct data *data)
 int data_size(const struct data *data)
 {
     return data->size;
+}
+
+enum status data_own_size(const struct data *data, int *side)
+{
+    struct survey survey;
+    TRY(survey_data(data, &survey));
+    *side = survey.side;
+    return STATUS_OK;
 }
 
 void data_facts(const struct data *data, struct data_facts *facts)
@@ -181,7 +240,13 @@ void data_facts(const struct data *data, struct data_facts *facts)
                                  .hash = data->hash,
                                  .repeats = (set->traits & DATA_REPEATS) != 0,
                                  .traits = set->traits,
-                                 .skipped = atomic_load(&data->skipped)};
+                                 .skipped = atomic_load(&data->skipped),
+                                 .all_tests = set->count[PART_TEST],
+                                 .has_files = data->encoded,
+                                 .checked = data->checked,
+                                 .train_fault = set->fault[PART_TRAIN],
+                                 .test_fault = set->fault[PART_TEST],
+                                 .unused_split = set->unused_split};
 }
 
 /* ---- contents ---- */
@@ -249,11 +314,6 @@ static enum status make_axis(struct region *memory, int out, struct axis *axis)
     TRY(NEW_IN(memory, axis->low, (size_t)out));
     TRY(NEW_IN(memory, axis->high, (size_t)out));
     return NEW_IN(memory, axis->weight, (size_t)out);
-}
-
-static int clamped(int value, int least, int most)
-{
-    return value < least ? least : value > most ? most : value;
 }
 
 /* Compute the bilinear weights that resize the range [begin, begin + extent) of one axis to `out` pixels. The source
@@ -379,16 +439,7 @@ static struct view view_of(const struct data *data, enum part part, uint64_t epo
 
 static enum status begin_image(struct data_scratch *scratch, enum part part, size_t index, int *width, int *height)
 {
-    const struct data_set *set = &scratch->data->set;
-    if (scratch->data->encoded) {
-        TRY(set->reader->encoded(set, part, index, &scratch->bytes));
-        return decoder_begin(scratch->decoder, scratch->bytes.data, scratch->bytes.length, width, height);
-    }
-    *width = set->width;
-    *height = set->height;
-    TRY(bytes_reserve(&scratch->bytes, (size_t)set->height * (size_t)set->width * CHANNELS));
-    decoder_begin_raw(scratch->decoder, scratch->bytes.data, set->width, set->height);
-    return set->reader->pixels(set, part, index, scratch->bytes.data);
+    return set_begin_image(&scratch->data->set, part, index, scratch->decoder, &scratch->bytes, width, height);
 }
 
 /* Load one image and its label. Returns STATUS_FORMAT if the image can't be decoded. */
@@ -409,9 +460,39 @@ static enum status load_image(const struct data *data, struct data_scratch *scra
     return decoder_view(scratch->decoder, &view, part == PART_TRAIN, to->bytes);
 }
 
-static void count_skipped(const struct data *data)
+static enum part part_of(bool test)
+{
+    return test ? PART_TEST : PART_TRAIN;
+}
+
+/* Convert the callers' index of an image to that in data->set. */
+static size_t index_in_set(const struct data *data, bool test, size_t index)
+{
+    return test && data->tested != NULL ? data->tested[index] : index;
+}
+
+static void mark_undecodable(const struct data *data, enum part part, size_t index)
+{
+    struct undecodable *undecodable = &data->undecodable[part];
+    if (!atomic_exchange(&undecodable->is[index], true))
+        atomic_fetch_add(&undecodable->count, 1);
+}
+
+bool data_is_undecodable(const struct data *data, bool test, size_t index)
+{
+    return data->encoded && atomic_load(&data->undecodable[part_of(test)].is[index_in_set(data, test, index)]);
+}
+
+/* Record that an image is left out. Fail if `lenience` times the tolerated number is exceeded. */
+static enum status skip_image(const struct data *data, enum part part, size_t index, size_t lenience)
 {
     atomic_fetch_add(&((struct data *)(uintptr_t)data)->skipped, 1); /* casts away const for this counter only */
+    mark_undecodable(data, part, index);
+    const size_t bad = atomic_load(&data->undecodable[part].count), all = data->set.count[part];
+    if (!data->checked || bad <= lenience * images_tolerated(all))
+        return STATUS_OK;
+    return fail(STATUS_REFUSED, "data %s: at least %zu of %zu %s images can't be decoded: " DATA_REPAIR, data->path,
+                bad, all, part_name(part));
 }
 
 enum status data_train_image(const struct data *data, struct data_scratch *scratch, const struct data_order *order,
@@ -425,7 +506,7 @@ enum status data_train_image(const struct data *data, struct data_scratch *scrat
         enum status status = load_image(data, scratch, PART_TRAIN, epoch, index, to);
         if (status != STATUS_FORMAT || !data->encoded)
             return status;
-        count_skipped(data);
+        TRY(skip_image(data, PART_TRAIN, index, RUNNING_LENIENCE));
         index = data_order_substitute(order, epoch, rank, wanted, attempt);
     }
     return fail_context(STATUS_FORMAT, "data %s: %d images in a row can't be decoded; chorale data inspect lists them",
@@ -440,29 +521,24 @@ void data_set_test_labels(struct data *data, const int32_t *labels)
 enum status data_test_image(const struct data *data, struct data_scratch *scratch, size_t index,
                             const struct data_image *to)
 {
+    index = index_in_set(data, true, index);
     enum status status = load_image(data, scratch, PART_TEST, 0, index, to);
     if (status == STATUS_OK && data->test_labels != NULL)
         *to->label = data->test_labels[*to->label];
     if (status != STATUS_FORMAT || !data->encoded)
         return status;
-    count_skipped(data);
     *to->label = -1;
-    return STATUS_OK;
-}
-
-static enum part part_of(bool test)
-{
-    return test ? PART_TEST : PART_TRAIN;
+    return skip_image(data, PART_TEST, index, RUNNING_LENIENCE);
 }
 
 int32_t data_label(const struct data *data, bool test, size_t index)
 {
-    return data->set.label[part_of(test)][index];
+    return data->set.label[part_of(test)][index_in_set(data, test, index)];
 }
 
 void data_name(const struct data *data, bool test, size_t index, struct text *text)
 {
-    data->set.reader->name_of(&data->set, part_of(test), index, text);
+    data->set.reader->name_of(&data->set, part_of(test), index_in_set(data, test, index), text);
 }
 
 enum status data_check_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
@@ -472,12 +548,16 @@ enum status data_check_image(const struct data *data, struct data_scratch *scrat
     *height = data->set.height;
     if (!data->encoded)
         return STATUS_OK;
-    TRY(begin_image(scratch, part_of(test), index, width, height));
-    if (!decode)
-        return STATUS_OK;
-    uint8_t rgb[3]; /* Only decoding errors matter here, so one output pixel is enough. */
-    struct view view = view_whole(*width, *height, 1);
-    return decoder_view(scratch->decoder, &view, false, rgb);
+    index = index_in_set(data, test, index);
+    enum status status = begin_image(scratch, part_of(test), index, width, height);
+    if (status >= 0 && decode) {
+        uint8_t rgb[3]; /* Only decoding errors matter here, so one output pixel is enough. */
+        const struct view view = view_whole(*width, *height, 1);
+        status = decoder_view(scratch->decoder, &view, true, rgb);
+    }
+    if (status == STATUS_FORMAT)
+        mark_undecodable(data, part_of(test), index);
+    return status;
 }
 
 enum status data_square(const struct data *data, struct data_scratch *scratch, bool test, size_t index, uint8_t *bytes,
@@ -485,6 +565,7 @@ enum status data_square(const struct data *data, struct data_scratch *scratch, b
 {
     const enum part part = part_of(test);
     int width = 0, height = 0;
+    index = index_in_set(data, test, index);
     *label = data->set.label[part][index];
     scratch->whole = true;
     if (!data->decoded)
@@ -497,7 +578,7 @@ enum status data_square(const struct data *data, struct data_scratch *scratch, b
     }
     if (status == STATUS_FORMAT && data->encoded) {
         *label = -1;
-        return STATUS_OK;
+        return skip_image(data, part, index, 1);
     }
     return status;
 }

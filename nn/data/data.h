@@ -11,7 +11,8 @@
  * idx and synthetic images and their packs, which are used whole.
  * Random draws depend only on seed, epoch and sample.
  *
- * Training replaces an undecodable file with another image, and evaluation skips it. Both count the failure. */
+ * Training replaces an undecodable file with another image, and evaluation skips it. Both count the failure. check.h
+ * limits how many such files a data set may have. */
 #ifndef CHORALE_NN_DATA_H
 #define CHORALE_NN_DATA_H
 
@@ -27,6 +28,9 @@
 #define DATA_FOLDER "/usr/share/datasets/fashion-mnist"
 /* Advice if DATA_FOLDER is missing. */
 #define DATA_CURE "run chorale data fetch fashion-mnist, or pass --data=synthetic or --data=FOLDER"
+/* The ends of the messages that reject a data set. */
+#define DATA_ACCEPT " (--check-data=no accepts this)"
+#define DATA_REPAIR "replace or remove the files that chorale data inspect --decode lists" DATA_ACCEPT
 #define DATA_MEAN 0.2860F
 #define DATA_DEVIATION 0.3530F
 
@@ -38,20 +42,32 @@ struct normalisation {
 
 #define DATA_HOLD_OUT_ALL SIZE_MAX
 
-/* AUGMENT_USUAL is the default. It selects CROP_FLIP for colour photographs and NONE for other images. */
+/* AUGMENT_USUAL is the default. It selects CROP_FLIP for colour photographs (survey.h), otherwise NONE. */
 enum data_augment { AUGMENT_USUAL, AUGMENT_NONE, AUGMENT_CROP_FLIP };
 
 /* The rules that decide which files of a folder or of tar shards are samples (docs/data.md). A run keeps its rules
- * when it resumes. Release e98d41f has rules 1, release 81d4c50 has rules 2, and release 0.3.0 has rules 3. */
-enum { DATA_RULES_FLAT = 1, DATA_RULES_JPEG = 2, DATA_RULES_PLAIN_LABELS = 3, DATA_RULES_NEWEST = 4 };
+ * when it resumes. Release e98d41f has rules 1, release 81d4c50 has rules 2, release 0.3.0 has rules 3, and
+ * releases up to 0.8.0 have rules 4. Up to rules 4, no data set is rejected, and no default depends on the pixels. */
+enum {
+    DATA_RULES_FLAT = 1,
+    DATA_RULES_JPEG = 2,
+    DATA_RULES_PLAIN_LABELS = 3,
+    DATA_RULES_UNCHECKED = 4,
+    DATA_RULES_NEWEST = 5
+};
+
+/* The default image size is the images' own within these bounds. A ResNet halves its input five times, so it needs
+ * small images enlarged. The upper bound is the usual size for ImageNet. */
+enum { DATA_LEAST_USUAL_SIZE = 64, DATA_MOST_USUAL_SIZE = 224 };
 
 struct data_request {
     const char *path;          /* PATH, FORMAT:PATH or "synthetic"; NULL selects DATA_FOLDER or its download */
-    int image_size;            /* side of the output images in pixels */
+    int image_size;            /* side of the output images in pixels; 0 selects the default */
     uint64_t seed;             /* for augmentation and synthetic images */
     enum data_augment augment; /* applies to training only */
     int rules;                 /* 1 to DATA_RULES_NEWEST; 0 selects the newest */
     size_t holdout;            /* if positive, so many training images replace the test set (holdout.h) */
+    bool unchecked;            /* accept the faults of check.h */
 };
 
 struct data;
@@ -64,6 +80,11 @@ size_t data_train_count(const struct data *data);
 size_t data_test_count(const struct data *data); /* 0 without a test set */
 int data_classes(const struct data *data);
 int data_size(const struct data *data); /* side of the output images in pixels */
+/* Set *side to the shorter side of a typical image in the data set itself, in pixels, or to 0 if none can be read. */
+enum status data_own_size(const struct data *data, int *side) MUST_CHECK;
+/* Reduce the test set to `count` images, of which each class has its share. They depend only on the labels. The hashes
+ * stay those of the whole set. Does nothing if `count` is 0 or covers the set. No loader may be open. */
+enum status data_sample_tests(struct data *data, size_t count) MUST_CHECK;
 struct normalisation data_normalisation(const struct data *data);
 /* NULL selects the data set's own. No loader may be open. */
 void data_set_normalisation(struct data *data, const struct normalisation *normalisation);
@@ -91,6 +112,12 @@ struct data_facts {
     bool repeats;              /* true for synthetic data: the loader reuses one batch for all steps */
     unsigned traits;           /* enum data_trait */
     size_t skipped;            /* failed decodes so far, over all threads and epochs */
+    size_t all_tests;          /* the test images before data_sample_tests() */
+    bool has_files;            /* the samples are image files, which can be undecodable */
+    bool checked;              /* faults are errors (check.h) */
+    const char *train_fault;   /* why the training images are not what the user means (faults.h), or NULL */
+    const char *test_fault;    /* the same for the test images */
+    const char *unused_split;  /* a folder or archive beside the training images that gave no test set, or NULL */
 };
 void data_facts(const struct data *data, struct data_facts *facts);
 
@@ -115,12 +142,16 @@ struct data_image {
     int32_t *label; /* -1 for an undecodable test image; bytes and box are then undefined */
 };
 
+/* The loading functions return STATUS_REFUSED if a checked data set turns out to have too many undecodable images. */
+
 /* Load image `i` of the batch for worker `rank` at `step`. `order` must have at least one batch per epoch. Each thread
  * needs its own `scratch`. An undecodable image is replaced; if the replacements also fail, returns STATUS_FORMAT. */
 enum status data_train_image(const struct data *data, struct data_scratch *scratch, const struct data_order *order,
                              uint64_t step, int rank, int i, const struct data_image *to) MUST_CHECK;
 enum status data_test_image(const struct data *data, struct data_scratch *scratch, size_t index,
                             const struct data_image *to) MUST_CHECK;
+/* True if this process has failed to decode the image. */
+bool data_is_undecodable(const struct data *data, bool test, size_t index);
 int32_t data_label(const struct data *data, bool test, size_t index);
 /* Append the sample's location to `text`: either its path, or its position within a file. */
 void data_name(const struct data *data, bool test, size_t index, struct text *text);

@@ -11,6 +11,7 @@
 
 #include "base/file.h"
 #include "base/names.h"
+#include "base/output.h"
 #include "base/sha256.h"
 #include "nn/data/reader.h"
 
@@ -71,6 +72,21 @@ static bool is_correct(const char *path, int file)
     for (size_t i = 0; i < sizeof digest; i++)
         (void)snprintf(hex + 2 * i, 3, "%02x", digest[i]);
     return strcmp(hex, files[file].sha256) == 0;
+}
+
+enum status fetch_check_folder(const char *folder)
+{
+    struct text path = {0};
+    enum status status = STATUS_OK;
+    for (int file = 0; status >= 0 && file < FETCH_FILES; file++) {
+        text_clear(&path);
+        text_addf(&path, "%s/%s", folder, files[file].name);
+        status = text_check(&path);
+        if (status >= 0 && file_exists(path.data) && !is_correct(path.data, file))
+            status = output_check_new("--out", path.data);
+    }
+    text_release(&path);
+    return status;
 }
 
 /* Start a program with the blank-separated `words`, then `path`, "--" and `url`. Its error messages go to the

@@ -21,5 +21,7 @@ const char *fetch_file_name(int file); /* file is 0 to FETCH_FILES - 1 */
  * addresses to try in turn, separated by blanks. The file appears only after its SHA-256 hash has been checked. A
  * stalled transfer fails after a minute. */
 enum status fetch_file(const char *urls, int file, const char *folder, bool *downloaded) MUST_CHECK;
+/* Return STATUS_REFUSED if fetch_file() would replace a file in a user's folder. MNIST has the same file names. */
+enum status fetch_check_folder(const char *folder) MUST_CHECK;
 
 #endif

@@ -36,27 +36,30 @@ static void view_name(const struct data_set *view, enum part part, size_t index,
     holdout->whole->reader->name_of(holdout->whole, PART_TRAIN, holdout->source[part][index], text);
 }
 
-static enum status choose(struct holdout *holdout, size_t count)
+enum status holdout_choose(const struct data_set *set, enum part part, size_t count, size_t *chosen)
 {
-    const struct data_set *whole = holdout->whole;
-    const uint64_t all = whole->count[PART_TRAIN], key = rng_key(0, "holdout", 0, 0);
+    const uint64_t all = set->count[part], key = rng_key(0, "holdout", 0, 0);
     uint32_t *sorted = NULL;
+    const enum status status = data_sort_by_label(set->label[part], all, set->classes, &sorted);
+    for (size_t k = 0; status >= 0 && k < count; k++)
+        chosen[rng_permute(key, count, k)] = sorted[(k * all + all / 2) / count];
+    free(sorted);
+    return status;
+}
+
+static enum status divide(struct holdout *holdout, size_t count)
+{
+    const size_t all = holdout->whole->count[PART_TRAIN];
     bool *held = NULL;
-    enum status status;
-    TRY_TO(done, data_sort_by_label(whole->label[PART_TRAIN], all, whole->classes, &sorted));
-    TRY_TO(done, NEW(held, all));
-    for (size_t k = 0; k < count; k++) {
-        const size_t index = sorted[(k * all + all / 2) / count];
-        holdout->source[PART_TEST][rng_permute(key, count, k)] = index;
-        held[index] = true;
-    }
+    TRY(holdout_choose(holdout->whole, PART_TRAIN, count, holdout->source[PART_TEST]));
+    TRY(NEW(held, all));
+    for (size_t k = 0; k < count; k++)
+        held[holdout->source[PART_TEST][k]] = true;
     for (size_t index = 0, kept = 0; index < all; index++)
         if (!held[index])
             holdout->source[PART_TRAIN][kept++] = index;
-done:
-    free(sorted);
     free(held);
-    return status;
+    return STATUS_OK;
 }
 
 enum status holdout_open(const struct data_set *whole, size_t count, struct data_set *view)
@@ -69,6 +72,7 @@ enum status holdout_open(const struct data_set *whole, size_t count, struct data
     view->notes = (struct text){0};
     view->files = NULL;
     view->state = NULL;
+    view->fault[PART_TEST] = whole->fault[PART_TRAIN];
     if (count == DATA_HOLD_OUT_ALL)
         count = all;
     else if (count >= all)
@@ -87,7 +91,7 @@ enum status holdout_open(const struct data_set *whole, size_t count, struct data
         TRY(set_labels(view, part, part == PART_TEST ? count : all - count));
         TRY(NEW_IN(&view->memory, holdout->source[part], view->count[part]));
     }
-    TRY(choose(holdout, count));
+    TRY(divide(holdout, count));
     for (enum part part = PART_TRAIN; part < PARTS; part++)
         for (size_t i = 0; i < view->count[part]; i++)
             view->label[part][i] = whole->label[PART_TRAIN][holdout->source[part][i]];

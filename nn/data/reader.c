@@ -37,6 +37,20 @@ void set_release(struct data_set *set)
     region_release(&set->memory);
 }
 
+enum status set_begin_image(const struct data_set *set, enum part part, size_t index, struct decoder *decoder,
+                            struct bytes *bytes, int *width, int *height)
+{
+    if (set->reader->encoded != NULL) {
+        TRY(set->reader->encoded(set, part, index, bytes));
+        return decoder_begin(decoder, bytes->data, bytes->length, width, height);
+    }
+    *width = set->width;
+    *height = set->height;
+    TRY(bytes_reserve(bytes, (size_t)set->height * (size_t)set->width * (size_t)set->channels));
+    decoder_begin_raw(decoder, bytes->data, set->width, set->height);
+    return set->reader->pixels(set, part, index, bytes->data);
+}
+
 enum status set_labels(struct data_set *set, enum part part, size_t count)
 {
     set->count[part] = count;
@@ -259,6 +273,34 @@ enum image_kind image_kind_of(const char *name)
     if (ends_with(name, ".jpg") || ends_with(name, ".jpeg"))
         return IMAGE_JPEG;
     return ends_with(name, ".png") ? IMAGE_PNG : ends_with(name, ".webp") ? IMAGE_WEBP : IMAGE_KINDS;
+}
+
+static bool ends_with_any(const char *name, const char *const *endings)
+{
+    for (; *endings != NULL; endings++)
+        if (ends_with(name, *endings))
+            return true;
+    return false;
+}
+
+bool is_foreign_image(const char *name)
+{
+    static const char *const endings[] = {".avif", ".bmp", ".dcm", ".gif", ".heic", ".heif", ".jfif", ".jp2",  ".jpe",
+                                          ".jxl",  ".pbm", ".pgm", ".pnm", ".ppm",  ".tga",  ".tif",  ".tiff", NULL};
+    return ends_with_any(name, endings);
+}
+
+bool is_archive(const char *name)
+{
+    static const char *const endings[] = {".tar", ".tar.gz", ".tgz", ".tar.zst", ".tar.xz", ".tar.bz2", ".zip", NULL};
+    return name[0] != '.' && ends_with_any(name, endings);
+}
+
+void into_one_line(char *text)
+{
+    for (; text != NULL && *text != '\0'; text++)
+        if ((unsigned char)*text < ' ' || *text == 127)
+            *text = '?';
 }
 
 bool is_hidden_image(const char *name)

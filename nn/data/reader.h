@@ -64,6 +64,10 @@ struct data_set {
     char **class_name;           /* one per class; NULL if the format has no names */
     int height, width, channels; /* shape of raw images (1 or 3 channels); 0 for image files */
     struct text notes;           /* warnings, such as "2 files left out" */
+    size_t left_out[PARTS];      /* images that are no samples, because of their format, name or missing label */
+    size_t of_other_classes;     /* test images that are no samples, because their class is not trained */
+    char *fault[PARTS];          /* see faults.h; NULL if there is none */
+    char *unused_split;          /* see struct data_facts */
 };
 
 extern const struct reader reader_idx, reader_cifar, reader_folder, reader_tar, reader_pack, reader_synthetic;
@@ -76,6 +80,10 @@ enum status reader_choose(struct region *region, const char *words, const struct
 /* True if the folder has WebDataset shards for training, in itself or in train/. */
 bool tar_has_training(const char *folder);
 void set_release(struct data_set *set);
+
+/* Read an image into `bytes`, and begin to decode it. Raw pixels must have three channels. */
+enum status set_begin_image(const struct data_set *set, enum part part, size_t index, struct decoder *decoder,
+                            struct bytes *bytes, int *width, int *height) MUST_CHECK;
 
 /* ---- for readers ---- */
 
@@ -114,6 +122,12 @@ bool ends_with(const char *name, const char *ending); /* ignores case */
 bool is_tar(const char *name);
 const char *base_name(const char *path);
 enum image_kind image_kind_of(const char *name); /* by the ending; IMAGE_KINDS for other files */
+/* True for the endings of image formats that are not read, such as .bmp. */
+bool is_foreign_image(const char *name);
+/* True for tar and zip files, compressed or not. */
+bool is_archive(const char *name);
+/* Replace control characters, which can come from file names, so that a message prints as one line. Accepts NULL. */
+void into_one_line(char *text);
 /* True for .NAME.jpg, but not for the ._NAME.jpg metadata files of macOS. */
 bool is_hidden_image(const char *name);
 

@@ -81,26 +81,12 @@ static double on_grid(double loss)
     return ldexp(nearbyint(ldexp(loss, DIGITS)), -DIGITS);
 }
 
-static size_t test_images(const struct trainer *trainer)
-{
-    const size_t all = data_test_count(trainer->data), limit = (size_t)trainer->settings->eval_images;
-    return limit > 0 && limit < all ? limit : all;
-}
-
-size_t evaluate_loaded_images(const struct trainer *trainer)
-{
-    const size_t batch = (size_t)steps_loader_request(trainer).batch;
-    const size_t in_batches = (test_images(trainer) + batch - 1) / batch * batch;
-    const size_t all = data_test_count(trainer->data);
-    return in_batches < all ? in_batches : all;
-}
-
 enum status evaluate_part(const struct trainer *trainer, struct backend *backend, struct test_part *part)
 {
     struct loader_request request = steps_loader_request(trainer);
     struct loader *loader = NULL;
     const struct batch *batch = NULL;
-    const uint64_t batches = (test_images(trainer) + (size_t)request.batch - 1) / (size_t)request.batch;
+    const uint64_t batches = (data_test_count(trainer->data) + (size_t)request.batch - 1) / (size_t)request.batch;
     request.order = NULL;
     request.first = (uint64_t)part->index;
     request.stride = part->parts > 1 ? (size_t)part->parts : 1;
@@ -207,7 +193,7 @@ static enum status test_models(struct trainer *trainer, uint64_t step)
     const float *parameters = acts_vector(trainer->acts, PARAMETERS);
     const double passes = (trainer->exact ? 1 : 1 + job_size(trainer->job)) + (trainer->ema != NULL);
     const double images_per_s = 3 * steps_images_per_s(trainer); /* evaluation is about 3x as fast as training */
-    struct train_progress progress = {.event = PROGRESS_EVALUATING, .images = test_images(trainer)};
+    struct train_progress progress = {.event = PROGRESS_EVALUATING, .images = data_test_count(trainer->data)};
     progress.left_s = images_per_s > 0 ? passes * (double)progress.images / images_per_s : 0;
     steps_report(trainer, &progress);
     if (trainer->exact && !evaluate_statistics_equal(trainer, step)) {

@@ -48,8 +48,6 @@ struct test_part {
     double score[SCORES];
 };
 enum status evaluate_part(const struct trainer *trainer, struct backend *backend, struct test_part *part) MUST_CHECK;
-/* The images that all parts together load. --eval-images is rounded up to whole batches. */
-size_t evaluate_loaded_images(const struct trainer *trainer);
 struct accuracy evaluate_accuracy(const double score[SCORES]);
 
 /* Return true if all workers have equal parameters and running statistics in an evaluation after `step`. */

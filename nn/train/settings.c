@@ -178,13 +178,16 @@ static const struct setting table[] = {
         "more strongly non-IID for a smaller ALPHA"),
     ROW("last", FIELD(keep_last), COMPARED, "data", CHOICE("drop", "drop|keep"),
         "images that do not fill a global batch at the end of an epoch: drop them, or train on a smaller batch"),
-    ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("4", 1, DATA_RULES_NEWEST),
-        "version of the rules that decide which files of a data set are used; 1 to 3 reproduce earlier releases "
+    ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("5", 1, DATA_RULES_NEWEST),
+        "version of the rules that decide which files of a data set are used; 1 to 4 reproduce earlier releases "
         "(docs/data.md)"),
+    ROW("check-data", FIELD(check_data), WORKERS | SUMMARY, "data", CHOICE("yes", "no|yes"),
+        "reject data that would give a misleading accuracy, such as a single class, validation images without labels, "
+        "or over 1 % of unreadable images (docs/data.md)"),
     ROW("holdout", FIELD(holdout), RESULT, "data", INT("0", 0, 1e9),
         "keep this many training images out of training, and evaluate on them instead of the test set; 0 = off"),
     ROW("eval-images", FIELD(eval_images), WORKERS | SUMMARY, "data", INT("0", 0, 1e9),
-        "evaluate on this many test images from the start of the set, rounded up to whole batches; 0 = all"),
+        "evaluate on this many test images, of which each class has its share; 0 = all"),
     ROW("loaders", FIELD(loaders), LOCAL, "data", INT(NULL, 0, 1024),
         "image-loading threads per worker; 0 = load in the training thread (default 0; with a GPU, two fewer than the "
         "worker's CPUs)"),

@@ -29,8 +29,9 @@ struct train_settings {
     const char *model, *data, *augment, *recipe, *init, *save;
     enum data_shard shard;
     double shard_alpha; /* SHARD_DIRICHLET only */
-    bool keep_last, lr_cap, residual_per_turn, narrow_winograd, onednn_pointwise;
-    int batch, accumulate, image_size, data_rules, loaders, threads;
+    bool check_data, keep_last, lr_cap, residual_per_turn, narrow_winograd, onednn_pointwise;
+    int image_size; /* 0 lets the data set decide; see data_size() */
+    int batch, accumulate, data_rules, loaders, threads;
     uint64_t seed, steps;
     double epochs; /* 0 if --steps is given */
     struct optimizer_settings optimizer;

@@ -5,29 +5,49 @@
 #include "nn/train/trainer.h"
 #include "nn/train/weights/classes.h"
 
-static void note_match(const struct trainer *trainer, const struct class_match *match)
+static void note(const struct trainer *trainer, const char *difference, const char *remedy)
 {
-    char difference[CLASS_DIFFERENCE_BYTES] = "the data and the weights have different numbers of classes";
     char line[2 * CLASS_DIFFERENCE_BYTES];
-    if (!classes_differ(trainer->settings->weights, trainer->data, difference) && !match->by_name)
-        return;
-    (void)snprintf(line, sizeof line, "%s: %s", difference,
-                   match->by_name ? "classes are matched by name"
-                                  : "no name has moved, so classes are taken as renamed, and matched by number");
-    trainer->request->note(trainer->request->context, line);
+    (void)snprintf(line, sizeof line, "%s: %s", difference, remedy);
+    if (job_rank(trainer->job) == 0)
+        trainer->request->note(trainer->request->context, line);
 }
 
 static enum status match_classes(struct trainer *trainer)
 {
     const struct weights *weights = trainer->settings->weights;
+    char difference[CLASS_DIFFERENCE_BYTES] = "the data and the weights have different numbers of classes";
     struct class_match match;
     TRY(classes_match(weights, trainer->data, &trainer->memory, &match));
-    if (match.by_name)
+    const bool names_differ = classes_differ(weights, trainer->data, difference);
+    if (match.by_name) {
         data_set_test_labels(trainer->data, match.output);
-    else
-        TRY(weights_check_classes(weights, data_classes(trainer->data)));
-    if (job_rank(trainer->job) == 0)
-        note_match(trainer, &match);
+        note(trainer, difference, "classes are matched by name");
+        return STATUS_OK;
+    }
+    TRY(weights_check_classes(weights, data_classes(trainer->data)));
+    if (names_differ && trainer->settings->check_data)
+        return fail(STATUS_REFUSED,
+                    "%s: give the classes the names of the weights, or pass --check-data=no to match them by number",
+                    difference);
+    if (names_differ)
+        note(trainer, difference, "classes are matched by number");
+    return STATUS_OK;
+}
+
+static enum status check_weights(const struct weights *weights)
+{
+    enum { IMAGENET_CLASSES = 1000 };
+    const char *path = text_string(&weights->path);
+    if (weights->model->classes == 1)
+        return fail(STATUS_REFUSED,
+                    "--init: %s has only one class, so it is always right: train on several classes" DATA_ACCEPT, path);
+    if (weights->assumes_imagenet && weights->model->classes != IMAGENET_CLASSES)
+        return fail(STATUS_REFUSED,
+                    "--init: %s is no ImageNet model, and does not state its normalisation: put a config.json next to "
+                    "it, such as {\"pretrained_cfg\": {\"mean\": [0.5, 0.5, 0.5], \"std\": [0.5, 0.5, 0.5]}}, or pass "
+                    "--check-data=no to assume ImageNet's",
+                    path);
     return STATUS_OK;
 }
 
@@ -54,7 +74,7 @@ static enum status score(struct trainer *trainer, const float *parameters, struc
     TRY(evaluate_part(trainer, trainer->backend, &part));
     TRY(together_sum(trainer->job, part.score, SCORES));
     TRY(summary_counters(trainer, &counters));
-    const size_t images = evaluate_loaded_images(trainer) - counters.skipped;
+    const size_t images = data_test_count(trainer->data) - counters.skipped;
     const double known = part.score[SCORE_IMAGES];
     *test = (struct train_test){.accuracy = {.top1 = part.score[SCORE_TOP1] / (double)images,
                                              .top5 = part.score[SCORE_TOP5] / (double)images,
@@ -75,6 +95,8 @@ enum status train_test(const struct train_request *request, struct train_test *t
     enum status status;
     TRY_TO(done, trainer_prepare_test(request, &trainer));
     TRY_TO(done, match_classes(&trainer));
+    if (request->settings->check_data)
+        TRY_TO(done, check_weights(request->settings->weights));
     TRY_TO(done, open_model(&trainer, &parameters));
     status = score(&trainer, parameters, test);
 done:

@@ -29,36 +29,6 @@ static void note(const struct trainer *trainer, const char *line)
         trainer->request->note(trainer->request->context, line);
 }
 
-/* Open the data set. Check that all workers have the same labels, and compare a sample of their images. */
-static enum status open_data(struct trainer *trainer, bool only_tests)
-{
-    const struct train_settings *settings = trainer->settings;
-    struct data_request request = {.path = settings->data,
-                                   .image_size = settings->image_size,
-                                   .seed = settings->seed,
-                                   .rules = settings->data_rules,
-                                   .holdout = (size_t)settings->holdout};
-    struct data_facts facts;
-    int labels, images;
-    if (settings->augment != NULL)
-        request.augment = strcmp(settings->augment, "none") == 0 ? AUGMENT_NONE : AUGMENT_CROP_FLIP;
-    TRY(data_open(&request, &trainer->data));
-    if (only_tests && data_test_count(trainer->data) == 0) {
-        data_close(trainer->data);
-        request.holdout = DATA_HOLD_OUT_ALL;
-        TRY(data_open(&request, &trainer->data));
-        note(trainer, "--data has no test set, so all its images are tested");
-    }
-    data_facts(trainer->data, &facts);
-    TRY(data_contents(trainer->data, &trainer->contents));
-    TRY(together_equal(trainer->job, &facts.hash, sizeof facts.hash, &labels));
-    TRY(together_equal(trainer->job, &trainer->contents, sizeof trainer->contents, &images));
-    if (labels < 0 && images < 0)
-        return STATUS_OK;
-    return fail(STATUS_MISMATCH, "data %s: %s of rank 0 and of rank %d differ; use the same data set on all workers",
-                facts.path, labels >= 0 ? "labels" : "images", labels >= 0 ? labels : images);
-}
-
 /* Check that all workers have read the same weights, and give the images the normalisation that those expect. */
 static enum status adopt_weights(struct trainer *trainer)
 {
@@ -94,11 +64,11 @@ static enum status make_model(struct trainer *trainer, bool only_tests)
     const struct train_settings *settings = trainer->settings;
     if (settings->profile == NULL) {
         job_enter(trainer->job, JOB_DATA);
-        TRY(open_data(trainer, only_tests));
+        TRY(trainer_open_data(trainer, only_tests));
         job_enter(trainer->job, JOB_COMPUTES);
         TRY(adopt_weights(trainer));
         const int classes = only_tests ? settings->weights->model->classes : data_classes(trainer->data);
-        TRY(model_create(settings->model, classes, settings->image_size, &trainer->model));
+        TRY(model_create(settings->model, classes, data_size(trainer->data), &trainer->model));
         if (!settings->zero_gamma)
             model_without_zero_gamma(trainer->model);
         return check_outputs(trainer->model);

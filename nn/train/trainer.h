@@ -131,6 +131,13 @@ struct worker_time {
 struct worker_time trainer_time_start(const struct trainer *trainer);
 struct worker_time trainer_time_since(const struct trainer *trainer, struct worker_time start);
 
+/* ---- trainer_data.c ---- */
+
+/* Collective. Open the data set, compare it among the workers, and check the parts that will be used. */
+enum status trainer_open_data(struct trainer *trainer, bool only_tests) MUST_CHECK;
+/* Collective. Count the training or the test images in use, without those that any worker has failed to decode. */
+enum status trainer_count_usable(const struct trainer *trainer, bool test, size_t *usable) MUST_CHECK;
+
 /* ---- steps.c ---- */
 
 enum status steps_open(struct trainer *trainer) MUST_CHECK;

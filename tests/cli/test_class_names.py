@@ -60,7 +60,7 @@ class ClassNames(InFolder):
         for workers in 1, 3:
             notes = self.expect(f"-n {workers}", unknown=4, ant=1, cat=5, dog=3)
             self.assertEqual(notes.count("bee"), 1)
-        self.assertEqual(self.result(EVAL + CONSTANT + "--eval-images=3")["images"], 4)
+        self.assertEqual(self.result(EVAL + CONSTANT + "--eval-images=3")["images"], 3)
 
     def test_fewer_classes(self) -> None:
         write_classes("new", cat=2, dog=3)
@@ -71,9 +71,13 @@ class ClassNames(InFolder):
         Path("new/ape/damaged.png").write_bytes(black_png()[:45])
         self.expect("", unknown=2, ant=1, bee=1, cat=3, dog=1)
 
-    def test_renamed_classes_keep_their_numbers(self) -> None:
+    def test_renamed_classes_keep_their_numbers_only_on_request(self) -> None:
         write_classes("new", ant=1, bee=2, cats=3, dogs=1)
-        self.assertIn("cats", self.expect("", unknown=0, ant=1, bee=2, cat=3, dog=1))
+        done = self.run_chorale(EVAL + CONSTANT)
+        self.assertEqual((done.returncode, done.stdout), (2, ""))
+        self.assertIn("cats in the data, but cat in the weights", done.stderr)
+        notes = self.expect("--check-data=no", unknown=0, ant=1, bee=2, cat=3, dog=1)
+        self.assertIn("cats", notes)
 
     def test_a_checkpoint_has_the_names_of_its_run(self) -> None:
         write_classes("new", ant=1, cat=1, dog=1, elk=2)

@@ -14,11 +14,12 @@
 
 TestSuite(data, .init = program_setup, .fini = program_teardown);
 
-/* Create a CIFAR-100 set with 40 + 10 black images of one class. */
+/* Create a CIFAR-100 set with 40 + 10 black images. The first of each part has class 1, and the others class 0. */
 static void make_set(void)
 {
     struct outcome outcome;
-    script_run("mkdir set && head -c 122960 /dev/zero >set/train.bin && head -c 30740 /dev/zero >set/test.bin",
+    script_run("mkdir set && printf '\\0\\1' | tee set/train.bin >set/test.bin && "
+               "truncate -s 122960 set/train.bin && truncate -s 30740 set/test.bin",
                &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
     outcome_release(&outcome);
@@ -157,7 +158,9 @@ Test(data, skips_evaluation_when_no_test_image_decodes)
                &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
     outcome_release(&outcome);
-    program_run("train -n 2 --model=cnn --image-size=16 --batch=2 --steps=2 --threads=1 --data=set --json", &outcome);
+    program_run(
+        "train -n 2 --model=cnn --image-size=16 --batch=2 --steps=2 --threads=1 --data=set --check-data=no --json",
+        &outcome);
     if (strstr(outcome.err, "libjpeg") != NULL)
         cr_skip_test("built without libjpeg-turbo");
     cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
@@ -166,7 +169,8 @@ Test(data, skips_evaluation_when_no_test_image_decodes)
     cr_expect(json_is_null(json_object_get(summary, "top1")));
     json_decref(summary);
     outcome_release(&outcome);
-    program_run("train -n 2 --model=cnn --image-size=16 --batch=2 --steps=2 --threads=1 --data=set", &outcome);
+    program_run("train -n 2 --model=cnn --image-size=16 --batch=2 --steps=2 --threads=1 --data=set --check-data=no",
+                &outcome);
     cr_expect_not_null(strstr(outcome.out, "no test image could be decoded"), "%s", outcome.out);
     cr_expect_null(strstr(outcome.out, "nan"), "%s", outcome.out);
     outcome_release(&outcome);

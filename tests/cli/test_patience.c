@@ -14,7 +14,9 @@
 #define CNN "train" OPTIONS " --model=cnn --image-size=16 --batch=4 --threads=1 --eval=never"
 #define PATIENCE 250.0 /* seconds after which a wait counts as a hang */
 #define HOLD(rank) "touch hold && export LD_PRELOAD=" CHORALE_WORKERS "/hold.so HOLD_RANK=" rank "; "
-#define SET "mkdir set && head -c 122960 /dev/zero >set/train.bin && head -c 30740 /dev/zero >set/test.bin && "
+#define SET                                                                                                            \
+    "mkdir set && printf '\\0\\1' | tee set/train.bin >set/test.bin && "                                               \
+    "truncate -s 122960 set/train.bin && truncate -s 30740 set/test.bin && "
 
 TestSuite(timeout, .init = program_setup, .fini = program_teardown, .timeout = 300);
 

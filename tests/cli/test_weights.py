@@ -183,7 +183,7 @@ class Weights(InFolder):
             ("m", [0.286] * 3 + [0.353] * 3, 0),
             ("foreign", [0.485, 0.456, 0.406, 0.229, 0.224, 0.225], 1),
         ):
-            for command in (EVAL + "--image-size=12 ", CNN):
+            for command in (EVAL + "--image-size=12 --check-data=no ", CNN):
                 done = self.succeeds(f"{command}-n 2 --init={file}.safetensors --json")
                 run = json.loads(done.stdout)
                 shown = run.get("data", run)

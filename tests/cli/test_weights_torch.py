@@ -96,6 +96,7 @@ class Torch(InFolder):
         self.assertAlmostEqual(np.exp(-ours["test_loss"]), float(probability), delta=1e-4)
 
     def test_weights_of_pytorch_come_in(self):
+        foreign = " --image-size=32 --data=set --threads=1 --check-data=no"
         torch.manual_seed(1)
         model = timm.create_model("resnet18", num_classes=5, zero_init_last=False)
         model(torch.randn(4, 3, 32, 32))  # changes the running statistics
@@ -107,9 +108,7 @@ class Torch(InFolder):
                 },
                 "m.safetensors",
             )
-            ours = self.result("eval --init=m.safetensors --image-size=32 --data=set --threads=1")[
-                "test_loss"
-            ]
+            ours = self.result("eval --init=m.safetensors" + foreign)["test_loss"]
             self.assertAlmostEqual(
                 ours,
                 loss_of(model.float(), self.images, [0.485, 0.456, 0.406], [0.229, 0.224, 0.225]),
@@ -129,9 +128,7 @@ class Torch(InFolder):
             )[2]
             run_command(["sh", "-c", '"$0"' + cure, sys.executable])
             self.assertEqual(
-                self.result("eval --init=OUT.safetensors --image-size=32 --data=set --threads=1")[
-                    "test_loss"
-                ],
+                self.result("eval --init=OUT.safetensors" + foreign)["test_loss"],
                 ours,
             )
             Path("OUT.safetensors").unlink()

@@ -7,11 +7,11 @@
 #include "base/status.h"
 #include "nn/data/data.h"
 
-/* Skips the test if the set needs libjpeg-turbo and the build lacks it. */
+/* Accepts any number of bad images. Skips the test if the set needs libjpeg-turbo and the build lacks it. */
 static inline struct data *open_set(const char *path, int image_size)
 {
     struct data *data = NULL;
-    const struct data_request request = {.path = path, .image_size = image_size, .seed = 3};
+    const struct data_request request = {.path = path, .image_size = image_size, .seed = 3, .unchecked = true};
     const enum status status = data_open(&request, &data);
     if (status == STATUS_UNAVAILABLE)
         cr_skip_test("built without libjpeg-turbo");

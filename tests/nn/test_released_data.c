@@ -137,8 +137,8 @@ Test(released_data, an_old_pack_is_still_cropped_and_so_is_its_copy)
     }
 }
 
-/* Every index must give what a scan gives. It may be rebuilt only if it lacks samples. */
-static void expect_indexes(int rules, bool unproven)
+/* Every index must give what a scan gives. It may be rebuilt only if it lacks samples or is stale. */
+static void expect_indexes(int rules, bool are_stale)
 {
     for (int s = 0; s < SHARDS; s++) {
         struct tar_index index, truth;
@@ -147,8 +147,7 @@ static void expect_indexes(int rules, bool unproven)
                                    (s == 2 && rules == DATA_RULES_FLAT);   /* a second archive */
         EXPECT_OK(tar_index_open(shards[s], &index, &scanned, &stored));
         EXPECT_OK(tar_index_scan(shards[s], &truth));
-        cr_expect_eq(scanned, lacks_samples, "rules %d, %s", rules, shards[s]);
-        cr_expect_eq(index.unproven, unproven && !lacks_samples, "rules %d, %s", rules, shards[s]);
+        cr_expect_eq(scanned, lacks_samples || are_stale, "rules %d, %s", rules, shards[s]);
         cr_assert_eq(index.count, truth.count);
         cr_expect_eq(tar_left_out(index.odd), tar_left_out(truth.odd));
         for (size_t i = 0; i < index.count; i++)
@@ -238,7 +237,7 @@ static void drop_root(bool drop)
     }
 }
 
-Test(released_data, old_indexes_are_used_in_a_read_only_folder)
+Test(released_data, old_indexes_that_may_be_stale_are_not_trusted_in_a_read_only_folder)
 {
     for (int rules = DATA_RULES_FLAT; rules <= DATA_RULES_JPEG; rules++) {
         copy_release(rules);

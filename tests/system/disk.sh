@@ -70,8 +70,9 @@ done
 
 # A CIFAR-100 of black images, and a tar file of images that can't be decoded.
 mkdir set
-head -c 122960 /dev/zero >set/train.bin
-head -c 30740 /dev/zero >set/test.bin
+printf '\0\1' | tee set/train.bin >set/test.bin # a second class
+truncate -s 122960 set/train.bin
+truncate -s 30740 set/test.bin
 mkdir shards
 (
     cd shards
@@ -99,7 +100,7 @@ disk 8m
 expect 'a pack is made' "$chorale" data pack set --out=disk/set.pack >/dev/null
 cp disk/set.pack before.pack
 fill 64
-expect 'a pack for which there is no room is refused' refused disk/set.pack "$full" "$chorale" data pack set --out=disk/set.pack
+expect 'a pack for which there is no room is refused' refused disk/new.pack "$full" "$chorale" data pack set --out=disk/new.pack
 expect 'the previous pack is intact' whole disk/set.pack
 expect 'the previous pack is unchanged' cmp -s disk/set.pack before.pack
 expect 'no partial file is left' no_partial_files

@@ -3,6 +3,8 @@
 #include <string.h>
 
 #include "nn/data/data.h"
+#include "nn/data/faults.h"
+#include "nn/data/formats/folder_faults.h"
 #include "nn/data/formats/labels.h"
 #include "nn/data/formats/layout.h"
 #include "nn/data/formats/listing.h"
@@ -163,6 +165,23 @@ static bool is_postponed(const struct source *source)
     return flat;
 }
 
+/* Another split must not silently take the place of validation images that can't be used. */
+static enum status note_unusable(struct data_set *set, const struct source *source, enum status status)
+{
+    const size_t images = listing_of(set, PART_TEST)->count;
+    if (source->split != SPLIT_VALIDATION)
+        return STATUS_OK;
+    if (status < 0)
+        return set_fault(set, PART_TEST, "the validation set can't be used: %s", status_message());
+    if (images == 0)
+        return set_fault(set, PART_TEST, "%s has no JPEG, PNG or WebP image: add some, or train with --eval=never",
+                         source->path);
+    return set_fault(set, PART_TEST,
+                     "%s has %zu image%s without labels: sort them into class folders, add a label file such as "
+                     "val.txt with lines IMAGE CLASS, or train with --eval=never",
+                     source->path, images, plural(images));
+}
+
 /* Use the first candidate that has labels. A faulty val/ or test/ is an error. Any other faulty candidate only gets a
  * note, because its name could mean something else. */
 static enum status choose_test(struct data_set *set, const struct layout *layout)
@@ -177,9 +196,16 @@ static enum status choose_test(struct data_set *set, const struct layout *layout
             return status;
         if (status < 0)
             text_addf(set_note(set), "left out: %s", status_message());
+        if (!found || listing_of(set, PART_TEST)->count == 0)
+            TRY(note_unusable(set, source, status));
+        else if (source->split == SPLIT_VALIDATION)
+            set->fault[PART_TEST] = NULL; /* an earlier candidate was not the validation set after all */
         if (found && layout->tests > 1 && !ends_with(source->path, "/val"))
             text_addf(set_note(set), "test images from %s", source->path);
     }
+    const bool has_tests = found && listing_of(set, PART_TEST)->count > 0;
+    if (!has_tests && layout->train.split != SPLIT_NONE)
+        TRY(set_find_unused_split(set, layout->root));
     if (found)
         return STATUS_OK;
     *listing_of(set, PART_TEST) = (struct listing){.set = set};
@@ -216,8 +242,8 @@ static void add_notes(struct data_set *set)
             text_addf(set_note(set), "%zu file%s left out (%s)", left, plural(left), why[k]);
     }
     if (train->rescans || test->rescans)
-        text_add(set_note(set), "lists can't be written to this folder, so every run scans the tar files (link them "
-                                "into a writable folder)");
+        text_add(set_note(set), "FILE.tar.list can't be written or is not chorale's, so every run scans the tar files "
+                                "(link them into a writable folder)");
 }
 
 static enum status folder_open(const char *path, struct data_set *set)
@@ -241,7 +267,7 @@ static enum status folder_open(const char *path, struct data_set *set)
         for (size_t i = 0; i < list[part].count; i++)
             set->label[part][i] = list[part].image[i].label;
     }
-    return STATUS_OK;
+    return folder_find_faults(set, list);
 }
 
 static void folder_name(const struct data_set *set, enum part part, size_t index, struct text *text)

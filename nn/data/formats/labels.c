@@ -407,6 +407,8 @@ static void add_notes(const struct search *search, const char *path)
         without += search->list->image[i].label == NO_LABEL;
         others += search->list->image[i].label == OTHER_CLASS;
     }
+    set->left_out[PART_TEST] = without;
+    set->of_other_classes = others;
     text_addf(set_note(set), "test labels from %s%s", path, search->numbering);
     if (without > 0)
         text_addf(set_note(set), "%zu test image%s left out (no label)", without, plural(without));

@@ -15,6 +15,18 @@
 #define LARGEST_FILE ((off_t)1 << 30)
 enum { MOST_ABOVE = 64, NAMES_BLOCK = 1 << 16 };
 
+static enum status add_unread(struct listing *list, const char *folder, const char *name, size_t length)
+{
+    struct region *memory = &list->set->memory;
+    TRY(GROW_IN(memory, list->unread.name, list->unread_capacity, list->unread.count + 1));
+    return format_in(memory, &list->unread.name[list->unread.count++], "%s%.*s", folder, (int)length, name);
+}
+
+size_t listing_left_out(const struct listing *list)
+{
+    return list->foreign + list->left[LEFT_LIBRARY] + list->left[LEFT_HIDDEN] + list->left[LEFT_LOOSE];
+}
+
 /* Add the image FOLDER + NAME. `name` has `length` bytes. */
 static enum status add_image(struct listing *list, const char *folder, const char *name, size_t length,
                              struct listed image)
@@ -31,7 +43,7 @@ static enum status add_image(struct listing *list, const char *folder, const cha
     const enum image_kind kind = image_kind_of(image.name);
     if (kind == IMAGE_KINDS || !set_reads(list->set, kind)) {
         list->left[LEFT_LIBRARY]++;
-        return STATUS_OK;
+        return image.tar >= 0 ? add_unread(list, folder, name, length) : STATUS_OK;
     }
     list->set->has_jpeg = list->set->has_jpeg || kind == IMAGE_JPEG;
     TRY(GROW_IN(&list->set->memory, list->image, list->capacity, list->count + 1));
@@ -171,20 +183,34 @@ static enum status add_folder(struct scan *scan, const struct level *level)
             continue;
         TRY(format_in(&scan->scratch, &path, "%s/%s", level->path, names.name[i]));
         TRY(format_in(&scan->scratch, &within, "%s%s/", level->within, names.name[i]));
-        if (list->set->rules > DATA_RULES_FLAT && file_is_folder(path))
+        if (list->set->rules > DATA_RULES_FLAT && file_is_folder(path)) {
             TRY(add_folder(scan, &(struct level){.above = level, .path = path, .within = within, .id = id_of(path)}));
-        else if (scan->label >= 0) /* label files lie among unsorted images */
+            continue;
+        }
+        const bool is_foreign = is_foreign_image(names.name[i]);
+        list->foreign += is_foreign;
+        if (scan->label >= 0 || is_foreign) /* label files lie among unsorted images */
             list->left[LEFT_ENDING]++;
     }
     return STATUS_OK;
 }
 
+static size_t files_left_out(const struct listing *list)
+{
+    return list->left[LEFT_ENDING] + list->left[LEFT_LIBRARY] + list->left[LEFT_HIDDEN];
+}
+
 static enum status add_class(struct scan *scan, const char *name)
 {
+    struct listing *list = scan->list;
+    const size_t images_before = list->count, left_before = files_left_out(list);
     char *path = NULL, *within = NULL;
-    TRY(format_in(&scan->scratch, &path, "%s/%s", scan->list->folder, name));
+    TRY(format_in(&scan->scratch, &path, "%s/%s", list->folder, name));
     TRY(format_in(&scan->scratch, &within, "%s/", name));
-    return add_folder(scan, &(struct level){.path = path, .within = within, .id = id_of(path)});
+    TRY(add_folder(scan, &(struct level){.path = path, .within = within, .id = id_of(path)}));
+    if (list->emptied == NULL && list->count == images_before && files_left_out(list) > left_before)
+        list->emptied = name;
+    return STATUS_OK;
 }
 
 enum status listing_add_classes(struct listing *list, const struct names *classes)
@@ -226,6 +252,20 @@ static enum status add_entry(void *context, const struct tar_image *image)
                      (struct listed){.offset = image->offset, .length = image->length, .tar = from->tar, .label = -1});
 }
 
+static enum status add_foreign_entry(void *context, const struct tar_image *image)
+{
+    const struct from_tar *from = context;
+    from->list->foreign++;
+    return add_unread(from->list, from->folder, image->name, image->name_length);
+}
+
+/* Finding the foreign images takes a scan on every run, which a few stray files in a huge archive are not worth. */
+static bool may_have_foreign_images(const struct tar_list *found)
+{
+    enum { IMAGES_PER_STRAY_FILE = 10000 };
+    return found->others > found->images / IMAGES_PER_STRAY_FILE;
+}
+
 /* Compare paths as a recursive scan orders them: folder by folder, with files before subfolders. */
 static int compare_paths(const char *one, const char *other)
 {
@@ -260,6 +300,9 @@ static void drop_shared_folders(struct listing *list)
                 return;
         for (size_t i = 0; i < list->count; i++)
             list->image[i].name += length;
+        for (size_t i = 0; i < list->unread.count; i++)
+            if (strncmp(list->unread.name[i], first, length) == 0)
+                list->unread.name[i] += length;
     }
 }
 
@@ -279,6 +322,8 @@ enum status listing_add_tars(struct listing *list, const struct source *source)
             (struct data_file){.path = path, .fd = -1, .length = (uint64_t)about.st_size, .changed = about.st_mtim};
         TRY(format_in(memory, &from.folder, "%.*s%s", (int)stem, name, stem > 0 ? "/" : ""));
         TRY(tar_list(path, add_entry, &from, &found));
+        if (may_have_foreign_images(&found))
+            TRY(tar_list_foreign(path, add_foreign_entry, &from));
         list->left[LEFT_ENDING] += found.others;
         list->rescans = list->rescans || !found.stored;
     }

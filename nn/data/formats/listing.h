@@ -25,6 +25,10 @@ struct listing {
     char *spare;           /* room for more names */
     size_t spare_bytes;
     size_t left[LEFTS];
+    size_t foreign;      /* of the files with LEFT_ENDING, those that are images */
+    const char *emptied; /* the first class folder that has files, but no image that is read; or NULL */
+    struct names unread; /* the images of tar files that are left out, named like `image` */
+    size_t unread_capacity;
     size_t deep;  /* number of images found in subfolders of class folders */
     bool rescans; /* the list of a tar file could not be stored */
 };
@@ -39,6 +43,8 @@ enum status listing_add_all(struct listing *list) MUST_CHECK;
 /* Add the images of tar files, sorted by name and without labels. Leading folders that all names share are removed,
  * except the last one. */
 enum status listing_add_tars(struct listing *list, const struct source *source) MUST_CHECK;
+/* The number of images that are left out. */
+size_t listing_left_out(const struct listing *list);
 /* Drop the images whose label is negative, and sort the others as listing_add_classes() does. */
 void listing_sort(struct listing *list);
 

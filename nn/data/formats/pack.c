@@ -7,6 +7,7 @@
 
 #include "base/file.h"
 #include "base/hash.h"
+#include "nn/data/faults.h"
 #include "nn/data/reader.h"
 
 enum { VERSION = 3, HEADER = 112, HASHED = 104, PAGE = 4096, LARGEST_SIDE = 4096, MOST_CLASSES = 1000000 };
@@ -167,6 +168,21 @@ static enum status read_names(const char *path, struct data_set *set)
     return STATUS_OK;
 }
 
+/* The header does not tell which part lost the images. */
+static enum status find_faults(const struct header *header, struct data_set *set)
+{
+    const size_t left_out = (size_t)header->left_out;
+    const size_t train = (size_t)header->count[PART_TRAIN], test = (size_t)header->count[PART_TEST];
+    if (left_out <= images_tolerated(train + left_out) + images_tolerated(test + left_out))
+        return STATUS_OK;
+    for (enum part part = PART_TRAIN; part < PARTS; part++)
+        TRY(set_fault(set, part,
+                      "packing left out %zu of %zu images that could not be decoded: repair its source, and "
+                      "pack that again",
+                      left_out, train + test + left_out));
+    return STATUS_OK;
+}
+
 static enum status pack_open(const char *path, struct data_set *set)
 {
     struct pack *pack = NULL;
@@ -188,6 +204,7 @@ static enum status pack_open(const char *path, struct data_set *set)
     if (header->left_out > 0)
         text_addf(&set->notes, "packing skipped %llu image%s that could not be decoded",
                   (unsigned long long)header->left_out, plural((size_t)header->left_out));
+    TRY(find_faults(header, set));
     return read_names(path, set);
 }
 

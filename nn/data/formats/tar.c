@@ -6,6 +6,7 @@
 #include <strings.h>
 
 #include "nn/data/data.h"
+#include "nn/data/faults.h"
 #include "nn/data/formats/tar_index.h"
 #include "nn/data/formats/tar_list.h"
 #include "nn/data/reader.h"
@@ -25,43 +26,43 @@ struct tar {
 
 static bool is_compressed(const char *name)
 {
-    static const char *const endings[] = {".tar.gz", ".tgz", ".tar.zst", ".tar.xz", ".tar.bz2"};
-    for (size_t i = 0; i < sizeof endings / sizeof endings[0]; i++)
-        if (name[0] != '.' && ends_with(name, endings[i]))
-            return true;
-    return false;
+    return is_archive(name) && !is_tar(name) && !ends_with(name, ".zip");
 }
 
-/* Classify a tar file as training or test data by its name. Use the last word that starts with "train", "val" or
- * "test". Returns PARTS, meaning neither, if there is no such word. */
-static enum part part_of(const char *name)
+/* Classify a tar file by the last word of its name that starts with "train", "val" or "test". */
+static enum split split_of_shard(const char *name)
 {
     static const struct {
         const char *word;
-        enum part part;
-    } words[] = {{"train", PART_TRAIN}, {"val", PART_TEST}, {"test", PART_TEST}};
-    enum part part = PARTS;
+        enum split split;
+    } words[] = {{"train", SPLIT_TRAIN}, {"val", SPLIT_VALIDATION}, {"test", SPLIT_TEST}};
+    enum split split = SPLIT_NONE;
     for (const char *at = name; *at != '\0'; at++)
         for (size_t k = 0; k < sizeof words / sizeof words[0]; k++)
             if ((at == name || !isalpha((unsigned char)at[-1])) &&
                 strncasecmp(at, words[k].word, strlen(words[k].word)) == 0)
-                part = words[k].part;
-    return part;
+                split = words[k].split;
+    return split;
 }
 
 static bool is_train(const char *name)
 {
-    return is_tar(name) && part_of(name) == PART_TRAIN;
+    return is_tar(name) && split_of_shard(name) == SPLIT_TRAIN;
 }
 
-static bool is_test(const char *name)
+static bool is_validation(const char *name)
 {
-    return is_tar(name) && part_of(name) == PART_TEST;
+    return is_tar(name) && split_of_shard(name) == SPLIT_VALIDATION;
+}
+
+static bool is_validation_or_test(const char *name)
+{
+    return is_validation(name) || (is_tar(name) && split_of_shard(name) == SPLIT_TEST);
 }
 
 static bool is_neither(const char *name)
 {
-    return is_tar(name) && part_of(name) == PARTS;
+    return is_tar(name) && split_of_shard(name) == SPLIT_NONE;
 }
 
 /* Compressed files are recognised too, so that tar_open() can explain why they are unusable. */
@@ -103,7 +104,10 @@ static enum status list_shards(struct region *region, const char *folder, int ru
 {
     const bool begins = rules == DATA_RULES_FLAT;
     TRY(folder_names(region, folder, begins ? begins_with_train : is_train, &shards[PART_TRAIN]));
-    TRY(folder_names(region, folder, begins ? begins_with_test : is_test, &shards[PART_TEST]));
+    if (rules > DATA_RULES_UNCHECKED) /* Earlier rules join the validation and the test shards. */
+        TRY(folder_names(region, folder, is_validation, &shards[PART_TEST]));
+    if (shards[PART_TEST].count == 0)
+        TRY(folder_names(region, folder, begins ? begins_with_test : is_validation_or_test, &shards[PART_TEST]));
     if (shards[PART_TRAIN].count > 0)
         return STATUS_OK;
     TRY(shards_below(region, folder, SPLIT_TRAIN, &shards[PART_TRAIN]));
@@ -162,7 +166,7 @@ static enum status open_part(const char *folder, struct names names, struct data
 {
     struct tar *tar = set->state;
     size_t samples = 0, at = 0, unread = 0, odd[TAR_ODDS] = {0};
-    bool all_stored = true, unproven = false;
+    bool all_stored = true;
     TRY(NEW_IN(&set->memory, tar->shard[part], names.count));
     tar->shards[part] = names.count;
     for (size_t s = 0; s < names.count; s++) {
@@ -174,7 +178,6 @@ static enum status open_part(const char *folder, struct names names, struct data
         TRY(select_samples(set, path, &shard->index, &unread));
         TRY(set_open_file(set, path, &shard->file));
         all_stored = all_stored && stored;
-        unproven = unproven || shard->index.unproven;
         samples += shard->index.count;
         shard->until = samples;
         for (enum tar_odd k = 0; k < TAR_ODDS; k++)
@@ -184,6 +187,7 @@ static enum status open_part(const char *folder, struct names names, struct data
     for (size_t s = 0; s < names.count; s++)
         for (size_t i = 0; i < tar->shard[part][s].index.count; i++)
             set->label[part][at++] = tar->shard[part][s].index.sample[i].label;
+    set->left_out[part] = tar_left_out(odd) + unread;
     if (tar_left_out(odd) > 0) {
         text_addf(set_note(set), "left out of the %s images: ", part_name(part));
         tar_describe_left_out(odd, &set->notes);
@@ -191,14 +195,11 @@ static enum status open_part(const char *folder, struct names names, struct data
     if (unread > 0)
         text_addf(set_note(set), "%zu %s image%s left out (%s)", unread, part_name(part), plural(unread),
                   set_why_unread(set));
-    if (unproven)
-        text_addf(set_note(set), "an older index of the %s shards is trusted by size, mtime and spot checks",
-                  part_name(part));
     if (odd[TAR_TWICE] > 0)
         text_addf(set_note(set), "%zu %s sample%s with a duplicate key in the same shard", odd[TAR_TWICE],
                   part_name(part), plural(odd[TAR_TWICE]));
     if (!all_stored)
-        text_add(set_note(set), "index files can't be written to this folder, so every run scans the shards");
+        text_add(set_note(set), "FILE.tar.index can't be written or is not chorale's, so every run scans the shards");
     return STATUS_OK;
 }
 
@@ -211,6 +212,46 @@ static enum status note_others(const char *folder, struct data_set *set, bool (*
         text_addf(set_note(set), "%zu tar file%s left out, %s: %s%s", names.count, plural(names.count), why,
                   names.name[0], names.count > 1 ? ", ..." : "");
     return STATUS_OK;
+}
+
+/* Compressed shards of a split in use would silently be missing from it. */
+static enum status find_compressed_shards(const char *folder, struct data_set *set)
+{
+    struct names names;
+    TRY(folder_names(&set->memory, folder, is_compressed, &names));
+    for (size_t i = 0; i < names.count; i++) {
+        const char *name = names.name[i];
+        const enum split split = split_of_shard(name);
+        char *unpacked = NULL;
+        TRY(format_in(&set->memory, &unpacked, "%.*s%s", (int)(strrchr(name, '.') - name), name,
+                      ends_with(name, ".tgz") ? ".tar" : ""));
+        if ((split == SPLIT_TRAIN || split == SPLIT_VALIDATION) && !path_has(folder, unpacked))
+            TRY(set_fault(set, split == SPLIT_TRAIN ? PART_TRAIN : PART_TEST,
+                          "the shard %s is compressed, so its images would be left out: unpack it to %s", name,
+                          unpacked));
+    }
+    return STATUS_OK;
+}
+
+static enum status find_linked_shards(struct data_set *set)
+{
+    const struct tar *tar = set->state;
+    if (tar->shards[PART_TEST] == 0)
+        return STATUS_OK;
+    const char *tested = tar->shard[PART_TEST][0].file.path;
+    for (size_t s = 0; s < tar->shards[PART_TRAIN]; s++)
+        if (is_same_file(tested, tar->shard[PART_TRAIN][s].file.path))
+            return set_fault_same_file(set, tested, tar->shard[PART_TRAIN][s].file.path);
+    return STATUS_OK;
+}
+
+/* Test shards without any label are common in downloads. They count as no test set, like a flat test/. */
+static void forget_unlabelled_tests(struct data_set *set, const struct names *shards)
+{
+    if (set->count[PART_TEST] > 0 || shards->count == 0)
+        return;
+    if (split_of_shard(shards->name[0]) == SPLIT_TEST)
+        set->left_out[PART_TEST] = 0;
 }
 
 static enum status tar_open(const char *folder, struct data_set *set)
@@ -230,6 +271,11 @@ static enum status tar_open(const char *folder, struct data_set *set)
                     text_string(&set->notes));
     if (tar->shards[PART_TEST] == 0 && set->count[PART_TRAIN] > 0 && !set->skips_test)
         text_add(set_note(set), "no val*.tar or test*.tar: nothing is evaluated");
+    forget_unlabelled_tests(set, &shards[PART_TEST]);
+    if (set->count[PART_TEST] == 0)
+        TRY(set_find_unused_split(set, folder));
+    TRY(find_compressed_shards(folder, set));
+    TRY(find_linked_shards(set));
     return set_class_names(set, folder, "classes.txt");
 }
 

@@ -8,6 +8,7 @@
 
 #include "base/file.h"
 #include "base/hash.h"
+#include "base/output.h"
 
 #define LARGEST_CACHE ((size_t)4 << 30)
 enum { STAMP = 160, MOST_VERSIONS = 99 };
@@ -106,6 +107,7 @@ enum status tar_cache_write(const struct tar_cache *cache, const struct text *fi
     TRY(text_check(body));
     if (file_exists(path) && !file_is_plain(path))
         return fail(STATUS_IO, "data %s: not a regular file", path);
+    TRY(output_check_own("cache", path, "chorale tar "));
     stamp_of(&cache->about, stamp);
     text_addf(&all, "chorale tar %s %d\n%s%s", cache->kind, cache->newest, stamp, text_string(fields));
     text_addf(&all, "hash=%016llx\n", (unsigned long long)hash_of(text_string(&all), all.length, text_string(body)));

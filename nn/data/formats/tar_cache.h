@@ -32,7 +32,7 @@ void tar_cache_release(struct tar_cache *cache);
 const char *tar_cache_field(const struct tar_cache *cache, const char *key);
 bool tar_cache_is_intact(const struct tar_cache *cache); /* the hash is right */
 bool tar_cache_is_fresh(const struct tar_cache *cache);  /* size, times and inode are those of the tar file */
-/* Replace the cache. Each field in `fields` ends with a space. */
+/* Replace the cache, but not a user's file of that name. Each field in `fields` ends with a space. */
 enum status tar_cache_write(const struct tar_cache *cache, const struct text *fields,
                             const struct text *body) MUST_CHECK;
 /* Parse a decimal number followed by the character `after`, and advance *at past both. *at may be NULL. */

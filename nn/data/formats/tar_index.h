@@ -46,7 +46,6 @@ struct tar_index {
     size_t count, capacity;
     size_t odd[TAR_ODDS];
     uint64_t first_end; /* where the first of several concatenated archives ends; 0 if an old index lacks this */
-    bool unproven;      /* an old index in a read-only folder passed spot checks, but its times can't prove it fresh */
 };
 
 /* Read every tar header. STATUS_FORMAT: the file is damaged. Release with tar_index_release(). */

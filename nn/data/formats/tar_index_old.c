@@ -1,5 +1,5 @@
 /* tar_index_old.c - the migration of tar indexes that earlier releases wrote. An old index is read, never rewritten,
- * as long as it lists all that a scan would find.
+ * as long as its times prove it fresh, and it lists all that a scan would find.
  *
  * Both old versions list only JPEG images, in lines "offset,length,label". Version 2 (81d4c50) has the head of version 3
  * without first_end=. Version 1 (e98d41f) has the head "size=BYTES mtime=... samples=N left_out=N hash=HEX". Its scan
@@ -7,7 +7,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/file.h"
 #include "base/hash.h"
 #include "nn/data/formats/tar_index.h"
 
@@ -62,12 +61,6 @@ static bool same_size_and_mtime(const struct tar_cache *cache)
     return strncmp(cache->head, stamp, strlen(stamp)) == 0;
 }
 
-/* An index that is not provably fresh is used only where it can't be rebuilt. */
-static bool is_read_only(const struct tar_cache *cache)
-{
-    return file_writable(text_string(&cache->path)) < 0;
-}
-
 static bool is_newer_than_tar(const struct tar_cache *cache)
 {
     struct stat about;
@@ -92,24 +85,16 @@ static bool from_version_1(const struct tar_cache *cache, struct tar_index *inde
         (unsigned long long)hash_bytes(hash_bytes(HASH_START, count, sizeof count), cache->body, strlen(cache->body)));
     index->odd[TAR_UNKNOWN] = (size_t)left_out;
     index->first_end = (uint64_t)cache->about.st_size;
-    index->unproven = !is_newer_than_tar(cache);
-    return strncmp(at, hash, strlen(hash)) == 0 && (!index->unproven || is_read_only(cache)) &&
+    return strncmp(at, hash, strlen(hash)) == 0 && is_newer_than_tar(cache) &&
            tar_index_parse_samples(cache, false, index) && spot_check(cache->tar, index, left_out > 0);
 }
 
 static bool from_version_2(const struct tar_cache *cache, struct tar_index *index)
 {
-    const char *at = tar_cache_field(cache, " inode=");
-    unsigned long long inode = 0;
-    if (!tar_cache_is_intact(cache) || !same_size_and_mtime(cache) || !tar_cache_number(&at, ' ', &inode) ||
-        inode != cache->about.st_ino || !tar_index_parse_odd(cache, index) ||
+    if (!tar_cache_is_intact(cache) || !tar_cache_is_fresh(cache) || !tar_index_parse_odd(cache, index) ||
         !tar_index_parse_samples(cache, false, index))
         return false;
-    const bool others = index->odd[TAR_FORMAT] > 0;
-    index->unproven = !tar_cache_is_fresh(cache); /* chmod changes the ctime */
-    if (index->unproven && !is_read_only(cache))
-        return false;
-    return (!index->unproven && !others) || spot_check(cache->tar, index, others);
+    return index->odd[TAR_FORMAT] == 0 || spot_check(cache->tar, index, true);
 }
 
 bool tar_index_migrate(const struct tar_cache *cache, struct tar_index *index)

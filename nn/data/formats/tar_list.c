@@ -30,6 +30,7 @@ struct scan {
     char folder[TAR_LONGEST_NAME];   /* the folder that stands for the inner tar file: "" or "CLASS/" */
     char previous[TAR_LONGEST_NAME]; /* the previous entry's name, up to the first dot of its base name */
     size_t most;                     /* stop after this many entries; 0 for no limit */
+    bool lists_foreign;              /* `lines` gets the images that are left out, instead of the others */
     size_t images, others;
     bool folders, sidecars;
     struct text lines;
@@ -71,7 +72,8 @@ static enum status visit(void *context, const struct tar_entry *entry)
     (void)snprintf(scan->previous, sizeof scan->previous, "%.*s", (int)key, name);
     while (name[0] == '/' || strncmp(name, "./", 2) == 0)
         name += name[0] == '/' ? 1 : 2;
-    if (image) {
+    const bool is_foreign = !image && (is_foreign_image(base) || image_kind_of(base) != IMAGE_KINDS);
+    if (scan->lists_foreign ? is_foreign : image) {
         scan->folders = scan->folders || scan->folder[0] != '\0' || name != base;
         text_addf(&scan->lines, "%llu,%llu,%zu,%s%s\n", (unsigned long long)entry->offset,
                   (unsigned long long)entry->length, strlen(scan->folder) + strlen(name), scan->folder, name);
@@ -113,6 +115,17 @@ static enum status parse_lines(const char *at, uint64_t size, tar_image_fn *each
         at += name + 1;
     }
     return STATUS_OK;
+}
+
+enum status tar_list_foreign(const char *tar, tar_image_fn *each, void *context)
+{
+    struct scan scan = {.lists_foreign = true};
+    size_t images = 0;
+    enum status status = scan_file(tar, &scan);
+    if (status >= 0)
+        status = parse_lines(text_string(&scan.lines), UINT64_MAX, each, context, &images);
+    text_release(&scan.lines);
+    return status;
 }
 
 static bool is_usable(const struct tar_cache *cache, struct tar_list *list)

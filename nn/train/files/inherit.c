@@ -105,6 +105,8 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
     const json_int_t version = json_integer_value(json_object_get(header, "first_version"));
     const json_t *stored = json_object_get(header, "options");
     TRY(keep_stored(options, stored, "data-rules"));
+    TRY(keep_stored(options, stored, "image-size"));
+    TRY(keep_stored(options, stored, "augment"));
     TRY(keep_stored(options, stored, "bucket")); /* Buckets decide the order of sums, and the layout of residuals. */
     TRY(keep_stored(options, stored, "tiny-buckets"));
     TRY(inherit_wire(options, json_string_value(json_object_get(stored, "wire")), changes));
