@@ -13,11 +13,11 @@ import pathlib
 import statistics
 from typing import Any, Iterator, NamedTuple
 
-from chorale._common import spec
+from chorale._common import outputs, spec
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.tables import Row, Rows, column, groups, markdown, where, write
+from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 
 class Model(NamedTuple):
@@ -324,7 +324,7 @@ class Bandwidth(Experiment):
 
     def write_profile(self, name: str, model: Model) -> pathlib.Path:
         path = self.out / f"{name}.txt"
-        write(path, profile_text(name, model))
+        outputs.write(path, profile_text(name, model))
         return path
 
     def simulate(
@@ -332,7 +332,7 @@ class Bandwidth(Experiment):
     ) -> Any:
         """Return the JSON of `chorale sim train` on links of `mbits` Mbit/s."""
         platform = self.out / f"link-{mbits}.txt"
-        write(platform, platform_text(mbits))
+        outputs.write(platform, platform_text(mbits))
         return self.chorale(
             "sim",
             "train",

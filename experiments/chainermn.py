@@ -9,9 +9,10 @@ from __future__ import annotations
 import re
 from typing import Any, Iterator
 
+from chorale._common import outputs
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Row, Rows, column, markdown, write
+from chorale.lab.tables import Row, Rows, column, markdown
 from chorale.plots import canvas
 from chorale.results import published
 
@@ -60,7 +61,7 @@ class Chainermn(Experiment):
     def efficiencies(self, name: str, profile_text: str) -> dict[int, float]:
         """Simulate each published worker count. Return one worker's step time divided by its."""
         profile = self.out / f"{name}.txt"
-        write(profile, profile_text)
+        outputs.write(profile, profile_text)
         counts = list(published.points())
         result = self.chorale(
             "sim",

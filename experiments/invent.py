@@ -15,11 +15,10 @@ import json
 import pathlib
 import random
 import re
-import shutil
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
-from chorale._common import program
+from chorale._common import outputs, program
 from chorale._common.errors import FAILED, SKIPPED, WRONG_USAGE, Failure
 from chorale._places import EXPERIMENTS
 from chorale.lab.emulated import Namespaces, link_name
@@ -118,8 +117,7 @@ class Testbed:
         return json.loads(printed)["rows"][0]
 
     def step_ms(self, options: list[str]) -> float:
-        folder = self.experiment.out / "run"
-        shutil.rmtree(folder, ignore_errors=True)
+        folder = outputs.make_room(self.experiment.out / "run")
         self.launch(
             "train",
             *options,

@@ -9,10 +9,11 @@ import pathlib
 import re
 from typing import Iterator, NamedTuple
 
+from chorale._common import outputs
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.tables import Row, Rows, markdown, where, write
+from chorale.lab.tables import Row, Rows, markdown, where
 from chorale.results.networks import PICTURED
 
 PROFILES = {
@@ -76,7 +77,7 @@ class Layers(Experiment):
     )
 
     def measure_layers(self) -> list[Layer]:
-        profile = self.out / "cpu.txt"
+        profile = outputs.make_room(self.out / "cpu.txt")
         self.chorale(
             "train",
             "-n1",
@@ -103,7 +104,7 @@ class Layers(Experiment):
             for layer in measured
         ]
         path = self.out / "measured.txt"
-        write(path, PROFILES["even"].read_text(encoding="utf-8") + "".join(lines))
+        outputs.write(path, PROFILES["even"].read_text(encoding="utf-8") + "".join(lines))
         return path
 
     def steps_ms(self, profile: pathlib.Path, bucket: str) -> list[float]:

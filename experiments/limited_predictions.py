@@ -13,12 +13,13 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
+from chorale._common import outputs
 from chorale.lab import emulated
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.tables import Row, Rows, groups, markdown, write
+from chorale.lab.tables import Row, Rows, groups, markdown
 
-METHODS = ("ring", "halving-doubling", "hierarchical", "double-buffered", "gossip")
+METHODS = ("ring", "halving-doubling", "hierarchical", "double-buffered:predict=none", "gossip")
 LAYERS = [f"layer part{number} parameters=125000 work=1\n" for number in range(12)]
 PROFILE = """model probe parameters=1500000
 device cpu
@@ -90,8 +91,8 @@ class LimitedPredictions(Experiment):
     def measure(self, seed: int) -> Iterator[Row]:
         network = draw(seed)
         profile = self.out / "profile.txt"
-        platform = self.out / f"platform-{seed}.txt"
-        write(profile, PROFILE)
+        platform = outputs.make_room(self.out / f"platform-{seed}.txt")
+        outputs.write(profile, PROFILE)
         self.output(*network.command(self.program, ["calibrate", f"--out={platform}"]))
         simulation = [f"--platform={platform}", f"--profile={profile}"]
         simulation.append(f"--nodes={network.hosts}x{network.per_host}")

@@ -13,12 +13,13 @@ import sys
 from statistics import median
 from typing import Any, Iterator
 
+from chorale._common import outputs
 from chorale.lab import site_hosts
 from chorale.lab.emulated import HOSTS_SCRIPT
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend
-from chorale.lab.tables import Row, Rows, column, groups, markdown, write
+from chorale.lab.tables import Row, Rows, column, groups, markdown
 
 HOSTS = 4
 LINK_MBIT = 400
@@ -131,7 +132,7 @@ class LimitedRing(Experiment):
     def open_mpi(self, tuning: dict[str, Any]) -> list[Any]:
         """mpiexec runs on a further host, because only the agent applies the limit."""
         agent = self.out / "agent"
-        write(agent, AGENT)
+        outputs.write(agent, AGENT)
         agent.chmod(0o755)
         settings = {
             "plm_rsh_agent": agent.resolve(),

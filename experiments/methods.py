@@ -184,7 +184,7 @@ class Methods(Described):
         return legend + results_table(results)
 
     def finish(self, rows: Rows) -> None:
-        figure_of(rows).savefig(self.out / "methods.png", dpi=170)
+        canvas.save(figure_of(rows), str(self.out / "methods.png"))
 
 
 if __name__ == "__main__":

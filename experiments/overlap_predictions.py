@@ -13,11 +13,12 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
+from chorale._common import outputs
 from chorale._places import EXPERIMENTS
 from chorale.lab import emulated
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.tables import Row, Rows, groups, markdown, where, write
+from chorale.lab.tables import Row, Rows, groups, markdown, where
 
 ALGORITHMS = ("ring", "halving-doubling", "hierarchical")
 OVERLAPS = ("bucket", "forward")
@@ -108,8 +109,8 @@ class OverlapPredictions(Experiment):
     def measure(self, seed: int) -> Iterator[Row]:
         cluster = draw(seed)
         profile, platform = self.out / "profile.txt", self.out / "platform.txt"
-        write(profile, profile_of(cluster.passes_ms))
-        write(platform, cluster.platform())
+        outputs.write(profile, profile_of(cluster.passes_ms))
+        outputs.write(platform, cluster.platform())
         simulation = [f"--platform={platform}", f"--profile={profile}", f"-n{cluster.workers}"]
         shared = [f"--bucket={cluster.bucket}", "--tiny-buckets=join", f"--batch={BATCH}"]
         for overlap in OVERLAPS:

@@ -14,12 +14,12 @@ import math
 from statistics import mean
 from typing import Any, Iterable, Iterator
 
-from chorale._common import spec
+from chorale._common import outputs, spec
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.recorded import PUBLISHED
 from chorale.lab.stats import spread
-from chorale.lab.tables import Row, Rows, column, groups, markdown, where, write
+from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 PARTS = ("relay-sum", "base-k", "exponential", "beyond-gap", "choco")
 
@@ -249,7 +249,7 @@ class Published(Experiment):
 
     def finish(self, rows: Rows) -> None:
         sections = [f"## {part}\n\n{table}" for part, table in self.details(rows).items()]
-        write(self.out / "details.md", "\n".join(sections))
+        outputs.write(self.out / "details.md", "\n".join(sections))
 
 
 if __name__ == "__main__":

@@ -14,11 +14,11 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import tempfile
 from statistics import median
 from typing import Any, Dict, Iterator, NamedTuple
 
+from chorale._common import outputs
 from chorale._places import EXPERIMENTS
 from chorale.lab import machine, peers
 from chorale.lab.experiment import alternate
@@ -405,8 +405,9 @@ class Resnet50(peers.Comparison):
 
     def finish(self, rows: Rows) -> None:
         if self.on_gpu:  # Earlier releases wrote these names.
-            shutil.copyfile(self.out / self.rows_file, self.out / f"resnet50-{self.started}.csv")
-            shutil.copyfile(self.out / self.table_file, self.out / "resnet50.md")
+            rows_text = (self.out / self.rows_file).read_bytes()
+            outputs.write_measured(self.out / f"resnet50-{self.started}.csv", rows_text)
+            outputs.write(self.out / "resnet50.md", (self.out / self.table_file).read_bytes())
         super().finish(rows)
 
 

@@ -10,6 +10,7 @@ import pathlib
 import re
 from typing import Any, Iterator
 
+from chorale._common import outputs
 from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option
@@ -52,7 +53,7 @@ class Scripts(Experiment):
             yield {"link": rate}
 
     def calibrate(self, link: str) -> pathlib.Path:
-        platform = self.out / "platform.txt"
+        platform = outputs.make_room(self.out / "platform.txt")
         options = ["--largest=4M", "--force", f"--out={platform}"]
         self.output(*on_hosts(link), self.program, "calibrate", *options)
         return platform

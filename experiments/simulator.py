@@ -10,10 +10,11 @@ import json
 import pathlib
 from typing import Iterator
 
+from chorale._common import outputs
 from chorale.lab import stats
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.tables import Row, Rows, groups, markdown, size_name, write
+from chorale.lab.tables import Row, Rows, groups, markdown, size_name
 
 
 def errors(rows: Rows) -> tuple[str, str]:
@@ -56,14 +57,14 @@ class Simulator(Experiment):
             f"--iters={self.args.iters}",
             "--check",
         )
-        write(self.out / "measured.json", json.dumps(result))
+        outputs.write_measured(self.out / "measured.json", json.dumps(result))
         return [row for row in result["rows"] if row["time_us"]]
 
     def fit(self, rows: Rows) -> pathlib.Path:
         """Fit a platform to these rows of chorale bench, and return its file."""
         source = self.out / "fit.json"
-        platform = self.out / "platform.txt"
-        write(source, json.dumps({"rows": rows}))
+        platform = outputs.make_room(self.out / "platform.txt")
+        outputs.write(source, json.dumps({"rows": rows}))
         options = [f"--from={source}", f"--out={platform}", f"--name={self.args.transport}"]
         self.output(self.program, "calibrate", *options, "--force")  # A bad fit is a result here.
         return platform

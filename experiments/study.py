@@ -18,13 +18,12 @@ import shutil
 import tempfile
 from typing import Iterable
 
-from chorale._common.errors import WRONG_USAGE, Failure
+from chorale._common.errors import Failure
 from chorale._study import grid
 from chorale._study.study import Study
-from chorale._study.study.folder import COMMANDS_FILE, CURVES_FILE, JSON_FILE
+from chorale._study.study.folder import holds_study, refuse_foreign
 from chorale._study.study.keys import run_of
 from chorale._study.subjects import is_script
-from chorale._study.subjects.store import RUNS
 from chorale._study.subjects.trainer import SET_BY_STUDY
 from chorale._study.tuning import first_setting
 from chorale.lab.experiment import digest
@@ -32,7 +31,7 @@ from chorale.lab.options import FOREIGN, Option, Values, plain, platform_notes
 from chorale.lab.tables import Row, Rows, markdown
 
 # These options change no training. All others that the user gives decide the default folder.
-PRESENTATION = ("baseline", "dry-run", "json", "jobs", "program")
+PRESENTATION = ("baseline", "dry-run", "json", "jobs", "program", "same-time")
 FOLDER_DIGITS = 8  # of the hash in the default folder's name
 
 
@@ -105,15 +104,8 @@ class Command(Study):
     def place(self) -> pathlib.Path:
         """Return the output folder. A dry run reuses an existing study's, but leaves no new one."""
         folder = pathlib.Path(self.args.out or self.folder_of_command()).expanduser()
-        holds_study = (folder / COMMANDS_FILE).exists()
-        if holds_study:
-            return folder
-        outputs = (self.rows_file, self.table_file, CURVES_FILE, JSON_FILE, RUNS)
-        if any((folder / name).exists() for name in outputs):
-            raise Failure(
-                f"{folder} holds results that are not from a study: use another --out", WRONG_USAGE
-            )
-        if self.args.dry_run:
+        refuse_foreign(folder)
+        if self.args.dry_run and not holds_study(folder):
             folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-study-"))
             atexit.register(shutil.rmtree, folder, ignore_errors=True)
         return folder

@@ -15,10 +15,11 @@ import pathlib
 from statistics import median
 from typing import Any, Callable, Iterator, NamedTuple
 
+from chorale._common import outputs
 from chorale._common.errors import Failure
 from chorale.lab import recorded
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Row, Rows, column, from_csv, groups, markdown, where, write
+from chorale.lab.tables import Row, Rows, column, from_csv, groups, markdown, where
 from chorale.plots import canvas
 from chorale.results import published
 
@@ -277,7 +278,7 @@ class Trainings(Experiment):
 
     def input_file(self, name: str, text: str) -> pathlib.Path:
         path = self.out / f"{name}.txt"
-        write(path, text)
+        outputs.write(path, text)
         return path
 
     def step_ms(self, run: Row, limit_gb_s: float | None) -> float:

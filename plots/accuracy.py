@@ -9,12 +9,14 @@ The folders come from `chorale train --platform`. With --eval=STEPS, the curves 
 import sys
 
 from chorale._common.errors import Failure
+from chorale._common.outputs import check_file
 from chorale.plots.canvas import import_pyplot, save
 from chorale.plots.training_figure import accuracy_figure
 from chorale.results.trainings import load_timed
 
 
 def main(folders, picture):
+    check_file(picture, "name")
     loaded = [load_timed(folder) for folder in folders]
     save(accuracy_figure(import_pyplot(), loaded), picture)
 

@@ -16,11 +16,10 @@ import tempfile
 import warnings
 from typing import Any, Callable, Dict, Iterable, Sequence
 
-from chorale._common import program
+from chorale._common import outputs, program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.plots import fonts
-from chorale.results import runs
 from chorale.results.networks import PICTURED
 
 Style = Dict[str, Any]  # keyword arguments for matplotlib
@@ -259,4 +258,4 @@ def rendered(drawing: Any, ending: str) -> bytes:
 
 
 def save(drawing: Any, picture: str) -> None:
-    runs.write(picture, rendered(drawing, check_format(picture)))
+    outputs.write(picture, outputs.stamped(rendered(drawing, check_format(picture))))

@@ -8,6 +8,7 @@ import signal
 import sys
 from typing import Any
 
+from chorale._common import outputs
 from chorale._common.errors import FAILED, Failure
 from chorale.lab.options import FILE, FLAG, REAL, Command, Option, Values, choice
 from chorale.plots import (
@@ -203,6 +204,7 @@ def write_report(table: str, details: Any, out: str) -> None:
 def plot(options: Values) -> None:
     inputs = recognise(options.words)
     check_options_fit(inputs, options)
+    outputs.check_file(options.out, "-o")
     wording = Wording(options.rename or [], is_bare=bool(options.bare))
     drawing = DRAWERS[inputs.kind](inputs.paths, options, wording)
     wording.check_all_used()

@@ -14,7 +14,7 @@ import sys
 from html import escape
 from typing import Callable, Iterable, NamedTuple, Sequence
 
-from chorale._common.errors import Failure
+from chorale._common import outputs
 from chorale.results import caveats, networks, pending, ranking, runs
 from chorale.results.conclusion import verdicts
 from chorale.results.cells import MARKS, Cell, Row
@@ -224,13 +224,10 @@ schedule's fails. Cores used, CPU wait and other load are in CPU seconds per sec
 
 
 def write(rows: list[Row], path: str, png: bytes | None, result: str, scaling: bytes | None = None, bandwidth: bytes | None = None) -> None:
-    runs.write(result, page(rows, path, png, scaling, bandwidth).encode("utf-8", "replace"))
+    outputs.write(result, outputs.stamped(page(rows, path, png, scaling, bandwidth).encode("utf-8", "replace")))
 
 
 def main(path: str, result: str) -> None:
-    same = os.path.exists(result) and os.path.exists(path) and os.path.samefile(path, result)
-    if same or result.lower().endswith((".csv", ".tsv", ".json")):
-        raise Failure(f"{result}: the report would replace a table: name a file that ends in .html")
     rows = networks.current_rows(path)
     files = [pathlib.Path(os.path.abspath(path)).with_name(f"{name}.png") for name in ("efficiency", "scaling", "by-bandwidth")]
     figure, scaling, bandwidth = (file.read_bytes() if file.exists() else None for file in files)

@@ -19,7 +19,7 @@ from typing import Any, Mapping, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from . import releases, rows, slurm
+from . import origin, releases, rows, slurm
 from .job import CellName, Job
 from .running import log
 from .site_commands import ask, gist, require
@@ -100,7 +100,8 @@ class Batch:
         A login node cannot see the nodes, so it goes by the jobs that had the same sbatch options.
         Until one of those has started, the set is empty and no row counts.
         """
-        if not self.placement:
+        was_never_placed = not self.placement and not any(job.placement for job in self.jobs)
+        if was_never_placed:
             return None
         outcomes = [job.outcome() for job in self.jobs if job.placement == self.placement]
         return {outcome.kind for outcome in outcomes if outcome.kind}
@@ -172,7 +173,7 @@ class Batch:
         job.save()
         if job.closed:
             # _write_folder() makes the first copy, and the job's own sweep makes the second.
-            for program_copy in ("submitted", "program"):
+            for program_copy in ("submitted", origin.COPY):
                 shutil.rmtree(job.path(program_copy), ignore_errors=True)
 
     def plan(self, nodes: int, cells: list[CellName], keys: list[str], data: str) -> Job:

@@ -148,7 +148,7 @@ def copied_row(settings: Settings, cell: Cell, source: Row) -> Row:
     # The rest of the key stays, because the source may come from another build or kind of node.
     key = " ".join([key_of(settings, cell).split()[0], *source["key"].split()[1:]])
     row = {**source, "key": key, "allreduce": cell.spec, "kind": settings.kind(cell)}
-    row.update(loss="", consensus="", top1="")
+    row.update(loss="", consensus="", top1="", resolved_method="")
     if source["status"] == "ok" and cell.workers == 1:
         row["reason"] = "1 worker exchanges nothing: times are copied from the baseline"
     elif source["status"] == "ok":

@@ -31,7 +31,7 @@ def _stored(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _store(options: Mapping[str, Any], name: str, value: str) -> None:
-    json_files.store(_path(options), {**_stored(options), name: value})
+    json_files.update(_path(options), {**_stored(options), name: value})
 
 
 def choose_default(options: Mapping[str, Any], has_rows: bool) -> str:

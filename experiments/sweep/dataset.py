@@ -5,13 +5,14 @@ server, and ImageNet has 1.3 million files. So the checksum covers the names of 
 contents of only a sample.
 
 The results folder keeps a record of each data set in data.json. Later sweeps compare only the
-stamps of the folders and of the files that are not images. So they miss an image that was
-overwritten in place. A record has these fields:
+stamps of the folders and of a sample. So they notice if the images were converted in place, but
+may miss single ones, which change no step time. A record has these fields:
 
   identity  the result
   timed     the files and folders whose size and mtime show a change
   listed    the folders whose list of names shows a change
   stamps    the state of these two, as _stamps() returns it
+  sampled   true if `timed` has some images, which it lacks up to release 0.8.0
   former    the identities that releases up to 0.3.0 gave the same data, if --keep needed them
 
 Those releases read every file, including FILE.tar.list. For few files, both checksums agree.
@@ -46,6 +47,8 @@ MOST_SAMPLED_IMAGES = 64
 MOST_SAMPLED_OTHERS = 2048
 MOST_READ = 1 << 28  # A sample of more bytes is compared by size and mtime, not by content.
 CHECKSUM_DIGITS = 12
+
+MOST_TIMED_IMAGES = 16  # Later sweeps compare the size and mtime of so many.
 
 
 class Identity(NamedTuple):
@@ -103,7 +106,7 @@ def _is_current(record: Mapping[str, Any]) -> bool:
     """True if a record of data.json is intact, and its data set shows no change."""
     try:
         is_unchanged = record["stamps"] == _stamps(record["timed"], record["listed"])
-        return bool(is_unchanged and record["identity"])
+        return bool(is_unchanged and record["identity"] and record["sampled"])
     except (OSError, KeyError, TypeError):
         return False
 
@@ -115,19 +118,26 @@ def _new_record(path: str) -> dict[str, Any]:
     images = [file for file in files if IMAGE.search(file)]
     others = [file for file in files if not IMAGE.search(file)]
     sampled_others = _sample(others, MOST_SAMPLED_OTHERS)
+    sampled_images = _sample(images, MOST_SAMPLED_IMAGES)
 
     # chorale's caches change the mtime of a folder with tar files, so its names are compared.
     tar_folders = {os.path.dirname(file) for file in others if file.lower().endswith(".tar")}
     listed = sorted(tar_folders & set(tree.folders))
     timed = [folder for folder in tree.folders if folder not in tar_folders]
-    timed += sampled_others
+    timed += [*sampled_others, *_sample(sampled_images, MOST_TIMED_IMAGES)]
     # The stamps come first, so that the next sweep notices a change during the checksum.
     stamps = _stamps(timed, listed)
 
-    examined = {*sampled_others, *_sample(images, MOST_SAMPLED_IMAGES)}
+    examined = {*sampled_others, *sampled_images}
     only_named = [file for file in files if file not in examined]
     identity = _checksum(path, sorted(examined), only_named)
-    return {"identity": identity, "timed": timed, "listed": listed, "stamps": stamps}
+    return {
+        "identity": identity,
+        "timed": timed,
+        "listed": listed,
+        "stamps": stamps,
+        "sampled": True,
+    }
 
 
 def _walk(path: str) -> Tree:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+# ChainerMN's double buffering does not predict the weights.
 SPECS = (
-    "ring rhd rd hierarchical binomial naive double-buffered gossip gossip:order=overlapped "
-    "diloco:period=2 diloco:period=8 none"
+    "ring rhd rd hierarchical binomial naive double-buffered:predict=none gossip "
+    "gossip:order=overlapped diloco:period=2 diloco:period=8 none"
 )
 SHORT_SPECS = (
-    "ring rhd hierarchical naive double-buffered gossip gossip:order=overlapped "
+    "ring rhd hierarchical naive double-buffered:predict=none gossip gossip:order=overlapped "
     "diloco:period=8 none"
 )
 # With this limit for repeats, the default sweep ends within minutes on a noisy machine too.
@@ -44,6 +45,7 @@ class Defaults(NamedTuple):
     measured_link: float = 1e9
     cluster_connections: str = "auto"
 
+    resolves_methods: bool = True  # Otherwise a method has the defaults that it had in 0.8.0.
     overlaps_buckets: bool = True  # Otherwise the simulator exchanges one bucket at a time.
     chooses_schedules: bool = True  # A method gets the allreduce that is fastest in a simulation.
     choice_pays_host: bool = True  # That simulation charges HOST_OVERHEAD_US.

@@ -9,7 +9,7 @@ from chorale.lab.options import Command
 
 from . import catalogue, forms, origin, releases
 from .cells import OwnOptions
-from .options import COMMAND, checked_by_train, usage_error, warn_of_tiny_bucket
+from .options import COMMAND, checked_by_train, usage_error
 from .setting_table import SETTINGS
 
 EXAMPLE = "--entry='ring --bucket=4M'"
@@ -34,8 +34,6 @@ def _own_text(name: str, typed: str) -> str:
     if not setting.per_entry:
         allowed = ", ".join(f"--{each.name}" for each in SETTINGS.values() if each.per_entry)
         raise ValueError(f"all entries share --{name}: an entry can set {allowed}")
-    if name == "bucket":
-        warn_of_tiny_bucket(typed)
     value = checked_by_train(name, typed) if setting.checked_by_train else setting.type(typed)
     text = setting.text(value)
     if text is None:

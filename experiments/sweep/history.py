@@ -17,12 +17,13 @@ import os
 import shlex
 from typing import Any, Sequence
 
+from chorale._common import outputs
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.lab.options import FLAG, Values
 from chorale.results import runs
 
-from . import json_files, origin, rows
+from . import json_files, origin
 from .options import usage_error, whole_command
 from .running import log
 from .setting_table import SETTINGS
@@ -64,7 +65,7 @@ def _kept(settings: Settings, kind: str, source: str, copy: Copy) -> str:
     checksum = copy.fingerprint.rpartition("@")[2]
     name = os.path.join(INPUTS, checksum, os.path.basename(copy.path))
     os.makedirs(os.path.join(settings.folder, INPUTS, checksum), exist_ok=True)
-    rows.replace(os.path.join(settings.folder, name), origin.read(copy.path))
+    outputs.write_measured(os.path.join(settings.folder, name), origin.read(copy.path))
     return name
 
 
@@ -104,7 +105,7 @@ class Recorder:
 
     def _store(self, commands: list[dict[str, Any]]) -> None:
         path = os.path.join(self._settings.folder, FILE)
-        json_files.store(path, {"format": FORMAT, "commands": commands})
+        json_files.update(path, {"format": FORMAT, "commands": commands})
 
     def add(self) -> None:
         """Record the running command, in place of an earlier call with the same meaning."""

@@ -21,7 +21,7 @@ from chorale.results.runs import json_object
 
 from . import releases
 from .cluster import UNKNOWN
-from .json_files import store
+from .json_files import update
 
 # These are the states in outcome.json. A job that stays STARTED was cut short.
 STARTED = "started"
@@ -95,7 +95,7 @@ class Job:
     def save(self) -> None:
         fields = dataclasses.asdict(self)
         del fields["folder"]
-        store(self.path("job.json"), fields)
+        update(self.path("job.json"), fields)
 
     def path(self, name: str) -> str:
         return os.path.join(self.folder, name)
@@ -139,7 +139,7 @@ class Job:
     def report(self, **fields: str) -> None:
         """Set fields of the Outcome, which ignores other names. Only the job itself calls this."""
         path = self.path("outcome.json")
-        store(path, {**json_object(path), **fields})
+        update(path, {**json_object(path), **fields})
 
     def passed(self) -> bool:
         """True if the larger jobs that wait for this one may start."""

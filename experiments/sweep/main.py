@@ -65,6 +65,7 @@ def _interrupt(number: int, _frame: object) -> None:
 @contextlib.contextmanager
 def _opened(folder: str, is_dry_run: bool) -> Iterator[tuple[Any, str]]:
     """Yield the folder's table, and the folder in which the sweep may write."""
+    outputs.check_folder(folder)
     if is_dry_run:
         _, stored = rows.read(os.path.join(folder, "runs.csv"))
         with tempfile.TemporaryDirectory() as scratch:
@@ -74,7 +75,7 @@ def _opened(folder: str, is_dry_run: bool) -> Iterator[tuple[Any, str]]:
         try:
             yield table, folder
         finally:
-            shutil.rmtree(os.path.join(folder, "program"), ignore_errors=True)
+            shutil.rmtree(os.path.join(folder, origin.COPY), ignore_errors=True)
 
 
 def _note_assumptions(platforms: Sequence[str]) -> None:

@@ -10,8 +10,8 @@ import dataclasses
 import os
 from typing import NamedTuple
 
+from chorale._common import outputs
 from chorale._common.errors import Failure
-from chorale.results import runs
 
 from . import commands, platform_links, values
 from .cells import BASELINE_SPEC, Cell
@@ -42,7 +42,7 @@ def _step_ms(settings: Settings, cell: Cell, factor: float) -> float:
     original = settings.platform_files[cell.platform].path
     scaled = f"{original}.times-{factor:.6g}"
     if not os.path.exists(scaled):  # Two threads may both write it, because that is atomic.
-        runs.write(scaled, platform_links.scaled_text(original, factor).encode())
+        outputs.replace(scaled, platform_links.scaled_text(original, factor).encode())
     changes = {"platform": scaled}
     if settings.options["intra-rate"]:
         changes["intra-rate"] = values.in_gigabytes(settings.options["intra-rate"] / factor)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from typing import Sequence
 
 from chorale.lab.options import Command, Values, plain
@@ -16,7 +15,6 @@ from .setting_table import GROUPS, SETTINGS
 SCRIPT_RESULTS = os.path.join(values.ROOT, "results")
 CLUSTER_DEFAULTS = {"modes": "measured"}
 GPU_CLUSTER_DEFAULTS = {"image-size": "224", "batch": "32"}  # as in ChainerMN's experiment
-SMALLEST_LIKELY_BUCKET = 1024  # bytes
 
 USAGE = """usage: chorale sweep [[--method=]SPECS] [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
@@ -128,12 +126,6 @@ def _check_links(options: Values) -> None:
         usage_error(f"--measured-link applies only to the mode measured: {cure}")
 
 
-def warn_of_tiny_bucket(size: str) -> None:
-    if re.fullmatch("[0-9]+", size) and 0 < int(size) < SMALLEST_LIKELY_BUCKET:
-        meaning = f"--bucket={size} means {size} bytes, but PyTorch counts MB"
-        log(f"warning: {meaning}: did you mean {size}M?")
-
-
 def parse(argv: Sequence[str]) -> Values:
     """Return the value of every option, or exit after wrong usage. There are further items.
 
@@ -161,8 +153,6 @@ def parse(argv: Sequence[str]) -> Values:
     if "parameters" in given or "pass" in given:
         _apply_model_size(options)
     _apply_environment(options)
-    if not only_checks:
-        warn_of_tiny_bucket(given.get("bucket", ""))
     _check_links(options)
     return options
 

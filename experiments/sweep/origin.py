@@ -17,6 +17,7 @@ BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h
 BUNDLED = "chorale.libs"  # The manylinux wheel's program finds its libraries here: three folders up, or beside itself.
 GENERATED = "synthetic"
+COPY = ".chorale-program"  # The folder of a Program lies in the results folder, which a cluster's nodes share.
 SOURCES = ("*.c", "*.h", "*.def", "*.cu", "*.cuh", "*.txt", "CMakePresets.json")
 
 # These differ between builds of the same sources, so they are excluded from the hash. A pattern that begins with

@@ -11,9 +11,11 @@ import subprocess
 import sys
 from typing import Any, Mapping
 
+from chorale._common import outputs
 from chorale._common.errors import Failure
 from chorale.results import bandwidths, networks, pending, ranking, runs, summary
 
+from . import rows
 from .running import log
 from .values import ROOT
 
@@ -21,7 +23,21 @@ TABLE = "runs.csv"
 RANKING = "ranking.txt"
 SCALING = "scaling.png"
 BANDWIDTH = "by-bandwidth.png"
+EFFICIENCY = "efficiency.png"
 REPORT = "report.html"
+# A sweep writes these too. It only adds to the folder `inputs`, and never deletes from it.
+JSON_FILES = ("provenance.json", "commands.json", "connections.json", "data.json")
+OTHER_NAMES = (*JSON_FILES, "progress.log", "cells", "jobs")
+
+
+def check_folder(folder: str) -> None:
+    """Raise Failure if the folder is no sweep's, and has a name that a sweep needs."""
+    table = os.path.join(folder, TABLE)
+    data, _ = rows.read(table)
+    is_of_sweep = bool(data.strip()) or "keys" in runs.provenance(table)
+    if not is_of_sweep:
+        names = (RANKING, SCALING, BANDWIDTH, EFFICIENCY, REPORT, *OTHER_NAMES)
+        outputs.check_folder(folder, names, "a sweep")
 
 
 def _run_scripts(settings: Any, scripts: Mapping[str, str]) -> dict[str, bool]:
@@ -38,6 +54,7 @@ def _run_scripts(settings: Any, scripts: Mapping[str, str]) -> dict[str, bool]:
     with contextlib.ExitStack() as stack:  # It waits for the processes.
         for result, script in scripts.items():
             paths = [os.path.join(settings.folder, name) for name in (TABLE, result)]
+            outputs.make_room(paths[-1])
             command = [sys.executable, os.path.join(ROOT, "plots", script), *paths]
             process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
             processes[result] = stack.enter_context(process)
@@ -59,10 +76,9 @@ def draw_figures(settings: Any) -> dict[str, bool]:
         scripts[SCALING] = "scaling.py"
     if bandwidths.series_of(found):
         scripts[BANDWIDTH] = "bandwidth_figure.py"
-    scripts["efficiency.png"] = "efficiency.py"
+    scripts[EFFICIENCY] = "efficiency.py"
     for outdated in {SCALING, BANDWIDTH} - scripts.keys():
-        with contextlib.suppress(FileNotFoundError):  # An earlier sweep may have left one.
-            os.remove(os.path.join(settings.folder, outdated))
+        outputs.make_room(os.path.join(settings.folder, outdated))  # of an earlier sweep
     return _run_scripts(settings, scripts)
 
 
@@ -70,14 +86,14 @@ def _rank(folder: str) -> bool:
     """Print the summary, and write the full ranking. Return False if the table is unusable."""
     table = os.path.join(folder, TABLE)
     try:
-        rows = networks.rows_of(table)
+        stored = networks.rows_of(table)
     except Failure as error:
         log(str(error))
         return False
-    found = networks.group(rows)
-    awaited = pending.of_table(table, rows)
+    found = networks.group(stored)
+    awaited = pending.of_table(table, stored)
     full_text = ranking.text(found, awaited)
-    runs.write(os.path.join(folder, RANKING), full_text.encode("utf-8", "replace"))
+    outputs.write(os.path.join(folder, RANKING), full_text.encode("utf-8", "replace"))
     encoding = sys.stdout.encoding or "utf-8"
     text = ranking.encodable(summary.text(found, awaited), encoding)
     # A reader that has gone, such as head, does not fail the sweep.

@@ -7,6 +7,7 @@ import platform
 import shlex
 from typing import Sequence
 
+from chorale.results import runs
 from chorale.results.pending import entry_of
 
 from . import cell_rows, json_files
@@ -32,6 +33,7 @@ def write(work: Work, planned: Sequence[Cell], argv: Sequence[str]) -> None:
         "threads": int(remote[0]["threads"]) if remote else settings.threads,
         "platform": settings.platform_files[0].fingerprint,
         "profile": settings.profile.fingerprint,
+        "table_version": runs.VERSION,  # It says what the specs of the next fields mean.
         "keys": [row["key"] for row in found.values() if row],
         "written": cell_rows.now(),
         "pending": [entry_of(cell_rows.planned_row(settings, cell)) for cell in pending],

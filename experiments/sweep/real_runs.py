@@ -8,7 +8,6 @@ import itertools
 import json
 import os
 import re
-import shutil
 from statistics import fmean
 from typing import Any, Mapping
 
@@ -65,9 +64,10 @@ class Timer:
     def _run_in_turns(self, cell: Cell, steps: Steps) -> turns.Result:
         settings = self._settings
         folder = folder_of(settings, cell)
-        shutil.rmtree(folder, ignore_errors=True)  # An interrupted run may have left it.
-        os.makedirs(folder)
-        numbers = itertools.count(1)
+        os.makedirs(folder, exist_ok=True)
+        # The runs of earlier attempts stay. Each has at least one file or folder.
+        earlier = [name for name in os.listdir(folder) if name.startswith(("run-", "baseline-"))]
+        numbers = itertools.count(len(earlier) + 1)
         latest = self._latest_baseline.get(_without_link(cell.baseline))
 
         def run_cell() -> turns.Run:
@@ -158,6 +158,7 @@ def _run_fields(settings: Settings, cell: Cell, summary: Mapping[str, Any]) -> F
     exchange = ("bytes_sent_per_step", "nodes", "segment", "window", "bucket_bytes", "overlap")
     fields = {name: summary[name] for name in ("model", "image_size", "top1", *exchange)}
     fields["wire"] = settings.adapter.wire_to_store(summary["wire"])
+    fields["resolved_method"] = summary.get("resolved_method")  # A job may run an earlier program.
     fields["library_network"] = summary.get("library_network")
     if summary.get("peer_access") is not None:
         fields["peer_access"] = "yes" if summary["peer_access"] else "no"

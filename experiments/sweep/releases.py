@@ -46,8 +46,17 @@ def _before(later: Release, name: str, rules: tuple[int, int], **former: Any) ->
     return Release(name, name, rules, later.defaults._replace(**former))
 
 
-_TODAY = Release("0.8.0", "0.8.0", (0, 6), Defaults())
-_0_7_0 = _before(_TODAY, "0.7.0", (0, 6), entries=(), overlaps_buckets=False)
+_TODAY = Release("0.9.0", "0.9.0", (0, 6), Defaults())
+_0_8_0 = _before(
+    _TODAY,
+    "0.8.0",
+    (0, 6),
+    resolves_methods=False,
+    specs=_TODAY.defaults.specs.replace(
+        ":predict=none", ""
+    ),  # A job's program may lack the option.
+)
+_0_7_0 = _before(_0_8_0, "0.7.0", (0, 6), entries=(), overlaps_buckets=False)
 _0_7_0 = _0_7_0._replace(stored_as="0.6.0")  # Its rows and jobs name the release before.
 _0_6_0 = _before(_0_7_0, "0.6.0", (0, 6), cluster_connections="1")
 _0_5_0 = _before(_0_6_0, "0.5.0", (0, 5))
@@ -78,7 +87,7 @@ _0_3_0 = _before(  # It stands for all earlier releases too.
 _WITH_FORMER_KEYS = (_0_7_0, _0_6_0, _0_5_0, _0_4_0, _0_3_0)  # A new release does not join these.
 RELEASES = {
     CURRENT: _TODAY,
-    **{release.name: release for release in (_TODAY, _0_7_0, _0_6_0, _0_5_0, _0_4_0, _0_3_0)},
+    **{release.name: release for release in (_TODAY, _0_8_0, *_WITH_FORMER_KEYS)},
 }
 
 
@@ -110,9 +119,14 @@ def upgrade_job(stored: Mapping[str, Any]) -> dict[str, Any]:
     return fields
 
 
+def _spec_of_0_8_0(spec: str, release: Release) -> str:
+    return released.upgrade(spec, LAYOUT_OF_0_5_0) if release.rules < (0, 6) else spec
+
+
 def spec_of_today(spec: str, release: Release) -> str:
     """Return the canonical spec that means today what this one meant in the release."""
-    return released.upgrade(spec, LAYOUT_OF_0_5_0) if release.rules < (0, 6) else spec
+    spec = _spec_of_0_8_0(spec, release)
+    return spec if release.defaults.resolves_methods else released.with_former_defaults(spec)
 
 
 def row_of_today(row: Mapping[str, str], release: Release) -> Row:
@@ -120,6 +134,8 @@ def row_of_today(row: Mapping[str, str], release: Release) -> Row:
     renamed = dict(row)
     if release.rules < (0, 6):
         released.rename(renamed, LAYOUT_OF_0_5_0)
+    if not release.defaults.resolves_methods:
+        released.name_former_defaults(renamed)
     return renamed
 
 
@@ -151,7 +167,9 @@ class Adapter:
 
     def spec(self, canonical: str) -> str:
         """Return the spec with which the program runs the release's algorithm of this name."""
-        return spec_of_today(canonical, self._release) if self._version >= (0, 6) else canonical
+        if self._version >= (0, 9):
+            return spec_of_today(canonical, self._release)
+        return _spec_of_0_8_0(canonical, self._release) if self._version >= (0, 6) else canonical
 
     def profile_source(self, path: str) -> str:
         """Return the file with a profile's contents. Up to 0.5.0, a bundled one had no layers."""

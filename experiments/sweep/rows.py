@@ -4,9 +4,11 @@ import itertools
 import os
 import sys
 
+from chorale._common import outputs
 from chorale._common.errors import Failure
 from chorale._common.lock import Lock
 from chorale.results import runs, spreadsheet
+from chorale.results.cells import has_copied_times
 
 COLUMNS = runs.COLUMNS
 
@@ -17,17 +19,6 @@ def store(path, data, how):
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
-
-
-def replace(path, data):
-    """Replace a file atomically. Syncing its folder makes the rename durable."""
-    store(f"{path}.tmp", data, "wb")
-    os.replace(f"{path}.tmp", path)
-    descriptor = os.open(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def read(path):
@@ -47,6 +38,7 @@ class Rows:
         self.path = os.path.join(folder, "runs.csv")
         self.by_key = {}
         self.extra = []  # the user's own columns
+        self.backed_up = {}  # the rows in this sweep's latest copy of the table, by key
         os.makedirs(folder, exist_ok=True)
         self.lock = Lock(folder, "sweep", "--out")
         try:
@@ -66,7 +58,7 @@ class Rows:
         if data == self._text():
             return
         copy = self._keep(data) if data.strip() else ""
-        replace(self.path, self._text())
+        outputs.replace(self.path, self._text())
         left = len(table.flaws) + len(table.rows) - len(self.by_key)
         if left:
             cause = table.flaws[0] if table.flaws else "the column key is empty or repeats another row's"
@@ -86,13 +78,21 @@ class Rows:
         lines = [spreadsheet.line([*COLUMNS, *self.extra]), *(runs.line(row, self.extra) for row in self.by_key.values())]
         return "".join(lines).encode("utf-8", "replace")
 
+    def _would_lose(self, old, row):
+        """True if `row` replaces a measurement that no copy of the table has."""
+        is_measured = old["status"] == "ok" and old["mode"] != "simulated" and not has_copied_times(old)
+        return is_measured and old["started"] != row["started"] and self.backed_up.get(old["key"]) != old
+
     def put(self, row):
         """Append a complete row, or replace the row with the same key. The user's own columns keep their values."""
         old = self.by_key.get(row["key"])
         row = {name: row[name] for name in COLUMNS}
         row.update({name: (old or {}).get(name, "") for name in self.extra}, table_version=str(runs.VERSION))
+        if old is not None and self._would_lose(old, row):
+            self.backed_up = dict(self.by_key)
+            print(f"sweep: {self.path}: the rows that are measured again stay in {self._keep(self._text())}", file=sys.stderr)
         self.by_key[row["key"]] = row
         if old is None:
             store(self.path, runs.line(row, self.extra).encode("utf-8", "replace"), "ab")
         elif old != row:
-            replace(self.path, self._text())
+            outputs.replace(self.path, self._text())

@@ -56,6 +56,7 @@ BASICS = [
         use=Use.SIM,
         scope=scopes.SIMULATED,
         effect=scopes.USES_PLATFORM,
+        joiner=",",
     ),
     Setting(
         "profile",

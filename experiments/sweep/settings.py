@@ -34,7 +34,7 @@ def _copy_at(path: str) -> Copy:
 
 
 class Settings:
-    """Creating the settings copies the program and its input files into `folder`/program.
+    """Creating the settings copies the program and its input files into `folder`/origin.COPY.
 
     `cluster` is None if all workers run on this machine. Otherwise no key is valid before
     preflight.check_nodes().
@@ -64,7 +64,7 @@ class Settings:
         self.threads: int | str = threads  # On a login node, it may be UNKNOWN.
         self.default_connections = "1"
 
-        self.program = origin.Program(os.path.join(folder, "program"), local=cluster is None)
+        self.program = origin.Program(os.path.join(folder, origin.COPY), local=cluster is None)
         self.adapter = releases.Adapter(options, self.program.path)
         self.kinds = catalogue.kinds(self.program.path)
         self.identities = catalogue.identities(self.program.path, self.specs)

@@ -88,6 +88,7 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         "efficiency_ci95": 0.0,
         "efficiency_with_host": efficiency * result["step_ms"] / outcome.with_host.step_ms,
         "baseline_images_per_s": baseline_images_per_s,
+        "resolved_method": result.get("resolved_method"),  # A job may run an earlier program.
         "trainable": "yes" if result["trainable"] else "no",
         "nodes": settings.nodes(cell) or result["nodes"],
         "intra_rate": _intra_rate(settings, cell),

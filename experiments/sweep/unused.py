@@ -11,7 +11,7 @@ from chorale._common.errors import Failure, Refused
 
 from . import scopes
 from .cells import Cell
-from .options import COMMAND, SCRIPT_RESULTS, is_by_script
+from .options import SCRIPT_RESULTS, is_by_script
 from .setting_table import SETTINGS
 from .settings import Settings
 
@@ -74,8 +74,6 @@ def warnings(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) -
         lines.append(f"warning: {', '.join(flags)} {verb} no effect {lack}")
     if len(options["platforms"]) > len(settings.platforms):
         lines.append("warning: only the mode simulated uses more than the first --platform")
-    if sum(name == "platform" for name, _ in COMMAND.pairs(argv)) > 1:
-        lines.append("warning: only the last --platform counts: separate several by commas")
     if "inject" in given and "simulated-inject" not in given and scopes.SIMULATED in present:
         lines.append("to give the simulated cells stragglers too, add --simulated-inject")
     return lines

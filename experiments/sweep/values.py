@@ -23,6 +23,7 @@ RATE_RANGE = re.compile(
     r"(?P<first>\d[^:]*?)\s*\.\.\s*(?P<last>\d[^:]*)(?::[xX](?P<factor>\d{1,9}(?:\.\d+)?))?"
 )
 MOST_RATES_IN_RANGE = 64
+SMALLEST_PLAIN_BUCKET = 1024  # Fewer bytes need their unit.
 SIZE_UNITS = {"G": 1 << 30, "M": 1 << 20, "K": 1 << 10}
 
 
@@ -59,6 +60,8 @@ def device(text: str) -> str:
 
 
 def bucket(text: str) -> str:
+    if text.isdecimal() and 0 < int(text) < SMALLEST_PLAIN_BUCKET:
+        raise ValueError(f"PyTorch counts MB, but chorale counts bytes: write {text}M or {text}B")
     if re.fullmatch(r"[0-9]+[KMG]?", text):
         return text  # Keys of stored rows hold this spelling.
     if text.lower() in ("tensor", "all"):
@@ -67,7 +70,7 @@ def bucket(text: str) -> str:
     for unit, unit_bytes in SIZE_UNITS.items():
         if size and size % unit_bytes == 0:
             return f"{size // unit_bytes}{unit}"
-    return str(size)
+    return f"{size}B" if 0 < size < SMALLEST_PLAIN_BUCKET else str(size)
 
 
 def connection_count(text: str) -> str:

@@ -6,7 +6,8 @@ import sys
 
 from ._places import PACKAGE
 
-_PYTHON_COMMANDS = ("sweep", "plot")  # The program runs these with the interpreter in $PYTHON.
+# The program runs these with the interpreter in $PYTHON.
+_PYTHON_COMMANDS = ("sweep", "study", "plot")
 
 
 def main() -> None:

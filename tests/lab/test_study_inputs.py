@@ -9,6 +9,7 @@ import types
 from chorale._common.errors import Failure
 from chorale._study.subjects import Store
 from chorale.lab.options import names_table
+from chorale.plots import canvas
 from tests.lab.study_tools import WithStudies, write_images
 
 PLATFORM = """platform mine
@@ -103,6 +104,21 @@ class Inputs(WithStudies):
         with self.assertRaisesRegex(Failure, "edited.txt has changed during the study"):
             store.remember(["b"], lambda _folder: (2, {str(edited)}), "runs")
 
+    def test_an_image_that_is_overwritten_in_place(self):
+        def write(path, grey):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            canvas.import_pyplot().imsave(path, [[[grey] * 3] * 16] * 16)
+
+        for number, part in enumerate(["train"] * 16 + ["val"] * 4):
+            write(self.folder / f"images/{part}/{number % 2}/{number}.png", number / 20)
+        words = *self.BUNDLED, "--out=edited"
+        for _ in range(2):
+            self.row(*words, after=["--data=images"])
+        self.assertEqual(len(self.finished("edited")), 1)
+        write(self.folder / "images/train/1/7.png", 1.0)
+        self.row(*words, after=["--data=images"])
+        self.assertEqual(len(self.finished("edited")), 2)
+
     def test_the_files_of_a_newer_version_stay_as_they_are(self):
         self.row(*self.BUNDLED, "--out=newer")
         out = self.folder / "newer"
@@ -111,10 +127,10 @@ class Inputs(WithStudies):
             return {path: path.read_bytes() for path in out.rglob("*") if path.is_file()}
 
         newer_files = {
-            "study.json": json.dumps({"version": 4}).encode(),
-            "version.json": json.dumps({"version": 4}).encode(),
-            "runs.csv": "method;seed;value;table_version\r\nring;1;0,5;4\r\n".encode("utf-16"),
-            "curves.csv": b"method,seed,value,table_version\nring,1,0.5,3\n",
+            "study.json": json.dumps({"version": 5}).encode(),
+            "version.json": json.dumps({"version": 5}).encode(),
+            "runs.csv": "method;seed;value;table_version\r\nring;1;0,5;5\r\n".encode("utf-16"),
+            "curves.csv": b"method,seed,value,table_version\nring,1,0.5,4\n",
         }
         for name, data in newer_files.items():
             ours = (out / name).read_bytes()

@@ -15,7 +15,13 @@ from tests.running import PROGRAM, run_chorale, run_command
 
 RELEASED = Path(__file__).resolve().parents[1] / "released"
 # These options change no result here.
-NEUTRAL = ("--out=", "--threads=", "--inject=report=0", "--reduce-on=platform")
+NEUTRAL = (
+    "--checkpoint=never",
+    "--out=",
+    "--threads=",
+    "--inject=report=0",
+    "--reduce-on=platform",
+)
 
 
 def rows(path):
@@ -150,7 +156,7 @@ class StudyOf040(ReleasedStudy):
         self.assertEqual(list(resumed[0])[: len(whole[0])], list(whole[0]))
         self.assertEqual(
             [{name: row[name] for name in whole[0]} for row in reused],
-            [{**row, "table_version": "3"} for row in expected],
+            [{**row, "table_version": "4"} for row in expected],
         )
         self.assertNotIn("1001", {row["seed"] for row in resumed})
 
@@ -288,3 +294,21 @@ class StudyOf060(ReleasedStudy):
 class StudyOf070(StudyOf060):
     release = "0.7.0"
     defaults = ("--defaults=0.7.0",)
+
+
+class StudyOf080(StudyOf060):
+    release = "0.8.0"
+    method = "double-buffered"
+    defaults = ()
+
+    def test_its_method_keeps_its_meaning_and_is_drawn_apart_from_todays(self):
+        self.resume()
+        self.chorale(*(self.folder / "options").read_text().format(out="new").split())
+        for out, prediction in ("half", "predict=none"), ("new", "predict=local"):
+            runs = [row for row in rows(self.folder / out / "runs.csv") if row["value"]]
+            own = [row for row in runs if row["method"] == self.method]
+            self.assertEqual({prediction in row["resolved_method"] for row in own}, {True})
+        self.chorale("plot", "whole", "new", "-o", "figure.svg")
+        figure = (self.folder / "figure.svg").read_text(encoding="utf-8")
+        self.assertIn("predict=none", figure)
+        self.assertIn("predict=local", figure)

@@ -216,7 +216,7 @@ class Curves(Folder):
             ),
             (["a.csv", "--y-range=0..1", "--log=y"], "use limits above 0"),
             (["a.csv", "--y=f1"], "it has training_loss, accuracy"),
-            ([self.study("new", "ring", [1], table_version=3)], "newer chorale"),
+            ([self.study("new", "ring", [1], table_version=4)], "newer chorale"),
         ]:
             code, _, err = call(plot.main, *words)
             self.assertEqual((code, err.count("\n")), (1, 1), err)

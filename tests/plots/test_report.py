@@ -6,9 +6,9 @@ import os
 import pathlib
 import re
 import shutil
+import sys
 import unittest
 
-from chorale._common.errors import Failure
 from chorale.plots import efficiency, report
 from tests.plots.support import AWKWARD, Folder, failed, row
 from tests.running import run_command
@@ -116,9 +116,9 @@ class Report(Folder):
         self.write(row())
         before = pathlib.Path(self.path).read_bytes()
         os.symlink(self.path, os.path.join(self.folder, "link.html"))
-        for name in ("runs.csv", "other.CSV", "link.html"):
-            with self.assertRaisesRegex(Failure, "would replace a table"):
-                report.main(self.path, os.path.join(self.folder, name))
+        for name in ("runs.csv", "link.html"):
+            command = [sys.executable, report.__file__, self.path, os.path.join(self.folder, name)]
+            self.assertIn("its contents would be lost", run_command(command, code=1).stderr)
         self.assertEqual(pathlib.Path(self.path).read_bytes(), before)
 
     @unittest.skipUnless(BROWSER, "no chromium")

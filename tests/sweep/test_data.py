@@ -99,11 +99,18 @@ class Identity(unittest.TestCase):
             first = self.identify()
         self.assertLess(stat.call_count, 100)
         self.write("val.tar.list")
-        os.remove(self.folder / "image")  # From now on, stat() fails for every image.
-        self.assertEqual([self.identify(), self.identify(**{"dry-run": True})], [first] * 2)
-        shutil.copy(IMAGE, self.folder / "image")
+        with mock.patch("os.stat", wraps=os.stat) as stat:
+            self.assertEqual([self.identify(), self.identify(**{"dry-run": True})], [first] * 2)
+        images = [call for call in stat.call_args_list if str(call.args[0]).endswith(".JPEG")]
+        self.assertEqual(len(images), 2 * 16)
         os.rename(self.data / "train/3/4998.JPEG", self.data / "train/3/4999.JPEG")
         os.utime(self.data / "train/3", ns=(1, 1))
+        self.assertNotEqual(self.identify(), first)
+
+    def test_images_that_are_converted_in_place_change_the_identity(self):
+        self.link_images(500)
+        first = self.identify()
+        (self.folder / "image").write_bytes(b"smaller")
         self.assertNotEqual(self.identify(), first)
 
     def test_a_job_gets_the_identity_from_the_login_node(self):
@@ -140,5 +147,6 @@ class Identity(unittest.TestCase):
             (self.results / "runs.csv").write_text(re.sub(r"set@\w+", old, table))
             self.assertIn(f"# {missing} to run", sweep("--dry-run"))
         self.assertEqual(set(self.identify(keep=True)[1]), {before, identity_of_0_3_0(self.data)})
-        os.remove(self.folder / "image")  # The former identities are stored too.
-        self.assertIn(before, self.identify(keep=True)[1])
+        with mock.patch("zlib.crc32", wraps=zlib.crc32) as checksum:  # They are stored too.
+            self.assertIn(before, self.identify(keep=True)[1])
+        self.assertEqual(checksum.call_count, 1)  # of the folders' listings

@@ -5,7 +5,7 @@ import os
 import pathlib
 import shlex
 
-from chorale.results import networks, summary
+from chorale.results import networks, runs, summary
 from tests.sweep import stand_ins
 
 ON_CLUSTER = "--launcher=slurm --gpus-per-node=2 --data=synthetic"
@@ -126,9 +126,10 @@ class Rows(Case):
         rankings = [set(each.labels) for each in networks.of_sweeps(["out/runs.csv"])]
         self.assertCountEqual(rankings, [{"ring", "naive"}, {"ring", "gossip"}])
 
-    def test_a_repeated_platform_gets_a_warning(self):
+    def test_a_repeated_platform_adds_to_the_list(self):
         self.sweep("ring -n3 --modes=simulated --platform=ideal --platform=aws-p3")
-        self.assertIn("only the last --platform counts", self.world.messages)
+        rows = [row for row in runs.load("out/runs.csv") if row["workers"] == "3"]
+        self.assertEqual([row["platform"] for row in rows], ["ideal", "aws-p3"])
 
     def test_a_count_gets_its_ends_once_it_is_the_largest(self):
         for counts, errors in ("3,5", ["", "", "0.5"]), ("3", ["", "0.5", "0.5"]):

@@ -258,7 +258,9 @@ class Sweeps(unittest.TestCase):
         )
         both = specs("--allreduce=db:inner=ring db")
         self.assertEqual(both, ["double-buffered:inner=ring", "double-buffered:inner=hierarchical"])
-        self.assertEqual(specs("--allreduce=db", "--defaults=0.3.0"), ["double-buffered"])
+        self.assertEqual(
+            specs("--allreduce=db", "--defaults=0.3.0"), ["double-buffered:predict=none"]
+        )
 
     def test_asynchronous_methods_are_measured_beside_a_slow_worker(self):
         with open(os.path.join(self.folder, "quick.txt"), "w", encoding="ascii") as file:

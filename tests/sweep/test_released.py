@@ -154,11 +154,35 @@ class Released(unittest.TestCase):
         self.assertEqual([row.pop("table_version") for row in old], ["6"] * 8)
         self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
 
-    def test_tables_of_layout_7_are_read_whole(self):
+    def test_tables_of_layout_7_are_read_whole_and_keep_their_meaning(self):
+        renamed = set()
         for path in stored("0.8.0"), METHODS_OF_0_8_0 / "runs.csv":
             old, new = raw(path), runs.load(path)
             self.assertEqual({row.pop("table_version") for row in old}, {"7"})
+            for row in old:
+                if row["allreduce"] == "double-buffered":
+                    row["allreduce"] += ":predict=none"
+                    row["key"] = row["key"].replace(" ", ":predict=none ", 1)
+                    renamed.add(row["key"])
             self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+        self.assertTrue(renamed)
+
+    def test_a_method_of_0_8_0_is_continued_or_becomes_a_rival_of_todays(self):
+        def resolved():
+            rows = [row for row in runs.load(f"{out}/runs.csv") if row["workers"] == workers]
+            methods = [(row["allreduce"], row["resolved_method"]) for row in rows]
+            return sorted(
+                (name, text.rpartition("=")[2]) for name, text in methods if "buffered" in name
+            )
+
+        with tempfile.TemporaryDirectory() as folder:
+            out = shutil.copytree(METHODS_OF_0_8_0, f"{folder}/o")
+            workers = raw(f"{out}/runs.csv")[-1]["workers"]
+            words = ["sweep", "double-buffered", "--modes=simulated", "-n", workers, f"--out={out}"]
+            run_chorale([*words, "--keep"])
+            self.assertEqual(set(resolved()), {("double-buffered:predict=none", "none")})
+            run_chorale(words)
+            self.assertEqual(resolved()[0], ("double-buffered", "local"))
 
     def test_the_commands_and_inputs_of_0_8_0_recompute_its_times(self):
         columns = "allreduce", "workers", "step_ms", "exposed_ms", "bytes_sent_per_step"

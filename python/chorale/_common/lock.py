@@ -122,6 +122,9 @@ class Lock:
         self.file = open(self.path, "a+", encoding="utf-8", errors="replace")
         self.file.seek(0)
         owner = Owner(*self.file.read(1024).split()[:3])
+        if owner.process and not owner.process.isdecimal():
+            self.file.close()
+            raise Failure(f"{self.path} is not from a {tool}: use another {option}, or remove it")
         flock = _take_flock(self.file)
         state = _state_of(flock, owner, tool)
         if state is _State.FREE:

@@ -127,7 +127,10 @@ def from_arguments(arguments: argparse.Namespace) -> Options:
 def _is_writable(path: Path) -> bool:
     if path.is_dir() or not path.parent.is_dir():
         return False
-    return os.access(path if path.exists() else path.parent, os.W_OK)
+    if path.exists() and not os.access(path, os.W_OK):
+        return False
+    is_device_or_pipe = path.exists() and not path.is_file()
+    return is_device_or_pipe or os.access(path.resolve().parent, os.W_OK)
 
 
 def check_outputs(options: Options) -> None:
@@ -137,6 +140,6 @@ def check_outputs(options: Options) -> None:
     for path in (options.csv, options.figure, options.profile_out, options.summary_out):
         if path and not _is_writable(path):
             raise Error(
-                f"cannot write {path}: it is not a writable file in an existing folder: "
+                f"cannot write {path}: it is not a writable file in a writable folder: "
                 "use another path"
             )

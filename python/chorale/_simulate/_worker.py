@@ -19,6 +19,7 @@ from typing import Any, Dict, Optional
 import torch
 
 from .. import Error
+from .._common import opened_files
 from .._training import _launcher
 from .._training.attaching import _fsdp
 from .._training.context._settings import Settings
@@ -158,6 +159,7 @@ def main(options: Options, settings: Settings, purpose: Purpose, context: Worker
         _watch.Losses(record).install()
         groups.install()
         _seed(context.rank)
+        opened_files.log_if_asked()
         _launcher.run(session, options.command, options.module)
         record.write("ended")
     except BaseException as error:

@@ -8,7 +8,7 @@ from typing import Any, Callable, Sequence
 from chorale._common.text import plural
 from chorale.lab import stats
 from chorale.lab.tables import Row, Rows, markdown, where
-from chorale.results import scored_models
+from chorale.results import released, scored_models
 from chorale.results.networks import STEP_NOTE
 
 from . import paired, verdicts
@@ -247,7 +247,8 @@ def _runs_as(summary: Row) -> str:
     if summary["refused"]:
         return ""
     wire = _wire_text(summary["wire"], "(script's format)")
-    return " ".join(word for word in (summary["spec"], summary["bucket"], wire) if word)
+    chosen = released.chosen_options(summary["spec"], summary.get("resolved_method") or "")
+    return " ".join(word for word in (summary["spec"], chosen, summary["bucket"], wire) if word)
 
 
 def _tuned(summary: Row) -> str:

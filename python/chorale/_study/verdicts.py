@@ -92,6 +92,7 @@ def _summary(runs: Rows) -> Row:
         "diverged": len(where(runs, status=DIVERGED)),
         "refused": refusal if is_refused else None,
         "spec": first["spec"],
+        "resolved_method": next(iter(distinct(runs, "resolved_method")), None),
         "bucket": str(first["bucket"]),
         "wire": "/".join(distinct(runs, "wire")),
         "tuned": distinct(runs, "tuned"),

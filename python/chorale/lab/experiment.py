@@ -26,11 +26,12 @@ import threading
 import time
 from typing import Any, Callable, Iterable, Iterator, Sequence, TypeVar
 
+from chorale._common import outputs
 from chorale._common import program as commands
 from chorale._common.errors import FAILED, SKIPPED, Failure
 from chorale._places import EXPERIMENTS, INSTALLED, PACKAGE, PROGRAM, ROOT
 
-from . import machine, options, pages, recorded, tables
+from . import inputs, machine, options, pages, recorded, tables
 from .options import FLAG, Command, Option
 from .tables import Row, Rows
 
@@ -176,12 +177,18 @@ class Experiment:
     def claim(self) -> None:
         """Override this to raise Failure if the output folder must not be overwritten.
 
-        The runner calls this method before it writes anything into the folder `self.out`.
+        The runner calls this method before it writes anything into the folder `self.out`. By
+        default, it rejects a folder in which this experiment has not run, if that has a file with
+        the name of the rows or the table.
         """
+        has_run_here = (self.out / f"{self.path.stem}.log").exists()
+        if not has_run_here:
+            names = (self.rows_file, self.table_file, *self.pictures)
+            outputs.check_folder(self.out, names, self.name)
 
     def write_rows(self, rows: Rows) -> None:
-        """Store the rows in the output folder."""
-        tables.write(self.out / self.rows_file, tables.to_csv(rows))
+        """Store the rows in the output folder. The file of an earlier measurement is renamed."""
+        outputs.write_measured(self.out / self.rows_file, tables.to_csv(rows))
 
     def show(self, rows: Rows, table: str) -> None:
         """Print the finished table. Override this to print something else."""
@@ -327,6 +334,7 @@ class Experiment:
         self.name = self.name or self.path.name
         self.typed = _without_empty_options(arguments)
         self.locks: dict[pathlib.Path, threading.Lock] = {}  # one for each folder of cached()
+        self._cached_cases: list[pathlib.Path] = []  # the folders of measure_all()
         self.command: Command = self._command_line()
 
         # Only the program reads values with units or ranges. So a first pass finds the program,
@@ -344,7 +352,7 @@ class Experiment:
         self.out.mkdir(parents=True, exist_ok=True)
         self.claim()
         self.log = self.out / f"{self.path.stem}.log"
-        self.log.write_text("")
+        self.log.touch()
 
     def _default_folder(self) -> pathlib.Path:
         return pathlib.Path("results", self.folder or self.path.stem)
@@ -425,23 +433,34 @@ class Experiment:
     def measure_all(self) -> Rows:
         """Measure all cases, and return their rows.
 
-        Finished cases are cached until the last case ends, so that an interrupted experiment
-        resumes when you run the same command again. Editing the experiment's own file invalidates
-        the cache, but editing a module that it imports does not.
+        Finished cases are cached until their rows are stored, so that an interrupted experiment
+        resumes when you run the same command again. It starts anew after an edit of the experiment
+        or of a module of yours that it imports, and a timed one also on another kind of machine.
         """
         cases = list(self.cases())
         cache = f"unfinished-{self.path.stem}"
+        code = [inputs.fingerprint(path) for path in (str(self.path), *inputs.imported_files())]
+        hardware = machine.describe() if self.timed else ""
         settings = {key: value for key, value in self.args.items() if key not in _NO_EFFECT_ON_ROWS}
         rows: Rows = []
         for number, case in enumerate(cases, 1):
             if case:
                 described = ", ".join(f"{key}={value}" for key, value in case.items())
                 self.note(f"{number} of {len(cases)}: {described}")
-            cache_key = (self.path.read_bytes(), settings, self.args.words, number, case)
-            measured, _ = self.cached(cache_key, functools.partial(self.measure_one, case), cache)
+            cache_key = (code, hardware, settings, self.args.words, number, case)
+            measured, folder = self.cached(
+                cache_key, functools.partial(self.measure_one, case), cache
+            )
+            self._cached_cases.append(folder)
             rows += measured
-        shutil.rmtree(self.out / cache, ignore_errors=True)
         return rows
+
+    def _forget_cases(self) -> None:
+        """An interrupted command with other options keeps its own cases."""
+        for folder in self._cached_cases:
+            shutil.rmtree(folder, ignore_errors=True)
+            with contextlib.suppress(OSError):
+                folder.parent.rmdir()
 
     def run(self) -> None:
         """Measure, then write and show the results."""
@@ -457,8 +476,9 @@ class Experiment:
         if not rows:
             raise Failure("nothing was measured: see --help")
         self.write_rows(measured)
+        self._forget_cases()
         table = self.table(rows)
-        tables.write(self.out / self.table_file, table)
+        outputs.write(self.out / self.table_file, table)
 
         self.show(rows, table)
         self.finish(rows)

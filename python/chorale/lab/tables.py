@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from typing import Any, Iterable, Sequence
 
-from chorale.results import runs
+from chorale._common import outputs
 from chorale.results.rows import Row as Row
 from chorale.results.rows import Rows as Rows
 from chorale.results.rows import from_csv as from_csv
@@ -18,7 +18,7 @@ from chorale.results.rows import value_of as value_of
 
 def write(path: str | os.PathLike[str], text: str) -> None:
     """Replace a file in one step, so that an interruption leaves no partial one."""
-    runs.write(path, text.encode())
+    outputs.replace(path, text.encode())
 
 
 def where(rows: Rows, **wanted: Any) -> Rows:

@@ -7,7 +7,7 @@ import re
 from typing import Dict, Iterable, Mapping
 
 from chorale._common import spec as specs
-from chorale.results import runs
+from chorale.results import released, runs
 
 Row = Dict[str, str]
 
@@ -183,7 +183,8 @@ class Cell:
         """Phrases that say how a method exchanged, where its spec does not."""
         if self.asynchronous:
             return ["asynchronous, so its efficiency counts iterations, and not what is learnt"]
-        facts = []
+        chosen = released.chosen_options(self.row["allreduce"], self.row.get("resolved_method", ""))
+        facts = [f"with {chosen}"] if chosen else []
         if self.row["schedule"] and "inner=" not in self.spec:
             facts.append(f"allreduce by {self.row['schedule']}")
         over = self.row["gossip_over"]

@@ -46,7 +46,13 @@ STEP_ERROR = (
 STEP_NOTE = f"{STEP_ERROR} For TCP, enter the bandwidth that you measure."
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 # A sweep's one picture shows these, if it has too many algorithms to show all.
-PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffered", "gossip")
+PICTURED = (
+    "ring",
+    "recursive-halving-doubling",
+    "hierarchical",
+    "double-buffered:predict=none",
+    "gossip",
+)
 
 
 def settings_of(row: Row) -> dict[str, str]:

@@ -13,7 +13,7 @@ import os
 import pathlib
 from typing import NamedTuple
 
-from chorale._common import program
+from chorale._common import outputs, program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, PROGRAM
 from chorale.results import layouts, runs
@@ -130,7 +130,7 @@ def _store(path: str, stored: _Stored) -> None:
         "efficiency": stored.efficiencies,
     }
     with contextlib.suppress(OSError):  # A read-only sweep can still be drawn.
-        runs.write(path, (json.dumps(document, indent=2) + "\n").encode())
+        outputs.write(path, json.dumps(document, indent=2) + "\n")
 
 
 def prediction(network: Network) -> dict[int, float]:

@@ -8,7 +8,8 @@ No other file of the sweep or the plots knows their layouts:
     layout 4    0.4.0      68 columns, as in 0.5.0
     layout 5    0.6.0      69 columns
     layout 6    0.7.0      73 columns
-    layout 7    0.8.0      the current one
+    layout 7    0.8.0      79 columns
+    layout 8    0.9.0      the current one
 
 The first two releases have no number, and are named by their commits. A fingerprint is the name and
 checksum of a platform or profile in a row's key, such as `ideal@647026bc`.
@@ -20,11 +21,12 @@ program, because the plots must work without it.
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import re
 import zlib
-from typing import Mapping, NamedTuple
+from typing import Any, Collection, Mapping, NamedTuple
 
 from chorale._common import spec as specs
 
@@ -55,6 +57,7 @@ FORMER_DEFAULTS = (
     FormerDefault(3, "auto", "release", "0.3.0"),
     FormerDefault(4, "auto", "release", "0.5.0"),
 )
+LAYOUT_OF_0_8_0 = 7
 # The fingerprints of the bundled platforms and profiles in old keys, and values_checksum() of
 # those files.
 BUNDLED = {
@@ -93,6 +96,34 @@ KEY_SEPARATOR = re.compile(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated
 # ---- specs ----
 
 
+def _former_choices(name: str, options: Mapping[str, str]) -> dict[str, str]:
+    """Return the values up to 0.8.0 of the options that chorale now chooses for a method."""
+    inner, _ = specs.parse(specs.without_brackets(options.get("inner", "")))
+    has_stale_steps = inner == "newest" and options.get("update", "immediate") == "immediate"
+    if name == "diloco" and has_stale_steps:
+        return {"momentum": "0.9"}
+    if name == "double-buffered":
+        return {"predict": "none"}
+    if name == "gradient-tracking":
+        return {"graph": "one-peer-exponential"}
+    return {}
+
+
+def with_former_defaults(spec: str, but: Collection[str] = ()) -> str:
+    """Return the spec that means what this one meant in 0.8.0. The keys of `but` stay open."""
+    name, given = specs.parse(spec)
+    former = _former_choices(name, given)
+    added = {key: value for key, value in former.items() if key not in given and key not in but}
+    return specs.join(name, dict(sorted({**given, **added}.items()))) if added else spec
+
+
+def chosen_options(typed: str, resolved: str) -> str:
+    """Return those options of a resolved method that chorale has chosen, as in `predict=local`."""
+    name, options = specs.parse(resolved)
+    chosen = _former_choices(name, options).keys() - specs.parse(typed)[1].keys()
+    return ",".join(f"{key}={value}" for key, value in options.items() if key in chosen)
+
+
 def _upgrade_value(key: str, value: str, layout: int, depth: int) -> str:
     """Upgrade an option's value, which may be a spec itself."""
     if key == "file":
@@ -103,7 +134,7 @@ def _upgrade_value(key: str, value: str, layout: int, depth: int) -> str:
 
 
 def upgrade(spec: str, layout: int, depth: int = 0, graph: bool = False) -> str:
-    """Return the spec that means what the canonical `spec` meant in a table of this layout.
+    """Return the spec that meant in 0.8.0 what the canonical `spec` meant in this layout.
 
     `depth` counts the specs that enclose this one. `graph` says that it names a gossip graph.
     """
@@ -214,13 +245,45 @@ def add_columns_of_layout_4(row: dict[str, str]) -> None:
     row["defaults"] = "0.3.0"
 
 
-def rename(row: dict[str, str], layout: int) -> None:
-    """Give the row's spec its current spelling, in the key too."""
+def _respell(row: dict[str, str], new: str) -> None:
     old = row["allreduce"]
-    new = upgrade(old, layout)
     if row["key"].startswith(old):
         row["key"] = new + row["key"][len(old) :]
     row["allreduce"] = new
+
+
+def rename(row: dict[str, str], layout: int) -> None:
+    """Give the row's spec its spelling of 0.8.0, in the key too."""
+    _respell(row, upgrade(row["allreduce"], layout))
+
+
+def name_former_defaults(row: dict[str, str]) -> None:
+    """Give the spec of a row up to 0.8.0 the options that were its defaults, in the key too."""
+    _respell(row, with_former_defaults(row["allreduce"]))
+
+
+def _key_with_former_defaults(key: str) -> str:
+    spec, _, _ = settings_of(key)["spec"].partition("#")  # A checksum of its files may follow.
+    return with_former_defaults(spec) + key[len(spec) :]
+
+
+def migrate_provenance(notes: dict[str, Any]) -> None:
+    """Like name_former_defaults(), for a provenance.json up to 0.8.0, as far as it is intact."""
+    with contextlib.suppress(KeyError, TypeError, AttributeError):
+        notes["keys"] = [_key_with_former_defaults(key) for key in notes["keys"]]
+        for entry in notes["pending"]:
+            name_former_defaults(entry)
+
+
+def add_columns_of_layout_8(row: dict[str, str]) -> None:
+    """Derive the method that has run, as far as the row says. Its spec must be today's."""
+    if row["status"] != "ok" or row["workers"] == "1":
+        return
+    name, options = specs.parse(row["allreduce"])
+    schedule = row["schedule"]
+    if schedule not in ("", "ring"):
+        options.setdefault("inner", f"[{schedule}]" if ":" in schedule else schedule)
+    row["resolved_method"] = specs.join(name, dict(sorted(options.items())))
 
 
 def migrate_names(rows: list[dict[str, str]], layout: int) -> None:

@@ -6,13 +6,13 @@ import json
 import math
 import os
 import sys
-import tempfile
 from dataclasses import dataclass
 
+from chorale._common import outputs
 from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
-VERSION = 7  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
+VERSION = 8  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
@@ -21,9 +21,9 @@ COLUMNS = (
     "doubt,link,step_ms,predicted_step_ms,predicted_efficiency,limited_by,hosts,provider,launcher,scaling,data,table_version,"
     "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network,"
     "host_ms,efficiency_with_host,trainable,connections,"
-    "peer_access,intra_rate,entry_options,network_error,step_ms_slower,step_ms_faster"
+    "peer_access,intra_rate,entry_options,network_error,step_ms_slower,step_ms_faster,resolved_method"
 ).split(",")
-ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:]}
+ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:79], 8: COLUMNS[79:]}
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
 STATES = ("ok", "refused", "failed")
@@ -149,11 +149,14 @@ def parse(data: bytes) -> Table:
     if "table_version" not in names and "defaults" not in names:
         released.migrate(rows, 3 if "launcher" in names else 2 if {"program", "doubt"}.intersection(names) else 1)
     elif "defaults" not in names:
-        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5", "6", "7")], 3)
+        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5", "6", "7", "8")], 3)
     for row in rows:
         version = number(row["table_version"])  # The user may have removed that column.
         if version < 5 or math.isnan(version) and "library_network" not in names:
             released.rename(row, 4)
+        if version < 8 or math.isnan(version) and "resolved_method" not in names:
+            released.name_former_defaults(row)
+            released.add_columns_of_layout_8(row)
         row["table_version"] = str(VERSION)
     extra = [name for name, text in zip(names, sheet.header) if name not in COLUMNS and (text or any(row[name] for row in rows))]
     rows = [{name: row[name] for name in (*COLUMNS, *extra)} for row in rows]
@@ -223,21 +226,13 @@ def json_object(path):
 
 def provenance(path):
     """Return the provenance.json beside the table, or {} if it is missing."""
-    return json_object(os.path.join(os.path.dirname(os.path.abspath(path)), "provenance.json"))
+    notes = json_object(os.path.join(os.path.dirname(os.path.abspath(path)), "provenance.json"))
+    if "table_version" not in notes:
+        released.migrate_provenance(notes)
+    return notes
 
 
-def write(path, data):
-    """Replace the file atomically."""
-    folder = os.path.dirname(os.path.abspath(path))
-    descriptor, temporary = tempfile.mkstemp(dir=folder, prefix=".plot-")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
-        os.chmod(temporary, 0o644)
-        os.replace(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
+write = outputs.replace  # Scripts of 0.4.0 use this name.
 
 
 def run(name, work):
@@ -246,6 +241,7 @@ def run(name, work):
         print(f"usage: {name} RUNS.csv RESULT", file=sys.stderr)
         return 2
     try:
+        outputs.check_file(sys.argv[2], "name")
         work(*sys.argv[1:])
     except Failure as error:
         print(f"{name}: {error}", file=sys.stderr)

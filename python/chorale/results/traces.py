@@ -14,7 +14,7 @@ from typing import Dict, List, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import PLACEHOLDER
-from chorale.results import scored_models, spreadsheet
+from chorale.results import released, scored_models, spreadsheet
 
 POSITION_COLUMNS = ("step", "simulated_s", "bytes_per_worker")
 REQUIRED = ("method", "platform", *POSITION_COLUMNS)  # Both kinds of file have these columns.
@@ -32,12 +32,19 @@ COLUMNS = (
     # Version 2 added these.
     "scored_model",
     "legend",
+    "resolved_method",  # Version 3 added it.
 )
-VERSION = 2
+VERSION = 3
 CONTROLS_FILE = "control-curves.csv"  # It has the same columns, and lies beside a curves.csv.
 NUMERIC_COLUMNS = (*POSITION_COLUMNS, "value", "training_loss", "evaluation", "pass_s")
 LOGGED = "log_"  # starts the column of a name of chorale.log()
 MODEL_OF = "model_of_"  # starts the column that says to which model such a value belongs
+# The tables of version 2 have only a method's typed name, which may be one of these.
+FORMER_NAMES = {
+    "db": "double-buffered",
+    "tracking": "gradient-tracking",
+    "async-diloco": "diloco:inner=newest",
+}
 MOST_POINTS = 50  # A longer curve is averaged over windows of steps.
 SEED_OPTION = re.compile(r"(--?[\w-]*seed)[= ]\S+")  # on a script's command line
 # An option of a study's script whose value is a placeholder, as in --lr={lr} or --lr {lr}.
@@ -174,7 +181,17 @@ def _settings_of(row: Row) -> tuple[str, ...]:
         settings.append(f"{row['workers']} workers")
     settings += _script_words(row.get("script", ""))
     settings += [f"{name}={row[name]}" for name in ("wire", "inject", "pass_s") if row.get(name)]
+    settings.append(_chosen_options(row))
     return tuple(setting for setting in settings if setting)
+
+
+def _chosen_options(row: Row) -> str:
+    """Return the options that the method's name leaves open, and whose defaults have changed."""
+    typed, _, _ = row["method"].partition(" --")
+    reported = row.get("resolved_method") or row.get("spec") or FORMER_NAMES.get(typed, typed)
+    if "resolved_method" in row and not row["resolved_method"]:  # The run has failed.
+        return ""
+    return released.chosen_options(typed, released.with_former_defaults(reported))
 
 
 def _empty_trace(row: Row, column: str, path: str) -> Trace:

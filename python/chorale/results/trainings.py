@@ -10,6 +10,7 @@ from typing import Any, Iterator, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
+from chorale.results import released
 
 MOST_LINE_BYTES = 1 << 20
 MOST_SUMMARY_CHARACTERS = 16 << 20
@@ -178,7 +179,12 @@ def common_settings(runs: Sequence[Training]) -> list[str]:
 
 
 def _label_of(run: Training, setting_names: list[str]) -> str:
-    parts = [str(run.summary.get("allreduce", f"{run.folder} (unfinished)"))]
+    typed = str(run.summary.get("allreduce", f"{run.folder} (unfinished)"))
+    resolved = run.summary.get("resolved_method")
+    if resolved:
+        parts = [typed, released.chosen_options(typed, str(resolved))]
+    else:
+        parts = [released.with_former_defaults(typed)]
     workers = run.number("workers")
     if workers >= 1:
         parts.append(plural(int(workers), "worker"))

@@ -11,11 +11,12 @@ import itertools
 from typing import Any, Iterator, Mapping, Sequence, TypeVar
 
 from chorale.lab.options import Values, whole
+from chorale.results.released import with_former_defaults
 
 from ..tuning import Search
 from .controls import ONE_WORKER, Control, controls_of
 from .entries import Entry, name_among
-from .options import RELEASED
+from .options import AS_BEFORE, RELEASED
 from .placeholders import placeholders
 from .specs import former_spec
 
@@ -55,16 +56,17 @@ class Cell:
         return 1 if self.control is ONE_WORKER else self.workers
 
 
-def _plain_key(key: str) -> str:
+def plain_key(key: str) -> str:
+    """Spell a key as an option."""
     return key.lower().replace("_", "-")
 
 
 def _respelt(by_key: Mapping[str, Value], named: set[str]) -> dict[str, Value]:
     """Spell each key as an option, or as the placeholder among `named` that it means."""
-    similar = {_plain_key(name): name for name in sorted(named)}
+    similar = {plain_key(name): name for name in sorted(named)}
     found = {}
     for typed, value in by_key.items():
-        key = typed if typed in named else similar.get(_plain_key(typed), _plain_key(typed))
+        key = typed if typed in named else similar.get(plain_key(typed), plain_key(typed))
         if key in found:
             raise ValueError(f"{typed} is named twice, in two spellings: remove one")
         found[key] = value
@@ -115,6 +117,12 @@ def cells_of(args: Values, name: str = "") -> Iterator[Cell]:
     named = placeholders(*args.words, *(entry.spec for entry in entries.values()))
     tuned = None if args.tune is None else _respelt(args.tune, named)
     variations = _variations(args, _respelt(args.vary or {}, named))
+    if args.get(AS_BEFORE):
+        open_keys = {*(tuned or {}), *variations[0]}
+        entries = {
+            name: Entry(with_former_defaults(old.spec, but=open_keys), old.own)
+            for name, old in entries.items()
+        }
     for key in tuned or {}:
         if key in variations[0]:
             raise ValueError(

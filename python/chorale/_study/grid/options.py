@@ -18,7 +18,10 @@ MOST_STEPS = 2**31 - 1
 # The values of --defaults. Both releases timed with even profiles and the platform's sums.
 RELEASED = "0.4.0"  # It also tuned and judged in another way.
 EVEN_RELEASE = "0.5.0"
-UNCHANGED_RELEASES = ("0.6.0", "0.7.0")  # These values select today's rules.
+UNCHANGED_RELEASES = ("0.6.0", "0.7.0", "0.8.0")  # These time, tune and rank as today.
+# This item of the parsed options is true for any --defaults, and in a folder of any of these
+# releases. Methods and a script's metrics then have the defaults of 0.8.0.
+AS_BEFORE = "as-before"
 _RELEASES = choice(RELEASED, EVEN_RELEASE, *UNCHANGED_RELEASES)
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
@@ -197,9 +200,9 @@ _OPTIONS = [
     Option(
         "score",
         None,
-        "metric to rank by (default: top1; for a PyTorch script, its own evaluation if it has one, "
-        "or else training_loss); write max:NAME or min:NAME to say whether higher or lower is "
-        "better",
+        "metric to rank by (default: top1; for a PyTorch script, its evaluation, a logged test or "
+        "validation metric, or else training_loss); write max:NAME or min:NAME to say whether "
+        "higher or lower is better",
     ),
     Option(
         "average-model",
@@ -220,8 +223,14 @@ _OPTIONS = [
         "tune-by",
         None,
         "metric that tuning optimises (default: --score on held-out training images; "
-        "for a script training_loss)",
+        "for a script, a logged validation metric, or else --score)",
     ),
+    _repeated(
+        "same-time",
+        None,
+        "placeholders of a script whose values do not change the time of a step, such as dropout",
+        lambda text: [_key_of(item) for item in _items(text)],
+    )._replace(since=(0, 9)),
     Option(
         "profile",
         None,
@@ -248,7 +257,8 @@ _OPTIONS = [
     Option(
         "defaults",
         None,
-        "use that release's rules for timing, tuning and ranking; 0.4.0 adds no baselines",
+        "use that release's rules for timing, tuning and ranking, and its methods' defaults; "
+        " 0.4.0 adds no baselines",
         DEFAULTS,
         since=(0, 5),
     ),
@@ -257,7 +267,7 @@ _OPTIONS = [
     Option("json", None, "print the table as JSON", FLAG),
 ]
 _GROUPS = {
-    "tuning": ("tune", "trials", "recheck", "tune-by"),
+    "tuning": ("tune", "trials", "recheck", "tune-by", "same-time"),
     "conditions": ("vary", "wire", "inject", "reduce-on"),
     "other": ("shared-model", "no-controls", "defaults", "jobs", "json"),
 }

@@ -5,19 +5,20 @@ from __future__ import annotations
 import json
 import pathlib
 
+from chorale._common import outputs
 from chorale._common.errors import WRONG_USAGE, Failure
-from chorale.lab import tables
 from chorale.results import spreadsheet, traces
 
 from ..grid.options import EVEN_RELEASE, RELEASED
-from ..subjects.store import has_inputs, runs_of_releases
+from ..subjects.store import PLANS, PROBES, RUNS, has_inputs, runs_of_releases
 
-VERSION = 3  # of runs.csv, controls.csv, study.json and the finished runs
+VERSION = 4  # of runs.csv, controls.csv, study.json and the finished runs
 
 # A study writes these files beside those of every experiment.
-COMMANDS_FILE = "commands.txt"  # It also marks a folder as a study's.
+COMMANDS_FILE = "commands.txt"
 CONTROLS_FILE = "controls.csv"
 CURVES_FILE = "curves.csv"
+FIGURE_FILE = "study.png"
 JSON_FILE = "study.json"
 VERSION_FILE = "version.json"  # Unlike the tables, it exists from the start.
 
@@ -62,9 +63,22 @@ def refuse_newer(folder: pathlib.Path) -> None:
             )
 
 
+def holds_study(folder: pathlib.Path) -> bool:
+    """Every release has listed its command first, and then marked the folder or run a probe."""
+    has_begun = any((folder / name).exists() for name in (VERSION_FILE, PROBES))
+    return has_begun and (folder / COMMANDS_FILE).exists()
+
+
+def refuse_foreign(folder: pathlib.Path) -> None:
+    """Raise Failure if the folder is no study's, and has a name that a study needs."""
+    if not holds_study(folder):
+        names = (*_NEWEST, "table.md", FIGURE_FILE, COMMANDS_FILE, RUNS, PROBES, PLANS)
+        outputs.check_folder(folder, names, "a study")
+
+
 def mark(folder: pathlib.Path) -> None:
     """Note this version, so that a study without tables has one too."""
-    tables.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
+    outputs.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
 
 
 def first_release(folder: pathlib.Path) -> str | None:

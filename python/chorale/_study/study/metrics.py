@@ -11,6 +11,7 @@ from chorale.lab.experiment import Experiment
 
 from ..grid import Cell
 from ..subjects import Outcome
+from ..subjects.subject import VALIDATION
 from .budget import TOLERANCE
 
 ACCURACY = re.compile("acc|top.?[15]", re.IGNORECASE)  # within the name of a value
@@ -38,12 +39,24 @@ def _parse(text: str) -> Metric:
     return Metric(text, higher_is_better=bool(ACCURACY.search(text)))
 
 
+def _text_of(cell: Cell, tuning: bool) -> str:
+    subject = cell.subject
+    score: str = cell.args.score or subject.score
+    if not tuning:
+        return score
+    may_read_test_set = _parse(score).name != "training_loss" and not VALIDATION.search(score)
+    in_place_of_score = subject.validation if may_read_test_set else None
+    return cell.args.tune_by or subject.tune_by or in_place_of_score or score
+
+
 def metric_of(cell: Cell, tuning: bool) -> Metric:
     """Return the metric of a cell's tuning runs, or of its reported runs."""
-    score = cell.args.score or cell.subject.score
-    if not tuning:
-        return _parse(score)
-    return _parse(cell.args.tune_by or cell.subject.tune_by or score)
+    return _parse(_text_of(cell, tuning))
+
+
+def has_given_direction(cell: Cell, tuning: bool) -> bool:
+    """True if the user has said whether higher or lower values of the metric are better."""
+    return ":" in _text_of(cell, tuning)
 
 
 def check_metrics(study: Experiment, cell: Cell) -> None:

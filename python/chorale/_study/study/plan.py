@@ -9,6 +9,7 @@ from chorale._common.errors import WRONG_USAGE, Failure, Refused
 from chorale._common.text import duration
 
 from ..grid import Cell
+from ..grid.cells import plain_key
 from ..grid.options import WIRE
 from ..grid.placeholders import placeholders
 from ..subjects import Run, RunFailed, Store, is_script
@@ -20,6 +21,11 @@ from .parallel import map_in_threads
 USUAL_WIDENING = 1.5  # Tuning takes about this multiple of its first grid.
 LEAST_GAIN = 0.01  # A control compresses more only for this share of further steps.
 MOST_WARMUP = 0.2  # the largest share of a run that a warm-up of fixed length may take
+# These hyperparameters of scripts leave the time of a step as it is.
+USUAL_KEYS = (
+    *("learning-rate", "min-lr", "warmup", "warmup-steps", "weight-decay", "wd"),
+    *("eps", "dropout", "label-smoothing", "clip", "grad-clip"),
+)
 
 
 class Cost(NamedTuple):
@@ -69,7 +75,7 @@ class Plan:
         self.recheck: bool = self.args.recheck
         if is_script(self.args.words):
             self._limit_seeds_of_script()
-            self._warn_of_shared_pass()
+            self._check_shared_pass()
         # The first setting of each cell, with its steps and its fastest tuned wire format. A
         # refused cell may have none.
         self.first_runs: dict[Cell, Run] = {}
@@ -90,19 +96,25 @@ class Plan:
             self.seeds = 1
             self.recheck = False
 
-    def _warn_of_shared_pass(self) -> None:
-        """All tuned values share one time of a pass. With --pass, the varied values do too."""
+    def _check_shared_pass(self) -> None:
+        """All tuned values share one time of a pass, and so do the entries of one --pass."""
         sharing = set(self.cells[0].tuned or {})
         if self.args["pass"]:
-            first = self.cells[0].varied
-            for cell in self.cells:
-                sharing.update(key for key in cell.varied if cell.varied[key] != first.get(key))
-            sharing.update(key for cell in self.cells if not cell.control for key in cell.own)
-        passed_to_script = sharing & placeholders(*self.args.words)
-        for key in sorted(passed_to_script - WITHOUT_EFFECT_ON_TIME):
-            self.study.note(
-                f"warning: all values of {key} get the same time per step, "
-                f"which is unfair if {key} changes that time"
+            entries = [cell for cell in self.cells if not cell.control and "pass" not in cell.own]
+            for key in {key for cell in entries for key in cell.own}:
+                if len({cell.own.get(key) for cell in entries}) > 1:
+                    sharing.add(key)
+        harmless = map(
+            plain_key, [*WITHOUT_EFFECT_ON_TIME, *USUAL_KEYS, *(self.args["same-time"] or ())]
+        )
+        doubtful = {plain_key(key) for key in sharing & placeholders(*self.args.words)}
+        doubtful -= set(harmless)
+        if doubtful and self.args.budget:
+            key = min(doubtful)
+            raise Failure(
+                f"all values of {key} would get the same time per step: compare them as entries "
+                f"with their own times, or pass --same-time={key} if they do take the same time",
+                WRONG_USAGE,
             )
 
     def _starting_runs(self, cell: Cell) -> list[Run]:

@@ -11,15 +11,15 @@ from chorale.results import traces
 
 from .. import report, verdicts
 from ..grid import Cell
-from ..grid.options import RELEASED
+from ..grid.options import AS_BEFORE, RELEASED
 from ..subjects import Outcome, Run, Sample
 from ..tuning import Setting
 from .folder import VERSION
 from .metrics import final_value, metric_of
 from .training import Training
 
-# Versions 2 and 3 added these columns. They come last, also after those of a published study.
-LAST_COLUMNS = ("model", "batch", "judged_by", "warnings", "scored_model")
+# Versions 2 to 4 added these columns. They come last, also after those of a published study.
+LAST_COLUMNS = ("model", "batch", "judged_by", "warnings", "scored_model", "resolved_method")
 
 
 def scored_series(training: Training, outcome: Outcome) -> list[Sample]:
@@ -72,6 +72,11 @@ def _setting_text(setting: Setting) -> str:
     )
 
 
+def _resolved_method(cell: Cell, run: Run, outcome: Outcome) -> str:
+    """The runs of earlier releases have not reported it, but their study's specs state it."""
+    return run.spec if cell.args.get(AS_BEFORE) else outcome.resolved_method
+
+
 def run_row(training: Training, run: Run, outcome: Outcome, study_folder: pathlib.Path) -> Row:
     """Return a training's row of runs.csv or controls.csv."""
     cell = training.cell
@@ -108,6 +113,7 @@ def run_row(training: Training, run: Run, outcome: Outcome, study_folder: pathli
         "judged_by": _judged_by(cell),
         "warnings": "\n".join(outcome.warnings),
         "scored_model": series[-1].model if series else "",
+        "resolved_method": _resolved_method(cell, run, outcome),
     }
 
 

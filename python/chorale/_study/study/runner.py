@@ -14,6 +14,7 @@ import shlex
 from statistics import median
 from typing import Iterable
 
+from chorale._common import outputs
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.lock import Lock
 from chorale.lab import tables
@@ -25,13 +26,14 @@ from chorale.results import traces
 
 from .. import report
 from ..grid import Cell, cells_of
-from ..grid.options import EVEN_RELEASE, RELEASED
+from ..grid.options import AS_BEFORE, EVEN_RELEASE, RELEASED
 from ..subjects import Outcome, Run, Store, is_script
+from ..subjects.store import began_earlier
 from ..tuning import Setting
 from . import folder, keys
-from .folder import COMMANDS_FILE, CONTROLS_FILE, CURVES_FILE, JSON_FILE
+from .folder import COMMANDS_FILE, CONTROLS_FILE, CURVES_FILE, FIGURE_FILE, JSON_FILE
 from .legends import Reported, legends_of
-from .metrics import metric_of, option_of
+from .metrics import has_given_direction, metric_of, option_of
 from .plan import Plan
 from .preparation import set_up
 from .progress import Progress
@@ -80,6 +82,7 @@ class Study(Experiment):
 
     def claim(self) -> None:
         folder.refuse_newer(self.out)
+        folder.refuse_foreign(self.out)
         self._lock = Lock(self.out, "study", "--out")
 
     def prepare(self) -> None:
@@ -101,14 +104,16 @@ class Study(Experiment):
         if release == RELEASED:
             self.note(
                 f"warning: chorale {RELEASED} began this study, so it keeps that release's rules, "
-                "and the inputs of those runs cannot be checked: "
-                "use another --out if a file has changed, or for controls and paired verdicts"
+                "and the inputs of those runs cannot be checked except by their times: "
+                "use another --out for controls and paired verdicts"
             )
+        is_of_earlier_release = began_earlier(self.out)
         cells: list[Cell] = []
         try:
             for name, args in self.commands():
                 if release and args.defaults != RELEASED:
                     args["defaults"] = release
+                args[AS_BEFORE] = is_of_earlier_release or "defaults" in args.given
                 cells += cells_of(args, name)
         except ValueError as error:
             raise Failure(str(error), WRONG_USAGE) from None
@@ -197,8 +202,9 @@ class Study(Experiment):
         The guess comes from the script's name for the value. A wrong one would invert the ranking.
         """
         metric = metric_of(self.cells[0], tuning)
-        option = option_of(tuning)
-        has_prefix = ":" in (self.plan.args[option] or "")
+        is_the_score = metric == metric_of(self.cells[0], tuning=False)
+        option = option_of(tuning and not is_the_score)
+        has_prefix = has_given_direction(self.cells[0], tuning)
         is_defined_by_script = is_script(self.plan.args.words) and metric.name != "training_loss"
         if has_prefix or not is_defined_by_script or not gains:
             return
@@ -216,19 +222,20 @@ class Study(Experiment):
     def _write_controls(self, name: str, rows: Rows) -> None:
         """An earlier command in this folder may have had controls, although this one has none."""
         if rows:
-            tables.write(self.out / name, tables.to_csv(rows))
+            outputs.write(self.out / name, tables.to_csv(rows))
         else:
-            (self.out / name).unlink(missing_ok=True)
+            outputs.make_room(self.out / name)
 
     def write_rows(self, rows: Rows) -> None:
         ordered = in_column_order(rows)
-        super().write_rows([row for row in ordered if not is_of_control(row)])
+        of_methods = [row for row in ordered if not is_of_control(row)]
+        outputs.write(self.out / self.rows_file, tables.to_csv(of_methods))  # The runs are stored.
         self._write_controls(CONTROLS_FILE, list(filter(is_of_control, ordered)))
 
     def show(self, rows: Rows, table: str) -> None:
         json_text = as_json(rows)
-        tables.write(self.out / JSON_FILE, json_text)
-        tables.write(self.out / CURVES_FILE, tables.to_csv(self.points))
+        outputs.write(self.out / JSON_FILE, json_text)
+        outputs.write(self.out / CURVES_FILE, tables.to_csv(self.points))
         self._write_controls(traces.CONTROLS_FILE, self.control_points)
         super().show(rows, json_text if self.plan.args.json else table)
 
@@ -236,4 +243,4 @@ class Study(Experiment):
         """Draw the curves that show() has written. Experiment.run() calls that first."""
         found = traces.load(str(self.out / CURVES_FILE))
         x_axis = "time" if self.plan.args.budget else "steps"
-        canvas.save(curves.figure(found, x_axis), str(self.out / "study.png"))
+        canvas.save(curves.figure(found, x_axis), str(self.out / FIGURE_FILE))

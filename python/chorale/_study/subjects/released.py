@@ -14,9 +14,11 @@ import pathlib
 import re
 from typing import Iterable, Sequence, Tuple
 
+from chorale._common import spec as specs
 from chorale._places import EXPERIMENTS
 from chorale.lab.former_wires import FormerWires
 from chorale.lab.options import plain
+from chorale.results.released import with_former_defaults
 
 from ..grid.specs import former_spec
 from .runs import SCRIPTS_WIRE, WIRES_JOINED_BY, KeyValues
@@ -30,6 +32,7 @@ UNASKED_WIRES = ("f64", "f32", "f16", "bf16", SCRIPTS_WIRE)
 NEUTRAL = ("--out=", "--json", "--checkpoint=never", "--threads=", "--csv=", "--profile-out=")
 PLATFORMS_SUMS = "--reduce-on=platform"  # The releases had no other sums.
 SCRIPTS_ALLREDUCE = "--script-allreduce=auto:release=0.5.0"  # as they timed a script's own calls
+PLATFORMS = EXPERIMENTS / "platforms"
 PROFILES = EXPERIMENTS / "profiles"
 # A bundled file in a checkout, or in an installation's share/chorale.
 BUNDLED_FILE = re.compile(r".*/(experiments|chorale)/(?P<folder>platforms|profiles)/(?P<name>.+)")
@@ -46,8 +49,13 @@ def former_profile(profile: str) -> str:
         path = pathlib.Path(profile if "/" in profile else plain("profile", profile)[0])
     except ValueError:  # The program reports a profile that it cannot find.
         return profile
-    is_bundled = path.resolve().parent == PROFILES.resolve()
-    return _even_form(path).stem if is_bundled and _even_form(path).exists() else profile
+    is_bundled_profile = path.resolve().parent == PROFILES.resolve()
+    return _even_form(path).stem if is_bundled_profile and _even_form(path).exists() else profile
+
+
+def is_bundled(path: str) -> bool:
+    """True for a platform or a profile of this installation, whose time is that of the upgrade."""
+    return pathlib.Path(path).resolve().parent in (PLATFORMS.resolve(), PROFILES.resolve())
 
 
 def former_input(path: str, had_layers: bool = False) -> str:
@@ -116,10 +124,19 @@ def _as_up_to_0_5_0(words: Iterable[str], wires: FormerWires) -> list[str]:
     return [_without_reports(word) for word in alike]
 
 
+def _with_former_defaults(word: str) -> str:
+    """Spell a method as it has run up to 0.8.0, with its options in one order."""
+    option, _, value = word.partition("=")
+    if option not in ("--allreduce", "--method"):
+        return word
+    name, options = specs.parse(with_former_defaults(value))
+    return f"{option}={specs.join(name, dict(sorted(options.items())))}"
+
+
 def _comparable(words: Iterable[str], study_folder: str, wires: FormerWires | None) -> Command:
     """The study's folder may have been moved since."""
     alike = _as_up_to_0_5_0(words, wires) if wires else words
-    spelt = [word.replace(f"{study_folder}/", "") for word in alike]
+    spelt = [word.replace(f"{study_folder}/", "") for word in map(_with_former_defaults, alike)]
     return tuple(sorted(word for word in spelt if word and not word.startswith(NEUTRAL)))
 
 

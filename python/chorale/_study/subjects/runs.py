@@ -60,6 +60,7 @@ class Outcome(NamedTuple):
     wire: str = ""
     summary: Mapping[str, Any] = {}  # of chorale train
     warnings: Sequence[str] = ()
+    resolved_method: str = ""  # as the run has reported it; empty if it has not
 
 
 def smoothed(series: Series) -> Series:

@@ -20,7 +20,7 @@ from . import released
 from .runs import WIRES_JOINED_BY, KeyValues, Outcome, Run, Sample, Series, smoothed
 from .simulations import SUBCOMMAND
 from .store import PROBES, RUNS, Invocation, Store, Stored, is_of_release
-from .subject import Description, Subject, flags, warnings_in
+from .subject import VALIDATION, Description, Subject, flags, warnings_in
 
 StepRows = List[Dict[str, str]]  # of chorale.simulate's CSV file; row N is the state after N steps
 
@@ -32,6 +32,7 @@ OPTION_KEYS = ("pass", "wire", "inject", "reduce-on")
 ROWS_FILE = "simulated.csv"
 PROFILE_FILE = "profile.txt"
 CPU_LINE = "kind cpu"  # of a profile
+TEST = re.compile(r"(^|[\W_])test($|[\W_])", re.IGNORECASE)  # within the name of a logged value
 LOG_PREFIX = "log_"  # of the columns that chorale.log() fills
 
 
@@ -114,7 +115,8 @@ def _outcome_in(folder: pathlib.Path) -> Outcome:
         if column.startswith(LOG_PREFIX):
             series[column[len(LOG_PREFIX) :]] = _series(rows, column)
     last = rows[-1]
-    return Outcome(folder, series, _steps_made(rows), float(last["simulated_s"]), last["wire"])
+    outcome = Outcome(folder, series, _steps_made(rows), float(last["simulated_s"]), last["wire"])
+    return outcome._replace(resolved_method=last["spec"])
 
 
 class Script(Subject):
@@ -122,7 +124,6 @@ class Script(Subject):
 
     makes_own_calls = True
     has_other_scores = True
-    tune_by = "training_loss"
     tuned_on = "runs with another seed"
 
     def __init__(self, store: Store, description: Description, platform: str) -> None:
@@ -138,9 +139,9 @@ class Script(Subject):
                 WRONG_USAGE,
             )
         if description.profile:
-            self.study.note(
-                "warning: --profile has no effect on a script, whose own model is timed: "
-                "set its speed with --pass"
+            raise Failure(
+                "--profile cannot time a script, whose own model counts: set its speed with --pass",
+                WRONG_USAGE,
             )
         if store.defaults and "wire" in placeholders(*self.words):
             self.study.note(
@@ -167,10 +168,14 @@ class Script(Subject):
         if not store.as_released and "wire" not in placeholders(*self.words):
             probed_values["wire"] = ""  # The probes' schedule does not accept every format.
 
-        def probe(steps: int) -> Stored:
+        def probe_of(steps: int) -> Invocation:
             launch = _Launch("synchronous", platform, probed_values, steps, seed=1)
-            return self._simulate(launch, PROBES, profiling=True)
+            return self._invocation(launch, PROBES, profiling=True)
 
+        def probe(steps: int) -> Stored:
+            return store.run(probe_of(steps), _has_diverged, PROBES)
+
+        store.find_inputs(probe_of(PROBED_STEPS), _has_diverged)
         self._check_that_no_file_changes(probe)
         more_steps = self.fit_cost(probe, PROBED_STEPS)
         rows = _rows_in(probe(more_steps).folder)
@@ -187,9 +192,23 @@ class Script(Subject):
             self.options["reduce-on"] = "platform"
         self.options["ready"] = ",".join(rows[0]["ready"].split())
 
-        self.score = "evaluation" if any(row["evaluation"] for row in rows) else "training_loss"
+        self._choose_metrics(description.as_before)
         self.title = self._title(rows[0])
         self.model = os.path.basename(next(word for word in self.words if word[:1] != "-"))
+
+    def _choose_metrics(self, as_before: bool) -> None:
+        """The training loss comes last, because it describes each worker's own model and data."""
+        known = self.scores(tuning=False)
+        evaluation = [name for name in known if name == "evaluation"]
+        if as_before:
+            self.score = [*evaluation, "training_loss"][0]
+            self.tune_by = "training_loss"
+            return
+        tests = list(filter(TEST.search, known))
+        validations = list(filter(VALIDATION.search, known))
+        self.score = [*evaluation, *tests, *validations, "training_loss"][0]
+        self.tune_by = None
+        self.validation = next(iter(validations), None)
 
     def _check_that_no_file_changes(self, probe: Callable[[int], Stored]) -> None:
         def named_files() -> dict[str, str]:
@@ -256,8 +275,8 @@ class Script(Subject):
             *flags({key: options[key] for key in ("wire", "inject", "reduce-on")}),
         ]
 
-    def _simulate(self, launch: _Launch, shelf: str, profiling: bool = False) -> Stored:
-        """Run the script. With `profiling`, it also writes a profile, and ends only by itself.
+    def _invocation(self, launch: _Launch, shelf: str, profiling: bool = False) -> Invocation:
+        """With `profiling`, the script also writes a profile, and ends only by itself.
 
         The lack of --steps is all that tells such a run from another in the cache key.
         """
@@ -281,14 +300,16 @@ class Script(Subject):
             further = [released.SCRIPTS_ALLREDUCE]
         if shelf == RUNS:  # The choice of a model changes no time, so all share their probes.
             further += self.model_flags
-        invocation = Invocation(
+        return Invocation(
             executable=self.python,
             subcommand=SUBCOMMAND,
             neutral_options=outputs,
             arguments=[*flags(options), *further, *script],
-            logs_all_inputs=False,
+            is_script=True,
         )
-        return self.store.run(invocation, _has_diverged, shelf)
+
+    def _simulate(self, launch: _Launch, shelf: str) -> Stored:
+        return self.store.run(self._invocation(launch, shelf), _has_diverged, shelf)
 
     def extra_s(self, run: Run, predicted_s: Callable[[int], float]) -> float:
         """DDP's overlap and the script's own collectives change each step by the same time."""

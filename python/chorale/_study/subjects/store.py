@@ -13,6 +13,7 @@ import json
 import os
 import pathlib
 import subprocess
+import time
 from typing import Any, Callable, NamedTuple, Sequence, Set, Tuple
 
 from chorale._common import program
@@ -36,9 +37,9 @@ INPUTS_FILE = "inputs.json"
 RESULT_FILE = "result.json"
 # In that file, this key has the version that made the run. Releases up to 0.5.0 lack it.
 RULES_KEY = "rules"
-RULES = "0.8.0"
-# These releases trained as today. Their simulator exchanged only one bucket at a time.
-EQUAL_RULES = ("0.6.0", "0.7.0")
+RULES = "0.9.0"
+SERIAL_RULES = ("0.6.0", "0.7.0")  # Their simulator exchanged only one bucket at a time.
+EQUAL_RULES = (*SERIAL_RULES, "0.8.0")  # These trained as today, but for some methods' defaults.
 OUTPUT_FILE = "output.txt"
 IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
 
@@ -58,7 +59,12 @@ class Invocation(NamedTuple):
     # because the study would otherwise reuse the run with another value of it.
     neutral_options: Sequence[str]
     arguments: Sequence[str]
-    logs_all_inputs: bool = True  # Otherwise the files in `arguments` count as inputs too.
+    # A script may read the files in its `arguments` without logging them, and may read its outputs.
+    is_script: bool = False
+
+    @property
+    def key(self) -> list[str]:
+        return [*self.subcommand, *self.arguments]
 
 
 class Stored(NamedTuple):
@@ -95,9 +101,23 @@ def runs_of_releases(study_folder: pathlib.Path) -> list[pathlib.Path]:
     return [folder for folder in _finished(study_folder) if is_of_release(folder)]
 
 
-def _runs_with_equal_rules(study_folder: pathlib.Path) -> list[pathlib.Path]:
+def _runs_with_rules(study_folder: pathlib.Path, rules: Sequence[str]) -> list[pathlib.Path]:
     folders = _finished(study_folder)
-    return [folder for folder in folders if _result_in(folder).get(RULES_KEY) in EQUAL_RULES]
+    return [folder for folder in folders if _result_in(folder).get(RULES_KEY) in rules]
+
+
+def began_earlier(study_folder: pathlib.Path) -> bool:
+    """True if a release up to 0.8.0 has finished a command here."""
+    return bool(runs_of_releases(study_folder) or _runs_with_rules(study_folder, EQUAL_RULES))
+
+
+def _inputs_of_script(logged: set[str], began_ns: int) -> set[str]:
+    """Leave out what the script has written and read again, such as its best checkpoint."""
+
+    def is_output(path: str) -> bool:
+        return not path.endswith(".py") and inputs.modified_ns(path) >= began_ns
+
+    return {path for path in logged if os.path.exists(path) and not is_output(path)}
 
 
 def has_inputs(folder: pathlib.Path) -> bool:
@@ -117,16 +137,18 @@ class Store:
         self._released_runs = released.ReleasedRuns(
             study.out, runs_of_releases(study.out), self.wires
         )
-        self._equal_runs = released.ReleasedRuns(study.out, _runs_with_equal_rules(study.out), None)
-        if self._equal_runs.folders:
+        equal_runs = _runs_with_rules(study.out, EQUAL_RULES)
+        self._equal_runs = released.ReleasedRuns(study.out, equal_runs, None)
+        if equal_runs:
             study.note(
-                "warning: this study reuses runs of an earlier release: "
-                "use another --out if you have changed chorale's code, "
-                "or to simulate buckets that overlap"
+                "this study reuses runs of an earlier release, and keeps that release's defaults: "
+                "another --out starts anew"
             )
         # New runs must be timed like those of the earlier release.
-        self._is_serial = bool(defaults or self._equal_runs.folders)
+        self._is_serial = bool(defaults or _runs_with_rules(study.out, SERIAL_RULES))
+        self._unrecorded: set[str] = set()  # inputs that the releases' runs have not listed
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
+        self._modified_ns = functools.lru_cache(maxsize=None)(inputs.modified_ns)
         self._simulations = Simulations()
 
     @functools.cached_property
@@ -178,6 +200,12 @@ class Store:
             )
         return now
 
+    def _first_fingerprint(self, path: str) -> str:
+        """A group of many files is examined again only after a run has read it."""
+        if inputs.is_group(path) and path in self._fingerprints:
+            return self._fingerprints[path]
+        return self._fingerprint(path)
+
     def _portable(self, text: str) -> str:
         return text.replace(str(self.study.out), IN_STUDY)
 
@@ -189,15 +217,34 @@ class Store:
 
     def _is_current(self, folder: pathlib.Path) -> bool:
         recorded = self._inputs_of(folder)
-        return all(self._fingerprint(path) == value for path, value in recorded.items())
+        return all(self._first_fingerprint(path) == value for path, value in recorded.items())
 
     def _released_run(self, key: Sequence[str]) -> pathlib.Path | None:
         """Return the folder of a release's run of this command, unless an input has changed."""
         for runs in self._released_runs, self._equal_runs:
             folder = runs.find(key)
-            if folder and self._has_former_inputs(folder):
+            if folder and self._has_former_inputs(folder) and self._is_newest(folder, key):
                 return folder
         return None
+
+    def _is_newest(self, folder: pathlib.Path, key: Sequence[str]) -> bool:
+        """True if a release's run is younger than the inputs of which it has no fingerprint."""
+        if has_inputs(folder):
+            recorded = set(self._inputs_of(folder))
+            known = set(map(os.path.abspath, recorded))
+            unrecorded = (self._unrecorded - known) | inputs.images_in(recorded)
+        else:
+            unrecorded = self._unrecorded | inputs.named_paths(key)
+        finished_ns = (folder / RESULT_FILE).stat().st_mtime_ns
+        of_user = [path for path in unrecorded if IN_STUDY not in self._portable(path)]
+        return all(self._modified_ns(path) <= finished_ns for path in of_user)
+
+    def find_inputs(self, probe: Invocation, has_diverged: Callable[[pathlib.Path], bool]) -> None:
+        """Learn from a new probe which files a script reads, if an earlier release has run it."""
+        if self._released_runs.folders or self._equal_runs.folders:
+            _, folder = self._run_today(probe, has_diverged, PROBES)
+            read = map(os.path.abspath, self._inputs_of(folder))
+            self._unrecorded.update(path for path in read if not released.is_bundled(path))
 
     def _has_former_inputs(self, folder: pathlib.Path) -> bool:
         if not has_inputs(folder):
@@ -240,7 +287,8 @@ class Store:
         """Return the contents of result.json, and the inputs."""
         words = [*invocation.subcommand, *invocation.neutral_options, *invocation.arguments]
         command = [invocation.executable, *(filled(word, {"out": folder}) for word in words)]
-        named = set() if invocation.logs_all_inputs else inputs.named_files(invocation.arguments)
+        named = inputs.named_files(invocation.arguments) if invocation.is_script else set()
+        began_ns = time.time_ns()
         before_s = self._processor_s_of_commands()
         done, paths = self.attempt(command)
         processor_s = self._processor_s_of_commands() - before_s
@@ -254,7 +302,15 @@ class Store:
         if not succeeded and not diverged:
             raise RunFailed(f"{program.cause(done)}: the run's output is in {output}")
         result = {"command": command, "ok": succeeded, "processor_s": processor_s, RULES_KEY: RULES}
-        return result, paths | named
+        if invocation.is_script:
+            return result, inputs.grouped(_inputs_of_script(paths, began_ns)) | named
+        return result, paths | inputs.images_in(paths)
+
+    def _run_today(
+        self, invocation: Invocation, has_diverged: Callable[[pathlib.Path], bool], shelf: str
+    ) -> tuple[Any, pathlib.Path]:
+        execute = functools.partial(self._execute, invocation, has_diverged)
+        return self.remember(invocation.key, execute, shelf)
 
     def run(
         self, invocation: Invocation, has_diverged: Callable[[pathlib.Path], bool], shelf: str
@@ -264,11 +320,9 @@ class Store:
         `has_diverged` gets the folder of a command that has failed. A divergence counts as a
         result.
         """
-        key = [*invocation.subcommand, *invocation.arguments]
-        folder = self._released_run(key)
+        folder = self._released_run(invocation.key)
         if folder:
             result = _result_in(folder)
         else:
-            execute = functools.partial(self._execute, invocation, has_diverged)
-            result, folder = self.remember(key, execute, shelf)
+            result, folder = self._run_today(invocation, has_diverged, shelf)
         return Stored(folder, diverged=not result["ok"], processor_s=result["processor_s"])

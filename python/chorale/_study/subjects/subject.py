@@ -19,6 +19,9 @@ FURTHER_STEPS_IF_SLOW = 4
 # Noise can make the second probe the faster one. Its steps then count as this share of its time.
 LEAST_SHARE_OF_STEPS = 0.05
 
+# This is part of the name of a value that a script has measured on a validation set.
+VALIDATION = re.compile(r"(^|[\W_])(val|valid|validation|dev|eval)($|[\W_])", re.IGNORECASE)
+
 
 def flags(values: KeyValues) -> list[str]:
     """Spell values as options. True gives a bare flag, and an empty value gives no option."""
@@ -56,6 +59,7 @@ class Description(NamedTuple):
     wire: str | None
     inject: str | None
     reduce_on: str | None = None
+    as_before: bool = False  # The study keeps the defaults of releases up to 0.8.0.
     average_model: bool = False
     shared_model: bool = False
 
@@ -72,6 +76,7 @@ class Subject(abc.ABC):
     makes_own_calls = False  # It may call collectives besides those of the method.
     has_other_scores = False  # A longer run may have values that the probes lack.
     tune_by: str | None  # the default of --tune-by, or None if tuning uses the score
+    validation: str | None = None  # a value that tuning uses in place of a score on the test set
     tuned_on: str  # the table's words for the data on which tuning scores a run
     fixed_warmup = 0  # steps of warm-up that do not follow the length of the run
     start_s: float  # processor time of a run without steps

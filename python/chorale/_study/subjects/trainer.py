@@ -124,7 +124,8 @@ def _outcome_in(folder: pathlib.Path) -> Outcome:
         "training_loss": smoothed(losses),
         "test_loss": [end],
     }
-    return Outcome(folder, series, end.step, end.seconds, summary["wire"], summary)
+    outcome = Outcome(folder, series, end.step, end.seconds, summary["wire"], summary)
+    return outcome._replace(resolved_method=summary.get("resolved_method", ""))
 
 
 class Trainer(Subject):
