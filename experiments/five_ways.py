@@ -45,7 +45,7 @@ REPORT_KEYS = ("platform", "eval-workers")  # These change no weight.
 OVERLAPS: dict[str, Settings] = {"bucket": {}, "forward": {"bucket": report.FORWARD_BUCKET}}
 # The clock runs these with the fastest allreduce on slow links, which also changes only rounding.
 CLOCKED_AS = {
-    "double-buffered": "double-buffered:inner=hierarchical",
+    "double-buffered:predict=none": "double-buffered:inner=hierarchical,predict=none",
     "double-buffered:predict=local": "double-buffered:predict=local,inner=hierarchical",
     "local:period=1,late=1": "local:period=1,late=1,inner=hierarchical",
 }
@@ -67,7 +67,7 @@ class Choice(NamedTuple):
 # Double buffering therefore starts with less of both.
 FIRST_CHOICES = {
     "ring": Choice(0.05, 0.9),
-    "double-buffered": Choice(0.025, 0.6),
+    "double-buffered:predict=none": Choice(0.025, 0.6),
     "gossip": Choice(0.05, 0.9),
     "double-buffered:predict=local": Choice(0.05, 0.9),
     "local:period=1,late=1": Choice(0.05, 0.9),

@@ -19,7 +19,7 @@ SETTINGS = {
 WAYS = {
     "--overlap=bucket": "--method={}",
     "--overlap=forward": "--method={} --overlap=forward",
-    "double-buffered": "--method=double-buffered:inner={}",
+    "double-buffered:predict=none": "--method=double-buffered:inner={},predict=none",
 }
 
 

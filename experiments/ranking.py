@@ -14,9 +14,9 @@ WORKERS = 128
 FORWARD = "hierarchical --overlap=forward"
 STALE_GOSSIP = "gossip:order=overlapped"
 EXACT = ("ring", "recursive-halving-doubling", "hierarchical")
-METHODS = (*EXACT, FORWARD, "double-buffered", "gossip", STALE_GOSSIP)
+METHODS = (*EXACT, FORWARD, "double-buffered:predict=none", "gossip", STALE_GOSSIP)
 SWEEP = (  # in the lines that the manual shows
-    "ring,halving-doubling,hierarchical,double-buffered,gossip",
+    "ring,halving-doubling,hierarchical,double-buffered:predict=none,gossip",
     f"--entry='{FORWARD}' --entry={STALE_GOSSIP}",
     f"--modes=simulated -n 1..{WORKERS}:x2 --gpus-per-node=4 --profile=p100-fp32 --bucket=4M",
     "--platform=1Gbit/s,2.5Gbit/s,5Gbit/s,10Gbit/s,15Gbit/s,25Gbit/s,100Gbit/s",
@@ -35,7 +35,7 @@ CHANGES = {
     "an A100": "--profile=a100-amp --batch=256",
 }
 # In the sweep, double buffering gets its fastest allreduce, which is this one on slow links.
-SIMULATED_AS = {"double-buffered": "double-buffered:inner=hierarchical"}
+SIMULATED_AS = {"double-buffered:predict=none": "double-buffered:inner=hierarchical,predict=none"}
 HEADINGS = {"recursive-halving-doubling": "halving-doubling"}
 
 
@@ -178,7 +178,7 @@ class Ranking(Experiment):
             f"At {MIDDLE} Gbit/s, also communicating during the next forward pass "
             f"(`--overlap=forward --bucket=4M`) raises the efficiency from "
             f"{best_exact(rows, MIDDLE)} to {percent(rows, FORWARD, MIDDLE)} %, and stays exact; "
-            f"double buffering reaches {percent(rows, 'double-buffered', MIDDLE)} %. "
+            f"double buffering reaches {percent(rows, 'double-buffered:predict=none', MIDDLE)} %. "
             f"At {SLOW} Gbit/s, send less: combine that overlap with 16-bit gradients "
             f"({percent(rows, FORWARD, SLOW, HALF)} %), or use gossip, which averages models "
             f"between neighbours ({percent(rows, 'gossip', SLOW)} %, or "

@@ -41,7 +41,7 @@ BATCH = 32
 Y_PADDING = 0.3  # percentage points that stay free at both ends of the figure's y axis
 ENTRIES = (
     "synchronous",
-    "double-buffered --wire=f16",
+    "double-buffered:predict=none --wire=f16",
     "gossip --wire=f16",
     "diloco --wire=f16",
 )

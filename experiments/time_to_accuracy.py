@@ -62,7 +62,7 @@ BASELINE = "synchronous"
 ALONE = "diloco-1-worker"
 METHODS = {
     BASELINE: Method("synchronous", 0.1, 0.9),
-    "double-buffered": Method("double-buffered", 0.1, 0.6),
+    "double-buffered": Method("double-buffered:predict=none", 0.1, 0.6),
     "gossip": Method("gossip", 0.1, 0.9),
     "ad-psgd": Method("ad-psgd", 0.1, 0.9),
     "diloco": Method("diloco", 0.05, 0.8, period=10),

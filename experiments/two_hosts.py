@@ -33,7 +33,9 @@ RUNS = {
     "chorale, one worker": Run("chorale"),
     "`ring --overlap=bucket`": Run("chorale", "chorale", ("--method=ring", "--overlap=bucket")),
     "`ring --overlap=forward`": Run("chorale", "chorale", ("--method=ring", "--overlap=forward")),
-    "`double-buffered`": Run("chorale", "chorale", ("--method=double-buffered",)),
+    "`double-buffered:predict=none`": Run(
+        "chorale", "chorale", ("--method=double-buffered:predict=none",)
+    ),
     "`double-buffered:predict=local`": Run(
         "chorale", "chorale", ("--method=double-buffered:predict=local",)
     ),

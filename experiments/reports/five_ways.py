@@ -22,14 +22,14 @@ TRAINED_AS = {
     "ring": "ring",
     "halving-doubling": "ring",
     "hierarchical": "ring",
-    "double-buffered": "double-buffered",
+    "double-buffered:predict=none": "double-buffered:predict=none",
     "gossip": "gossip",
     "double-buffered:predict=local": "double-buffered:predict=local",
     "local:period=1,late=1": "local:period=1,late=1",
     "gossip:order=overlapped": "gossip:order=overlapped",
     HALF_RING: HALF_RING,
 }
-MAIN_METHODS = ("double-buffered", "gossip")  # Every table compares these with ring.
+MAIN_METHODS = ("double-buffered:predict=none", "gossip")  # Every table compares these with ring.
 NETWORKS = {
     "fdr-4gpu": "InfiniBand FDR",
     "ethernet-10g": "10 Gbit/s Ethernet",
@@ -54,7 +54,7 @@ FAMILIES = (
     Family("ring", "with exact allreduce", HALF_RING, "with 16-bit gradients"),
     Family("gossip", "with gossip", "gossip:order=overlapped", "if overlapped"),
     Family(
-        "double-buffered",
+        "double-buffered:predict=none",
         "with ChainerMN's double buffering",
         "double-buffered:predict=local",
         "with the weight prediction of `predict=local`",

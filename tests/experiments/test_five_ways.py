@@ -109,7 +109,7 @@ class Tables(unittest.TestCase):
             self.assertIn(count, " ".join(text.get_text() for text in drawing.texts))
 
     def test_the_summaries_need_an_interval_for_every_method(self):
-        others = {"ring": [0.89, 0.90, 0.91], "double-buffered": [0.8, 0.8]}
+        others = {"ring": [0.89, 0.90, 0.91], "double-buffered:predict=none": [0.8, 0.8]}
         sentence = report.highlight(self.rows(**others, gossip=[0.87, 0.89, 0.91]))
         self.assertIn("90.0 % with exact allreduce, 89.0 % with gossip, and 80.0 % with", sentence)
         self.assertRegex(sentence, "2 or 3 seeds, .* at most ±5.0 points")  # 4.303 × 2 / √3
@@ -118,14 +118,18 @@ class Tables(unittest.TestCase):
             self.assertEqual(report.headline(self.rows(**others, gossip=gossip)), [])
 
     def test_an_unfinished_variant_leaves_the_summary_as_it_is(self):
-        main = {name: [0.89, 0.90, 0.91] for name in ("ring", "double-buffered", "gossip")}
+        main = {
+            name: [0.89, 0.90, 0.91] for name in ("ring", "double-buffered:predict=none", "gossip")
+        }
         for variant in [0.5], [0.5, 0.6]:
             rows = self.rows(**main, **{report.HALF_RING: variant})
             self.assertEqual(report.highlight(rows), report.highlight(self.rows(**main)))
             self.assertIn(f"| `{report.HALF_RING}` | {len(variant)} |", report.table(rows))
 
     def test_a_finished_variant_follows_its_method_and_widens_the_interval(self):
-        main = {name: [0.90, 0.90, 0.90] for name in ("ring", "double-buffered", "gossip")}
+        main = {
+            name: [0.90, 0.90, 0.90] for name in ("ring", "double-buffered:predict=none", "gossip")
+        }
         variants = {
             report.HALF_RING: [0.70, 0.71, 0.72],
             "gossip:order=overlapped": [0.6] * 3,
@@ -165,7 +169,7 @@ class RecordedClaims(unittest.TestCase):
         self.assertRegex(recorded.bodies()["five-ways"], r"^\S+ from \S+ to \S+ at several commits")
 
     def test_prediction_recovers_most_of_the_loss_with_the_values_of_ring(self):
-        methods = "ring", self.PREDICTING, "double-buffered"
+        methods = "ring", self.PREDICTING, "double-buffered:predict=none"
         for ring, predicting, plain in zip(*(self.values(each, "top1") for each in methods)):
             self.assertGreater(ring - plain, 0.03)
             self.assertGreater(ring, predicting)
