@@ -14,7 +14,6 @@
 #include "comm/machine/idle.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define COMPLETION_BATCH 16
 #define SHORTEST_SLEEP_NS 50000
 #define LONGEST_SLEEP_NS 1000000
 #define QUEUE_SLEEP_MS 1
@@ -272,6 +271,20 @@ static enum status progress_failed(struct fabric *fabric, struct transfer **done
     return STATUS_OK;
 }
 
+/* Hand out the completions that have been read. */
+static void deliver(struct fabric *fabric, struct transfer **done, size_t limit, size_t *count)
+{
+    struct fabric_batch *batch = &fabric->batch;
+    while (batch->next < batch->count && *count < limit)
+        complete(fabric, &batch->entry[batch->next++], done, count);
+}
+
+static void batch_filled(struct fabric_batch *batch, ssize_t rc)
+{
+    batch->next = 0;
+    batch->count = rc > 0 ? (size_t)rc : 0;
+}
+
 static enum status fabric_progress(struct transport *transport, struct transfer **done, size_t limit, size_t *count)
 {
     struct fabric *fabric = (struct fabric *)transport;
@@ -279,27 +292,20 @@ static enum status fabric_progress(struct transport *transport, struct transfer 
     if (fabric->has_new_connection && fabric->leaves_host)
         sockets_keep_alive(&fabric->sockets);
     fabric->has_new_connection = false;
+    deliver(fabric, done, limit, count);
     if (fabric->tags.has_idle_sink)
         TRY(fabric_post_sinks(fabric));
-    if (fabric->stash_full && limit > 0) {
-        fabric->stash_full = false;
-        complete(fabric, &fabric->stashed, done, count);
-    }
     while (*count < limit) {
-        struct fi_cq_tagged_entry entries[COMPLETION_BATCH];
-        size_t wanted = limit - *count < COMPLETION_BATCH ? limit - *count : COMPLETION_BATCH;
-        ssize_t rc = fi_cq_read(fabric->cq, entries, wanted);
-        if (rc == -FI_EAGAIN || rc == 0)
-            return STATUS_OK;
+        const ssize_t rc = fi_cq_read(fabric->cq, fabric->batch.entry, FABRIC_BATCH);
         if (rc == -FI_EAVAIL) {
             TRY(progress_failed(fabric, done, count));
             continue;
         }
-        if (rc < 0)
+        if (rc < 0 && rc != -FI_EAGAIN)
             return fail(STATUS_IO, "%s: completion queue: %s", fabric->name, fabric->fi.strerror((int)-rc));
-        for (ssize_t i = 0; i < rc; i++)
-            complete(fabric, &entries[i], done, count);
-        if ((size_t)rc < wanted)
+        batch_filled(&fabric->batch, rc);
+        deliver(fabric, done, limit, count);
+        if (rc < FABRIC_BATCH)
             return STATUS_OK;
     }
     return STATUS_OK;
@@ -317,12 +323,12 @@ static void fabric_wait(struct transport *transport, uint64_t ns, unsigned idle)
     struct fabric *fabric = (struct fabric *)transport;
     const struct idle_limits limits = {.yields = patience(fabric), .crowded = fabric->crowded};
     const unsigned sleeps = idle_pause(&limits, idle);
-    if (sleeps == 0)
+    if (sleeps == 0 || fabric->tags.has_idle_sink)
         return;
     if (!fabric->sleeps || ns < QUEUE_SLEEP_MS * UINT64_C(1000000))
         clock_sleep_ns(idle_sleep_ns(sleeps, SHORTEST_SLEEP_NS, ns < LONGEST_SLEEP_NS ? ns : LONGEST_SLEEP_NS));
-    else if (!fabric->stash_full)
-        fabric->stash_full = fi_cq_sread(fabric->cq, &fabric->stashed, 1, NULL, QUEUE_SLEEP_MS) == 1;
+    else if (fabric->batch.next == fabric->batch.count)
+        batch_filled(&fabric->batch, fi_cq_sread(fabric->cq, fabric->batch.entry, FABRIC_BATCH, NULL, QUEUE_SLEEP_MS));
 }
 
 /* A provider that is busy needs progress first, which a read of no entries provides (fi_cq(3)). Any other failure means

@@ -32,6 +32,10 @@
 #define FABRIC_CANDIDATES 8
 #define FABRIC_ADAPTERS 32      /* the most adapters of one host that workers spread over */
 #define FABRIC_TAG_BITS_MOST 62 /* Some providers use a high bit themselves, although they report 64. */
+#define FABRIC_SINKS (FABRIC_TAG_BITS_MOST - TRANSPORT_TAG_BITS + 1) /* per endpoint */
+/* ofi_rxm takes in up to 32 messages in one poll. A flood of foreign ones piles up unless a poll can drop more. */
+#define FABRIC_SPARE_SINKS 64
+#define FABRIC_BATCH 128
 #define FABRIC_WITH_NODE "shm+"
 
 /* The exported functions that we need. All other fi_*() calls are inline functions of libfabric's headers. */
@@ -162,6 +166,8 @@ struct fabric_tag_offer {
 struct fabric_sink {
     struct fi_context2 context; /* must be first */
     bool is_posted;
+    unsigned connection;
+    int mark; /* the index of the mark that it tests, or fabric_tags.marks for messages without a tag */
 };
 
 /* The layout of tags on the wire, which fabric_tags.c describes. */
@@ -171,8 +177,18 @@ struct fabric_tags {
     uint64_t ignorable; /* the bits that a receive's mask may have */
     int first_mark, marks;
     bool has_idle_sink;
-    struct fabric_sink sink[CONNECTIONS_MOST][FABRIC_TAG_BITS_MOST - TRANSPORT_TAG_BITS + 1];
-    unsigned char waste[64]; /* the buffer of all sinks, which nobody reads */
+    uint64_t dropped; /* messages that regular sinks have taken */
+    struct {
+        struct fabric_sink regular[CONNECTIONS_MOST][FABRIC_SINKS], spare[FABRIC_SPARE_SINKS];
+    } sinks;
+    const struct fabric_sink *latest; /* the regular sink that has completed last, or NULL */
+    unsigned char waste[64];          /* the buffer of all sinks, which nobody reads */
+};
+
+/* Completions that have been read from the queue. Those from `next` on wait for progress(). */
+struct fabric_batch {
+    struct fi_cq_tagged_entry entry[FABRIC_BATCH];
+    size_t next, count;
 };
 
 struct fabric {
@@ -198,12 +214,11 @@ struct fabric {
     struct region memory;                      /* outlives the endpoints */
     struct fabric_tags tags;
     struct sockets sockets;
-    struct fabric_link *links;         /* by rank; NULL without TCP */
-    bool leaves_host;                  /* a firewall may lie between the workers */
-    bool has_new_connection;           /* which has no keepalive yet */
-    fi_addr_t *peers;                  /* by rank */
-    struct fi_cq_tagged_entry stashed; /* a completion that wait() read, kept for progress() */
-    bool stash_full;
+    struct fabric_link *links; /* by rank; NULL without TCP */
+    bool leaves_host;          /* a firewall may lie between the workers */
+    bool has_new_connection;   /* which has no keepalive yet */
+    fi_addr_t *peers;          /* by rank */
+    struct fabric_batch batch;
     SLIST_HEAD(, send_copy) copies; /* buffers for data that the provider cannot register */
     void *probe;                    /* the memory of a failed probe, which the endpoint may still use */
 };

@@ -9,7 +9,8 @@
  *   marks              the provider's remaining bits, which equal those of the key in all messages of the job
  *
  * A provider would keep an unmatched message forever. Each mark therefore has a sink: a receive that matches all messages
- * in which this one bit is wrong. A last sink takes messages without a tag. */
+ * in which this one bit is wrong. A last sink takes messages without a tag. During a flood, spare sinks copy the one
+ * that has completed last. */
 #include <rdma/fi_errno.h>
 #include <rdma/fi_tagged.h>
 
@@ -60,43 +61,63 @@ void fabric_set_tags(struct fabric *fabric, const struct fabric_tag_offer *commo
 
 /* ---- sinks ---- */
 
-static ssize_t post_sink(struct fabric *fabric, unsigned connection, int index)
+static ssize_t post_receive(struct fabric *fabric, struct fabric_sink *sink)
 {
     struct fabric_tags *tags = &fabric->tags;
-    struct fid_ep *endpoint = fabric->endpoint[connection];
-    struct fabric_sink *sink = &tags->sink[connection][index];
-    if (index == tags->marks)
+    struct fid_ep *endpoint = fabric->endpoint[sink->connection];
+    if (sink->mark == tags->marks)
         return fi_recv(endpoint, tags->waste, sizeof tags->waste, NULL, FI_ADDR_UNSPEC, sink);
-    const uint64_t mark = UINT64_C(1) << (tags->first_mark + index);
-    return fi_trecv(endpoint, tags->waste, sizeof tags->waste, NULL, FI_ADDR_UNSPEC, ~tags->key & mark,
-                    tags->ignorable & ~mark, sink);
+    const uint64_t bit = UINT64_C(1) << (tags->first_mark + sink->mark);
+    return fi_trecv(endpoint, tags->waste, sizeof tags->waste, NULL, FI_ADDR_UNSPEC, ~tags->key & bit,
+                    tags->ignorable & ~bit, sink);
+}
+
+/* If the provider is busy, the sink stays idle until the next poll. */
+static enum status post_sink(struct fabric *fabric, struct fabric_sink *sink, unsigned connection, int mark)
+{
+    if (sink->is_posted)
+        return STATUS_OK;
+    sink->connection = connection;
+    sink->mark = mark;
+    const ssize_t rc = post_receive(fabric, sink);
+    sink->is_posted = rc == 0;
+    fabric->tags.has_idle_sink |= rc != 0;
+    if (rc == 0 || rc == -FI_EAGAIN)
+        return STATUS_OK;
+    return fail(STATUS_IO, "%s: post a receive for foreign messages: %s", fabric->name, fabric->fi.strerror((int)-rc));
 }
 
 enum status fabric_post_sinks(struct fabric *fabric)
 {
     struct fabric_tags *tags = &fabric->tags;
-    for (unsigned connection = 0; connection < fabric->transport.connections; connection++)
-        for (int index = 0; index <= tags->marks; index++) {
-            struct fabric_sink *sink = &tags->sink[connection][index];
-            const ssize_t rc = sink->is_posted ? 0 : post_sink(fabric, connection, index);
-            if (rc == -FI_EAGAIN)
-                return STATUS_OK;
-            if (rc != 0)
-                return fail(STATUS_IO, "%s: post a receive for foreign messages: %s", fabric->name,
-                            fabric->fi.strerror((int)-rc));
-            sink->is_posted = true;
-        }
+    const unsigned connections = fabric->transport.connections;
     tags->has_idle_sink = false;
+    for (unsigned connection = 0; connection < connections; connection++)
+        for (int mark = 0; mark <= tags->marks; mark++)
+            TRY(post_sink(fabric, &tags->sinks.regular[connection][mark], connection, mark));
+    const bool is_flooded = tags->dropped > FABRIC_SPARE_SINKS && tags->latest->connection < connections;
+    for (int i = 0; is_flooded && i < FABRIC_SPARE_SINKS; i++)
+        TRY(post_sink(fabric, &tags->sinks.spare[i], tags->latest->connection, tags->latest->mark));
     return STATUS_OK;
+}
+
+static bool lies_in(const void *pointer, const void *start, size_t bytes)
+{
+    return (uintptr_t)pointer - (uintptr_t)start < bytes;
 }
 
 bool fabric_take_sink(struct fabric *fabric, void *context)
 {
     struct fabric_tags *tags = &fabric->tags;
-    const bool is_sink = (uintptr_t)context - (uintptr_t)tags->sink < sizeof tags->sink;
-    if (is_sink) {
-        ((struct fabric_sink *)context)->is_posted = false;
-        tags->has_idle_sink = true;
+    struct fabric_sink *sink = context;
+    if (!lies_in(sink, &tags->sinks, sizeof tags->sinks))
+        return false;
+    sink->is_posted = false;
+    tags->has_idle_sink = true;
+    const bool is_of_open_endpoint = sink->connection < fabric->transport.connections;
+    if (is_of_open_endpoint && lies_in(sink, tags->sinks.regular, sizeof tags->sinks.regular)) {
+        tags->latest = sink;
+        tags->dropped++;
     }
-    return is_sink;
+    return true;
 }
