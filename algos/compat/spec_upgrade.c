@@ -33,7 +33,9 @@ static const struct {
     {SPEC_OF_0_5_0, "auto", "release", "0.5.0"},
     {SPEC_OF_0_8_0, "double-buffered", "predict", "none"},
     {SPEC_OF_0_8_0, "gradient-tracking", "graph", "one-peer-exponential"},
-    {SPEC_OF_0_8_0, "diloco", "momentum", "0.9"}, /* The canonical spelling keeps it only with inner=newest. */
+    /* A canonical spelling keeps these two only where they are open. */
+    {SPEC_OF_0_8_0, "diloco", "momentum", "0.9"},
+    {SPEC_OF_0_8_0, "diloco", "keep", "0"},
 };
 
 /* The presets that expanded to another spec in e98d41f and 81d4c50. */

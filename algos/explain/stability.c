@@ -210,24 +210,49 @@ done:
 
 /* ---- training alone ---- */
 
-/* A worker is alone if it exchanges the model once in so many steps at most. */
-enum { ALONE_STEPS = 30 };
+/* A worker is alone if it exchanges the model once in so many steps at most, and makes local steps from LOCAL_STEPS on. */
+enum { LOCAL_STEPS = 8, ALONE_STEPS = 30 };
+/* The workers that the learning rate may count in these two cases. lenet diverges at about four times as many. */
+enum { LOCAL_WORKERS = 8, ALONE_WORKERS = 4 };
 /* The noise of SGD grows with rate / (1 - momentum) / batch. lenet diverges at 0.06, and trains at 0.03. */
 #define NOISE_MOST 0.05
 
-/* Count the models that worker 0 exchanges in one period. A subset that the method's own format selects counts as none,
- * unless a graph carries it: such a method sends the rest later. */
-static enum status count_models(const struct method_plan *plan, bool own_wire, double *models)
+/* A subset that the method's own format selects is no model, unless a graph carries it: such a method sends the rest
+ * later. */
+static bool exchanges_model(const struct method_plan *plan, const struct act *act, bool own_wire)
 {
+    if (act->kind != ACT_EXCHANGE || act->latest)
+        return false;
+    const struct carrier *carrier = plan_carrier(plan, act->by);
+    if (carrier->mixing != NULL || plan->gathering != NULL)
+        return true;
+    const bool is_subset = own_wire && act->sent != NO_VECTOR;
+    return carrier->averages && !is_subset;
+}
+
+/* Find the mean number of steps in which worker 0 exchanges one model. It is infinite if there is no exchange. */
+static enum status steps_per_exchange(const struct method_plan *plan, bool own_wire, double *steps)
+{
+    const bool takes_newest = plan->gathering != NULL && plan->gathering->gathering->style == GATHERS_NEWEST;
+    double models = takes_newest ? 1 : 0;
     struct script script;
-    *models = 0;
     for (uint64_t step = plan->cycle.start; step < plan->cycle.start + plan->cycle.period; step++) {
         TRY(plan_script(plan, 0, (struct plan_step){.step = step, .rate = 1}, &script));
         for (const struct act *act = script.act; act < script.act + script.acts; act++)
-            if (act->kind == ACT_EXCHANGE && !act->latest &&
-                !(own_wire && act->sent != NO_VECTOR && plan_carrier(plan, act->by)->mixing == NULL))
-                *models += 1.0 / act->fragments;
+            models += exchanges_model(plan, act, own_wire) ? 1.0 / act->fragments : 0;
     }
+    *steps = models > 0 ? round((double)plan->cycle.period / models) : (double)INFINITY;
+    return STATUS_OK;
+}
+
+enum status stability_scaling_limit(const struct method_plan *plan, bool own_wire, int *workers)
+{
+    double steps;
+    TRY(steps_per_exchange(plan, own_wire, &steps));
+    if (steps >= ALONE_STEPS)
+        *workers = ALONE_WORKERS;
+    else
+        *workers = steps >= LOCAL_STEPS ? LOCAL_WORKERS : 0;
     return STATUS_OK;
 }
 
@@ -235,11 +260,11 @@ enum status stability_warning_alone(const struct method_plan *plan, struct sgd_s
                                     struct text *warning)
 {
     const double excess = sgd.rate / (1 - sgd.momentum) / batch / NOISE_MOST;
-    double models;
+    double steps;
     if (!isfinite(excess) || excess <= 1 || plan->layout.workers == 1 || plan->cycle.start >= ALONE_STEPS)
         return STATUS_OK;
-    TRY(count_models(plan, own_wire, &models));
-    if (models * ALONE_STEPS > (double)plan->cycle.period + 1e-6)
+    TRY(steps_per_exchange(plan, own_wire, &steps));
+    if (steps < ALONE_STEPS)
         return STATUS_OK;
     text_addf(warning, "%s may diverge: its workers take many local steps, and the learning rate ", plan->method->name);
     text_add_real(warning, sgd.rate, 3);

@@ -15,8 +15,9 @@
  * workers' d are summed, and every workers-th arrival makes one outer step with the sum.
  * Deviation: the default period of 30 suits short runs. OpenDiLoCo uses 500, which needs far less bandwidth.
  * Cost: one allreduce of the model per period.
- * Pitfall: keep=0 discards the `late` steps. The outer optimizer also changes training on one worker, so use -n 1 as a
- * baseline. The published rate and momentum were tuned for AdamW as the inner optimizer.
+ * Pitfall: keep=0 discards the `late` steps, so the default is then Streaming DiLoCo's 0.5.
+ * The outer optimizer also changes training on one worker, so use -n 1 as a baseline.
+ * The published rate and momentum were tuned for AdamW as the inner optimizer.
  * Source: A. Douillard et al., arXiv:2311.08105, and arXiv:2501.18512 for streaming.
  */
 #include "algos/methods/common.h"
@@ -54,7 +55,8 @@ static const struct option diloco_options[] = {
      .type = OPTION_REAL,
      .default_text = "0",
      .max = 1,
-     .help = "mixing factor: the weight of the worker's own model when an outer step is applied"},
+     .help = "mixing factor: the weight of the worker's own model when an outer step is applied; with late=, the "
+             "default is 0.5"},
     {.key = "update",
      .type = OPTION_CHOICE,
      .default_text = "immediate",
@@ -191,12 +193,16 @@ static enum status diloco_setup(const struct option_values *options, struct cycl
     return setup_period(options, cycle);
 }
 
-/* Momentum amplifies stale outer steps. */
+/* Momentum amplifies stale outer steps, and keep=0 would discard the local steps that overlap with an exchange. */
 static const char *diloco_choose(const struct option_values *options, const char *key, bool can_predict)
 {
     (void)can_predict;
     const bool has_stale_steps = is_chosen(options, "inner", "newest") && is_chosen(options, "update", "immediate");
-    return has_stale_steps && strcmp(key, "momentum") == 0 ? "0" : NULL;
+    if (strcmp(key, "momentum") == 0)
+        return has_stale_steps ? "0" : NULL;
+    if (strcmp(key, "keep") == 0)
+        return count_of(options, "late") > 0 ? "0.5" : NULL;
+    return NULL;
 }
 
 const struct method method_diloco = {

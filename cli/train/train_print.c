@@ -3,6 +3,7 @@
 
 #include <math.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "cli/common/program.h"
@@ -138,6 +139,22 @@ static void print_odd_schedule(const struct learning_rate *rate, uint64_t steps)
         }
 }
 
+static bool is_limited(const struct learning_rate *rate)
+{
+    return learning_rate_scaled(rate) < learning_rate_unlimited(rate);
+}
+
+/* Print what chorale has chosen to keep the method stable. */
+static void print_choices(const struct train_settings *settings, const char *resolved, const struct learning_rate *rate)
+{
+    const char *typed = text_string(&settings->typed_method);
+    if (strcmp(typed, resolved) != 0)
+        printf("%s runs as %s; to choose otherwise, add the option to --method\n", typed, resolved);
+    if (is_limited(rate))
+        printf("a learning rate above %g could make this method and model diverge; --lr removes the limit\n",
+               rate->limit);
+}
+
 static void print_rate(const struct train_settings *settings, const struct train_start *start)
 {
     const struct learning_rate *rate = start->rate;
@@ -145,7 +162,10 @@ static void print_rate(const struct train_settings *settings, const struct train
     printf("%llu step%s, global batch %zu, lr %g", (unsigned long long)start->steps, plural((size_t)start->steps),
            rate->global_batch, rate->rate);
     if (rate->images > 0)
-        printf(" for %zu images, scaled to %g for %zu", rate->images, learning_rate_scaled(rate), rate->global_batch);
+        printf(" for %zu images, scaled to %g for %zu", rate->images, learning_rate_unlimited(rate),
+               rate->global_batch);
+    if (is_limited(rate))
+        printf(", limited to %g", rate->limit);
     printf(", %s", option_text(settings->options, "lr-schedule"));
     print_schedule(rate, start->steps);
     printf(", warm-up %llu step%s", (unsigned long long)rate->warmup, plural((size_t)rate->warmup));
@@ -194,6 +214,7 @@ void train_print_start(void *context, const struct train_start *start)
            settings->threads, plural((size_t)settings->threads));
     if (settings->accumulate > 1)
         printf("each worker accumulates the gradients of %d batches in a step\n", settings->accumulate);
+    print_choices(settings, text_string(&spec), start->rate);
     print_rate(settings, start);
     print_exchange(settings, printer->worker->comm);
     if (settings->platform == NULL)

@@ -1,6 +1,8 @@
 /* method_setup.c - see method_setup.h. */
 #include "nn/train/method_setup.h"
 
+#include <math.h>
+
 #include "algos/explain/stability.h"
 
 /* Meetings ignore the nodes, and the list keeps the workers that are missing now. */
@@ -40,6 +42,35 @@ enum status method_setup_open(struct trainer *trainer)
     return STATUS_OK;
 }
 
+static bool is_sgd(const struct optimizer_settings *optimizer)
+{
+    return optimizer->rule == UPDATE_SGD || optimizer->rule == UPDATE_NESTEROV;
+}
+
+static bool has_own_wire(const struct train_settings *settings)
+{
+    return !option_given(settings->options, "wire");
+}
+
+enum status method_setup_limit_rate(struct trainer *trainer)
+{
+    const struct train_settings *settings = trainer->settings;
+    const bool is_users_rate = option_given(settings->options, "lr") || option_given(settings->options, "lr-batch");
+    const bool began_earlier = settings->first_version > 0;
+    const bool is_replayed = settings->profile != NULL;
+    if (is_users_rate || began_earlier || is_replayed || !is_sgd(&settings->optimizer))
+        return STATUS_OK;
+    int workers;
+    TRY(stability_scaling_limit(trainer->plan, has_own_wire(settings), &workers));
+    double limit = INFINITY;
+    if (workers > 0)
+        limit = settings->lr * ((double)workers * trainer->order.batch) / (double)settings->lr_batch;
+    if (trainer->model->state == 0) /* Without batch norms, even synchronous training diverges at higher rates. */
+        limit = fmin(limit, settings->lr);
+    trainer->rate.limit = isfinite(limit) ? limit : 0;
+    return STATUS_OK;
+}
+
 /* Test the highest rate that is still to come. A failure of the test only costs the warning. */
 void method_setup_report(const struct trainer *trainer)
 {
@@ -50,13 +81,12 @@ void method_setup_report(const struct trainer *trainer)
                                     optimizer->rule == UPDATE_NESTEROV};
     const struct train_settings *settings = trainer->settings;
     struct text warning = {0};
-    if ((!sgd.nesterov && optimizer->rule != UPDATE_SGD) || trainer->first >= trainer->steps)
+    if (!is_sgd(optimizer) || trainer->first >= trainer->steps)
         return;
     enum status status = stability_warning(trainer->plan, sgd, &warning);
     if (status >= 0 && warning.length == 0 && trainer->model->state == 0 && warm + trainer->first == 0 &&
         optimizer->clip == 0)
-        status = stability_warning_alone(trainer->plan, sgd, settings->batch * settings->accumulate,
-                                         !option_given(settings->options, "wire"), &warning);
+        status = stability_warning_alone(trainer->plan, sgd, trainer->order.batch, has_own_wire(settings), &warning);
     if (status >= 0 && warning.length > 0)
         trainer->request->note(trainer->request->context, text_string(&warning));
     text_release(&warning);

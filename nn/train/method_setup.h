@@ -6,6 +6,9 @@
 
 /* Create trainer->plan, and refuse the options that do not fit its method. */
 enum status method_setup_open(struct trainer *trainer) MUST_CHECK;
+/* Set trainer->rate.limit, which keeps the default learning rate stable. This needs the model and the data order.
+ * A checkpoint replaces the result. */
+enum status method_setup_limit_rate(struct trainer *trainer) MUST_CHECK;
 /* Note a setting that is known to be unstable. Call this on one rank, after trainer_plan_steps(). */
 void method_setup_report(const struct trainer *trainer);
 

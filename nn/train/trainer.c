@@ -113,6 +113,7 @@ static enum status make_rate(struct trainer *trainer, double shift)
         (struct learning_rate){.schedule = settings->schedule,
                                .rate = settings->lr,
                                .images = settings->lr_batch,
+                               .limit = rate->limit,
                                .global_batch = (size_t)trainer->order.workers * (size_t)trainer->order.batch,
                                .warmup = settings->warmup_epochs > 0 ? data_order_steps(settings->warmup_epochs, epoch)
                                                                      : settings->warmup_steps,
@@ -480,7 +481,8 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
     TRY(settings_agree(settings, job));       /* differing options would lead to mismatched collectives */
     TRY(make_model(trainer, false));
     TRY(cut_buckets(trainer));
-    return make_order(trainer);
+    TRY(make_order(trainer));
+    return method_setup_limit_rate(trainer);
 }
 
 void trainer_close(struct trainer *trainer)

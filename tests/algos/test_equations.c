@@ -518,6 +518,7 @@ Test(equations, hold_for_1_to_8_workers)
         {"diloco", diloco},
         {"diloco:period=4,outer=heavy-ball,keep=0.25", diloco},
         {"diloco:period=5,late=2", diloco},
+        {"diloco:period=5,late=2,keep=0", diloco},
         {"diloco:period=5,fragments=3,late=4", diloco},
         {"streaming-diloco:period=6,fragments=6", diloco},
         {"streaming-diloco:period=5,fragments=3,stripes=2,late=4", diloco},

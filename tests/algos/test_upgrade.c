@@ -158,6 +158,8 @@ Test(upgrade, states_the_open_options_of_0_8_0)
         {"diloco:inner=newest", "diloco:inner=newest,momentum=0.9"},
         {"diloco:inner=newest,momentum=0", "diloco:inner=newest,momentum=0"},
         {"diloco:inner=newest,update=delayed", "diloco:inner=newest,update=delayed"},
+        {"diloco:late=2", "diloco:keep=0,late=2"},
+        {"diloco:keep=0.5,late=2", "diloco:keep=0.5,late=2"},
         {"diloco", "diloco"},
         {"auto", "auto"},
     };

@@ -135,7 +135,7 @@ Test(methods, save_the_final_model_and_report_unused_steps)
 {
     struct outcome outcome;
     json_t *shorter = train(SMALL, "--allreduce=diloco:period=4 -n 2 --steps=4");
-    program_run(SMALL " --allreduce=diloco:period=4,late=3 -n 2 --steps=6 --out=run", &outcome);
+    program_run(SMALL " --allreduce=diloco:period=4,late=3,keep=0 -n 2 --steps=6 --out=run", &outcome);
     cr_expect(contains(outcome.out, "will omit the last 2 steps"), "%s", outcome.out);
     expect_saved("run/final-model", shorter, true);
     expect_saved("run/checkpoint-000000006.worker-0", shorter, false);

@@ -108,6 +108,7 @@ static void expect_resumes_after(const struct released_run *run, int data_rules,
     json_t *ours = output_of(resume_until(run->name, earlier + 7));
     json_t *theirs = output_of(shell(0, "cat %s.expected/summary.json", run->name));
     cr_expect_str_eq(string_of(ours, "allreduce"), run->spec);
+    cr_expect_str_eq(string_of(ours, "resolved_method"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
     cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
     cr_expect_str_eq(string_of(ours, "pointwise"), data_rules < 3 ? "onednn" : "auto");
@@ -132,7 +133,7 @@ static void expect_resumes(const struct released_run *run, int data_rules)
 Test(released_runs, runs_of_e98d41f_continue_as_in_that_release)
 {
     static const struct released_run runs[] = {{"last-keep", "ring", false},
-                                               {"double-buffered", "double-buffered", false},
+                                               {"double-buffered", "double-buffered:predict=none", false},
                                                {"gossip-nodes", OVER_WORKERS, false},
                                                {"gossip-int8", OVER_WORKERS, true},
                                                {"gossip-alone", OVER_WORKERS, false},
@@ -210,7 +211,7 @@ Test(released_runs, runs_of_0_6_0_continue_as_in_that_release)
                                                {"trees", "trees:file=slow.trees", false},
                                                {"local-bf16", "local:period=2", false},
                                                {"gossip-f16", "gossip", false},
-                                               {"double-buffered", "double-buffered", false}};
+                                               {"double-buffered", "double-buffered:predict=none", false}};
     unpack("0.6.0");
     drop(shell(0, "head -n 1 rhd/checkpoint-000000003 | grep -q '^chorale checkpoint 6,'"));
     for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
@@ -369,7 +370,7 @@ Test(released_runs, runs_of_0_7_0_are_read_whole_and_continue_as_in_that_release
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"double-buffered", "double-buffered", false}};
+                                               {"double-buffered", "double-buffered:predict=none", false}};
     expect_headers_read_whole("0.7.0");
     for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
         expect_resumes(&runs[k], 4);
@@ -378,9 +379,12 @@ Test(released_runs, runs_of_0_7_0_are_read_whole_and_continue_as_in_that_release
 Test(released_runs, runs_of_0_8_0_are_read_whole_and_continue_as_in_that_release)
 {
     static const struct released_run runs[] = {
-        {"rhd", "recursive-halving-doubling", false},      {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-        {"double-buffered", "double-buffered", false},     {"predicted", "double-buffered:predict=local", false},
-        {"gradient-tracking", "gradient-tracking", false}, {"sparta", "sparta", false}};
+        {"rhd", "recursive-halving-doubling", false},
+        {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+        {"double-buffered", "double-buffered:predict=none", false},
+        {"predicted", "double-buffered:predict=local", false},
+        {"gradient-tracking", "gradient-tracking:graph=one-peer-exponential", false},
+        {"sparta", "sparta", false}};
     unpack("0.8.0");
     expect_header_read_whole("rhd/checkpoint-000000003");
     expect_header_read_whole("diloco/final-model");
@@ -471,8 +475,9 @@ static void expect_times_of(const char *name, const char *spec)
     char path[256];
     json_t *summary = output_of(shell(0, "cp -r %s today && cat today/summary.json", name));
     cr_assert_eq(json_object_set_new(summary, "allreduce", json_string(spec)), 0);
+    cr_assert_eq(json_object_set_new(summary, "resolved_method", json_string(spec)), 0);
     cr_assert_eq(json_object_set_new(summary, "accumulate", json_integer(1)), 0);
-    cr_assert_eq(json_object_set_new(summary, "summary_version", json_integer(5)), 0);
+    cr_assert_eq(json_object_set_new(summary, "summary_version", json_integer(6)), 0);
     cr_assert_eq(json_dump_file(summary, "today/summary.json", 0), 0);
     (void)snprintf(path, sizeof path, "\"$CHORALE\" train --nodes=%s --add-times=", string_of(summary, "nodes"));
     json_t *expected = output_of(shell(0, "%stoday" TIMES " && rm -r today", path));
@@ -593,7 +598,7 @@ Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)
         expect_error(shell(2, "\"$CHORALE\" train $(cat rhd/options) --steps=9 %s", ways[k]), message);
         drop(shell(0, "cksum rhd/* | cmp - sums && rm rhd/%s", file));
     }
-    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 6,/' rhd/summary.json && cksum rhd/* >sums"));
+    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 7,/' rhd/summary.json && cksum rhd/* >sums"));
     expect_error(shell(2, "\"$CHORALE\" train --add-times=rhd" TIMES), "rhd/summary.json: written by a newer chorale");
     drop(shell(0, "cksum rhd/* | cmp - sums"));
 }

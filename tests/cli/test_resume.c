@@ -434,7 +434,7 @@ static void alter(const char *from, const char *to, const char *path, const char
     cr_assert_eq(json_object_set_new(object, key, after), 0);
     char *text = json_dumps(header, JSON_INDENT(1) | JSON_REAL_PRECISION(17));
     const size_t made = strlen(text);
-    place = (size_t)snprintf(line, sizeof line, "chorale checkpoint 6, header %010zu bytes, crc32 %08x\n", made,
+    place = (size_t)snprintf(line, sizeof line, "chorale checkpoint 7, header %010zu bytes, crc32 %08x\n", made,
                              (unsigned)crc32_z(0, (const unsigned char *)text, made));
     FILE *out = fopen(to, "w");
     cr_assert_not_null(out);
@@ -644,7 +644,7 @@ Test(resume, never_saves_non_finite_state)
 /* The training losses and the parameters are finite, so only the evaluation detects the divergence. */
 Test(resume, fails_when_the_test_loss_is_not_finite)
 {
-    static const char *const specs[] = {"double-buffered --steps=4", "gossip:graph=ring --steps=2"};
+    static const char *const specs[] = {"double-buffered:predict=none --steps=4", "gossip:graph=ring --steps=2"};
     for (int i = 0; i < 2; i++) {
         char *line =
             words("train --model=cnn --image-size=28 --threads=1 --batch=8 -n 2 --lr=1e6 --lr-batch=0 --allreduce=%s",

@@ -16,6 +16,10 @@ except ImportError:
 from chorale._bindings import _turns
 
 
+CHAINERMN = "double-buffered:predict=none"
+CHANGING_GRAPH = "gradient-tracking:graph=one-peer-exponential"
+
+
 def run(*words):
     return run_chorale(words)
 
@@ -56,14 +60,14 @@ class Stability(unittest.TestCase):
     def test_gradients_that_are_one_step_old_need_a_rate_below_one_minus_the_momentum(self):
         for momentum, workers in (0.9, 3), (0.8, 7):
             limit = (1 - momentum) / 2
-            self.assertEqual(warning("double-buffered", workers, 0.95 * limit, momentum), "")
-            self.assertIn("may diverge", warning("double-buffered", workers, 1.5 * limit, momentum))
+            self.assertEqual(warning(CHAINERMN, workers, 0.95 * limit, momentum), "")
+            self.assertIn("may diverge", warning(CHAINERMN, workers, 1.5 * limit, momentum))
 
     def test_each_cure_works(self):
         for method, workers in (
-            ("gradient-tracking", 16),
-            ("gradient-tracking", 13),
-            ("double-buffered", 3),
+            (CHANGING_GRAPH, 16),
+            (CHANGING_GRAPH, 13),
+            (CHAINERMN, 3),
         ):
             text = warning(method, workers, 0.1)
             self.assertFalse(converges(method, workers, 0.1, 0.9))
@@ -74,25 +78,25 @@ class Stability(unittest.TestCase):
             self.assertTrue(
                 converges(method, workers, 0.1 / int(re.search(r"1/(\d+)", text)[1]), 0.9), text
             )
-            self.assertEqual("graph=ring" in text, method == "gradient-tracking")
-            self.assertEqual("use predict=local, or" in text, method == "double-buffered")
+            self.assertEqual("graph=ring" in text, method == CHANGING_GRAPH)
+            self.assertEqual("use predict=local, or" in text, method == CHAINERMN)
         self.assertTrue(converges("double-buffered:predict=local", 3, 0.1, 0.9))
         self.assertEqual(warning("double-buffered:predict=local", 3, 0.1), "")
         self.assertTrue(converges("gradient-tracking:graph=ring", 16, 0.1, 0.9))
 
-    def test_the_other_defaults_stay_silent_at_any_rate(self):
-        stable = set(_turns.names("method")) - {"gradient-tracking", "double-buffered"}
+    def test_the_defaults_stay_silent_at_any_rate(self):
+        stable = set(_turns.names("method")) - {"double-buffered"}  # The library knows no optimizer.
         for method, workers, rate in itertools.product(
-            [*stable, "gradient-tracking:graph=ring", "ad-psgd"], (5, 16), (0.1, 30)
+            [*stable, "async-diloco", "ad-psgd"], (5, 16), (0.1, 30)
         ):
             self.assertEqual(warning(method, workers, rate), "", (method, workers, rate))
 
     def test_stale_outer_steps(self):
         for workers in 4, 17:
-            self.assertIn("momentum=0", warning("async-diloco", workers, 0.01))
+            self.assertIn("momentum=0", warning("async-diloco:momentum=0.9", workers, 0.01))
             for cure in "momentum=0", "momentum=0,rate=1", "update=delayed":
                 self.assertEqual(warning(f"async-diloco:{cure}", workers, 0.01), "")
-        self.assertEqual(warning("async-diloco", 1, 0.01), "")
+        self.assertEqual(warning("async-diloco:momentum=0.9", 1, 0.01), "")
 
     def trainer(self, method, *words):
         with tempfile.TemporaryDirectory() as out:
@@ -114,14 +118,15 @@ class Stability(unittest.TestCase):
 
     def test_the_trainer_warns_once_on_real_and_simulated_workers(self):
         simulated = "--platform=ideal", "--profile=p100-fp32"
-        self.assertEqual(self.trainer("double-buffered", "-n3").count("may diverge"), 1)
+        self.assertEqual(self.trainer(CHAINERMN, "-n3").count("may diverge"), 1)
         self.assertEqual(
-            self.trainer("gradient-tracking", "-n16", *simulated).count("use graph=ring"), 1
+            self.trainer(CHANGING_GRAPH, "-n16", *simulated).count("use graph=ring"), 1
         )
         self.assertEqual(self.trainer("sparta", "-n3", *simulated).count("many local"), 1)
         for method, option in (
             ("double-buffered", "--optimizer=adamw"),
-            ("double-buffered", "--momentum=0.6"),
+            ("double-buffered", "--seed=1"),
+            (CHAINERMN, "--momentum=0.6"),
             ("noloco", "--batch=32"),
             ("diloco", "--model=cnn"),
             ("sparta", "--wire=f32"),

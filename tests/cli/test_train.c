@@ -446,8 +446,8 @@ Test(train, sync_batch_norm_matches_one_worker)
 #define DEEP "--model=resnet18 --image-size=32 --lr=0.01"
     norms_like_one_worker(WHOLE, PARTS " --batch=12 -n 2");
     norms_like_one_worker(WHOLE, PARTS " --batch=8 -n 3 --allreduce=rhd --bucket=tensor");
-    norms_like_one_worker(WHOLE " --allreduce=double-buffered",
-                          PARTS " --batch=12 -n 2 --allreduce=double-buffered --bucket=tensor --transport=tcp");
+    norms_like_one_worker(WHOLE " --allreduce=double-buffered:predict=none", PARTS
+                          " --batch=12 -n 2 --allreduce=double-buffered:predict=none --bucket=tensor --transport=tcp");
     norms_like_one_worker(DEEP " --batch=24 -n 1", DEEP " --batch=8 -n 3 --bn=sync");
 }
 
@@ -744,8 +744,9 @@ Test(train, double_buffered_is_bitwise_its_definition)
             reference_update(&reference, step, reference.mean[(step + 1) % 2]);
     }
     reference_update(&reference, 5, reference.mean[0]);
-    expect_hash(&reference, "--allreduce=double-buffered -n 2 --steps=5 --eval=never --out=db" CONSTANT);
-    expect_hash(&reference, "--allreduce=double-buffered:inner=naive -n 2 --steps=5 --eval=never --out=db2" CONSTANT);
+    expect_hash(&reference, "--allreduce=double-buffered:predict=none -n 2 --steps=5 --eval=never --out=db" CONSTANT);
+    expect_hash(&reference,
+                "--allreduce=double-buffered:inner=naive,predict=none -n 2 --steps=5 --eval=never --out=db2" CONSTANT);
     reference_close(&reference);
 }
 
@@ -922,6 +923,7 @@ Test(train, a_run_that_diverges_fails_everywhere_naming_the_step)
     EXPECT_OK(file_read("a/failure.json", (size_t)1 << 20, &rows, &length));
     cr_expect_not_null(strstr(rows, "\"diverged\": true"), "%s", rows);
     free(rows);
-    expect_refused("-n 2 --allreduce=double-buffered --steps=50 --eval=never --lr=1e6 --out=b" CNN, 1, "step ");
+    expect_refused("-n 2 --allreduce=double-buffered:predict=none --steps=50 --eval=never --lr=1e6 --out=b" CNN, 1,
+                   "step ");
     expect_refused("-n 2 --allreduce=gossip --steps=50 --eval=never --lr=1e6 --out=c" CNN, 1, "rank ");
 }

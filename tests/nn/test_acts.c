@@ -456,12 +456,13 @@ Test(acts, steps_after_the_last_round_can_be_unused)
                  {"double-buffered", 7, 0},
                  {"local:period=5", 7, 0},
                  {"diloco:period=5", 1002, 0},
-                 {"diloco:period=5,late=3", 1000, 0},
-                 {"diloco:period=5,late=3", 1001, 1},
-                 {"diloco:period=5,late=3", 8, 3},
-                 {"diloco:period=5,late=3", 9, 0},
+                 {"diloco:period=5,late=3,keep=0", 1000, 0},
+                 {"diloco:period=5,late=3,keep=0", 1001, 1},
+                 {"diloco:period=5,late=3,keep=0", 8, 3},
+                 {"diloco:period=5,late=3,keep=0", 9, 0},
                  {"diloco:period=5,late=3,keep=0.5", 8, 0},
-                 {"diloco:period=6,fragments=3,late=1", 61, 1}};
+                 {"diloco:period=6,fragments=3,late=1,keep=0", 61, 1},
+                 {"diloco:period=5,late=3", 8, 0}};
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
         struct method_plan *plan = plan_of(cases[k].spec, 3);
         struct plan_ending ending;

@@ -20,8 +20,9 @@ LABELS = [0, 0, 1, 1, 2, 2]
 IMAGES = images_of(LABELS, side=16)
 MOMENTUM, WEIGHT_DECAY, BIAS_DECAY = 0.9, 0.1, 0.02
 SMALL = "train -n 3 --model=lenet --image-size=16 --batch=2 --threads=1 --data=set --eval=never"
+CHAINERMN = "--method=double-buffered:predict=none"
 TRAIN = (
-    f"{SMALL} --method=double-buffered:predict=local --init=start.safetensors --augment=none "
+    f"{SMALL} --method=double-buffered --init=start.safetensors --augment=none "
     "--shard=label --bucket=8K --lr=0.05 --lr-batch=0 --lr-schedule=constant --warmup-steps=4 "
     f"--momentum={MOMENTUM} --weight-decay={WEIGHT_DECAY} "
     f"--bias-weight-decay={BIAS_DECAY} --steps=6"
@@ -84,7 +85,7 @@ class Trainer(InFolder):
     def test_it_follows_the_equations(self):
         self.assertLess(self.distance_from_oracle("", "real"), 1e-6)
         self.assertLess(self.distance_from_oracle("--wire=f16", "half"), 1e-4)
-        self.assertGreater(self.distance_from_oracle("--method=double-buffered", "plain"), 1e-3)
+        self.assertGreater(self.distance_from_oracle(CHAINERMN, "plain"), 1e-3)
 
     def test_on_the_fake_gpu(self):
         """At a constant rate, a single worker predicts its next weights exactly."""
@@ -119,4 +120,5 @@ class Trainer(InFolder):
             self.assertRegex(done.stdout, rf"{check} +1 toy problem")
 
     def test_adamw_is_rejected(self):
-        self.refused(f"{TRAIN} --optimizer=adamw", "cannot predict", "use sgd, nesterov or lars")
+        words = f"{TRAIN} --method=double-buffered:predict=local --optimizer=adamw"
+        self.refused(words, "cannot predict", "use sgd, nesterov or lars")

@@ -64,6 +64,12 @@ class Released(unittest.TestCase):
             entries.append((entry, stored))
         return entries
 
+    def expect_upgraded(self, entry, stored, version):
+        """The library's state begins with 8 bytes each of checksum and version. Only they change."""
+        self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (version, 5))
+        del stored["vectors"][:16], entry["vectors"][:16]
+        self.assertEqual({key: entry[key] for key in stored}, stored)
+
     def resume_with_defaults(self, method, saved_at):
         """Expect each worker's last weight in 0.8.0, whose defaults the method must keep."""
         folder = (
@@ -96,12 +102,12 @@ class Released(unittest.TestCase):
     def test_optimizer_states_of_0_8_0_resume(self):
         for entry, stored in self.resume("0.8.0"):
             self.assertEqual((stored.pop("layout"), stored["steps"]), (5, 7))
-            self.assertEqual({key: entry[key] for key in stored}, stored)
+            self.expect_upgraded(entry, stored, 4)
 
     def test_optimizer_states_of_0_7_0_resume(self):
         for entry, stored in self.resume("0.7.0"):
             self.assertEqual((stored.pop("layout"), stored["steps"]), (5, 7))
-            self.assertEqual({key: entry[key] for key in stored}, stored)
+            self.expect_upgraded(entry, stored, 4)
 
     def test_residuals_of_0_7_0_resume(self):
         for name in METHODS:
@@ -122,20 +128,16 @@ class Released(unittest.TestCase):
     def test_optimizer_states_of_0_6_0_resume(self):
         for entry, stored in self.resume("0.6.0"):
             self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (4, 5, 7))
-            self.assertEqual({key: entry[key] for key in stored}, stored)
+            self.expect_upgraded(entry, stored, 4)
 
     def test_optimizer_states_of_0_4_0_and_0_5_0_resume(self):
         for entry, stored in self.resume("0.4.0") + self.resume("0.5.0"):
             self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (3, 5, 7))
-            # The library's state begins with 8 bytes each of checksum and version. They change.
-            self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (3, 4))
-            del stored["vectors"][:16], entry["vectors"][:16]
-            self.assertEqual({key: entry[key] for key in stored}, stored)
+            self.expect_upgraded(entry, stored, 3)
 
     def test_optimizer_states_of_0_3_0_resume(self):
         for entry, stored in self.resume("0.3.0"):
             self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 5, 7))
-            self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (2, 4))
             # Layout 3 has the vectors apart, and lacks the last one, which no later step reads.
             live = [
                 byte
@@ -143,8 +145,7 @@ class Released(unittest.TestCase):
                 for byte in struct.pack("f", *entry["live"][vector])
             ]
             entry["vectors"][64:64] = live + stored["vectors"][76:80]
-            del stored["vectors"][:16], entry["vectors"][:16]
-            self.assertEqual({key: entry[key] for key in stored}, stored)
+            self.expect_upgraded(entry, stored, 2)
 
     def resume_in_16_bits(self, release):
         """Expect the release's final weights, and return what the job has printed."""

@@ -9,9 +9,15 @@
 
 #define PI 3.14159265358979323846
 
-double learning_rate_scaled(const struct learning_rate *rate)
+double learning_rate_unlimited(const struct learning_rate *rate)
 {
     return rate->images > 0 ? rate->rate * (double)rate->global_batch / (double)rate->images : rate->rate;
+}
+
+double learning_rate_scaled(const struct learning_rate *rate)
+{
+    const double unlimited = learning_rate_unlimited(rate);
+    return rate->limit > 0 ? fmin(unlimited, rate->limit) : unlimited;
 }
 
 static double not_above(const struct learning_rate *rate, double other)

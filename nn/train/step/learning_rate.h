@@ -1,6 +1,7 @@
 /* learning_rate.h - the learning rate of each step, a pure function of the step.
  *
- * The base rate is multiplied by global_batch / images (Goyal et al. 2017). Below, "rate" is this scaled rate.
+ * The base rate is multiplied by global_batch / images (Goyal et al. 2017), and may be limited.
+ * Below, "rate" is this scaled rate.
  * Step t of the warm-up uses warmup_from + (rate - warmup_from) * (t + 1) / warmup.
  * After the warm-up, with p = (t - warmup) / (steps - warmup):
  *
@@ -31,6 +32,7 @@ struct learning_rate {
     double rate;
     size_t images;       /* batch size that `rate` refers to; 0 = no scaling */
     size_t global_batch; /* images per step, summed over all workers */
+    double limit;        /* the highest scaled rate; 0 = none */
     uint64_t warmup;     /* length in steps */
     double warmup_from;
     uint64_t steps;             /* run length, where cosine and polynomial schedules end */
@@ -42,7 +44,8 @@ struct learning_rate {
     double factor;
 };
 
-/* Return the scaled rate, before warm-up and decay. */
+/* Return the scaled rate before warm-up and decay, without and with its limit. */
+double learning_rate_unlimited(const struct learning_rate *rate);
 double learning_rate_scaled(const struct learning_rate *rate);
 /* Return the initial rate (`warmup_from`) and the final rate (`end`), capped as described at the top. */
 double learning_rate_first(const struct learning_rate *rate);
