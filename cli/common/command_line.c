@@ -44,16 +44,15 @@ static enum status print_help(const char *head, const struct option *table, cons
     return status;
 }
 
-/* --gpus only counts the workers. */
-static void warn_of_gpus(const struct option_values *values, char **argv)
+/* --gpus=N means -n N --device=cuda, unless the user names a device or simulates the workers. */
+static enum status imply_gpus(struct option_values *values, char **argv)
 {
     const bool has_default_device = option_find(values->table, "device") != NULL && !option_given(values, "device");
-    for (; has_default_device && *argv != NULL; argv++) {
-        if (name_begins(*argv, "--gpus")) {
-            program_note(NULL, "warning: --gpus counts the workers, which use GPUs only with --device=cuda");
-            return;
-        }
-    }
+    const bool simulates = option_find(values->table, "platform") != NULL && option_given(values, "platform");
+    for (; has_default_device && !simulates && *argv != NULL; argv++)
+        if (name_begins(*argv, "--gpus"))
+            return option_set(values, "device", "cuda");
+    return STATUS_OK;
 }
 
 static const struct need *needs;
@@ -298,11 +297,11 @@ static enum status parse_typed(const struct option *const *tables, struct option
     const enum status status = parse(values, argc, argv, rest);
     if (status == STATUS_USAGE || (status == STATUS_OK && diverted == program_check_line))
         program_propose(tables, own_needs, rest != NULL, argc, argv);
-    if (status == STATUS_OK && !job_is_worker()) {
-        warn_of_gpus(values, argv);
+    if (status != STATUS_OK)
+        return status;
+    if (!job_is_worker())
         warn_of_one_node(values);
-    }
-    return status;
+    return imply_gpus(values, argv);
 }
 
 void program_warn(const struct option_values *values)

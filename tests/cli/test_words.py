@@ -187,7 +187,9 @@ class Words(unittest.TestCase):
 
     def test_a_synonym_sets_the_same_option(self):
         for typed, plain in (
-            ("train --method diloco --gpus=3", "train --allreduce=diloco -n 3"),
+            ("train --method diloco --gpus=3", "train --allreduce=diloco -n 3 --device=cuda"),
+            ("train --gpus=3 --device=cpu", "train -n 3 --device=cpu"),
+            ("train --gpus=3 --platform=ideal", "train -n 3 --platform=ideal"),
             ("bench --Method=rhd --allreduce=rd --bytes=1K", "bench --allreduce=rhd,rd --sizes=1K"),
             ("sim train --pass=2s --sizes=1M", "sim train --step=2s --bytes=1M"),
         ):
@@ -195,8 +197,6 @@ class Words(unittest.TestCase):
                 self.chorale(f"parse option {typed}").stdout,
                 self.chorale(f"parse option {plain}").stdout,
             )
-        self.assertIn("--device=cuda", self.chorale("parse option train --gpus=3").stderr)
-        self.assertEqual(self.chorale("parse option train --gpus=3 --device=cuda").stderr, "")
 
     def test_a_prediction_warns_that_one_number_is_one_node(self):
         for command in "plan", "sim train":
