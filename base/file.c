@@ -235,7 +235,7 @@ static enum status write_all(int fd, const char *path, const char *bytes, size_t
     return STATUS_OK;
 }
 
-static void folder_of(const char *path, char folder[PATH_MAX])
+void file_folder_of(const char *path, char folder[PATH_MAX])
 {
     const char *slash = strrchr(path, '/');
     const int length = slash == NULL || slash == path ? 1 : (int)(slash - path);
@@ -246,7 +246,7 @@ static void folder_of(const char *path, char folder[PATH_MAX])
 static enum status folder_sync(const char *path)
 {
     char folder[PATH_MAX];
-    folder_of(path, folder);
+    file_folder_of(path, folder);
     enum status status = STATUS_OK;
     int fd = open(folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0 && fsync(fd) != 0 && errno != EINVAL && errno != ENOTSUP)
@@ -261,7 +261,7 @@ static enum status folder_sync(const char *path)
 static int create_temporary(const char *path, const char *temporary, bool *named)
 {
     char folder[PATH_MAX];
-    folder_of(path, folder);
+    file_folder_of(path, folder);
     const int fd = access("/proc/self/fd", X_OK) == 0 ? open(folder, O_TMPFILE | O_RDWR | O_CLOEXEC, 0666) : -1;
     *named = fd < 0;
     return fd >= 0 ? fd : open(temporary, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0666);
@@ -412,7 +412,7 @@ enum status file_writable(const char *path)
     if (is_stream(path))
         return access(path, W_OK) == 0 ? STATUS_OK : fail_errno("write", path);
     char target[PATH_MAX], folder[PATH_MAX];
-    folder_of(realpath(path, target) != NULL ? target : path, folder);
+    file_folder_of(realpath(path, target) != NULL ? target : path, folder);
     return access(folder, W_OK | X_OK) == 0 ? STATUS_OK : fail_errno("create", path);
 }
 
@@ -426,6 +426,37 @@ bool file_is_plain(const char *path)
 {
     struct stat about;
     return stat(path, &about) == 0 && S_ISREG(about.st_mode);
+}
+
+bool file_is_same(const char *a, const char *b)
+{
+    struct stat one, other;
+    return stat(a, &one) == 0 && stat(b, &other) == 0 && one.st_dev == other.st_dev && one.st_ino == other.st_ino;
+}
+
+static bool streams_are_equal(FILE *a, FILE *b)
+{
+    char one[BUFSIZ], other[BUFSIZ];
+    size_t length;
+    do {
+        length = fread(one, 1, sizeof one, a);
+        if (fread(other, 1, sizeof other, b) != length || memcmp(one, other, length) != 0)
+            return false;
+    } while (length == sizeof one);
+    return ferror(a) == 0 && ferror(b) == 0;
+}
+
+bool file_has_same_bytes(const char *a, const char *b)
+{
+    if (!file_is_plain(a) || !file_is_plain(b))
+        return false;
+    FILE *one = fopen(a, "re"), *other = fopen(b, "re");
+    const bool is_equal = one != NULL && other != NULL && streams_are_equal(one, other);
+    if (one != NULL)
+        (void)fclose(one);
+    if (other != NULL)
+        (void)fclose(other);
+    return is_equal;
 }
 
 /* Create a folder. If it already exists, succeed regardless of the error from mkdir(). */

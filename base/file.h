@@ -2,6 +2,7 @@
 #ifndef CHORALE_BASE_FILE_H
 #define CHORALE_BASE_FILE_H
 
+#include <limits.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -30,6 +31,10 @@ enum status file_log_input(const char *path) MUST_CHECK;
 bool file_exists(const char *path);
 bool file_is_plain(const char *path); /* true for a regular file */
 bool file_is_folder(const char *path);
+bool file_is_same(const char *a, const char *b);        /* true if both paths lead to one existing file or folder */
+bool file_has_same_bytes(const char *a, const char *b); /* false unless both are readable regular files */
+/* Write the part of `path` before its last slash, or "." if it has none. */
+void file_folder_of(const char *path, char folder[PATH_MAX]);
 
 /* A file_writer writes a large file incrementally. The file appears at `path` atomically in file_commit(). File systems
  * without O_TMPFILE keep the unfinished file in "path.tmp". */

@@ -7,10 +7,7 @@
 
 static const char head[] =
     "usage: chorale convert --init=CHECKPOINT --save=FILE.safetensors [options]\n"
-    "Writes a checkpoint's model for PyTorch, averaged over its workers.\n"
-    "Some methods update the model after the last checkpoint, and save only worker 0's result, in the\n"
-    "file final-model. If you convert that file and the workers' models differed, as with noloco, you\n"
-    "get worker 0's model instead of the average, and a note says so (see docs/training/weights.md).\n";
+    "Writes the model of a checkpoint or of a run's folder for PyTorch, averaged over the workers.\n";
 
 static const struct option options_table[] = {
     {.key = "save", .type = OPTION_STRING, .help = "safetensors file to write"},
@@ -46,7 +43,7 @@ static enum status convert(const struct option_values *options, struct weights *
 {
     const char *save = option_text(options, "save");
     TRY(program_check_needs(options));
-    TRY(weights_writable(save));
+    TRY(weights_check_file(save, false));
     TRY(weights_read(option_text(options, "init"), NULL, option_flag(options, "ema"), weights));
     if (option_given(options, "data"))
         TRY(describe(option_text(options, "data"), weights));

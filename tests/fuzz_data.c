@@ -848,7 +848,7 @@ static bool try_recipe(struct draw *draw, bool repaired)
     write_file("recipe.txt", &input);
     if (option_values_init(&values, table) < 0)
         broken("options");
-    bool good = succeeded(recipe_read(path_of("recipe.txt"), instead, 1, &values, NULL, &(bool){false}), folder);
+    bool good = succeeded(recipe_read(path_of("recipe.txt"), instead, 1, &values, NULL), folder);
     option_values_release(&values);
     return good;
 }

@@ -33,8 +33,7 @@ struct plan {
     struct text recipe;     /* "--recipe=PATH" for the workers; set only if the recipe was copied from a pipe to PATH */
     struct text inherited;  /* owns settings.inherited */
     struct weights weights; /* owns settings.weights */
-    bool has_empty_recipe;
-    bool halted; /* SIGTERM has stopped the run */
+    bool halted;            /* a signal has stopped the run */
 };
 
 static const struct recipe_instead instead[] = {{"steps", "epochs"}, {"warmup-steps", "warmup-epochs"}};
@@ -61,7 +60,7 @@ static enum status apply_recipe(struct option_values *options, struct plan *plan
         return STATUS_OK; /* an option conflicts with --lr-schedule; settings_parse() reports that later */
     char path[4096];
     TRY(program_find("recipes", option_text(options, "recipe"), path));
-    TRY(recipe_read(path, instead, INSTEAD, options, &plan->recipe, &plan->has_empty_recipe));
+    TRY(recipe_read(path, instead, INSTEAD, options, &plan->recipe));
     TRY(spelling_rewrite(options));
     for (const char *key; schedule && (key = settings_unused_by_schedule(options)) != NULL;)
         option_unset(options, key);
@@ -145,13 +144,6 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     return STATUS_OK;
 }
 
-static void warn_of_options(const struct plan *plan)
-{
-    program_warn(plan->settings.options);
-    if (plan->has_empty_recipe)
-        program_note(NULL, "warning: --recipe: the file sets no option, so the defaults apply: check its contents");
-}
-
 static enum status train(struct plan *plan, struct worker *worker, const struct library *library,
                          struct tolerance *tolerance)
 {
@@ -178,7 +170,7 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
     json_t *summary;
     struct text folder;
     if (job_rank(worker->job) == 0)
-        warn_of_options(plan);
+        program_warn(settings->options);
     enum status status = train_run(&request, &summary, &folder);
     plan->halted = status >= 0 && summary == NULL;
     if (status >= 0 && !plan->halted && job_rank(worker->job) == 0) {
@@ -226,7 +218,7 @@ static enum status train_tolerantly(struct plan *plan, unsigned wants, struct wo
 
 static enum status simulate(struct plan *plan)
 {
-    warn_of_options(plan);
+    program_warn(plan->settings.options);
     if (plan->settings.add_times != NULL)
         return train_add_times(plan->settings.options);
     TRY(signal_thread_start());
@@ -244,7 +236,7 @@ static int run(struct plan *plan, int argc, char **argv)
     pass_recipe(plan, argc, argv);
     if (worker_count(options) > 1 && !job_is_worker()) {
         weights_release(&plan->weights); /* each worker reads them itself */
-        return worker_launch_catching(options, worker_count(options), plan->settings.saves_on_sigterm, argc, argv);
+        return worker_launch_catching(options, worker_count(options), plan->settings.has_checkpoints, argc, argv);
     }
     enum status status = signal_thread_start();
     if (status < 0)
@@ -282,5 +274,5 @@ int cmd_train(int argc, char **argv)
     text_release(&plan.recipe);
     text_release(&plan.inherited);
     option_values_release(&options);
-    return exit_code == 0 && plan.halted ? TERMINATED_EXIT_CODE : exit_code;
+    return exit_code == 0 && plan.halted ? termination_exit_code() : exit_code;
 }

@@ -82,11 +82,11 @@ static enum status apply_line(const struct recipe *recipe, size_t line, const ch
     return status < 0 ? fail(status, "%s:%zu: %s", recipe->path, line, status_message()) : status;
 }
 
-static enum status apply_lines(const struct recipe *recipe, char *text, bool *is_empty)
+static enum status apply_lines(const struct recipe *recipe, char *text)
 {
     char *next = text, *key, *value;
     lines_mend_ends(text);
-    *is_empty = true;
+    bool is_empty = true;
     for (size_t line = 1; next != NULL; line++) {
         char *start = next, *end = strchr(next, '\n');
         next = end != NULL ? end + 1 : NULL;
@@ -94,9 +94,12 @@ static enum status apply_lines(const struct recipe *recipe, char *text, bool *is
             *end = '\0';
         if (!split_line(start, &key, &value))
             continue;
-        *is_empty = false;
+        is_empty = false;
         TRY(apply_line(recipe, line, key, value));
     }
+    if (is_empty)
+        return fail(STATUS_USAGE, "--recipe=%s: the file sets no option: check its contents, or remove --recipe",
+                    recipe->path);
     return STATUS_OK;
 }
 
@@ -115,7 +118,7 @@ static enum status copy_for_workers(const char *path, const char *text, size_t l
 }
 
 enum status recipe_read(const char *path, const struct recipe_instead *instead, size_t count,
-                        struct option_values *values, struct text *argument, bool *is_empty)
+                        struct option_values *values, struct text *argument)
 {
     struct recipe recipe = {.path = path, .instead = instead, .count = count, .values = values};
     char *text = NULL;
@@ -135,7 +138,7 @@ enum status recipe_read(const char *path, const struct recipe_instead *instead, 
                     path));
     if (argument != NULL)
         TRY_TO(done, copy_for_workers(path, text, length, argument));
-    TRY_TO(done, apply_lines(&recipe, text, is_empty));
+    TRY_TO(done, apply_lines(&recipe, text));
 done:
     free(recipe.given);
     free(recipe.where);

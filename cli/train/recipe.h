@@ -17,13 +17,11 @@ struct recipe_instead {
 };
 
 /* Read the recipe at `path` into `values`. Options from the command line keep their values. An unknown or repeated key,
- * a nested recipe or an invalid value fails with STATUS_USAGE.
+ * a nested recipe, an invalid value or a file without any option fails with STATUS_USAGE.
  *
  * Workers cannot reread a pipe, so a piped recipe is copied to a file. `argument` then receives the option
- * "--recipe=PATH" for the workers. For a regular file, `argument` stays empty. `argument` may be NULL.
- *
- * *is_empty says whether the file has nothing but blanks and comments. */
+ * "--recipe=PATH" for the workers. For a regular file, `argument` stays empty. `argument` may be NULL. */
 enum status recipe_read(const char *path, const struct recipe_instead *instead, size_t count,
-                        struct option_values *values, struct text *argument, bool *is_empty) MUST_CHECK;
+                        struct option_values *values, struct text *argument) MUST_CHECK;
 
 #endif

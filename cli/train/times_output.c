@@ -219,6 +219,24 @@ static enum status keep_original(const char *folder, const char *lines, size_t l
     return checkpoints > 0 ? file_write_atomic(path, lines, length) : STATUS_OK;
 }
 
+/* Times of two profiles cannot share a log, and the earlier profile might be gone. */
+static enum status keep_earlier_times(const char *folder, const char *lines, size_t length, const json_t *summary)
+{
+    char copy[PATH_MAX], path[PATH_MAX + 32], note[PATH_MAX + 96];
+    int number = 0;
+    do
+        (void)snprintf(copy, sizeof copy, "%s/earlier-times-%d", folder, ++number);
+    while (file_exists(copy));
+    TRY(folder_create(copy));
+    (void)snprintf(path, sizeof path, "%s/metrics.jsonl", copy);
+    TRY(file_write_atomic(path, lines, length));
+    (void)snprintf(path, sizeof path, "%s/summary.json", copy);
+    TRY(json_write(path, summary));
+    (void)snprintf(note, sizeof note, "--add-times: the times of the earlier profile are now in %s", copy);
+    program_note(NULL, note);
+    return STATUS_OK;
+}
+
 /* The log is written first, so that a full disk changes nothing. It is replaced last, because it carries the lock. */
 static enum status replace_files(const char *folder, const char *log, const struct text *lines, const json_t *summary)
 {
@@ -253,7 +271,7 @@ enum status times_store(const struct times *times, const char *folder, json_t *s
     TRY(file_read(path, SIZE_MAX / 2, &lines, &length));
     TRY_TO(done, rewrite_lines(&rewrite, path, lines));
     if (earlier != NULL && !rewrite.keeps)
-        program_note(NULL, "--add-times: the earlier times belong to another profile, so the new ones replace them");
+        TRY_TO(done, keep_earlier_times(folder, lines, length, summary));
     TRY_TO(done, extend_summary(times, rewrite.keeps, summary));
     if (!rewrite.had_times)
         TRY_TO(done, keep_original(folder, lines, length));

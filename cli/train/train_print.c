@@ -358,11 +358,15 @@ static void print_results(const json_t *summary, bool replayed)
     if (!replayed)
         printf("mean loss of the first and the last steps: %.4f -> %.4f\n", number(summary, "loss_first"),
                number(summary, "loss_last"));
-    if (isfinite(number(summary, "top1")))
+    const bool is_averaged = isfinite(number(summary, "top1_average"));
+    if (is_averaged)
+        printf("test accuracy of the averaged model: top-1 %.4f, top-5 %.4f\n", number(summary, "top1_average"),
+               number(summary, "top5_average"));
+    if (is_averaged && isfinite(number(summary, "top1_worst")))
+        printf("top-1 of the workers' own models: mean %.4f, worst %.4f\n", number(summary, "top1"),
+               number(summary, "top1_worst"));
+    if (!is_averaged && isfinite(number(summary, "top1")))
         printf("test accuracy: top-1 %.4f, top-5 %.4f\n", number(summary, "top1"), number(summary, "top5"));
-    if (isfinite(number(summary, "top1_average")) && isfinite(number(summary, "top1_worst")))
-        printf("test accuracy of the averaged model: top-1 %.4f; of the worst worker: %.4f\n",
-               number(summary, "top1_average"), number(summary, "top1_worst"));
     if (isfinite(number(summary, "top1_ema")))
         printf("test accuracy of the moving average: top-1 %.4f, top-5 %.4f\n", number(summary, "top1_ema"),
                number(summary, "top5_ema"));
@@ -417,6 +421,8 @@ enum status train_print_summary(const struct train_settings *settings, const jso
     print_warnings(summary);
     if (settings->save != NULL)
         printf("%s\n", settings->save);
+    else if (settings->keeps_model)
+        printf("%s/" RUN_MODEL "\n", folder);
     printf("%s/summary.json\n", folder);
     return program_flush();
 }

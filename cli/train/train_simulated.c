@@ -14,6 +14,7 @@
 #include "cli/worker/termination.h"
 #include "comm/transport/transport.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/files/metrics.h"
 #include "nn/train/replicas/replicas.h"
 
 #define ROW_EVERY_NS UINT64_C(10000000000) /* between evaluations, rows show that the run is alive */
@@ -26,7 +27,6 @@ static const struct {
     const char *reason;
 } unsupported[] = {
     {"device", "cpu", "compute on the CPU, and --profile sets the timed device"},
-    {"checkpoint", "never", "save a checkpoint only on SIGTERM"},
     {"change-workers", NULL, "resume only with the same workers and batch"},
     {"tolerate|max-restarts", "0", "die and return by --inject=die=RANK@TIME,join=RANK@TIME"},
     {"ema", "0", "keep no moving average"},
@@ -187,34 +187,46 @@ static enum status open_replicas(struct simulated_run *run)
     return replicas_open(&run->request, &run->replicas);
 }
 
-static enum status store(const struct simulated_run *run, const char *name, const struct text *text,
-                         char path[PATH_MAX])
+static enum status store(const struct simulated_run *run, const char *name, const struct text *text)
 {
+    char path[PATH_MAX];
     TRY(text_check(text));
     (void)snprintf(path, PATH_MAX, "%s/%s", replicas_folder(run->replicas), name);
     return file_write_atomic(path, text->data, text->length);
 }
 
-/* The times come from the rounded figures in the file, so that --profile can repeat them. */
 static enum status measure_profile(struct simulated_run *run)
 {
-    char path[PATH_MAX];
     struct text profile = {0};
-    enum status status;
-    TRY_TO(done, replicas_measure(run->replicas, &profile));
-    TRY_TO(done, store(run, "profile.txt", &profile, path));
-    status = times_read_profile(&run->times, path, true);
-done:
+    enum status status = replicas_measure(run->replicas, &profile);
+    if (status >= 0)
+        status = store(run, "profile.txt", &profile);
     text_release(&profile);
+    return status;
+}
+
+/* The times come from the rounded figures in the file, so that --profile can repeat them. A resumed run keeps its file.
+ * A new one is removed again if the run cannot begin, so that the folder stays usable. */
+static enum status simulate_on_own_profile(struct simulated_run *run, struct sim_train_request request)
+{
+    char path[PATH_MAX];
+    const bool is_new = !run_folder_has(replicas_folder(run->replicas), "profile.txt");
+    (void)snprintf(path, sizeof path, "%s/profile.txt", replicas_folder(run->replicas));
+    if (is_new)
+        TRY(measure_profile(run));
+    enum status status = times_read_profile(&run->times, path, true);
+    if (status >= 0)
+        status = times_simulate(&run->times, request, replicas_steps(run->replicas));
+    if (status < 0 && is_new)
+        (void)remove(path);
     return status;
 }
 
 static enum status store_meetings(const struct simulated_run *run)
 {
-    char path[PATH_MAX];
     struct text text = {0};
     meetings_text(run->times.meetings, &text);
-    const enum status status = store(run, "meetings.txt", &text, path);
+    const enum status status = store(run, "meetings.txt", &text);
     text_release(&text);
     return status;
 }
@@ -234,8 +246,9 @@ static enum status simulate(struct simulated_run *run)
                                               .joins_tiny = settings->joins_tiny,
                                               .overlap = settings->overlap};
     if (settings->timed_profile == NULL)
-        TRY(measure_profile(run));
-    TRY(times_simulate(&run->times, request, replicas_steps(run->replicas)));
+        TRY(simulate_on_own_profile(run, request));
+    else
+        TRY(times_simulate(&run->times, request, replicas_steps(run->replicas)));
     return run->times.meetings != NULL ? store_meetings(run) : STATUS_OK;
 }
 

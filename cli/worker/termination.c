@@ -1,28 +1,35 @@
 /* termination.c - see termination.h. */
 #include "cli/worker/termination.h"
 
+#include <errno.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdbool.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "cli/worker/signal_thread.h"
 #include "comm/bootstrap/launch.h"
 
+static const int caught[] = {SIGTERM, SIGINT, SIGHUP};
+enum { CAUGHT = sizeof caught / sizeof *caught };
+
 /* termination_catch() sets these two before it installs the handler, which only reads them. */
-static struct sigaction former_action; /* It can be libfabric's handler, which cleans up /dev/shm. */
-static pid_t launcher;                 /* 0 unless the local launcher started this process */
+static struct sigaction former_action[CAUGHT]; /* One can be libfabric's handler, which cleans up /dev/shm. */
+static pid_t launcher;                         /* 0 unless the local launcher started this process */
 
 /* The handler runs in another thread than the training (signal_thread.h), so these are atomic. */
-static atomic_bool received;
+static atomic_int received;
 static _Atomic uint64_t first_signal_ns; /* when the first signal that is not the launcher's arrived, or 0 */
 
 /* ---- the handler, which may call only async-signal-safe functions ---- */
 
-void termination_obey(void)
+static void obey(int number)
 {
-    (void)sigaction(SIGTERM, &former_action, NULL);
-    signal_raise_unblocked(SIGTERM);
+    for (int k = 0; k < CAUGHT; k++)
+        if (caught[k] == number)
+            (void)sigaction(number, &former_action[k], NULL);
+    signal_raise_unblocked(number);
 }
 
 static bool is_from_launcher(const siginfo_t *info)
@@ -30,7 +37,7 @@ static bool is_from_launcher(const siginfo_t *info)
     return launcher != 0 && info->si_pid == launcher;
 }
 
-/* The launcher (comm/bootstrap/shutdown.c) forwards a SIGTERM with sigqueue(), and orders an immediate end with
+/* The launcher (comm/bootstrap/shutdown.c) forwards a signal with sigqueue(), and orders an immediate end with
  * kill(). */
 static bool is_forwarded(const siginfo_t *info)
 {
@@ -45,31 +52,51 @@ static uint64_t record_first_signal(uint64_t now_ns)
     return is_first ? now_ns : recorded_ns;
 }
 
-static void on_launcher_signal(const siginfo_t *info)
+/* Ctrl-C also ends a reader of our output, such as tee. A write to its pipe must not end the process before the save. */
+static void record_request(int number)
 {
-    if (!is_forwarded(info))
-        termination_obey();
+    int none = 0;
+    (void)signal(SIGPIPE, SIG_IGN);
+    (void)atomic_compare_exchange_strong(&received, &none, number);
+}
+
+static void on_launcher_signal(int number, const siginfo_t *info)
+{
+    if (is_forwarded(info))
+        record_request(info->si_value.sival_int);
+    else
+        obey(number);
+}
+
+static void tell_terminal(void)
+{
+    static const char line[] = "chorale: " LAUNCH_STOPPING "\n";
+    const int reason = errno;
+    (void)!write(STDERR_FILENO, line, sizeof line - 1);
+    errno = reason;
 }
 
 /* One request can arrive as several signals in quick succession. Only a later signal is a second request. */
-static void on_other_signal(void)
+static void on_other_signal(int number, const siginfo_t *info)
 {
     const uint64_t now_ns = clock_ns();
     const uint64_t first_ns = record_first_signal(now_ns);
     const bool is_second_request = now_ns > first_ns + LAUNCH_REPEAT_NS;
+    const bool is_ctrl_c = number == SIGINT && info->si_code == SI_KERNEL;
     if (is_second_request)
-        termination_obey();
+        obey(number);
+    record_request(number);
+    if (is_ctrl_c && now_ns == first_ns)
+        tell_terminal();
 }
 
 static void on_signal(int number, siginfo_t *info, void *context)
 {
-    (void)number;
     (void)context;
-    atomic_store(&received, true);
     if (is_from_launcher(info))
-        on_launcher_signal(info);
+        on_launcher_signal(number, info);
     else
-        on_other_signal();
+        on_other_signal(number, info);
 }
 
 /* ---- outside the handler ---- */
@@ -79,18 +106,34 @@ void termination_catch(void)
     static bool installed;
     if (installed)
         return;
-    if (sigaction(SIGTERM, NULL, &former_action) != 0)
-        return;
-    if (former_action.sa_handler == SIG_IGN) /* The parent wants this process to ignore SIGTERM. */
-        return;
     installed = true;
     if (job_is_launched_here())
         launcher = getppid();
     const struct sigaction action = {.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO};
-    (void)sigaction(SIGTERM, &action, NULL);
+    for (int k = 0; k < CAUGHT; k++) {
+        (void)sigaction(caught[k], NULL, &former_action[k]);
+        if (former_action[k].sa_handler != SIG_IGN) /* The parent can want the signal ignored, as nohup does. */
+            (void)sigaction(caught[k], &action, NULL);
+    }
 }
 
-bool termination_received(void)
+int termination_received(void)
 {
     return atomic_load_explicit(&received, memory_order_relaxed);
+}
+
+/* The local launcher expects SIGTERM from its workers, and reports the original signal itself. */
+static int ending_signal(void)
+{
+    return launcher == 0 && termination_received() != 0 ? termination_received() : SIGTERM;
+}
+
+void termination_obey(void)
+{
+    obey(ending_signal());
+}
+
+int termination_exit_code(void)
+{
+    return 128 + ending_signal();
 }

@@ -1,19 +1,18 @@
-/* termination.h - catches SIGTERM in a worker, so that training can save a checkpoint before the process ends.
+/* termination.h - catches SIGTERM, SIGINT and SIGHUP in a worker, so that training can save a checkpoint before the
+ * process ends.
  *
- * A second SIGTERM ends the process at once, unless it repeats the first one (LAUNCH_REPEAT_NS). The local launcher's
- * signals never count as a second one: it forwards SIGTERM with sigqueue(), and uses kill() to end a worker at once. */
+ * A second signal ends the process at once, unless it repeats the first one (LAUNCH_REPEAT_NS). The local launcher's
+ * signals never count as a second one: it forwards a signal with sigqueue(), and uses kill() to end a worker at once. */
 #ifndef CHORALE_CLI_TERMINATION_H
 #define CHORALE_CLI_TERMINATION_H
 
-#include <stdbool.h>
-
-enum { TERMINATED_EXIT_CODE = 143 };
-
-/* Install the handler, unless SIGTERM is ignored. Later calls do nothing. Call signal_thread_start() first, so that
- * the handler interrupts no other code. */
+/* Install the handler for each of the signals that is not ignored. Later calls do nothing. Call signal_thread_start()
+ * first, so that the handler interrupts no other code. */
 void termination_catch(void);
-bool termination_received(void);
-/* End the process as an uncaught SIGTERM would. */
+int termination_received(void); /* the number of the first signal, or 0 */
+/* End the process as the uncaught signal would. */
 void termination_obey(void);
+/* The exit code after a signal has stopped the job, whether or not it was sent to this process. */
+int termination_exit_code(void);
 
 #endif

@@ -16,6 +16,8 @@
  * group, and Slurm signals both the workers and an mpirun that forwards the signal. */
 #define LAUNCH_REPEAT_NS UINT64_C(1000000000)
 
+#define LAUNCH_STOPPING "stopping after this step: press Ctrl-C again to quit without saving"
+
 struct launch_request {
     int workers;       /* 1 .. 1024 */
     char *const *argv; /* the command, NULL-terminated; argv[0] is searched in PATH unless it holds a slash */
@@ -27,8 +29,8 @@ struct launch_request {
     /* The workers' job_options.tolerate. If positive, the job succeeds when all but so many workers exit with 0. */
     int tolerate;
     int restarts; /* with `tolerate`: how often in all a killed worker is started again; excludes `label` */
-    /* The workers catch SIGTERM, leave the job and exit with 143. The launcher then forwards its first SIGTERM with
-     * sigqueue(), and waits for them. */
+    /* The workers catch SIGTERM, leave the job and exit with 143. The launcher then forwards its first SIGINT, SIGTERM or
+     * SIGHUP with sigqueue(), as a SIGTERM whose value is the original signal, and waits for them. */
     bool forwards_sigterm;
 };
 

@@ -133,7 +133,8 @@ struct launcher {
     int rejected;
     bool welcomed;
     uint64_t join_due;
-    uint64_t forwarded_at;   /* when SIGTERM was forwarded to workers that catch it, or 0 */
+    uint64_t forwarded_at; /* when a signal was forwarded to workers that catch it, or 0 */
+    int forwarded_signal;
     int signal;              /* first termination signal received, or 0 */
     bool kill_now;           /* a signal arrived during shutdown: kill at once */
     bool strays_terminated;  /* SIGTERM was sent to descendants outside the workers' groups */

@@ -102,6 +102,11 @@ static bool has_halted(const struct launcher *launcher, const struct member *mem
            member->code == 128 + SIGTERM;
 }
 
+static int halted_exit_code(const struct launcher *launcher)
+{
+    return 128 + (launcher->forwarded_at != 0 ? launcher->forwarded_signal : SIGTERM);
+}
+
 /* Returns true if another worker is still in the job or may yet join. */
 static bool others_are_in(const struct launcher *launcher, int rank)
 {
@@ -189,7 +194,7 @@ static bool notice_death(struct launcher *launcher, int rank)
     if (member->aborted && launcher->verdict.rank == rank && member->how == CLD_EXITED && member->code != 0)
         launcher->verdict.exit_code = member->code;
     if (launcher->forwarded_at != 0 && was_killed(member) && member->code == SIGTERM && too_many_killed(launcher))
-        verdict_signal(launcher, SIGTERM); /* the worker had nothing to save yet */
+        verdict_signal(launcher, launcher->forwarded_signal); /* the worker had nothing to save yet */
     return true;
 }
 
@@ -237,6 +242,8 @@ static void check_tolerated_exits(struct launcher *launcher)
         *verdict = (struct verdict){.certainty = VERDICT_TENTATIVE, .rank = -1, .due = deadline_after(LAST_GRACE)};
     if (verdict->certainty != VERDICT_TENTATIVE)
         return;
+    if (code == 128 + SIGTERM)
+        code = halted_exit_code(launcher);
     verdict->exit_code = succeeded >= launcher->size - launcher->request->tolerate ? 0 : code;
     if (succeeded > launcher->request->tolerate) /* the run is complete, even if the others are slow to exit */
         verdict->exit_code = 0;
@@ -308,23 +315,26 @@ static void group_signal(const struct member *member, int signal)
         (void)kill(-member->pid, signal); /* the group may be empty */
 }
 
-/* Returns true if the workers are left to handle this SIGTERM. */
-static bool forward_sigterm(struct launcher *launcher)
+/* Returns true if the workers are left to handle this signal. */
+static bool forward_signal(struct launcher *launcher, int signal)
 {
     if (!launcher->request->forwards_sigterm || launcher->verdict.certainty == VERDICT_FINAL)
         return false;
     if (launcher->forwarded_at != 0)
         return clock_ns() <= launcher->forwarded_at + LAUNCH_REPEAT_NS;
     launcher->forwarded_at = clock_ns();
+    launcher->forwarded_signal = signal;
+    if (signal == SIGINT && launcher->note != NULL)
+        launcher->note(launcher->note_context, LAUNCH_STOPPING);
     for (int i = 0; i < launcher->size; i++)
         if (launcher->members[i].pid > 1)
-            (void)sigqueue(launcher->members[i].pid, SIGTERM, (union sigval){0});
+            (void)sigqueue(launcher->members[i].pid, SIGTERM, (union sigval){.sival_int = signal});
     return true;
 }
 
 void shutdown_signal(struct launcher *launcher, int signal)
 {
-    if (signal == SIGTERM && forward_sigterm(launcher))
+    if (forward_signal(launcher, signal))
         return;
     if (launcher->signal != 0 || launcher->forwarded_at != 0 || launcher->shutdown_since != NEVER)
         launcher->kill_now = true;
@@ -437,7 +447,7 @@ void shutdown_step(struct launcher *launcher)
         verdict->certainty = VERDICT_FINAL;
     if (verdict->certainty == VERDICT_NONE && dead) /* no worker has failed */
         verdict_set(launcher, VERDICT_FINAL, STATUS_PEER_LOST, -1,
-                    has_halted(launcher, launcher->members) ? 128 + SIGTERM : 0, "%s", "");
+                    has_halted(launcher, launcher->members) ? halted_exit_code(launcher) : 0, "%s", "");
     if (verdict->certainty != VERDICT_FINAL || launcher->gone)
         return;
     if (launcher->shutdown_since == NEVER)

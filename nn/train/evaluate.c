@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "nn/train/trainer.h"
+#include "nn/train/output.h"
 
 void evaluate_set_common(struct trainer *trainer, struct accuracy accuracy)
 {
@@ -206,7 +206,7 @@ static enum status test_models(struct trainer *trainer, uint64_t step)
         TRY(test_averaged_model(trainer, parameters, trainer->state, &results->average));
     if (trainer->ema != NULL)
         TRY(test_averaged_model(trainer, trainer->ema, trainer->state + trainer->model->state, &trainer->results.ema));
-    return evaluate_record(trainer, step, &results->accuracy);
+    return evaluate_record(trainer, step, trainer->exact ? &results->accuracy : &results->average);
 }
 
 enum status evaluate_record(const struct trainer *trainer, uint64_t step, const struct accuracy *shown)
@@ -362,8 +362,8 @@ enum status evaluate_save_model(const struct trainer *trainer)
         TRY(average_arena(trainer, "mean of the running statistics", trainer->state, model->state, &mean_state));
     job_enter(trainer->job, JOB_FILES);
     if (is_alive(trainer, job_rank(trainer->job)) && living_below(trainer, job_rank(trainer->job)) == 0)
-        status = trainer_save_weights(trainer, mean != NULL ? mean : parameters,
-                                      mean_state != NULL ? mean_state : trainer->state);
+        status = output_write_model(trainer, mean != NULL ? mean : parameters,
+                                    mean_state != NULL ? mean_state : trainer->state);
     arena_destroy(&trainer->space, mean);
     arena_destroy(&trainer->space, mean_state);
     return status;

@@ -32,7 +32,7 @@ enum status evaluate_model(struct trainer *trainer, uint64_t step, bool test) MU
 /* Collective. Compute only the hashes and the consensus distance, for an arena with the parameters after `step`. */
 enum status evaluate_consensus(struct trainer *trainer, uint64_t step, const float *parameters) MUST_CHECK;
 
-/* Collective. Write the file of --save, after the last evaluate_model(). Differing models are averaged. */
+/* Collective. Write the final model (output.h), after the last evaluate_model(). Differing models are averaged. */
 enum status evaluate_save_model(const struct trainer *trainer) MUST_CHECK;
 
 bool evaluate_due(const struct trainer *trainer, uint64_t step); /* --eval asks for a test after this step */

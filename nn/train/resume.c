@@ -9,11 +9,15 @@
 #include "base/file.h"
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/files/later_results.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/weights.h"
 #include "nn/train/worker_state.h"
 
 #define MAX_COUNT ((uint64_t)1 << 60)
+
+/* Earlier checkpoints hold the residuals in the backend's element order. */
+enum { FIRST_WITH_PORTABLE_RESIDUALS = 7 };
 
 struct resumed {
     struct region memory;
@@ -24,9 +28,10 @@ struct resumed {
     int workers;              /* worker count of the saved run */
     struct checkpoint **file; /* by rank; only those of this process are open, unless the worker count changes */
     int files;
-    bool is_dead; /* this worker of a live run has no file */
-    bool same;    /* the worker count stays */
-    bool shared;  /* the main file holds the vectors, which are equal on all workers */
+    bool is_named; /* the user has chosen this file rather than a folder */
+    bool is_dead;  /* this worker of a live run has no file */
+    bool same;     /* the worker count stays */
+    bool shared;   /* the main file holds the vectors, which are equal on all workers */
     struct metrics_mark metrics;
     double *times;
     size_t time_count;
@@ -252,10 +257,14 @@ static enum status read_position(struct trainer *trainer, struct resumed *resume
     return STATUS_OK;
 }
 
-static enum status open_candidate(struct trainer *trainer, struct resumed *resumed)
+static enum status open_main_file(struct resumed *resumed)
 {
     TRY(checkpoint_open(resumed->path, &resumed->main));
-    TRY(checkpoint_verify(resumed->main));
+    return checkpoint_verify(resumed->main);
+}
+
+static enum status read_candidate(struct trainer *trainer, struct resumed *resumed)
+{
     TRY(checkpoint_upgrade(resumed->main));
     resumed->header = checkpoint_header(resumed->main);
     resumed->shared = checkpoint_has(resumed->main, "parameters", &(size_t){0});
@@ -318,6 +327,26 @@ static enum status broadcast_candidate(struct job *job, const struct candidates 
     return fits ? job_broadcast(job, 0, path, PATH_MAX) : fail(STATUS_REFUSED, "--resume: the path is too long");
 }
 
+/* Collective. *is_damaged tells whether a failure lies in the checkpoint, so that an older one could take its place. */
+static enum status open_candidate(struct trainer *trainer, struct resumed *resumed, bool *is_damaged)
+{
+    int rank;
+    enum status status = together_first_failure(trainer->job, open_main_file(resumed), &rank);
+    *is_damaged = rank == 0;
+    if (rank > 0)
+        return fail(status, "rank %d cannot read the checkpoint that rank 0 has (%s): put it on a shared file system",
+                    rank, status_message());
+    TRY(status);
+    const struct checkpoint_identity identity = checkpoint_identity(resumed->main);
+    TRY(together_equal(trainer->job, &identity.crc32, sizeof identity.crc32, &rank));
+    if (rank >= 0)
+        return fail(STATUS_MISMATCH, "checkpoint %s differs between rank 0 and rank %d: give all hosts the same copy",
+                    resumed->path, rank);
+    status = together_first_failure(trainer->job, read_candidate(trainer, resumed), &rank);
+    *is_damaged = rank >= 0;
+    return status;
+}
+
 /* Open the newest checkpoint for which all workers can read their files. */
 static enum status open_newest_valid(struct trainer *trainer, struct candidates *candidates, struct resumed **resumed)
 {
@@ -325,12 +354,13 @@ static enum status open_newest_valid(struct trainer *trainer, struct candidates 
         TRY(list_candidates(trainer, candidates));
     TRY(job_broadcast(trainer->job, 0, &candidates->count, sizeof candidates->count));
     for (size_t k = 0; k < candidates->count; k++) {
-        int failed;
+        bool is_damaged;
         resume_close(*resumed);
         TRY(NEW(*resumed, 1));
+        (*resumed)->is_named = candidates->step == NULL;
         TRY(broadcast_candidate(trainer->job, candidates, k, (*resumed)->path));
-        const enum status status = together_first_failure(trainer->job, open_candidate(trainer, *resumed), &failed);
-        if (failed < 0)
+        const enum status status = open_candidate(trainer, *resumed, &is_damaged);
+        if (!is_damaged)
             return status;
         if (k + 1 == candidates->count)
             return fail_context(status, "--resume%s", k > 0 ? " found no valid checkpoint" : "");
@@ -541,6 +571,8 @@ static enum status restore_feedback(struct trainer *trainer, struct resumed *res
         return resume_bad_header(resumed, "worker_files");
     TRY(checkpoint_upgrade_residuals(resumed->file[rank], trainer->bucket, trainer->buckets));
     TRY(checkpoint_read(resumed->file[rank], "residuals", feedback.residuals, feedback.count * sizeof(float)));
+    if (checkpoint_version(resumed->file[rank]) >= FIRST_WITH_PORTABLE_RESIDUALS)
+        TRY(worker_state_reorder(trainer, true, feedback.residuals, feedback.residuals, feedback.count));
     TRY(checkpoint_read(resumed->file[rank], "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t)));
     worker_state_set_feedback(trainer, rank);
     return STATUS_OK;
@@ -576,6 +608,25 @@ static enum status restore_workers(struct trainer *trainer, struct resumed *resu
     return STATUS_OK;
 }
 
+static bool continues_in_place(const struct trainer *trainer, const struct resumed *resumed)
+{
+    return file_is_same(text_string(&trainer->folder), text_string(&resumed->folder));
+}
+
+/* A later generation of the job resumes from what the job itself has written. */
+static enum status protect_later_results(const struct trainer *trainer, const struct resumed *resumed)
+{
+    const struct resume_point point = {.checkpoint = resumed->main,
+                                       .step = trainer->first,
+                                       .last_step = trainer->steps,
+                                       .is_named = resumed->is_named};
+    const bool is_first = job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0;
+    enum status status = STATUS_OK;
+    if (is_first && continues_in_place(trainer, resumed))
+        status = later_results_protect(text_string(&trainer->folder), &point);
+    return trainer->settings->tolerate > 0 ? together_first_failure(trainer->job, status, &(int){0}) : status;
+}
+
 enum status resume_restore(struct trainer *trainer, struct resumed *resumed, struct metrics_request *metrics)
 {
     TRY(compare_milestones(trainer, resumed));
@@ -585,6 +636,7 @@ enum status resume_restore(struct trainer *trainer, struct resumed *resumed, str
     if (trainer->settings->dynamic_scale &&
         !loss_scale_parse(json_object_get(resumed->header, "loss_scale"), &trainer->loss_scale))
         return resume_bad_header(resumed, "loss_scale");
+    TRY(protect_later_results(trainer, resumed));
     warn_of_changes(trainer, resumed);
     metrics->saved = &resumed->metrics;
     metrics->saved_times = resumed->times;

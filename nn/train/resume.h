@@ -24,10 +24,10 @@ struct resumed;
 
 /* Collective. Open the newest valid checkpoint, and set the first step and the position in the data set.
  * Damaged checkpoints are skipped with a warning, but one of a newer version is an error.
- * *resumed stays NULL if the folder has no checkpoint.
+ * All workers must find the same checkpoint. *resumed stays NULL if the folder has no checkpoint.
  * Returns STATUS_USAGE if an option differs from the checkpoint's. Call resume_close() even after a failure. */
 enum status resume_find(struct trainer *trainer, struct resumed **resumed) MUST_CHECK;
-/* Load the checkpoint into the trainer. Points `metrics->saved` at data that is valid until resume_close(). */
+/* Collective. Load the checkpoint into the trainer, unless the run would replace later results (later_results.h). Points `metrics->saved` at data that is valid until resume_close(). */
 enum status resume_restore(struct trainer *trainer, struct resumed *resumed,
                            struct metrics_request *metrics) MUST_CHECK;
 /* Open trainer->metrics, also in a new run. Warn if the earlier lines of the log are lost. */
@@ -39,11 +39,17 @@ const char *resume_folder(const struct resumed *resumed);
 enum status resume_bad_header(const struct resumed *resumed, const char *key) MUST_CHECK;
 void resume_close(struct resumed *resumed); /* accepts NULL */
 
-/* Collective. Write a checkpoint after `steps` finished steps. If trainer_has_checkpoints(), remove all but the newest
- * two. If the model contains NaN or infinity, nothing is written. A write error leaves older checkpoints intact. */
+enum { CHECKPOINTS_KEPT = 2 };
+
+/* Collective. Write a checkpoint after `steps` finished steps, and remove all but the newest CHECKPOINTS_KEPT. A model
+ * with NaN or infinity is not written, and ends the run. A write error leaves older checkpoints intact. */
 enum status resume_save(struct trainer *trainer, uint64_t steps) MUST_CHECK;
-/* Write this worker's parameters and running statistics to FOLDER/final-model, in the format of a checkpoint. */
-enum status resume_save_model(const struct trainer *trainer) MUST_CHECK;
+bool save_has_worker_files(const struct trainer *trainer);
+/* A lower bound on the size of one checkpoint, which leaves out the headers. */
+struct checkpoint_bytes {
+    uint64_t largest_file, all_files;
+};
+struct checkpoint_bytes save_bytes(const struct trainer *trainer);
 /* Return the options that a checkpoint records. Hashes identify the data set, so its path is free to change. */
 json_t *save_options(const struct trainer *trainer);
 /* Append the steps at which the rate drops ("12,24"), or the last step of a cosine or polynomial schedule. */

@@ -8,8 +8,10 @@
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
+#include "base/output.h"
 #include "nn/train/epoch_copies.h"
 #include "nn/train/live.h"
+#include "nn/train/output.h"
 #include "nn/train/repeat.h"
 #include "nn/train/resume.h"
 #include "nn/train/tolerance.h"
@@ -18,7 +20,7 @@ struct run {
     struct resumed *resumed;
     bool averaged;  /* the running statistics have been averaged since the last step */
     bool evaluated; /* evaluate_model() has run since the last step */
-    bool halted;    /* SIGTERM has stopped the run */
+    bool halted;    /* a signal has stopped the run */
     struct worker_time used;
 };
 
@@ -199,6 +201,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     TRY(trainer_open_backend(trainer, settings->threads, &trainer->backend));
     TRY(open_optimizer(trainer));
     TRY(open_vectors(trainer));
+    TRY(output_check_saving(trainer));
     TRY(restore_and_open_metrics(trainer, run));
     TRY(steps_open(trainer));
     TRY(evaluate_open(trainer));
@@ -219,16 +222,6 @@ static enum status average_statistics(struct trainer *trainer)
         return STATUS_OK;
     TRY(repeat_barrier(trainer));
     return exchanges_mean(trainer->exchanges, "mean of the running statistics", trainer->state, trainer->model->state);
-}
-
-static bool checkpoint_due(const struct trainer *trainer, uint64_t steps, bool epoch_ends)
-{
-    const struct train_settings *settings = trainer->settings;
-    if (steps == trainer->steps)
-        return trainer_has_checkpoints(trainer);
-    if (settings->checkpoint_steps > 0)
-        return steps % settings->checkpoint_steps == 0;
-    return epoch_ends && strcmp(settings->checkpoint, "epoch") == 0;
 }
 
 /* Find out whether SIGTERM stops all workers after `step`, and if so complete that step. A job that joined through MPI
@@ -287,7 +280,7 @@ static bool averages_after(const struct trainer *trainer, uint64_t step)
 /* True if the clock stops after `step`, for an evaluation, a checkpoint or the consensus distance. */
 static bool pauses_after(const struct trainer *trainer, uint64_t step)
 {
-    const bool saves = checkpoint_due(trainer, step + 1, trainer_epoch_ends(trainer, step));
+    const bool saves = trainer_checkpoint_due(trainer, step + 1);
     return saves || evaluate_due(trainer, step) || epoch_copies_need_pause(trainer, step);
 }
 
@@ -324,7 +317,7 @@ static enum step_end end_of_step(const struct trainer *trainer, uint64_t step)
 
 static enum status run_step(struct trainer *trainer, struct run *run, uint64_t step)
 {
-    const bool saves = checkpoint_due(trainer, step + 1, trainer_epoch_ends(trainer, step));
+    const bool saves = trainer_checkpoint_due(trainer, step + 1);
     const bool last = step + 1 == trainer->steps;
     const bool pauses = last || pauses_after(trainer, step);
     bool halts;
@@ -386,7 +379,7 @@ static enum status run_live(struct trainer *trainer, struct run *run)
     struct matchmaker_pause pause = {.steps = trainer->first};
     while (pause.steps < trainer->steps && !run->halted) {
         TRY(live_run(trainer, next_pause(trainer, pause.steps), &pause));
-        const bool saves = checkpoint_due(trainer, pause.steps, trainer_epoch_ends(trainer, pause.steps - 1));
+        const bool saves = trainer_checkpoint_due(trainer, pause.steps);
         TRY(average_and_evaluate(trainer, run, pause.steps - 1, true));
         TRY(save_and_halt(trainer, run, pause.steps, saves, pause.halts));
         if (!run->halted)
@@ -399,7 +392,7 @@ static enum status run_live(struct trainer *trainer, struct run *run)
 static enum status train(struct trainer *trainer, struct run *run)
 {
     steps_restart_clock(trainer);
-    if (trainer->settings->saves_on_sigterm)
+    if (trainer->settings->has_checkpoints)
         trainer->request->sigterm.watch();
     return trainer->live != NULL ? run_live(trainer, run) : run_steps(trainer, run);
 }
@@ -423,7 +416,7 @@ static enum status finish(struct trainer *trainer, const struct run *run)
         TRY(average_statistics(trainer));
     if (!run->evaluated)
         TRY(evaluate_model(trainer, trainer->steps - 1, trainer->settings->eval != EVAL_NEVER));
-    return STATUS_OK;
+    return output_check_finite(trainer, acts_vector(trainer->acts, PARAMETERS), trainer->state);
 }
 
 static enum status write_profile(const struct trainer *trainer)
@@ -433,17 +426,11 @@ static enum status write_profile(const struct trainer *trainer)
     if (status >= 0)
         status = text_check(&text);
     if (status >= 0)
+        status = output_check_new("--profile-out", trainer->settings->profile_out);
+    if (status >= 0)
         status = file_write_atomic(trainer->settings->profile_out, text_string(&text), text.length);
     text_release(&text);
     return status;
-}
-
-static bool is_first_living(const struct trainer *trainer)
-{
-    int rank = 0;
-    while (trainer->alive != NULL && !trainer->alive[rank])
-        rank++;
-    return rank == job_rank(trainer->job);
 }
 
 enum status train_run(const struct train_request *request, json_t **summary, struct text *folder)
@@ -462,9 +449,7 @@ enum status train_run(const struct train_request *request, json_t **summary, str
     TRY_TO(done, finish(&trainer, &run));
     job_enter(request->job, JOB_FILES);
     TRY_TO(done, summary_write(&trainer, &run.used, summary)); /* written first, as the trace could fill the disk */
-    if (trainer.ending.has_acts && checkpoint_due(&trainer, trainer.steps, false) && is_first_living(&trainer))
-        TRY_TO(done, resume_save_model(&trainer)); /* the last checkpoint precedes the final acts */
-    if (request->settings->save != NULL)
+    if (output_wants_model(&trainer))
         TRY_TO(done, evaluate_save_model(&trainer));
     if (request->settings->profile_out != NULL && job_rank(request->job) == 0)
         TRY_TO(done, write_profile(&trainer));

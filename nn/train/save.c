@@ -1,19 +1,17 @@
 /* save.c - writes the checkpoints that resume.h describes. */
-#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/files/live_point.h"
 #include "nn/train/live.h"
-#include "nn/train/live_point.h"
 #include "nn/train/resume.h"
 #include "nn/train/tolerance.h"
-#include "nn/train/weights/weights.h"
+#include "nn/train/weights/run_model.h"
 #include "nn/train/worker_state.h"
 
-enum { CHECKPOINTS_KEPT = 2, MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 5 };
+enum { MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 5 };
 
 json_t *save_options(const struct trainer *trainer)
 {
@@ -38,6 +36,7 @@ struct saving {
     struct run_counters counters;
     struct metrics_mark metrics;
     float *buffer;                    /* host buffer for one parameter-sized vector in PyTorch's element order */
+    float *residuals;                 /* of one worker, in that order too */
     float *statistics;                /* of this process's workers; rank 0 of replicated workers has them all */
     struct checkpoint_identity *file; /* one per worker, complete on rank 0; NULL if no worker has a file */
 };
@@ -79,19 +78,15 @@ static enum status write_arena(const struct trainer *trainer, struct saving *sav
     return checkpoint_put(writer, saving->buffer);
 }
 
-enum { MAIN_FILE = -1, MODEL_FILE = -2 };
+enum { MAIN_FILE = -1 };
 
-/* Write the file of worker `rank`, or MAIN_FILE or MODEL_FILE. Takes ownership of the header. */
+/* Write the file of worker `rank`, or MAIN_FILE. Takes ownership of the header. */
 static enum status write_file(const struct trainer *trainer, struct saving *saving, int rank, json_t *header,
                               const struct contents *contents)
 {
     struct checkpoint_writer *writer = NULL;
     struct text path = {0};
-    if (rank == MODEL_FILE)
-        text_addf(&path, "%s/" FINAL_MODEL, tolerance_folder(trainer));
-    else
-        checkpoint_path(tolerance_folder(trainer), saving->step, rank >= 0 ? trainer_worker(trainer, rank) : rank,
-                        &path);
+    checkpoint_path(tolerance_folder(trainer), saving->step, rank >= 0 ? trainer_worker(trainer, rank) : rank, &path);
     enum status status = text_check(&path);
     if (status >= 0)
         status = checkpoint_create(path.data, json_incref(header), contents->section, contents->count, &writer);
@@ -114,7 +109,10 @@ static enum status write_worker_file(const struct trainer *trainer, struct savin
     if (!trainer->plan->facts.replicated)
         add_model(trainer, saving, rank, &contents);
     if (feedback.count > 0) {
-        add_section(&contents, "residuals", feedback.residuals, feedback.count * sizeof(float));
+        if (saving->residuals == NULL)
+            TRY(NEW_IN(&saving->memory, saving->residuals, feedback.count));
+        TRY(worker_state_reorder(trainer, false, feedback.residuals, saving->residuals, feedback.count));
+        add_section(&contents, "residuals", saving->residuals, feedback.count * sizeof(float));
         add_section(&contents, "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t));
     }
     json_t *header = json_pack("{sI si si ss sI}", "step", (json_int_t)saving->step, "rank",
@@ -187,15 +185,6 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
     return summary_add_init(header, trainer);
 }
 
-/* An extended run might end without final acts. The final model of the shorter run would then look like its result. */
-static enum status remove_outdated(const char *folder, uint64_t step)
-{
-    char path[PATH_MAX + sizeof FINAL_MODEL];
-    (void)snprintf(path, sizeof path, "%s/" FINAL_MODEL, folder);
-    (void)unlink(path);
-    return checkpoint_prune(folder, step, CHECKPOINTS_KEPT);
-}
-
 static enum status write_main_file(const struct trainer *trainer, struct saving *saving)
 {
     struct contents contents = {.count = 0};
@@ -215,8 +204,10 @@ static enum status write_main_file(const struct trainer *trainer, struct saving 
     if (point != NULL)
         header = JSON_EXTEND(header, {LIVE_POINT_KEY, point});
     TRY(write_file(trainer, saving, MAIN_FILE, header, &contents));
-    return saving->finite && trainer_has_checkpoints(trainer) ? remove_outdated(tolerance_folder(trainer), saving->step)
-                                                              : STATUS_OK;
+    if (!saving->finite)
+        return STATUS_OK;
+    TRY(run_model_set_aside(tolerance_folder(trainer))); /* the model of a shorter run must not look like the result */
+    return checkpoint_prune(tolerance_folder(trainer), saving->step, CHECKPOINTS_KEPT);
 }
 
 /* Collective. Append the other workers' batch-norm statistics to those of rank 0. */
@@ -268,20 +259,44 @@ static enum status all_succeeded(struct job *job, enum status mine)
     return status;
 }
 
+bool save_has_worker_files(const struct trainer *trainer)
+{
+    return !trainer->plan->facts.replicated || worker_state_feedback(trainer, job_rank(trainer->job)).count > 0;
+}
+
+struct checkpoint_bytes save_bytes(const struct trainer *trainer)
+{
+    const int rank = job_rank(trainer->job);
+    const uint64_t workers = (uint64_t)trainer->order.workers;
+    uint64_t vectors = trainer->ema != NULL;
+    for (int v = 0; v < trainer->plan->vectors; v++)
+        vectors += worker_state_vector(trainer, rank, v) != NULL;
+    const uint64_t model = vectors * trainer->model->parameters * sizeof(float);
+    const uint64_t residuals = worker_state_feedback(trainer, rank).count * sizeof(float);
+    const uint64_t main_file = trainer->plan->facts.replicated ? model : 0;
+    const uint64_t worker_file = model - main_file + residuals;
+    return (struct checkpoint_bytes){.largest_file = main_file > worker_file ? main_file : worker_file,
+                                     .all_files = main_file + workers * worker_file};
+}
+
 /* Write the per-worker files first. The main file comes last, because it marks the checkpoint as complete. */
 static enum status write_files(const struct trainer *trainer, struct saving *saving)
 {
     struct job *job = trainer->job;
     int diverged;
     TRY(NEW_IN(&saving->memory, saving->buffer, trainer->model->parameters));
-    if (!trainer->plan->facts.replicated || worker_state_feedback(trainer, job_rank(job)).count > 0) {
+    if (save_has_worker_files(trainer)) {
         TRY(NEW_IN(&saving->memory, saving->file, (size_t)trainer->order.workers));
         TRY(all_succeeded(job, write_worker_files(trainer, saving)));
         const struct checkpoint_identity mine = saving->file[job_rank(job)];
         TRY(job_gather(job, &mine, sizeof mine, saving->file));
     }
     TRY(together_first(job, !saving->finite, &diverged));
-    return all_succeeded(job, diverged < 0 && job_rank(job) == 0 ? write_main_file(trainer, saving) : STATUS_OK);
+    if (diverged < 0) {
+        TRY(all_succeeded(job, job_rank(job) == 0 ? write_main_file(trainer, saving) : STATUS_OK));
+        TRY(together_first(job, !saving->finite, &diverged));
+    }
+    return diverged < 0 ? STATUS_OK : trainer_model_diverged(trainer, saving->step);
 }
 
 enum status resume_save(struct trainer *trainer, uint64_t steps)
@@ -293,25 +308,5 @@ enum status resume_save(struct trainer *trainer, uint64_t steps)
         status = write_files(trainer, &saving);
     job_enter(trainer->job, JOB_COMPUTES);
     region_release(&saving.memory);
-    return status;
-}
-
-enum status resume_save_model(const struct trainer *trainer)
-{
-    const struct model *model = trainer->model;
-    struct saving saving = {.finite = true};
-    struct contents contents = {.arenas = 1};
-    TRY(NEW(saving.buffer, model->parameters + model->state));
-    float *statistics = saving.buffer + model->parameters;
-    add_section(&contents, "parameters", acts_vector(trainer->acts, PARAMETERS), model->parameters * sizeof(float));
-    add_section(&contents, "statistics", statistics, model->state * sizeof(float));
-    enum status status = arena_copy(&trainer->space, statistics, trainer->state, model->state);
-    if (status >= 0)
-        status =
-            write_file(trainer, &saving, MODEL_FILE,
-                       JSON_EXTEND(json_object(), {"step", json_count(trainer->steps)},
-                                   {"options", save_options(trainer)}, {"normalisation", normalisation_json(trainer)}),
-                       &contents);
-    free(saving.buffer);
     return status;
 }

@@ -9,8 +9,8 @@
 #include "algos/plan/bucket.h"
 #include "algos/plan/spec_shape.h"
 #include "algos/plan/traffic.h"
-#include "base/file.h"
 #include "base/hash.h"
+#include "base/output.h"
 #include "comm/bootstrap/together.h"
 #include "comm/machine/device.h"
 #include "nn/data/data.h"
@@ -195,7 +195,7 @@ static const struct setting table[] = {
     ROW("init", FIELD(init), SUMMARY, MODEL, STRING(NULL),
         "start from the weights in this safetensors file or checkpoint; sets the defaults of --model and --image-size"),
     ROW("save", FIELD(save), WORKERS, MODEL, STRING(NULL),
-        "write the final model to this safetensors file, averaged over the workers"),
+        "also write the final model, averaged over the workers, to this new safetensors file"),
     ROW("momentum", FIELD(optimizer.momentum), RESULT, MODEL, REAL("0.9", 0, 1),
         "momentum of the optimizer; for adamw, beta1"),
     ROW("beta2", FIELD(optimizer.beta2), RESULT, MODEL, REAL(NULL, 1e-6, 0.999999),
@@ -294,8 +294,8 @@ static const struct setting table[] = {
         "write the measured layer times to this file, for --device=replay and chorale sim"),
 
     ROW("checkpoint", FIELD(checkpoint), WORKERS, "checkpoints", STRING(NULL),
-        "checkpoint interval: epoch, a number of steps, end or never (default epoch with --out). SIGTERM also saves a "
-        "checkpoint, except with --checkpoint=never"),
+        "checkpoint interval: epoch, a number of steps, end or never (default epoch). Ctrl-C and SIGTERM also save a "
+        "checkpoint. With never, the run keeps no checkpoint, and no model except that of --save"),
     ROW("resume", FIELD(resume), WORKERS, "checkpoints", STRING(NULL),
         "resume from the newest valid checkpoint in --out, or from this file or folder. You can resume with more "
         "--steps or --epochs only if the run was started with --lr-schedule=constant or --decay-epochs",
@@ -539,8 +539,17 @@ static enum status check_device(const struct option_values *options, const struc
     if (settings->backend->profile == NULL)
         return fail(STATUS_REFUSED, "--profile-out=%s: --device=%s measures no layer times", settings->profile_out,
                     device);
-    const enum status status = file_writable(settings->profile_out); /* fail now rather than after the run */
-    return status < 0 ? fail_context(status, "--profile-out") : status;
+    return output_check_new("--profile-out", settings->profile_out);
+}
+
+/* Name the kind of run if it cannot be resumed, or return NULL. */
+static const char *run_without_checkpoints(const struct train_settings *settings)
+{
+    if (settings->profile != NULL)
+        return "an emulated device trains no model, so it";
+    if (settings->meetings != NULL)
+        return "a run with --meetings";
+    return settings->platform != NULL && spec_gathers(&settings->spec) ? "a simulated asynchronous run" : NULL;
 }
 
 static enum status resolve_checkpoint(struct train_settings *settings)
@@ -548,18 +557,19 @@ static enum status resolve_checkpoint(struct train_settings *settings)
     long long steps = 0;
     if (settings->change_workers && settings->resume == NULL)
         return fail(STATUS_USAGE, "--change-workers requires --resume");
-    settings->saves_on_sigterm =
-        settings->profile == NULL && (settings->checkpoint == NULL || strcmp(settings->checkpoint, "never") != 0);
+    const bool opts_out = settings->checkpoint != NULL && strcmp(settings->checkpoint, "never") == 0;
+    const char *without = run_without_checkpoints(settings);
+    settings->keeps_model = settings->profile == NULL && !opts_out;
     if (settings->checkpoint == NULL)
-        settings->checkpoint =
-            settings->out != NULL && settings->profile == NULL && settings->platform == NULL ? "epoch" : "never";
+        settings->checkpoint = without == NULL ? "epoch" : "never";
     const char *when = settings->checkpoint;
     if (choice_index("epoch|end|never", when) < 0 && (parse_int(when, &steps) < 0 || steps < 1))
         return fail(STATUS_USAGE, "--checkpoint=%s: expected epoch, a number of steps, end, or never", when);
     settings->checkpoint_steps = (uint64_t)steps;
-    if (settings->profile != NULL && (settings->resume != NULL || strcmp(when, "never") != 0))
-        return fail(STATUS_REFUSED, "--%s: an emulated device trains no model, so it has no checkpoints",
-                    settings->resume != NULL ? "resume" : "checkpoint");
+    settings->has_checkpoints = strcmp(when, "never") != 0;
+    if (without != NULL && (settings->resume != NULL || settings->has_checkpoints))
+        return fail(STATUS_REFUSED, "--%s: %s has no checkpoints: remove the option",
+                    settings->resume != NULL ? "resume" : "checkpoint", without);
     return STATUS_OK;
 }
 
@@ -578,11 +588,6 @@ static enum status resolve_meetings(struct train_settings *settings)
         return STATUS_OK;
     /* This comes after the choice of buckets, which must be those of the simulated run. */
     settings->overlap = OVERLAP_NONE;
-    if (settings->checkpoint == NULL)
-        settings->checkpoint = "never";
-    if (settings->resume != NULL || strcmp(settings->checkpoint, "never") != 0)
-        return fail(STATUS_REFUSED, "--%s: a run with --meetings has no checkpoints: remove the option",
-                    settings->resume != NULL ? "resume" : "checkpoint");
     if (settings->tolerate > 0)
         return fail(STATUS_REFUSED, "--tolerate: the list of --meetings needs all its workers: remove the option");
     if (settings->ema > 0)

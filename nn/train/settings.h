@@ -61,8 +61,9 @@ struct train_settings {
     enum { EVAL_EPOCH, EVAL_END, EVAL_NEVER, EVAL_STEPS } eval;
     uint64_t eval_steps;
     uint64_t checkpoint_steps; /* 0 unless --checkpoint is a number */
-    bool saves_on_sigterm;
-    bool live; /* real workers find their partners as they go (live.h) */
+    bool has_checkpoints;
+    bool keeps_model; /* the run's folder gets the final model */
+    bool live;        /* real workers find their partners as they go (live.h) */
 
     /* The caller must set these fields before calling settings_parse(). */
     struct spec spec; /* parsed --allreduce: an algorithm such as ring, or a training method such as gossip */

@@ -273,6 +273,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     object = add_evaluation(object, trainer);
     object = add_moved(add_machine(object, trainer, all), trainer);
     *summary = JSON_EXTEND(object, {"data", data_json(trainer, &counters)}, {"tolerance", tolerance_json(trainer)},
+                           {"model_file", trainer->settings->keeps_model ? json_string(RUN_MODEL) : json_null()},
                            {"fallbacks", fallbacks}, {"summary_version", json_integer(SUMMARY_VERSION)});
     if (*summary == NULL)
         return fail(STATUS_NO_MEMORY, "out of memory for the summary");

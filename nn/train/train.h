@@ -45,11 +45,11 @@ struct tolerance;
 enum status tolerance_create(const struct job *job, struct tolerance **tolerance) MUST_CHECK;
 void tolerance_destroy(struct tolerance *tolerance); /* accepts NULL */
 
-/* The caller's handling of SIGTERM. */
+/* The caller's handling of SIGTERM, and of the signals that it treats alike. */
 struct train_sigterm {
-    void (*watch)(void); /* is called before the first step; until then there is nothing to save */
-    bool (*received)(void);
-    void (*obey)(void); /* ends the process */
+    void (*watch)(void);   /* is called before the first step; until then there is nothing to save */
+    int (*received)(void); /* the signal's number, or 0 */
+    void (*obey)(void);    /* ends the process */
 };
 
 struct train_request {
@@ -61,7 +61,7 @@ struct train_request {
     json_t *placement;                /* the workers' CPU binding, for summary.json */
     struct tolerance *tolerance;      /* NULL without --tolerate */
     struct fallbacks *fallbacks;      /* takes the backend's warnings in place of `note`; may be NULL */
-    struct train_sigterm sigterm;     /* used only with settings->saves_on_sigterm */
+    struct train_sigterm sigterm;     /* used only by a run with checkpoints */
 
     void (*note)(void *context, const char *line); /* prints a warning, on any rank */
     /* These two callbacks run on rank 0 only and may be NULL. */
@@ -70,9 +70,9 @@ struct train_request {
     void *context;
 };
 
-/* Train, and write metrics.jsonl and summary.json on rank 0. After a failure the job cannot be used any more.
+/* Train, and write the final model, metrics.jsonl and summary.json. After a failure the job cannot be used any more.
  * With request->tolerance, another call after job_regroup() continues the run.
- * If SIGTERM has stopped the run, this returns STATUS_OK without a summary, and rank 0 has noted how to resume.
+ * If a signal has stopped the run, this returns STATUS_OK without a summary, and rank 0 has noted how to resume.
  * `folder` receives the output folder's path. The caller releases `folder` and *summary, even after a failure. */
 enum status train_run(const struct train_request *request, json_t **summary, struct text *folder) MUST_CHECK;
 

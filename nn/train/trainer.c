@@ -6,18 +6,18 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 
 #include "algos/plan/plan_routes.h"
 #include "base/clock.h"
 #include "base/file.h"
 #include "base/hash.h"
-#include "comm/kernels/combine.h"
+#include "comm/control/process.h"
 #include "comm/machine/host.h"
 #include "nn/emulated/emulated.h"
 #include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/live.h"
 #include "nn/train/method_setup.h"
+#include "nn/train/output.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/classes.h"
 
@@ -40,6 +40,11 @@ static enum status adopt_weights(struct trainer *trainer)
     if (rank >= 0)
         return fail(STATUS_MISMATCH,
                     "--init: the weights of rank 0 and rank %d differ: use the same file on all workers", rank);
+    if (weights != NULL)
+        TRY(together_equal(trainer->job, &weights->normalisation, sizeof weights->normalisation, &rank));
+    if (rank >= 0)
+        return fail(STATUS_MISMATCH, "--init: the normalisation of rank 0 and rank %d differs: copy config.json too",
+                    rank);
     trainer->init.hash = hash;
     (void)snprintf(trainer->init.path, sizeof trainer->init.path, "%s", weights != NULL ? trainer->settings->init : "");
     if (weights != NULL && weights->has_normalisation)
@@ -59,6 +64,28 @@ static enum status check_outputs(const struct model *model)
                 model->name, model->classes);
 }
 
+/* Workers may replay different profiles on purpose, but one name must not stand for different files. */
+static enum status compare_profiles(const struct trainer *trainer)
+{
+    const char *path = trainer->settings->profile;
+    struct {
+        uint64_t name, contents;
+    } mine = {.name = hash_bytes(HASH_START, path, strlen(path))}, first;
+    char *text;
+    size_t length;
+    int rank;
+    TRY(file_read_for_spec(NULL, path, &text, &length));
+    mine.contents = hash_bytes(HASH_START, text, length);
+    free(text);
+    first = mine;
+    TRY(job_broadcast(trainer->job, 0, &first, sizeof first));
+    TRY(together_first(trainer->job, mine.name == first.name && mine.contents != first.contents, &rank));
+    if (rank < 0)
+        return STATUS_OK;
+    return fail(STATUS_MISMATCH,
+                "--device: the profile differs between rank 0 and rank %d: give all hosts the same copy", rank);
+}
+
 static enum status make_model(struct trainer *trainer, bool only_tests)
 {
     const struct train_settings *settings = trainer->settings;
@@ -74,6 +101,7 @@ static enum status make_model(struct trainer *trainer, bool only_tests)
         return check_outputs(trainer->model);
     }
     TRY(emulated_model(settings->profile, &trainer->model));
+    TRY(compare_profiles(trainer));
     if (option_given(settings->options, "model") && strcmp(settings->model, trainer->model->name) != 0)
         return fail(STATUS_USAGE, "--model=%s: the profile %s describes %s; remove --model", settings->model,
                     settings->profile, trainer->model->name);
@@ -175,6 +203,23 @@ static enum status make_order(struct trainer *trainer)
     return STATUS_OK;
 }
 
+/* Such a batch norm outputs its bias whatever its input is. A resumed run keeps the settings that it began with. */
+static enum status check_batch_norms(const struct trainer *trainer)
+{
+    const struct train_settings *settings = trainer->settings;
+    const struct model *model = trainer->model;
+    const bool spans_workers = settings->bn == BN_SYNC && trainer->order.workers > 1;
+    if (settings->batch > 1 || spans_workers || settings->profile != NULL || trainer->first > 0)
+        return STATUS_OK;
+    for (const struct layer *layer = model->layer; layer < model->layer + model->layers; layer++)
+        if (layer->kind == LAYER_BATCH_NORM && layer->in_height * layer->in_width == 1)
+            return fail(STATUS_USAGE,
+                        "--batch=1: the batch norm %s has one value per channel, so no gradient passes through it: "
+                        "raise --batch or --image-size",
+                        layer->name);
+    return STATUS_OK;
+}
+
 enum status trainer_plan_steps(struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
@@ -188,6 +233,7 @@ enum status trainer_plan_steps(struct trainer *trainer)
     if (trainer->steps < trainer->first)
         return fail(STATUS_USAGE, "--epochs=%g: the checkpoint, at step %llu, is already past that point",
                     settings->epochs, (unsigned long long)trainer->first);
+    TRY(check_batch_norms(trainer));
     TRY(make_rate(trainer, shift));
     return plan_ending(trainer->plan, trainer->steps, &trainer->ending);
 }
@@ -252,54 +298,6 @@ void trainer_initial_values(const struct trainer *trainer, float *parameters, fl
         note_other_classes(trainer);
 }
 
-/* If --save cannot be written, the run's folder gets the model, and the error names that file. */
-static enum status write_or_rescue(const struct trainer *trainer, const struct weights *weights)
-{
-    char cause[1024];
-    struct text path = {0};
-    const enum status status = weights_write(trainer->settings->save, weights);
-    if (status != STATUS_IO)
-        return status;
-    (void)snprintf(cause, sizeof cause, "%s", status_message());
-    text_addf(&path, "%s/model" WEIGHTS_ENDING, text_string(&trainer->folder));
-    for (int number = 2; !path.failed && file_exists(text_string(&path)); number++) {
-        text_clear(&path);
-        text_addf(&path, "%s/model-%d" WEIGHTS_ENDING, text_string(&trainer->folder), number);
-    }
-    if (!path.failed && weights_write(text_string(&path), weights) >= 0)
-        (void)fail(status, "--save: %s; the model is in %s instead", cause, text_string(&path));
-    else if (trainer_has_checkpoints(trainer))
-        (void)fail(
-            status,
-            "--save: %s; the run's folder cannot take the model either: free some space, and use --out with --resume",
-            cause);
-    else
-        (void)fail(status,
-                   "--save: %s; the run's folder cannot take the model either: free some space, and train again",
-                   cause);
-    text_release(&path);
-    return status;
-}
-
-enum status trainer_save_weights(const struct trainer *trainer, const float *parameters, const float *state)
-{
-    struct weights weights = {.model = trainer->model};
-    enum status status;
-    TRY(NEW(weights.values, trainer->model->parameters + trainer->model->state));
-    weights_describe(&weights, trainer->data);
-    TRY_TO(done, trainer_to_canonical(trainer, parameters, weights.values));
-    TRY_TO(done,
-           arena_copy(&trainer->space, weights.values + trainer->model->parameters, state, trainer->model->state));
-    /* No pass follows the last update, so this can be the first place that sees an overflow. */
-    if (!all_finite(weights.values, trainer->model->parameters + trainer->model->state))
-        steps_record_divergence(trainer, trainer->steps - 1);
-    status = write_or_rescue(trainer, &weights);
-done:
-    weights.model = NULL; /* it is borrowed */
-    weights_release(&weights);
-    return status;
-}
-
 enum status trainer_to_native(const struct trainer *trainer, const float *values, float *arena)
 {
     const struct backend_ops *ops = trainer->settings->backend;
@@ -347,79 +345,6 @@ enum status trainer_check_memory(const struct trainer *trainer, int workers, int
     return together_first_failure(trainer->job, status, &rank);
 }
 
-static bool same_folder(const char *a, const char *b)
-{
-    struct stat one, other;
-    return stat(a, &one) == 0 && stat(b, &other) == 0 && one.st_dev == other.st_dev && one.st_ino == other.st_ino;
-}
-
-/* Create the output folder. A resumed run must use its checkpoint's folder, or a folder that holds no run yet. */
-static enum status create_folder(const struct train_settings *settings, struct text *folder, FILE **log)
-{
-    struct text from = {0};
-    if (settings->out != NULL)
-        TRY(checkpoint_check_versions(settings->out));
-    if (settings->resume == NULL || settings->resume[0] == '\0') {
-        if (settings->resume != NULL && settings->out == NULL)
-            return fail(STATUS_USAGE, "--resume needs the run's folder; pass --out=FOLDER or --resume=FOLDER");
-        return run_folder(settings->out, settings->resume != NULL, folder, log);
-    }
-    enum status status = checkpoint_folder(settings->resume, &from);
-    const char *out = settings->out != NULL ? settings->out : text_string(&from);
-    if (status >= 0 && settings->out == NULL)
-        status = checkpoint_check_versions(out);
-    if (status >= 0)
-        status = run_folder(out, same_folder(out, text_string(&from)), folder, log);
-    text_release(&from);
-    return status;
-}
-
-/* Rank 0 creates the output folder and broadcasts its path. */
-static enum status open_folder(struct trainer *trainer, FILE **log)
-{
-    char path[PATH_MAX] = "";
-    if (job_rank(trainer->job) == 0) {
-        job_enter(trainer->job, JOB_FILES);
-        if (trainer->folder.length > 0) /* an earlier generation of the job has created it */
-            TRY(run_folder_take_over(tolerance_folder(trainer), log));
-        else
-            TRY(create_folder(trainer->settings, &trainer->folder, log));
-        if (snprintf(path, sizeof path, "%s", text_string(&trainer->folder)) >= PATH_MAX)
-            return fail(STATUS_REFUSED, "--out: the path is too long");
-        if (trainer_has_checkpoints(trainer))
-            TRY(checkpoint_check_folder(path));
-        if (trainer->settings->save != NULL) /* it may lie in that folder */
-            TRY(weights_writable(trainer->settings->save));
-        job_enter(trainer->job, JOB_COMPUTES);
-    }
-    TRY(job_broadcast(trainer->job, 0, path, sizeof path));
-    text_clear(&trainer->folder);
-    text_add(&trainer->folder, path);
-    TRY(text_check(&trainer->folder));
-    return tolerance_claim_folder(trainer);
-}
-
-/* Such a batch norm outputs its bias whatever its input is. */
-static void warn_of_single_values(const struct trainer *trainer)
-{
-    const struct model *model = trainer->model;
-    const bool spans_workers = trainer->settings->bn == BN_SYNC && trainer->order.workers > 1;
-    const bool is_replayed = trainer->settings->profile != NULL;
-    if (trainer->settings->batch > 1 || spans_workers || is_replayed)
-        return;
-    for (const struct layer *layer = model->layer; layer < model->layer + model->layers; layer++) {
-        if (layer->kind != LAYER_BATCH_NORM || layer->in_height * layer->in_width > 1)
-            continue;
-        char warning[256];
-        (void)snprintf(warning, sizeof warning,
-                       "warning: the batch norm %s has one value per channel, so no gradient passes through it: raise "
-                       "--batch or --image-size",
-                       layer->name);
-        trainer->request->note(trainer->request->context, warning);
-        return;
-    }
-}
-
 void trainer_report_start(const struct trainer *trainer)
 {
     const struct train_start start = {.model = trainer->model,
@@ -438,10 +363,8 @@ void trainer_report_start(const struct trainer *trainer)
     job_enter(trainer->job, JOB_PRINTS);
     if (trainer->request->started != NULL && job_rank(trainer->job) == 0)
         trainer->request->started(trainer->request->context, &start);
-    if (job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0) {
+    if (job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0)
         method_setup_report(trainer);
-        warn_of_single_values(trainer);
-    }
     job_enter(trainer->job, JOB_COMPUTES);
 }
 
@@ -477,8 +400,8 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
         note(trainer, ignored);
     TRY(method_setup_open(trainer));
     TRY(tolerance_begin(trainer));
-    TRY(open_folder(trainer, &trainer->log)); /* a bad --out should fail before any slow work */
-    TRY(settings_agree(settings, job));       /* differing options would lead to mismatched collectives */
+    TRY(output_open_folder(trainer));   /* a bad --out should fail before any slow work */
+    TRY(settings_agree(settings, job)); /* differing options would lead to mismatched collectives */
     TRY(make_model(trainer, false));
     TRY(cut_buckets(trainer));
     TRY(make_order(trainer));
@@ -527,36 +450,39 @@ int trainer_rank_of(const struct trainer *trainer, int worker)
     return -1;
 }
 
-bool trainer_has_checkpoints(const struct trainer *trainer)
+bool trainer_checkpoint_due(const struct trainer *trainer, uint64_t steps)
 {
-    return strcmp(trainer->settings->checkpoint, "never") != 0;
+    const struct train_settings *settings = trainer->settings;
+    if (steps == trainer->steps)
+        return settings->has_checkpoints;
+    if (settings->checkpoint_steps > 0)
+        return steps % settings->checkpoint_steps == 0;
+    return strcmp(settings->checkpoint, "epoch") == 0 && trainer_epoch_ends(trainer, steps - 1);
 }
 
 bool trainer_got_sigterm(const struct trainer *trainer)
 {
-    return trainer->settings->saves_on_sigterm && trainer->request->sigterm.received();
+    return trainer->settings->has_checkpoints && trainer->request->sigterm.received() != 0;
 }
 
 void trainer_report_halt(const struct trainer *trainer, uint64_t steps)
 {
-    struct text path = {0}, line = {0};
-    checkpoint_path(text_string(&trainer->folder), steps, -1, &path);
-    text_addf(&line, "SIGTERM stopped the run after step %llu of %llu: ", (unsigned long long)steps,
-              (unsigned long long)trainer->steps);
-    const bool saved = file_exists(text_string(&path)); /* only a finite model is saved */
-    if (saved) {
-        text_add(&line, "it is saved: run the same command with --resume=");
-        text_add_shell_word(&line, text_string(trainer_has_checkpoints(trainer) ? &trainer->folder : &path));
-    } else {
-        text_add(&line, "the model is not finite, so it was not saved: lower --lr");
-    }
-    if (job_rank(trainer->job) == 0) {
-        if (!saved)
-            steps_record_divergence(trainer, steps - 1);
-        trainer->request->note(trainer->request->context, text_string(&line));
-    }
-    text_release(&path);
+    const char *name = process_signal_name(trainer->request->sigterm.received());
+    struct text line = {0};
+    if (job_rank(trainer->job) != 0)
+        return;
+    text_addf(&line, "%s stopped the run after step %llu of %llu: it is saved: run the same command with --resume=",
+              name != NULL ? name : "SIGTERM", (unsigned long long)steps, (unsigned long long)trainer->steps);
+    text_add_shell_word(&line, text_string(&trainer->folder));
+    trainer->request->note(trainer->request->context, text_string(&line));
     text_release(&line);
+}
+
+enum status trainer_model_diverged(const struct trainer *trainer, uint64_t steps)
+{
+    steps_record_divergence(trainer, steps - 1);
+    return fail(STATUS_FORMAT, "after step %llu: the model is not finite, so it was not saved: lower --lr",
+                (unsigned long long)steps - 1);
 }
 
 bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step)

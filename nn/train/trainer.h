@@ -93,8 +93,6 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
 enum status trainer_prepare_test(const struct train_request *request, struct trainer *trainer) MUST_CHECK;
 /* Write the initial values, which come from the seed and from --init, in PyTorch's element order. */
 void trainer_initial_values(const struct trainer *trainer, float *parameters, float *state);
-/* Write the file of --save. Both arrays are arenas. */
-enum status trainer_save_weights(const struct trainer *trainer, const float *parameters, const float *state) MUST_CHECK;
 /* Compute the run length in steps and the learning-rate schedule. */
 enum status trainer_plan_steps(struct trainer *trainer) MUST_CHECK;
 enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **backend) MUST_CHECK;
@@ -111,11 +109,12 @@ void trainer_close(struct trainer *trainer); /* leaves `folder` to the caller */
 int trainer_worker(const struct trainer *trainer, int rank);
 int trainer_rank_of(const struct trainer *trainer, int worker); /* -1 if the worker is missing, or dead in a live run */
 
-/* False if only SIGTERM makes the run save. That save removes nothing, so its folder can hold later checkpoints. */
-bool trainer_has_checkpoints(const struct trainer *trainer);
-bool trainer_got_sigterm(const struct trainer *trainer);
-/* On rank 0, note that SIGTERM has stopped the run after `steps` steps, and how to resume it. */
+bool trainer_checkpoint_due(const struct trainer *trainer, uint64_t steps); /* after so many finished steps */
+bool trainer_got_sigterm(const struct trainer *trainer);                    /* or a signal that acts like it */
+/* On rank 0, note that a signal has stopped the run after `steps` steps, and how to resume it. */
 void trainer_report_halt(const struct trainer *trainer, uint64_t steps);
+/* Record that the model is not finite after `steps` steps, and return the error. All workers must call it. */
+enum status trainer_model_diverged(const struct trainer *trainer, uint64_t steps) MUST_CHECK;
 
 bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step);
 /* Return true if the workers average their running statistics after each epoch and at the end. */

@@ -83,6 +83,30 @@ static void copy_feedback(const struct trainer *trainer, int rank, bool to_ensem
     }
 }
 
+static enum status reorder_vector(const struct trainer *trainer, bool to_native, const float *from, float *arena,
+                                  float *to)
+{
+    const size_t count = trainer->model->parameters;
+    if (to_native) {
+        TRY(trainer_to_native(trainer, from, arena));
+        return arena_copy(&trainer->space, to, arena, count);
+    }
+    TRY(arena_copy(&trainer->space, arena, from, count));
+    return trainer_to_canonical(trainer, arena, to);
+}
+
+enum status worker_state_reorder(const struct trainer *trainer, bool to_native, const float *from, float *to,
+                                 size_t count)
+{
+    float *arena;
+    enum status status = STATUS_OK;
+    TRY(arena_create(&trainer->space, trainer->model->parameters, &arena));
+    for (size_t at = 0; status >= 0 && at < count; at += trainer->model->parameters)
+        status = reorder_vector(trainer, to_native, from + at, arena, to + at);
+    arena_destroy(&trainer->space, arena);
+    return status;
+}
+
 struct exchange_feedback worker_state_feedback(const struct trainer *trainer, int rank)
 {
     copy_feedback(trainer, rank, false);

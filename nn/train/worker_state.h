@@ -24,5 +24,9 @@ struct exchange_feedback worker_state_feedback(const struct trainer *trainer, in
 void worker_state_set_feedback(const struct trainer *trainer, int rank);
 /* Replicas call this once before the two functions above. */
 enum status worker_state_open_feedback(struct trainer *trainer) MUST_CHECK;
+/* Convert `count` residuals in host memory, which are whole vectors, between PyTorch's element order and the backend's,
+ * which depends on the processor. `to` may be `from`. */
+enum status worker_state_reorder(const struct trainer *trainer, bool to_native, const float *from, float *to,
+                                 size_t count) MUST_CHECK;
 
 #endif

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 
 #include "nn/train/evaluate.h"
-#include "nn/train/files/checkpoint.h"
+#include "nn/train/weights/weights.h"
 #include "tests/base/expect.h"
 #include "tests/base/sample.h"
 #include "tests/cli/support_program.h"
@@ -122,13 +122,10 @@ static void expect_saved(const char *path, const json_t *summary, bool final)
 {
     const size_t count = (size_t)integer_of(summary, "parameters");
     const char *hash = json_string_value(json_array_get(json_object_get(summary, "parameter_hash"), 0));
-    struct checkpoint *file;
-    float *parameters = calloc(count, sizeof(float));
-    cr_assert_eq(checkpoint_open(path, &file), STATUS_OK, "%s", status_message());
-    EXPECT_OK(checkpoint_read(file, "parameters", parameters, count * sizeof(float)));
-    cr_expect_eq(evaluate_hash(parameters, count) == strtoull(hash, NULL, 16), final, "%s", path);
-    checkpoint_close(file);
-    free(parameters);
+    struct weights weights;
+    cr_assert_eq(weights_read(path, NULL, false, &weights), STATUS_OK, "%s", status_message());
+    cr_expect_eq(evaluate_hash(weights.values, count) == strtoull(hash, NULL, 16), final, "%s", path);
+    weights_release(&weights);
 }
 
 Test(methods, save_the_final_model_and_report_unused_steps)
@@ -137,18 +134,10 @@ Test(methods, save_the_final_model_and_report_unused_steps)
     json_t *shorter = train(SMALL, "--allreduce=diloco:period=4 -n 2 --steps=4");
     program_run(SMALL " --allreduce=diloco:period=4,late=3,keep=0 -n 2 --steps=6 --out=run", &outcome);
     cr_expect(contains(outcome.out, "will omit the last 2 steps"), "%s", outcome.out);
-    expect_saved("run/final-model", shorter, true);
-    expect_saved("run/checkpoint-000000006.worker-0", shorter, false);
+    expect_saved("run/model.safetensors", shorter, true);
+    expect_saved("run/checkpoint-000000006", shorter, false);
     outcome_release(&outcome);
     json_decref(shorter);
-}
-
-Test(methods, remove_the_final_model_of_a_shorter_run)
-{
-    json_decref(train(SMALL, "--allreduce=local:period=2 -n 2 --steps=3 --out=run"));
-    cr_expect(checkpoint_is("run/final-model"));
-    json_decref(train(SMALL, "--allreduce=local:period=2 -n 2 --steps=4 --out=run --resume"));
-    cr_expect_not(checkpoint_is("run/final-model"));
 }
 
 Test(methods, are_refused_before_the_first_step)

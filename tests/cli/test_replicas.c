@@ -222,7 +222,7 @@ Test(replicas, time_their_own_model_repeatably)
     cr_expect_eq(integer_of(measured, "simulated_bytes"), integer_of(measured, "bytes_sent"));
     expect_output(
         "\"$CHORALE\" train --add-times=run --platform=ideal --profile=profile 2>&1 && ! grep -q ethernet run/*.json*",
-        "replace them");
+        "run/earlier-times-1");
     json_decref(measured);
     json_decref(repeated);
     json_decref(added);
@@ -309,7 +309,7 @@ Test(replicas, keep_their_times_if_an_input_has_changed)
 Test(replicas, refuse_what_cannot_work)
 {
     static const char *const options[][2] = {{"--bn=sync", "--bn=averaged"},
-                                             {"--checkpoint=2", "only on SIGTERM"},
+                                             {"--checkpoint=2 --allreduce=ad-psgd", "has no checkpoints"},
                                              {"--resume=run --change-workers", "the same workers"},
                                              {"--device=replay:profile", "--profile"},
                                              {"--ema=0.9", "--ema"},

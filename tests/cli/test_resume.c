@@ -604,7 +604,11 @@ Test(resume, keeps_older_checkpoints_when_a_write_fails)
     const char *options = "-n 1" SMALL " --eval=never --checkpoint=3";
     train_silently(words("%s --steps=12 --out=whole", options));
     train_silently(words("%s --steps=3 --out=run", options));
-    char *script = words("ulimit -f 40; exec \"$CHORALE\" train %s --steps=12 --out=run --resume", options);
+    struct stat about;
+    cr_assert_eq(stat("run/checkpoint-000000003", &about), 0);
+    /* The check before the first step leaves out the header, so this limit passes it. */
+    char *script = words("exec prlimit --fsize=%lld \"$CHORALE\" train %s --steps=12 --out=run --resume",
+                         (long long)about.st_size - 500, options);
     script_run(script, &outcome);
     cr_expect_eq(outcome.exit_code, 1, "%s", outcome.err);
     expect_one_line(&outcome, script);
@@ -646,9 +650,9 @@ Test(resume, fails_when_the_test_loss_is_not_finite)
 {
     static const char *const specs[] = {"double-buffered:predict=none --steps=4", "gossip:graph=ring --steps=2"};
     for (int i = 0; i < 2; i++) {
-        char *line =
-            words("train --model=cnn --image-size=28 --threads=1 --batch=8 -n 2 --lr=1e6 --lr-batch=0 --allreduce=%s",
-                  specs[i]);
+        char *line = words("train --model=cnn --image-size=28 --threads=1 --batch=8 -n 2 --lr=1e6 --lr-batch=0 "
+                           "--checkpoint=never --allreduce=%s",
+                           specs[i]);
         REFUSED(line, 1, "after step ", "the test loss is ");
         free(line);
     }

@@ -1,4 +1,4 @@
-"""A training that gets SIGTERM must save a checkpoint, and resume to the hashes of an unbroken run.
+"""A training that gets SIGTERM or Ctrl-C must save, and resume to the hashes of an unbroken run.
 
 No case depends on timing. The interrupted run is endless, and the other two end a few steps after
 its checkpoint.
@@ -71,12 +71,12 @@ class Sigterm(InFolder):
         write_idx("set", "train", images_of(labels), labels)
         write_idx("set", "t10k", images_of(labels[:9]), labels[:9])
 
-    def start(self, words, launcher=(), **variables):
+    def start(self, words, launcher=(), stdout=subprocess.DEVNULL, **variables):
         steps = 10**4 if "--platform" in words else 10**9  # simulated times are computed in advance
         with open("errors", "a") as errors:
             process = subprocess.Popen(
                 [*launcher, PROGRAM, *f"{TRAIN}{words} --steps={steps}".split()],
-                stdout=subprocess.DEVNULL,
+                stdout=stdout,
                 stderr=errors,
                 env={**os.environ, **variables},
             )
@@ -113,7 +113,7 @@ class Sigterm(InFolder):
                 (row["step"], row["loss"])
                 for row in map(json.loads, Path(folder, "metrics.jsonl").read_text().split())
             ]
-            for folder in (Path(resume.partition("=")[2]).parent, "unbroken")
+            for folder in (resume.partition("=")[2], "unbroken")
         ]
         self.assertEqual(*logs)
         self.forget()
@@ -229,18 +229,24 @@ class Sigterm(InFolder):
         self.assertEqual(resumed["resumed_at"], step)
         self.assertEqual(resumed["parameter_hash"], changed["parameter_hash"])
 
-    def test_a_run_without_checkpoints_removes_none(self):
-        """The later files are placeholders, at a step that this run cannot reach."""
-        self.result(TRAIN + "--steps=2 --checkpoint=1 --out=results/run")
-        for name in ("checkpoint-999999999", "checkpoint-999999999.worker-0", "final-model"):
-            Path("results/run", name).write_text(name)
-        before = {path: path.read_bytes() for path in Path("results/run").glob("[cf]*")}
-        step, resume = self.interrupt(
-            "--resume=results/run/checkpoint-000000002", lambda process: [process.pid], 3
-        )
-        self.assertEqual(before, {path: path.read_bytes() for path in before})
-        self.assertEqual(resume, f"--resume=results/run/checkpoint-{step:09}")
-        self.expect_resumes("", step, resume)
+    def test_ctrl_c_and_a_closed_terminal_save_too(self):
+        """The signal also ends the reader of the output, as in `chorale train | tee`."""
+        for words, number, code in (
+            ("-n 3", signal.SIGINT, -signal.SIGINT),
+            ("", signal.SIGINT, -signal.SIGINT),
+            ("-n 3 --platform=ideal", signal.SIGINT, -signal.SIGINT),
+            ("-n 3 --allreduce=gossip --tolerate=1", signal.SIGINT, -signal.SIGINT),
+            ("-n 3 --allreduce=gossip", signal.SIGHUP, 129),
+        ):
+            process = self.start(words, ["env", "--default-signal"], stdout=subprocess.PIPE)
+            self.await_steps(process)
+            process.send_signal(number)
+            process.stdout.close()
+            self.assertEqual(process.wait(PATIENCE), code, words)
+            errors = Path("errors").read_text()
+            line = re.search(rf"{number.name} stopped .* step (\d+) .* (--resume=\S+)", errors)
+            self.assertIsNotNone(line, errors)
+            self.expect_resumes(words, int(line[1]), line[2])
 
     def test_no_handler_can_run_on_a_thread_that_computes(self):
         """oneDNN moves the stack pointer into the heap, which a handler's frame would corrupt."""

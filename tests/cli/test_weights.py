@@ -147,7 +147,7 @@ class Weights(InFolder):
         for method in ("ring", "double-buffered"):
             words = f"{CNN}--allreduce={method} "
             self.result(f"{words}--steps=2 --out={method}")
-            self.result(f"{words}--resume={method}")
+            self.result(f"{words}--resume={method} --checkpoint=never")
             for command in (EVAL, CNN, "convert --save=m.safetensors "):
                 self.refused(f"{command}--init={method}", "ended at step 4", "saved at step 2")
             self.result(f"{EVAL}--init={method}/checkpoint-000000002")

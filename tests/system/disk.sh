@@ -57,15 +57,14 @@ whole() { # PATH: succeeds if the pack or checkpoint is intact
 
 full='No space left on device'
 train=("$chorale" train -n 1 --model=cnn --image-size=16 --batch=4 --data=synthetic --threads=1 --lr-schedule=constant)
+no_room='the disk has .* left'
 
-"${train[@]}" --steps=2 --out=roomy --save=wanted.safetensors >out
 for more in --seed=1 '--platform=ideal --profile=p100-fp32'; do
     disk 16k
-    rm -rf rescued
     # shellcheck disable=SC2086 # $more has several words.
-    expect 'a model for a full disk' refused rescued/model.safetensors "$full" "${train[@]}" --steps=2 $more --out=rescued \
+    expect 'a model for a full disk' refused disk/model.safetensors "$no_room" "${train[@]}" --steps=2 $more --out=early \
         --save=disk/model.safetensors
-    expect "the run's folder has the model" cmp wanted.safetensors rescued/model.safetensors
+    expect 'the run has not begun' test ! -s early/metrics.jsonl
 done
 
 # A CIFAR-100 of black images, and a tar file of images that can't be decoded.
@@ -89,8 +88,8 @@ mkdir shards
 disk 8m
 expect 'a run has room for its checkpoints' "${train[@]}" --steps=2 --checkpoint=1 --out=disk/run >/dev/null
 fill 200
-expect 'a checkpoint for which there is no room ends the run' \
-    refused 'disk/run/checkpoint-00000000[0-9]' "$full" "${train[@]}" --steps=4 --checkpoint=1 --out=disk/run --resume
+expect 'a checkpoint for which there is no room is refused' \
+    refused disk/run "$no_room" "${train[@]}" --steps=4 --checkpoint=1 --out=disk/run --resume
 expect 'the previous checkpoint is intact' whole disk/run/checkpoint-000000002
 expect 'no partial file is left' no_partial_files
 rm disk/ballast
@@ -154,7 +153,7 @@ limited() {
 large='File too large'
 expect 'a pack above the limit' refused disk/set.pack "$large" limited "$chorale" data pack set --out=disk/set.pack
 expect 'an index above the limit' refused shards/train.tar.index "$large" limited "$chorale" data index shards/train.tar
-expect 'a checkpoint above the limit' refused 'disk/run/checkpoint-' "$large" limited "${train[@]}" --steps=2 --out=disk/run
+expect 'a checkpoint above the limit' refused disk/run 'ulimit -f' limited "${train[@]}" --steps=2 --out=disk/run
 expect 'nothing is left' no_partial_files
 expect 'no partial index is left' test -z "$(find shards -name 'train.tar.*')"
 

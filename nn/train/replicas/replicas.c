@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "nn/layer_times.h"
+#include "nn/train/output.h"
 #include "nn/train/repeat.h"
 #include "nn/train/replicas/replicas_internal.h"
 #include "nn/train/resume.h"
@@ -146,8 +147,6 @@ enum status replicas_open(const struct train_request *request, struct replicas *
     replicas->workers = request->settings->layout->workers;
     TRY(trainer_prepare(request, trainer));
     trainer->state_count = trainer->model->state;
-    if (trainer->settings->resume != NULL && trainer->plan->gathering != NULL)
-        return fail(STATUS_REFUSED, "--resume: simulated asynchronous runs have no checkpoints: start a new run");
     if (trainer->settings->resume != NULL)
         TRY(resume_find(trainer, &replicas->resumed));
     TRY(trainer_plan_steps(trainer));
@@ -345,30 +344,30 @@ static enum status average_statistics(struct replicas *replicas)
                : STATUS_OK;
 }
 
-static enum status between_steps(struct replicas *replicas, uint64_t step)
+static enum status average_if_due(struct replicas *replicas, uint64_t step)
 {
-    const bool epoch_ends = trainer_epoch_ends(&replicas->trainer, step),
-               tests = evaluate_due(&replicas->trainer, step);
-    if (trainer_statistics_due(&replicas->trainer, step))
-        TRY(average_statistics(replicas));
-    return epoch_ends || tests ? replicas_evaluate(replicas, step, tests) : STATUS_OK;
+    return trainer_statistics_due(&replicas->trainer, step) ? average_statistics(replicas) : STATUS_OK;
 }
 
-/* Call this once, when the run ends. */
+static enum status evaluate_if_due(struct replicas *replicas, uint64_t step)
+{
+    const bool tests = evaluate_due(&replicas->trainer, step);
+    return tests || trainer_epoch_ends(&replicas->trainer, step) ? replicas_evaluate(replicas, step, tests) : STATUS_OK;
+}
+
+/* The ensemble's workers count from the step at which this process began. */
 static void count_wire(struct replicas *replicas)
 {
     struct trainer *trainer = &replicas->trainer;
+    trainer->counters.wire = replicas->earlier_wire;
     for (int rank = 0; rank < replicas->workers; rank++)
         codec_statistics_add(&trainer->counters.wire, &ensemble_worker(trainer->ensemble, rank)->wire);
 }
 
-static enum status halt(struct replicas *replicas, uint64_t steps)
+static enum status save(struct replicas *replicas, uint64_t steps)
 {
     count_wire(replicas);
-    TRY(worker_state_open_feedback(&replicas->trainer));
-    TRY(resume_save(&replicas->trainer, steps));
-    trainer_report_halt(&replicas->trainer, steps);
-    return STATUS_OK;
+    return resume_save(&replicas->trainer, steps);
 }
 
 static enum status restore(struct replicas *replicas, struct metrics_request *metrics)
@@ -376,8 +375,9 @@ static enum status restore(struct replicas *replicas, struct metrics_request *me
     struct trainer *trainer = &replicas->trainer;
     for (int rank = 0; rank < replicas->workers; rank++)
         TRY(ensemble_set_step(trainer->ensemble, rank, trainer->first));
-    TRY(worker_state_open_feedback(trainer));
-    return resume_restore(trainer, replicas->resumed, metrics);
+    TRY(resume_restore(trainer, replicas->resumed, metrics));
+    replicas->earlier_wire = trainer->counters.wire;
+    return STATUS_OK;
 }
 
 static enum status finish(struct replicas *replicas)
@@ -388,7 +388,8 @@ static enum status finish(struct replicas *replicas)
     TRY(reach_goal(replicas, trainer->steps - 1));
     TRY(metrics_add_final(trainer->metrics, take_totals(replicas, &(struct step_row){0})));
     count_wire(replicas);
-    TRY(average_statistics(replicas));
+    if (!trainer_statistics_due(trainer, trainer->steps - 1))
+        TRY(average_statistics(replicas));
     return replicas_evaluate(replicas, trainer->steps - 1, trainer->settings->eval != EVAL_NEVER);
 }
 
@@ -410,6 +411,9 @@ static enum status begin(struct replicas *replicas)
                                       .counts_bytes = true,
                                       .timed_from = trainer->steps};
     TRY(ensemble_create(&ensemble, &replicas->trainer.ensemble));
+    if (trainer->settings->has_checkpoints || replicas->resumed != NULL)
+        TRY(worker_state_open_feedback(trainer));
+    TRY(output_check_saving(trainer));
     if (replicas->resumed != NULL)
         TRY(restore(replicas, &metrics));
     TRY(resume_open_metrics(trainer, &metrics));
@@ -419,27 +423,44 @@ static enum status begin(struct replicas *replicas)
     return STATUS_OK;
 }
 
+/* finish() evaluates the last step. */
+static enum status run_steps(struct replicas *replicas, bool *halted)
+{
+    struct trainer *trainer = &replicas->trainer;
+    for (uint64_t step = trainer->first; step < trainer->steps && !*halted; step++) {
+        const bool is_last = step + 1 == trainer->steps;
+        TRY(run_step(replicas, step));
+        TRY(average_if_due(replicas, step));
+        if (!is_last)
+            TRY(evaluate_if_due(replicas, step));
+        *halted = !is_last && trainer_got_sigterm(trainer);
+        if (*halted || trainer_checkpoint_due(trainer, step + 1))
+            TRY(save(replicas, step + 1));
+        if (*halted)
+            trainer_report_halt(trainer, step + 1);
+    }
+    return STATUS_OK;
+}
+
 enum status replicas_train(struct replicas *replicas, const struct meetings *meetings, bool *halted)
 {
     struct trainer *trainer = &replicas->trainer;
     const struct worker_time start = trainer_time_start(trainer);
+    const float *parameters, *state;
     json_t *summary = NULL;
     replicas->meetings = meetings;
+    *halted = false;
     TRY(begin(replicas));
-    if (trainer->settings->saves_on_sigterm && meetings == NULL)
+    if (trainer->settings->has_checkpoints)
         trainer->request->sigterm.watch();
-    for (uint64_t step = trainer->first; step < trainer->steps; step++) {
-        TRY(run_step(replicas, step));
-        if (step + 1 == trainer->steps)
-            break;
-        TRY(between_steps(replicas, step));
-        *halted = trainer_got_sigterm(trainer);
-        if (*halted)
-            return halt(replicas, step + 1);
-    }
+    TRY(run_steps(replicas, halted));
+    if (*halted)
+        return STATUS_OK;
     TRY(finish(replicas));
     const struct worker_time used = trainer_time_since(trainer, start);
+    TRY(replicas_common_model(replicas, &parameters, &state));
+    TRY(output_check_finite(trainer, parameters, state));
     const enum status status = summary_write(trainer, &used, &summary);
     json_decref(summary);
-    return status >= 0 && trainer->settings->save != NULL ? replicas_save_model(replicas) : status;
+    return status >= 0 && output_wants_model(trainer) ? output_write_model(trainer, parameters, state) : status;
 }

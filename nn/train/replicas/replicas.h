@@ -23,9 +23,9 @@ const struct meetings *replicas_stored_meetings(const struct replicas *replicas)
 /* Time a few passes on one thread, and append their profile (base/formats/profile.h). This does not affect training. */
 enum status replicas_measure(struct replicas *replicas, struct text *profile) MUST_CHECK;
 
-/* Train once, and write metrics.jsonl and summary.json. `meetings` is NULL for fixed partners; otherwise a step is as
+/* Train once, and write the model, metrics.jsonl and summary.json. `meetings` is NULL for fixed partners; otherwise a step is as
  * many passes as there are workers. Progress reports carry the workers' mean loss and the averaged model's accuracy.
- * With fixed partners, SIGTERM writes a checkpoint instead of the summary, and sets *halted. */
+ * In a run with checkpoints, a signal writes a checkpoint instead of the summary, and sets *halted. */
 enum status replicas_train(struct replicas *replicas, const struct meetings *meetings, bool *halted) MUST_CHECK;
 
 #endif

@@ -141,7 +141,7 @@ enum status replicas_evaluate(struct replicas *replicas, uint64_t step, bool tes
     return status;
 }
 
-enum status replicas_save_model(struct replicas *replicas)
+enum status replicas_common_model(struct replicas *replicas, const float **parameters, const float **state)
 {
     struct trainer *trainer = &replicas->trainer;
     int first = 0;
@@ -153,6 +153,7 @@ enum status replicas_save_model(struct replicas *replicas)
     if (!evaluate_all_equal(trainer, trainer->results.state_hash))
         TRY(ensemble_mean(trainer->ensemble, trainer->states, trainer->model->state));
     const bool equal = evaluate_all_equal(trainer, trainer->results.parameter_hash);
-    return trainer_save_weights(trainer, equal ? parameters_of(replicas, first) : replicas->average,
-                                trainer->states[first]);
+    *parameters = equal ? parameters_of(replicas, first) : replicas->average;
+    *state = trainer->states[first];
+    return STATUS_OK;
 }

@@ -36,14 +36,16 @@ struct replicas {
     float *initial, *average; /* parameters */
     const struct meetings *meetings;
     struct resumed *resumed;
+    struct codec_statistics earlier_wire; /* of the steps before a resume */
 };
 
 typedef enum status replicas_task(struct replicas *replicas, struct compute_thread *thread, void *context, int task);
 /* Share `count` independent tasks among the threads. Returns the error of the lowest failing task. */
 enum status replicas_share(struct replicas *replicas, int count, replicas_task *run, void *context) MUST_CHECK;
 
-/* The counterparts of evaluate_save_model() and evaluate_model(). */
-enum status replicas_save_model(struct replicas *replicas) MUST_CHECK;
+/* Find the average of the living workers' models, after the last evaluation. The replicas own both arrays. */
+enum status replicas_common_model(struct replicas *replicas, const float **parameters, const float **state) MUST_CHECK;
+/* The counterpart of evaluate_model(). */
 enum status replicas_evaluate(struct replicas *replicas, uint64_t step, bool test) MUST_CHECK;
 
 #endif

@@ -407,7 +407,7 @@ enum status weights_write(const char *path, const struct weights *weights)
     struct entries list = {.count = 0};
     struct region memory = {0};
     if (!all_finite(weights->values, weights->model->parameters + weights->model->state))
-        return fail(STATUS_FORMAT, "--save=%s: the model has values that are not finite: lower --lr", path);
+        return fail(STATUS_FORMAT, "%s: the model has values that are not finite: lower --lr", path);
     enum status status = list_entries(weights->model, &list);
     if (status >= 0)
         status = write_entries(path, weights, &list, &memory);

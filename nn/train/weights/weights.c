@@ -6,9 +6,43 @@
 #include <string.h>
 
 #include "base/file.h"
+#include "base/output.h"
 #include "nn/data/reader.h"
 #include "nn/train/files/checkpoint.h"
 #include "nn/train/files/metrics.h"
+
+/* Returns a new reference, or NULL. */
+static json_t *load_summary(const char *folder)
+{
+    struct text path = {0};
+    const char *name = run_folder_file(folder, "summary.json", &path);
+    json_t *summary = file_is_plain(name) ? json_load_file(name, 0, NULL) : NULL;
+    text_release(&path);
+    return summary;
+}
+
+/* True if the run has finished at or after `step`, and has put its model into the folder. */
+static bool finished_with_model(const char *folder, uint64_t step)
+{
+    json_t *summary = load_summary(folder);
+    const uint64_t steps = (uint64_t)json_integer_value(json_object_get(summary, "steps"));
+    const bool has_model = json_is_string(json_object_get(summary, "model_file"));
+    json_decref(summary);
+    return has_model && steps >= step;
+}
+
+/* Releases up to 0.8.0 wrote FINAL_MODEL. It is outdated if the run was extended beyond it. */
+static bool has_former_model(const char *folder, uint64_t step)
+{
+    struct text path = {0};
+    struct checkpoint *file = NULL;
+    const bool is_readable = checkpoint_open(run_folder_file(folder, FINAL_MODEL, &path), &file) >= 0;
+    const bool is_outdated =
+        is_readable && (uint64_t)json_integer_value(json_object_get(checkpoint_header(file), "step")) < step;
+    checkpoint_close(file);
+    text_release(&path);
+    return path_has(folder, FINAL_MODEL) && !is_outdated;
+}
 
 /* A folder is a run's, or a download from a model hub. */
 static enum status choose_file(const char *folder, bool ema, struct text *path)
@@ -16,16 +50,22 @@ static enum status choose_file(const char *folder, bool ema, struct text *path)
     uint64_t *steps = NULL;
     size_t count = 0;
     TRY(checkpoint_list(folder, &steps, &count));
-    if (!ema && path_has(folder, "model" WEIGHTS_ENDING) && count == 0)
-        text_addf(path, "%s/model" WEIGHTS_ENDING, folder);
-    else if (!ema && path_has(folder, FINAL_MODEL))
+    const uint64_t newest = count > 0 ? steps[0] : 0;
+    free(steps);
+    const bool has_model = count > 0 ? finished_with_model(folder, newest) : path_has(folder, RUN_MODEL);
+    if (!ema && has_model && !path_has(folder, RUN_MODEL))
+        return fail(STATUS_IO,
+                    "%s: the run's " RUN_MODEL " is missing: resume the run to write it, or name a checkpoint", folder);
+    if (!ema && has_model)
+        text_addf(path, "%s/" RUN_MODEL, folder);
+    else if (!ema && has_former_model(folder, newest))
         text_addf(path, "%s/" FINAL_MODEL, folder);
     else if (count > 0)
-        checkpoint_path(folder, steps[0], -1, path);
-    free(steps);
-    return path->length > 0 ? STATUS_OK
-                            : fail(STATUS_IO, "%s: the folder has no checkpoint%s: name a file", folder,
-                                   ema ? "" : " and no model" WEIGHTS_ENDING);
+        checkpoint_path(folder, newest, -1, path);
+    else
+        return fail(STATUS_IO, "%s: the folder has no checkpoint%s: name a file", folder,
+                    ema ? "" : " and no " RUN_MODEL);
+    return STATUS_OK;
 }
 
 static bool all_equal(const json_t *array)
@@ -62,24 +102,27 @@ static void take_class_names(const json_t *summary, struct weights *weights)
  * with equal models. */
 static enum status consult_summary(bool wants_result, struct weights *weights)
 {
-    struct text folder = {0}, file = {0};
+    struct text folder = {0};
     enum status status = checkpoint_folder(text_string(&weights->path), &folder);
-    const char *name = run_folder_file(text_string(&folder), "summary.json", &file);
-    json_t *summary = status >= 0 && file_is_plain(name) ? json_load_file(name, 0, NULL) : NULL;
+    json_t *summary = status >= 0 ? load_summary(text_string(&folder)) : NULL;
     const uint64_t steps = (uint64_t)json_integer_value(json_object_get(summary, "steps"));
     if (wants_result && steps > weights->step)
         status = fail(STATUS_REFUSED,
-                      "%s: the run ended at step %llu, but was last saved at step %llu: resume it with "
-                      "--save=FILE" WEIGHTS_ENDING ", or pass --init=%s for that earlier model",
+                      "%s: the run ended at step %llu, but was last saved at step %llu: resume it to "
+                      "write its model, or pass --init=%s for that earlier model",
                       text_string(&folder), (unsigned long long)steps, (unsigned long long)weights->step,
                       text_string(&weights->path));
     else if (weights->of_worker_0 && steps == weights->step && all_equal(json_object_get(summary, "parameter_hash")))
         weights->of_worker_0 =
             !all_equal(json_object_get(summary, "state_hash")) && !take_mean_statistics(text_string(&folder), weights);
+    if (status >= 0 && wants_result && weights->of_worker_0)
+        status = fail(STATUS_REFUSED,
+                      "%s holds worker 0's model, and the others may differ: resume the run to write their average, "
+                      "or pass --init=%s for worker 0's",
+                      text_string(&folder), text_string(&weights->path));
     take_class_names(summary, weights);
     json_decref(summary);
     text_release(&folder);
-    text_release(&file);
     return status;
 }
 
@@ -120,8 +163,8 @@ void weights_release(struct weights *weights)
 void weights_warn(const struct weights *weights, void (*note)(void *context, const char *line), void *context)
 {
     if (weights->of_worker_0)
-        note(context, "--init: " FINAL_MODEL " is worker 0's model, and the others may differ: chorale train --save "
-                      "writes their average");
+        note(context, "--init: " FINAL_MODEL " is worker 0's model, and the others may differ: resume the run to "
+                      "write their average");
     if (weights->assumes_imagenet)
         note(context, "--init: the weights do not state their normalisation, so ImageNet's is assumed: for another, "
                       "put timm's config.json next to them");
@@ -148,11 +191,13 @@ void weights_copy(const struct weights *weights, const struct model *model, floa
     memcpy(state, weights->values + weights->model->parameters, model->state * sizeof(float));
 }
 
-enum status weights_writable(const char *path)
+enum status weights_check_file(const char *path, bool may_replace)
 {
     if (!ends_with(path, WEIGHTS_ENDING))
         return fail(STATUS_USAGE, "--save=%s: the format is safetensors: use a name that ends in " WEIGHTS_ENDING,
                     path);
+    if (!may_replace)
+        return output_check_new("--save", path);
     const enum status status = file_writable(path);
     return status < 0 ? fail_context(status, "--save") : status;
 }

@@ -9,6 +9,7 @@
 #include "nn/models/model.h"
 
 #define WEIGHTS_ENDING ".safetensors"
+#define RUN_MODEL "model" WEIGHTS_ENDING /* in the folder of a run, or of a download from a model hub */
 
 struct weights {
     struct text path;    /* the file that was read */
@@ -16,7 +17,8 @@ struct weights {
     float *values;       /* the parameters in PyTorch's element order, then the running statistics */
     bool headless;       /* the file lacks the last layer */
     uint64_t step;       /* of a checkpoint or final model */
-    bool of_worker_0;    /* the file is a final model, and the other workers' models may have differed */
+    bool
+        of_worker_0; /* the file is the final-model of release 0.8.0 or earlier, and the other workers' models may have differed */
     /* Checkpoints of releases up to 0.3.0 do not record the normalisation. They used the data set's own. */
     bool has_normalisation;
     bool assumes_imagenet; /* nothing states the normalisation, so it is a guess */
@@ -37,8 +39,8 @@ void weights_copy(const struct weights *weights, const struct model *model, floa
 bool weights_fit(const struct weights *weights, int classes);
 enum status weights_check_classes(const struct weights *weights, int classes) MUST_CHECK; /* fails unless they fit */
 
-/* Check the name and the place of a file to write. */
-enum status weights_writable(const char *path) MUST_CHECK;
+/* Check the name and the place of the file of --save. An existing file is refused unless `may_replace` is set. */
+enum status weights_check_file(const char *path, bool may_replace) MUST_CHECK;
 /* Take the class names from `data`, and its normalisation unless the weights have one. */
 void weights_describe(struct weights *weights, const struct data *data);
 enum status weights_write(const char *path, const struct weights *weights) MUST_CHECK;

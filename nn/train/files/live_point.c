@@ -1,5 +1,5 @@
 /* live_point.c - see live_point.h. Stored files depend on the names, so a change needs a new CHECKPOINT_VERSION. */
-#include "nn/train/live_point.h"
+#include "nn/train/files/live_point.h"
 
 #include <stdlib.h>
 
