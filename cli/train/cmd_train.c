@@ -144,12 +144,26 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     return STATUS_OK;
 }
 
+/* A resumed run's algorithms see the workers as they did when the run began. */
+static enum status resume_layout(const struct train_settings *settings, struct worker *worker)
+{
+    bool is_foreign;
+    if (checkpoint_ignores_sites(settings->first_version))
+        TRY(layout_set_sites(&worker->layout, NULL));
+    TRY(inherit_layout(settings->options, &worker->layout, &is_foreign));
+    if (is_foreign && job_rank(worker->job) == 0)
+        fallbacks_note(&worker->fallbacks,
+                       "--resume: the run keeps its order of workers, which does not follow the "
+                       "present nodes, so it may be slower: place the ranks as before, or in blocks "
+                       "if the run began before 0.9.0");
+    return STATUS_OK;
+}
+
 static enum status train(struct plan *plan, struct worker *worker, const struct library *library,
                          struct tolerance *tolerance)
 {
     struct train_settings *settings = &plan->settings;
-    if (checkpoint_ignores_sites(settings->first_version))
-        TRY(layout_set_sites(&worker->layout, NULL));
+    TRY(resume_layout(settings, worker));
     TRY(init_join(settings, worker));
     if (exchanges_leave_sums(&settings->spec, library->external))
         settings->optimizer.summands = job_size(worker->job);

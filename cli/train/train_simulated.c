@@ -14,6 +14,7 @@
 #include "cli/worker/termination.h"
 #include "comm/transport/transport.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/files/inherit.h"
 #include "nn/train/files/metrics.h"
 #include "nn/train/replicas/replicas.h"
 
@@ -146,8 +147,11 @@ static enum status open_times(struct simulated_run *run)
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
     const bool began_earlier = checkpoint_precedes_0_6_0(settings->first_version);
     const bool ignores_sites = checkpoint_ignores_sites(settings->first_version);
-    for (int c = 0; ignores_sites && c < run->times.columns; c++)
-        TRY(layout_set_sites(&run->times.column[c].layout, NULL));
+    for (int c = 0; c < run->times.columns; c++) {
+        if (ignores_sites)
+            TRY(layout_set_sites(&run->times.column[c].layout, NULL));
+        TRY(inherit_layout(settings->options, &run->times.column[c].layout, &(bool){false}));
+    }
     settings->layout = times_layout(&run->times);
     settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &run->plan));

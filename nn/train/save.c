@@ -5,6 +5,7 @@
 #include "comm/kernels/combine.h"
 #include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/files/live_point.h"
+#include "nn/train/files/stored_order.h"
 #include "nn/train/live.h"
 #include "nn/train/resume.h"
 #include "nn/train/tolerance.h"
@@ -180,7 +181,7 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
         {"parameters", json_count(trainer->model->parameters)}, {"state", json_count(trainer->model->state)},
         {"first_version", json_integer(first_version > 0 ? first_version : CHECKPOINT_VERSION)},
         {"metrics", metrics_mark_json(&saving->metrics)}, {"loss_scale", loss_scale_json(&trainer->loss_scale)},
-        {"normalisation", normalisation_json(trainer)});
+        {STORED_ORDER_KEY, stored_order_json(&trainer->plan->layout)}, {"normalisation", normalisation_json(trainer)});
     text_release(&milestones);
     return summary_add_init(header, trainer);
 }

@@ -7,6 +7,7 @@
 #include "algos/codec.h"
 #include "algos/spec.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/files/stored_order.h"
 
 /* Return the upgraded checkpoint, or NULL. Only its header and its metrics are read. */
 static struct checkpoint *open_upgraded(const char *path)
@@ -125,14 +126,31 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
     return text_check(changes);
 }
 
-enum status inherit_options(struct option_values *options, int *first_version, struct text *changes)
+/* Return a checkpoint of the run that --resume names, or NULL. */
+static struct checkpoint *open_resumed(const struct option_values *options)
 {
     const char *resume = option_text(options, "resume");
     const char *place = resume != NULL && resume[0] == '\0' ? option_text(options, "out") : resume;
-    struct checkpoint *checkpoint = place != NULL ? open_any(place) : NULL;
+    return place != NULL ? open_any(place) : NULL;
+}
+
+enum status inherit_options(struct option_values *options, int *first_version, struct text *changes)
+{
+    struct checkpoint *checkpoint = open_resumed(options);
     if (checkpoint == NULL)
         return STATUS_OK;
     const enum status status = inherit_from(checkpoint_header(checkpoint), options, first_version, changes);
+    checkpoint_close(checkpoint);
+    return status;
+}
+
+enum status inherit_layout(const struct option_values *options, struct layout *layout, bool *is_foreign)
+{
+    struct checkpoint *checkpoint = open_resumed(options);
+    *is_foreign = false;
+    if (checkpoint == NULL)
+        return STATUS_OK;
+    const enum status status = stored_order_restore(checkpoint_header(checkpoint), layout, is_foreign);
     checkpoint_close(checkpoint);
     return status;
 }
