@@ -9,13 +9,20 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "base/suspension.h"
+
 #define NS_PER_SECOND 1000000000U
 
-uint64_t clock_ns(void)
+uint64_t clock_system_ns(void)
 {
     struct timespec now = {0};
     (void)clock_gettime(CLOCK_MONOTONIC, &now);
     return (uint64_t)now.tv_sec * NS_PER_SECOND + (uint64_t)now.tv_nsec;
+}
+
+uint64_t clock_ns(void)
+{
+    return suspension_clock_ns();
 }
 
 double clock_seconds(void)
@@ -23,9 +30,19 @@ double clock_seconds(void)
     return (double)clock_ns() / (double)NS_PER_SECOND;
 }
 
+static struct timespec timespec_of(uint64_t ns)
+{
+    return (struct timespec){.tv_sec = (time_t)(ns / NS_PER_SECOND), .tv_nsec = (long)(ns % NS_PER_SECOND)};
+}
+
+struct timespec clock_timespec(uint64_t ns)
+{
+    return timespec_of(ns == UINT64_MAX ? ns : ns + suspension_total_ns());
+}
+
 void clock_sleep_ns(uint64_t ns)
 {
-    struct timespec left = {.tv_sec = (time_t)(ns / NS_PER_SECOND), .tv_nsec = (long)(ns % NS_PER_SECOND)};
+    struct timespec left = timespec_of(ns);
     while (nanosleep(&left, &left) != 0 && errno == EINTR)
         ;
 }
@@ -79,6 +96,7 @@ void clock_processor(struct processor_time *time)
         if (entry->d_name[0] != '.')
             time->wait_s += thread_wait_s(entry->d_name);
     (void)closedir(threads);
+    time->wait_s = fmax(0, time->wait_s - (double)suspension_watch_wait_ns() / NS_PER_SECOND); /* It delays no work. */
 }
 
 void clock_wall_text(char *text, size_t size)

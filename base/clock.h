@@ -5,10 +5,14 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <time.h>
 
-uint64_t clock_ns(void);          /* CLOCK_MONOTONIC, nanoseconds */
-double clock_seconds(void);       /* CLOCK_MONOTONIC, seconds */
+uint64_t clock_ns(void);          /* CLOCK_MONOTONIC without this process's suspensions (suspension.h), nanoseconds */
+double clock_seconds(void);       /* the same in seconds */
+uint64_t clock_system_ns(void);   /* CLOCK_MONOTONIC, which a host's processes share; async-signal-safe */
 void clock_sleep_ns(uint64_t ns); /* sleeps at least ns, restarted after EINTR */
+/* Convert a time of clock_ns() for a condition variable on CLOCK_MONOTONIC. UINT64_MAX stays in the far future. */
+struct timespec clock_timespec(uint64_t ns);
 
 uint64_t deadline_after(double seconds); /* the deadline never expires if `seconds` is <= 0 or inf */
 bool deadline_passed(uint64_t deadline);

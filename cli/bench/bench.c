@@ -10,6 +10,7 @@
 #include "base/memory.h"
 #include "base/sort.h"
 #include "cli/bench/bench_subject.h"
+#include "cli/worker/retake.h"
 #include "comm/bootstrap/together.h"
 #include "comm/machine/host.h"
 #include "sim/sim.h"
@@ -115,7 +116,7 @@ int bench_iterations(const struct bench_settings *settings, size_t bytes)
 }
 
 /* Time each call separately, so that the mean and the quantiles come from the same measurements. */
-static enum status time_repeat(struct subject *s, bool in_place, int repeat, struct timing *timing)
+static enum status time_iterations(struct subject *s, bool in_place, struct timing *timing, double *mean_s)
 {
     struct job *job = s->worker->job;
     const int iterations = bench_iterations(s->settings, s->count * dtype_size(s->settings->dtype));
@@ -134,8 +135,25 @@ static enum status time_repeat(struct subject *s, bool in_place, int repeat, str
         total += now - last;
         last = now;
     }
-    timing->own_mean += total / calls / s->settings->repeats;
-    timing->repeat_mean[repeat] = total / calls / job_size(job);
+    *mean_s = total / calls;
+    return STATUS_OK;
+}
+
+static enum status time_repeat(struct subject *s, bool in_place, int repeat, struct timing *timing)
+{
+    struct job *job = s->worker->job;
+    const size_t calls = timing->calls, samples = timing->samples;
+    struct retake retake = {0};
+    double mean_s = 0;
+    do {
+        timing->calls = calls;
+        timing->samples = samples;
+        retake_begin(&retake);
+        TRY(time_iterations(s, in_place, timing, &mean_s));
+        TRY(retake_end(&retake, job));
+    } while (retake.is_due);
+    timing->own_mean += mean_s / s->settings->repeats;
+    timing->repeat_mean[repeat] = mean_s / job_size(job);
     return together_sum(job, &timing->repeat_mean[repeat], 1);
 }
 

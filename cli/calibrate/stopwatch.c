@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/sort.h"
 #include "cli/calibrate/calibrate.h"
+#include "cli/worker/retake.h"
 #include "sim/fit/schedules.h"
 
 struct sim_request stopwatch_network(const struct stopwatch *watch, const struct platform *platform)
@@ -39,8 +40,8 @@ static enum status call_for(struct collective *collective, float *vector, double
     return STATUS_OK;
 }
 
-enum status stopwatch_time(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
-                           double seconds, struct lap *lap)
+static enum status time_lap(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
+                            double seconds, struct lap *lap)
 {
     const struct worker *worker = &watch->worker;
     struct collective_request request = {.team = comm_world(worker->comm),
@@ -75,6 +76,18 @@ done:
     return status;
 }
 
+enum status stopwatch_time(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
+                           double seconds, struct lap *lap)
+{
+    struct retake retake = {0};
+    do {
+        retake_begin(&retake);
+        TRY(time_lap(watch, group, spec, bytes, seconds, lap));
+        TRY(retake_end(&retake, watch->worker.job));
+    } while (retake.is_due);
+    return STATUS_OK;
+}
+
 static enum status add_slowest(const struct stopwatch *watch, double seconds, struct samples *samples)
 {
     TRY(job_reduce(watch->worker.job, &seconds, 0, 1));
@@ -94,13 +107,20 @@ enum status stopwatch_sample(const struct stopwatch *watch, struct group group, 
 static enum status time_buckets(const struct stopwatch *watch, struct collective **bucket, size_t count,
                                 struct samples *samples)
 {
-    TRY(job_barrier(watch->worker.job));
-    const double began = clock_seconds();
-    for (size_t b = 0; b < TIMED_BUCKETS; b++)
-        TRY(collective_start(bucket[b], watch->vector + b * count, watch->vector + b * count));
-    for (size_t b = 0; b < TIMED_BUCKETS; b++)
-        TRY(collective_wait(bucket[b]));
-    return add_slowest(watch, clock_seconds() - began, samples);
+    struct retake retake = {0};
+    double seconds = 0;
+    do {
+        retake_begin(&retake);
+        TRY(job_barrier(watch->worker.job));
+        const double began = clock_seconds();
+        for (size_t b = 0; b < TIMED_BUCKETS; b++)
+            TRY(collective_start(bucket[b], watch->vector + b * count, watch->vector + b * count));
+        for (size_t b = 0; b < TIMED_BUCKETS; b++)
+            TRY(collective_wait(bucket[b]));
+        seconds = clock_seconds() - began;
+        TRY(retake_end(&retake, watch->worker.job));
+    } while (retake.is_due);
+    return add_slowest(watch, seconds, samples);
 }
 
 enum status stopwatch_sample_buckets(const struct stopwatch *watch, const char *spec, size_t bytes,

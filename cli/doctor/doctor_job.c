@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/suspension.h"
 #include "cli/common/program.h"
 #include "cli/doctor/doctor.h"
 #include "cli/doctor/links.h"
@@ -305,7 +306,7 @@ int doctor_job(const struct doctor_request *request, struct report *report)
     struct checkup checkup = {.request = request, .report = report};
     const struct job_options options = {.deadline = report->deadline, .interface = request->interface};
     report_enter(report, "job");
-    if (job_join(&options, &checkup.job) != STATUS_OK) {
+    if (suspension_watch() != STATUS_OK || job_join(&options, &checkup.job) != STATUS_OK) {
         char cause[1024];
         (void)snprintf(cause, sizeof cause, "%s", status_message());
         (void)!check_this_host(report); /* the finding below is bad in any case */

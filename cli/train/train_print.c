@@ -311,6 +311,10 @@ static void print_warnings(const json_t *summary)
     if (waiting > 0.1 && number(summary, "steps_timed") > 0)
         printf("a worker waited %.0f %% of the time for a core: the machine is busy, or workers share cores\n",
                100 * waiting);
+    if (number(summary, "suspended_s") > 0)
+        printf("a worker was suspended for %.1f s, which the times leave out\n", number(summary, "suspended_s"));
+    if (json_array_size(json_object_get(summary, "fallbacks")) > 0)
+        printf("the times are not typical: see the field fallbacks in summary.json\n");
 }
 
 static void print_passes(const json_t *summary)

@@ -79,7 +79,7 @@ static void tell_terminal(void)
 /* One request can arrive as several signals in quick succession. Only a later signal is a second request. */
 static void on_other_signal(int number, const siginfo_t *info)
 {
-    const uint64_t now_ns = clock_ns();
+    const uint64_t now_ns = clock_system_ns();
     const uint64_t first_ns = record_first_signal(now_ns);
     const bool is_second_request = now_ns > first_ns + LAUNCH_REPEAT_NS;
     const bool is_ctrl_c = number == SIGINT && info->si_code == SI_KERNEL;

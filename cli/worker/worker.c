@@ -11,6 +11,7 @@
 #include "algos/plan/traffic.h"
 #include "base/clock.h"
 #include "base/memory.h"
+#include "base/suspension.h"
 #include "cli/common/program.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/transport/transport.h"
@@ -405,6 +406,7 @@ enum status worker_open(const struct option_values *options, int workers, unsign
     *worker = (struct worker){.fallbacks.print = program_note};
     double deadline = 0;
     TRY(worker_deadline(options, &deadline));
+    TRY(suspension_watch());
     struct job_options job = {.deadline = deadline,
                               .failed = job_failed,
                               .note = program_note,

@@ -484,8 +484,7 @@ static enum status send_frame(struct channel *channel, enum control_type type, c
 /* Wait on the condition variable. Returns false on timeout. */
 static bool timed_wait(struct channel *channel, double seconds)
 {
-    const uint64_t ns = deadline_after(seconds);
-    const struct timespec until = {.tv_sec = (time_t)(ns / 1000000000u), .tv_nsec = (long)(ns % 1000000000u)};
+    const struct timespec until = clock_timespec(deadline_after(seconds));
     return pthread_cond_timedwait(&channel->changed, &channel->lock, &until) != ETIMEDOUT;
 }
 

@@ -10,7 +10,6 @@
 #include "base/clock.h"
 #include "base/memory.h"
 
-#define SECOND_NS 1000000000U
 #define PAUSE_NS 50000000U /* a wait checks its deadline at this interval */
 
 struct slot {
@@ -148,9 +147,7 @@ enum status library_thread_wait(struct library_thread *thread, uint64_t ticket)
     double waited = 0;
     (void)pthread_mutex_lock(&thread->lock);
     while (is_pending(thread, ticket) && waited <= deadline) {
-        const uint64_t until_ns = clock_ns() + PAUSE_NS;
-        const struct timespec until = {.tv_sec = (time_t)(until_ns / SECOND_NS),
-                                       .tv_nsec = (long)(until_ns % SECOND_NS)};
+        const struct timespec until = clock_timespec(clock_ns() + PAUSE_NS);
         if (pthread_cond_timedwait(&thread->changed, &thread->lock, &until) != 0)
             waited += PAUSE_NS * 1e-9;
     }

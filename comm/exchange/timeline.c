@@ -10,6 +10,7 @@
 
 #include "base/file.h"
 #include "base/memory.h"
+#include "base/suspension.h"
 #include "base/text.h"
 
 struct event {
@@ -87,6 +88,9 @@ void timeline_add(struct timeline *timeline, const char *name, size_t row, uint6
 {
     if (timeline == NULL)
         return;
+    const uint64_t suspended_ns = suspension_total_ns(); /* A suspension appears as a gap. */
+    from_ns += suspended_ns;
+    to_ns += suspended_ns;
     pthread_mutex_lock(&timeline->lock);
     timeline->failed = timeline->failed || GROW(timeline->event, timeline->capacity, timeline->events + 1) < 0;
     if (!timeline->failed)

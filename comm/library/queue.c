@@ -50,7 +50,7 @@ struct queue {
 
 static void wait_until(struct queue *queue, pthread_cond_t *condition, uint64_t ns)
 {
-    const struct timespec until = {.tv_sec = (time_t)(ns / 1000000000u), .tv_nsec = (long)(ns % 1000000000u)};
+    const struct timespec until = clock_timespec(ns);
     if (ns == NEVER)
         pthread_cond_wait(condition, &queue->lock);
     else

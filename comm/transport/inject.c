@@ -105,6 +105,13 @@ static struct held held_of(const struct transfer *transfer)
     return held;
 }
 
+/* Book a message on the links that a node's processes share. Only the system's clock is the same in all of them. */
+static uint64_t node_link_delay_ns(const struct impaired *impaired, int peer, size_t bytes)
+{
+    const uint64_t now = clock_system_ns();
+    return node_links_book(impaired->nodes, peer, bytes, now) - now;
+}
+
 /* Reserve time on the emulated link for one message. Return the time at which the message must really be sent. */
 static uint64_t due_of(struct impaired *impaired, int peer, size_t bytes)
 {
@@ -113,7 +120,7 @@ static uint64_t due_of(struct impaired *impaired, int peer, size_t bytes)
     const double late =
         inject_lateness(&impaired->inject, impaired->seed, impaired->transport.rank, peer, link->messages++);
     link->free_ns = begin + (uint64_t)((double)bytes * link->seconds_per_byte * 1e9);
-    const uint64_t passed = impaired->nodes != NULL ? node_links_book(impaired->nodes, peer, bytes, now) : now;
+    const uint64_t passed = now + (impaired->nodes != NULL ? node_link_delay_ns(impaired, peer, bytes) : 0);
     const uint64_t due = (passed > link->free_ns ? passed : link->free_ns) + (uint64_t)(late * 1e9);
     link->last_due = due > link->last_due ? due : link->last_due;
     return link->last_due;

@@ -31,7 +31,7 @@ uint64_t link_clocks_book(struct link_clocks *from, struct link_clocks *to, doub
 enum status node_links_open(struct job *job, double bytes_per_s, struct node_links **links) MUST_CHECK;
 void node_links_close(struct node_links *links); /* accepts NULL */
 
-/* Book a message to `peer` at the time `now_ns` of clock_ns(). Returns when it is due; never before `now_ns`. A message
+/* Book a message to `peer` at the time `now_ns` of clock_system_ns(). Returns when it is due; never before `now_ns`. A message
  * within a node is due at once. */
 uint64_t node_links_book(struct node_links *links, int peer, size_t bytes, uint64_t now_ns);
 

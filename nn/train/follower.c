@@ -111,8 +111,7 @@ static enum status check_on(struct follower *follower)
 /* Wait up to a tick for the main thread to clear the flag. Returns true if it is clear. */
 static bool is_cleared_soon(struct follower *follower, const bool *flag)
 {
-    const uint64_t due_ns = clock_ns() + TICK_NS;
-    const struct timespec due = {.tv_sec = (time_t)(due_ns / 1000000000), .tv_nsec = (long)(due_ns % 1000000000)};
+    const struct timespec due = clock_timespec(clock_ns() + TICK_NS);
     int error = 0;
     pthread_mutex_lock(&follower->lock);
     while (*flag && !follower->stopped && error == 0)

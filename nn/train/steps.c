@@ -13,6 +13,7 @@
 #include <math.h>
 
 #include "base/clock.h"
+#include "base/suspension.h"
 #include "nn/train/live.h"
 #include "nn/train/repeat.h"
 
@@ -24,6 +25,7 @@ struct stepper {
     double loss, compute_s;       /* sums over those batches */
     struct step_row row[2];       /* step t uses row[t % 2] */
     uint64_t start_ns, launch_ns; /* start of the current step, and of its call to the backend */
+    uint64_t suspended_ns;        /* suspension_total_ns() at the start of the current step */
     double timed_s;               /* total time of `timed_steps` steps, for progress reports */
     uint64_t timed_steps, timed_images;
     double bad_loss; /* this worker's first non-finite loss, or 0 */
@@ -268,6 +270,17 @@ static enum status worst_state(struct trainer *trainer, bool finite, enum gradie
     return STATUS_OK;
 }
 
+/* Workers that screen their own gradients meet in every step, which takes away what their method gains. */
+static void note_lost_overlap(const struct trainer *trainer)
+{
+    const bool is_wanted = option_given(trainer->settings->options, "loss-scaling");
+    const bool reports = job_rank(trainer->job) == 0 && trainer->request->fallbacks != NULL;
+    if (reports && !is_wanted && job_size(trainer->job) > 1)
+        fallbacks_keep(trainer->request->fallbacks,
+                       "dynamic loss scaling makes the workers wait for each other in every step, so the times are not "
+                       "typical of this method: use --precision=bf16 or --loss-scaling=fixed");
+}
+
 /* If any worker's gradient has overflowed, all workers skip the step. A gradient that stays in use ends the run. */
 static enum status inspect_gradient(void *context, uint64_t step, float *gradient, bool shared)
 {
@@ -276,6 +289,8 @@ static enum status inspect_gradient(void *context, uint64_t step, float *gradien
     const double before = trainer->loss_scale.scale;
     enum gradient_state worst = GRADIENT_FINITE;
     bool finite;
+    if (!shared && step == trainer->first)
+        note_lost_overlap(trainer);
     TRY(ops->is_finite(trainer->backend, gradient, &finite));
     exchanges_note_gpu_work(trainer->exchanges);
     if (!shared || !finite)
@@ -302,6 +317,7 @@ struct acts_screen steps_screen(struct trainer *trainer)
 void steps_restart_clock(struct trainer *trainer)
 {
     trainer->stepper->start_ns = clock_ns();
+    trainer->stepper->suspended_ns = suspension_total_ns();
     exchanges_mark(trainer->exchanges, trainer->stepper->start_ns);
 }
 
@@ -320,18 +336,20 @@ static enum status measure_step(struct trainer *trainer, uint64_t step)
     struct stepper *stepper = trainer->stepper;
     struct exchange_tally tally;
     struct step_row *row = &stepper->row[step % 2];
-    const uint64_t now = clock_ns();
+    const uint64_t now = clock_ns(), suspended_ns = suspension_total_ns();
     TRY(exchanges_take(trainer->exchanges, now, &tally));
     timeline_add(trainer->timeline, "step", TIMELINE_STEPS, step, stepper->start_ns, now);
     row->step_s = (double)(now - stepper->start_ns) * 1e-9;
     row->comm_s = (double)tally.flight_ns * 1e-9;
     row->exposed_s = (double)tally.blocked_ns * 1e-9;
     row->compute_s -= (double)(tally.inside_ns + acts_report(trainer->acts)->inside_ns) * 1e-9;
+    row->suspended_s = (double)(suspended_ns - stepper->suspended_ns) * 1e-9;
     row->bytes = (double)tally.bytes;
     row->epoch = (double)data_order_cursor(&trainer->order, step).epoch;
     row->rate = learning_rate_at(&trainer->rate, step);
     row->sigterm = trainer_got_sigterm(trainer);
     stepper->start_ns = now;
+    stepper->suspended_ns = suspended_ns;
     count_time(trainer, step, row->step_s);
     return STATUS_OK;
 }
@@ -370,10 +388,12 @@ static void report_step(struct trainer *trainer, double loss)
 
 static enum status record(struct trainer *trainer)
 {
-    const struct stepper *stepper = trainer->stepper;
+    struct stepper *stepper = trainer->stepper;
     while (stepper->recorded < stepper->collected) {
         const size_t images = data_order_all_images(&trainer->order, stepper->recorded);
-        const struct step_row *row = &stepper->row[stepper->recorded % 2];
+        struct step_row *row = &stepper->row[stepper->recorded % 2];
+        if (row->suspended_s > 0) /* A GPU times its passes by its own clock, which does not stop. */
+            row->compute_s = fmin(row->compute_s, row->step_s);
         TRY(metrics_add(trainer->metrics, row));
         report_step(trainer, row->images > 0 ? row->loss * ((double)images / trainer->order.workers / row->images) : 0);
     }

@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "base/suspension.h"
 #include "nn/train/files/summary_upgrade.h"
 #include "nn/train/live.h"
 #include "nn/train/tolerance.h"
@@ -260,6 +261,8 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     struct worker_time *all;
     json_t *fallbacks;
     struct text path = {0};
+    double suspended_s = (double)suspension_total_ns() * 1e-9;
+    TRY(together_max(trainer->job, &suspended_s, 1));
     TRY(NEW_IN(&trainer->memory, all, (size_t)job_size(trainer->job)));
     TRY(job_gather(trainer->job, used, sizeof *used, all));
     TRY(summary_counters(trainer, &counters));
@@ -274,7 +277,8 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     object = add_moved(add_machine(object, trainer, all), trainer);
     *summary = JSON_EXTEND(object, {"data", data_json(trainer, &counters)}, {"tolerance", tolerance_json(trainer)},
                            {"model_file", trainer->settings->keeps_model ? json_string(RUN_MODEL) : json_null()},
-                           {"fallbacks", fallbacks}, {"summary_version", json_integer(SUMMARY_VERSION)});
+                           {"suspended_s", json_number(suspended_s)}, {"fallbacks", fallbacks},
+                           {"summary_version", json_integer(SUMMARY_VERSION)});
     if (*summary == NULL)
         return fail(STATUS_NO_MEMORY, "out of memory for the summary");
     text_addf(&path, "%s/summary.json", tolerance_folder(trainer));

@@ -48,7 +48,7 @@ static void hand_in(chorale_site *site, const float *parameters, const void *not
 static void await_offer(chorale_site *site, double seconds)
 {
     const uint64_t due_ns = deadline_after(seconds);
-    const struct timespec due = {.tv_sec = (time_t)(due_ns / 1000000000), .tv_nsec = (long)(due_ns % 1000000000)};
+    const struct timespec due = clock_timespec(due_ns);
     site->round.is_waiting = true;
     while (site->round.phase != ROUND_OFFERED && site->round.failure == STATUS_OK && !deadline_passed(due_ns))
         (void)pthread_cond_timedwait(&site->changed, &site->lock, &due);

@@ -107,7 +107,7 @@ static void *keeper_thread(void *context)
     pthread_mutex_lock(&keeper->sleep_lock);
     for (unsigned quiet = 0; !keeper->stop;) {
         const uint64_t ns = clock_ns() + (quiet < SHORT_PAUSES ? SHORT_PAUSE_NS : LONG_PAUSE_NS);
-        const struct timespec until = {.tv_sec = (time_t)(ns / 1000000000u), .tv_nsec = (long)(ns % 1000000000u)};
+        const struct timespec until = clock_timespec(ns);
         (void)pthread_cond_timedwait(&keeper->wake, &keeper->sleep_lock, &until);
         atomic_fetch_add(&polling, 1);
         quiet = !atomic_load(&exiting) && look(keeper) ? 0 : quiet + 1;

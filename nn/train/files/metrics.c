@@ -32,6 +32,8 @@ struct metrics {
     FILE *log;                            /* NULL except on rank 0 */
     struct step_row pending[MAX_PENDING]; /* this worker's rows since the last gather */
     size_t pendings, gather_at;
+    bool saw_suspension; /* in the latest gather */
+    double excused_s;    /* a wait for a suspended peer, which that gather has not found in this worker's rows */
     struct metrics_totals totals;
     double *time; /* seconds of each timed step */
     size_t times, capacity;
@@ -162,17 +164,53 @@ enum status metrics_open(const struct metrics_request *request, struct metrics *
 
 static const struct step_accuracy not_evaluated = {NAN, NAN, NAN, NAN, NAN, NAN, NAN, NAN, NAN};
 
+/* A time of less than half the wait cannot hold it. */
+static double without_wait(double seconds, double wait_s)
+{
+    return seconds >= wait_s / 2 ? fmax(0, seconds - wait_s) : seconds;
+}
+
+/* Remove a wait from the row that has spent the most time outside its computation. Returns false if none holds it. */
+static bool remove_wait(struct step_row *rows, size_t count, double wait_s)
+{
+    struct step_row *row = rows;
+    for (size_t i = 1; i < count; i++)
+        if (rows[i].step_s - rows[i].compute_s > row->step_s - row->compute_s)
+            row = &rows[i];
+    const double idle_s = row->step_s - row->compute_s;
+    row->step_s = row->compute_s + without_wait(idle_s, wait_s);
+    row->comm_s = without_wait(row->comm_s, wait_s);
+    row->exposed_s = without_wait(row->exposed_s, wait_s);
+    return idle_s >= wait_s / 2;
+}
+
 /* The fields of a step that the workers add up. */
 struct step_sums {
     double loss, images, step_s, compute_s, comm_s, exposed_s, bytes, sigterms;
 };
 enum { SUMS_PER_STEP = sizeof(struct step_sums) / sizeof(double) };
 
-/* Collective. Combine the workers' pending rows in one call. `most_bytes` is each step's maximum of the bytes sent. */
-static enum status reduce_pending(const struct metrics *metrics, struct step_sums *sums, double *most_bytes)
+/* The pending rows of all workers. */
+struct reduced_rows {
+    struct step_sums sums[MAX_PENDING];
+    double most_bytes[MAX_PENDING]; /* each step's maximum of the bytes sent */
+    double suspended_s;             /* the longest time for which a worker was suspended in these steps */
+};
+
+static double pending_suspension_s(const struct metrics *metrics)
+{
+    double seconds = 0;
+    for (size_t i = 0; i < metrics->pendings; i++)
+        seconds += metrics->pending[i].suspended_s;
+    return seconds;
+}
+
+/* Collective. Combine the workers' pending rows in one call. */
+static enum status reduce_pending(const struct metrics *metrics, struct reduced_rows *reduced)
 {
     const size_t count = metrics->pendings;
-    double values[MAX_PENDING * (SUMS_PER_STEP + 1)];
+    struct step_sums *sums = reduced->sums;
+    double values[MAX_PENDING * (SUMS_PER_STEP + 1) + 1];
     double *maxima = values + count * SUMS_PER_STEP;
     for (size_t i = 0; i < count; i++) {
         const struct step_row *row = &metrics->pending[i];
@@ -186,11 +224,28 @@ static enum status reduce_pending(const struct metrics *metrics, struct step_sum
                                      .sigterms = row->sigterm};
         maxima[i] = row->bytes;
     }
+    maxima[count] = pending_suspension_s(metrics);
     memcpy(values, sums, count * sizeof *sums);
-    TRY(job_reduce(metrics->request.job, values, count * SUMS_PER_STEP, count));
+    TRY(job_reduce(metrics->request.job, values, count * SUMS_PER_STEP, count + 1));
     memcpy(sums, values, count * sizeof *sums);
-    memcpy(most_bytes, maxima, count * sizeof *most_bytes);
+    memcpy(reduced->most_bytes, maxima, count * sizeof *maxima);
+    reduced->suspended_s = maxima[count];
     return STATUS_OK;
+}
+
+/* Collective. Like reduce_pending(), without the waits for suspended workers. All workers meet in a gather, so each has
+ * waited for about as long as the suspension exceeds its own. If it waited in the gather, a later row has that time. */
+static enum status reduce_without_waits(struct metrics *metrics, struct reduced_rows *reduced)
+{
+    TRY(reduce_pending(metrics, reduced));
+    const bool follows_suspension = metrics->saw_suspension;
+    metrics->saw_suspension = reduced->suspended_s > 0;
+    if (!metrics->saw_suspension && !follows_suspension)
+        return STATUS_OK;
+    const double wait_s = reduced->suspended_s - pending_suspension_s(metrics);
+    (void)remove_wait(metrics->pending, metrics->pendings, metrics->excused_s);
+    metrics->excused_s = remove_wait(metrics->pending, metrics->pendings, wait_s) ? 0 : wait_s;
+    return reduce_pending(metrics, reduced);
 }
 
 /* Returns the row of the whole job. The epoch and the rate are the same on all workers. */
@@ -327,13 +382,13 @@ enum status metrics_gather(struct metrics *metrics)
 {
     const size_t count = metrics->pendings;
     const int workers = job_size(metrics->request.job);
-    struct step_sums sums[MAX_PENDING];
-    double most_bytes[MAX_PENDING];
+    struct reduced_rows reduced;
+    const struct step_sums *sums = reduced.sums;
     if (count == 0)
         return STATUS_OK;
-    TRY(reduce_pending(metrics, sums, most_bytes));
+    TRY(reduce_without_waits(metrics, &reduced));
     for (size_t i = 0; i < count; i++) {
-        const struct step_row row = job_row(&metrics->pending[i], &sums[i], most_bytes[i], workers);
+        const struct step_row row = job_row(&metrics->pending[i], &sums[i], reduced.most_bytes[i], workers);
         TRY(add_to_totals(metrics, &row));
         metrics->totals.sent += sums[i].bytes / workers;
         metrics->sigterm |= sums[i].sigterms > 0;

@@ -3,6 +3,9 @@
  * Losses and times are means over the workers; bytes are the maximum. Rows are gathered about once a second to keep
  * the cost low. With gossip, gathers are at least 16 steps apart, because they synchronise the workers.
  *
+ * No time includes a suspension. A worker's clock skips its own (base/suspension.h), and a gather removes the time for
+ * which it has waited for a suspended peer.
+ *
  * A checkpoint stores the totals, the step times (8 bytes each), and the length and checksum of metrics.jsonl. A
  * resumed run truncates the log to that length, so that no step appears twice. */
 #ifndef CHORALE_NN_TRAIN_METRICS_H
@@ -40,7 +43,8 @@ struct step_row {
     double bytes;                                /* payload sent */
     double images;                               /* summed over the workers when rows are gathered */
     double epoch, rate;
-    double sigterm; /* 1 if the worker has received SIGTERM */
+    double suspended_s; /* this worker's suspensions during the step, which its times leave out */
+    double sigterm;     /* 1 if the worker has received SIGTERM */
     struct step_accuracy {
         double top1, top5, top1_average, top5_average; /* NAN if not evaluated */
         double top1_worst, consensus, consensus_worst;
