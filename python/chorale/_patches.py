@@ -88,6 +88,12 @@ PATCHES = (
         _SITES,
     ),
     Patch(
+        "torch.utils.data:DistributedSampler",
+        ("__init__",),
+        "give each site its own seed, and thus its own batches",
+        _SITES,
+    ),
+    Patch(
         "torch.multiprocessing",
         ("spawn",),
         "reject spawned workers, which would train without the method",

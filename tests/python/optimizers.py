@@ -140,6 +140,22 @@ class MirrorDescent(Base):
         p.lerp_(state.setdefault("z", p.clone()).sub_(p.grad, alpha=rate), 0.1)
 
 
+class Madgrad(Base):
+    """The weights follow the dual average with a momentum, so no single update jumps back."""
+
+    def update(self, p, state, rate):
+        total = state.setdefault("sum", torch.zeros_like(p)).add_(p.grad)
+        p.lerp_(state.setdefault("start", p.clone()) - rate * total, 0.1)
+
+
+class Prodigy(Base):
+    """Its copy of the initial weights serves only for the step size."""
+
+    def update(self, p, state, rate):
+        distance = (p - state.setdefault("start", p.clone())).norm()
+        p.sub_(p.grad * (1 + distance), alpha=rate)
+
+
 class Owners(Base):
     """As in distributed Muon, one rank updates each tensor."""
 

@@ -222,15 +222,8 @@ class Optimizers(unittest.TestCase):
 
     def test_collectives_and_lagging_copies_are_named(self):
         refused = "Owners", "GatheredUpdates", "ZeRO"
-        warned = {
-            "CommonNorm": "calls allreduce between the replicas",
-            "DualAveraging": "weights of its own in 'start'",
-            "ScheduleFree": "weights of its own in 'z'",
-            "Lookahead": "weights of its own in 'slow'",
-            "MirrorDescent": "weights of its own in 'z'",
-            "LookaheadInState": "weights of its own in 'slow'",
-        }
-        work = functools.partial(each, names=[*warned, *refused])
+        right = "Lookahead", "LookaheadInState", "Prodigy"
+        work = functools.partial(each, names=["CommonNorm", *right, *refused])
         for found in (
             launched(3, work, "local:period=2").results[0],
             simulated(3, work, "gossip:graph=one-way-ring").results[0],
@@ -239,8 +232,16 @@ class Optimizers(unittest.TestCase):
                 self.assertRegex(
                     found[name][0], "gives all replicas the same weights.*single device"
                 )
-            for name, text in warned.items():
-                self.assertEqual([text in warning for warning in found[name][1]], [True], name)
+            self.assertRegex(" ".join(found["CommonNorm"][1]), "calls allreduce between the")
+            for name in right:
+                self.assertEqual((type(found[name][0]), found[name][1]), (list, []), name)
+
+    def test_an_optimizer_that_undoes_the_exchanges_is_stopped(self):
+        copies = {"DualAveraging": "start", "Madgrad": "start"}
+        copies.update(ScheduleFree="z", MirrorDescent="z")
+        for name, copy in copies.items():
+            run = launched(3, functools.partial(each, names=[name]), "local:period=2", code=1)
+            self.assertRegex(run.output, f"{name} undoes every exchange, .* copy '{copy}'")
 
     def test_masters_of_bfloat16_follow_a_worker_that_has_only_zeros(self):
         def work(rank, size):

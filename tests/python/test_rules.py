@@ -1,10 +1,13 @@
-"""Each rule of a run reports a planted fault once, with the parameter's name and the step."""
+"""Each rule of a run stops for a planted fault, and names the parameter and the step."""
 
+import contextlib
 import copy
 import functools
 import os
 import re
+import sys
 import unittest
+from unittest import mock
 
 import torch
 import torch.distributed as dist
@@ -16,7 +19,7 @@ from chorale.torch import Method
 from tests.python import launchers
 from tests.python.launchers import launched, simulated
 from tests.python.site_jobs import Sites
-from tests.python.support import Job, init
+from tests.python.support import Job, execute, init
 from tests.python.test_method import ADAMW, network, values
 from tests.python.test_takeover import loss_of
 
@@ -105,10 +108,14 @@ class WithIdleLayer(Script):
 
 
 class PlantedFaults(unittest.TestCase):
-    def expect(self, script, name, text, steps, routes=ROUTES, **choices):
+    def expect(self, script, fault, name, text, steps, routes=ROUTES, spec=LOCAL, wire="f32"):
+        """All ranks must stop. If the fault is allowed, each route must give one warning."""
+        options = spec, f"--steps={STEPS}", f"--wire={wire}"
+        stopped = launched(3, lambda rank, _: script.main(rank), *options, code=1)
+        self.assertRegex(stopped.output, f"chorale.launch: step .*{text}.*--allow={fault} ")
         for route in routes:
-            with self.subTest(route):
-                output = script.run(route, **choices)[1]
+            with self.subTest(route), mock.patch.dict(os.environ, CHORALE_ALLOW=fault):
+                output = script.run(route, spec, wire)[1]
                 self.assertEqual(len(findings(output)), 1, output)
                 ((step, names, cause),) = findings(output)
                 self.assertIn(step, steps)
@@ -129,8 +136,11 @@ class PlantedFaults(unittest.TestCase):
                     self.second.step()
 
         routes = ["launcher", "simulator"] + ["method"] * (torch.__version__ >= "2")
-        self.expect(Late(), "late.weight", "not exchanged", [6], routes)
-        self.expect(Late(), "late.weight", "not exchanged", [6], ["launcher"], spec="ring")
+        fault = "unexchanged", "late.weight", "not exchanged", [7]
+        self.expect(Late(), *fault, routes)
+        self.expect(Late(), *fault, ["launcher"], spec="ring")
+        with mock.patch.dict(os.environ, CHORALE_PERSONAL="other,late.*"):
+            self.assertNotIn("warning", Late().run("launcher")[1])
 
     def test_a_parameter_of_the_loss(self):
         class Weighted(Script):
@@ -141,21 +151,23 @@ class PlantedFaults(unittest.TestCase):
             def loss(self, model, step, worker):
                 return loss_of(model, step, worker) * self.criterion["temperature"]
 
-        self.expect(Weighted(), "temperature", "not exchanged", [1], ["launcher", "sites"])
+        self.expect(
+            Weighted(), "unexchanged", "temperature", "not exchanged", [2], ["launcher", "sites"]
+        )
 
     def test_a_wrapper_that_goes_on_averaging(self):
         class Averaging(Script):
             class wrapper(DDP):  # noqa: N801
                 require_backward_grad_sync = True
 
-        self.expect(Averaging(), "0.weight", "still averages", [1], ["launcher"])
+        self.expect(Averaging(), "unexchanged", "0.weight", "still averages", [1], ["launcher"])
 
     def test_master_weights_in_a_flat_buffer(self):
         class Flat(Script):
             def optimizer(self, model):
                 return FlatMasters(model.parameters())
 
-        self.expect(Flat(), "0.weight", "has undone the last exchange", [9, 17])
+        self.expect(Flat(), "undone-exchange", "0.weight", "has undone the last exchange", [9, 17])
 
     def test_a_rate_that_follows_the_workers_own_data(self):
         class OwnRate(Script):
@@ -163,8 +175,8 @@ class PlantedFaults(unittest.TestCase):
                 if (step, worker) == (9, 1):
                     optimizer.param_groups[0]["lr"] /= 2
 
-        self.expect(OwnRate(), "0.weight", "learning rate", [16])
-        self.expect(OwnRate(), "0.weight", "learning rate", [16], ["launcher"], spec="ring")
+        fault = "unequal-rates", "0.weight", "learning rate", [16]
+        self.expect(OwnRate(), *fault, ["launcher"], spec="ring")
 
     def test_a_synchronous_method_compares_rates_that_are_on_a_gpu(self):
         class OnGpu(float):
@@ -190,14 +202,74 @@ class PlantedFaults(unittest.TestCase):
             def after_step(self, model, optimizer, step, worker):
                 model[0].mask[4321 + worker] = step < 10
 
-        self.expect(Pruning(), "0.mask", "differ", [STEPS])
+        self.expect(Pruning(), "unequal-weights", "0.mask", "differ", [STEPS])
 
     def test_a_wire_format_that_moves_an_unused_layer(self):
         choices = {"spec": "diloco:period=4,inner=one-shot", "wire": "sign"}
-        self.expect(WithIdleLayer(), "1.idle.weight", "gradient", [16], ROUTES[:3], **choices)
+        self.expect(
+            WithIdleLayer(), "idle-change", "1.idle.weight", "gradient", [16], ROUTES[:3], **choices
+        )
+
+    def test_a_split_of_a_replica_that_each_outer_step_hides(self):
+        def work(rank, size):
+            init("gloo")
+            model = DDP(network())
+            optimizer = PLAIN(model.parameters())
+            for step in range(40):
+                optimizer.zero_grad()
+                with model.no_sync() if step == 9 else contextlib.nullcontext():
+                    loss_of(model, step, rank).backward()
+                optimizer.step()
+
+        output = launched(4, work, "diloco:period=2", "--replica=2", code=1).output
+        self.assertRegex(output, r"step 10: the weights of synchronous .*no_sync\(\)")
+
+    @unittest.skipUnless(torch.__version__ >= "2.1", "this torch lacks the hook")
+    def test_a_step_inside_the_backward_pass(self):
+        def work(rank, size):
+            init("gloo")
+            model = DDP(nn.Linear(5, 1, bias=False))
+            optimizer = PLAIN(model.parameters())
+            model.module.weight.register_post_accumulate_grad_hook(lambda _: optimizer.step())
+            for step in range(STEPS):
+                loss_of(model, step, rank).backward()
+
+        self.assertIn("inside the backward pass", launched(3, work, "ring", code=1).output)
+
+    def test_a_fault_at_exit_sets_the_exit_code_after_the_files_are_written(self):
+        script = (
+            "import torch, chorale.torch; model = torch.nn.Linear(1, 1); "
+            "optimizer = torch.optim.SGD(model.parameters(), 1); "
+            "optimizer = chorale.torch.Method(model, optimizer, 'ring'); "
+            "model(torch.ones(1)).backward(); optimizer.step(); model.bias.data.fill_(torch.nan); "
+            "file = open(1, 'w'); file.write('unflushed')"
+        )
+        output = execute(sys.executable, "-c", script, code=1)
+        self.assertRegex(output, "(?s)chorale: error: .*not finite.*unflushed")
 
 
 class RightResults(unittest.TestCase):
+    def test_what_a_script_keeps_local_on_purpose_does_not_stop_it(self):
+        class Attacking(Script):
+            def after_step(self, model, optimizer, step, worker):
+                attack = nn.Parameter(torch.zeros(1))
+                for _ in range(3):
+                    (attack * worker).backward()
+                    PLAIN([attack]).step()
+
+        class Ignored(Script):
+            def model(self):
+                model = network()
+                DDP._set_params_and_buffers_to_ignore_for_model(model, ["0.bias"])
+                return model
+
+        class Teaching(WithIdleLayer):
+            def after_step(self, model, optimizer, step, worker):
+                model[1].idle.weight.data.add_(0.01 * worker)
+
+        for script in Attacking(), Ignored(), Teaching():
+            self.assertNotIn("warning", script.run("launcher")[1], script)
+
     def test_an_unused_layer_keeps_its_weights(self):
         idle = slice(42, 42 + 256)
         start = values(WithIdleLayer().model())[idle]

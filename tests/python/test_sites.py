@@ -17,6 +17,7 @@ import unittest
 import torch
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel as DDP
+from torch.utils.data import DistributedSampler
 
 import chorale.torch
 from chorale import launch
@@ -253,13 +254,34 @@ class WithoutFaults(Case):
                 result = self.common_result(job.run())
                 self.assertLess(result.loss, loss_of(new_model(), -1).item() / 2)
 
-    def test_equal_batches_get_a_warning(self):
+    def test_equal_batches_stop_the_sites(self):
         script = functools.partial(train, steps=12, same_data=True)
-        with Sites(2, script, LOCAL, 12) as job:
-            job.run()
-            self.assertEqual(job.output(0).count("give each site its own seed or data"), 1)
+        with Sites(2, script, LOCAL, 12, "--wait-timeout=5s") as job:
+            job.start(0)
+            job.start(1)
+            job.end_of(1, code=1)
+            job.end_of(0, code=1)
+            self.assertIn("give each site its own seed or data", job.output(0) + job.output(1))
 
-    def test_frozen_parameters_that_differ_get_a_warning(self):
+    def test_a_distributed_sampler_gives_each_site_its_own_batches(self):
+        def script(place):
+            init("gloo")
+            samplers = [DistributedSampler(range(12), shuffle=each) for each in (True, False)]
+            model = new_model()
+            optimizer = torch.optim.SGD(model.parameters(), 0.1)
+            for index in samplers[0]:
+                loss_of(model, 0, index).backward()
+                optimizer.step()
+            return [tuple(sampler) for sampler in samplers]
+
+        with Sites(3, script, LOCAL, 12) as job:
+            shuffled, in_order = zip(*(orders for (orders,) in job.run()))
+        self.assertEqual(len(set(shuffled)), 3)
+        self.assertEqual(
+            {*in_order, *(tuple(sorted(each)) for each in shuffled)}, {tuple(range(12))}
+        )
+
+    def test_frozen_parameters_that_differ_stop_the_site(self):
         def freezes(place):
             model = new_model(seed=place.site // 2)
             model[0].requires_grad_(False)
@@ -269,11 +291,12 @@ class WithoutFaults(Case):
                 optimizer.step()
 
         with Sites(3, freezes, LOCAL, 12) as job:
+            for site in range(3):
+                job.start(site)
+            job.end_of(2, code=1)
+            self.assertRegex(job.output(2), "0.weight, 0.bias: .* differ from those of site 0")
+        with Sites(3, freezes, LOCAL, 12, "--personal=0.*") as job:
             job.run()
-            self.assertEqual(job.output(0).count("are not exchanged"), 1)
-            self.assertRegex(job.output(0), "0.weight, 0.bias: .* differ from those of site 2:")
-            self.assertIn("are not exchanged", job.output(2))
-            self.assertNotIn("a common model", job.output(0))
 
     def test_a_loop_that_is_too_short_or_too_long_is_reported(self):
         with Sites(2, None, LOCAL, 12) as job:

@@ -243,13 +243,22 @@ class Contradictions(unittest.TestCase):
             (launched, 4, DILOCO, "--replica=2", "--steps=10"),
             (simulated, 3, "ring"),
         ):
-            run = start(size, script_with(bypasses=True), *options)
-            self.assertRegex(self.only_warning(run), r"differ after step 1: .*\.module")
+            run = start(size, script_with(bypasses=True), *options, code=1)
+            self.assertRegex(run.output, r"step 1: the weights of synchronous .*\.module")
 
     def test_a_script_that_averages_its_gradients(self):
         work = script_with(before_step=lambda model, _: dist.all_reduce(model.module.weight.grad))
         for spec in DILOCO, "sparseloco:period=4":
-            self.assertIn("never differed", self.only_warning(launched(3, work, spec)))
+            self.assertIn("never differed", launched(3, work, spec, code=1).output)
+
+    def test_equal_batches_stop_only_a_long_run(self):
+        def work(rank, size, steps):
+            script(0, size, steps)
+
+        short = launched(3, functools.partial(work, steps=20), DILOCO, "--steps=20")
+        self.assertIn("its own batches", self.only_warning(short))
+        long = launched(3, functools.partial(work, steps=65), DILOCO, code=1)
+        self.assertIn("--allow=equal-batches", long.output)
 
     def test_equal_weights_can_be_right(self):
         for spec, rate in (DILOCO, 0), ("local:period=1", 0.1), ("local:period=4,warmup=12", 0.1):
@@ -259,8 +268,10 @@ class Contradictions(unittest.TestCase):
         def work(rank, size):
             init("gloo")
             model = DDP(layer())
-            with model.join():
-                train(model, torch.optim.SGD(model.parameters(), 0.1), rank, 5 - rank)
+            optimizer = torch.optim.SGD(model.parameters(), 0.1)
+            for _ in range(2):
+                with model.join():
+                    train(model, optimizer, rank, 5 - rank)
             if rank == 0:
                 model.module.load_state_dict(layer().state_dict())
 
@@ -296,9 +307,10 @@ class Contradictions(unittest.TestCase):
             self.assertNotIn("--shared-model", warning)
         self.assertEqual(warnings(launched(3, work, "powersgd").output), [])
 
-    def test_a_method_in_python_that_has_diverged(self):
-        run = launched(2, script_with(steps=4, rate=1e30), "sparseloco:period=4")
-        self.assertIn("not finite", self.only_warning(run))
+    def test_a_run_that_has_diverged(self):
+        for spec, steps in ("sparseloco:period=4", 4), ("ring", 4), ("ring", 10**6):
+            run = launched(2, script_with(steps=steps, rate=1e30), spec, code=1)
+            self.assertIn("not finite", run.output)
 
 
 class Waits(unittest.TestCase):

@@ -52,11 +52,11 @@ def work(rank, size, how="unfreeze", wraps=False, folder=None, stop=None):
     return values(inner)
 
 
-def run(spec, wraps=False, **choices):
+def run(spec, wraps=False, code=0, **choices):
     script = functools.partial(work, wraps=wraps, **choices)
     if wraps:
         return Job(3, script, CHORALE_METHOD=spec)
-    return launched(3, script, spec, f"--steps={STEPS}")
+    return launched(3, script, spec, f"--steps={STEPS}", code=code)
 
 
 class Unfreezing(unittest.TestCase):
@@ -93,5 +93,7 @@ class Unfreezing(unittest.TestCase):
         self.assertEqual(job.results, job.results[:1] * 3)
         self.assertRegex(job.output, "after step 4, by 0.weight, 0.bias: .* starts anew")
 
-    def test_synchronous_ddp_leaves_them_out_as_ever_but_names_them(self):
-        self.assertIn("step 5: 0.weight, 0.bias: updated by SGD, but not", run("ring").output)
+    def test_synchronous_ddp_leaves_them_out_and_is_stopped(self):
+        self.assertIn(
+            "step 6: 0.weight, 0.bias: updated by SGD, but not", run("ring", code=1).output
+        )

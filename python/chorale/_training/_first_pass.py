@@ -1,12 +1,14 @@
 """Checks the first pass under a Method for two mistakes in porting a script to several workers.
 
 - A parameter that no Method's optimizer has is never exchanged. That is an error.
-- Workers that read the same batches gain nothing from each other. That gets a warning.
+- Workers that read the same batches gain nothing from each other. That is an error if their
+  gradients are equal in several passes in a row.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 
 import torch
 from torch.nn import Module
@@ -15,10 +17,13 @@ from .. import Error
 from . import _session
 from ._session import Session
 from .context import _host
+from .context._findings import Rule, is_personal
 from .model._inputs import dense_tensors, may_be_compiling
 from .model._replica import Replica, checksum
-from .model._sharded import is_sharded
+from .model._sharded import is_sharded, local
 from .stepping._training import Training
+
+_EQUAL_PASSES = 8
 
 
 def watch(session: Session, training: Training) -> None:
@@ -33,7 +38,7 @@ def watch(session: Session, training: Training) -> None:
         if handle is not None:
             handle.remove()
         _check_all_are_stepped(training.replica, session.wrappers.optimized_ids())
-        _warn_of_equal_batches(training, session.first_inputs.pop(model, None))
+        _compare_batches(training, session.first_inputs.pop(model, None), passes=1)
 
     training.call_after_next_pass(check)
 
@@ -63,29 +68,37 @@ def _note_inputs(model: Module, inputs: tuple) -> None:
 def _check_all_are_stepped(replica: Replica, stepped: set[int]) -> None:
     for parameter in replica.model.parameters():
         learns = parameter.requires_grad and parameter.numel() > 0
-        if learns and id(parameter) not in stepped and not is_sharded(parameter):
+        is_lacking = learns and id(parameter) not in stepped and not is_sharded(parameter)
+        if is_lacking and not is_personal(replica.name(parameter)):
             raise Error(
                 f"Method: the optimizer lacks {replica.name(parameter)}: "
                 "add it, give its optimizer a Method too, or call requires_grad_(False) on it"
             )
 
 
-def _warn_of_equal_batches(training: Training, own_inputs: int | None) -> None:
+def _compare_batches(training: Training, own_inputs: int | None, passes: int) -> None:
     """`own_inputs` is the checksum of this worker's first inputs, if any. This is collective."""
     # A checksum is never negative, so this value equals no other worker's.
     unknown = -1 - training.context.rank()
     if own_inputs is None:
         own_inputs = unknown
-    # Gradients that DDP has averaged are equal in any case.
-    own_gradients = unknown if training.is_averaged() else training.replica.gradient_checksum()
-    inputs, gradients = _host.gather(training.group, own_inputs, own_gradients)
-    if not _host.all_differ(gradients):
-        symptom = "computed equal gradients"
-    elif not _host.all_differ(inputs):
-        symptom = "had equal inputs"
-    else:
-        return
-    training.context.warn(
-        f"workers {symptom}: they probably read the same batches: "
-        "use optimizer.rank in the sampler or in NumPy's seed"
+    gradients = [p.grad for p in training.replica.trained if p.grad is not None]
+    # Gradients that DDP has averaged are equal in any case, and zeros prove nothing.
+    is_telling = not training.is_averaged() and any(
+        not each.is_sparse and local(each).any() for each in gradients
     )
+    own_gradients = training.replica.gradient_checksum() if is_telling else unknown
+    inputs, checksums = _host.gather(training.group, own_inputs, own_gradients)
+    are_equal = not _host.all_differ(checksums)
+    symptom = "computed equal gradients" if are_equal else "had equal inputs"
+    text = (
+        f"workers {symptom}: they probably read the same batches: "
+        "use optimizer.rank in the sampler or in NumPy's seed, and no own averaging of gradients"
+    )
+    if are_equal or not _host.all_differ(inputs):
+        training.context.findings.warn_once(text, text)
+    if are_equal and passes == _EQUAL_PASSES:
+        training.context.findings.stop(Rule.OWN_BATCHES, text)
+    elif are_equal and not training.open().asynchronous:
+        again = functools.partial(_compare_batches, training, None, passes + 1)
+        training.call_before_next_step(lambda: training.call_after_next_pass(again))

@@ -1,9 +1,11 @@
 """Runs a case, gives the verdict, and shrinks the case to its fewest habits."""
 
 import functools
+import os
 import tempfile
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
 import torch
 
@@ -17,10 +19,12 @@ SILENT = "silent difference"
 HANG = "hang"
 CRASH = "crash without a cause"
 FALSE_WARNING = "false warning"
+FALSE_STOP = "false stop"
 WRONG_SUMMARY = "wrong summary"
 PASSING = (RIGHT, WARNED, REJECTED, WAITS)
-VERDICTS = (*PASSING, SILENT, HANG, CRASH, FALSE_WARNING, WRONG_SUMMARY)
+VERDICTS = (*PASSING, SILENT, HANG, CRASH, FALSE_WARNING, FALSE_STOP, WRONG_SUMMARY)
 
+_ALL_FAULTS = "unexchanged,undone-exchange,unequal-rates,unequal-weights,idle-change,equal-batches"
 IDLE_S = 10
 _IDLE_UNTIL_REPORT_S = 45  # chorale reports a wait after 30 s.
 _ORACLE_IDLE_S = 120
@@ -178,13 +182,23 @@ def _judge_results(case, results, output):
     return Judgement(RIGHT, "with a true warning" if warnings else "")
 
 
+def _judge_stop(product, case, text, idle_s):
+    """A stop is right only if the run would have gone wrong for the cause that it names."""
+    with mock.patch.dict(os.environ, CHORALE_ALLOW=_ALL_FAULTS):
+        allowed = judge(product, case, text, idle_s)
+    verdicts = {WARNED: REJECTED, RIGHT: FALSE_STOP}
+    return allowed._replace(verdict=verdicts.get(allowed.verdict, allowed.verdict))
+
+
 def judge(product, case, text=None, idle_s=IDLE_S):
     """`text` replaces the script under chorale but not in the oracle, to plant a fault."""
     may_deadlock = case.has("skip_on_one_worker")
     if may_deadlock:
         idle_s = _IDLE_UNTIL_REPORT_S
     ending, results = _run(product, case, text or script.compose(case), idle_s)
-    if ending.has_hung and may_deadlock and messages.explains_wait(ending.output):
+    if messages.has_broken_a_rule(ending) and "CHORALE_ALLOW" not in os.environ:
+        judgement = _judge_stop(product, case, text, idle_s)
+    elif ending.has_hung and may_deadlock and messages.explains_wait(ending.output):
         judgement = Judgement(WAITS, messages.SKIPPED_STEP)
     elif ending.has_hung or messages.has_timed_out(ending):
         judgement = Judgement(HANG)

@@ -87,6 +87,10 @@ def rejections(ending):
     return errors
 
 
+def has_broken_a_rule(ending):
+    return "makes this error a warning" in ending.output
+
+
 def has_timed_out(ending):
     return any(error.startswith("Timeout") for error in ending.errors)
 
@@ -134,9 +138,9 @@ def causes(case):
     if case.has("skip_on_one_worker"):
         yield Cause(SKIPPED_STEP, r"same number of batches and steps")
     if case.has("bypass_ddp"):
-        yield Cause(UNEQUAL_WORKERS, r"synchronous workers differ .*\.module")
+        yield Cause(UNEQUAL_WORKERS, r"synchronous workers differ: .*\.module")
     if case.has("own_allreduce"):
-        yield Cause(EQUAL_WORKERS, r"never differed .* averaging of gradients")
+        yield Cause(EQUAL_WORKERS, r"(?:never differed|equal gradients).* averaging of gradients")
     if case.has("unused") and case.wire == "sign":
         yield Cause(NO_ZERO, r"wire=sign, although no worker has had a gradient", r"spare\.")
 

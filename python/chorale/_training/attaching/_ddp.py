@@ -16,7 +16,6 @@ from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Error, _patches
-from ..checks._rules import PassAudits
 from ..context._claims import Claim, CommHook, parameters_of
 from ..context._context import Context
 from ..context._ranks import ranks_of
@@ -24,7 +23,6 @@ from ..context._record import BY_TORCH, Route
 from ..exchanging import _carrier, _reducer
 from ..exchanging._batches import type_name
 from ..exchanging._buckets import BucketHook
-from ..exchanging._roll_call import RollCall
 
 BY_SCRIPTS_HOOK = Route(BY_TORCH, wire=None, schedule="the script's communication hook")
 
@@ -127,11 +125,7 @@ def _average_by_schedule(context: Context, model: DDP, claim: Claim, carrier: st
     # torch runs one of the library's schedules only if the user has named that carrier.
     by_torch = carrier == "torch" and _carrier.is_torch(carrier, device)
     schedule = context.allreduce_of(claim.spec)
-    hook = BucketHook(context, model, claim, schedule, by_torch)
-    audits = PassAudits(context, RollCall(context.group(claim.ranks)))
-    claim.note_step = audits.rates.note_step
-    hook.after_pass = audits.after_pass
-    _register(model, hook)
+    _register(model, BucketHook(context, model, claim, schedule, by_torch))
 
 
 def _device_of(claim: Claim) -> torch.device:

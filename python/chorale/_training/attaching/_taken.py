@@ -87,6 +87,7 @@ class TakenTraining(Training):
             self.leave()
             self.compare_ranks(follows_step=extensible)
             self.context.readings.deliver(waits=True)
+            self.rules.check_finite(self.steps)
             return False
         was_abandoned = self._covered_after == self.steps
         if was_abandoned:  # Its final acts would put an outdated model into the parameters.

@@ -1,4 +1,4 @@
-"""Measures whether the workers' weights differ, and warns if that contradicts the method.
+"""Measures whether the workers' weights differ, and stops a run where that contradicts the method.
 
 The weights are read in a few early steps and then at long intervals, until they have differed. A
 GPU delivers its reading in a later step, so no step waits for it.
@@ -11,22 +11,41 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import weakref
 import zlib
 from typing import Callable, Sequence
 
+import torch
+
+from ... import _patches
 from ..context._context import Context
+from ..context._findings import Rule
 from ..context._ranks import Ranks
 from ..engines._engines import Engine
 from ..exchanging._roll_call import Range
 from ..model._fingerprint import Fingerprint
 from ..model._replica import Replica
+from ._rates import UNEQUAL_RATES, Rates
 
 _EARLY_STEPS = (1, 4, 16)  # counted in this process
 _INTERVAL = 64
+_IN_BACKWARD = (
+    "the optimizer steps inside the backward pass, before DDP has averaged its gradients: "
+    "call step() after backward(), and not in a hook"
+)
+_NOT_AVERAGED = (
+    "call the DDP model and not its .module, end each step outside no_sync(), "
+    "and update all ranks alike"
+)
 
 
 def _is_due(step: int) -> bool:
     return step in _EARLY_STEPS or (step > 0 and step % _INTERVAL == 0)
+
+
+def _is_in_backward() -> bool:
+    """torch before 2.0 cannot tell, and has no hook that serves for such a step."""
+    return getattr(torch._C, "_current_graph_task_id", lambda: -1)() != -1
 
 
 def _checksum(values: Sequence) -> int:
@@ -52,9 +71,13 @@ class ReplicaAgreement:
         self._latest: int | None = None
         self._has_moved_locally = False  # At the rate 0, local steps rightly change nothing.
         self._has_differed = False
+        self._earlier_bytes = context.collectives.in_training.size_bytes
+        self._sent_bytes = 0  # by the script's own collectives during this training
+        self.optimizer_communicates = False
 
     def begin_step(self, engine: Engine) -> None:
         self._steps += 1
+        self._sent_bytes = self._context.collectives.in_training.size_bytes - self._earlier_bytes
         has_peers = engine.group is not None and engine.group.size > 1
         self._awaits_reading = has_peers and _is_due(self._steps) and not self._has_differed
 
@@ -85,18 +108,23 @@ class ReplicaAgreement:
         self._context.tally.note_comparison(self._has_differed)
         findings = self._context.findings
         if self._has_differed and engine.replicated and engine.exact:
-            findings.warn_once(
-                "unequal weights",
+            findings.stop(
+                Rule.SAME_MODEL,
                 f"the workers' weights differ after step {step}, although {engine.name} gives all "
                 "the same gradient: let all ranks load and change their weights alike",
             )
         elif must_differ and not self._has_differed:
-            findings.warn_once(
-                "equal weights",
-                f"the workers' weights never differed up to step {step}, so the steps of "
-                f"{engine.name} are not local: remove the script's own averaging of gradients, "
-                "or give each worker its own batches",
+            text = (
+                f"the workers' weights never differed, so the steps of {engine.name} are not "
+                "local: remove the script's own averaging of gradients, "
+                "or give each worker its own batches"
             )
+            sends_model = self._sent_bytes >= self._steps * sum(self._replica.sizes)
+            sends_gradients = sends_model and not self.optimizer_communicates
+            # A short run may be a test on equal data.
+            if readings.least > len(_EARLY_STEPS) or (sends_gradients and readings.least > 1):
+                findings.stop(Rule.OWN_BATCHES, text)
+            findings.warn_once(text, text)
 
 
 class RankAgreement:
@@ -106,31 +134,54 @@ class RankAgreement:
     """
 
     def __init__(
-        self, context: Context, replica: Replica, ranks: Ranks, number: int, are_replicas: bool
+        self,
+        context: Context,
+        replica: Replica,
+        rates: Rates,
+        ranks: Ranks,
+        number: int,
+        are_replicas: bool,
     ) -> None:
         self._context = context
         self._replica = replica
+        self._rates = rates
         self._workers = len(ranks)
-        self._number = number
+        self._key = f"weights/{number}/{ranks[0]}"
         self._are_replicas = are_replicas
-        self._is_active = len(ranks) > 1 and 0 in ranks  # Only rank 0 reports.
+        self._is_active = len(ranks) > 1
+        claims = context.claims.by_model.items()
+        self._models = [
+            weakref.ref(model)
+            for model, claim in claims
+            if any(map(replica.has, claim.parameters.values()))
+        ]
         self._steps = 0
-        self._has_offered = False
+        self._latest_step = 0
+        self._unsynchronized_steps = 0  # Their last forward pass ran under no_sync().
+        self._has_looked = False  # in the present step
+        self._has_joined = False  # Under DDP's join(), the ranks count different steps.
+
+    def compare_if_due(self, step: int) -> None:
+        """Only the first call in a step acts."""
+        if self._has_looked or not self._is_active:
+            return
+        self._has_looked = True
+        models = [model for model in (each() for each in self._models) if model is not None]
+        is_suspect = not all(model.require_forward_param_sync for model in models)
+        self._unsynchronized_steps += is_suspect
+        self._has_joined |= any(_patches.private(each, "_join_config").enable for each in models)
+        is_due = _is_due(self._steps + 1) or (is_suspect and _is_due(self._unsynchronized_steps))
+        if is_due and not self._has_joined:
+            self._compare(str(self._steps + 1), step, is_last=False)
 
     def end_step(self, step: int) -> None:
+        self.compare_if_due(step)
         self._steps += 1
-        if self._has_offered:
-            self._has_offered = False
-            with self._context.record.waiting():
-                self._context.board.collect()
-        if self._is_active and _is_due(self._steps):
-            self._compare(str(self._steps), step, is_last=False)
+        self._latest_step = step
+        self._has_looked = False
 
     def end(self, step: int | None) -> None:
-        """Without a `step` that has just ended, the script may have loaded other weights.
-
-        Rank 0 awaits this offer, so no rank finds the store closed in an earlier one.
-        """
+        """Without a `step` that has just ended, the script may have loaded other weights."""
         if self._is_active:
             # The script may have left its parameters in any state.
             with contextlib.suppress(RuntimeError):
@@ -142,29 +193,31 @@ class RankAgreement:
         # A script that shards its optimizer gives it other parameters on each rank.
         places = [index for index, p in enumerate(replica.model.parameters()) if replica.has(p)]
         selection = _checksum([places, replica.sizes])
-        judge = functools.partial(self._judge, step, is_last)
+        rates = _checksum(self._rates.numbers())
+        cause = _IN_BACKWARD if _is_in_backward() else _NOT_AVERAGED
+        judge = functools.partial(self._judge, step, is_last, cause)
 
         def offer(reading: int) -> None:
-            key = f"weights/{self._number}/{label}"
-            self._context.board.compare(key, [selection, reading], self._workers, judge, is_last)
-            self._has_offered = True
+            numbers = [selection, reading, rates]
+            key = f"{self._key}/{label}"
+            self._context.board.compare(key, numbers, self._workers, judge, is_last)
 
         with self._context.record.waiting():
             _read(self._context, replica, offer)
 
-    def _judge(self, step: int | None, is_last: bool, differences: Sequence[bool]) -> None:
-        have_other_parameters, differ = differences
+    def _judge(self, step: int | None, is_last: bool, cause: str, found: Sequence[bool]) -> None:
+        have_other_parameters, differ, rates_differ = found
         if have_other_parameters:
             return
         if is_last and self._are_replicas:
             self._context.tally.note_last_comparison(differ)
-        if step is None:
-            return
-        if self._are_replicas:
+        if step is not None and self._are_replicas:
             self._context.tally.note_comparison(differ)
-        if differ:
-            self._context.findings.warn_once(
-                "unequal weights",
-                f"the weights of synchronous workers differ after step {step}: call the DDP model "
-                "and not its .module, end each step outside no_sync(), and update all ranks alike",
-            )
+        if not differ or self._has_joined:
+            return
+        report = self._context.findings.report
+        names = [self._replica.name(self._replica.trained[0])]
+        if rates_differ:
+            report(Rule.SAME_RATE, step or self._latest_step, names, UNEQUAL_RATES)
+        elif step is not None:
+            report(Rule.SAME_MODEL, step, ["the weights of synchronous workers differ"], cause)

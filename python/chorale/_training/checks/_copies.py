@@ -6,8 +6,8 @@ samples of the weights from before and after the update:
 - A master copy equals the weights after every update, as float32 master weights do. Whatever an
   exchange adds to the weights is added to this copy too.
 - A copy that equals the old weights may still turn out either way, and is examined again.
-- A copy that lags, as in Lookahead or dual averaging, gets a warning. Moving it would be right
-  for some optimizers and wrong for others.
+- A copy that lags, as in Lookahead or dual averaging, is left to _undoing.py. Moving it would be
+  right for some optimizers and wrong for others.
 
 A set's name is its key in the optimizer's state, or the name of its attribute.
 """
@@ -147,7 +147,13 @@ class Copies:
         self._dismissed_names: set[str] = set()  # These are no masters, and need no further look.
         self._master_names: set[str] = set()
         self._masters: list[_Master] = []
-        self.has_warned = False
+        self.lagging_names: list[str] = []  # The caller removes those that it has dealt with.
+
+    def has_masters(self) -> bool:
+        return bool(self._master_names)
+
+    def may_exist(self) -> bool:
+        return bool(self._owners)
 
     def begin_with_new_optimizer(self) -> None:
         """Forget the last optimizer's copies. The caller counts the updates from 1 again."""
@@ -240,13 +246,8 @@ class Copies:
         if equals_old:
             return
         self._dismissed_names.add(name)
-        if has_equalled_weights or _resembles(held, new_weights):
-            self.has_warned = True
-            self._context.warn(
-                f"the optimizer keeps weights of its own in {name!r}, which no method exchanges: "
-                "its updates can undo the exchanges: "
-                "compare a short run with synchronous, or use another optimizer"
-            )
+        if not _all_zero(new_weights) and (has_equalled_weights or _resembles(held, new_weights)):
+            self.lagging_names.append(name)
 
     def _remember_masters(self) -> None:
         """Note the weights that an update has left. An update may also replace the masters."""

@@ -1,26 +1,33 @@
 """The rule that every parameter that learns is under the method, and only under the method.
 
 A parameter escapes if an optimizer updates it and nothing exchanges it, or if DDP goes on averaging
-its gradient. It also escapes as an orphan: a parameter of DDP that the script updates without an
-optimizer. An orphan learns if it has had a gradient and its value has changed.
+its gradient. That is no fault if the user has declared it personal, if the script keeps it equal by
+itself, or if it lives only between two steps, as an adversarial input does.
+
+A parameter also escapes as an orphan: one of DDP's that the script updates without an optimizer.
+An orphan learns if it has had a gradient and its value has changed.
 """
 
 from __future__ import annotations
 
-import functools
+import dataclasses
 import gc
-from typing import Callable
+import weakref
+import zlib
+from typing import Callable, Sequence
 
+import torch.distributed as dist
 from torch import Tensor
 from torch.nn import Module
 from torch.nn.parallel import DistributedDataParallel as DDP
 from torch.optim import Optimizer
 
 from ..context._context import Context
-from ..context._findings import Rule
-from ..model._replica import optimized
+from ..context._findings import Rule, is_personal
+from ..model._replica import checksum, optimized
 from ..model._sharded import local
-from ..model._tensors import checksum_on_device
+from ..model._tensors import can_hash, checksum_on_device
+from ._rules import is_audit_due
 
 
 def _names_in_all_modules() -> dict[int, str]:
@@ -39,12 +46,21 @@ def _learns(parameter: Tensor) -> bool:
     return parameter.grad is not None and local(parameter).numel() > 0
 
 
+@dataclasses.dataclass
+class _Escape:
+    """The parameters that one optimizer updates outside the method."""
+
+    latest_step: int = -1  # of the training
+    steps: int = 0  # those of the training in which they were updated
+    names: dict[int, str] | None = None  # of those that are not personal, by their index
+
+
 class Coverage:
     """The rule in one session."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._reported_kinds: set[tuple] = set()  # A script may create optimizers in each step.
+        self._escapes: dict[tuple[int, ...], _Escape] = {}  # by the id() of their parameters
         # Both hold the id() of orphans.
         self._first_checksums: dict[int, Tensor] = {}
         self._with_gradient: set[int] = set()
@@ -55,24 +71,45 @@ class Coverage:
         """Call this after the optimizer's step()."""
         parameters = enumerate(optimized(optimizer))
         escaped = {index: p for index, p in parameters if not is_covered(p) and _learns(p)}
-        kinds = {(type(optimizer), index, p.shape) for index, p in escaped.items()}
-        if kinds <= self._reported_kinds:
+        if not escaped:
             return
-        self._reported_kinds |= kinds
-        names = _names_in_all_modules()
-        report = functools.partial(
-            self._context.findings.report,
-            Rule.UNDER_METHOD,
-            step,
-            [names.get(id(p), f"parameter {index}") for index, p in escaped.items()],
+        key = tuple(map(id, escaped.values()))
+        if key not in self._escapes:
+            self._escapes[key] = _Escape()
+            weakref.finalize(next(iter(escaped.values())), self._escapes.pop, key, None)
+        escape = self._escapes[key]
+        if escape.latest_step == step:
+            return
+        escape.latest_step = step
+        escape.steps += 1
+        if escape.steps == 1 or not is_audit_due(escape.steps):
+            return
+        if escape.names is None:
+            escape.names = self._undeclared(escaped)
+        names = list(escape.names.values())
+        text = (
             f"updated by {type(optimizer).__name__}, but not exchanged by the training method: "
-            f"unless that is intended, {cure}",
+            f"{cure}, or name it in --personal if each worker should keep its own"
         )
-        claims = self._context.claims.every()
-        if any(claim.note_step and claim.syncs_gradients and not claim.hook for claim in claims):
-            self._context.findings.suspicions.append((list(escaped.values()), report))
-        else:
-            report()
+
+        def judge(differ: Sequence[bool]) -> None:
+            if any(differ):
+                self._context.findings.report(Rule.UNDER_METHOD, step, names, text)
+
+        if self._context.settings.sites or not dist.is_initialized():  # There is no board.
+            judge([True])
+        elif names:
+            own = checksum(*filter(can_hash, (escaped[index] for index in escape.names)))
+            label = f"escaped/{zlib.crc32(repr(names).encode())}/{step}"
+            workers = self._context.world_size()
+            self._context.board.compare(label, [own], workers, judge, is_last=False)
+
+    def _undeclared(self, escaped: dict[int, Tensor]) -> dict[int, str]:
+        known = _names_in_all_modules()
+        ignored = self._context.claims.ignored_ids()
+        candidates = {index: p for index, p in escaped.items() if id(p) not in ignored}
+        names = {index: known.get(id(p), f"parameter {index}") for index, p in candidates.items()}
+        return {index: name for index, name in names.items() if not is_personal(name)}
 
     def check_no_averaging(self, step: int) -> None:
         """DDP sets this attribute in each forward pass whose gradients it will average."""

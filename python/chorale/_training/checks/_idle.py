@@ -29,7 +29,9 @@ class Idle:
         self._replica = replica
         self._probe = Probe(replica.trained)
         self._before: Tensor | None = None  # the sample at the beginning of the present step
+        self._after: Tensor | None = None  # and at the end of the last one
         self._change: Tensor | None = None  # by the steps since the last audit
+        self._edits: Tensor | None = None  # by the script, whose changes an exchange may average
         self._suspect = _NO_SUSPECT  # a position in replica.trained
 
     def stop(self) -> None:
@@ -40,23 +42,28 @@ class Idle:
         idle = [parameter for parameter in self._probe.parameters if parameter.grad is None]
         if len(idle) < len(self._probe.parameters):
             self._probe = Probe(idle)
-            self._before = None
-            self._change = None
+            self._before = self._after = self._change = self._edits = None
 
     def begin_step(self) -> None:
         """An optimizer that has never had any gradient may not need one."""
         if 0 < len(self._probe.parameters) < len(self._replica.trained):
             self._before = self._probe.read()
+        if self._before is not None and self._after is not None:
+            edits = self._before != self._after
+            self._edits = edits if self._edits is None else self._edits | edits
 
     def end_step(self) -> None:
         if self._before is not None:
-            change = self._probe.read() - self._before
+            self._after = self._probe.read()
+            change = self._after - self._before
             self._change = change if self._change is None else self._change + change
 
     def suspect(self) -> int:
         """Return what an audit compares. On a GPU, this is the result of the audit before."""
         if self._change is not None and self._before is not None:
             has_changed = self._change.abs() > _ROUNDING * self._before.abs().max()
+            if self._edits is not None:
+                has_changed &= ~self._edits
             found = torch.stack([has_changed.sum(), has_changed.int().argmax()])
             self._context.readings.read(found, functools.partial(self._note, self._probe))
         self._change = None

@@ -9,9 +9,8 @@ from __future__ import annotations
 import math
 from typing import Sequence
 
-from ... import Error
 from ..context._context import Context
-from ..context._findings import Rule, listed
+from ..context._findings import Rule
 from ..exchanging._roll_call import Range
 from ..model._replica import Replica
 from ..model._schedulers import follow_only_a_score, schedulers_of
@@ -20,10 +19,14 @@ _SUMS = 4  # A message has a fixed length, so further parameter groups share the
 _ROUNDING = 1e-9
 # Many scripts omit the scheduler's step after an overflow, which leaves that worker a step behind.
 _TOLERANCE_PER_SKIP = 2  # as a multiple of the highest rate
+UNEQUAL_RATES = (
+    "the workers' learning rates differ: use the same schedule on all, "
+    "and give a scheduler only a loss that is averaged over the workers"
+)
 
 
 class Rates:
-    """The rates of one training, or of one DDP model."""
+    """The rates of one training."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -57,20 +60,16 @@ class Rates:
         """Return what an audit compares."""
         return [self._step, _TOLERANCE_PER_SKIP * self._skips * self._highest, *self._sums]
 
-    def judge(self, ranges: Sequence[Range], is_fatal: bool = False) -> None:
+    def judge(self, ranges: Sequence[Range], is_exact: bool) -> None:
         steps, tolerance, *sums = ranges
-        if steps.least != steps.most:  # DDP's join() allows that.
-            return
-        allowed = 0 if is_fatal else tolerance.most
+        allowed = 0 if is_exact else tolerance.most
         names = [
             self._names.get(index, "a parameter")
             for index, (least, most) in enumerate(sums)
             if not math.isclose(least, most, rel_tol=_ROUNDING, abs_tol=allowed)
         ]
-        text = (
-            "the workers' learning rates differ: use the same schedule on all, "
-            "and give a scheduler only a loss that is averaged over the workers"
-        )
-        if names and is_fatal:
-            raise Error(f"step {int(steps.most)}: {listed(names)}: {text}")
-        self._context.findings.report(Rule.SAME_RATE, int(steps.most), names, text)
+        if is_exact:
+            self._context.findings.report(Rule.SAME_RATE, int(steps.most), names, UNEQUAL_RATES)
+        elif names:
+            text = f"step {int(steps.most)}: {names[0]}: {UNEQUAL_RATES}"
+            self._context.findings.warn_once("rates", text)

@@ -7,29 +7,28 @@ and also wait for the audit. For any others it runs in the background, and is ju
 from __future__ import annotations
 
 import functools
-import multiprocessing.util
+import math
 from typing import Callable, Sequence
 
 import torch
 from torch.nn import SyncBatchNorm
 
-from ..._bindings import _exit
 from ..context._context import Context
+from ..context._findings import Rule
 from ..context._ranks import Ranks, ranks_of
 from ..context._record import IN_METHOD
 from ..engines._engines import Engine
 from ..exchanging._roll_call import Range, RollCall
-from ..model._replica import Replica, checksum
-from ..model._sharded import local
-from ..model._tensors import has_memory, sample_one
-from ._agreement import ReplicaAgreement
+from ..model._probe import Probe
+from ..model._replica import Replica
+from ..model._tensors import can_hash
+from ._agreement import RankAgreement, ReplicaAgreement
 from ._idle import Idle
 from ._rates import Rates
 from ._undoing import Undoing
 
 _LONGEST_INTERVAL = 64  # Audits come after steps 1, 2, 4 and so on, and then at this interval.
 _FIRST_BACKGROUND_AUDIT = 16  # a step
-_EXIT_PRIORITY = 101  # The last audit follows the final acts, and precedes the closing of groups.
 
 
 def is_power_of_two(number: int) -> bool:
@@ -38,42 +37,6 @@ def is_power_of_two(number: int) -> bool:
 
 def is_audit_due(steps: int) -> bool:
     return is_power_of_two(steps) or steps % _LONGEST_INTERVAL == 0
-
-
-class PassAudits:
-    """The audits of a synchronous DDP model. Only its passes are the same on all workers."""
-
-    def __init__(self, context: Context, roll_call: RollCall) -> None:
-        self.rates = Rates(context)
-        self._context = context
-        self._roll_call = roll_call
-
-    def after_pass(self) -> None:
-        """This is collective."""
-        earlier_passes = self._roll_call.step
-        self._roll_call.step += 1
-        if earlier_passes == 0:
-            multiprocessing.util.Finalize(None, self._at_exit, exitpriority=_EXIT_PRIORITY)
-            return
-        if not is_audit_due(earlier_passes):
-            return
-        suspects = [local(p) for each, _ in self._context.findings.suspicions for p in each]
-        with self._context.record.waiting(IN_METHOD):
-            own = checksum(*(sample_one(each) for each in suspects if has_memory(each)))
-            self._roll_call.announce([own, *self.rates.numbers()], self._judge)()
-
-    def _at_exit(self) -> None:
-        """Compare the rates of the steps since the last audit."""
-        if not _exit.closer()._cause():
-            self._roll_call.end_without_waiting([0, *self.rates.numbers()], self._judge)
-
-    def _judge(self, ranges: Sequence[Range]) -> None:
-        suspects, *rates = ranges
-        self.rates.judge(rates)
-        suspicions = self._context.findings.suspicions
-        while suspicions and suspects.least != suspects.most:
-            _, report = suspicions.pop(0)
-            report()
 
 
 class Rules:
@@ -86,7 +49,16 @@ class Rules:
         self.idle = Idle(context, replica)
         self.undoing = Undoing(context, replica)
         self.agreement = ReplicaAgreement(context, replica)
+        self.ranks: RankAgreement | None = None  # It exists once a method has begun.
+        self._was_finite = True  # in the last sample
         self._exchanges = 0  # the tally's count before the present step
+
+    def compare_ranks(self, ranks: Ranks, number: int, are_replicas: bool) -> RankAgreement:
+        """Begin the comparisons that RankAgreement describes."""
+        self.ranks = RankAgreement(
+            self._context, self._replica, self._rates, ranks, number, are_replicas
+        )
+        return self.ranks
 
     def check_layers(self, spec: str, replicas: Ranks) -> None:
         """Call this in the first step of a method that is not synchronous."""
@@ -103,29 +75,54 @@ class Rules:
                 )
 
     def check_finite(self, step: int) -> None:
-        """Call this at the end. Only the built-in methods also check each exchange."""
-        if not all(
-            value.detach().sum(dtype=torch.float32).isfinite() for value in self._replica.values
-        ):
-            self._context.findings.warn_once(
-                "not finite",
-                f"the weights are not finite after step {step}: lower the learning rate",
-            )
+        """Call this at the end. A weight of minus infinity may be a mask."""
+        values = filter(can_hash, self._replica.values)
+        if not all(value.detach().sum(dtype=torch.float32) < math.inf for value in values):
+            self._report_divergence(step)
+
+    def _judge_sample(self, step: int, has_nan: bool) -> None:
+        """A script may recover, as after a range test of the learning rate, so one NaN passes."""
+        if has_nan and not self._was_finite:
+            self._report_divergence(step)
+        self._was_finite = not has_nan
+
+    def _report_divergence(self, step: int) -> None:
+        text = "not finite: lower the learning rate"
+        self._context.findings.report(Rule.FINITE, step, ["the weights"], text)
 
     def begin_step(self, engine: Engine) -> None:
+        if self._context.board.has_new_offer:
+            with self._context.record.waiting():
+                self._context.board.collect()
         self.idle.begin_step()
+        self.undoing.begin_step()
         self.agreement.begin_step(engine)
         self._exchanges = self._context.tally.exchanges
         if engine.remembers_weights():
             engine.weight_watch.compare()
 
+    def after_update(self, engine: Engine, step: int) -> None:
+        """Read the weights of a local update, before an exchange hides their differences."""
+        self.agreement.read_if_due(engine.update_is_local)
+        if self.ranks:
+            self.ranks.compare_if_due(step)
+
+    def after_step(self, step: int) -> None:
+        """Call this last, unless a CUDA graph is being captured."""
+        if self.ranks:
+            self.ranks.end_step(step)
+        trained = list(filter(can_hash, self._replica.trained)) if is_audit_due(step) else []
+        if trained:
+            with self._context.record.waiting():
+                has_nan = Probe(trained).read().isnan().any()
+                self._context.readings.read(has_nan, functools.partial(self._judge_sample, step))
+
     def end_step(self, engine: Engine, roll_call: RollCall | None, step: int, skips: bool) -> None:
         """This is collective if there is a `roll_call`."""
         if engine.is_plain:
-            for claim in self._context.claims.covering(self._replica.trained[:1]):
-                if claim.note_step is not None:
-                    claim.note_step(self._replica, step, skips_alone=False)
+            self._rates.note_step(self._replica, step, skips_alone=False)
             return
+        self.undoing.end_step()
         self.idle.end_step()
         self.agreement.read_if_due(is_local=False)
         if engine.remembers_weights():
@@ -166,6 +163,5 @@ class Rules:
     ) -> None:
         suspects, readings, history, *rates = ranges
         self.idle.judge(suspects, step, f"{engine.name} with wire={engine.wire}")
-        # A replicated method never exchanges the weights, so they would drift apart for good.
-        self._rates.judge(rates, is_fatal=engine.replicated)
+        self._rates.judge(rates, is_exact=engine.replicated)
         judge_weights([readings, history])

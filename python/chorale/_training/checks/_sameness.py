@@ -12,7 +12,7 @@ import chorale
 
 from ..context import _host
 from ..context._context import Context
-from ..context._findings import Rule
+from ..context._findings import Rule, is_personal
 from ..model._replica import Replica, checksum
 from ..model._tensors import can_hash
 
@@ -38,10 +38,12 @@ def check(
     context: Context, group: chorale.Group, replica: Replica, left_out: Container[int], step: int
 ) -> None:
     """Compare the workers' models, apart from the tensors with these id(). This is collective."""
+    ignored = context.claims.ignored_ids()
     checksums = {
         name: checksum(tensor)
         for name, tensor in _tensors_of(replica).items()
         if id(tensor) not in left_out and can_hash(tensor)
+        if id(tensor) not in ignored and not is_personal(name)
     }
     counts, totals = _host.gather(group, len(checksums), zlib.crc32(repr(checksums).encode()))
     if not _host.differ(totals):
@@ -56,5 +58,5 @@ def check(
         step,
         [name for name in names if name not in explained],
         "differs between the workers in the final model, which averages only trained parameters "
-        "and floating-point buffers: give all workers the same values",
+        "and floating-point buffers: give all workers the same values, or name it in --personal",
     )

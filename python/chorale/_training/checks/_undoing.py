@@ -1,9 +1,12 @@
 """The rule that an update starts from the weights that an exchange has written.
 
-An optimizer breaks it if it keeps the weights in a form that _copies.py does not find. Its update
-then jumps back to where the weights were before the exchange. A right update can point there too,
-when the workers' data differ, but it has the length of any other update. So a jump must also be
-much longer than the last update that followed no exchange.
+An optimizer from outside torch.optim can break it in two ways:
+
+- It derives the weights from a copy that _copies.py has found, as dual averaging does. _trial.py
+  observes that, and the first exchange that changes the weights is then a fault.
+- It keeps the weights in a form that nobody finds. Its update then jumps back to where the weights
+  were before the exchange. A right update can point there too, when the workers' data differ, so a
+  jump must also be much longer than the last update that followed no exchange.
 
 The check reads a sample of a few tensors around each update, and judges many updates at once.
 """
@@ -41,16 +44,37 @@ class Undoing:
         self._replica = replica
         by_size = sorted(replica.trained, key=Tensor.numel, reverse=True)
         self._probe = Probe(by_size[:_PROBED_TENSORS])
-        # A sample after the last judged update, and then one before and one after each later one.
-        self._samples: list[Tensor] = []
+        self._last: Tensor | None = None  # the last update's result, plus the script's changes
+        self._samples: list[Tensor] = []  # for each update: that, its start and its result
         self._updates: list[tuple[int, float]] = []  # the step and the learning rate of each
         self._usual_length = math.inf  # of the last update without an exchange, at the rate 1
         self._usual_step = 0
+        self._is_active = False
+        self._after_step: Tensor | None = None
+        self._jumps = 0  # after consecutive exchanges
+        self._allowed_jumps = 0
+        self._forgetting_copy: str | None = None
+
+    def start(self) -> None:
         self._is_active = True
 
     def stop(self) -> None:
-        """The optimizer's updates have no usual length, or the user has been warned already."""
+        """The optimizer's updates have no usual length, or it has no weights of its own."""
         self._is_active = False
+
+    def note_copy(self, name: str, forgets: bool) -> None:
+        """Lookahead's copy takes a part of an exchange back, but not of each one."""
+        self._allowed_jumps = 1
+        if forgets:
+            self._forgetting_copy = name
+
+    def begin_step(self) -> None:
+        """What the script has done to the weights, such as clamping, is no exchange."""
+        if self._last is not None and self._after_step is not None:
+            self._last = self._probe.read() + (self._last - self._after_step)
+
+    def end_step(self) -> None:
+        self._after_step = self._probe.read() if self._is_active else None
 
     @contextlib.contextmanager
     def watched(self, step: int) -> Iterator[None]:
@@ -60,7 +84,9 @@ class Undoing:
             return
         before = self._probe.read()
         yield
-        self._samples = [*(self._samples or [before]), before, self._probe.read()]
+        old = before if self._last is None else self._last
+        self._last = self._probe.read()
+        self._samples += [old, before, self._last]
         self._updates.append((step, max(self._replica.host_rates())))
         if len(self._updates) == _JUDGED_AT_ONCE:
             self.judge()
@@ -70,32 +96,38 @@ class Undoing:
         if not self._updates:
             return
         samples = torch.stack(self._samples)
-        old, before, after = samples[:-1:2], samples[1::2], samples[2::2]
+        old, before, after = samples[::3], samples[1::3], samples[2::3]
         lengths = torch.stack([before - old, after - before, after - old], dim=1).norm(dim=2)
-        if samples.shape[1] >= _LEAST_ELEMENTS:
-            self._context.readings.read(lengths, functools.partial(self._find_jump, self._updates))
-        self._samples = self._samples[-1:]
-        self._updates = []
+        updates, self._updates = self._updates, []
+        self._samples = []
+        self._context.readings.read(lengths, functools.partial(self._find_jump, updates))
 
     def _find_jump(self, updates: list[tuple[int, float]], lengths: list[list[float]]) -> None:
         for (step, rate), (exchange, update, both) in zip(updates, lengths):
-            if update == 0 or rate <= 0 or not self._is_active:
+            if exchange > 0 and self._forgetting_copy:
+                self._report(
+                    step,
+                    f"undoes every exchange, because it derives the weights from its own copy "
+                    f"{self._forgetting_copy!r}: use another optimizer, or the method synchronous",
+                )
+            if update == 0 or rate <= 0 or sum(self._probe.lengths()) < _LEAST_ELEMENTS:
                 continue
             if exchange == 0 or math.isinf(self._usual_length):
                 self._usual_length = update / rate
                 self._usual_step = step
                 continue
             factor = _FACTOR_OVER_LAST if step == self._usual_step + 1 else _FACTOR_OVER_OLD
-            if both < _NEARNESS * update and update > factor * rate * self._usual_length:
-                self._report(step)
+            is_jump = both < _NEARNESS * update and update > factor * rate * self._usual_length
+            self._jumps = self._jumps + 1 if is_jump else 0
+            if self._jumps > self._allowed_jumps:
+                self._report(
+                    step,
+                    "has undone the last exchange, so it probably keeps hidden master weights: "
+                    "keep them in optimizer.state, with the shapes of the parameters",
+                )
 
-    def _report(self, step: int) -> None:
+    def _report(self, step: int, text: str) -> None:
         self.stop()
-        self._context.findings.report(
-            Rule.KEEPS_EXCHANGE,
-            step,
-            [self._replica.name(parameter) for parameter in self._probe.parameters],
-            f"the update of {type(self._replica.optimizer).__name__} has undone the last exchange, "
-            "so the optimizer probably keeps master weights that chorale cannot find: "
-            "keep them in optimizer.state, with the shapes of the parameters",
-        )
+        names = [self._replica.name(parameter) for parameter in self._probe.parameters]
+        optimizer = type(self._replica.optimizer).__name__
+        self._context.findings.report(Rule.KEEPS_EXCHANGE, step, names, f"{optimizer} {text}")

@@ -19,7 +19,7 @@ from ... import _patches
 _ONE_WORKER = 1 << 47  # A sum counts its terms in the bits from this one on.
 _MOST_PENDING = 16  # Older comparisons are dropped, because some worker has never made them.
 _LAST_WAIT_S = 10
-_POLL_S = 0.01
+_SHORTEST_PAUSE_S = 0.005
 
 Receiver = Callable[[Sequence[bool]], None]  # learns for each number whether the workers differ
 
@@ -31,6 +31,13 @@ class _Comparison(NamedTuple):
     is_last: bool
 
 
+def _wait_until(condition: Callable[[], bool]) -> None:
+    """The pauses grow, because one store serves all workers."""
+    began = time.monotonic()
+    while not condition() and time.monotonic() - began < _LAST_WAIT_S:
+        time.sleep(_SHORTEST_PAUSE_S + (time.monotonic() - began) / 10)
+
+
 class Board:
     """The board of the session that has this `number`. Any thread may call add()."""
 
@@ -38,6 +45,8 @@ class Board:
         self._prefix = f"chorale/board{number}"
         self._is_clean = False
         self._has_failed = False
+        self.has_new_offer = False  # since the last collect()
+        self._has_last_offer = False
         self._pending: collections.deque[_Comparison] = collections.deque(maxlen=_MOST_PENDING)
 
     def clean_once(self) -> None:
@@ -69,31 +78,37 @@ class Board:
         for name, term in terms.items():
             self.add(name, term)
         self._pending.append(_Comparison(terms, workers, receiver, is_last))
+        self.has_new_offer = True
+        self._has_last_offer |= is_last
 
     def collect(self) -> None:
+        """Judge the comparisons that are complete. The errors of their receivers pass."""
+        self.has_new_offer = False
         for comparison in list(self._pending):
-            if self._try_to_judge(comparison):
+            differ = self._differences(comparison)
+            if differ is not None:
                 self._pending.remove(comparison)
+                comparison.receiver(differ)
 
-    def _try_to_judge(self, comparison: _Comparison) -> bool:
-        """Return False if the comparison should be tried again."""
+    def _differences(self, comparison: _Comparison) -> list[bool] | None:
         differ = []
         for key, term in comparison.terms.items():
             total = self.add(key, 0)
-            if total is None:
-                return True
-            if total // _ONE_WORKER != comparison.workers:
-                return False
+            if total is None or total // _ONE_WORKER != comparison.workers:
+                return None
             differ.append(total != comparison.workers * term)
-        comparison.receiver(differ)
-        return True
+        return differ
+
+    def _has_collected_last(self) -> bool:
+        self.collect()
+        has_store = dist.is_initialized() and not self._has_failed
+        return not has_store or not any(each.is_last for each in self._pending)
 
     def collect_last(self) -> None:
-        """Let rank 0 wait a little for the other workers' last offers. It may host the store."""
-        if dist.is_initialized() and dist.get_rank() == 0:
-            deadline = time.monotonic() + _LAST_WAIT_S
-            while any(each.is_last for each in self._pending) and time.monotonic() < deadline:
-                time.sleep(_POLL_S)
-                self.collect()
-            self.collect()
+        """Wait a little for the other workers' last offers. Rank 0 may host the store."""
+        _wait_until(self._has_collected_last)
+        if self._has_last_offer and self.add("readers", 1) and dist.get_rank() == 0:
+            workers = dist.get_world_size()
+            _wait_until(lambda: (self.add("readers", 0) or workers) >= workers)
+        self._has_last_offer = False
         self._pending.clear()

@@ -36,7 +36,6 @@ class Claim:
     routes: list[Route] = dataclasses.field(default_factory=list)  # how the buckets travel
     # These were frozen when DDP was created, so DDP would never average them.
     frozen: dict[int, Tensor] = dataclasses.field(default_factory=dict)
-    note_step: Callable[..., None] | None = None  # that of checks/_rates.py, if a hook audits
 
 
 def parameters_of(model: DDP, frozen: bool = False) -> dict[int, Tensor]:
@@ -74,6 +73,15 @@ class Claims:
                 claim.parameters[key] = claim.frozen.pop(key)
                 has_taken = True
         return has_taken
+
+    def ignored_ids(self) -> set[int]:
+        """Return the id() of the tensors that the script has told DDP to leave to each worker."""
+        return {
+            id(tensor)
+            for model in self.by_model
+            for name, tensor in (*model.module.named_parameters(), *model.module.named_buffers())
+            if name in model.parameters_to_ignore
+        }
 
     def averaged_ids(self) -> set[int]:
         """Return the id() of the parameters whose gradients DDP still averages."""

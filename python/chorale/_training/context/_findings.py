@@ -73,7 +73,6 @@ class Findings:
         self._defers = False
         self.fault: Error | None = None  # the first one; a launcher raises it after the script
         self.names: dict[Rule, set[str]] = {rule: set() for rule in Rule}  # those reported so far
-        self.suspicions: list = []
 
     def warn_once(self, topic: str, text: str) -> None:
         """Warn of something that concerns the whole run, however many optimizers find it."""
@@ -86,7 +85,7 @@ class Findings:
         new = [name for name in dict.fromkeys(names) if name not in self.names[rule]]
         self.names[rule].update(new)
         if new:
-            self._warn(f"step {step}: {listed(new)}: {cause_and_cure}")
+            self.stop(rule, f"step {step}: {listed(new)}: {cause_and_cure}")
 
     def stop(self, rule: Rule, text: str) -> None:
         """Fail the run with this cause and cure, unless the user allows breaking the rule."""

@@ -73,7 +73,6 @@ class BucketHook:
             claim.wire = self._wire
             context.tally.add_group(self._group)
             self._report = context.groups.wire_report(self._group, self._wire)
-        self.after_pass: Callable[[], None] = lambda: None  # It may be collective.
         self._advised: set[str] = set()  # the fixes that a warning has named
         self._running = RunningBuckets(model)
         self._runners: dict[torch.device, _batches.Runner] = {}
@@ -122,7 +121,6 @@ class BucketHook:
             self._complete_running()
         if is_last:
             self._context.tally.exchanges += 1
-            self.after_pass()
         return future
 
     # ---- routes ----

@@ -12,7 +12,6 @@ from __future__ import annotations
 import array
 import collections
 import concurrent.futures
-import contextlib
 from typing import Callable, NamedTuple, Sequence
 
 import chorale
@@ -80,20 +79,6 @@ class RollCall:
         if self._pending:
             self._wait_for(self._pending[-1])
         self._wait_for(self._start([steps, False], numbers, receiver))
-
-    def end_without_waiting(self, numbers: Sequence[float], receiver: Receiver) -> None:
-        """Make the last call before the group closes. The receiver runs in the library's thread.
-
-        Errors are ignored, because any worker that is still in its loop gets them too.
-        """
-
-        def read_answers(_: concurrent.futures.Future) -> None:
-            with contextlib.suppress(Error):
-                self.collect()
-
-        with contextlib.suppress(Error):
-            call = self._start([self.step, False], numbers, receiver)
-            call.future.add_done_callback(read_answers)
 
     def _start(self, head: list[int], numbers: Sequence[float], receiver: Receiver | None) -> _Call:
         assert len(numbers) <= _ROOM

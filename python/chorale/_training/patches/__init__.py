@@ -14,6 +14,7 @@ so it asks _session.current() in each call whether it has anything to do.
     _dcp               makes torch.distributed.checkpoint store one replica
     _collectives       watches the script's own collectives, which _call_timings describes
     _passes            counts the script's backward passes
+    _samplers          gives each site its own batches
     _processes         concerns the start and the end of workers
 
 _install chooses those that a session needs.

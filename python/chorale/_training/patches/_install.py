@@ -24,6 +24,7 @@ from . import (
     _optimizer_steps,
     _passes,
     _processes,
+    _samplers,
     _scalers,
 )
 
@@ -110,6 +111,7 @@ def for_launcher(session: Session, spec: str) -> None:
     _optimizer_steps.install()
     _processes.install_spawn_refusal()
     if session.context.settings.sites:
+        _samplers.install()
         return
     for_fsdp(session, spec)
     if not session.context.is_synchronous(spec):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import struct
 from typing import Any, NamedTuple, Sequence
 
@@ -18,6 +19,7 @@ from ._rates import NO_CHECKSUM, Point, Reference
 
 # The site's other ranks hear from rank 0 this often, so that their collectives do not time out.
 _WAIT_S = 5.0
+_NEW_ROUNDS = 8  # Only a site that has heard of no more stops for a difference from another.
 _NOTE = struct.Struct(f"<IIIfH{DIGEST_BYTES}sIdi")
 
 
@@ -144,7 +146,7 @@ class Envoy:
         context.tally.has_several_replicas = sites.count > 1
         self._living: list[int] | None = None  # None before the first round
         self._told_wait = ""
-        self._has_warned_of_inputs = False
+        self._rounds = 0
         say(
             f"site {sites.number} of {sites.count} trains {model.count:,} parameters with "
             f"{settings.method}, and sends {settings.chosen_wire() or 'f32'} over TCP"
@@ -189,12 +191,18 @@ class Envoy:
             )
         self._count(round_, has_exchanged=not is_first and round_.donor < 0)
         notes = self._notes_of_others()
-        self._warn_of_equal_inputs(own, notes)
+        self._rounds += 1
         living = {site: notes[site] for site in round_.living_sites() if site in notes}
         living[self._sites.number] = own
-        is_common = self._compare_fixed_tensors(own, living, round_.step)
-        if round_.steps == 0:
-            self._tell_end(round_, is_common)
+        is_last = round_.steps == 0
+        with self._context.findings.deferred() if is_last else contextlib.nullcontext():
+            # A site that returns with a wrong script must not end the running ones.
+            if is_last or self._rounds <= _NEW_ROUNDS:
+                self._compare_fixed_tensors(own, living, round_.step)
+            if self._rounds <= _NEW_ROUNDS:
+                self._compare_inputs(own, notes)
+        if is_last:
+            self._tell_end(round_, all(note.fixed == own.fixed for note in living.values()))
             self._last_state = self.outer_state()  # A longer job may resume from the end.
         nearest = max(living, key=lambda site: living[site].steps)
         return News(
@@ -281,17 +289,16 @@ class Envoy:
                 "at 0: to keep it, save the optimizer of the site's rank 0"
             )
 
-    def _warn_of_equal_inputs(self, own: Note, notes: dict[int, Note]) -> None:
+    def _compare_inputs(self, own: Note, notes: dict[int, Note]) -> None:
         equal = [site for site, note in notes.items() if note.inputs == own.inputs != NO_INPUTS]
-        if equal and not self._has_warned_of_inputs:
-            self._has_warned_of_inputs = True
-            self._context.warn(
-                f"this site's first batch equals that of {_named(equal)}, so they probably train "
-                "on the same batches: give each site its own seed or data"
+        if equal:
+            self._context.findings.stop(
+                Rule.OWN_BATCHES,
+                f"this site trains on the same batches as {_named(equal)}: "
+                "use a DistributedSampler that shuffles, or give each site its own seed or data",
             )
 
-    def _compare_fixed_tensors(self, own: Note, notes: dict[int, Note], step: int) -> bool:
-        """Return whether all are equal. A script may update them itself, as a moving average."""
+    def _compare_fixed_tensors(self, own: Note, notes: dict[int, Note], step: int) -> None:
         others = [site for site, note in notes.items() if note.fixed != own.fixed]
         if others:
             self._context.findings.report(
@@ -300,6 +307,5 @@ class Envoy:
                 self._fixed.suspects(notes[others[0]].fixed),
                 f"among these tensors, some differ from those of {_named(others)}: frozen "
                 "parameters and such buffers are not exchanged, so the sites have different "
-                "models: create the model with the same seed on all sites",
+                "models: create the model with the same seed on all sites, or see --personal",
             )
-        return not others

@@ -12,6 +12,7 @@ import zlib
 from torch import Tensor
 
 from ..checks._sameness import is_counter
+from ..context._findings import is_personal
 from ..model._replica import Replica, checksum
 from ..model._tensors import can_hash
 from ._model import Model
@@ -43,6 +44,7 @@ class FixedTensors:
             name: tensor
             for name, tensor in (*replica.model.named_parameters(), *replica.model.named_buffers())
             if id(tensor) not in exchanged and can_hash(tensor) and not is_counter(tensor)
+            if not is_personal(name)
         }
 
     def read_again(self) -> None:

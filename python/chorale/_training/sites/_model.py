@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import zlib
 from typing import Any, Iterator, Sequence
 
 import torch
@@ -19,6 +20,7 @@ from ..model._replica import Replica, assign, checksum, flatten, unflatten
 _BROADCAST_ELEMENTS = 1 << 24  # A broadcast takes device memory for about so many floats.
 _ROUNDING_OF_WIRE = {"f16": 2.0**-11, "bf16": 2.0**-8}  # the largest relative error
 NO_INPUTS = 0  # It stands for the checksum of inputs that are unknown.
+_COMPARED_BATCHES = 4
 
 
 def site_size() -> int:
@@ -26,11 +28,12 @@ def site_size() -> int:
 
 
 class FirstPass:
-    """Notes the first module that the script trains, and the checksum of its first inputs."""
+    """Notes the first module that the script trains, and the checksum of its first batches."""
 
     def __init__(self) -> None:
         self.modules: list[Module] = []
-        self.inputs = NO_INPUTS
+        self._batches: list[int] = []  # one checksum for each step
+        self._awaits_batch = True
         self.end = torch.nn.modules.module.register_module_forward_pre_hook(self._note).remove
 
     def _note(self, module: Module, inputs: tuple) -> None:
@@ -38,9 +41,20 @@ class FirstPass:
             return
         if not self.modules:
             self.modules.append(module)
-        tensors = dense_tensors(inputs) if self.inputs == NO_INPUTS else []
+        tensors = dense_tensors(inputs) if self._awaits_batch else []
         if tensors:
-            self.inputs = checksum(*tensors)
+            self._batches.append(checksum(*tensors))
+            self._awaits_batch = False
+
+    def end_step(self) -> None:
+        self._awaits_batch = bool(self._batches) and len(self._batches) < _COMPARED_BATCHES
+        if not self._awaits_batch:
+            self.end()
+
+    def inputs(self) -> int:
+        """An input that never changes is no data, so it tells nothing."""
+        is_telling = len(self._batches) == _COMPARED_BATCHES and len(set(self._batches)) > 1
+        return zlib.crc32(repr(self._batches).encode()) if is_telling else NO_INPUTS
 
 
 def _in_batches(tensors: Sequence[Tensor]) -> Iterator[list[Tensor]]:

@@ -81,7 +81,7 @@ class Site:
         self._length = context.settings.steps
         self._model = Model(replica, list(context.claims.by_model))
         is_ahead = progress.position > progress.steps
-        self._rates = Rates(optimizers[0], progress.position, is_ahead, self._report_rate)
+        self._rates = Rates(optimizers[0], progress.position, is_ahead, self._warn_of_rate)
         self._rates.furthest = Point(*progress.borrowed)
         self._envoy: Envoy | None = None  # Only rank 0 has these two.
         self._fixed = FixedTensors(replica, self._model) if context.rank() == 0 else None
@@ -163,7 +163,6 @@ class Site:
         if update is not None and self.is_training():
             with self._rates.of_the_job(optimizer):
                 result = update()
-        self._first_pass.end()
         self._updated |= ids
         if self._updated >= self._awaited:
             self._end_step()
@@ -178,6 +177,7 @@ class Site:
                 f"step: the script goes on after --steps={self._length}: "
                 "pass the exact length of its loop"
             )
+        self._first_pass.end_step()
         self._updated = set()
         self._stale = set()
         self._has_step_to_spare = False
@@ -207,7 +207,7 @@ class Site:
             fixed.read_again()
         note = Note(
             steps=self._steps,
-            inputs=self._first_pass.inputs,
+            inputs=self._first_pass.inputs(),
             missed=max(0, self._job_steps - self._steps),
             initial_rate=self._rates.initial_rate,
             rates=self._rates.checksum_for_sites(),
@@ -288,6 +288,10 @@ class Site:
         name = self.replica.name(self.replica.trained[0])
         self._context.findings.report(Rule.SAME_RATE, self._job_steps, [name], text)
 
+    def _warn_of_rate(self, text: str) -> None:
+        """A restart can shift a right schedule, and must not end the site."""
+        self._context.findings.warn_once("rate of the site", text)
+
     def _warn_if_rate_is_held(self, news: News) -> None:
         reached = news.furthest.position if self._rates.borrows() else self._rates.position
         if news.step - reached > _FAR_BEHIND * self._length and not self._has_warned_of_rate:
@@ -307,6 +311,9 @@ class Site:
         self._context.tally.effects["--steps"] += 1
         self._rates.end()
         self.close()
+        findings = self._context.findings
+        if self._model.ranks_differ(int(findings.fault is not None)) and not findings.fault:
+            findings.fault = Error("--sites: the final model is faulty: see the error of rank 0")
         left = self._length - self._steps
         if news.most_steps - self._steps > _FAR_BEHIND * self._length:
             self._context.warn(

@@ -264,8 +264,8 @@ class Training:
         context.tally.position = self.steps
         context.tally.has_several_replicas |= len(self.ranks) > 1
         context.collectives.note_step()
-        self._rank_agreement = RankAgreement(
-            context, self.replica, self._ranks_kept_equal(engine), self.number, engine.is_plain
+        self._rank_agreement = self.rules.compare_ranks(
+            self._ranks_kept_equal(engine), self.number, engine.is_plain
         )
         self.outputs.begin_training(engine)
         if not context.is_synchronous(spec):
@@ -383,7 +383,7 @@ class Training:
         self.context.tally.position = self.steps
         self.context.collectives.note_step()
         if not _is_capturing():
-            self._rank_agreement.end_step(self.steps)
+            self.rules.after_step(self.steps)
 
     def _take_final_average(self, engine: Engine) -> None:
         """Asynchronous workers meet only in their first call, so they are compared there."""
@@ -514,6 +514,8 @@ class Training:
             self.context.readings.deliver(waits=True)
             self.average.become_final(engine, self.steps)
             self.outputs.note_common_weights()
+            if self.spec:
+                self.rules.check_finite(self.steps)
             if extensible and self.spec:  # Otherwise the script has ended, and gets no model.
                 self._check_common_model()
             if compares and extensible:
@@ -524,7 +526,6 @@ class Training:
         return differed
 
     def _note_end(self, weights_differ: bool) -> None:
-        self.rules.check_finite(self.steps)
         if len(self.ranks) > 1:
             self.context.tally.note_last_comparison(weights_differ)
             _last_facts.compare_passes(self.context, self.group)

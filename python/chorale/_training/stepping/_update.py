@@ -23,6 +23,7 @@ import chorale
 from ... import Error
 from ..checks._copies import Copies
 from ..checks._rules import Rules
+from ..checks._trial import forgets_changes
 from ..context import _host
 from ..context._collectives import ListedCall
 from ..context._context import Context
@@ -130,13 +131,21 @@ class Update:
         collectives = self._context.collectives
         undoing = self._training.rules.undoing
         with self._copies.followed(self._updates) as before, collectives.listed() as calls:
+            if self._updates == 1 and self._copies.may_exist():
+                undoing.start()
             with undoing.watched(self._training.steps + 1):
                 result = call()
-        self._training.rules.agreement.read_if_due(self._training.open().update_is_local)
+        self._training.rules.after_update(self._training.open(), self._training.steps + 1)
         if self.passes_inside:
             self._agree_on_pass(wants_another=False)
-        if self._passes > 1 or self._copies.has_warned:
+        if self._passes > 1:
             undoing.stop()
+        while self._copies.lagging_names:
+            # A trial must not communicate, and would not move any masters.
+            can_try = not calls and not self._copies.has_masters()
+            with self._record.waiting():
+                forgets = can_try and forgets_changes(self._replica.optimizer)
+            undoing.note_copy(self._copies.lagging_names.pop(0), forgets)
         if calls:
             self._check_collectives(calls, before)
         return result
@@ -228,6 +237,7 @@ class Update:
         between_replicas = [call for call in calls if len(replicas.intersection(call.ranks)) > 1]
         if not between_replicas:
             return
+        self._training.rules.agreement.optimizer_communicates = True
         may_spread_weights = any(call.name not in _UNSUSPECTED_CALLS for call in between_replicas)
         can_probe = len(before) > 0 and self._updates <= _PROBED_UPDATES
         # The probe is collective. All replicas run the same optimizer, so they decide alike.
