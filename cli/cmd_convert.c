@@ -1,6 +1,7 @@
 /* cmd_convert.c - chorale convert: writes the model of a checkpoint as a safetensors file. */
 #include <stdio.h>
 
+#include "base/file.h"
 #include "cli/common/program.h"
 #include "cli/train/init.h"
 #include "nn/train/weights/classes.h"
@@ -43,8 +44,9 @@ static enum status convert(const struct option_values *options, struct weights *
 {
     const char *save = option_text(options, "save");
     TRY(program_check_needs(options));
-    TRY(weights_check_file(save, false));
     TRY(weights_read(option_text(options, "init"), NULL, option_flag(options, "ema"), weights));
+    const bool is_earlier_result = weights_are_in(weights, save) && !file_is_same(save, text_string(&weights->path));
+    TRY(weights_check_file(save, is_earlier_result));
     if (option_given(options, "data"))
         TRY(describe(option_text(options, "data"), weights));
     TRY(weights_write(save, weights));

@@ -15,6 +15,7 @@
 #include "comm/machine/host.h"
 #include "nn/emulated/emulated.h"
 #include "nn/train/files/checkpoint_upgrade.h"
+#include "nn/train/files/inherit.h"
 #include "nn/train/live.h"
 #include "nn/train/method_setup.h"
 #include "nn/train/output.h"
@@ -389,6 +390,21 @@ enum status trainer_prepare_test(const struct train_request *request, struct tra
     return STATUS_OK;
 }
 
+/* A checkpoint completes the options, so a worker that cannot read it would seem to have other ones. */
+static enum status check_all_find_checkpoint(const struct trainer *trainer)
+{
+    int rank;
+    if (trainer->settings->resume == NULL || job_generation(trainer->job) > 0)
+        return STATUS_OK;
+    const bool found = inherit_finds_checkpoint(trainer->settings->options);
+    TRY(together_equal(trainer->job, &found, sizeof found, &rank));
+    if (rank < 0)
+        return STATUS_OK;
+    return fail(STATUS_MISMATCH,
+                "--resume: only one of rank 0 and rank %d can read the checkpoint: put it on a shared file system",
+                rank);
+}
+
 enum status trainer_prepare(const struct train_request *request, struct trainer *trainer)
 {
     const struct train_settings *settings = request->settings;
@@ -400,7 +416,8 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
         note(trainer, ignored);
     TRY(method_setup_open(trainer));
     TRY(tolerance_begin(trainer));
-    TRY(output_open_folder(trainer));   /* a bad --out should fail before any slow work */
+    TRY(output_open_folder(trainer)); /* a bad --out should fail before any slow work */
+    TRY(check_all_find_checkpoint(trainer));
     TRY(settings_agree(settings, job)); /* differing options would lead to mismatched collectives */
     TRY(make_model(trainer, false));
     TRY(cut_buckets(trainer));

@@ -138,7 +138,10 @@ class EarlierResults(WithData):
         self.result(TRAIN + "--steps=2 --out=run --save=a.safetensors")
         again = TRAIN + "--steps=2 --out=other --init=a.safetensors --save=a.safetensors"
         self.refused_without_change(again, "--save", "a.safetensors exists")
-        self.refused_without_change("convert --init=run --out=a.safetensors", "exists")
+        self.result(TRAIN + "--steps=3 --out=longer")
+        self.refused_without_change("convert --init=longer --out=a.safetensors", "exists")
+        self.refused_without_change("convert --init=run --out=run/model.safetensors", "exists")
+        run_chorale(["convert", "--init=run", "--out=a.safetensors"])  # It has these weights.
 
     def test_a_name_that_is_taken_during_the_run_loses_no_model(self):
         """The folder of --trace is created after the check of --save."""
@@ -180,6 +183,13 @@ class EarlierResults(WithData):
         os.rename("away", "run/checkpoint-000000004.damaged.worker-1")
         mended = words + "--steps=5 --resume=run/checkpoint-000000004.damaged --out=new"
         self.assertEqual(self.result(mended)["resumed_at"], 4)
+
+    def test_an_edited_log_is_kept(self):
+        self.result(OPEN_ENDED + "--steps=2 --out=run")
+        edited = Path("run/metrics.jsonl").read_text().replace(":", ": ")
+        Path("run/metrics.jsonl").write_text(edited)
+        self.result(OPEN_ENDED + "--steps=3 --resume=run")
+        self.assertEqual(Path("run/metrics.earlier-1.jsonl").read_text(), edited)
 
     def test_times_of_another_profile_are_kept(self):
         self.result(TRAIN + "--steps=2 --out=run" + SIMULATED)

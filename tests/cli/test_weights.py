@@ -134,14 +134,22 @@ class Weights(InFolder):
         converted = load("converted.safetensors")[0]
         for name, tensor in load("m.safetensors")[0].items():
             np.testing.assert_allclose(converted[name], tensor, 1e-6, 1e-6, err_msg=name)
-        os.remove("run/checkpoint-000000004.worker-1")
-        self.result(words + "sgp:order=overlapped --out=unequal")
-        for command in (
-            EVAL + "--init=run --json",
-            "convert --init=unequal --save=m.safetensors",
-            CNN + "-n 2 --init=run --json",
-        ):
-            self.assertEqual(self.succeeds(command).stderr.count("worker 0's model"), 1)
+
+    def test_the_final_model_of_an_earlier_release_is_not_taken_for_the_average(self):
+        with tarfile.open(RELEASED / "0.8.0/runs.tar.gz") as tar:
+            tar.extractall()
+        self.assertEqual(self.succeeds("convert --init=noloco --save=a.safetensors").stderr, "")
+        summary = json.loads(Path("noloco/summary.json").read_text())
+        summary["parameter_hash"][1] = "0" * 16  # The two workers now seem to differ.
+        Path("noloco/summary.json").write_text(json.dumps(summary))
+        self.refused("convert --init=noloco --save=b.safetensors", "worker 0's model", "resume")
+        done = self.succeeds("convert --init=noloco/final-model --save=b.safetensors")
+        self.assertEqual(done.stderr.count("worker 0's model"), 1)
+        self.result(f"train {Path('noloco/options').read_text()} --steps=98 --resume=noloco")
+        self.succeeds("convert --init=noloco --save=c.safetensors")
+        np.testing.assert_allclose(
+            parameters_of("c.safetensors"), parameters_of("a.safetensors"), atol=1e-6
+        )
 
     def test_a_folder_whose_run_went_on_unsaved_is_refused(self):
         for method in ("ring", "double-buffered"):
@@ -155,6 +163,7 @@ class Weights(InFolder):
             self.assertEqual(
                 self.result(EVAL + "--init=m.safetensors")["test_loss"], run["test_loss"]
             )
+            os.remove("m.safetensors")
 
     def test_a_resumed_run_remembers_its_initial_weights(self):
         self.assertIsNone(self.result(CNN + "--out=scratch --save=m.safetensors")["init_hash"])
@@ -229,6 +238,7 @@ class Weights(InFolder):
             save("in.safetensors", {prefix + name: pack(t) for name, t in tensors.items()})
             self.succeeds("convert --init=in.safetensors --save=out.safetensors")
             read = load("out.safetensors")[0]
+            os.remove("out.safetensors")
             for name, tensor in tensors.items():
                 np.testing.assert_array_equal(read[name], unpack(pack(tensor)))
 
@@ -265,6 +275,7 @@ class Weights(InFolder):
             )
             self.assertEqual(done.stderr.count("layer fc starts anew"), 1)
             new = load("new.safetensors")[0]
+            os.remove("new.safetensors")
             np.testing.assert_array_equal(new["conv4.weight"], old["conv4.weight"])
             np.testing.assert_array_equal(new["fc.weight"], fresh["fc.weight"])
         self.refused(EVAL + "--data=other --init=m.safetensors", "5 classes", "has 3")
@@ -332,17 +343,14 @@ class Weights(InFolder):
                         np.testing.assert_array_equal(
                             parameters_of("m.safetensors"), mean, str(path)
                         )
+                        os.remove("m.safetensors")
 
     def test_resnet20(self):
         for size in (28, 32):
-            run = self.result(
-                f"{TRAIN}--model=resnet20 --image-size={size} --steps=1 --save=m.safetensors"
-            )
+            run = self.result(f"{TRAIN}--model=resnet20 --image-size={size} --steps=1 --out={size}")
             # the figure for 10 classes, less 7 rows of fc
             self.assertEqual(run["parameters"], 272474 - 7 * 65)
-            self.assertEqual(
-                self.result(EVAL + "--init=m.safetensors")["test_loss"], run["test_loss"]
-            )
+            self.assertEqual(self.result(f"{EVAL}--init={size}")["test_loss"], run["test_loss"])
 
     def test_bad_files_get_one_line(self):
         self.result(CNN + "--out=run --save=m.safetensors")

@@ -110,7 +110,7 @@ fill 4
 expect 'an index for which there is no room is refused' refused disk/train.tar.index "$full" "$chorale" data index disk/train.tar
 expect 'no partial file is left' test ! -e disk/train.tar.index -a -z "$(find disk -name '*.tmp*')"
 "$chorale" data inspect tar:disk >out 2>err || true
-expect 'a data set is read even if its index cannot be saved' grep -q "index files can't be written" out
+expect 'a data set is read even if its index cannot be saved' grep -q "index can't be written" out
 
 disk 2m
 fill 8

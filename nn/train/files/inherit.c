@@ -144,6 +144,14 @@ enum status inherit_options(struct option_values *options, int *first_version, s
     return status;
 }
 
+bool inherit_finds_checkpoint(const struct option_values *options)
+{
+    struct checkpoint *checkpoint = open_resumed(options);
+    const bool found = checkpoint != NULL;
+    checkpoint_close(checkpoint);
+    return found;
+}
+
 enum status inherit_layout(const struct option_values *options, struct layout *layout, bool *is_foreign)
 {
     struct checkpoint *checkpoint = open_resumed(options);

@@ -15,6 +15,7 @@
 #include "base/formats/json.h"
 #include "base/sort.h"
 #include "comm/bootstrap/together.h"
+#include "nn/train/files/later_results.h"
 
 enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16 };
 #define GATHER_EVERY_S 1.0
@@ -95,6 +96,8 @@ static enum status restore_from(const struct metrics *metrics, const char *name,
             status = truncate_log(metrics, 0);
         if (status >= 0)
             status = copy_log(from, here ? -1 : log, metrics, same);
+        if (status >= 0 && here && !*same) /* it is about to be emptied */
+            status = later_results_keep_log(metrics->request.saved_folder);
     }
     if (from >= 0)
         (void)close(from);

@@ -80,22 +80,10 @@ enum status run_model_set_aside(const char *folder)
 }
 
 /* Resuming a finished run computes its model once more. */
-static bool holds_values_of(const char *path, const struct weights *weights)
-{
-    const struct model *model = weights->model;
-    const size_t bytes = (model->parameters + model->state) * sizeof(float);
-    struct weights stored = {.model = NULL};
-    const bool is_readable = file_is_plain(path) && weights_read(path, model->name, false, &stored) >= 0;
-    const bool is_equal = is_readable && stored.model->parameters == model->parameters &&
-                          memcmp((const void *)stored.values, (const void *)weights->values, bytes) == 0;
-    weights_release(&stored);
-    return is_equal;
-}
-
 static enum status write_to_folder(const char *folder, const struct weights *weights)
 {
     char path[PATH_BYTES];
-    if (holds_values_of(numbered(folder, CURRENT, 1, path), weights))
+    if (weights_are_in(weights, numbered(folder, CURRENT, 1, path)))
         return STATUS_OK;
     TRY(run_model_set_aside(folder));
     return weights_write(path, weights);

@@ -191,6 +191,18 @@ void weights_copy(const struct weights *weights, const struct model *model, floa
     memcpy(state, weights->values + weights->model->parameters, model->state * sizeof(float));
 }
 
+bool weights_are_in(const struct weights *weights, const char *path)
+{
+    const struct model *model = weights->model;
+    const size_t bytes = (model->parameters + model->state) * sizeof(float);
+    struct weights stored = {.model = NULL};
+    const bool is_readable = file_is_plain(path) && weights_read(path, model->name, false, &stored) >= 0;
+    const bool is_equal = is_readable && stored.model->parameters == model->parameters &&
+                          memcmp((const void *)stored.values, (const void *)weights->values, bytes) == 0;
+    weights_release(&stored);
+    return is_equal;
+}
+
 enum status weights_check_file(const char *path, bool may_replace)
 {
     if (!ends_with(path, WEIGHTS_ENDING))

@@ -39,6 +39,7 @@ void weights_copy(const struct weights *weights, const struct model *model, floa
 bool weights_fit(const struct weights *weights, int classes);
 enum status weights_check_classes(const struct weights *weights, int classes) MUST_CHECK; /* fails unless they fit */
 
+bool weights_are_in(const struct weights *weights, const char *path); /* true if that file has exactly these values */
 /* Check the name and the place of the file of --save. An existing file is refused unless `may_replace` is set. */
 enum status weights_check_file(const char *path, bool may_replace) MUST_CHECK;
 /* Take the class names from `data`, and its normalisation unless the weights have one. */
