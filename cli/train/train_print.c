@@ -151,7 +151,8 @@ static void print_choices(const struct train_settings *settings, const char *res
     if (strcmp(typed, resolved) != 0)
         printf("%s runs as %s; to choose otherwise, add the option to --method\n", typed, resolved);
     if (is_limited(rate))
-        printf("a learning rate above %g could make this method and model diverge; --lr removes the limit\n",
+        printf("a learning rate above %g could make this method and model diverge; a run that begins with --lr has no "
+               "limit\n",
                rate->limit);
 }
 

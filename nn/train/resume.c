@@ -435,6 +435,16 @@ static enum status restore_normalisation(struct trainer *trainer, const struct r
     return STATUS_OK;
 }
 
+/* Releases up to 0.8.0 stored no limit, and had none. */
+static enum status restore_rate_limit(struct trainer *trainer, const struct resumed *resumed)
+{
+    const json_t *stored = json_object_get(resumed->header, "rate_limit");
+    if (stored != NULL && (!json_is_number(stored) || json_number_value(stored) < 0))
+        return resume_bad_header(resumed, "rate_limit");
+    trainer->rate.limit = json_number_value(stored);
+    return STATUS_OK;
+}
+
 enum status resume_find(struct trainer *trainer, struct resumed **resumed)
 {
     struct candidates candidates = {.path = ""};
@@ -446,6 +456,7 @@ enum status resume_find(struct trainer *trainer, struct resumed **resumed)
     TRY(restore_init(trainer, *resumed));
     TRY(compare_options(trainer, *resumed));
     TRY(restore_normalisation(trainer, *resumed));
+    TRY(restore_rate_limit(trainer, *resumed));
     return check_plausible(trainer, *resumed);
 }
 

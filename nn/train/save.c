@@ -181,7 +181,8 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
         {"parameters", json_count(trainer->model->parameters)}, {"state", json_count(trainer->model->state)},
         {"first_version", json_integer(first_version > 0 ? first_version : CHECKPOINT_VERSION)},
         {"metrics", metrics_mark_json(&saving->metrics)}, {"loss_scale", loss_scale_json(&trainer->loss_scale)},
-        {STORED_ORDER_KEY, stored_order_json(&trainer->plan->layout)}, {"normalisation", normalisation_json(trainer)});
+        {STORED_ORDER_KEY, stored_order_json(&trainer->plan->layout)}, {"normalisation", normalisation_json(trainer)},
+        {"rate_limit", json_number(trainer->rate.limit)});
     text_release(&milestones);
     return summary_add_init(header, trainer);
 }

@@ -158,7 +158,8 @@ static const struct setting table[] = {
     ROW("optimizer", FIELD(optimizer.rule), RESULT, "basics", CHOICE("sgd", "sgd|nesterov|lars|adamw"),
         "optimizer; adamw changes three defaults to match PyTorch: --lr=0.001 --lr-batch=0 --weight-decay=0.01"),
     ROW("lr", FIELD(lr), RESULT, "basics", REAL("0.1", 0, 1e6),
-        "base learning rate; scaled by the ratio of the global batch size to --lr-batch"),
+        "base learning rate; scaled by the ratio of the global batch size to --lr-batch. Unless you set one of the "
+        "two, the result is limited for methods and models that would diverge"),
     ROW("device", CUSTOM(describe_device), RESULT, "basics", STRING("cpu"),
         "cpu, cuda, cuda:NUMBER, or replay:FILE, which computes nothing and sleeps for the compute times of a profile"),
     ROW("eval", CUSTOM(describe_eval), WORKERS, "basics", STRING("epoch"),

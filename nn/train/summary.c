@@ -68,12 +68,14 @@ static json_t *rate_json(const struct trainer *trainer)
     json_t *milestones = json_array();
     for (int k = 0; rate->schedule == RATE_STEP && k < rate->milestones; k++)
         (void)json_array_append_new(milestones, json_count(rate->milestone[k]));
-    return JSON_EXTEND(
-        json_object(), {"schedule", json_string(option_text(trainer->settings->options, "lr-schedule"))},
-        {"scaled", json_number(learning_rate_scaled(rate))}, {"global_batch", json_count(rate->global_batch)},
-        {"lr_batch", json_count(rate->images)}, {"warmup_steps", json_count(rate->warmup)},
-        {"warmup_lr", json_number(learning_rate_first(rate))}, {"end", json_number(learning_rate_last(rate))},
-        {"power", json_number(rate->power)}, {"decay_factor", json_number(rate->factor)}, {"decay_steps", milestones});
+    return JSON_EXTEND(json_object(), {"schedule", json_string(option_text(trainer->settings->options, "lr-schedule"))},
+                       {"scaled", json_number(learning_rate_scaled(rate))},
+                       {"limit", rate->limit > 0 ? json_number(rate->limit) : json_null()},
+                       {"global_batch", json_count(rate->global_batch)}, {"lr_batch", json_count(rate->images)},
+                       {"warmup_steps", json_count(rate->warmup)},
+                       {"warmup_lr", json_number(learning_rate_first(rate))},
+                       {"end", json_number(learning_rate_last(rate))}, {"power", json_number(rate->power)},
+                       {"decay_factor", json_number(rate->factor)}, {"decay_steps", milestones});
 }
 
 static json_t *data_json(const struct trainer *trainer, const struct run_counters *counters)

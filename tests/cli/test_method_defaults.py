@@ -85,6 +85,8 @@ class Defaults(unittest.TestCase):
         limited = self.summary("--method=noloco -n 9")
         named = self.summary("--method=noloco -n 9 --lr=0.025 --lr-batch=0")
         self.assertEqual(limited["parameter_hash"], named["parameter_hash"])
+        limits = [run["learning_rate"]["limit"] for run in (limited, named)]
+        self.assertEqual(limits, [0.025, None])
 
     def test_the_banner_shows_the_choices(self):
         said = self.train("--method=async-diloco -n 9").stdout
@@ -95,7 +97,7 @@ class Defaults(unittest.TestCase):
         self.assertNotIn("limited", said)
 
     def test_a_resumed_run_keeps_its_limit(self):
-        for index, (first, second) in enumerate([("", ""), ("--lr=0.1", "--lr=0.1")]):
+        for index, (first, second) in enumerate([("", ""), ("", "--lr=0.1"), ("--lr=0.1", "")]):
             words = "--method=sparta -n 5"
             whole = self.summary(f"{words} {first}")
             self.train(f"{words} {first} --steps=2 --out=run{index}", workers="")

@@ -15,7 +15,6 @@ except ImportError:
 
 from chorale._bindings import _turns
 
-
 CHAINERMN = "double-buffered:predict=none"
 CHANGING_GRAPH = "gradient-tracking:graph=one-peer-exponential"
 
@@ -85,7 +84,9 @@ class Stability(unittest.TestCase):
         self.assertTrue(converges("gradient-tracking:graph=ring", 16, 0.1, 0.9))
 
     def test_the_defaults_stay_silent_at_any_rate(self):
-        stable = set(_turns.names("method")) - {"double-buffered"}  # The library knows no optimizer.
+        stable = set(_turns.names("method")) - {
+            "double-buffered"
+        }  # The library knows no optimizer.
         for method, workers, rate in itertools.product(
             [*stable, "async-diloco", "ad-psgd"], (5, 16), (0.1, 30)
         ):

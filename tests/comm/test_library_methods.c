@@ -543,6 +543,27 @@ Test(simulated, all_methods_resume_with_equal_bits)
     }
 }
 
+Test(simulated, double_buffering_predicts_if_the_caller_can)
+{
+    static const struct {
+        const char *typed;
+        int can_predict;
+        const char *resolved;
+        bool predicts;
+    } cases[] = {{"double-buffered", 0, "double-buffered:predict=none", false},
+                 {"double-buffered", 1, "double-buffered:predict=local", true},
+                 {"double-buffered:predict=none", 1, "double-buffered:predict=none", false},
+                 {"double-buffered:predict=local", 0, "double-buffered:predict=local", true}};
+    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+        chorale_method_options options = options_for(cases[k].typed, 3);
+        options.can_predict = cases[k].can_predict;
+        const struct run run = open_run(NULL, &options);
+        cr_expect_str_eq(run.facts->method, cases[k].resolved);
+        cr_expect_eq(run.facts->pass_vector != CHORALE_PARAMETERS, cases[k].predicts);
+        chorale_method_close(run.method);
+    }
+}
+
 Test(simulated, wrong_states_are_rejected)
 {
     const chorale_method_options options = options_for("local:period=4", 3), others = options_for("local:period=3", 3);
