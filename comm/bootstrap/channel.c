@@ -564,6 +564,11 @@ enum status channel_collect(struct channel *channel, struct pattern pattern, con
     return status;
 }
 
+enum status channel_saves_on_signal(struct channel *channel)
+{
+    return send_frame(channel, CONTROL_SAVES, NULL, 0, NULL, 0);
+}
+
 enum status channel_halts(struct channel *channel, uint64_t step, bool wanted, bool *halts)
 {
     pthread_mutex_lock(&channel->lock);

@@ -36,6 +36,7 @@ enum status channel_open(const struct channel_request *request, struct channel *
 /* Implements job_allgather() and the other collectives. `result` may be `mine`. */
 enum status channel_collect(struct channel *channel, struct pattern pattern, const void *mine, size_t bytes,
                             void *result) MUST_CHECK;
+enum status channel_saves_on_signal(struct channel *channel) MUST_CHECK;
 /* Implements job_halts(). */
 enum status channel_halts(struct channel *channel, uint64_t step, bool wanted, bool *halts) MUST_CHECK;
 /* Write the IP address of this end or the server's, unless the connection is lost. */

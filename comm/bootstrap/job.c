@@ -602,6 +602,11 @@ enum status job_halts(struct job *job, uint64_t step, bool wanted, bool *halts)
     return job->channel != NULL ? channel_halts(job->channel, step, wanted, halts) : STATUS_OK;
 }
 
+enum status job_saves_on_signal(struct job *job)
+{
+    return job->channel != NULL ? channel_saves_on_signal(job->channel) : STATUS_OK;
+}
+
 bool job_is_adopted(const struct job *job)
 {
     return job->manager.allgather != NULL;

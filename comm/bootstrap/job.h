@@ -159,6 +159,8 @@ enum status job_barrier(struct job *job) MUST_CHECK;
  * no worker has passed. That happens once per generation. Until then the call sends nothing and never waits.
  * An adopted job has no control channel for this, so its workers must all pass the same `wanted`. */
 enum status job_halts(struct job *job, uint64_t step, bool wanted, bool *halts) MUST_CHECK;
+/* Tell the local launcher that this worker behaves as launch_request.forwards_sigterm describes. */
+enum status job_saves_on_signal(struct job *job) MUST_CHECK;
 bool job_is_adopted(const struct job *job);
 
 /* Returns the job's failure, or STATUS_OK. Costs one atomic load; call it in wait loops. */

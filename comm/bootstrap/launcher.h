@@ -40,6 +40,7 @@ struct member {
     bool aborted;      /* has sent ABORT */
     bool arrived;      /* has entered the current collective */
     bool halting;      /* has sent HALT */
+    bool saves;        /* has sent SAVES */
     bool terminated;   /* SIGTERM was sent to its process group */
     int missed_beats;  /* heartbeats without an answer                     */
     uint32_t activity; /* the phase that the worker last reported; see activity.h */

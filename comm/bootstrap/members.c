@@ -425,7 +425,7 @@ static void malformed(struct launcher *launcher, int rank, const char *what)
 
 static void handle_frame(struct launcher *launcher, int rank, const struct control_frame *frame)
 {
-    const struct member *member = &launcher->members[rank];
+    struct member *member = &launcher->members[rank];
     const bool contributes = frame->type == CONTROL_GATHER || frame->type == CONTROL_COLLECT;
     if (frame->type == CONTROL_ABORT && member->state == MEMBER_JOINED)
         handle_abort(launcher, rank, frame);
@@ -439,6 +439,8 @@ static void handle_frame(struct launcher *launcher, int rank, const struct contr
         handle_goodbye(launcher, rank);
     else if (frame->type == CONTROL_HALT && frame->length == 8 && launcher->welcomed && !member->halting)
         handle_halt(launcher, rank, control_get_u64(frame->payload));
+    else if (frame->type == CONTROL_SAVES && frame->length == 0 && member->state == MEMBER_JOINED)
+        member->saves = true;
     else
         malformed(launcher, rank, "control channel: unexpected message");
 }

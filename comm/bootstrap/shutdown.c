@@ -95,11 +95,20 @@ static void verdict_signal(struct launcher *launcher, int signal)
 
 /* --- deaths --- */
 
+/* A script that has started the worker as its child would not get the signal, and would go on with its next command. */
+static bool workers_save(const struct launcher *launcher)
+{
+    bool all_have_said_so = true;
+    for (const struct member *member = launcher->members; member < launcher->members + launcher->size; member++)
+        all_have_said_so = all_have_said_so && member->saves && member->joined_pid == member->pid;
+    return launcher->request->forwards_sigterm || all_have_said_so;
+}
+
 /* Returns true if the worker has ended in good order after some process of the job got SIGTERM. */
 static bool has_halted(const struct launcher *launcher, const struct member *member)
 {
-    return launcher->request->forwards_sigterm && member->state == MEMBER_LEFT && member->how == CLD_EXITED &&
-           member->code == 128 + SIGTERM;
+    return member->state == MEMBER_LEFT && member->how == CLD_EXITED && member->code == 128 + SIGTERM &&
+           workers_save(launcher);
 }
 
 static int halted_exit_code(const struct launcher *launcher)
@@ -318,7 +327,7 @@ static void group_signal(const struct member *member, int signal)
 /* Returns true if the workers are left to handle this signal. */
 static bool forward_signal(struct launcher *launcher, int signal)
 {
-    if (!launcher->request->forwards_sigterm || launcher->verdict.certainty == VERDICT_FINAL)
+    if (!workers_save(launcher) || launcher->verdict.certainty == VERDICT_FINAL)
         return false;
     if (launcher->forwarded_at != 0)
         return clock_ns() <= launcher->forwarded_at + LAUNCH_REPEAT_NS;

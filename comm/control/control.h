@@ -41,6 +41,7 @@ enum control_type {
      * workers for theirs with an empty frame. It finally sends the latest of these steps to all. */
     CONTROL_HALT,
     CONTROL_COLLECT, /* sequence, a struct pattern's kind and argument (4 bytes each), the worker's bytes */
+    CONTROL_SAVES,   /* empty; implements job_saves_on_signal() */
     CONTROL_TYPES
 };
 

@@ -420,6 +420,8 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
     TRY(check_all_find_checkpoint(trainer));
     TRY(settings_agree(settings, job)); /* differing options would lead to mismatched collectives */
     TRY(make_model(trainer, false));
+    if (settings->has_checkpoints && settings->tolerate == 0)
+        TRY(job_saves_on_signal(job));
     TRY(cut_buckets(trainer));
     TRY(make_order(trainer));
     return method_setup_limit_rate(trainer);

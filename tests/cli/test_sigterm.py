@@ -248,6 +248,12 @@ class Sigterm(InFolder):
             self.assertIsNotNone(line, errors)
             self.expect_resumes(words, int(line[1]), line[2])
 
+    def test_chorale_run_waits_for_workers_that_save(self):
+        launcher = self.start("--allreduce=gossip", [PROGRAM, "run", "-n", "3", "--"])
+        self.await_steps(launcher)
+        terminate(launcher.pid)
+        self.expect_resumes("-n 3 --allreduce=gossip", *self.saved(launcher))
+
     def test_no_handler_can_run_on_a_thread_that_computes(self):
         """oneDNN moves the stack pointer into the heap, which a handler's frame would corrupt."""
         faults = {signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGABRT}
