@@ -680,6 +680,15 @@ void comm_set_deadline(struct comm *comm, double seconds)
     comm_leave(comm);
 }
 
+void comm_revoke(struct comm *comm)
+{
+    struct transport *transport = comm->request.transport;
+    comm_enter(comm);
+    if (transport->ops->revoke != NULL)
+        transport->ops->revoke(transport);
+    comm_leave(comm);
+}
+
 struct team *comm_world(struct comm *comm)
 {
     return &comm->world;

@@ -96,6 +96,8 @@ struct comm_totals comm_totals(const struct comm *comm);
 void comm_measure_issuing(struct comm *comm);
 double comm_issue_seconds(const struct comm *comm);        /* the total so far; any thread may ask, without a wait */
 void comm_set_deadline(struct comm *comm, double seconds); /* replaces the request's; must be positive */
+/* After a failure, stop other workers' adapters from reading this worker's vectors, so that it may change them. */
+void comm_revoke(struct comm *comm);
 
 /* Allocate a zeroed, page-aligned vector. Workers of one node can read it without a copy if they share memory.
  * Collectives accept any other memory too. STATUS_NO_MEMORY reports the needed and available bytes. comm_free() or

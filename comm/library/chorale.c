@@ -139,9 +139,8 @@ void chorale_abort(chorale_group *group, const char *cause)
 
 /* ---- collectives ---- */
 
-static enum status run_call(void *context, const struct call *call)
+static enum status run_and_report(chorale_group *group, const struct call *call)
 {
-    chorale_group *group = context;
     TRY(check_health(group));
     const double deadline = call->deadline > 0 ? call->deadline : atomic_load(&group->deadline);
     if (deadline != group->comm_deadline)
@@ -149,6 +148,17 @@ static enum status run_call(void *context, const struct call *call)
     group->comm_deadline = deadline;
     const enum status status = runner_run(&group->runner, call);
     return status >= 0 || status == STATUS_USAGE || status == STATUS_REFUSED ? status : report_failure(group, status);
+}
+
+/* The endpoint closes only after the report, because the others would otherwise blame the lost connections. */
+static enum status run_call(void *context, const struct call *call)
+{
+    chorale_group *group = context;
+    const enum status status = run_and_report(group, call);
+    if (status >= 0 || check_health(group) >= 0)
+        return status;
+    comm_revoke(group->runner.comm);
+    return check_health(group);
 }
 
 /* Check the arguments other than the buffers, and fill in the length and the default spec. */

@@ -180,8 +180,8 @@ const char *chorale_describe(const chorale_group *group);
  *
  * A collective blocks if its argument `work` is NULL. Otherwise it returns at once, and you must pass `*work` to
  * chorale_wait() or chorale_forget(). Do not touch the buffers until the call is complete. After a failure the output
- * is undefined. With the transports verbs and efa, or libfabric's shm provider, leave the buffers of a failed call
- * untouched until chorale_close(). */
+ * is undefined. If chorale_describe() names libfabric's shm provider, leave the buffers of a failed call untouched
+ * until chorale_close(). */
 
 /* Reduce `count` elements over all workers, and give every worker the result. The default `spec` is "auto". */
 int chorale_allreduce(chorale_group *group, const char *spec, const void *input, void *output, size_t count,

@@ -57,8 +57,13 @@ static void solo_describe(const struct transport *transport, struct text *text)
 
 enum status solo_open(struct transport **transport)
 {
-    static const struct transport_ops ops = {solo_close, solo_send,   solo_receive, solo_progress,
-                                             solo_wait,  solo_cancel, solo_describe};
+    static const struct transport_ops ops = {.close = solo_close,
+                                             .send = solo_send,
+                                             .receive = solo_receive,
+                                             .progress = solo_progress,
+                                             .wait = solo_wait,
+                                             .cancel = solo_cancel,
+                                             .describe = solo_describe};
     TRY(NEW(*transport, 1));
     **transport = (struct transport){.ops = &ops, .name = "loopback", .size = 1};
     return STATUS_OK;

@@ -57,6 +57,9 @@ struct transport_ops {
     void (*wait)(struct transport *transport, uint64_t ns, unsigned idle);
     /* Cancel a receive. progress() reports it with STATUS_INTERRUPTED, unless it completes first. */
     void (*cancel)(struct transport *transport, struct transfer *transfer);
+    /* After a failure: stop adapters from reading or writing the buffers of pending transfers. Later sends and
+     * receives may fail. NULL if the transport has nothing to stop. */
+    void (*revoke)(struct transport *transport);
     /* Append provider, version and interface. Result files include this text. */
     void (*describe)(const struct transport *transport, struct text *text);
 };

@@ -64,6 +64,21 @@ print(library.chorale_describe(group._handle).decode())
 group.close()
 """
 
+AFTER_A_FAILURE = """
+import array, os, sys, chorale
+group = chorale.open(transport=sys.argv[1])
+try:
+    group.allreduce(array.array("f", [1]) * ((1 << 19) + group.rank), "ring")
+except chorale.Error as error:
+    with open(os.environ["LIMITED_LOG"]) as log:
+        is_closed = any(line.startswith(f"{group.rank} ") for line in log)
+    os.write(1, f"{error.status}, closed: {is_closed}\\n".encode())
+try:
+    group.close()
+except chorale.Error:
+    pass
+"""
+
 
 def mask(*numbers):
     bits = sum(1 << number for number in numbers)
@@ -781,14 +796,25 @@ class Limits(Case):
 
 
 class Library(Case):
-    def test_takes_provider_names_read_only_inputs_forks_and_pauses(self):
+    def setUp(self):
+        super().setUp()
         library = Path(PROGRAM).with_name("libchorale.so.0")
         if re.search(b"__[at]san_init", library.read_bytes()):
             self.skipTest("Python cannot load a sanitized library")
-        before = (
+        self.before = (
             f'export CHORALE_LIBRARY="{library}" PYTHONPATH="{ROOT}/python" '
             "PYTHONDONTWRITEBYTECODE=1"
         )
+
+    def test_a_failed_call_leaves_no_buffer_open_to_other_adapters(self):
+        # The launcher would end the workers if it learnt of the failure.
+        before = f"{self.before}; unset CHORALE_CONTROL CHORALE_TOKEN"
+        for transport in ("verbs", "efa"):
+            command = [sys.executable, "-c", AFTER_A_FAILURE, transport]
+            output = self.job("abc", command, before, adapters="verbs0 efa0")
+            self.assertEqual(output.count("mismatch, closed: True"), 3, output)
+
+    def test_takes_provider_names_read_only_inputs_forks_and_pauses(self):
         for transport, version, described in (
             ("shm+verbs;ofi_rxm", "1.11", "hosts verbs;"),
             ("efa", "2.6", "adapters efa0"),
@@ -802,5 +828,7 @@ class Library(Case):
             ]
             self.assertIn(
                 described,
-                self.job("aab", command, before, adapters="verbs0 efa0", late=1, version=version),
+                self.job(
+                    "aab", command, self.before, adapters="verbs0 efa0", late=1, version=version
+                ),
             )

@@ -41,6 +41,8 @@ static char copy_mark;
 
 static enum status check_post(const struct fabric *fabric, int peer, uint64_t tag, size_t bytes)
 {
+    if (fabric->endpoint[0] == NULL)
+        return fail(STATUS_PEER_LOST, "%s: the endpoint was closed after a failure", fabric->name);
     if (peer < TRANSPORT_ANY || peer >= fabric->transport.size)
         return fail(STATUS_USAGE, "%s: peer %d is out of range for %d workers", fabric->name, peer,
                     fabric->transport.size);
@@ -337,6 +339,8 @@ static void fabric_cancel(struct transport *transport, struct transfer *transfer
 {
     struct fabric *fabric = (struct fabric *)transport;
     const uint64_t due = deadline_after(CANCEL_SECONDS);
+    if (fabric->endpoint[0] == NULL)
+        return;
     while (fi_cancel(&fabric->endpoint[0]->fid, transfer) == -FI_EAGAIN && !deadline_passed(due))
         (void)fi_cq_read(fabric->cq, NULL, 0);
 }
@@ -385,6 +389,14 @@ void fabric_close_endpoints(struct fabric *fabric, unsigned kept)
     }
 }
 
+/* TCP moves data only while the caller polls, and closing an shm endpoint would not stop a reader. */
+static void fabric_revoke(struct transport *transport)
+{
+    struct fabric *fabric = (struct fabric *)transport;
+    if (!(fabric->traits & FABRIC_IN_KERNEL))
+        fabric_close_endpoints(fabric, 0);
+}
+
 static void fabric_close(struct transport *transport)
 {
     if (transport == NULL)
@@ -418,5 +430,6 @@ const struct transport_ops fabric_ops = {
     .progress = fabric_progress,
     .wait = fabric_wait,
     .cancel = fabric_cancel,
+    .revoke = fabric_revoke,
     .describe = fabric_describe,
 };

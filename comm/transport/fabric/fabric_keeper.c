@@ -171,6 +171,13 @@ static void kept_cancel(struct transport *transport, struct transfer *transfer)
     (void)leave(keeper, STATUS_OK);
 }
 
+static void kept_revoke(struct transport *transport)
+{
+    struct keeper *keeper = enter(transport);
+    keeper->inner->ops->revoke(keeper->inner);
+    (void)leave(keeper, STATUS_OK);
+}
+
 static void kept_describe(const struct transport *transport, struct text *text)
 {
     const struct transport *inner = ((const struct keeper *)transport)->inner;
@@ -205,6 +212,7 @@ static const struct transport_ops kept_ops = {.close = kept_close,
                                               .progress = kept_progress,
                                               .wait = kept_wait,
                                               .cancel = kept_cancel,
+                                              .revoke = kept_revoke,
                                               .describe = kept_describe};
 
 enum status fabric_keep(struct transport *inner, struct transport **transport)

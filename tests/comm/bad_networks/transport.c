@@ -253,8 +253,13 @@ static enum status open_endpoint(struct stand_in *self, const struct fabric_requ
 
 SEAM(enum status, fabric_open)(const struct fabric_request *request, struct transport **transport)
 {
-    static const struct transport_ops ops = {close_transport, send_message, receive_message, progress, wait_for_news,
-                                             cancel,          NULL};
+    static const struct transport_ops ops = {.close = close_transport,
+                                             .send = send_message,
+                                             .receive = receive_message,
+                                             .progress = progress,
+                                             .wait = wait_for_news,
+                                             .cancel = cancel,
+                                             .describe = NULL};
     struct stand_in *self = allocate(sizeof *self);
     unsigned char token[AUTH_TOKEN_BYTES];
     self->transport = (struct transport){.ops = &ops,
