@@ -17,6 +17,8 @@ RELEASED = Path(__file__).resolve().parents[1] / "released"
 # These options change no result here.
 NEUTRAL = (
     "--checkpoint=never",
+    "--data-rules=4",
+    "--lr-batch=",
     "--out=",
     "--threads=",
     "--inject=report=0",

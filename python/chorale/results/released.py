@@ -96,12 +96,20 @@ KEY_SEPARATOR = re.compile(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated
 # ---- specs ----
 
 
+def _former_choices_of_diloco(options: Mapping[str, str]) -> dict[str, str]:
+    inner, _ = specs.parse(specs.without_brackets(options.get("inner", "")))
+    former = {}
+    if inner == "newest" and options.get("update", "immediate") == "immediate":
+        former["momentum"] = "0.9"
+    if options.get("late", "0") != "0":
+        former["keep"] = "0"
+    return former
+
+
 def _former_choices(name: str, options: Mapping[str, str]) -> dict[str, str]:
     """Return the values up to 0.8.0 of the options that chorale now chooses for a method."""
-    inner, _ = specs.parse(specs.without_brackets(options.get("inner", "")))
-    has_stale_steps = inner == "newest" and options.get("update", "immediate") == "immediate"
-    if name == "diloco" and has_stale_steps:
-        return {"momentum": "0.9"}
+    if name == "diloco":
+        return _former_choices_of_diloco(options)
     if name == "double-buffered":
         return {"predict": "none"}
     if name == "gradient-tracking":

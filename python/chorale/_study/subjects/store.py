@@ -61,10 +61,12 @@ class Invocation(NamedTuple):
     arguments: Sequence[str]
     # A script may read the files in its `arguments` without logging them, and may read its outputs.
     is_script: bool = False
+    # These restore defaults of earlier releases. So the runs of those are found without them.
+    former_options: Sequence[str] = ()
 
     @property
     def key(self) -> list[str]:
-        return [*self.subcommand, *self.arguments]
+        return [*self.subcommand, *self.former_options, *self.arguments]
 
 
 class Stored(NamedTuple):
@@ -285,7 +287,8 @@ class Store:
         folder: pathlib.Path,
     ) -> Computed:
         """Return the contents of result.json, and the inputs."""
-        words = [*invocation.subcommand, *invocation.neutral_options, *invocation.arguments]
+        words = [*invocation.subcommand, *invocation.neutral_options]
+        words += [*invocation.former_options, *invocation.arguments]
         command = [invocation.executable, *(filled(word, {"out": folder}) for word in words)]
         named = inputs.named_files(invocation.arguments) if invocation.is_script else set()
         began_ns = time.time_ns()
@@ -320,7 +323,7 @@ class Store:
         `has_diverged` gets the folder of a command that has failed. A divergence counts as a
         result.
         """
-        folder = self._released_run(invocation.key)
+        folder = self._released_run([*invocation.subcommand, *invocation.arguments])
         if folder:
             result = _result_in(folder)
         else:

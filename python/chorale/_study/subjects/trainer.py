@@ -25,6 +25,7 @@ HELD_OUT_ONE_IN = 10  # Tuning holds out one of so many training images.
 MOST_HELD_OUT = 5000  # images
 EVALUATIONS_PER_STEP = 3  # A step costs as much as about three forward passes.
 MEGABYTES_PER_PARAMETER = 4e-6
+FORMER_DATA_RULES = "--data-rules=4"  # of releases 0.4.0 to 0.8.0
 
 # The study sets these options of each training. A user must give the study's own option instead.
 SET_BY_STUDY = {
@@ -155,6 +156,10 @@ class Trainer(Subject):
         self.options.update(_options_in(self.words))
         self._check_options(description.values)
         self._add_recipe()
+        self._former_options: list[str] = []
+        has_data_rules = "data-rules" in self._recipe()
+        if description.as_before and not has_data_rules:
+            self._former_options.append(FORMER_DATA_RULES)
 
         # A probe's command has self.options, so they stay as they are until the last probe.
         probe = functools.partial(self._probe, description.values)
@@ -171,6 +176,8 @@ class Trainer(Subject):
                 WRONG_USAGE,
             )
         self.summary = _summary_in(longest.folder)
+        if description.as_before:  # The trainer limits only a learning rate that nothing has set.
+            self._former_options.append(f"--lr-batch={self.summary['lr_batch']}")
         self._check_rate_schedule(steps)
         self.score = "top1" if "top1" in self.scores(tuning=False) else "training_loss"
 
@@ -199,11 +206,12 @@ class Trainer(Subject):
                 "--holdout=0 would let tuning read the test set: remove the option", WRONG_USAGE
             )
 
+    def _recipe(self) -> str:
+        return _recipe_text(str(self.options["recipe"])) if "recipe" in self.options else ""
+
     def _add_recipe(self) -> None:
         """Take those options from the recipe that the simulator must know, unless they are set."""
-        if "recipe" not in self.options:
-            return
-        for typed_key, value in RECIPE_LINE.findall(_recipe_text(str(self.options["recipe"]))):
+        for typed_key, value in RECIPE_LINE.findall(self._recipe()):
             key = typed_key.lower()
             if not self.options.get(key):
                 self.options[key] = value.strip().strip("'\"")
@@ -291,6 +299,7 @@ class Trainer(Subject):
             subcommand=["train"],
             neutral_options=["--out={out}", "--json", "--checkpoint=never", f"--threads={threads}"],
             arguments=[f"--workers={workers}", *words],
+            former_options=tuple(self._former_options),
         )
         return self.store.run(invocation, _has_diverged, shelf)
 
