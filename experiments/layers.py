@@ -14,7 +14,7 @@ from chorale._places import EXPERIMENTS
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, markdown, where
-from chorale.results.networks import PICTURED
+from chorale.results.networks import OF_THE_PAPER
 
 PROFILES = {
     "arithmetic": EXPERIMENTS / "profiles/p100-fp32.txt",
@@ -108,7 +108,7 @@ class Layers(Experiment):
         return path
 
     def steps_ms(self, profile: pathlib.Path, bucket: str) -> list[float]:
-        words = [f"--method={' '.join(PICTURED)}", f"--profile={profile}", f"--bucket={bucket}"]
+        words = [f"--method={' '.join(OF_THE_PAPER)}", f"--profile={profile}", f"--bucket={bucket}"]
         rows = self.chorale("sim", "train", *NETWORK, *words)["rows"]
         return [round(row["step_ms"], 2) for row in rows]
 
@@ -117,7 +117,7 @@ class Layers(Experiment):
         yield from readiness_rows(layers_in(profiles["measured"]))
         for bucket in BUCKETS:
             steps = {name: self.steps_ms(path, bucket) for name, path in profiles.items()}
-            for index, method in enumerate(PICTURED):
+            for index, method in enumerate(OF_THE_PAPER):
                 times = {name: its_steps[index] for name, its_steps in steps.items()}
                 yield {"part": "step", "name": f"`{method}`, {bucket}", **times}
 

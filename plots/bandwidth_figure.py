@@ -117,7 +117,7 @@ def _in_legend_order(cells: Sequence[Cell]) -> list[Cell]:
     """The exact algorithms come first, and the usual ones lead each kind."""
 
     def position(cell: Cell) -> tuple[bool, int]:
-        usual = networks.PICTURED
+        usual = networks.USUAL
         return cell.inexact, usual.index(cell.spec) if cell.spec in usual else len(usual)
 
     return sorted(cells, key=position)

@@ -20,7 +20,7 @@ from chorale._common import outputs, program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.plots import fonts
-from chorale.results.networks import PICTURED
+from chorale.results.networks import CHAINERMNS_BUFFERING, PICTURED
 
 Style = Dict[str, Any]  # keyword arguments for matplotlib
 
@@ -146,7 +146,8 @@ def _spec_in(label: str) -> str:
     spec = re.split(",? ", label)[0].lower().replace("_", "-")
     name, colon, options = spec.partition(":")
     full_name = next((full for full, others in ALIASES.items() if name in others.split()), name)
-    return full_name + colon + options
+    spec = full_name + colon + options
+    return full_name if spec == CHAINERMNS_BUFFERING else spec
 
 
 def _distance_from_plain(label: str) -> tuple[bool, int]:

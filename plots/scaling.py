@@ -20,7 +20,7 @@ from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
 from chorale.results import conclusion, layouts, networks, published, released, runs
 from chorale.results.cells import MARKS, MEETINGS, Cell, exchange_settings
-from chorale.results.networks import PICTURED, Network
+from chorale.results.networks import USUAL, Network
 
 MOST_CURVES = len(canvas.COLORS)
 SHORT_NAMES = {"recursive-halving-doubling": "halving-doubling"}
@@ -59,7 +59,7 @@ def all_specs(found: Sequence[Network]) -> list[str]:
 def specs_of(found: Sequence[Network]) -> list[str]:
     """Choose all algorithms if they are few. Else take the winners, and the usual or fastest."""
     every = all_specs(found)
-    usual = [spec for spec in PICTURED if spec in every]
+    usual = [spec for spec in USUAL if spec in every]
     winners = [spec for network in found for spec in conclusion.leaders(network)]
     needed = list(dict.fromkeys([*usual, *winners]))
     if len(every) > MOST_CURVES and len(usual) > 1:

@@ -15,7 +15,7 @@ from . import releases, values
 SECOND = "ethernet-10g"
 SECOND_PER_NODE = 4  # as on ChainerMN's cluster
 # Overlapped gossip beats all five there, so a ranking without it would name the wrong winner.
-SECOND_SPECS = (*networks.PICTURED, "gossip:order=overlapped")
+SECOND_SPECS = (*networks.OF_THE_PAPER, "gossip:order=overlapped")
 
 
 class Platform(NamedTuple):

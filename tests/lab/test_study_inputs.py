@@ -111,13 +111,13 @@ class Inputs(WithStudies):
 
         for number, part in enumerate(["train"] * 16 + ["val"] * 4):
             write(self.folder / f"images/{part}/{number % 2}/{number}.png", number / 20)
-        words = *self.BUNDLED, "--out=edited"
+        words = *self.BUNDLED, "--out=redrawn"
         for _ in range(2):
             self.row(*words, after=["--data=images"])
-        self.assertEqual(len(self.finished("edited")), 1)
+        self.assertEqual(len(self.finished("redrawn")), 1)
         write(self.folder / "images/train/1/7.png", 1.0)
         self.row(*words, after=["--data=images"])
-        self.assertEqual(len(self.finished("edited")), 2)
+        self.assertEqual(len(self.finished("redrawn")), 2)
 
     def test_the_files_of_a_newer_version_stay_as_they_are(self):
         self.row(*self.BUNDLED, "--out=newer")

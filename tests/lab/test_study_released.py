@@ -303,6 +303,13 @@ class StudyOf080(StudyOf060):
     method = "double-buffered"
     defaults = ()
 
+    def timing(self, folder):
+        """The release's own table has the bare name of the method as its spec."""
+        results = super().timing(folder)
+        for result in results if folder == "whole" else []:
+            result[2] = result[2].replace("double-buffered", "double-buffered:predict=none")
+        return results
+
     def test_its_method_keeps_its_meaning_and_is_drawn_apart_from_todays(self):
         self.resume()
         self.chorale(*(self.folder / "options").read_text().format(out="new").split())

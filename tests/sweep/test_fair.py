@@ -245,7 +245,7 @@ class Sweeps(unittest.TestCase):
         found = [
             (row["defaults"], row["bucket_bytes"]) for row in self.rows() if row["workers"] == "5"
         ]
-        self.assertEqual(found, [("0.4.0", str(4 << 20)), ("0.8.0", str(25 << 20))])
+        self.assertEqual(found, [("0.4.0", str(4 << 20)), ("0.9.0", str(25 << 20))])
 
     def test_a_named_schedule_stays_even_if_it_is_the_default(self):
         def specs(*words):

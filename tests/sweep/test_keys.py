@@ -10,7 +10,16 @@ from unittest import mock
 
 from chorale._common.errors import Failure
 from chorale.lab import emulated
-from experiments.sweep import catalogue, cell_rows, commands, dry_run, limits, releases, run_length
+from experiments.sweep import (
+    catalogue,
+    cell_rows,
+    commands,
+    dry_run,
+    limits,
+    origin,
+    releases,
+    run_length,
+)
 from experiments.sweep.cells import Cell
 from experiments.sweep.describe import key_of
 from experiments.sweep.modes import EMULATED, MEASURED, REPLAYED, SIMULATED
@@ -73,7 +82,7 @@ class Property(stand_ins.InWorld):
 
 class Keys(stand_ins.InWorld):
     def settings(self, *words, **facts):
-        shutil.rmtree("program", ignore_errors=True)
+        shutil.rmtree(origin.COPY, ignore_errors=True)
         settings = settings_of(self.world.folder, "--method=ring", *words)
         vars(settings).update(facts)
         return settings

@@ -138,7 +138,7 @@ class Released(unittest.TestCase):
         )
         self.assertEqual(
             [{name: row[name] for name in old[0]} for row in new],
-            [{**row, "table_version": "7"} for row in old],
+            [{**row, "table_version": "8"} for row in old],
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
@@ -146,8 +146,11 @@ class Released(unittest.TestCase):
         for release, count, width in ("0.4.0", 6, 68), ("0.5.0", 8, 68), ("0.6.0", 6, 69):
             old, new = raw(stored(release)), runs.load(stored(release))
             self.assertEqual((len(old), list(old[0])), (count, runs.COLUMNS[:width]))
-            added = {"table_version": "7", **dict.fromkeys(runs.COLUMNS[width:], "")}
-            self.assertEqual(new, [{**row, **added} for row in old])
+            added = {"table_version": "8", **dict.fromkeys(runs.COLUMNS[width:], "")}
+            for row in old:
+                resolved = row["allreduce"] if row["workers"] != "1" else ""
+                row.update(added, resolved_method=resolved)
+            self.assertEqual(new, old)
 
     def test_a_table_of_layout_6_is_read_whole(self):
         old, new = raw(stored("0.7.0")), runs.load(stored("0.7.0"))
@@ -155,17 +158,21 @@ class Released(unittest.TestCase):
         self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
 
     def test_tables_of_layout_7_are_read_whole_and_keep_their_meaning(self):
+        former = {
+            "double-buffered": "predict=none",
+            "gradient-tracking": "graph=one-peer-exponential",
+        }
         renamed = set()
         for path in stored("0.8.0"), METHODS_OF_0_8_0 / "runs.csv":
             old, new = raw(path), runs.load(path)
             self.assertEqual({row.pop("table_version") for row in old}, {"7"})
             for row in old:
-                if row["allreduce"] == "double-buffered":
-                    row["allreduce"] += ":predict=none"
-                    row["key"] = row["key"].replace(" ", ":predict=none ", 1)
-                    renamed.add(row["key"])
+                if option := former.get(row["allreduce"]):
+                    renamed.add(row["allreduce"])
+                    row["allreduce"] += f":{option}"
+                    row["key"] = row["key"].replace(" ", f":{option} ", 1)
             self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
-        self.assertTrue(renamed)
+        self.assertEqual(renamed, set(former))
 
     def test_a_method_of_0_8_0_is_continued_or_becomes_a_rival_of_todays(self):
         def resolved():
@@ -180,9 +187,10 @@ class Released(unittest.TestCase):
             workers = raw(f"{out}/runs.csv")[-1]["workers"]
             words = ["sweep", "double-buffered", "--modes=simulated", "-n", workers, f"--out={out}"]
             run_chorale([*words, "--keep"])
-            self.assertEqual(set(resolved()), {("double-buffered:predict=none", "none")})
+            old = {(f"double-buffered:predict={rule}", rule) for rule in ("none", "local")}
+            self.assertEqual(set(resolved()), old)
             run_chorale(words)
-            self.assertEqual(resolved()[0], ("double-buffered", "local"))
+            self.assertEqual(set(resolved()), {*old, ("double-buffered", "local")})
 
     def test_the_commands_and_inputs_of_0_8_0_recompute_its_times(self):
         columns = "allreduce", "workers", "step_ms", "exposed_ms", "bytes_sent_per_step"
@@ -238,7 +246,7 @@ class Released(unittest.TestCase):
         self.assertEqual(trained(), {"int8:decay=0.5,weights=rounded", "int8:decay=0.5"})
         table = runs.load(os.path.join(folder, "runs.csv"))
         stored_wires = [(row["defaults"], row["wire"]) for row in table if "int8" in row["wire"]]
-        self.assertEqual(stored_wires, [("0.5.0", "int8:decay=0.5"), ("0.8.0", "int8:decay=0.5")])
+        self.assertEqual(stored_wires, [("0.5.0", "int8:decay=0.5"), ("0.9.0", "int8:decay=0.5")])
 
     def test_a_waiting_job_of_0_5_0_keeps_its_meaning(self):
         """Its program is imitated: it refuses what 0.5.0 does not know, and notes its commands."""
@@ -290,7 +298,9 @@ class Released(unittest.TestCase):
         found = {
             row["allreduce"]: row["schedule"] for row in runs.load(table) if row["workers"] == "3"
         }
-        self.assertEqual(found, {"ring": "", "auto:release=0.3.0": "", "double-buffered": "ring"})
+        self.assertEqual(
+            found, {"ring": "", "auto:release=0.3.0": "", "double-buffered:predict=none": "ring"}
+        )
         words = ("--keep", "--modes=simulated", "--allreduce=double-buffered auto:release=0.3.0")
         self.assertRegex(
             self.sweep(folder, *words), "defaults of release 0.3.0(?s:.*)3 cells, 3 done before"
@@ -380,9 +390,16 @@ class Released(unittest.TestCase):
         table = re.findall(r'\{SPEC_OF_(\w+), "(.*?)", "(.*?)", "(.*?)"\}', source)
         layouts = {"E98D41F": 1, "81D4C50": 2, "0_3_0": 3, "0_5_0": 4}
         self.assertEqual(
-            [(layouts[last], *rest) for last, *rest in table],
+            [(layouts[last], *rest) for last, *rest in table if last != "0_8_0"],
             list(released.FORMER_DEFAULTS),
         )
+        open_in = {"diloco": "diloco:inner=newest,late=1"}
+        of_0_8_0 = [rest for last, *rest in table if last == "0_8_0"]
+        self.assertEqual(len(of_0_8_0), 4)
+        for name, key, value in of_0_8_0:
+            self.assertIn(f"{key}={value}", released.with_former_defaults(open_in.get(name, name)))
+        for spec in "diloco", "diloco:inner=newest,update=delayed", "double-buffered:predict=local":
+            self.assertEqual(released.with_former_defaults(spec), spec)
         self.assertEqual(
             released.upgrade("hierarchical:inter=recursive-halving-doubling", 2),
             f"hierarchical:inter=[{FAR}]",

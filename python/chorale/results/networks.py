@@ -46,13 +46,10 @@ STEP_ERROR = (
 STEP_NOTE = f"{STEP_ERROR} For TCP, enter the bandwidth that you measure."
 CURVES_FROM = 3  # A network with this many worker counts gets curves.
 # A sweep's one picture shows these, if it has too many algorithms to show all.
-PICTURED = (
-    "ring",
-    "recursive-halving-doubling",
-    "hierarchical",
-    "double-buffered:predict=none",
-    "gossip",
-)
+PICTURED = ("ring", "recursive-halving-doubling", "hierarchical", "double-buffered", "gossip")
+CHAINERMNS_BUFFERING = "double-buffered:predict=none"  # It is pictured like `double-buffered`.
+OF_THE_PAPER = tuple(spec.replace("double-buffered", CHAINERMNS_BUFFERING) for spec in PICTURED)
+USUAL = (*PICTURED[:-1], CHAINERMNS_BUFFERING, PICTURED[-1])  # in the order of a legend
 
 
 def settings_of(row: Row) -> dict[str, str]:

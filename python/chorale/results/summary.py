@@ -10,7 +10,7 @@ from typing import Sequence
 
 from chorale.results import bandwidths, caveats, conclusion, networks, ranking
 from chorale.results.cells import Cell
-from chorale.results.networks import PICTURED, Network
+from chorale.results.networks import USUAL, Network
 from chorale.results.places import Place
 
 ALL_LINES = 24  # The tables share this many lines for their algorithms,
@@ -21,7 +21,7 @@ MOST_COUNTS = 7  # A table has columns for its largest worker counts.
 def _shown_specs(network: Network, room: int) -> list[str]:
     """Choose the winners, the usual five, and then the fastest. Keep the ranking's order."""
     every = list(network.labels)
-    usual = [spec for spec in every if spec in PICTURED]
+    usual = [spec for spec in every if spec in USUAL]
     chosen = list(dict.fromkeys([*conclusion.leaders(network), *usual, *every]))[:room]
     return [spec for spec in every if spec in chosen]
 

@@ -7,6 +7,7 @@ again in a further folder.
 
 from __future__ import annotations
 
+import csv
 import functools
 import itertools
 import json
@@ -21,6 +22,7 @@ from chorale._common.errors import FAILED, WRONG_USAGE, Failure, Refused
 from chorale.lab import inputs, tables
 from chorale.lab.experiment import Experiment
 from chorale.lab.former_wires import FormerWires
+from chorale.results import scored_models, traces
 
 from ..grid.options import RELEASED
 from ..grid.placeholders import filled
@@ -40,6 +42,7 @@ RULES_KEY = "rules"
 RULES = "0.9.0"
 SERIAL_RULES = ("0.6.0", "0.7.0")  # Their simulator exchanged only one bucket at a time.
 EQUAL_RULES = (*SERIAL_RULES, "0.8.0")  # These trained as today, but for some methods' defaults.
+ROWS_FILE = "simulated.csv"  # of a script
 OUTPUT_FILE = "output.txt"
 IN_STUDY = "{study}"  # stands for the study's folder in keys and paths, so that it can be moved
 
@@ -111,6 +114,16 @@ def _runs_with_rules(study_folder: pathlib.Path, rules: Sequence[str]) -> list[p
 def began_earlier(study_folder: pathlib.Path) -> bool:
     """True if a release up to 0.8.0 has finished a command here."""
     return bool(runs_of_releases(study_folder) or _runs_with_rules(study_folder, EQUAL_RULES))
+
+
+def _scores_own_models(folder: pathlib.Path) -> bool:
+    """Up to 0.8.0, a script logged the values of its workers' own models by default."""
+    if not (folder / ROWS_FILE).exists():
+        return False
+    with open(folder / ROWS_FILE, newline="", encoding="utf-8") as file:
+        fields = [field for row in csv.DictReader(file) for field in row.items()]
+    models = {model for column, model in fields if column.startswith(traces.MODEL_OF)}
+    return not models <= {"", scored_models.AVERAGE, scored_models.SHARED}
 
 
 def _inputs_of_script(logged: set[str], began_ns: int) -> set[str]:
@@ -225,7 +238,9 @@ class Store:
         """Return the folder of a release's run of this command, unless an input has changed."""
         for runs in self._released_runs, self._equal_runs:
             folder = runs.find(key)
-            if folder and self._has_former_inputs(folder) and self._is_newest(folder, key):
+            if not folder or _scores_own_models(folder):
+                continue
+            if self._has_former_inputs(folder) and self._is_newest(folder, key):
                 return folder
         return None
 

@@ -177,7 +177,7 @@ class Trainer(Subject):
             )
         self.summary = _summary_in(longest.folder)
         if description.as_before:  # The trainer limits only a learning rate that nothing has set.
-            self._former_options.append(f"--lr-batch={self.summary['lr_batch']}")
+            self._former_options.append(f"--lr-batch={self.summary['learning_rate']['lr_batch']}")
         self._check_rate_schedule(steps)
         self.score = "top1" if "top1" in self.scores(tuning=False) else "training_loss"
 
