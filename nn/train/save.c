@@ -19,7 +19,8 @@ json_t *save_options(const struct trainer *trainer)
     struct data_facts facts;
     data_facts(trainer->data, &facts);
     return JSON_EXTEND(settings_for_checkpoint(trainer->settings), {"data", summary_hash(facts.hash)},
-                       {IMAGES_KEY, summary_hash(trainer->contents)}, {"augment", json_string(facts.augment)});
+                       {IMAGES_KEY, summary_hash(trainer->contents)}, {"augment", json_string(facts.augment)},
+                       {"image-size", json_sprintf("%d", data_size(trainer->data))});
 }
 
 void save_milestones(const struct learning_rate *rate, struct text *text)

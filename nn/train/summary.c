@@ -78,7 +78,21 @@ static json_t *rate_json(const struct trainer *trainer)
                        {"decay_factor", json_number(rate->factor)}, {"decay_steps", milestones});
 }
 
-static json_t *data_json(const struct trainer *trainer, const struct run_counters *counters)
+struct usable_images {
+    size_t train, test;
+};
+
+static enum status count_usable(const struct trainer *trainer, struct usable_images *usable)
+{
+    *usable = (struct usable_images){.train = 0};
+    if (trainer->data == NULL)
+        return STATUS_OK;
+    TRY(trainer_count_usable(trainer, false, &usable->train));
+    return trainer_count_usable(trainer, true, &usable->test);
+}
+
+static json_t *data_json(const struct trainer *trainer, const struct run_counters *counters,
+                         struct usable_images usable)
 {
     const struct data *data = trainer->data;
     struct data_facts facts;
@@ -93,7 +107,7 @@ static json_t *data_json(const struct trainer *trainer, const struct run_counter
     const struct normalisation normalisation = data_normalisation(data);
     json_t *object = JSON_EXTEND(
         json_object(), {"format", json_string(facts.format)}, {"path", json_name(facts.path)},
-        {"train_images", json_count(data_train_count(data))}, {"test_images", json_count(data_test_count(data))},
+        {"train_images", json_count(usable.train)}, {"test_images", json_count(usable.test)},
         {"classes", json_integer(data_classes(data))}, {"class_names", names},
         {"class_hash", summary_hash(facts.class_hash)}, {"augment", json_string(facts.augment)},
         {"shard", json_string(data_shard_name(trainer->order.shard))},
@@ -260,6 +274,7 @@ static bool steps_use_comm(const struct trainer *trainer)
 enum status summary_write(struct trainer *trainer, const struct worker_time *used, json_t **summary)
 {
     struct run_counters counters;
+    struct usable_images usable;
     struct worker_time *all;
     json_t *fallbacks;
     struct text path = {0};
@@ -268,6 +283,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     TRY(NEW_IN(&trainer->memory, all, (size_t)job_size(trainer->job)));
     TRY(job_gather(trainer->job, used, sizeof *used, all));
     TRY(summary_counters(trainer, &counters));
+    TRY(count_usable(trainer, &usable));
     TRY(fallbacks_gather(trainer->request->fallbacks, trainer->job, steps_use_comm(trainer), &fallbacks));
     json_t *object = add_run(summary_add_init(settings_for_summary(trainer->settings), trainer), trainer);
     object = add_exchange(object, trainer, &counters.wire);
@@ -277,10 +293,11 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     object = add_losses(object, trainer);
     object = add_evaluation(object, trainer);
     object = add_moved(add_machine(object, trainer, all), trainer);
-    *summary = JSON_EXTEND(object, {"data", data_json(trainer, &counters)}, {"tolerance", tolerance_json(trainer)},
-                           {"model_file", trainer->settings->keeps_model ? json_string(RUN_MODEL) : json_null()},
-                           {"suspended_s", json_number(suspended_s)}, {"fallbacks", fallbacks},
-                           {"summary_version", json_integer(SUMMARY_VERSION)});
+    *summary =
+        JSON_EXTEND(object, {"data", data_json(trainer, &counters, usable)}, {"tolerance", tolerance_json(trainer)},
+                    {"model_file", trainer->settings->keeps_model ? json_string(RUN_MODEL) : json_null()},
+                    {"suspended_s", json_number(suspended_s)}, {"fallbacks", fallbacks},
+                    {"summary_version", json_integer(SUMMARY_VERSION)});
     if (*summary == NULL)
         return fail(STATUS_NO_MEMORY, "out of memory for the summary");
     text_addf(&path, "%s/summary.json", tolerance_folder(trainer));

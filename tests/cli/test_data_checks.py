@@ -193,7 +193,8 @@ class Faults(WithSet):
         fill_classes("set/val", 10)
         fill("set/train/bee", 3, IMAGE[:40])
         fill("set/val/cat", 1, b"")
-        self.result(TRAIN + "-n 3")
+        data = self.result(TRAIN + "-n 3")["data"]
+        self.assertEqual((data["train_images"], data["test_images"]), (297, 29))
         fill("set/train/bee", 4, IMAGE[:40])
         self.rejected("4 of 300 checked training images")
 
@@ -202,7 +203,8 @@ class Faults(WithSet):
         fill_classes("set/val", 100)
         for name in CLASSES:
             fill(f"set/val/{name}", 7, b"")
-        self.result(TRAIN + "-n 3 --check-data=no")
+        summary = self.result(TRAIN + "-n 3 --check-data=no")
+        self.assertEqual(summary["data"]["test_images"], 279)
         self.assertEqual(self.run_chorale(PACK + "--check-data=no").returncode, 0)
         self.refused(TRAIN.replace("=set", "=set.pack"), "21 of 306")
 
@@ -246,6 +248,18 @@ class Defaults(WithSet):
         self.assertEqual(self.defaults(np.stack([grey] * 3, axis=2)), (64, "none"))
         self.assertEqual(self.defaults(drawing)[1], "none")
         self.assertEqual(self.defaults(grey, "--augment=crop-flip")[1], "crop-flip")
+
+    def test_the_size_is_that_of_the_images_within_bounds(self) -> None:
+        self.assertEqual(self.defaults(noise(96, 130))[0], 96)
+        self.assertEqual(self.defaults(noise(375, 500, 3)), (224, "crop-flip"))
+        self.assertEqual(self.defaults(noise(96, 96), "--image-size=16")[0], 16)
+
+    def test_the_checkpoint_and_the_model_record_the_size(self) -> None:
+        self.defaults(noise(72, 72), "-n 3 --batch=1 --out=run")
+        resumed = self.result(QUICK.replace("steps=1", "steps=2") + "-n 3 --batch=1 --resume=run")
+        self.assertEqual(resumed["image_size"], 72)
+        for weights in "run", "run/checkpoint-000000002":
+            self.assertEqual(self.result(f"eval --init={weights} --data=set")["image_size"], 72)
 
     def test_a_pack_keeps_the_size_and_the_augmentation_of_small_images(self) -> None:
         fill_classes("set", 1, png(noise(28, 28)))
