@@ -76,7 +76,7 @@ static bool parse_time(const char *text, double *seconds)
 {
     double number = 0;
     if (parse_real(text, &number) == STATUS_OK)
-        *seconds = number * 1e-6;
+        *seconds = number > 0 && number < 1 ? NAN : number * 1e-6; /* A fraction is probably meant as seconds. */
     else if (parse_quantity(text, "s", seconds) != STATUS_OK)
         return false;
     return *seconds >= 0 && *seconds <= LONGEST_S;
@@ -98,7 +98,8 @@ static enum status parse_rule(const char *entry, enum inject_kind kind, char *va
     TRY(check_room(entry, inject->rules));
     TRY(parse_link(entry, value, &rule));
     if (kind != INJECT_BANDWIDTH && !parse_time(value, &rule.value))
-        return wrong(entry, "expected microseconds, or a time up to an hour with its unit, as in 50us or 2ms");
+        return wrong(entry,
+                     "expected 1 or more microseconds, or a time up to an hour with its unit, as in 50us or 2ms");
     if (kind == INJECT_BANDWIDTH)
         TRY(parse_bandwidth(entry, value, &rule.value));
     inject->rule[inject->rules++] = rule;
@@ -189,7 +190,8 @@ static enum status parse_restart(const char *entry, char *value, struct inject *
 static enum status parse_report(const char *entry, const char *value, struct inject *inject)
 {
     if (!parse_time(value, &inject->report_s))
-        return wrong(entry, "expected microseconds, or a time up to an hour with its unit, as in 50us or 2ms");
+        return wrong(entry,
+                     "expected 1 or more microseconds, or a time up to an hour with its unit, as in 50us or 2ms");
     inject->has_report = true;
     return STATUS_OK;
 }

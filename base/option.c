@@ -518,6 +518,52 @@ static bool looks_like_option(const struct command_line *line, const char *word)
     return word[1] == '-' || option_find_letter(line->values->table, word[1]) != NULL;
 }
 
+static enum status check_unit(const struct option *option, const char *value)
+{
+    const char *key = option_shown(option->key);
+    double number;
+    if (parse_real(value, &number) != STATUS_OK)
+        return STATUS_OK;
+    if (number >= 1 && number < option->unitless_least)
+        return fail(STATUS_USAGE, "--%s=%s: so small a size needs its unit: add K, M or G, or B if you mean bytes", key,
+                    value);
+    if (option->unitless_most > 0 && number > option->unitless_most)
+        return fail(STATUS_USAGE, "--%s=%s: so long a time needs its unit: write %sms or %ss", key, value, value,
+                    value);
+    return STATUS_OK;
+}
+
+/* Combine a repeated option's new value in *slot with its `earlier` one. */
+static enum status combine(const struct option *option, const char *earlier, char **slot)
+{
+    if (option->is_single && strcmp(earlier, *slot) != 0)
+        return fail(STATUS_USAGE, "--%s is given as %s and as %s, but this command takes one: run it once for each",
+                    option_shown(option->key), earlier, *slot);
+    if (!option->is_list || earlier[0] == '\0' || (*slot)[0] == '\0')
+        return STATUS_OK;
+    struct text joined = {0};
+    text_addf(&joined, "%s,%s", earlier, *slot);
+    TRY(text_check(&joined));
+    free(*slot);
+    *slot = joined.data;
+    return STATUS_OK;
+}
+
+static enum status store_typed(struct command_line *line, const struct option *option, const char *value)
+{
+    char **slot = &line->values->text[option - line->values->table];
+    char *earlier = NULL;
+    enum status status;
+    TRY(memory_string(&earlier, *slot));
+    TRY_TO(done, value_store(line->values, option, "--", value));
+    TRY_TO(done, check_unit(option, value));
+    if (earlier != NULL)
+        TRY_TO(done, combine(option, earlier, slot));
+done:
+    free(earlier);
+    return status;
+}
+
 /* Consume the next argument as the option's value. */
 static enum status store_next(struct command_line *line, const struct option *option)
 {
@@ -529,7 +575,7 @@ static enum status store_next(struct command_line *line, const struct option *op
         text_release(&expected);
         return status;
     }
-    return value_store(line->values, option, "--", line->argv[line->next++]);
+    return store_typed(line, option, line->argv[line->next++]);
 }
 
 static enum status parse_long(struct command_line *line, const char *name)
@@ -541,7 +587,7 @@ static enum status parse_long(struct command_line *line, const char *name)
     if (option == NULL)
         return option_unknown(line->values->table, "--", name);
     if (name[length] == '=')
-        return value_store(line->values, option, "--", name + length + 1);
+        return store_typed(line, option, name + length + 1);
     if (option->type == OPTION_FLAG)
         return value_store(line->values, option, "--", "1");
     if (option->bare != NULL)
@@ -559,7 +605,7 @@ static enum status parse_letter(struct command_line *line, const char *name)
     if (option->type == OPTION_FLAG)
         return value_store(line->values, option, "--", "1");
     if (name[1] != '\0')
-        return value_store(line->values, option, "--", name + 1 + (name[1] == '='));
+        return store_typed(line, option, name + 1 + (name[1] == '='));
     return store_next(line, option);
 }
 
@@ -636,7 +682,7 @@ static void add_help(const struct option *table, const struct option *option, st
         text_add(&facts, ",");
         add_bounds(option, " ", &facts);
     }
-    if (option->repeats)
+    if (option->repeats || option->is_list)
         text_add(&facts, ", may be repeated");
     if (option->default_text != NULL && option->default_text[0] != '\0' && option->type != OPTION_FLAG)
         text_addf(&facts, ", default %s", option->default_text);

@@ -30,12 +30,17 @@ struct option {
     const char *key; /* "segment" for --segment */
     char letter;     /* 'n' for -n; 0 = no short form */
     bool repeats;    /* repeated values are joined with spaces instead of replacing each other */
+    /* If a command line repeats any other option, the last value counts, except for these two kinds: */
+    bool is_list;   /* the values are joined with commas; an empty one discards those before it */
+    bool is_single; /* different values are an error, because the user probably expects a result for each */
     enum option_type type;
     const char *default_text; /* NULL = no default */
     const char *bare;         /* value implied by a plain --key; NULL = the user must supply a value */
     const char *unit;         /* "steps", "images", ...; may be NULL */
     const char *choices;      /* for OPTION_CHOICE: "auto|shm|tcp" */
     double min, max;          /* both 0 = unbounded */
+    /* On a command line, a size between 0 and the first, or a time above the second, needs a unit. 0 = no such limit. */
+    double unitless_least, unitless_most;
     const char *help;
     const char *group; /* heading in --help; NULL = "basics" */
 };

@@ -24,22 +24,27 @@ enum { ESTIMATED_WORKERS = 1024 }; /* smaller teams are quick */
 
 static const struct option options_table[] = {
     {.key = "allreduce",
+     .repeats = true,
      .type = OPTION_SPEC,
      .default_text = "ring",
      .help = "algorithms or training methods (see chorale list)"},
     {.key = "workers",
      .letter = 'n',
+     .is_list = true,
      .type = OPTION_STRING,
      .default_text = "4",
      .help = "worker counts: 8 or 2,3,5 or 4..64:x2; --nodes also sets the count"},
     {.key = "bytes",
+     .is_single = true,
      .type = OPTION_SIZE,
      .default_text = "1M",
      .help = "size of the f32 vector in bytes, unless --profile sets it"},
     {.key = "collective",
+     .repeats = true,
      .type = OPTION_SPEC,
      .help = "collective to explain instead of an allreduce, e.g. broadcast:root=2 (see chorale list)"},
     {.key = "platform",
+     .is_list = true,
      .type = OPTION_STRING,
      .help =
          "clusters on which to estimate the algorithm's time: platform files, or names from chorale list platforms"},
@@ -284,7 +289,6 @@ static enum status explain(const struct option_values *options)
     TRY_TO(done, read_model(options, &tensors));
     if (option_given(options, "platform"))
         TRY_TO(done, program_platforms(option_text(options, "platform"), &platforms, &platform_count));
-    program_warn(options);
     for (size_t i = 0; i < platform_count * spec_count * count; i++) {
         const struct platform *platform = platforms != NULL ? &platforms[i / count / spec_count] : NULL;
         if (output.json)

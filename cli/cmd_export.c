@@ -4,6 +4,7 @@
 
 #include "algos/formats/export.h"
 #include "base/file.h"
+#include "base/output.h"
 #include "cli/common/program.h"
 #include "sim/platform/platform.h"
 
@@ -16,9 +17,14 @@ static const char head[] =
     "  chakra   Chakra execution traces for ASTRA-sim, for size --bytes; one FILE.RANK.et per worker\n";
 
 static const struct option options_table[] = {
-    {.key = "allreduce", .type = OPTION_SPEC, .default_text = "ring", .help = "algorithm (see chorale list)"},
+    {.key = "allreduce",
+     .is_single = true,
+     .type = OPTION_SPEC,
+     .default_text = "ring",
+     .help = "algorithm (see chorale list)"},
     {.key = "workers",
      .letter = 'n',
+     .is_single = true,
      .type = OPTION_INT,
      .default_text = "4",
      .min = 1,
@@ -27,12 +33,20 @@ static const struct option options_table[] = {
     {.key = "bytes", .type = OPTION_SIZE, .default_text = "1M", .help = "size of the f32 vector in bytes"},
     {.key = "nodes", .type = OPTION_STRING, .help = "node layout, e.g. 2x4 (2 nodes of 4 workers) or 4+2"},
     {.key = "format",
+     .is_single = true,
      .type = OPTION_CHOICE,
      .default_text = "msccl",
      .choices = "msccl|goal|simgrid|chakra", /* in the order of enum export_format */
      .help = "output format"},
-    {.key = "out", .type = OPTION_STRING, .help = "output file"},
+    {.key = "out", .type = OPTION_STRING, .help = "output file; only an earlier export in this format is replaced"},
+    {.key = "max-steps",
+     .type = OPTION_INT,
+     .default_text = "64",
+     .min = 1,
+     .max = 1e9,
+     .help = "for msccl: the most steps that the runtime allows a thread block; 64 in RCCL, and 256 in MSCCL"},
     {.key = "platform",
+     .is_single = true,
      .type = OPTION_STRING,
      .help = "platform file that defines the node layout, and the reduction times in goal and chakra"},
     {.key = NULL},
@@ -53,33 +67,49 @@ static void print_summary(const struct exporter *exporter, const char *path, siz
     if (exporter->format != EXPORT_MSCCL)
         printf(", %zu bytes sent", sent);
     printf(", %zu reductions and copies\n", computed);
+    const unsigned chunks = exporter->request.shape->chunks;
+    if (exporter->format == EXPORT_MSCCL && chunks > 1)
+        printf("MSCCL uses this file only if a vector's elements are a multiple of its %u chunks\n", chunks);
 }
 
-/* chorale itself runs any such file, so the limits of the other runtimes are no reason to refuse it. */
-static enum status note_runtime_limits(const struct exporter *exporter)
+static enum status check_steps(const struct exporter *exporter, long long allowed)
 {
     const struct shape *shape = exporter->request.shape;
-    const bool is_invented = shape->algorithm == algorithm_find("trees");
+    char cure[64] = "use fewer chunks, or an algorithm with fewer rounds";
     uint32_t steps = 0;
     TRY(export_most_steps(exporter, &steps));
-    if (shape->chunks > 1)
-        printf("MSCCL uses this file only if a vector's elements are a multiple of its %u chunks\n",
-               (unsigned)shape->chunks);
-    if (steps <= EXPORT_RCCL_STEPS)
+    if (steps <= allowed)
         return STATUS_OK;
-    struct text note = {0};
-    text_addf(&note, "warning: a thread block has %u steps, but RCCL allows %d", (unsigned)steps, EXPORT_RCCL_STEPS);
-    if (steps > EXPORT_MSCCL_STEPS)
-        text_addf(&note, " and MSCCL %d", EXPORT_MSCCL_STEPS);
     /* With few chunks, the thread blocks are less even, so half of the limit is kept free. */
-    const double fitting_chunks = fmax(1, (double)shape->chunks * EXPORT_RCCL_STEPS / steps / 2);
-    if (is_invented)
-        text_addf(&note, ": rerun chorale invent with --chunks=%d", 1 << ilogb(fitting_chunks));
-    else
-        text_add(&note, ": use fewer chunks, or an algorithm with fewer rounds");
-    program_note(NULL, text_string(&note));
-    text_release(&note);
-    return STATUS_OK;
+    const double fitting_chunks = fmax(1, (double)shape->chunks * (double)allowed / steps / 2);
+    if (shape->algorithm == algorithm_find("trees"))
+        (void)snprintf(cure, sizeof cure, "rerun chorale invent with --chunks=%d", 1 << ilogb(fitting_chunks));
+    return fail(STATUS_REFUSED,
+                "a thread block has %u steps, but RCCL allows %d and MSCCL %d: %s, or pass --max-steps=%u if your "
+                "runtime allows that many",
+                (unsigned)steps, EXPORT_RCCL_STEPS, EXPORT_MSCCL_STEPS, cure, (unsigned)steps);
+}
+
+static enum status name_file(const struct exporter *exporter, const char *out, int index, struct text *path)
+{
+    text_clear(path);
+    text_add(path, out);
+    if (exporter->format == EXPORT_CHAKRA)
+        text_addf(path, ".%d.et", index);
+    return text_check(path);
+}
+
+static enum status check_files(const struct exporter *exporter, const char *out)
+{
+    enum status status = STATUS_OK;
+    struct text path = {0};
+    for (int i = 0; i < export_files(exporter); i++) {
+        TRY_TO(done, name_file(exporter, out, i, &path));
+        TRY_TO(done, output_check_own("--out", text_string(&path), export_mark(exporter->format)));
+    }
+done:
+    text_release(&path);
+    return status;
 }
 
 static enum status write_files(const struct exporter *exporter, const char *out)
@@ -87,20 +117,15 @@ static enum status write_files(const struct exporter *exporter, const char *out)
     enum status status = STATUS_OK;
     struct text file = {0}, path = {0};
     size_t bytes = 0;
+    TRY(check_files(exporter, out));
     for (int i = 0; i < export_files(exporter); i++) {
         text_clear(&file);
-        text_clear(&path);
-        text_add(&path, out);
-        if (exporter->format == EXPORT_CHAKRA)
-            text_addf(&path, ".%d.et", i);
-        TRY_TO(done, text_check(&path));
+        TRY_TO(done, name_file(exporter, out, i, &path));
         TRY_TO(done, export_file(exporter, i, &file));
         TRY_TO(done, file_write_atomic(text_string(&path), text_string(&file), file.length));
         bytes += file.length;
     }
     print_summary(exporter, out, bytes);
-    if (exporter->format == EXPORT_MSCCL)
-        TRY_TO(done, note_runtime_limits(exporter));
     status = program_flush();
 done:
     text_release(&file);
@@ -124,8 +149,7 @@ static enum status export_schedule(const struct option_values *options)
     TRY(program_check_needs(options));
     if (out[0] == '\0')
         return fail(STATUS_USAGE, "--out is empty: pass --out=FILE");
-    if (format != EXPORT_CHAKRA) /* `out` is only a prefix there, and may name a folder */
-        TRY(file_writable(out));
+    program_set_output(out);
     TRY_TO(done, program_spec(option_text(options, "allreduce"), &spec));
     spec_canonical(&spec, &name);
     TRY_TO(done, text_check(&name));
@@ -140,7 +164,10 @@ static enum status export_schedule(const struct option_values *options)
                                            .element_bytes = sizeof(float),
                                            .reduce_s_per_byte = platform.reduce_s_per_byte};
     TRY_TO(done, export_begin(&request, format, &exporter));
-    status = write_files(&exporter, out);
+    if (format == EXPORT_MSCCL)
+        status = check_steps(&exporter, option_int(options, "max-steps"));
+    if (status >= 0)
+        status = write_files(&exporter, out);
     export_end(&exporter);
 done:
     shape_destroy(shape);

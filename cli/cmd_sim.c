@@ -11,6 +11,7 @@
 #include "base/list.h"
 #include "base/memory.h"
 #include "base/names.h"
+#include "base/output.h"
 #include "base/units.h"
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
@@ -18,6 +19,7 @@
 #include "cli/common/sim_timelines.h"
 #include "cli/common/workload.h"
 #include "cli/train/times.h"
+#include "comm/exchange/timeline_files.h"
 #include "sim/advice/advice.h"
 #include "sim/advice/estimate.h"
 #include "sim/platform/nccl_mpi.h"
@@ -36,14 +38,17 @@ static const struct option options_table[] = {
      .help = "algorithms to simulate (see chorale list)"},
     {.key = "workers",
      .letter = 'n',
+     .is_list = true,
      .type = OPTION_STRING,
      .default_text = "4",
      .help = "worker counts, such as 8, the list 2,3,5, the range 1..64, or 64..1024:x2, which doubles; --nodes also "
              "sets the count"},
     {.key = "platform",
+     .is_list = true,
      .type = OPTION_STRING,
      .help = "clusters to simulate: platform files, tables of pairs, bandwidths, or names from chorale list platforms"},
     {.key = "bytes",
+     .is_list = true,
      .type = OPTION_STRING,
      .default_text = "1M",
      .help = "sizes of the f32 vector for chorale sim allreduce, such as 1M, the list 1K,1M, or 1K..1G:x4, which "
@@ -56,6 +61,7 @@ static const struct option options_table[] = {
      .max = 100000,
      .help = "training steps to simulate; 0 = report the average step of a long run, after any warm-up"},
     {.key = "efficiency",
+     .is_list = true,
      .group = "training",
      .type = OPTION_STRING,
      .help = "target efficiencies in percent, e.g. 50,90,99; chorale sim train prints the bandwidth that each needs"},
@@ -67,6 +73,7 @@ static const struct option options_table[] = {
      .max = 9007199254740992.0,
      .help = "seed of random graphs and of --inject=vary=, for chorale sim train"},
     {.key = "inject",
+     .is_list = true,
      .group = "training",
      .type = OPTION_STRING,
      .help = "stragglers and worker failures in chorale sim train, separated by commas: straggler=2:1.5 makes rank 2 "
@@ -75,7 +82,7 @@ static const struct option options_table[] = {
     {.key = "trace",
      .group = "training",
      .type = OPTION_STRING,
-     .help = "write the timelines of the first 128 workers to this folder, replacing older ones; draw them with "
+     .help = "write the timelines of the first 128 workers to this folder, replacing simulated ones; draw them with "
              "chorale plot"},
     {.key = "bucket",
      .group = "exchange",
@@ -382,7 +389,9 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
     if (status >= 0 && spec->kind == SPEC_SCHEDULE &&
         !spec_is_size_dependent(spec)) { /* The table needs positive times, even on an ideal network. */
         csv_add(&run->costs, name);
-        text_addf(&run->costs, ",%d,%zu,%.17g\n", layout->workers, run->count * 4, fmax(result.time_s * 1e6, 1e-9));
+        text_addf(&run->costs, ",%d,%zu,%.17g", layout->workers, run->count * 4, fmax(result.time_s * 1e6, 1e-9));
+        csv_add(&run->costs, run->platform.name);
+        csv_end(&run->costs);
     }
     if (status >= 0 && run->json) {
         json_t *row = prediction_json(&request, name, layout->workers, run->count, &result);
@@ -704,6 +713,8 @@ static enum status read_grid(const struct run *run, struct grid *grid)
         return fail(
             STATUS_USAGE,
             "--trace: a folder holds one training: use chorale sim train, with one method, worker count and platform");
+    for (int rank = 0; option_given(run->options, "trace") && rank < SIM_TIMELINES_MOST; rank++)
+        TRY(timeline_files_check(option_text(run->options, "trace"), rank, SIM_TIMELINES_MOST));
     return STATUS_OK;
 }
 
@@ -753,20 +764,29 @@ static enum status sim_grid(struct run *run, const struct grid *grid)
     return run->json ? STATUS_OK : print_notes(run);
 }
 
+/* The last column tells this table from one with measured times, which must be kept. */
+static enum status begin_costs(struct run *run, const char *path)
+{
+    static const char header[] = "allreduce,workers,bytes,time_us,simulated_on\n";
+    text_add(&run->costs, header);
+    if (path == NULL)
+        return STATUS_OK;
+    if (run->train || run->platform_count > 1)
+        return fail(STATUS_USAGE, "--costs-out holds allreduce times: use chorale sim allreduce, with one platform");
+    return output_check_own("--costs-out", path, header);
+}
+
 static enum status simulate(struct run *run)
 {
     enum status status = STATUS_OK;
     struct grid grid = {0};
     TRY(parse_targets(run));
     TRY(parse_inject(run));
+    const char *costs = option_text(run->options, "costs-out");
+    program_set_output(costs);
     TRY_TO(done, read_files(run));
     TRY_TO(done, read_grid(run, &grid));
-    const char *costs = option_text(run->options, "costs-out");
-    if (costs != NULL && (run->train || run->platform_count > 1))
-        TRY_TO(done,
-               fail(STATUS_USAGE, "--costs-out holds allreduce times: use chorale sim allreduce, with one platform"));
-    text_add(&run->costs, "allreduce,workers,bytes,time_us\n");
-    program_warn(run->options);
+    TRY_TO(done, begin_costs(run, costs));
     for (size_t p = 0; p < run->platform_count; p++) {
         run->given = &run->platforms[p];
         run->platform = *run->given;

@@ -37,6 +37,7 @@ static const struct option options_table[] = {
      .help = "collectives to prove instead of --method: broadcast, allgather, reduce-scatter or all"},
     {.key = "workers",
      .letter = 'n',
+     .is_list = true,
      .type = OPTION_STRING,
      .default_text = "1..64",
      .help = "worker counts, such as 8, the list 2,3,5, the range 1..64, or 64..1024:x2, which doubles; --nodes also "

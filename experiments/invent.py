@@ -69,7 +69,7 @@ class Testbed:
 
     def calibrate(self) -> str:
         """Write the platform. Return "accepted", or "forced" if calibrate refused its own fit."""
-        out = f"--out={self.platform}"
+        out = f"--out={outputs.make_room(self.platform)}"
         done = self.experiment.attempt(*self.command("calibrate", out))
         if done.returncode == 0:
             return "accepted"
@@ -95,7 +95,7 @@ class Testbed:
 
     def invent(self) -> Any:
         """Return the JSON of chorale invent."""
-        trees = self.experiment.out / f"{self.task.size}.trees"
+        trees = outputs.make_room(self.experiment.out / f"{self.task.size}.trees")
         printed = self.launch(
             "invent",
             f"--platform={self.platform}",

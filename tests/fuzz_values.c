@@ -62,7 +62,6 @@ static void try_value(const char *text)
     static const char *const dimensions[] = {"s", "B/s", "s/B", "B", "images/s", ""};
     static const char *const names[] = {"a100-amp", "a100-tf32", "ethernet-10g"};
     struct option_values values, again;
-    struct text warning = {0};
     size_t *sizes, count;
     int *counts, index;
     double number;
@@ -79,9 +78,7 @@ static void try_value(const char *text)
         if (taken(option_set(&values, table[i].key, text), text))
             require(option_set(&again, table[i].key, values.text[i]) >= 0 && strcmp(again.text[i], values.text[i]) == 0,
                     "an option does not read back", text);
-    require(spelling_rewrite(&values) >= 0, "rewriting failed", text);
-    (void)spelling_warning(&values, &warning);
-    text_release(&warning);
+    (void)taken(spelling_rewrite(&values), text);
     option_values_release(&values);
     option_values_release(&again);
 }
@@ -224,7 +221,7 @@ static void try_recipe(const char *text)
     (void)snprintf(path, sizeof path, "/proc/self/fd/%d", file);
     require(file >= 0 && write(file, text, strlen(text)) >= 0 && option_values_init(&values, table) >= 0, "no file",
             text);
-    (void)taken(recipe_read(path, NULL, 0, &values, NULL), text);
+    (void)taken(recipe_read(path, NULL, 0, &values, NULL, &(bool){false}), text);
     option_values_release(&values);
     (void)close(file);
 }

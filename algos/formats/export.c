@@ -10,6 +10,7 @@
 
 #define NONE UINT32_MAX
 #define MSCCL_LARGEST_VECTOR "1099511627776" /* 1 TiB, because MSCCL files must declare a maximum vector size */
+#define MSCCL_LAST_ATTRIBUTES "inplace=\"1\" outofplace=\"0\" minBytes=\"0\" maxBytes=\"" MSCCL_LARGEST_VECTOR "\">"
 
 /* ---- MSCCL ---- */
 
@@ -200,11 +201,10 @@ static enum status write_msccl(const struct exporter *x, struct text *text)
     text_add(text, "<algo name=\"");
     for (const char *c = x->request.name; *c != '\0'; c++)
         text_add_bytes(text, strchr("<>&\"", *c) == NULL ? c : "_", 1);
-    text_addf(
-        text,
-        "\" proto=\"Simple\" nchannels=\"%u\" nchunksperloop=\"%u\" ngpus=\"%d\" coll=\"allreduce\" inplace=\"1\" "
-        "outofplace=\"0\" minBytes=\"0\" maxBytes=\"" MSCCL_LARGEST_VECTOR "\">\n",
-        (unsigned)shape->lanes, (unsigned)shape->chunks, shape->workers);
+    text_addf(text,
+              "\" proto=\"Simple\" nchannels=\"%u\" nchunksperloop=\"%u\" ngpus=\"%d\" "
+              "coll=\"allreduce\" " MSCCL_LAST_ATTRIBUTES "\n",
+              (unsigned)shape->lanes, (unsigned)shape->chunks, shape->workers);
     for (int r = 0; r < shape->workers; r++)
         TRY(write_gpu(x, r, text));
     text_add(text, "</algo>\n");
@@ -269,6 +269,7 @@ static enum status write_simgrid_worker(const struct exporter *x, int rank, stru
 
 static enum status write_simgrid(const struct exporter *x, struct text *text)
 {
+    text_add(text, "# " EXPORT_SIGNATURE "\n");
     for (int r = 0; r < x->request.shape->workers; r++)
         TRY(write_simgrid_worker(x, r, text));
     return STATUS_OK;
@@ -312,6 +313,15 @@ done:
     if (status < 0)
         export_end(x);
     return status;
+}
+
+const char *export_mark(enum export_format format)
+{
+    static const char *const marks[] = {[EXPORT_MSCCL] = MSCCL_LAST_ATTRIBUTES,
+                                        [EXPORT_GOAL] = EXPORT_SIGNATURE,
+                                        [EXPORT_SIMGRID] = EXPORT_SIGNATURE,
+                                        [EXPORT_CHAKRA] = " lane "}; /* in the name of the first node */
+    return marks[format];
 }
 
 int export_files(const struct exporter *x)

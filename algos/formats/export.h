@@ -24,6 +24,8 @@
 /* The most steps per thread block: MSCCL_MAX_NUM_STEPS in the headers of the two runtimes. */
 enum { EXPORT_MSCCL_STEPS = 256, EXPORT_RCCL_STEPS = 64 };
 
+#define EXPORT_SIGNATURE "written by chorale export" /* a comment in the formats SimGrid and GOAL */
+
 enum export_format { EXPORT_MSCCL, EXPORT_GOAL, EXPORT_SIMGRID, EXPORT_CHAKRA };
 
 struct export_request {
@@ -43,6 +45,8 @@ struct exporter {
  * On success, release with export_end(). */
 enum status export_begin(const struct export_request *request, enum export_format format,
                          struct exporter *exporter) MUST_CHECK;
+/* Return a text near the start of each file in this format, by which an earlier export can be told from other files. */
+const char *export_mark(enum export_format format);
 int export_files(const struct exporter *exporter); /* 1, or the number of workers for Chakra */
 /* Append the content of file `index` to *text. */
 enum status export_file(const struct exporter *exporter, int index, struct text *text) MUST_CHECK;

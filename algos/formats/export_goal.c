@@ -34,7 +34,7 @@ enum status export_goal(const struct exporter *x, struct text *text)
     const size_t channels = (size_t)shape->workers * shape->lanes * 2;
     uint32_t *latest;
     TRY(NEW(latest, channels));
-    text_addf(text, "num_ranks %d\n", shape->workers);
+    text_addf(text, "num_ranks %d\n// " EXPORT_SIGNATURE "\n", shape->workers);
     for (int r = 0; r < shape->workers; r++) {
         const struct event_list *worker = &x->graph.worker[r];
         memset(latest, 0, channels * sizeof(uint32_t));

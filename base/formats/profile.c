@@ -222,14 +222,9 @@ static enum status check_layers(const struct reading *reading, const char *name)
         return fail(STATUS_FORMAT, "%s: no layer has any work: use work= above 0", name);
     if (!profile->affine && !reading->has_batch)
         return fail(STATUS_FORMAT, "%s has layer times but no batch size: add batch= to the model line", name);
-    if (parameters == profile->parameters)
-        return STATUS_OK;
-    if (!profile->affine)
-        return fail(STATUS_FORMAT, "%s: the layers have %zu parameters, the model line says %zu: make them agree", name,
-                    parameters, profile->parameters);
-    /* Scripts copy a bundled profile and change only its model line. The step line still has all the time. */
-    profile->layers = 0;
-    profile->dropped_layers = true;
+    if (parameters != profile->parameters)
+        return fail(STATUS_FORMAT, "%s: the layers have %zu parameters, the model line says %zu: make them agree%s",
+                    name, parameters, profile->parameters, profile->affine ? ", or remove the layer lines" : "");
     return STATUS_OK;
 }
 

@@ -30,8 +30,7 @@ struct profile {
     double per_doubling_s; /* the time that each doubling of the workers adds to a simulated step */
     struct profile_layer *layer;
     size_t layers;
-    bool dropped_layers; /* The layers with work= had other parameters than the model, so `layers` is 0. */
-    bool ddp;            /* PyTorch's DistributedDataParallel fills the buckets */
+    bool ddp; /* PyTorch's DistributedDataParallel fills the buckets */
     /* No file sets the remaining fields. */
     int shards; /* if not 0, a simulated worker stands for so many, and `parameters` is the shard of one */
     bool early; /* all gradients are ready when backward begins */

@@ -8,8 +8,8 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "base/file.h"
 #include "base/list.h"
+#include "base/output.h"
 #include "cli/bench/bench.h"
 #include "cli/common/program.h"
 #include "cli/worker/library.h"
@@ -27,6 +27,7 @@ static const struct option options_table[] = {
      .help = "algorithms or training methods (see chorale list); `all` selects every exact allreduce algorithm"},
     {.key = "workers",
      .letter = 'n',
+     .is_list = true,
      .type = OPTION_STRING,
      .help = "worker counts, e.g. 4 or 2,3,5 or 2..16:x2; omit -n under mpirun, srun or torchrun (default: from "
              "--nodes, or 2)"},
@@ -39,7 +40,10 @@ static const struct option options_table[] = {
      .min = 2,
      .max = 1 << 20,
      .help = "multiplication factor between sizes"},
-    {.key = "sizes", .type = OPTION_STRING, .help = "sizes and ranges, e.g. 1K,1M; 8..64M:x2 means -b 8 -e 64M -f 2"},
+    {.key = "sizes",
+     .is_list = true,
+     .type = OPTION_STRING,
+     .help = "sizes and ranges, e.g. 1K,1M; 8..64M:x2 means -b 8 -e 64M -f 2"},
     {.key = "iters", .type = OPTION_INT, .default_text = "20", .min = 1, .max = 1e9, .help = "timed calls per size"},
     {.key = "warmup",
      .letter = 'w',
@@ -113,7 +117,11 @@ static const struct option options_table[] = {
      .default_text = "nccl",
      .choices = "nccl|osu|csv|json",
      .help = "output format; nccl and osu have the columns of nccl-tests and of osu_allreduce"},
-    {.key = "columns", .group = "output", .type = OPTION_STRING, .help = "CSV columns to print, separated by commas"},
+    {.key = "columns",
+     .is_list = true,
+     .group = "output",
+     .type = OPTION_STRING,
+     .help = "CSV columns to print, separated by commas"},
     {.key = "head",
      .group = "output",
      .type = OPTION_CHOICE,
@@ -127,11 +135,15 @@ static const struct option options_table[] = {
      .type = OPTION_FLAG,
      .help = "add columns for p50, p99, bytes and messages sent, predicted time and bitwise equality"},
     {.key = "platform",
+     .is_single = true,
      .group = "output",
      .type = OPTION_STRING,
      .help = "also predict each time and its lower bound on this cluster (a platform file, or a name from chorale list "
              "platforms); the table shows them with --extended"},
-    {.key = "rows", .group = "output", .type = OPTION_STRING, .help = "write the JSON to this file instead of stdout"},
+    {.key = "rows",
+     .group = "output",
+     .type = OPTION_STRING,
+     .help = "write the JSON to this new file instead of stdout"},
     {.key = NULL},
 };
 
@@ -227,7 +239,7 @@ static enum status read_settings(struct plan *plan)
     if (option_given(options, "rows") && s->format != BENCH_JSON)
         return fail(STATUS_USAGE, "--rows=%s: this option needs --format=json", option_text(options, "rows"));
     if (option_given(options, "rows"))
-        TRY(file_writable(option_text(options, "rows")));
+        TRY(output_check_new("--rows", option_text(options, "rows")));
     if (s->columns != NULL && s->format != BENCH_CSV)
         return fail(STATUS_USAGE, "--columns: this option needs --format=csv");
     if (s->columns != NULL)
@@ -422,14 +434,15 @@ static enum status check_plan(const struct plan *plan)
 /* Launch the job for one worker count. Only the first job prints the CSV header. */
 static int launch_one(const struct plan *plan, size_t index, const char *rows, int argc, char **argv)
 {
-    static char no_head[] = "--head=no";
+    static char no_head[] = "--head=no", no_counts[] = "--workers=";
     const int workers = plan->counts[index];
     char count[32], path[4200];
-    char **words = calloc((size_t)argc + 6, sizeof *words);
+    char **words = calloc((size_t)argc + 7, sizeof *words);
     if (words == NULL)
         return program_error(fail(STATUS_NO_MEMORY, "bench: no memory"));
     memcpy(words, argv, (size_t)argc * sizeof *words);
     snprintf(count, sizeof count, "--workers=%d", workers);
+    words[argc++] = no_counts;
     words[argc++] = count;
     if (index > 0)
         words[argc++] = no_head;

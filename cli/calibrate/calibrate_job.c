@@ -1,5 +1,6 @@
 /* calibrate_job.c - see calibrate_job.h. Each pass times all rows once more, and fits a platform to their medians. */
 #include "cli/calibrate/calibrate_job.h"
+#include "base/output.h"
 
 #include <math.h>
 #include <stdio.h>
@@ -175,6 +176,8 @@ int calibrate_job(const struct option_values *options, struct measurements *list
     if (c.largest < c.smallest)
         return program_refuse(fail(STATUS_USAGE, "no size is between --smallest and --largest: widen the range"));
     TRY_TO(done, worker_open(options, 0, 0, &(struct accelerator){.name = "cpu"}, worker));
+    if (job_rank(worker->job) == 0 && option_given(options, "out"))
+        TRY_TO(done, output_check_new("--out", option_text(options, "out")));
     TRY_TO(done, comm_alloc(worker->comm, c.largest + sizeof(float), &vector));
     c.watch.vector = vector;
     list->tool = "chorale calibrate";

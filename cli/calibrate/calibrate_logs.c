@@ -6,7 +6,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 
 #include "algos/plan/traffic.h"
 #include "base/file.h"
@@ -126,10 +125,6 @@ static enum status read_file(const char *path, const struct option_values *optio
     const size_t first = list->count;
     char *text = NULL;
     size_t length = 0;
-    struct stat in, out;
-    if (option_given(options, "out") && stat(path, &in) == 0 && stat(option_text(options, "out"), &out) == 0 &&
-        S_ISREG(in.st_mode) && in.st_dev == out.st_dev && in.st_ino == out.st_ino)
-        return fail(STATUS_USAGE, "--out would replace the log %s: name another file", path);
     TRY(file_read(path, FILE_MOST, &text, &length));
     for (size_t i = 0; i < length; i++) /* Network file systems can leave holes in a job's log. */
         if (text[i] == '\0')
@@ -162,6 +157,7 @@ enum status calibrate_read(const char *from, const struct option_values *options
     list->headings = option_text(options, "headings");
     if (option_given(options, "decimal"))
         list->decimal = strcmp(option_text(options, "decimal"), "comma") == 0 ? ',' : '.';
+    list->mixes_gpus = option_flag(options, "force");
     list->keep_wrong = option_flag(options, "keep-wrong");
     if (list->select != NULL && strchr(list->select, '=') == NULL)
         return fail(STATUS_USAGE, "--select=%s: name a column and a value, as in --select=cluster=mine", list->select);
@@ -301,6 +297,11 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
 {
     if (list->count == 0)
         return fail(STATUS_USAGE, "all rows are outside --smallest and --largest: widen the range");
+    if (list->doubtful_sizes[0] != '\0' && !option_flag(options, "force"))
+        return fail(STATUS_REFUSED,
+                    "%s: the sizes have no unit, and could be bytes, KiB or MiB: call their column bytes, size_kib or "
+                    "size_mib, or pass --force for bytes",
+                    list->doubtful_sizes);
     TRY(check_workers(list, options));
     TRY(read_rate(list, options, &platform->measured.node_bytes_per_s));
     set_conditions(list, &platform->measured);

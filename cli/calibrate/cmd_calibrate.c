@@ -8,6 +8,7 @@
 #include "base/formats/bench_records.h"
 #include "base/memory.h"
 #include "base/names.h"
+#include "base/output.h"
 #include "cli/calibrate/calibrate_job.h"
 #include "cli/calibrate/calibrate_logs.h"
 #include "cli/common/program.h"
@@ -34,6 +35,7 @@ static const struct option options_table[] = {
      .help = "nominal bandwidth of all interfaces of a node, such as 800Gbit/s"},
     {.key = "workers",
      .letter = 'n',
+     .is_list = true,
      .type = OPTION_STRING,
      .help = "worker counts of the logs that do not state theirs, in order"},
     {.key = "node-workers",
@@ -42,6 +44,7 @@ static const struct option options_table[] = {
      .max = 1 << 20,
      .help = "workers per node, if the logs do not state it"},
     {.key = "select",
+     .is_single = true,
      .group = "logs",
      .type = OPTION_STRING,
      .help = "COLUMN=VALUE: read only the rows of a table that have this value in this column"},
@@ -65,9 +68,10 @@ static const struct option options_table[] = {
      .type = OPTION_FLAG,
      .help = "write the rows that were read as CSV, and fit nothing"},
     {.key = "bench",
+     .is_single = true,
      .type = OPTION_STRING,
      .help = "instead of --from: fit one latency, bandwidth and reduction cost to chorale bench's JSON or CSV"},
-    {.key = "out", .type = OPTION_STRING, .help = "platform file to write (default: stdout)"},
+    {.key = "out", .type = OPTION_STRING, .help = "new platform file to write (default: stdout)"},
     {.key = "name", .type = OPTION_STRING, .default_text = "calibrated", .help = "name of the platform"},
     {.key = "smallest",
      .group = "logs",
@@ -175,12 +179,25 @@ static enum status check_errors(const struct option_values *options, double medi
                 100 * median, 100 * p95);
 }
 
+static bool holds_text(const char *path, const struct text *text)
+{
+    char *stored = NULL;
+    size_t length = 0;
+    const bool is_read = file_is_plain(path) && file_read(path, text->length, &stored, &length) >= 0;
+    const bool is_equal = is_read && length == text->length && memcmp(stored, text_string(text), length) == 0;
+    free(stored);
+    return is_equal;
+}
+
+/* The logs of an earlier platform may be gone, so only a fit with the same result may repeat its --out. */
 static enum status write_text(const struct option_values *options, struct text *text)
 {
     const char *out = option_text(options, "out");
     if (out == NULL)
         return program_print(text);
     enum status status = text_check(text);
+    if (status >= 0 && !holds_text(out, text))
+        status = output_check_new("--out", out);
     if (status >= 0)
         status = file_write_atomic(out, text_string(text), text->length);
     text_release(text);
@@ -303,6 +320,8 @@ static enum status calibrate(const struct option_values *options, char **argv, c
                     "or --bench=FILE with the output of chorale bench --json, or start it under a launcher");
     if (length == 0 || name[length] != '\0' || length > most)
         return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name, most);
+    if (option_given(options, "out") && !measures && !option_flag(options, "rows"))
+        TRY(output_check_own("--out", option_text(options, "out"), "# fitted to "));
     if (!logs && !measures)
         return fit_bench(options);
     struct platform platform = {0};

@@ -148,21 +148,20 @@ static size_t add_wrong_nodes(const struct option_values *values, struct text *f
 
 /* Slurm's --nodes=4 means four nodes. Here it is one node, so a result would leave out the network. A sweep
  * writes one node in that way on purpose, but it always passes -n too. */
-static void warn_of_one_node(const struct option_values *values)
+static enum status check_nodes_unambiguous(const struct option_values *values)
 {
-    char warning[160];
     long long workers = 0;
     if (!is_given(values, "nodes") || is_given(values, "workers"))
-        return;
+        return STATUS_OK;
     const char *nodes = option_text(values, "nodes");
     const bool is_one_number = nodes[strspn(nodes, "0123456789")] == '\0' && parse_int(nodes, &workers) >= 0;
     if (!is_one_number || workers < 2)
-        return;
-    (void)snprintf(
-        warning, sizeof warning,
-        "warning: --nodes=%lld is one node with that many workers; for nodes of one worker each, pass --nodes=%lldx1",
-        workers, workers);
-    program_note(NULL, warning);
+        return STATUS_OK;
+    return fail(
+        STATUS_USAGE,
+        "--nodes=%lld can count nodes or workers: pass --nodes=%lldx1 for nodes of one worker, or --nodes=1x%lld "
+        "for one node",
+        workers, workers, workers);
 }
 
 /* The option tables cannot check these names. Returns the number of wrong ones. */
@@ -299,17 +298,8 @@ static enum status parse_typed(const struct option *const *tables, struct option
         program_propose(tables, own_needs, rest != NULL, argc, argv);
     if (status != STATUS_OK)
         return status;
-    if (!job_is_worker())
-        warn_of_one_node(values);
+    TRY(check_nodes_unambiguous(values));
     return imply_gpus(values, argv);
-}
-
-void program_warn(const struct option_values *values)
-{
-    struct text warning = {0};
-    if (spelling_warning(values, &warning) != NULL)
-        program_note(NULL, text_string(&warning));
-    text_release(&warning);
 }
 
 void program_divert(enum status (*instead)(const struct option_values *values))

@@ -297,19 +297,6 @@ enum status program_platform(const char *text, struct platform *platform)
     return status;
 }
 
-enum status program_profile(const char *path, struct profile *profile)
-{
-    struct text warning = {0};
-    TRY(profile_read(path, profile));
-    if (profile->dropped_layers && !job_is_worker())
-        text_addf(&warning,
-                  "%s: the layers are ignored, because they do not add up to parameters=%zu: correct or remove them\n",
-                  path, profile->parameters);
-    note_lines(&warning);
-    text_release(&warning);
-    return STATUS_OK;
-}
-
 enum status program_platforms(const char *text, struct platform **platforms, size_t *count)
 {
     struct text_list list = {0};
@@ -326,10 +313,24 @@ enum status program_platforms(const char *text, struct platform **platforms, siz
     return status;
 }
 
+static const char *output_path;
+
+void program_set_output(const char *path)
+{
+    output_path = path;
+}
+
+static enum status read_unless_output(void *context, const char *path, char **data, size_t *length)
+{
+    if (output_path != NULL && file_is_same(path, output_path))
+        return fail(STATUS_USAGE, "%s is an input, so the output must not replace it: name another file", path);
+    return file_read_for_spec(context, path, data, length);
+}
+
 enum status program_spec(const char *text, struct spec *spec)
 {
     TRY(spec_parse(text, spec));
-    enum status status = spec_read_files(spec, file_read_for_spec, NULL);
+    enum status status = spec_read_files(spec, read_unless_output, NULL);
     if (status < 0)
         spec_release(spec);
     return status;
@@ -340,7 +341,7 @@ enum status program_specs(const char *text, struct spec **specs, size_t *count)
     enum status status = STATUS_OK;
     TRY(spec_list_parse(text, specs, count));
     for (size_t i = 0; i < *count && status >= 0; i++)
-        status = spec_read_files(&(*specs)[i], file_read_for_spec, NULL);
+        status = spec_read_files(&(*specs)[i], read_unless_output, NULL);
     if (status < 0) {
         spec_list_release(*specs, *count);
         *specs = NULL;

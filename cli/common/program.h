@@ -73,8 +73,6 @@ enum status program_add_faults(const struct option *const *tables, int argc, cha
 void program_propose(const struct option *const *tables, const struct need *list, bool has_own_words, int argc,
                      char **argv);
 
-/* Print a warning on stderr if an option is valid but probably a mistake. */
-void program_warn(const struct option_values *values);
 /* Run a simple command: parse the options, call run(), print its error and return the exit code. */
 int program_main(const char *head, const struct option *const *tables, int argc, char **argv,
                  enum status (*run)(const struct option_values *options));
@@ -101,8 +99,6 @@ void program_path(char path[4096]);
 /* Find the file that `text` names. `text` is a path, or the name (without ".txt") of a file shipped in `folder`.
  * `folder` is "platforms", "profiles" or "recipes". An unknown name fails with STATUS_IO and a list of valid names. */
 enum status program_find(const char *folder, const char *text, char path[4096]) MUST_CHECK;
-/* Like profile_read(), and warn if the profile's layers are ignored. */
-enum status program_profile(const char *path, struct profile *profile) MUST_CHECK;
 /* If `path` is a bundled profile, replace it with that of its form NAME-even, which it meant up to release 0.5.0. */
 void program_prefer_even(char path[4096]);
 /* Append the names of the files shipped in `folder`, one per line. */
@@ -120,5 +116,7 @@ enum status program_platforms(const char *text, struct platform **platforms, siz
 #define PROGRAM_FILE_MOST ((size_t)64 << 20)
 enum status program_spec(const char *text, struct spec *spec) MUST_CHECK;
 enum status program_specs(const char *text, struct spec **specs, size_t *count) MUST_CHECK;
+/* Make these two reject a spec that names the command's output file. `path` is not copied, and may be NULL. */
+void program_set_output(const char *path);
 
 #endif

@@ -10,6 +10,8 @@
 #include "base/names.h"
 #include "base/units.h"
 
+enum { LEAST_UNITLESS_BUCKET = 1024 };
+
 /* Each rule appends the plain spelling and returns true, or returns false to keep the value. It may modify `value`. */
 
 static bool word_or_count(char *value, const char *words, struct text *plain)
@@ -29,8 +31,8 @@ static bool word_or_size(char *value, const char *words, struct text *plain)
     size_t bytes;
     if (parse_size(value, &bytes) != STATUS_OK)
         return name_choose(name_unquote(value), words, plain) >= 0;
-    if (value[strspn(value, "0123456789")] == '\0' || bytes < 1024)
-        return false; /* spelling_warning() must see whether there was a unit */
+    if (value[strspn(value, "0123456789")] == '\0' || bytes < LEAST_UNITLESS_BUCKET)
+        return false; /* A small size keeps its unit for check_bucket(). */
     units_add_size(plain, bytes);
     return true;
 }
@@ -134,9 +136,19 @@ static const char *given_text(const struct option_values *values, const char *ke
     return option != NULL && option->type == OPTION_STRING ? values->text[option - values->table] : NULL;
 }
 
+static enum status check_bucket(const char *bucket)
+{
+    double number;
+    if (bucket == NULL || parse_real(bucket, &number) < 0 || !(number > 0 && number < LEAST_UNITLESS_BUCKET))
+        return STATUS_OK;
+    return fail(STATUS_USAGE,
+                "--bucket=%s: so small a size needs its unit: write %sM for PyTorch's MB, or %sB for bytes", bucket,
+                bucket, bucket);
+}
+
 enum status spelling_rewrite(struct option_values *values)
 {
-    enum status status = STATUS_OK;
+    enum status status = check_bucket(given_text(values, "bucket"));
     for (size_t i = 0; status >= 0 && i < sizeof rules / sizeof rules[0]; i++) {
         struct text plain = {0};
         char *value = NULL;
@@ -149,15 +161,4 @@ enum status spelling_rewrite(struct option_values *values)
         free(value);
     }
     return status;
-}
-
-const char *spelling_warning(const struct option_values *values, struct text *warning)
-{
-    const char *bucket = given_text(values, "bucket");
-    double bytes;
-    if (bucket == NULL || parse_real(bucket, &bytes) < 0 || !(bytes >= 1 && bytes < 1024))
-        return NULL;
-    text_addf(warning, "--bucket=%s means %s bytes, but PyTorch counts MB: did you mean %sM? (%sB means bytes)", bucket,
-              bucket, bucket, bucket);
-    return text_string(warning);
 }

@@ -7,10 +7,8 @@
 
 #include "base/option.h"
 
-/* Rewrite the options that are set. An invalid value stays as it is, so that its reader can report it. */
+/* Rewrite the options that are set. An invalid value stays as it is, so that its reader can report it.
+ * Returns STATUS_USAGE for a bucket size that lacks its unit, such as --bucket=25. */
 enum status spelling_rewrite(struct option_values *values) MUST_CHECK;
-/* Return a warning for a valid value that is probably a mistake, such as --bucket=25, or NULL. `warning` holds the
- * text. */
-const char *spelling_warning(const struct option_values *values, struct text *warning);
 
 #endif

@@ -41,7 +41,7 @@ enum status workload_read(const struct option_values *options, bool tensors, str
                     name != NULL ? "given twice" : "missing");
     if (name != NULL) {
         TRY(program_find("profiles", name, path));
-        TRY(program_profile(path, profile));
+        TRY(profile_read(path, profile));
     }
     workload->parameters = profile->parameters;
     workload->built_in = choice_index(model_choices, profile->model) >= 0 && !profile->ddp && workload->shards == 1;

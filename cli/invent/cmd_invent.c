@@ -1,10 +1,10 @@
 /* cmd_invent.c - chorale invent: searches for the fastest allreduce on a platform, and writes its schedule. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 
 #include "algos/plan/traffic.h"
 #include "base/file.h"
+#include "base/output.h"
 #include "base/sort.h"
 #include "cli/bench/bench.h"
 #include "cli/common/program.h"
@@ -22,15 +22,22 @@ static const char head[] =
 
 static const struct option options_table[] = {
     {.key = "platform",
+     .is_single = true,
      .type = OPTION_STRING,
      .help = "the cluster: a platform file, a table of pairs, or a name from chorale list platforms"},
     {.key = "workers",
      .letter = 'n',
+     .is_single = true,
      .type = OPTION_INT,
      .min = 1,
      .max = 1 << 20,
      .help = "number of workers, at most 128; omit it with --nodes, or under a launcher"},
-    {.key = "bytes", .type = OPTION_SIZE, .default_text = "32M", .help = "size of the f32 vector, or of a bucket"},
+    {.key = "bytes",
+     .is_single = true,
+     .unitless_least = 1024,
+     .type = OPTION_SIZE,
+     .default_text = "32M",
+     .help = "size of the f32 vector, or of a bucket"},
     {.key = "chunks",
      .type = OPTION_INT,
      .min = 1,
@@ -43,6 +50,8 @@ static const struct option options_table[] = {
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
     {.key = NULL},
 };
+
+#define FIRST_LINE "chorale-trees 1\n" /* of a schedule file */
 
 enum { TURNS = 3, SMALL_VOLUME = 4 << 20 };
 
@@ -86,6 +95,19 @@ static enum status measure(const struct worker *worker, size_t bytes, struct inv
     return STATUS_OK;
 }
 
+/* A further comment after the first line keeps a schedule that was chosen by measurement from being replaced. */
+static enum status write_schedule(const struct invent_request *request, const struct text *schedule)
+{
+    struct text file = {0};
+    text_add(&file, request->measures ? FIRST_LINE "# chosen by measurement\n" : FIRST_LINE);
+    text_add(&file, text_string(schedule) + strlen(FIRST_LINE));
+    enum status status = text_check(&file);
+    if (status >= 0)
+        status = file_write_atomic(request->path, file.data, file.length);
+    text_release(&file);
+    return status;
+}
+
 /* `worker` is NULL without a launcher. With one, all workers search alike, and one of each host writes the file. */
 static enum status invent(const struct option_values *options, const struct platform *platform,
                           const struct layout *layout, const struct worker *worker)
@@ -107,7 +129,7 @@ static enum status invent(const struct option_values *options, const struct plat
     struct invention invention = {0};
     enum status status;
     if (writes)
-        TRY(file_writable(request.path));
+        TRY(output_check_own("--out", request.path, FIRST_LINE "# invented for "));
     if (prints)
         progress_begin(PROGRESS_REUSING, "invent: comparing schedules for %d workers", layout->workers);
     TRY_TO(done, invent_search(&request, &invention));
@@ -115,7 +137,7 @@ static enum status invent(const struct option_values *options, const struct plat
         TRY_TO(done, measure(worker, request.count * sizeof(float), &invention));
     TRY_TO(done, invent_choose(&request, &invention, &chosen));
     if (writes && chosen->file.length > 0)
-        TRY_TO(done, file_write_atomic(request.path, chosen->file.data, chosen->file.length));
+        TRY_TO(done, write_schedule(&request, &chosen->file));
 done:
     progress_end();
     if (status >= 0 && prints)
@@ -127,16 +149,12 @@ done:
 static enum status check_options(const struct option_values *options, struct platform *platform)
 {
     const char *out = option_text(options, "out");
-    struct stat input, output;
     TRY(program_check_needs(options));
     if (out[0] == '\0')
         return fail(STATUS_USAGE, "--out is empty: pass --out=FILE");
     if (strpbrk(out, ",[] \t\r\n") != NULL)
         return fail(STATUS_USAGE,
                     "--out=%s: a spec cannot name this file: use a path without commas, brackets or spaces", out);
-    if (stat(option_text(options, "platform"), &input) == 0 && stat(out, &output) == 0 &&
-        input.st_dev == output.st_dev && input.st_ino == output.st_ino)
-        return fail(STATUS_USAGE, "--out=%s would replace the platform: name another file", out);
     TRY(program_platform(option_text(options, "platform"), platform));
     const char *connections;
     TRY(worker_connections(options, &connections));

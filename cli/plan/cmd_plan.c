@@ -18,16 +18,19 @@ static const char head[] =
 
 static const struct option options_table[] = {
     {.key = "platform",
+     .is_single = true,
      .type = OPTION_STRING,
      .help = "the cluster to simulate: a name from chorale list platforms, a platform file, a bandwidth, or a table "
              "of delays and bandwidths between nodes"},
     {.key = "workers",
      .letter = 'n',
+     .is_single = true,
      .type = OPTION_INT,
      .min = 1,
      .max = SIM_WORKERS_MOST,
      .help = "number of workers; --nodes also sets it"},
     {.key = "measured-step",
+     .unitless_most = LONGEST_USUAL_STEP_S,
      .type = OPTION_SECONDS,
      .min = 1e-6,
      .max = 1e6,

@@ -183,8 +183,6 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
                                           .context = &printer};
     json_t *summary;
     struct text folder;
-    if (job_rank(worker->job) == 0)
-        program_warn(settings->options);
     enum status status = train_run(&request, &summary, &folder);
     plan->halted = status >= 0 && summary == NULL;
     if (status >= 0 && !plan->halted && job_rank(worker->job) == 0) {
@@ -232,7 +230,6 @@ static enum status train_tolerantly(struct plan *plan, unsigned wants, struct wo
 
 static enum status simulate(struct plan *plan)
 {
-    program_warn(plan->settings.options);
     if (plan->settings.add_times != NULL)
         return train_add_times(plan->settings.options);
     TRY(signal_thread_start());

@@ -143,7 +143,7 @@ static enum status read_profile_at(struct times *times, const char *path, const 
     char *text;
     size_t length;
     release_profile(times);
-    TRY(program_profile(path, &times->profile));
+    TRY(profile_read(path, &times->profile));
     TRY(tensors_read(path, &times->tensors));
     TRY(file_read(path, PROGRAM_FILE_MOST, &text, &length));
     times->timed = JSON_EXTEND(

@@ -122,10 +122,10 @@ static void catch_up(struct relay *relay, char network[NCCL_LOG_NAME_BYTES])
 
 /* ---- setting up ---- */
 
-/* Like NCCL, take stdout if the file cannot be created. */
+/* Like NCCL, take stdout if the file cannot be created. Unlike NCCL, keep what the file holds. */
 static int open_destination(const struct nccl_settings *settings)
 {
-    const int flags = O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC;
+    const int flags = O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC;
     const int file = settings->file.length > 0 ? open(text_string(&settings->file), flags, 0666) : -1;
     return file >= 0 ? file : fcntl(STDOUT_FILENO, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
 }

@@ -63,6 +63,7 @@ const struct option worker_options[] = {
      .help = "TCP connections to each peer, 1 to 16, for networks that limit each connection; `auto` measures how many "
              "fill the link (default: CHORALE_CONNECTIONS, or 1)"},
     {.key = "segment",
+     .unitless_least = 1024,
      .group = "network",
      .type = OPTION_SIZE,
      .min = 64,
@@ -85,6 +86,7 @@ const struct option worker_options[] = {
      .help = "node layout that the algorithms assume, e.g. 2x4 (2 nodes of 4 workers), 4+2, or 2x4/1x4 for two sites; "
              "it also sets the number of workers (default: the job's real layout)"},
     {.key = "inject",
+     .is_list = true,
      .group = "network",
      .type = OPTION_STRING,
      .help =

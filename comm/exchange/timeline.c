@@ -1,17 +1,15 @@
 /* timeline.c - writes the Trace Event Format: a JSON array of complete events, with times in microseconds. */
 #include "comm/exchange/timeline.h"
 
-#include <errno.h>
 #include <pthread.h>
 #include <stdbool.h>
 #include <stdlib.h>
-#include <string.h>
-#include <unistd.h>
 
 #include "base/file.h"
 #include "base/memory.h"
 #include "base/suspension.h"
 #include "base/text.h"
+#include "comm/exchange/timeline_files.h"
 
 struct event {
     const char *name;
@@ -29,30 +27,12 @@ struct timeline {
     bool failed;
 };
 
-/* Remove old traces. An earlier run might have had more workers, so remove numbers rank, rank + size, and so on. */
-static enum status remove_earlier(const char *folder, int rank, int size)
-{
-    enum status status = STATUS_OK;
-    struct text path = {0};
-    for (int old = rank; status >= 0; old += size) {
-        text_clear(&path);
-        text_addf(&path, "%s/trace.%d.json", folder, old);
-        TRY_TO(done, text_check(&path));
-        if (!file_is_plain(text_string(&path)))
-            break;
-        if (unlink(text_string(&path)) != 0)
-            status = fail(STATUS_IO, "remove %s: %s", text_string(&path), strerror(errno));
-    }
-done:
-    text_release(&path);
-    return status;
-}
-
 enum status timeline_create(const char *folder, int rank, int size, struct timeline **out)
 {
     struct timeline *timeline;
     enum status status = STATUS_OK;
     *out = NULL;
+    TRY(timeline_files_remove(folder, rank, size));
     TRY(NEW(timeline, 1));
     timeline->rank = rank;
     pthread_mutex_init(&timeline->lock, NULL);
@@ -60,7 +40,6 @@ enum status timeline_create(const char *folder, int rank, int size, struct timel
     TRY_TO(failed, text_check(&timeline->path));
     TRY_TO(failed, folder_create(folder));
     TRY_TO(failed, file_writable(text_string(&timeline->path)));
-    TRY_TO(failed, remove_earlier(folder, rank, size));
     *out = timeline;
     return STATUS_OK;
 failed:
@@ -115,7 +94,7 @@ static void add_names(const struct timeline *timeline, struct text *text)
         rows = timeline->event[k].row >= rows ? timeline->event[k].row + 1 : rows;
     add_name(text, "process_name", timeline->rank, 0, "rank", timeline->rank);
     if (timeline->is_simulated)
-        text_addf(text, "{\"ph\":\"M\",\"pid\":%d,\"name\":\"process_labels\",\"args\":{\"labels\":\"simulated\"}},\n",
+        text_addf(text, "{\"ph\":\"M\",\"pid\":%d,\"name\":\"process_labels\",\"args\":{" TIMELINE_SIMULATED "}},\n",
                   timeline->rank);
     add_name(text, "thread_name", timeline->rank, TIMELINE_STEPS, "steps", -1);
     for (size_t row = TIMELINE_BUCKETS; row < rows; row++)

@@ -13,7 +13,7 @@
 struct timeline;
 
 /* Start recording in memory, and check that FOLDER/trace.RANK.json can be written. The folder is created if needed.
- * Together, the `size` workers remove all traces that an earlier run left in the folder. */
+ * Together, the `size` workers remove the folder's simulated traces. Any other trace gives STATUS_REFUSED. */
 enum status timeline_create(const char *folder, int rank, int size, struct timeline **timeline) MUST_CHECK;
 void timeline_destroy(struct timeline *timeline); /* accepts NULL */
 /* Give the process the label "simulated", which viewers show beside its name. */

@@ -36,6 +36,8 @@ def sends_of(trace: str) -> list[Send]:
     sends = []
     receives: collections.Counter[str] = collections.Counter()
     for line in trace.splitlines():
+        if line.startswith("#"):
+            continue
         rank, action, *arguments = line.split()
         if action == "isend":
             peer, _tag, size = arguments

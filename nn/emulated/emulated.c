@@ -210,8 +210,6 @@ static void emulated_describe(struct backend *backend, struct text *text)
     text_addf(text, "replay of %s", backend->profile.device[0] != '\0' ? backend->profile.device : "an unnamed device");
     if (backend->scaled_from > 0)
         text_addf(text, ", times scaled from batch %d", backend->scaled_from);
-    if (backend->profile.dropped_layers)
-        text_add(text, ", without the profile's layers, which do not add up to its parameters");
 }
 
 const struct backend_ops backend_emulated = {

@@ -1,4 +1,5 @@
 /* run.c - one worker's training run: set-up, the loop over steps, and teardown. */
+#include "comm/exchange/timeline_files.h"
 #include "nn/train/train.h"
 
 #include <math.h>
@@ -182,6 +183,15 @@ static enum status describe_device(struct trainer *trainer, struct device *devic
     return text_check(&trainer->device_name);
 }
 
+static enum status open_timeline(struct trainer *trainer)
+{
+    const char *folder = trainer->settings->trace;
+    const int rank = job_rank(trainer->job), size = job_size(trainer->job);
+    if (trainer->settings->resume != NULL)
+        TRY(timeline_files_set_aside(folder, rank, size));
+    return timeline_create(folder, rank, size, &trainer->timeline);
+}
+
 static enum status trainer_open(struct trainer *trainer, struct run *run)
 {
     const struct train_settings *settings = trainer->settings;
@@ -196,7 +206,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     TRY(repeat_read(trainer));
     TRY(repeat_open(trainer));
     if (settings->trace != NULL)
-        TRY(timeline_create(settings->trace, job_rank(job), job_size(job), &trainer->timeline));
+        TRY(open_timeline(trainer));
     TRY(open_exchanges(trainer)); /* must precede the backend, which uses the --bn=sync allreduce */
     TRY(trainer_open_backend(trainer, settings->threads, &trainer->backend));
     TRY(open_optimizer(trainer));

@@ -49,19 +49,22 @@ struct measurement {
 struct measurements {
     struct measurement *row;
     size_t count, capacity;
-    struct region runs;      /* holds what the rows' `run` points to */
-    const char *tool;        /* the kind of the latest file */
-    bool takes_headings;     /* the latest file is a table to which `headings` can apply */
-    char conditions[96];     /* the device or transport, if a file names it; a description for people */
-    bool over_tcp;           /* the latest row that names its transport was measured over TCP */
-    double node_bytes_per_s; /* the nominal rate of a node's interfaces; 0 unless a table has it */
-    size_t segment;          /* the segment size in bytes that chorale bench names; 0 for other files */
-    bool failed;             /* a check of a benchmark failed */
-    const char *select;      /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
-    const char *headings;    /* as in own_headings.h; the caller sets it, or leaves NULL */
-    char decimal;            /* the decimal mark of tables; the caller sets it, or leaves 0 */
-    bool keep_wrong;         /* the caller accepts failed checks */
-    struct text notes;       /* one line for each file and reason with skipped rows */
+    struct region runs;       /* holds what the rows' `run` points to */
+    const char *tool;         /* the kind of the latest file */
+    bool takes_headings;      /* the latest file is a table to which `headings` can apply */
+    char conditions[96];      /* the device or transport, if a file names it; a description for people */
+    char gpu[96];             /* of the latest run that names one */
+    char doubtful_sizes[200]; /* a file whose sizes have no unit, and are too small to be surely bytes; or "" */
+    bool over_tcp;            /* the latest row that names its transport was measured over TCP */
+    double node_bytes_per_s;  /* the nominal rate of a node's interfaces; 0 unless a table has it */
+    size_t segment;           /* the segment size in bytes that chorale bench names; 0 for other files */
+    bool failed;              /* a check of a benchmark failed */
+    const char *select;       /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
+    const char *headings;     /* as in own_headings.h; the caller sets it, or leaves NULL */
+    char decimal;             /* the decimal mark of tables; the caller sets it, or leaves 0 */
+    bool keep_wrong;          /* the caller accepts failed checks */
+    bool mixes_gpus;          /* the caller accepts runs on different models of GPU */
+    struct text notes;        /* one line for each file and reason with skipped rows */
 
     const char *name, *unit; /* while a file is read: its name, and "line" or "row" */
     size_t at, skipped[SKIPS];

@@ -51,7 +51,7 @@ bool nccl_rank_parse(const struct log_line *line, struct nccl_rank *rank)
     return true;
 }
 
-void nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line, struct measurements *list)
+enum status nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line, struct measurements *list)
 {
     struct text words = {0};
     for (int k = rank->name_at; k < line->words; k++) {
@@ -60,11 +60,15 @@ void nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *lin
         text_add(&words, line->word[k]);
     }
     const char *name = text_string(&words);
-    const char *earlier = list->conditions;
-    if (!gpu_names_match(name, earlier))
-        text_addf(&list->notes, "the runs are of %s and of %.80s: fit each cluster by itself\n", earlier, name);
+    const char *earlier = list->gpu;
+    enum status status = STATUS_OK;
+    if (!gpu_names_match(name, earlier) && !list->mixes_gpus)
+        status = fail(STATUS_REFUSED, "the runs are of %s and of %.80s: fit each cluster by itself, or pass --force",
+                      earlier, name);
+    (void)snprintf(list->gpu, sizeof list->gpu, "%s", name);
     (void)snprintf(list->conditions, sizeof list->conditions, "%s", name);
     text_release(&words);
+    return status;
 }
 
 /* ---- the list ---- */

@@ -39,8 +39,9 @@ struct nccl_ranks {
 bool nccl_rank_is_line(const struct log_line *line);
 /* Read a line of that form. Returns false if its rank is no number, or out of range. */
 bool nccl_rank_parse(const struct log_line *line, struct nccl_rank *rank);
-/* Store the GPU's name in list->conditions, and add a note if an earlier run had another GPU. */
-void nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line, struct measurements *list);
+/* Store the GPU's name in list->gpu and list->conditions. Returns STATUS_REFUSED if an earlier run had another GPU. */
+enum status nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line,
+                               struct measurements *list) MUST_CHECK;
 
 /* Return STATUS_REFUSED if the rank shows that each host ran the benchmark alone. */
 enum status nccl_ranks_check_one_job(const struct nccl_ranks *ranks, const struct nccl_rank *rank,

@@ -445,7 +445,7 @@ static enum status read_rank(struct reader *reader, const struct log_line *line)
         const bool follows_aborted_run = reader->ranks.lines > 0 && !reader->ranks.is_followed_by_row;
         nccl_channels_restart(&reader->channels, follows_aborted_run);
         nccl_ranks_restart(&reader->ranks, &rank);
-        nccl_rank_note_gpu(&rank, line, reader->list);
+        TRY(nccl_rank_note_gpu(&rank, line, reader->list));
     }
     return nccl_ranks_add(&reader->ranks, &rank);
 }

@@ -7,6 +7,8 @@
 #include "base/names.h"
 #include "sim/logs/time_headings.h"
 
+#define SURELY_BYTES 0x1p24 /* As KiB, this size would be 16 GiB. */
+
 /* ---- contradictions ---- */
 
 void time_doubts_keep_units(struct time_doubts *doubts, const json_t *row, size_t at)
@@ -58,11 +60,59 @@ static enum status check_column_of_units(const json_t *row, const char *heading,
         unit);
 }
 
-/* ---- warnings ---- */
-
 #define KEEP_ONE_TIME "to choose, remove the other times from the file"
 
-/* Releases have read tables with two times, so such a doubt is a warning. chorale bench's columns leave none. */
+/* A row without the first row's time would use its next best one. */
+static enum status check_same_time(const json_t *first, const json_t *row, const struct measurements *list)
+{
+    const char *usual = time_seconds(first).heading;
+    const char *own = time_seconds(row).heading;
+    if (usual == NULL || own == NULL || strcmp(usual, own) == 0 || json_object_get(row, usual) == NULL)
+        return STATUS_OK;
+    return fail(STATUS_FORMAT, "the time of row %zu is \"%s\", not \"%s\": %s", list->at, own, usual,
+                list->takes_headings ? "read one column with --headings=time_UNIT=COLUMN" : KEEP_ONE_TIME);
+}
+
+/* A spreadsheet saves merged cells as one value and empty cells below it. */
+static enum status check_filled(const json_t *first, const json_t *row, size_t at)
+{
+    static const char *const columns[] = {HEADINGS_ALGORITHM, HEADINGS_WORKERS, HEADINGS_NODES, HEADINGS_PER_NODE};
+    for (size_t k = 0; k < sizeof columns / sizeof *columns; k++)
+        if (record_member(row, columns[k]) == NULL && record_member(first, columns[k]) != NULL)
+            return fail(STATUS_FORMAT,
+                        "row %zu names no %.*s, and does not inherit the cell above: fill all such cells", at,
+                        (int)strcspn(columns[k], "|"), columns[k]);
+    return STATUS_OK;
+}
+
+static bool is_from_nccl_tests(const json_t *row)
+{
+    return record_member(row, "algbw") != NULL;
+}
+
+static enum status check_distinct_headings(const json_t *row)
+{
+    const char *repeated = json_string_value(json_object_get(row, RECORD_REPEATED));
+    if (repeated == NULL || is_from_nccl_tests(row)) /* That has the same allreduce out of place and in place. */
+        return STATUS_OK;
+    return fail(STATUS_FORMAT, "several columns are called \"%s\": rename or remove all but one", repeated);
+}
+
+/* Without a column of algorithms, all rows count as one library's. */
+static enum status check_one_method(const json_t *first, const json_t *row, const struct measurements *list)
+{
+    const char *usual = record_word(first, "method"), *own = record_word(row, "method");
+    if (record_word(row, HEADINGS_ALGORITHM) != NULL || usual == NULL || own == NULL || name_same(usual, own))
+        return STATUS_OK;
+    return fail(STATUS_FORMAT,
+                "the rows are of the methods %.40s and %.40s: if these are chorale's algorithms, %s; "
+                "otherwise choose one with --select=method=NAME",
+                usual, own, list->takes_headings ? "pass --headings=allreduce=method" : "call the column allreduce");
+}
+
+/* ---- warnings ---- */
+
+/* The columns of chorale bench leave no doubt. */
 static void note_columns(const json_t *row, struct measurements *list)
 {
     const char *time = time_seconds(row).heading;
@@ -70,10 +120,6 @@ static void note_columns(const json_t *row, struct measurements *list)
     json_t *cell;
     if (record_word(row, "transport") != NULL)
         return;
-    const char *repeated = json_string_value(json_object_get(row, RECORD_REPEATED));
-    if (repeated != NULL)
-        text_addf(&list->notes, "%.200s: several columns are called \"%s\", and only the last one counts\n", list->name,
-                  repeated);
     json_object_foreach((json_t *)row, key, cell)
     {
         const bool is_other_time = time != NULL && strcmp(key, time) != 0 && time_role_of(key) == TIMES_TIME;
@@ -89,33 +135,6 @@ static void note_columns(const json_t *row, struct measurements *list)
             text_addf(&list->notes, "%.200s: \"%s\" is ignored; if it names chorale's algorithms, call it allreduce\n",
                       list->name, key);
     }
-}
-
-/* A row without the first row's time uses its next best one. Returns true after a warning. */
-static bool note_other_time(const json_t *first, const json_t *row, struct measurements *list)
-{
-    const char *usual = time_seconds(first).heading;
-    const char *own = time_seconds(row).heading;
-    if (usual == NULL || own == NULL || strcmp(usual, own) == 0 || json_object_get(row, usual) == NULL)
-        return false;
-    text_addf(&list->notes, "%.200s: the time of row %zu is \"%s\"; %s\n", list->name, list->at, own,
-              list->takes_headings ? "--headings=time_UNIT=COLUMN reads only one column" : KEEP_ONE_TIME);
-    return true;
-}
-
-/* A spreadsheet saves merged cells as one value and empty cells below it. Returns true after a warning. */
-static bool note_gap(const json_t *first, const json_t *row, struct measurements *list)
-{
-    static const char *const columns[] = {HEADINGS_ALGORITHM, HEADINGS_WORKERS, HEADINGS_NODES, HEADINGS_PER_NODE};
-    for (size_t k = 0; k < sizeof columns / sizeof *columns; k++) {
-        if (record_member(row, columns[k]) != NULL || record_member(first, columns[k]) == NULL)
-            continue;
-        text_addf(&list->notes,
-                  "%.200s: row %zu names no %.*s, and does not inherit the cell above; fill all such cells\n",
-                  list->name, list->at, (int)strcspn(columns[k], "|"), columns[k]);
-        return true;
-    }
-    return false;
 }
 
 static bool has_decimal_prefix(const char *text)
@@ -140,18 +159,6 @@ static bool note_prefix(const json_t *row, struct measurements *list)
     return true;
 }
 
-/* The unit may be in a title, or nowhere. The sizes of nccl-tests are bytes. Returns true after a warning. */
-static bool note_bare_size(const json_t *row, struct measurements *list)
-{
-    const bool is_from_nccl_tests = record_member(row, "algbw") != NULL;
-    if (is_from_nccl_tests || !has_bare_size(row))
-        return false;
-    text_addf(&list->notes,
-              "%.200s: \"%s\" has no unit, so it counts bytes; a heading such as size_mib names another\n", list->name,
-              time_bytes(row).heading);
-    return true;
-}
-
 enum status time_doubts_check(struct time_doubts *doubts, const json_t *first, const json_t *row,
                               struct measurements *list)
 {
@@ -163,11 +170,28 @@ enum status time_doubts_check(struct time_doubts *doubts, const json_t *first, c
         TRY(check_column_of_units(row, time_bytes(row).heading, "size_unit|" HEADINGS_UNIT, list->at));
     if (is_renamed)
         TRY(check_column_of_units(row, time_seconds(row).heading, "time_unit|" HEADINGS_UNIT, list->at));
+    if (record_word(row, "transport") == NULL) { /* chorale bench writes complete rows. */
+        TRY(check_distinct_headings(row));
+        TRY(check_filled(first, row, list->at));
+        TRY(check_same_time(first, row, list));
+        TRY(check_one_method(first, row, list));
+    }
     if (row == first)
         note_columns(row, list);
-    doubts->noted_bare_size = doubts->noted_bare_size || note_bare_size(row, list);
-    doubts->noted_gap = doubts->noted_gap || note_gap(first, row, list);
+    const bool has_unit_elsewhere = doubts->units != NULL || record_word(row, "size_unit") != NULL;
+    if (has_bare_size(row) && !has_unit_elsewhere && !is_from_nccl_tests(row)) {
+        doubts->bare_heading = time_bytes(row).heading;
+        doubts->largest_bare_size = fmax(doubts->largest_bare_size, time_bytes(row).value);
+    }
     doubts->noted_prefix = doubts->noted_prefix || note_prefix(row, list);
-    doubts->noted_other_time = doubts->noted_other_time || note_other_time(first, row, list);
     return STATUS_OK;
+}
+
+void time_doubts_end(const struct time_doubts *doubts, struct measurements *list)
+{
+    if (doubts->bare_heading == NULL)
+        return;
+    text_addf(&list->notes, "%.200s: \"%s\" has no unit, so it counts bytes\n", list->name, doubts->bare_heading);
+    if (doubts->largest_bare_size < SURELY_BYTES)
+        (void)snprintf(list->doubtful_sizes, sizeof list->doubtful_sizes, "%s", list->name);
 }

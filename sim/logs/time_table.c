@@ -237,6 +237,7 @@ static enum status read_rows(const json_t *rows, struct measurements *list)
     }
     if (first == NULL && list->skipped[SKIP_UNSELECTED] > 0 && list->skipped[SKIP_OTHER] == 0)
         return fail(STATUS_USAGE, "--select=%.80s matches no row: name a column and one of its values", list->select);
+    time_doubts_end(&doubts, list);
     return STATUS_OK;
 }
 

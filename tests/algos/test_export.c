@@ -188,7 +188,7 @@ static void read_goal(char *text, int p, struct parsed_worker *workers)
     char *rest = NULL;
     for (char *line = strtok_r(text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
         int next = 0;
-        if (sscanf(line, "num_ranks %d", &ranks) == 1)
+        if (sscanf(line, "num_ranks %d", &ranks) == 1 || strncmp(line, "//", 2) == 0)
             continue;
         if (sscanf(line, "rank %d {", &next) == 1)
             cr_assert_eq(next, ++rank);
@@ -207,6 +207,8 @@ static void read_simgrid(char *text, int p, struct parsed_worker *workers)
     size_t waited[MOST_WORKERS] = {0}; /* number of waits per rank */
     char *rest = NULL;
     for (char *line = strtok_r(text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+        if (line[0] == '#')
+            continue;
         int rank = -1, a = 0, b = 0;
         long tag = 0;
         size_t amount = 0;
@@ -622,7 +624,7 @@ static void expect_text(const char *name, int workers, enum export_format format
 Test(export, writes_goal_text_for_a_ring_of_two)
 {
     expect_text("ring", 2, EXPORT_GOAL,
-                "num_ranks 2\n\nrank 0 {\n"
+                "num_ranks 2\n// written by chorale export\n\nrank 0 {\n"
                 "l1: send 20b to 1 tag 0\nl2: recv 20b from 1 tag 0\nl3: calc 20\nl4: send 20b to 1 tag 0\n"
                 "l5: recv 20b from 1 tag 0\n"
                 "l3 requires l2\nl4 requires l3\nl4 irequires l1\nl5 requires l1\nl5 irequires l2\n}\n\nrank 1 {\n"
@@ -634,6 +636,7 @@ Test(export, writes_goal_text_for_a_ring_of_two)
 Test(export, writes_simgrid_text_for_a_ring_of_two)
 {
     expect_text("ring", 2, EXPORT_SIMGRID,
+                "# written by chorale export\n"
                 "0 init\n0 isend 1 0 20\n0 irecv 1 0 20\n0 wait 1 0 0\n0 compute 5\n0 isend 1 1 20\n0 wait 0 1 0\n"
                 "0 irecv 1 1 20\n0 wait 0 1 1\n0 wait 1 0 1\n0 finalize\n"
                 "1 init\n1 isend 0 0 20\n1 irecv 0 0 20\n1 wait 0 1 0\n1 compute 5\n1 isend 0 1 20\n1 wait 1 0 0\n"

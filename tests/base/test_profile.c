@@ -281,13 +281,11 @@ Test(profile, reads_the_shipped_files)
     }
 }
 
-Test(profile, ignores_the_work_of_another_models_layers)
+Test(profile, refuses_the_layers_of_another_model)
 {
     struct profile profile;
-    EXPECT_OK(profile_parse("model m parameters=1000\n" DEVICE "step fixed=2s per_image=0s backward=0.5\n" WORK,
-                            "p.txt", &profile));
-    cr_expect(profile.dropped_layers);
-    cr_expect_eq(profile.layers, 0);
-    cr_expect_float_eq(profile_backward_until(&profile, 1, 750), 0.25, 1e-12);
-    profile_release(&profile);
+    cr_expect_eq(profile_parse("model m parameters=1000\n" DEVICE "step fixed=2s per_image=0s backward=0.5\n" WORK,
+                               "p.txt", &profile),
+                 STATUS_FORMAT);
+    cr_expect_not_null(strstr(status_message(), "remove the layer lines"));
 }

@@ -242,10 +242,10 @@ PREDICTIONS = [
         r"add (join=) to --inject",
         "{kept},{}1@1s",
     ),
-    (f"{ALLREDUCE} -n 64 --bytes=1G | --segment=8", r"a larger (--segment)", "{kept} {}=16M"),
-    (f"{SIM} -n 4096 | --bucket=8", r"a larger (--bucket)", "{kept} -n 64 {}=25M"),
+    (f"{ALLREDUCE} -n 64 --bytes=1G | --segment=8B", r"a larger (--segment)", "{kept} {}=16M"),
+    (f"{SIM} | -n 4096 --bucket=8B", r"a larger (--bucket)", "{kept} -n 64 {}=25M"),
     (f"{SIM} --parameters=7B --segment=0", r"pass (--shards=\d+) or more"),
-    (f"{PLAN} --nodes=1x2 --platform=10Gbit/s", r"such as (--intra-rate=\S+)\."),
+    (f"chorale plan --platform=10Gbit/s --nodes=1x2 {MODEL}", r"such as (--intra-rate=\S+)\."),
     (PLAN, r"Pass (--measured-step) to", "{kept} {}=1s"),
     (PLAN, r"pass (--reduce-on=platform)"),
     (
@@ -346,6 +346,12 @@ OTHERS = [
         f"chorale plan -n 2 {MODEL} | --from=times.csv",
         r"run (chorale calibrate --from=)LOG --out=mine.txt, and pass --platform=mine.txt",
         "{}times.csv -n 2 --node-workers=1 --out=mine.txt && {kept} --platform=mine.txt",
+    ),
+    ("chorale export -n 64 --out=ring.xml", r"pass (--max-steps=\d+)"),
+    (
+        "sed 's/^bytes/size/; $d' times.csv >sizes.csv && "
+        "chorale calibrate -n 2 --node-workers=1 sizes.csv",
+        r"pass (--force) for bytes",
     ),
     (
         "chorale calibrate -n 2 --node-workers=1 | --log=times.csv",

@@ -138,7 +138,7 @@ OTHERS = [
     ),
     (f"{SIMULATED} | --profile-out=a", r"(--profile-out): .* remove the option", REMOVE),
     (
-        "chorale plan --platform=ideal -n 2 --parameters=1000B --pass=1s | --segment=8",
+        "chorale plan --platform=ideal -n 2 --parameters=1000B --pass=1s | --segment=8B",
         r"no algorithm .* a larger (--segment)",
         "{kept} {}=1G",
     ),

@@ -333,24 +333,24 @@ class Inventions(Case):
         done = self.run_program("invent --platform=p -n 3 --bytes=1M --out=t")
         self.assertIn("no bandwidth between b and c", done.stderr)
 
-    def most_steps(self):
-        """Export the file t. Return the most steps of a thread block, and the warnings."""
-        done = self.run_program("export --allreduce=trees:file=t -n 7 --format=msccl --out=t.xml")
-        blocks = ElementTree.parse(self.folder / "t.xml").iter("tb")
-        return max(len(block) for block in blocks), done.stderr
+    EXPORT = "export --allreduce=trees:file=t -n 7 --format=msccl --out=t.xml"
 
-    def test_export_warns_of_the_steps_and_its_cure_works(self):
+    def most_steps(self, options=""):
+        """Export the file t, and return the most steps of a thread block."""
+        self.text(f"{self.EXPORT} {options}")
+        return max(len(block) for block in ElementTree.parse(self.folder / "t.xml").iter("tb"))
+
+    def test_export_rejects_too_many_steps_and_both_cures_work(self):
         self.text(self.INVENT)
-        steps, warning = self.most_steps()
-        self.assertIn(f"{steps} steps, but RCCL allows 64", warning)
-        self.assertEqual("MSCCL 256" in warning, steps > 256)
-        most = int(re.search(r"--chunks=(\d+)", warning).group(1))
+        error = run_chorale(self.EXPORT.split(), code=2, cwd=self.folder).stderr
+        self.assertFalse((self.folder / "t.xml").exists())
+        steps = self.most_steps(re.search(r"--max-steps=\d+", error).group())
+        self.assertIn(f"{steps} steps, but RCCL allows 64", error)
+        most = int(re.search(r"--chunks=(\d+)", error).group(1))
         self.assertIsNotNone(self.json(f"{self.INVENT} --chunks={most}")["shape"])
         chunks = int(re.search(r"chunks=(\d+)\n", (self.folder / "t").read_text()).group(1))
         self.assertEqual(most % chunks, 0)
-        steps, warning = self.most_steps()
-        self.assertLessEqual(steps, 64)
-        self.assertEqual(warning, "")
+        self.assertLessEqual(self.most_steps(), 64)
 
     def test_chunks_limit_the_catalogue_too(self):
         found = json.dumps(self.json(f"{self.INVENT} --chunks=20"))

@@ -51,6 +51,7 @@ static void calibrate(const char *options, const char *words)
 {
     char line[200];
     struct outcome outcome;
+    (void)remove("mine.txt");
     (void)snprintf(line, sizeof line, "calibrate %s --out=mine.txt", options);
     program_run(line, &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s: %s", line, outcome.err);
@@ -102,7 +103,7 @@ Test(calibrate_logs, runs_that_disagree_are_refused)
     WRITE_RUNS("b.log", {RUN(9, 3, 150, 4)});
     calibrate("'*.log'", "predict each other badly");
     WRITE_RUNS("b.log", {RUN(9, 3, 30, 80), .before = "# Rank 0 Pid 7 on host0 device 0 [0x1] Other\n"});
-    calibrate("'*.log'", "the runs are of GPU and of Other");
+    REFUSED("calibrate a.log b.log", 2, "the runs are of GPU and of Other");
 }
 
 Test(calibrate_logs, forced_algorithms_keep_their_own_times)

@@ -56,7 +56,7 @@ Test(invent, sim_reproduces_the_time_of_the_named_spec)
 {
     expect_reproduced("--platform=ethernet-10g -n 5 --bytes=8M", "");
     expect_reproduced("--platform=ideal -n 1 --bytes=0", "ring");
-    expect_reproduced("--platform=wan-1g --nodes=2+1+1+1+2 --bytes=12", "");
+    expect_reproduced("--platform=wan-1g --nodes=2+1+1+1+2 --bytes=12B", "");
     expect_reproduced("--platform=fdr-4gpu -n 8 --bytes=1M --segment=64K", "");
     expect_reproduced("--platform=wan-1g -n 6 --bytes=2M", "");
     cr_expect_not(file_exists("a.trees"), "the catalogue has won so far");
@@ -176,6 +176,6 @@ Test(invent, refuses_what_it_cannot_do_before_it_searches)
     REFUSED("invent --platform=slow.txt -n 64 --bytes=2G --out=a", 2, "64G");
     REFUSED("invent " SLOW, 2, "--out=FILE");
     REFUSED("invent " SLOW " --out=a,b", 2, "commas");
-    REFUSED("invent " SLOW " --out=./slow.txt", 2, "would replace the platform");
+    REFUSED("invent " SLOW " --out=./slow.txt", 2, "slow.txt exists");
     REFUSED("invent " SLOW " --out=missing/a", 1, "missing");
 }

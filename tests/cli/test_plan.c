@@ -79,7 +79,7 @@ Test(plan, calibrate_asks_for_what_a_log_lacks)
     REFUSED("calibrate --from=osu.log -n 6 --node-workers=6", 2, "one node", "--node-rate");
     REFUSED("calibrate --from=osu.log -n 6 --node-workers=3 --node-rate=800", 2, "unit");
     REFUSED("calibrate --from=osu.log -n 6 --node-workers=3", 2, "ends at 1024 B", "1 GiB");
-    REFUSED("calibrate --from=osu.log -n 6 --node-workers=3 --out=./osu.log", 2, "would replace");
+    REFUSED("calibrate --from=osu.log -n 6 --node-workers=3 --out=./osu.log", 2, "osu.log exists");
     program_write("a.csv", "nodes,workers,bytes,time_us\n3,6,1K,5\n3,6,1G,9000\n");
     REFUSED("calibrate --from=a.csv -n 7", 2, "allreduce of 6 workers");
     program_write("a.csv", "nodes,workers,bytes,time_us\n3,2,1K,5\n");

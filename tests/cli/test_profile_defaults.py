@@ -46,27 +46,22 @@ class Case(unittest.TestCase):
 
 
 class Copies(Case):
-    def with_copy(self, bundled, model, words):
+    def copy(self, bundled):
         text = (ROOT / f"experiments/profiles/{bundled}.txt").read_text()
-        changed = text.replace("resnet50 parameters=25557032", f"{model} parameters=3000000")
+        changed = text.replace("resnet50 parameters=25557032", "mine parameters=3000000")
         (self.folder / "copy.txt").write_text(changed)
-        return self.json(words)
 
-    def test_a_copy_with_other_parameters_has_the_times_of_0_5_0_and_one_warning(self):
-        for model, command, field in (
-            ("resnet50", "sim train -n 4", "step_ms"),
-            ("mine", "sim train -n 4", "step_ms"),
-            ("mine", f"train {TINY}", "simulated_s"),
+    def test_a_copy_with_other_parameters_must_have_no_layers(self):
+        for words in (
+            "sim train -n 4 --platform=ethernet-1g --profile=copy.txt",
+            f"train {TINY} --platform=ethernet-1g --profile=copy.txt",
+            "train -n 1 --device=replay:copy.txt --batch=1 --steps=1",
         ):
-            words = f"{command} --platform=ethernet-1g --profile=copy.txt"
-            wanted = self.with_copy("p100-fp32-even", model, words)[field]
-            self.assertNotIn("layers", self.stderr)
-            self.assertEqual(self.with_copy("p100-fp32", model, words)[field], wanted)
-            self.assertEqual(self.stderr.count("layers are ignored"), 1)
-
-    def test_the_replay_device_takes_such_a_copy(self):
-        words = "train -n 1 --device=replay:copy.txt --batch=1 --steps=1"
-        self.assertEqual(self.with_copy("a100-amp", "mine", words)["parameters"], 3000000)
+            self.copy("p100-fp32")
+            done = run_chorale(words.split(), code=1, cwd=self.folder)
+            self.assertIn("remove the layer lines", done.stderr)
+            self.copy("p100-fp32-even")
+            self.json(words)
 
 
 class Sums(Case):

@@ -756,12 +756,13 @@ class Times(Case):
         done = self.calibrate(f"{table}3,6,8192,1,ms\n", "--headings=time_us=4")
         self.assertIn("row 2 has the unit ms", done.stderr)
 
-    def test_repeated_headings_and_merged_cells_get_a_warning(self):
+    def test_repeated_headings_and_merged_cells_are_rejected(self):
         table = "nodes,gpus,bytes,time_us,time_us\n3,6,4096,9,250\n"
-        self.assertEqual(self.rows(table), [self.ROW])
+        self.assertEqual(self.calibrate(table).stdout, "")
         self.assertIn('several columns are called "time_us"', self.calibrate(table).stderr)
         table = "algorithm,nodes,gpus,bytes,time_us\nring,3,6,8,9\n,3,6,16,9\n,3,6,32,9\n"
         self.assertEqual(self.calibrate(table).stderr.count("names no allreduce"), 1)
+        self.assertEqual(self.calibrate(table).stdout, "")
 
     def test_a_comma_beside_semicolons_is_no_separator(self):
         table = "Size (KiB);time_us;nodes;gpus;host, rack\n4;250,0;3;6;a\n"

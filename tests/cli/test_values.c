@@ -116,17 +116,6 @@ Test(values, every_reader_takes_the_json_and_the_csv_of_bench)
     REFUSED("calibrate --from=bad", 1, "bad: row 1: workers is \"2.5\"");
 }
 
-Test(values, a_bucket_without_a_unit_warns)
-{
-    program_write("small", "model m parameters=1k\ndevice d\nstep fixed=1ms per_image=1ms backward=0.5\n");
-    EXPECT_OUTPUT("sim train --platform=ideal --profile=small --bucket=25 2>&1 | grep -c 'did you mean 25M'", "1\n");
-    EXPECT_OUTPUT(
-        "train -n 2 --model=cnn --data=synthetic --image-size=8 --steps=1 --eval=never --threads=1 --bucket=25 "
-        "2>&1 | grep -c 'did you mean 25M'",
-        "1\n");
-    json_decref(program_json("sim train --platform=ideal --profile=small --bucket=25B --json"));
-}
-
 Test(values, work_beyond_the_limits_is_refused)
 {
     REFUSED(SIM_EVEN "-n 64 --bucket=4B", 2, "25557032 buckets", "limit");

@@ -198,12 +198,12 @@ class Words(unittest.TestCase):
                 self.chorale(f"parse option {plain}").stdout,
             )
 
-    def test_a_prediction_warns_that_one_number_is_one_node(self):
+    def test_one_number_of_nodes_is_ambiguous(self):
         for command in "plan", "sim train":
             line = f"{command} --platform=ethernet-1g --parameters=1M --pass=1s"
-            self.assertEqual(self.chorale(f"{line} --nodes=3").stderr.count("--nodes=3x1"), 1)
+            self.assertIn("--nodes=3x1", run_chorale(f"{line} --nodes=3".split(), code=2).stderr)
             for nodes in "1x3", "3x1", "2+1", "3 -n 3":
-                self.assertNotIn("is one node", self.chorale(f"{line} --nodes={nodes}").stderr)
+                run_chorale(f"{line} --nodes={nodes}".split())
 
     def test_the_sweep_takes_a_bare_method(self):
         sweep = "sweep --modes=simulated -n 2 --dry-run"
@@ -309,7 +309,10 @@ class Words(unittest.TestCase):
                 words.remove(typed)
                 for meant in re.findall(r"did you mean (-[\w-]+)", fault):
                     words.append(typed.replace(key, meant))
-            words += re.findall(r": (?:pass|use) (--\S+ -n \d+|-n \d+|--[^\s,]+)", fault)
+            cures = re.findall(r": (?:pass|use) (--\S+ -n \d+|-n \d+|--[^\s,]+)", fault)
+            if "-n" in words and any("-n " in cure for cure in cures):
+                del words[words.index("-n") : words.index("-n") + 2]
+            words += cures
         return " ".join(words)
 
     def test_one_refusal_is_enough(self):
