@@ -221,7 +221,7 @@ static void try_recipe(const char *text)
     (void)snprintf(path, sizeof path, "/proc/self/fd/%d", file);
     require(file >= 0 && write(file, text, strlen(text)) >= 0 && option_values_init(&values, table) >= 0, "no file",
             text);
-    (void)taken(recipe_read(path, NULL, 0, &values, NULL, &(bool){false}), text);
+    (void)taken(recipe_read(path, NULL, 0, &values, NULL), text);
     option_values_release(&values);
     (void)close(file);
 }
