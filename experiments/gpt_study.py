@@ -151,7 +151,7 @@ class GptStudy(Described):
         words = [f"--entry={entry}" for entry in entries]
         words += [*options, f"--pass={PASS}"]
         words += [f"--budget={self.args.budget}", f"--seeds={self.args.seeds}"]
-        words += ["--average-model", f"--score={SCORE}", "--tune-by=tuning_loss"]
+        words += [f"--score={SCORE}", "--tune-by=tuning_loss"]
         # The workers of one training wait for each other, so a second one uses the idle time.
         words.append(f"--jobs={max(2, len(os.sched_getaffinity(0)) // WORKERS)}")
         if self.args.untuned:

@@ -48,7 +48,6 @@ _OLD_TORCH = "Under both launchers if torch lacks the hooks of release 2.1"
 _ANY_METHOD = "Under both launchers, and with `Method`"
 _SYNCHRONOUS = "With the method `synchronous`, and with error feedback"
 _DIFFERING = "With any method other than `synchronous`"
-_REPLACED_MODEL = "With `--shared-model` or `--average-model`"
 _SITES = "With `--sites`"
 _SIMULATED = "On simulated workers"
 _BACKEND = "With the backend `chorale`, from torch 2.14 on"
@@ -131,11 +130,11 @@ PATCHES = (
     ),
     Patch(
         "torch.nn:Module",
-        ("state_dict", "load_state_dict", "train"),
-        "detect when the script saves, resumes or evaluates",
+        ("state_dict", "load_state_dict", "train", "__setstate__"),
+        "give saves and evaluations the common model, and find its moving averages",
         _DIFFERING,
     ),
-    Patch("torch", ("save",), "detect when the script saves", _DIFFERING),
+    Patch("torch", ("save",), "save the common model", _DIFFERING),
     Patch(f"{_DCP}.utils:_DistWrapper", ("reduce_scatter",), "store one replica", _DIFFERING),
     Patch(
         f"{_DCP}._async_process_executor:_ProcessBasedAsyncCheckpointExecutor",
@@ -157,11 +156,10 @@ PATCHES = (
         "keep the method's state in a flattened checkpoint",
         _DIFFERING,
     ),
-    Patch("torch.nn:Module", ("__setattr__",), "detect the end of an evaluation", _REPLACED_MODEL),
     Patch(
         "torch.optim.swa_utils:AveragedModel",
         ("update_parameters",),
-        "see which weights a moving average reads, and apply `--shared-model` to it",
+        "give the common model to a moving average that only some workers have",
         _DIFFERING,
     ),
     Patch(

@@ -20,7 +20,7 @@ from ._training.context import _command, _settings
 
 # One of these after the script's name gets a warning. --seed and --steps are left out, because
 # many scripts have such options of their own.
-_OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model carrier sites peers"
+_OFTEN_MISPLACED_FLAGS = "method wire meetings replica shared-model own-model carrier sites peers"
 # These are attributes of the parsed options.
 _SITE_OPTIONS = (
     "site",
@@ -32,7 +32,7 @@ _SITE_OPTIONS = (
     "update_limit",
 )
 _NEEDED_BY_SITES = ("site", "peers", "steps")
-_REFUSED_BY_SITES = ("meetings", "shared_model", "carrier", "offload")
+_REFUSED_BY_SITES = ("meetings", "carrier", "offload")
 
 
 def _parser() -> _command.Parser:
@@ -202,6 +202,7 @@ def _prepare(options: argparse.Namespace) -> Callable[[], None]:
         meetings=os.path.abspath(options.meetings) if options.meetings else None,
         replica=options.replica,
         shared_model=options.shared_model,
+        own_model=options.own_model,
         carrier=options.carrier,
         offload=options.offload,
         sites=sites,

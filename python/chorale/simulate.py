@@ -28,7 +28,7 @@ from ._simulate._processes import TERMINATING_SIGNALS
 from ._training.context import _command
 from .results._curves import MEDIAN, WORST, Target
 
-_OFTEN_MISPLACED_FLAGS = "method platform figure inject pass csv replica shared-model average-model"
+_OFTEN_MISPLACED_FLAGS = "method platform figure inject pass csv replica shared-model own-model"
 _ENDED_BY_SIGNAL = 128  # The exit code adds the signal's number, as a shell does.
 
 
@@ -123,12 +123,6 @@ def _target(text: str) -> Target:
 
 def _add_output_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--average-model",
-        action="store_true",
-        help="let the script evaluate the average of all workers' models between eval() and "
-        "train(), instead of the worker's own; this takes no simulated time",
-    )
-    parser.add_argument(
         "--target",
         type=_target,
         default=MEDIAN,
@@ -170,7 +164,7 @@ def _add_resource_flags(parser: argparse.ArgumentParser) -> None:
         type=_command.positive,
         metavar="N",
         help="maximum number of trainings that run at once, if memory allows "
-        "(default: enough to use all cores)",
+        "(default 1, because they would share the files that the script writes)",
     )
     parser.add_argument(
         "--memory",

@@ -1,4 +1,4 @@
-"""Tests --average-model, and what chorale.simulate says about the model of each logged value."""
+"""Tests the average model of a simulation, and the model that each logged value describes."""
 
 import copy
 import unittest
@@ -71,8 +71,8 @@ class FixedPartners(unittest.TestCase):
         for method in "gossip:graph=one-peer-exponential", "diloco:period=4", "sparseloco:period=4":
             with self.subTest(method):
                 steps = f"--steps={STEPS}"
-                own = simulated(WORKERS, evaluates_on_rank_0, method, steps)
-                average = simulated(WORKERS, evaluates_on_rank_0, method, steps, "--average-model")
+                own = simulated(WORKERS, evaluates_on_rank_0, method, steps, "--own-model")
+                average = simulated(WORKERS, evaluates_on_rank_0, method, steps)
                 self.assertEqual(average.results, own.results)
                 for column in "simulated_s", "bytes_per_worker", "training_loss":
                     self.assertEqual(average.column(column), own.column(column))
@@ -85,11 +85,9 @@ class FixedPartners(unittest.TestCase):
                 self.assertGreater(abs(own.column("log_score")[3] / scores[3] - 1), 0.01)
 
                 self.assertEqual(set(models_of(average, "score").values()), {"average"})
-                self.assertNotIn("one worker", average.output)
                 self.assertNotIn("no effect", average.output)
                 self.assertEqual(models_of(own, "score")[3], "worker 0")
                 self.assertEqual(models_of(own, "score")[STEPS], "average")
-                self.assertIn("for a common model, use --average-model\n", own.output)
 
     def test_the_shared_model_and_the_workers_own_are_named(self):
         def work(rank, size):
@@ -104,18 +102,6 @@ class FixedPartners(unittest.TestCase):
         run = simulated(WORKERS, work, "diloco:period=2", "--shared-model")
         self.assertEqual(models_of(run, "score"), {1: "shared", 2: "average", 3: "shared"})
         self.assertEqual(models_of(run, "before"), {1: "own", 2: "average", 3: "own"})
-
-    def test_a_script_without_eval_is_told_that_the_option_had_no_effect(self):
-        def work(rank, size):
-            dist.init_process_group("gloo")
-            model = DDP(network())
-            optimizer = torch.optim.SGD(model.parameters(), lr=0.05)
-            for number in range(3):
-                step(model, optimizer, rank, number)
-                chorale.log(score=model.module(HELD_OUT).square().mean().item())
-
-        run = simulated(WORKERS, work, "diloco:period=2", "--average-model")
-        self.assertEqual(run.output.count("--average-model had no effect"), 1)
 
     def test_a_method_that_keeps_the_models_equal_gets_no_warning(self):
         def work(rank, size):
@@ -148,26 +134,12 @@ class FixedPartners(unittest.TestCase):
                 ends.append(as_lists(model))
             return ends
 
-        for whole, resumed in simulated(
-            WORKERS, work, "diloco:period=5", "--average-model"
-        ).results:
+        for whole, resumed in simulated(WORKERS, work, "diloco:period=5").results:
             self.assertEqual(resumed, whole)
 
-    def test_a_step_with_any_averaged_model_is_refused(self):
-        def work(rank, size):
-            dist.init_process_group("gloo")
-            models = [DDP(network(normalizes=False)) for _ in range(2)]
-            optimizers = [torch.optim.SGD(model.parameters(), lr=0.05) for model in models]
-            step(models[0], optimizers[0], rank, 0)
-            models[0].eval()
-            step(models[1], optimizers[1], rank, 0)
-
-        run = simulated(WORKERS, work, "gossip", "--average-model", code=1)
-        self.assertIn("--average-model: the script trains in eval mode", run.output)
-
     def test_only_one_model_can_be_chosen(self):
-        run = simulated(WORKERS, None, "diloco", "--average-model", "--shared-model", code=2)
-        self.assertIn("use only one", run.output)
+        run = simulated(WORKERS, None, "diloco", "--own-model", "--shared-model", code=2)
+        self.assertIn("not allowed with", run.output)
 
 
 LENGTH = 40
@@ -201,8 +173,8 @@ class Asynchronous(unittest.TestCase):
         return simulated(WORKERS, counts_passes, "ad-psgd", *options)
 
     def test_a_score_is_the_average_at_its_simulated_time(self):
-        own = self.run_with("straggler=0:3")
-        average = self.run_with("straggler=0:3", "--average-model")
+        own = self.run_with("straggler=0:3", "--own-model")
+        average = self.run_with("straggler=0:3")
         self.assertEqual((average.results, average.meetings), (own.results, own.meetings))
         self.assertEqual(average.column("simulated_s"), own.column("simulated_s"))
 

@@ -51,7 +51,6 @@ class ExplicitCall(unittest.TestCase):
         for (rank, *_), model in zip(groups, models):
             (_, average, shared), last = run.results[rank]
             assert_close([average, shared, last], [mean, anchors[4], model], 1e-5)
-        self.assertNotIn("of one worker", run.output)
 
     def test_both_models_are_right_and_leave_the_training_alone(self):
         work = after_five_steps(own_average_and_shared)
@@ -102,14 +101,14 @@ class ExplicitCall(unittest.TestCase):
 
 
 class BestEffort(unittest.TestCase):
-    def test_a_model_that_trains_in_eval_mode_gets_a_warning(self):
-        def create():
-            return DDP(network().eval())
+    def test_a_model_that_trains_in_eval_mode_is_evaluated_as_the_average(self):
+        def action(model, _):
+            return values(model), values(model.module.eval())
 
-        work = after_five_steps(lambda model, _: values(model.module.eval()), create)
-        for start, option in (launched, "--shared-model"), (simulated, "--average-model"):
-            (warning,) = warnings(start(3, work, DILOCO, option, f"--steps={STEPS}").output)
-            self.assertRegex(warning, f"after step 5, {option} .* in eval mode already")
+        run = launched(3, after_five_steps(action, lambda: DDP(network().eval())), DILOCO)
+        own, seen = zip(*(found for found, _ in run.results))
+        assert_close(seen, [numpy.mean(own, 0)] * 3, 1e-6)
+        assert_close([last for _, last in run.results], by_oracle([(0,), (1,), (2,)])[0], 1e-5)
 
     def test_a_backup_changes_the_training_only_if_it_is_taken_in_eval_mode(self):
         def swap(backs_up_first):
@@ -130,7 +129,7 @@ class BestEffort(unittest.TestCase):
         self.assertEqual(warnings(right.output), [])
         wrong = swap(backs_up_first=False)
         self.assertNotEqual(wrong.results, plain.results)
-        self.assertRegex(wrong.output, r"changes its weights .*--shared-model .* before eval\(\)")
+        self.assertRegex(wrong.output, "changes its weights")
 
     def test_one_changed_element_of_any_tensor_is_saved(self):
         def create():
@@ -146,7 +145,6 @@ class BestEffort(unittest.TestCase):
 
         run = launched(3, after_five_steps(action, create, last=5), DILOCO, "--shared-model")
         self.assertEqual([saved for saved, _ in run.results], [[0] * 4] * 3)
-        self.assertIn("has changed the weights 0.weight,", run.output)
 
     def test_copies_of_common_weights_that_the_script_has_clamped_get_no_warning(self):
         def work(rank, size):

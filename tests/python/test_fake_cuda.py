@@ -124,6 +124,7 @@ def five_steps(rank, size):
             with watch:
                 optimizer.step()
             steps.append((watch.devices, streams.letters, watch.reads))
+    mock.patch.object(session.context.readings, "deliver").start()  # They have no values.
     for training in list(session.trainings.unfinished):
         training.leave()
     return steps, watch.peak / VECTOR
@@ -158,7 +159,10 @@ class FakeCuda(unittest.TestCase):
                 ["SXoxw", "", "ox+", "w", ""],
             ),
             (["gossip:order=overlapped"], ["SXox+wox+", *["wox+"] * 4]),
-            (["diloco:period=3,late=1", "--offload"], ["SXox+wh", "", "ox+", "wh", ""]),
+            (
+                ["diloco:period=3,late=1", "--offload", "--own-model"],
+                ["SXox+wh", "", "ox+", "wh", ""],
+            ),
         ):
             for (_, letters, _), pattern in zip(run(*options)[0], patterns):
                 self.assertRegex(f"{letters}.", f"^{pattern}[.]$", options)
@@ -173,5 +177,5 @@ class FakeCuda(unittest.TestCase):
 
     def test_the_outer_state_can_stay_on_the_host(self):
         for spec in "diloco:period=2", "streaming-diloco:period=4":
-            self.assertLess(run(spec, "--offload")[1], 0.25, spec)
-        self.assertAlmostEqual(run("diloco:period=2")[1], 2, delta=0.1)
+            self.assertLess(run(spec, "--offload", "--own-model")[1], 0.25, spec)
+        self.assertAlmostEqual(run("diloco:period=2", "--own-model")[1], 2, delta=0.1)

@@ -63,7 +63,7 @@ class LateWeights(unittest.TestCase):
         self.assertEqual(run.results, [True] * 3)
         self.assertNotRegex(run.output, "is lost|lose their")
 
-    def test_weights_that_are_copied_in_cost_the_own_models_aloud(self):
+    def test_weights_that_are_copied_in_resume_exactly(self):
         def load(model, optimizer, _, late):
             weights, state = late
             optimizer.load_state_dict(state)
@@ -71,5 +71,4 @@ class LateWeights(unittest.TestCase):
                 tensor.data.copy_(weights[name])
 
         run = launched(3, resuming(load), METHOD)
-        self.assertEqual(run.results, [False] * 3)
-        self.assertEqual(run.output.count("the workers lose their own models"), 1)
+        self.assertEqual(run.results, [True] * 3)

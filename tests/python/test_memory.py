@@ -15,7 +15,7 @@ from torch import nn
 from chorale._training import _launcher, _session
 from chorale._training.context._settings import Settings
 from chorale._training.engines import _vectors
-from chorale._training.exchanging import _carrier
+from chorale._training.exchanging import _carrier, _snapshots
 from tests.python import strict
 from tests.python.launchers import launched
 from tests.python.strict import needs_strict_device
@@ -121,10 +121,16 @@ class Memory(unittest.TestCase):
         self.assertGreater(len(rows), 8)
         for options, vectors in rows:
             with self.subTest(options):
-                peaks = self.peaks(options)
+                peaks = self.peaks(f"{options} --own-model")
                 self.assertEqual(round(peaks["later"] - plain), int(vectors))
                 for phase in "later", "save", "resume":
                     self.assertLess(peaks[phase], peaks["first"] + PIECES, (phase, peaks))
+
+    def test_a_large_model_has_two_snapshots_at_most(self):
+        own = self.peaks("diloco --own-model")["later"]
+        with mock.patch.object(_snapshots, "_BUDGET_BYTES", 0):
+            self.assertIn(round(self.peaks("diloco")["later"] - own), (1, 2))
+            self.assertEqual(round(self.peaks("diloco --offload")["later"] - own), -2)
 
 
 def every_method(rank, size, cases, replicas, replica):

@@ -590,8 +590,7 @@ class OwnState(unittest.TestCase):
             from torch.distributed.checkpoint import state_dict as functions
         job = Job(3, lambda rank, _: {run(rank, way) for way in (None, "before", functions and "functions")})
         self.assertEqual([[steps for _, steps in found] for found in job.results], [[12]] * 3)
-        self.assertEqual(set(re.findall("warning: (.*?) of one worker|warning", job.output)),
-                         {"after step 7, the script saves or copies the weights"})
+        self.assertNotIn("warning", job.output)
 
 
 class Failures(unittest.TestCase):
@@ -614,7 +613,7 @@ class Failures(unittest.TestCase):
         for message in Job(3, work, victim=2, CHORALE_METHOD="double-buffered").results:
             self.assertIn("KeyError: 7", message)
 
-    def test_a_training_that_loads_anothers_checkpoint_gets_a_warning(self):
+    def test_a_training_that_loads_anothers_checkpoint_fails(self):
         source = """if True:
             import os, sys, torch, chorale.torch
             model, path = torch.nn.Linear(1, 1), __file__ + ".pt"
@@ -628,7 +627,8 @@ class Failures(unittest.TestCase):
             Path(folder, "s.py").write_text(source)
             for mode in "resume", "fresh":
                 output = execute(sys.executable, "-m", "chorale.simulate", "-n3", "--pass=1ms", "--jobs=1", "--method=ring",
-                                 "--method=gossip", f"--csv={folder}/s.csv", f"{folder}/s.py", mode)
+                                 "--method=gossip", f"--csv={folder}/s.csv", f"{folder}/s.py", mode,
+                                 code=int(mode == "resume"))
                 self.assertEqual("started from different weights" in output, mode == "resume")
 
     def test_a_real_worker_with_a_shorter_loop_fails_the_others(self):

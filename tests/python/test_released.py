@@ -65,7 +65,7 @@ class Released(unittest.TestCase):
         return entries
 
     def expect_upgraded(self, entry, stored, version):
-        """The library's state begins with 8 bytes each of checksum and version. Only they change."""
+        """A library state begins with 8 bytes each of checksum and version. Only they change."""
         self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (version, 5))
         del stored["vectors"][:16], entry["vectors"][:16]
         self.assertEqual({key: entry[key] for key in stored}, stored)
@@ -127,17 +127,17 @@ class Released(unittest.TestCase):
 
     def test_optimizer_states_of_0_6_0_resume(self):
         for entry, stored in self.resume("0.6.0"):
-            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (4, 5, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (4, 6, 7))
             self.expect_upgraded(entry, stored, 4)
 
     def test_optimizer_states_of_0_4_0_and_0_5_0_resume(self):
         for entry, stored in self.resume("0.4.0") + self.resume("0.5.0"):
-            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (3, 5, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (3, 6, 7))
             self.expect_upgraded(entry, stored, 3)
 
     def test_optimizer_states_of_0_3_0_resume(self):
         for entry, stored in self.resume("0.3.0"):
-            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 5, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 6, 7))
             # Layout 3 has the vectors apart, and lacks the last one, which no later step reads.
             live = [
                 byte

@@ -355,67 +355,21 @@ def loss_of_ranks(step, ranks, model):
     return loss_of(model, step, *ranks)
 
 
-class Unreadable(nn.Parameter):
-    @classmethod
-    def __torch_function__(cls, function, *_arguments, **_named):
-        raise AssertionError(f"{function} has touched a tensor that the script never uses")
-
-
 class Outputs(unittest.TestCase):
-    def test_the_first_use_of_differing_models_gets_one_warning(self):
-        cases = {
-            ("save", (4, 5)): "after step 4, the script saves",
-            ("evaluate", (5, 7)): "after step 5, the script evaluates",
-            ("pickle", (4,)): "saves",
-            ("save the average", (8,)): "saves a copy or moving average",
-            ("save tensors", (4,)): "saves",
-            ("save a copy", (8,)): "saves a copy or moving average",
-            ("evaluate the average", (8,)): "evaluates a copy or moving average",
-            ("save", (3, 6, 8)): None,
-            ("evaluate", (3, 6, 8)): None,
-            ("teacher", (4, 8)): None,
-            ("freeze a layer", (4,)): None,
-        }
-        for method, options in (DILOCO, []), (oracle.SPECS["local"], ["--shared-model"]):
-            found = launched(
-                3, functools.partial(uses, cases=cases), method, "--steps=8", *options
-            ).results[0]
-            self.assertEqual(len(found), len(cases))
-            for (case, text), (_, warnings) in zip(cases.items(), found):
-                with self.subTest(case, method=method):
-                    warnings = [each for each in warnings if "has no shared model" not in each]
-                    if text is None:
-                        self.assertEqual(warnings, [])
-                        continue
-                    self.assertEqual(len(warnings), 1, warnings)
-                    self.assertIn(text, warnings[0])
-                    # Only DiLoCo has a shared model, so only its warning offers the option.
-                    self.assertEqual("--shared-model" in warnings[0], method == DILOCO)
+    def test_each_way_of_reading_gets_the_average(self):
+        def own(model, *_):
+            return values(model)
 
-    def test_only_modules_that_the_script_uses_are_read(self):
-        """A student that reaches its teacher's weights looks like the source of an average."""
-
-        def distil(evaluates_early):
-            torch.manual_seed(0)
-            student, teacher, unused = (nn.Linear(8, 8, bias=False) for _ in range(3))
-            unused.weight.__class__ = Unreadable
-            if evaluates_early:
-                teacher.eval()
-            model, optimizer = DDP(student), torch.optim.SGD(student.parameters(), 0.2)
-            for _ in range(5):
-                inputs = torch.eye(8) * (1 + 0.1 * dist.get_rank())
-                optimizer.zero_grad()
-                (model(inputs) - teacher(inputs).detach()).square().sum().backward()
-                optimizer.step()
-            teacher.state_dict()
-
-        def work(rank, size, evaluates_early):
-            dist.init_process_group("gloo")
-            return len(heard(distil, evaluates_early)[1])
-
-        for evaluates_early, warnings in (True, 0), (False, 1):
-            body = functools.partial(work, evaluates_early=evaluates_early)
-            self.assertEqual(launched(2, body, DILOCO).results[0], warnings)
+        names = "own", "save", "evaluate", "as lightning", "twice as lightning", "save a row"
+        with mock.patch.dict(ACTIONS, own=own):
+            work = functools.partial(uses, cases=[(name, (4,)) for name in names])
+            results = launched(3, work, DILOCO).results
+        mean = numpy.mean([found[0][0][0] for found in results], 0)
+        for found in results:
+            for name, ((seen, last), warnings) in list(zip(names, found))[1:]:
+                with self.subTest(name):
+                    assert_close(seen, mean[: len(seen)], 1e-6)
+                    self.assertEqual((last, warnings), (found[0][0][1], []))
 
     def test_synchronous_training_gets_no_warning(self):
         found = launched(
@@ -445,12 +399,6 @@ class Outputs(unittest.TestCase):
                 with self.subTest(name):
                     assert_close([seen, last], [right[name], model], 1e-5)
                     self.assertTrue(name == "other weights" or not warnings, warnings)
-
-    def test_part_of_a_parameter_is_not_mistaken_for_the_shared_one(self):
-        ((_, warnings),) = launched(
-            2, functools.partial(uses, cases=[("save a row", (4,))]), DILOCO, "--shared-model"
-        ).results[0]
-        self.assertEqual(["the script saves" in warning for warning in warnings], [True])
 
     def test_training_on_the_shared_model_is_refused(self):
         def work(rank, size):

@@ -218,13 +218,11 @@ class Script(unittest.TestCase):
                 return done.stdout, {point["scored_model"] for point in points}
 
             table, models = study()
-            self.assertEqual(models, {"average", "worker 0"})
-            self.assertIn("use --average-model.", table)
-            (importer,) = os.listdir(folder / "importers")
-            self.assertFalse(Path("/proc", importer).exists())
-
-            table, models = study("--average-model")
             self.assertEqual(models, {"average"})
             self.assertIn("The score describes the average model.", table)
             self.assertNotIn("warn", table)
+            (importer,) = os.listdir(folder / "importers")
+            self.assertFalse(Path("/proc", importer).exists())
+
+            self.assertEqual(study("--own-model")[1], {"average", "worker 0"})
             self.assertEqual(study("--shared-model")[1], {"average", "shared"})

@@ -280,7 +280,6 @@ class Contradictions(unittest.TestCase):
 
     def test_options_without_an_effect(self):
         for spec, option in (
-            (DILOCO, "--shared-model"),
             ("local:period=4", "--shared-model"),
             (DILOCO, "--steps=9"),
             ("sparseloco:period=4", "--offload"),
@@ -304,7 +303,6 @@ class Contradictions(unittest.TestCase):
         for spec in DILOCO, "sparseloco:period=4":
             warning = self.only_warning(launched(3, work, spec))
             self.assertIn("changes its weights", warning)
-            self.assertNotIn("--shared-model", warning)
         self.assertEqual(warnings(launched(3, work, "powersgd").output), [])
 
     def test_a_run_that_has_diverged(self):

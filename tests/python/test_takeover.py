@@ -192,7 +192,7 @@ class Equalities(unittest.TestCase):
 
     def test_the_last_step_leaves_the_average_if_its_number_is_known(self):
         run = launched(3, loop, "local:period=100")
-        self.assertEqual((run.results, run.output.count("pass --steps=4")), ([-4, -8, -12], 1))
+        self.assertEqual(run.results, [-4, -8, -12])
         self.assertEqual(launched(3, loop, "local:period=100", "--steps=4").results, [-8] * 3)
 
     def test_slower_optimizers_end_with_the_fastest(self):
@@ -370,15 +370,14 @@ class Checkpoints(unittest.TestCase):
 
     def test_a_resume_says_what_it_has_lost(self):
         for spec, then, saver, text in [
-            ("gradient-tracking", None, 0, "lost, .* one state per rank"),
-            ("gossip", "diloco", None, "lost, .* another method"),
+            ("gossip", "diloco", None, "starts anew .* another method"),
             ("synchronous", "diloco", 0, "has no state of diloco"),
         ]:
             self.assertEqual(
                 len(re.findall(text, self.resume(spec, 4, then, saver=saver).output)), 1, text
             )
 
-    def test_a_state_of_other_weights_is_not_used(self):
+    def test_a_state_of_other_weights_is_refused(self):
         def before(model, optimizer):
             model(torch.ones(1)).backward()
             optimizer.step()
@@ -390,8 +389,8 @@ class Checkpoints(unittest.TestCase):
             2,
             functools.partial(loop, before=before, steps=1),
             "diloco:period=1,rate=0.5,momentum=0",
+            code=1,
         )
-        self.assertEqual(run.results, [50 - 0.75] * 2)
         self.assertIn("belongs to other weights", run.output)
 
 

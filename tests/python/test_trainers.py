@@ -9,11 +9,13 @@ import importlib.util
 import os
 import tempfile
 import unittest
+from pathlib import Path
 
 import torch
 from torch import nn
 from torch.utils.data import DataLoader
 
+from chorale.torch import common_model
 from tests.python import oracle
 from tests.python.generated import messages
 from tests.python.launchers import launched, simulated
@@ -112,11 +114,11 @@ def by_lightning(model, folder):
     ).fit(module, DataLoader(DATA, 2))
 
 
-def work(rank, size, train, folder):
+def work(rank, size, train, folder, model=None):
     os.environ.update(
         LOCAL_RANK=str(rank), LOCAL_WORLD_SIZE=str(size), GROUP_RANK="0", TORCHELASTIC_RUN_ID="test"
     )
-    model = Recording()
+    model = model or Recording()
     train(model, folder)
     return values(model), model.batches
 
@@ -151,9 +153,7 @@ class Trainers(unittest.TestCase):
             self.assertEqual(findings(run.output), [])
             self.assertEqual(run.output.count("chorale: method="), 1)
             self.assertEqual(messages.summary(run.output)["steps"], 8)
-            for warning in messages.warnings(run.output):
-                self.assertRegex(warning, r"--steps|--shared-model")
-                self.assertNotIn("()", warning)  # An unchanged script can make no further call.
+            self.assertEqual(messages.warnings(run.output), [])
             self.assertEqual([len(batches) for _, batches in results], [16] * 3)
             assert_close([found for found, _ in results], expected(name, results), 1e-5)
         run = simulated(3, script, spec)
@@ -169,6 +169,39 @@ class Trainers(unittest.TestCase):
 
     def test_lightning(self):
         self.check("lightning", by_lightning)
+
+    def check_saved(self, module, train, load):
+        """The last step lies between two outer steps."""
+        folder = self.prepare(module)
+
+        def script(rank, size):
+            model = Recording()
+            own, _ = work(rank, size, train, folder, model)
+            with common_model(model):
+                return own, values(model)
+
+        own, common = zip(*launched(3, script, "diloco:period=5").results)
+        state = load(folder)
+        names = [name for name, _ in Recording().named_parameters()]
+        self.assertEqual(torch.cat([state[name].flatten() for name in names]).tolist(), common[0])
+        assert_close(common[0], torch.tensor(own).mean(0), 1e-6)
+        self.assertNotEqual(own[0], common[0])
+
+    def test_trainer_saves_the_common_model(self):
+        def load(folder):
+            from safetensors.torch import load_file
+
+            return load_file(f"{folder}/checkpoint-8/model.safetensors")
+
+        self.check_saved("transformers.trainer", by_trainer, load)
+
+    def test_lightning_saves_the_common_model(self):
+        def load(folder):
+            (path,) = Path(folder).glob("checkpoints/*step=8.ckpt")
+            state = torch.load(path, weights_only=False)["state_dict"]
+            return {name.partition(".")[2]: value for name, value in state.items()}
+
+        self.check_saved("lightning", by_lightning, load)
 
     def test_trainer_resumes_diloco_from_rank_0(self):
         folder = self.prepare("transformers.trainer")

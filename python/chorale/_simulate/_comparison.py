@@ -89,7 +89,7 @@ class _Comparison:
             steps=options.steps,
             replica=options.replica,
             shared_model=options.shared_model,
-            average_model=options.average_model,
+            own_model=options.own_model,
             carrier=options.carrier,
             offload=options.offload,
             node_workers=platform_facts(platform).node_workers,
@@ -200,6 +200,8 @@ class _Comparison:
             self._add_to_report(job, task)
         elif job.failure:
             raise Error(job.failure.text, "script")
+        else:
+            self.report.has_first_weights(job.run)  # A trial may have written a checkpoint too.
 
         had_only_cold_passes = job.failure is not None and job.run.steps < WARM_STEPS
         if had_only_cold_passes and self._unqueued:  # Another training can measure again.
@@ -236,8 +238,7 @@ def run(options: Options, tasks: List[Task], began: float) -> bool:
             _plugin.read(absolute(method))  # This raises Error if the file is no method.
 
     threads = torch.get_num_threads()
-    cores = len(os.sched_getaffinity(0))
-    most_jobs = options.jobs or max(1, cores // (threads * options.workers))
+    most_jobs = options.jobs or 1
     print(
         f"workers={options.workers}, methods={' '.join(options.methods)}, "
         f"platforms={','.join(options.platforms)}, "

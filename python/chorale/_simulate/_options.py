@@ -33,7 +33,7 @@ class Options:
     steps: Optional[int]
     replica: str  # a number of ranks, or "node"
     shared_model: bool
-    average_model: bool
+    own_model: bool
     carrier: Optional[str]
     offload: bool
     target: Target
@@ -54,8 +54,8 @@ class Options:
             flags.append(f"--replica={self.replica}")
         if self.shared_model:
             flags.append("--shared-model")
-        if self.average_model:
-            flags.append("--average-model")
+        if self.own_model:
+            flags.append("--own-model")
         if self.script_allreduce:
             flags.append(f"--script-allreduce={self.script_allreduce}")
         return flags
@@ -93,8 +93,6 @@ def from_arguments(arguments: argparse.Namespace) -> Options:
         raise Error("a method or platform is empty: see --help")
     if arguments.figure and arguments.figure.suffix not in canvas.FORMATS:
         raise Error(f"--figure={arguments.figure}: unknown format: use .pdf, .png or .svg")
-    if arguments.average_model and arguments.shared_model:
-        raise Error("--average-model and --shared-model select different models: use only one")
     return Options(
         command=arguments.command,
         module=arguments.module,
@@ -111,7 +109,7 @@ def from_arguments(arguments: argparse.Namespace) -> Options:
         steps=arguments.steps,
         replica=arguments.replica,
         shared_model=arguments.shared_model,
-        average_model=arguments.average_model,
+        own_model=arguments.own_model,
         carrier=arguments.carrier,
         offload=arguments.offload,
         target=arguments.target,

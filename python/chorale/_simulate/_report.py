@@ -84,7 +84,7 @@ class Report:
         self._pass_source = "given" if options.pass_seconds else "measured"
         self._curves: List[_curves.Curve] = []
         self._backwards = 0  # the most calls of backward() in one pass
-        self._initial_checksums: Set[int] = set()
+        self._first_weights: Optional[int] = None  # their checksum
         self._wires: Set[str] = set()  # those of all trainings
         self._free_methods: Set[str] = set()  # those in Python that have stated no time
         self._shorter_graces: Dict[str, str] = {}  # the option to recommend, by the method
@@ -98,10 +98,22 @@ class Report:
 
     # ---- after each training ----
 
+    def has_first_weights(self, run: Run) -> bool:
+        """Return whether the run has started as the first one did that this was called with."""
+        if run.steps and self._first_weights is None:
+            self._first_weights = run.first.start
+        return not run.steps or run.first.start == self._first_weights
+
     def add(self, job: Job, task: Task, timing: Timing) -> List[str]:
         """Add a job's curves, even if it has failed. Return the platforms that need another job."""
         run = job.run
         outcome = _outcome(job)
+        if not self.has_first_weights(run):
+            outcome = _Outcome(
+                "failed",
+                "it started from different weights than an earlier training, and may have loaded "
+                "its checkpoint: turn off resuming, and use a fixed seed",
+            )
         if outcome.cause:
             note(f"{job.name} {outcome.status}: {outcome.cause}")
         if outcome.status != "ok":
@@ -142,7 +154,6 @@ class Report:
         if not self.has_steps:
             self._parameters = run.parameters
         self._backwards = max(self._backwards, run.backwards)
-        self._initial_checksums.add(run.first.start)
         self._wires.update(run.wires())
 
     def _note_method(self, run: Run, task: Task, timing: Timing) -> None:
@@ -229,11 +240,6 @@ class Report:
             note(
                 f"warning: under {method}, the grace period costs more than half of the time that "
                 f"the quorum could save: try {option}"
-            )
-        if len(self._initial_checksums) > 1:
-            note(
-                "warning: the trainings started from different weights: "
-                "one may have loaded another's checkpoint: turn off resuming, and use a fixed seed"
             )
         if not any(curve.evaluations or curve.logs for curve in self._curves):
             note(

@@ -22,7 +22,7 @@ def common_model(model: torch.nn.Module, shared: bool = False) -> Iterator[None]
     Afterwards each worker has its own values again, except in tensors that the block has changed.
 
     The block does nothing in synchronous DDP or FSDP2 training, after the final average, and in a
-    script that runs without a method. It raises Error during an asynchronous or multi-site run.
+    script that runs without a method. During an asynchronous or multi-site run, it needs `shared`.
 
     shared  use the parameters of the method's shared model, such as DiLoCo's, instead of the
             average; this sends nothing, so a worker may enter the block alone. That model lacks
@@ -56,7 +56,8 @@ def _trainings_of(model: torch.nn.Module) -> List[Training]:
         reshard(model)  # FSDP2 shows other parameters while it holds gathered weights.
     own = [each for each in running if any(map(each.replica.has, model.parameters()))]
     is_trained = any(each.replica.has(p) for each in trainings for p in model.parameters())
-    if running and not is_trained:
+    is_average = [each.outputs.give_copies(model) for each in running]
+    if running and not is_trained and not any(is_average):
         running[0].context.findings.warn_once(
             "untrained model",
             "common_model() has no effect on a module that no optimizer has updated, such as a "
@@ -84,6 +85,6 @@ def _average_model(training: Training) -> List[torch.Tensor]:
     if engine.asynchronous or training.context.settings.sites:
         raise Error(
             "common_model: sites and asynchronous workers are at different steps: "
-            "use the model after the last step, or --average-model in a simulation"
+            "pass shared=True, or use the model after the last step"
         )
     return training.average.of_this_moment(engine)

@@ -11,6 +11,7 @@ In a job that is one of several sites, DDP goes on averaging too. sites/ has its
 
 from __future__ import annotations
 
+import contextlib
 import os
 import runpy
 import sys
@@ -19,11 +20,9 @@ from typing import Sequence
 from .. import Error, Timeout
 from . import _session
 from ._session import Session
-from .attaching._taken import TakenTraining
 from .context._record import Recorder
 from .context._settings import Settings
 from .patches import _install
-from .stepping._training import Training
 
 
 def start(settings: Settings, record: Recorder | None = None) -> Session:
@@ -71,30 +70,8 @@ def _run_script(command: Sequence[str], module: bool) -> None:
             raise
 
 
-def _finish(training: Training) -> bool:
-    """Finish a training. Return whether the script may have saved one worker's model unawares."""
-    if not isinstance(training, TakenTraining):
-        training.finish()
-        return False
-    try:
-        models_differed = training.finish()
-    except Timeout:  # The script's work is done, and rank 0 may go on alone for long.
-        return False
-    if not models_differed:
-        return False
-    assert training.engine  # Only an open engine finds that models differ.
-    uses_shared_model = training.context.settings.shared_model
-    has_saved_shared_model = uses_shared_model and training.engine.has_shared_model
-    return not has_saved_shared_model
-
-
 def _finish_all(session: Session) -> None:
-    trainings = [training for training in session.trainings.unfinished if not training.failed]
-    needs_warning = [_finish(training) for training in trainings]
-    if any(needs_warning):
-        steps = max(training.steps for training in trainings)
-        session.context.findings.warn_once(
-            "--steps",
-            f"the workers' models differed after step {steps}, so a saved model is one worker's "
-            f"own: pass --steps={steps} to end with their average",
-        )
+    for training in [each for each in session.trainings.unfinished if not each.failed]:
+        # The script's work is done, and rank 0 may go on alone for long.
+        with contextlib.suppress(Timeout):
+            training.finish()

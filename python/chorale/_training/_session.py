@@ -102,7 +102,7 @@ class Session:
         with contextlib.suppress(OSError, ValueError, RuntimeError):
             self.compare_last_weights()
             if self.context.rank() == 0:
-                _summary.report(self.context, self.trainings.output_watch.has_used_final_model)
+                _summary.report(self.context)
 
     def _close(self) -> None:
         if self._pid == os.getpid():  # A forked process leaves its parent's session alone.

@@ -149,22 +149,6 @@ def _true_statements(case, expected):
     """Yield patterns for what is true of this script, even if it ends as the oracle does."""
     has_own_buffers = case.has("batch_norm") and case.method != "synchronous"
     models_differ = case.has_local_models or has_own_buffers or expected.rates_differ
-    saves = case.has("save_whole_model", "reload_weights", "keep_best_copy", *habits.RESUMES)
-    saves |= case.has("no_final_average") and case.has("prune_and_save", "reload_final_model")
-    evaluates = case.has("validation", "validation_on_rank_0", *habits.PLATEAUS)
-    if models_differ and saves:
-        yield r"saves .* of one worker"
-    if models_differ and evaluates:
-        yield r"evaluates .* of one worker"
-    if models_differ and case.has("no_final_average"):
-        yield r"models differed after step"
-    if case.has("shared_model"):
-        if case.has("eval_mode") and evaluates:
-            yield r"in eval mode already"
-        if not evaluates:
-            yield r"--shared-model had no effect"
-        if case.has("prune_and_save", "unfreeze_and_wrap_again"):
-            yield r"has changed the weights"
     is_inexact_gossip = case.method == "gossip" and case.replicas > 2
     if is_inexact_gossip and case.route == "method" and case.has("replace_optimizer"):
         yield r"new Method, so gossip starts anew"  # Its graph may happen to be at its start.
@@ -174,8 +158,8 @@ def _true_statements(case, expected):
         yield r"changes its weights between steps|head\.weight"
     if models_differ and case.has("unfreeze_and_wrap_again"):  # DDP copies rank 0's weights.
         yield r"changes its weights between steps"
-    if case.has("resume_from_rank_0") and (case.method != "synchronous" or case.has_error_feedback):
-        yield r"only rank 0|state per rank|residuals"
+    if case.has("resume_from_rank_0") and case.has_error_feedback:
+        yield r"residuals"
     if case.has("mean_loss") and case.has(*habits.CLOSURES) and case.method != "synchronous":
         yield r"closure|step\(\) calls"
     if case.has("unfreeze_unknown_to_ddp") and case.has_ddp:

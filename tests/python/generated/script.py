@@ -172,9 +172,15 @@ def commands(case, run, port):
     """Return the processes of one run, which start together and use the ports from `port` on."""
     if case.route == "simulate":
         words = ["-m", "chorale.simulate", f"--workers={case.workers}", "--pass=1ms"]
-        return [Command({}, words + _launcher_options(case) + arguments(case, run, 0))]
-    command = _site_command if case.route == "sites" else _rank_command
-    return [command(case, run, worker, port) for worker in range(case.workers)]
+        found = [Command({}, words + _launcher_options(case) + arguments(case, run, 0))]
+    else:
+        command = _site_command if case.route == "sites" else _rank_command
+        found = [command(case, run, worker, port) for worker in range(case.workers)]
+    # The oracle does not know the common model, so no result may depend on it.
+    if case.has(*habits.PLATEAUS, "resume_from_rank_0", "moving_average", "averaged_model"):
+        for each in found:
+            each.variables["CHORALE_OWN_MODEL"] = "1"
+    return found
 
 
 def with_instructions(case):

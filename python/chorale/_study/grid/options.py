@@ -205,12 +205,11 @@ _OPTIONS = [
         "higher or lower is better",
     ),
     Option(
-        "average-model",
+        "own-model",
         None,
-        "let a PyTorch script evaluate the average of all workers' models instead of the worker's "
-        "own, as the built-in trainer always does",
+        "let a PyTorch script evaluate each worker's own model instead of the average of all",
         FLAG,
-        since=(0, 6),
+        since=(0, 9),
     ),
     Option(
         "shared-model",
@@ -269,7 +268,7 @@ _OPTIONS = [
 _GROUPS = {
     "tuning": ("tune", "trials", "recheck", "tune-by", "same-time"),
     "conditions": ("vary", "wire", "inject", "reduce-on"),
-    "other": ("shared-model", "no-controls", "defaults", "jobs", "json"),
+    "other": ("own-model", "shared-model", "no-controls", "defaults", "jobs", "json"),
 }
 _GROUP_OF = {key: group for group, keys in _GROUPS.items() for key in keys}
 OPTIONS = [option._replace(group=_GROUP_OF.get(option.key, option.group)) for option in _OPTIONS]

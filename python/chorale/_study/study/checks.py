@@ -49,15 +49,12 @@ def _check_method(cell: Cell) -> None:
 
 
 def _check_scored_model(cell: Cell) -> None:
-    if not cell.args["shared-model"]:
-        return
-    if cell.args["average-model"]:
+    given = [f"--{key}" for key in ("own-model", "shared-model") if cell.args[key]]
+    if len(given) > 1:
+        raise Failure(f"{' and '.join(given)} select different models: use only one", WRONG_USAGE)
+    if given and not is_script(cell.args.words):
         raise Failure(
-            "--average-model and --shared-model select different models: use only one", WRONG_USAGE
-        )
-    if not is_script(cell.args.words):
-        raise Failure(
-            "--shared-model: the built-in trainer is scored by the average model: "
+            f"{given[0]}: the built-in trainer is scored by the average model: "
             "remove the option, or name a PyTorch script after --",
             WRONG_USAGE,
         )

@@ -40,7 +40,7 @@ def _description_of_subject(keys: Keys) -> Description:
         inject=cell.args.inject,
         as_before=bool(cell.args.get(AS_BEFORE)),
         reduce_on=cell.args["reduce-on"],
-        average_model=bool(cell.args["average-model"]),
+        own_model=bool(cell.args["own-model"]),
         shared_model=bool(cell.args["shared-model"]),
     )
 

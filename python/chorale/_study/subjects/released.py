@@ -30,6 +30,7 @@ INSTANT_REPORTS = "report=0"
 UNASKED_WIRES = ("f64", "f32", "f16", "bf16", SCRIPTS_WIRE)
 # These options of a stored command change no result.
 NEUTRAL = ("--out=", "--json", "--checkpoint=never", "--threads=", "--csv=", "--profile-out=")
+AVERAGE_MODEL = "--average-model"  # It has been the default since 0.9.0.
 PLATFORMS_SUMS = "--reduce-on=platform"  # The releases had no other sums.
 SCRIPTS_ALLREDUCE = "--script-allreduce=auto:release=0.5.0"  # as they timed a script's own calls
 PLATFORMS = EXPERIMENTS / "platforms"

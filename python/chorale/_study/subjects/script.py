@@ -158,7 +158,7 @@ class Script(Subject):
         }
         self.model_flags = flags(
             {
-                "average-model": description.average_model or None,
+                "own-model": description.own_model or None,
                 "shared-model": description.shared_model or None,
             }
         )

@@ -60,7 +60,7 @@ class Description(NamedTuple):
     inject: str | None
     reduce_on: str | None = None
     as_before: bool = False  # The study keeps the defaults of releases up to 0.8.0.
-    average_model: bool = False
+    own_model: bool = False
     shared_model: bool = False
 
 

@@ -81,17 +81,17 @@ class TakenTraining(Training):
             parameter.grad = gradient
         return result
 
-    def finish(self, extensible: bool = False) -> bool:
+    def finish(self, extensible: bool = False) -> None:
         if self.engine is not None and self.engine.is_plain:
             # DDP leaves nothing to do, and its join() allows loops of unequal length.
             self.leave()
             self.compare_ranks(follows_step=extensible)
             self.context.readings.deliver(waits=True)
             self.rules.check_finite(self.steps)
-            return False
+            return
         was_abandoned = self._covered_after == self.steps
         if was_abandoned:  # Its final acts would put an outdated model into the parameters.
             self.leave()
             self.close()
-            return False
-        return super().finish(extensible)
+            return
+        super().finish(extensible)

@@ -11,7 +11,6 @@ import weakref
 from typing import Any, Iterable
 
 import torch
-from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Error
@@ -79,7 +78,6 @@ class WrappedTraining(Training):
         self, context: Context, trainings: Trainings[Training], replica: Replica, choices: Choices
     ) -> None:
         super().__init__(context, trainings, replica, choices)
-        self._loaded_statistics: list[Tensor] = []
         # The id() of its parameters, including those of which this worker's shard is empty.
         self.ids = {
             id(p)
@@ -124,7 +122,7 @@ class WrappedTraining(Training):
         own_numbers = array.array("q", [torch.initial_seed() % _SEED_LIMIT, every])
         seed_of_rank_0, every_of_rank_0 = self.context.group().broadcast(own_numbers)
         if entry and entry["steps"] > 0:
-            self._resume(entry, strict=False)
+            _resume.resume(self, entry, strict=False)
         else:
             with self._update.replaced_weights(), self.context.tally.left_out(self.group):
                 self._broadcast_model(in_training)
@@ -201,10 +199,9 @@ class WrappedTraining(Training):
             has_relied_on_ddp = other.engine is not None and other.engine.is_plain
             if has_relied_on_ddp and not other.is_averaged():
                 other.close()  # Its next step opens an engine that exchanges.
-        has_just_resumed = self.outputs.after_load is not None
-        if has_just_resumed and self.engine is not None and not self.is_averaged():
+        if self.outputs.after_load and self.engine is not None and not self.is_averaged():
             # DDP has just given all workers rank 0's model, but a resumed worker has its own.
-            _resume.restore_model(self, self._loaded_statistics)
+            self.outputs.after_load()
 
     # ---- checkpoints ----
 
@@ -221,13 +218,9 @@ class WrappedTraining(Training):
         """Restore the optimizer, and the method if there is an entry. This is collective."""
         self.replica.optimizer.load_state_dict(optimizer_state)
         if entry:
-            self._resume(entry, strict=True)
+            _resume.resume(self, entry, strict=True)
         elif self.spec:
             _resume.expect_loss(self)
-
-    def _resume(self, entry: Entry, strict: bool) -> None:
-        _resume.resume(self, entry, strict)
-        self._loaded_statistics = entry.get("statistics", [])
 
 
 def _optimized_ids(trainings: Iterable[Training]) -> set[int]:

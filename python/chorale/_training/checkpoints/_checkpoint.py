@@ -17,18 +17,19 @@ plain Python values, which torch.load() accepts by default:
     trained     the indices of the trained parameters among those of the optimizer
     weights     the checksum of each trained parameter
     statistics  the model's floating-point buffers
-    shared      like "weights", for the shared model if the script saves that
+    shared      like "weights", for the common model if the script saves that
 
 A method of the catalogue adds "live", "live_sum", "equal" and "withheld"
 (engines/_builtin_state.py). A method in Python adds "python" and "pending"
 (engines/_worker_state.py), and "residuals" and "means" (engines/_worker_exchanges.py). The entry of
 a site has no vectors, but adds "job_steps", "position", "borrowed", "job", "rounds" and "outer"
-(sites/_site.py).
+(sites/_site.py), and from layout 6 on "own" (sites/_engine.py).
 
 Layout 1 has no number, is under the state's key "chorale", and has only "steps", "rates" and
 "vectors". Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole
 state. Layout 3 lacks "pending". Layout 4 lacks "trained", "residuals", "means", "withheld", "job",
-"rounds" and "outer".
+"rounds" and "outer". Up to layout 5, a resume from one rank's entry gives all workers that rank's
+own model, and not the common one.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ from ..model._replica import checksum, host_copies, optimized
 from ..model._sharded import local
 from ..stepping._training import Training
 
-LAYOUT = 5
+LAYOUT = 6
 METHOD = "chorale"  # An entry's key is one of these two kinds, a space and the rank.
 RESIDUALS = "chorale-residuals"  # patches/_feedback.py describes these entries.
 
@@ -115,7 +116,6 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
         return entry
     replica = training.replica
     engine = training.engine
-    shared_model = training.outputs.replacement() or []
     moments = moments_of(training, optimizer)
     entry.update(steps=training.steps, rates=replica.rates)
     with training.outputs.own_model():
@@ -136,9 +136,7 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
         trained=[index for index, p in enumerate(optimized(optimizer)) if replica.has(p)],
         weights=weights,
         statistics=statistics,
-        shared=[
-            checksum(part.to(value.dtype)) for part, value in zip(shared_model, replica.values)
-        ],
+        shared=[checksum(value) for value in training.outputs.saved_values()],
     )
     return entry
 

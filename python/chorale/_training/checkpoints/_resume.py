@@ -1,13 +1,14 @@
-"""Resumes a method from a checkpoint's entry, and warns of whatever the checkpoint has lost.
+"""Resumes a method from a checkpoint's entry, and stops if that would lose its state.
 
 All workers take these steps together:
 
 1. Each loads its entry into the engine. If any worker has another rank's entry, all load theirs
-   as copies. If any load fails, the method starts anew on all, but keeps an outer state that the
-   workers share.
+   as copies. If any load fails, the method keeps an outer state that the workers share. Otherwise
+   the resume fails, unless the method has no state or the user has chosen another one.
 2. Each gets its own optimizer state back, in case a checkpoint library has merged the workers'.
-3. If the script has loaded weights that belong to the entry, each worker gets its own model back.
-   The script may load them later, so the last check comes at the next step (_LateWeights).
+3. If the script has loaded weights that belong to the entry, each worker gets its own model back,
+   unless all share one entry and have loaded the common model. The script may load them later,
+   so the last check comes at the next step (_LateWeights).
 
 Two groups take part. All workers of the job agree on each decision, in context.group(). Checksums
 are compared in training.group, whose members hold the same shard. The two differ under FSDP2 and
@@ -16,13 +17,13 @@ under --replica.
 
 from __future__ import annotations
 
+import contextlib
 import sys
-from typing import Sequence
-
-from torch import Tensor
 
 from ... import Error
+from ..._common import spec
 from ..context import _host
+from ..context._console import say
 from ..engines._engines import Engine
 from ..exchanging._slices import replica_ranks
 from ..model._replica import assign, checksum
@@ -33,6 +34,7 @@ from ._checkpoint import Entry, Moments, has_vectors, moments_checksum, moments_
 # so it must not follow a later change of that header.
 _RANK_BYTES = slice(24, 28)
 _FIRST_LAYOUT_WITH_MOMENTS = 3
+_FIRST_LAYOUT_WITH_COMMON_MODEL = 6
 
 
 def expect_loss(training: Training) -> None:
@@ -49,18 +51,12 @@ def expect_loss(training: Training) -> None:
     training.call_before_next_step(check)
 
 
-def restore_model(training: Training, statistics: Sequence[Tensor]) -> None:
-    """Put the loaded state's parameters and these statistics into the model."""
-    training.open().restore_model()
-    assign(training.replica.statistics(), statistics)
-
-
 def resume(training: Training, entry: Entry, strict: bool) -> None:
     """Continue the training from an entry. This is collective.
 
     If `strict`, an unfit state of this rank raises Error, and a fit one sets the weights.
     """
-    training.outputs.after_load = None  # This entry supersedes any that awaits its weights.
+    training.outputs.begin_resume()  # This entry supersedes any that awaits its weights.
     if not has_vectors(entry) or training.is_averaged():
         _resume_without_vectors(training, entry)
         return
@@ -90,17 +86,18 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             raise own_error or Error(f"load: {cause}")
         training.continue_from(entry["steps"])
         if not _keep_outer_state(training, entry):
-            _start_anew(training, cause)
+            _start_anew(training, entry, cause)
         return
 
     training.continue_from(entry["steps"])
     training.replica.rates = entry["rates"]
     if as_copies and not _has_equal_states(engine):
-        training.context.warn(
-            f"the checkpoint has only rank {writer}'s state of {engine.name}: the other workers "
-            "lose their own models, optimizer states and residuals, and continue as its copies: "
-            "save one state per rank to keep them"
-        )
+        if context.rank() == 0:
+            model = "the saved common model" if _common_checksums(entry) else "its model"
+            say(
+                f"the checkpoint has only rank {writer}'s state of {engine.name}, so all workers "
+                f"continue from {model}, with that rank's optimizer state and residuals"
+            )
     elif "optimizer" in entry:
         _restore_moments(training, entry)
     if not as_copies and any(has_neighbours_entry) and engine.has_residuals:
@@ -108,7 +105,7 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             f"each rank keeps the residuals of {engine.wire} for its own slice, and the checkpoint "
             "has only one rank's of each replica: save one state per rank to keep them all"
         )
-    _restore_model_if_it_fits(training, entry, strict)
+    _restore_model_if_it_fits(training, entry, strict, as_copies)
 
 
 def _resume_without_vectors(training: Training, entry: Entry) -> None:
@@ -174,16 +171,24 @@ def _keep_outer_state(training: Training, entry: Entry) -> bool:
         f"the checkpoint is of {entry['method']} on {len(entry['ranks'])} workers: "
         f"{engine.name} keeps its shared model and outer momentum, and begins a new round"
     )
-    _restore_model_if_it_fits(training, entry, strict=False)
+    _restore_model_if_it_fits(training, entry, strict=False, as_copies=True)
     return True
 
 
-def _start_anew(training: Training, cause: str) -> None:
-    name = training.open().name
+def _start_anew(training: Training, entry: Entry, cause: str) -> None:
+    engine = training.open()
     training.close()
+    saved_method = entry.get("method", engine.name)
+    has_same_method = spec.parse(saved_method)[0] == spec.parse(engine.name)[0]
+    if has_same_method and engine.keeps_state:
+        raise Error(
+            f"{engine.name} cannot continue from this checkpoint: {cause}; "
+            "to start the method anew instead, load only the model",
+            "refused",
+        )
     training.context.warn(
-        f"the saved state of {name} is lost, "
-        f"and the method starts anew from the loaded weights: {cause}"
+        f"the checkpoint is of {saved_method}, and {engine.name} starts anew from the loaded "
+        f"weights: {cause}"
     )
 
 
@@ -241,17 +246,21 @@ def _restore_moments(training: Training, entry: Entry) -> None:
 # ---- the model ----
 
 
+def _common_checksums(entry: Entry) -> list[int]:
+    return entry["shared"] if entry.get("layout", 1) >= _FIRST_LAYOUT_WITH_COMMON_MODEL else []
+
+
 def _saved_checksums(training: Training, entry: Entry) -> list[set[int]]:
     """Return, for each parameter, the checksums that it can have if it belongs to the entry.
 
     Any worker's value counts, because DDP and checkpoint libraries spread one worker's model. The
-    shared model's counts too. Layout 1 has no checksums. This is collective.
+    common model's counts too. Layout 1 has no checksums. This is collective.
     """
     if "weights" not in entry:
         return []
     checksums = [set(values) for values in _host.gather(training.group, *entry["weights"])]
-    for allowed, shared in zip(checksums, entry.get("shared", [])):
-        allowed.add(shared)
+    for allowed, common in zip(checksums, entry.get("shared", [])):
+        allowed.add(common)
     return checksums
 
 
@@ -261,11 +270,12 @@ class _LateWeights:
     Creating it is collective.
     """
 
-    def __init__(self, training: Training, entry: Entry) -> None:
+    def __init__(self, training: Training, entry: Entry, as_copies: bool) -> None:
         self._training = training
+        self._entry = entry
+        self._as_copies = as_copies
         self._saved_checksums = _saved_checksums(training, entry)
         self._own_checksums = entry.get("weights", [])
-        self._statistics = entry.get("statistics", [])
         self._has_restored = False
 
     def _fits(self) -> bool:
@@ -277,13 +287,20 @@ class _LateWeights:
         return all(_host.gather_one(self._training.context.group(), self._fits()))
 
     def restore(self) -> None:
-        restore_model(self._training, self._statistics)
+        training = self._training
+        loaded = [checksum(value) for value in training.replica.values]
+        is_common = loaded == _common_checksums(self._entry)
         self._has_restored = True
+        if is_common and self._as_copies:
+            return
+        with training.outputs.leaving_common_model() if is_common else contextlib.nullcontext():
+            training.open().restore_model()
+            assign(training.replica.statistics(), self._entry.get("statistics", []))
 
     def after_model_load(self) -> None:
         """This must not communicate, because one worker may load a module alone.
 
-        patches/_modules.py calls it after the load_state_dict() of any module until the next step,
+        Until the next step, it follows each load_state_dict() of the model, and precedes the pass,
         but only if the workers' models can differ. Otherwise the loaded weights are right for all.
         """
         if self._fits():
@@ -296,24 +313,27 @@ class _LateWeights:
         if is_superseded:
             return
         if not self.fits_on_all_workers():
-            _start_anew(training, "it belongs to other weights")
+            _start_anew(training, self._entry, "it belongs to other weights")
         elif any(_host.gather_one(training.context.group(), self._has_lost_own_model())):
-            training.context.warn(
-                "the script has set the weights without load_state_dict(), so the workers lose "
-                f"their own models of {training.open().name}: set them before the optimizer's load"
+            raise Error(
+                "load: the script has set the weights without load_state_dict(), so the workers "
+                "would lose their own models: set them before the optimizer's load",
+                "refused",
             )
 
     def _has_lost_own_model(self) -> bool:
-        if self._has_restored:
+        if self._has_restored or self._as_copies:
             return False
         pairs = zip(self._training.replica.values, self._own_checksums)
         return any(checksum(value) != own for value, own in pairs)
 
 
-def _restore_model_if_it_fits(training: Training, entry: Entry, strict: bool) -> None:
+def _restore_model_if_it_fits(
+    training: Training, entry: Entry, strict: bool, as_copies: bool
+) -> None:
     """Step 3 of the module's docstring. This is collective, so all workers pass one `strict`."""
-    weights = _LateWeights(training, entry)
-    training.outputs.after_load = weights.after_model_load
+    weights = _LateWeights(training, entry, as_copies)
+    training.outputs.await_weights(weights.after_model_load)
     if strict or weights.fits_on_all_workers():
         weights.restore()
     else:

@@ -1,114 +1,134 @@
-"""Recognises a script's moving average of its model, or any other copy that follows the model.
+"""Finds the copies of a model that follow it, such as a moving average (EMA) of its weights.
 
-Such a copy has parameters of the same shapes as the model, and so has a frozen teacher. Only a
-module that the script saves, loads or puts into eval mode is read, and only a sample of the
-parameters that are shaped like one of the model's, which is called the probe.
+Each worker's EMA follows that worker's own weights. An EMA is linear, so the mean of the workers'
+EMAs is the EMA of the average model, and the workers need to exchange them only for a read.
 
-- torch's AveragedModel follows the worker's own weights if one of its updates has read them.
-- A module whose sample equals weights that all workers have had in common is a copy of those.
-- If the module was read before, it follows the model if its sample has changed since.
-- Otherwise it does if its sample is nearer to the model than the model's own start is.
+A module is a copy if its parameters have the shapes of the model's. It follows the model once they
+have changed by other means than load_state_dict().
 """
 
 from __future__ import annotations
 
 import weakref
-from collections import Counter, deque
-from typing import Iterable, Sequence
+from typing import Callable, Iterable, Sequence
 
 import torch
 from torch import Tensor
 from torch.nn import Module
 from torch.nn.parameter import is_lazy
 
-from ..model._replica import Replica
-from ..model._sharded import local
-from ..model._tensors import SAMPLE_SIZE, has_memory, sample_one
+from ..model._probe import Probe
+from ..model._replica import Replica, flatten
+from ..model._tensors import can_hash, sample
 
-_COMMON_SAMPLES = 4096  # Older ones are forgotten.
-
-
-def _distance(one: Tensor, other: Tensor) -> float:
-    return float((one.double() - other.double()).norm())
+_STEPS_PER_LOOK = 16  # A look at a copy makes the host wait for a GPU, so there it is rare.
+_UNEXPLAINED_SHARE = 0.01  # of a change; with more, the change was no step towards the model
 
 
-class AverageFinder:
-    """Finds the changing copies of one replica's model."""
+class Copy:
+    """One copy's counterparts of the replica's values, and of its statistics if it has all."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, module: Module, parameters: list[Tensor], has_statistics: bool) -> None:
+        self.module = weakref.ref(module)
+        self.parameters = parameters
+        self.follows = False
+        self.is_judged = False  # It is known not to follow one worker's weights alone.
+        self._has_statistics = has_statistics
+        self._probe = Probe(parameters)
+        self.note_values()
+
+    def tensors(self) -> list[Tensor]:
+        module = self.module()
+        buffers = _statistics(module) if module is not None and self._has_statistics else []
+        return [*self.parameters, *buffers]
+
+    def note_values(self) -> None:
+        self._sample = self._probe.read().view(torch.int32)
+
+    def has_changed(self) -> bool:
+        return not torch.equal(self._sample, self._probe.read().view(torch.int32))
+
+
+def _statistics(module: Module) -> list[Tensor]:
+    return [buffer for buffer in module.buffers() if buffer.is_floating_point()]
+
+
+def _shapes(tensors: Iterable[Tensor]) -> list:
+    return [None if is_lazy(tensor) else tensor.shape for tensor in tensors]
+
+
+class ModelCopies:
+    """The copies of one replica's model."""
+
+    def __init__(self, replica: Replica, trained_ids: Callable[[], set[int]]) -> None:
+        """trained_ids() returns the id() of the parameters of all trainings."""
         self._replica = replica
-        self._start: Tensor | None = None  # the probe's sample before the first update
-        # The samples of each module when it was first read.
-        self._first_samples: weakref.WeakKeyDictionary[Module, list[Tensor]]
-        self._first_samples = weakref.WeakKeyDictionary()
-        self._common: deque[Tensor] = deque(maxlen=_COMMON_SAMPLES)
-        # For torch's averages and their inner modules: whether they have read differing weights.
-        self.has_read_own: weakref.WeakKeyDictionary[Module, bool] = weakref.WeakKeyDictionary()
-        # The probe is the last tensor that fills a sample. A short one could match by chance.
-        filled = [(min(size, SAMPLE_SIZE), index) for index, size in enumerate(replica.sizes)]
-        _, self._position = max(filled, default=(0, 0))
+        self._trained_ids = trained_ids
+        self._copies: dict[int, Copy] = {}  # by the id() of the first parameter
 
-    def _probe(self) -> Tensor:
-        return local(self._replica.trained[self._position])
-
-    def note_common(self, weights: Sequence[Tensor]) -> None:
-        """All workers have these weights. This does not wait for a GPU."""
-        self._common.append(sample_one(local(weights[self._position])))
-
-    def _is_common(self, sample: Tensor) -> bool:
-        dtype = self._probe().dtype
-        rounded = (each.to(dtype) for each in reversed(self._common))
-        return any(torch.equal(sample, each.to(sample)) for each in rounded)
-
-    def begin_once(self, used_modules: Iterable[Module]) -> None:
-        """Note where the model and the used modules start. Call this before the first update.
-
-        A module is used if the script has saved it, loaded it or put it into eval mode.
-        """
-        if self._start is not None:
+    def add(self, module: Module) -> None:
+        """Note the module if it is a copy of the whole model, or of its trained parameters."""
+        replica = self._replica
+        own = list(module.parameters())
+        if len(own) < len(replica.trained):
             return
-        self._start = sample_one(self._probe())
-        trained = {id(parameter) for parameter in self._replica.trained}
-        for module in list(used_modules):
-            if self.has_all_shapes(module):
-                self._first_samples[module] = self._samples(module, trained)
+        originals = list(replica.model.parameters())
+        if len(own) != len(originals):
+            originals = replica.trained
+        if _shapes(own) != _shapes(originals):
+            return
+        parameters = [p for p, original in zip(own, originals) if replica.has(original)]
+        is_copy = len(parameters) == len(replica.trained) and not replica.has(parameters[0])
+        if is_copy and all(map(can_hash, parameters)) and id(parameters[0]) not in self._copies:
+            has_statistics = _shapes(_statistics(module)) == _shapes(replica.statistics())
+            self._copies[id(parameters[0])] = Copy(module, parameters, has_statistics)
 
-    def has_all_shapes(self, module: Module) -> bool:
-        """Return whether the module has a parameter of the same shape for each trained one."""
-        needed = Counter(parameter.shape for parameter in self._replica.trained)
-        present = Counter(p.shape for p in module.parameters() if not is_lazy(p))
-        missing = needed - present
-        return not missing
+    def note_load(self, module: Module) -> None:
+        for copy in self.within(module.parameters()):
+            copy.follows = False
+            copy.note_values()
 
-    def _samples(self, module: Module, trained: set[int]) -> list[Tensor]:
-        shape = self._probe().shape
-        others = [local(p) for p in module.parameters() if id(p) not in trained and not is_lazy(p)]
-        return [
-            sample_one(each).cpu() for each in others if each.shape == shape and has_memory(each)
-        ]
+    def within(self, parameters: Iterable[Tensor]) -> list[Copy]:
+        return [self._copies[id(p)] for p in parameters if id(p) in self._copies]
 
-    def follows_model(self, module: Module, trained: set[int]) -> bool:
-        """Return whether the module follows the model, apart from its `trained` parameters.
+    def followers(self, steps: int) -> list[Copy]:
+        """Call this after each step. The order is that in which the copies were added."""
+        for key, copy in list(self._copies.items()):
+            is_due = steps < _STEPS_PER_LOOK or steps % _STEPS_PER_LOOK == 0
+            if copy.module() is None:
+                del self._copies[key]
+            elif not copy.follows and (is_due or not copy.parameters[0].is_cuda):
+                copy.follows = copy.has_changed()
+                if copy.follows and key in self._trained_ids():
+                    del self._copies[key]
+            if copy.follows and not copy.is_judged:
+                copy.note_values()
+        return [copy for copy in self._copies.values() if copy.follows]
 
-        That set has the id() of the parameters of all trainings.
-        """
-        samples = self._samples(module, trained)
-        first_samples = self._first_samples.get(module, [])
-        was_read = len(first_samples) == len(samples)
-        pairs = zip(samples, first_samples)
-        # This comes first, because a script may call its teacher's eval() in every step.
-        if was_read and all(torch.equal(now, first.to(now.dtype)) for now, first in pairs):
-            return False
-        if any(map(self._is_common, samples)):
-            return False
-        if was_read:
-            return True
-        self._first_samples[module] = samples
-        return any(map(self._has_left_start_towards_model, samples))
 
-    def _has_left_start_towards_model(self, sample: Tensor) -> bool:
-        if self._start is None:
-            return False
-        start = self._start.cpu().to(sample.dtype)
-        model = sample_one(self._probe()).cpu()
-        return _distance(sample, model) < _distance(start, model)
+def _sample(tensors: Sequence[Tensor]) -> Tensor:
+    return flatten(sample(tensors), torch.float64)
+
+
+def mean_after_update(
+    now: list[Tensor], own: Sequence[list[Tensor]], means: Sequence[list[Tensor]]
+) -> list[Tensor]:
+    """Return the workers' mean of an EMA that may have had an update since the step's snapshot.
+
+    `own` and `means` have the model and the EMA of that snapshot. The update has moved the EMA some
+    share of the way to either model, which is repeated on the means. Any other change stays.
+    """
+    if not now:
+        return []
+    start = _sample(own[1])
+    change = _sample(now) - start
+    fits = [(float(change.norm()), 0.0)]
+    for way in _sample(own[0]) - start, _sample(means[0]) - start:
+        if way.any():
+            share = float(change @ way / (way @ way))
+            fits.append((float((change - share * way).norm()), share))
+    unexplained, share = min(fits)
+    rounding = 2 * torch.finfo(now[0].dtype).eps * start.norm()
+    if not unexplained <= _UNEXPLAINED_SHARE * change.norm() + rounding:
+        return now
+    return [average.lerp(model, share) for model, average in zip(*means)]

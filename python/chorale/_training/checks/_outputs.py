@@ -1,27 +1,21 @@
-"""Watches the script save and evaluate while the workers' models differ.
+"""Gives the script's saves and evaluations the common model, while the workers' models differ.
 
-A save is a module's state_dict() or a torch.save(). An evaluation lasts from the model's eval() to
-its train(). A script that was written for DDP expects that any worker's model serves for both.
+The common model is the average of all workers' models after the latest step, with their statistics.
+It is the method's shared model under --shared-model, and where the workers have no common step.
+Elements that the script has changed since that step stay as it left them.
 
-With --shared-model, the script gets the method's shared model:
-
-- state_dict() returns copies of the shared model in place of the worker's own weights.
-- eval() puts the shared model into the module, and train() puts the worker's own weights back.
-
-With --average-model, eval() and train() do the same with the average of all workers' parameters and
-statistics. A save outside an evaluation keeps the worker's own, because a script may load it again.
-
-Otherwise, and where no replacement is possible, the script gets one warning. A tensor that the
-script has changed since the last step is never replaced.
-
-All this infers what the script means. With common_model(), the script says it, and holding() acts.
+- state_dict() returns copies of the common model in place of the worker's own weights.
+- eval() puts the common model into the module, until train() or the next pass of the training.
+- torch.save() puts it there for the duration of the call, and so does common_model().
+- A moving average of the model gets the mean of the workers' moving averages (_averages.py).
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import weakref
-from typing import Any, Callable, Iterator, List, Protocol, Sequence
+from typing import Any, Callable, Iterable, Iterator, NamedTuple, Protocol
 
 import torch
 from torch import Tensor
@@ -30,36 +24,57 @@ from torch.nn import Module, Parameter
 from ... import Error
 from ...results.scored_models import AVERAGE, OWN, SHARED
 from ..context._context import Context
-from ..context._findings import listed
+from ..context._ranks import Ranks
 from ..engines._engines import Engine
 from ..engines._prediction import Prediction
-from ..model._fingerprint import Fingerprint
-from ..model._replica import Replica, assign, clones, host_copies
+from ..exchanging._snapshots import Snapshot, Snapshots
+from ..model._inputs import may_be_compiling
+from ..model._replica import Replica, assign, host_copies
 from ..model._sharded import local, reshard
-from ._averages import AverageFinder
-
-# A script that reads the shared model's state_dict() this often is taken to average that model.
-_STEPS_PER_AVERAGED_READ = 2
-
-Keep = Callable[[Sequence[Tensor]], List[Tensor]]
+from ._averages import Copy, ModelCopies, mean_after_update
 
 
 class _Training(Protocol):
     """The part of a Training that its Outputs use."""
 
     replica: Replica
+    ranks: Ranks
     spec: str | None
     engine: Engine | None
     steps: int
-    began: bool
     finished: bool
 
-    def open(self) -> Engine: ...
+    @property
+    def offloads(self) -> bool: ...
 
 
-def _is_dense_tensor(value: Any) -> bool:
-    """Only these have an address. Subclasses of Tensor may have no memory of their own."""
-    return type(value) in (Tensor, Parameter) and value.layout == torch.strided
+def _address(value: Any) -> int | None:
+    """Subclasses of Tensor may have no memory of their own."""
+    tensor = local(value)
+    is_dense = type(tensor) in (Tensor, Parameter) and tensor.layout == torch.strided
+    return tensor.data_ptr() if is_dense and tensor.numel() else None
+
+
+def _equal(tensor: Tensor, other: Tensor) -> bool:
+    return torch.equal(tensor, other.to(tensor))
+
+
+class _Swap(NamedTuple):
+    """Tensors with two sets of values. Autograd does not see a write to `data`."""
+
+    tensors: list[Tensor]
+    own: list[Tensor]
+    common: list[Tensor]
+
+    def put_in(self) -> _Swap:
+        assign([tensor.data for tensor in self.tensors], self.common)
+        return self
+
+    def take_out(self) -> None:
+        """A tensor that the script has changed meanwhile stays."""
+        for tensor, own, common in zip(*self):
+            if _equal(tensor, common):
+                tensor.data.copy_(own)
 
 
 class Outputs:
@@ -68,48 +83,69 @@ class Outputs:
     def __init__(self, context: Context, watch: OutputWatch, training: _Training) -> None:
         self._context = context
         self._watch = watch
-        self._uses_shared_model = context.settings.shared_model
-        self._uses_average = context.settings.average_model
-        self._replaces = self._uses_shared_model or self._uses_average
         self._training = training
+        self._pid = os.getpid()
         self.replica = training.replica
-        # checkpoints/_resume.py sets this, for a model that the script loads before the next step.
-        self.after_load: Callable[[], None] | None = None
+        self.copies = ModelCopies(training.replica, watch.trained_ids)
+        self._seen_modules = 0  # of the watch's list
+        self._snapshots: Snapshots | None = None  # only if the common model is their average
+        self._spare: Snapshot | None = None  # during a step, that of the step before
+        self._updaters: dict[Any, int] = {}  # the latest step after which each has read
+        self._followers_are_paired = False  # All workers had equally many at the latest read.
+        # An asynchronous training without a shared model sets this after each step of all workers.
+        self.average: list[Tensor] = []
 
-        # Under --average-model, the training sets this to the parameters and then the statistics.
-        self.average: list[Tensor] | None = None
-        self.has_evaluated = False  # The script has called some eval() since the last step.
-        self._scored: str | None = None  # the kind of model that such an evaluation has got
-
-        # During an evaluation this module holds the replacement, and the list has the worker's own.
-        self._evaluated: Module | None = None
-        self._own_weights: list[Tensor] = []
-        self._given: list[Tensor] = []  # the replacement
+        self._evaluated: Module | None = None  # It holds the common model.
+        self._swap: _Swap | None = None  # of the evaluated module
+        self._layers: list[Module] = []  # its modules with trained parameters
+        self._awaits_score = False  # A pass with gradients would still belong to the evaluation.
+        self._has_differentiated = False  # There has been such a pass.
         self._is_held = False  # The script is within common_model().
+        self._swapped_followers: dict[Copy, _Swap] = {}
+        self._handed_out: list[_Swap] = []  # Their `own` are the copies in a state_dict().
+        self._forward_hook: Any = None
+        self._begin_interval(None, [])
+        watch.outputs.append(weakref.ref(self))
 
-        self._averages = AverageFinder(training.replica)
-        self._fingerprint: Fingerprint | None = None  # Only an option that replaces needs one.
-        self._after_step: Tensor | None = None  # the fingerprint that the last step left
-        self._steps = 0  # in this process
-        self._shared_reads = 0  # the calls of state_dict() that returned the shared model
-        self._models_have_differed = False
-        self._has_warned = False
-        self._has_warned_of_changes = False
-        watch.outputs.add(self)
+    def _begin_interval(self, snapshot: Snapshot | None, followers: list[Copy]) -> None:
+        """Reset what holds from one step to the next."""
+        self._snapshot = snapshot
+        self._followers = followers
+        self._passes_at_step = self._context.tally.passes
+        self._first_read: _Swap | None = None
+        self._has_loaded = False
+        self._has_undone_load = False
+        self._scored: str | None = None  # the kind of model that an evaluation has got
+        self.has_evaluated = False  # The script has called some eval().
+        self.after_load: Callable[[], None] | None = None  # see await_weights()
 
     # ---- steps ----
 
+    def kind(self) -> str:
+        """Return which model the script's reads get."""
+        engine = self._training.engine
+        settings = self._context.settings
+        if engine is None or engine.exact or settings.reads_own_model():
+            return OWN
+        prefers_shared = settings.shared_model or settings.sites or engine.asynchronous
+        if prefers_shared and engine.has_shared_model:
+            return SHARED
+        return AVERAGE if len(self._training.ranks) > 1 else OWN
+
+    def needs_averages(self) -> bool:
+        """Return whether the training must set `average`."""
+        engine = self._training.engine
+        return engine is not None and engine.asynchronous and self.kind() == AVERAGE
+
     def begin_training(self, engine: Engine) -> None:
-        if engine.exact:
-            return
-        if self._uses_shared_model and not engine.has_shared_model:
+        if self._context.settings.shared_model and self.kind() == AVERAGE:
             self._context.findings.warn_once(
                 "--shared-model",
                 f"--shared-model has no effect, because {self._training.spec} has no shared model: "
-                "remove the option",
+                "saves and evaluations get the average model",
             )
-        elif self._replaces:
-            self._fingerprint = Fingerprint(self.replica.trained)
+        if engine.asynchronous or self._context.settings.sites:
+            self._context.tally.read_model = self.kind()
 
     def _check_not_held(self, call: str) -> None:
         if self._is_held:
@@ -117,331 +153,335 @@ class Outputs:
 
     def begin_step(self) -> None:
         self._check_not_held("step")
-        if not self.models_can_differ():
-            return
-        # An average must not change the training, not even through the other model of a GAN.
-        concerned = self._watch.outputs if self._uses_average else [self]
-        if any(outputs.is_evaluating() for outputs in concerned):
-            kind = self._kind_of_replacement()
+        if self._evaluated is not None and self._has_differentiated:
             raise Error(
-                f"--{kind}-model: the script trains in eval mode, so its forward pass used the "
-                f"{kind} model: call model.train() after each evaluation"
+                "step: the script trains in eval mode, so its forward pass used the workers' "
+                "common model: call model.train() after each evaluation"
             )
-        self._averages.begin_once(self._watch.used_modules)
-        self._note_weights_if_common()
+        self._give_back()
+        self._judge_new_followers()
+        self._followers = []
+        self._spare, self._snapshot = self._snapshot, None  # A read within a step gets nothing.
+        if self._snapshots is not None:
+            self._snapshots.begin_step()
 
-    def end_step(self) -> None:
-        self._steps += 1
-        self.after_load = None
-        self.has_evaluated = False
-        self._scored = None
-        if self._models_differ():
-            self._models_have_differed = True
-        self._note_weights_if_common()
-        if self._fingerprint is not None:
-            self._after_step = self._fingerprint.read()
+    def end_step(self, engine: Engine) -> None:
+        """The first call is collective."""
+        self._give_back()
+        kind = self.kind()
+        if kind == OWN or engine.over:
+            self._begin_interval(None, [])
+        elif kind == SHARED or engine.asynchronous:
+            snapshot = Snapshot([self._tensors()], self._training.offloads, self._spare)
+            self._begin_interval(snapshot, [])
+        else:
+            self._take_snapshot(engine)
+        self._spare = None
 
-    def note_common_weights(self) -> None:
-        if self.models_can_differ():
-            self._averages.note_common(self.replica.trained)
+    def _take_snapshot(self, engine: Engine) -> None:
+        training = self._training
+        if self._snapshots is None:
+            self._snapshots = Snapshots(self._context, training.ranks, training.offloads)
+        for module in self._watch.modules_since(self._seen_modules):
+            self.copies.add(module)
+        self._seen_modules = self._watch.noted_modules
+        followers = self.copies.followers(training.steps)
+        models = [self._tensors(), *(copy.tensors() for copy in followers)]
+        self._begin_interval(self._snapshots.take(models, engine.is_alive()), followers)
 
-    def _note_weights_if_common(self) -> None:
-        """A script may change equal weights between steps, as by clamping, and then copy them."""
-        if not self._models_differ():
-            self.note_common_weights()
-
-    def end_training(self) -> None:
+    def end_training(self, script_goes_on: bool) -> None:
+        """A script that goes on keeps the means of its moving averages."""
         self._check_not_held("finish")
-        self.end_evaluation()
+        self._give_back()
+        if script_goes_on:
+            self._give_followers(self._followers)
+            self._swapped_followers.clear()
+
+    def leave(self) -> None:
+        self._give_back()
+        self._snapshot = None
+        self._first_read = None
+        self._followers = []
+        self.average = []
+        if self._snapshots is not None:
+            self._snapshots.end()
+
+    def close(self) -> None:
+        """Call this only when all workers have called leave()."""
+        if self._snapshots is not None:
+            self._snapshots.close()
+        self._snapshots = None
 
     # ---- the models ----
 
     def models_can_differ(self) -> bool:
         engine = self._training.engine
-        return engine is not None and (not engine.exact or engine.prediction is not None)
+        can_differ = engine is not None and (not engine.exact or engine.prediction is not None)
+        return can_differ and self._pid == os.getpid()
 
     @property
     def _prediction(self) -> Prediction | None:
         engine = self._training.engine
         return engine.prediction if engine else None
 
-    def _is_under_way(self) -> bool:
-        """An asynchronous run is over before a slow worker has ended its loop."""
-        training = self._training
-        if training.engine is None or training.finished or training.engine.over:
-            return False
-        return training.steps > 0 or self._steps > 0
-
-    def _models_differ(self) -> bool:
-        engine = self._training.engine
-        return engine is not None and self._is_under_way() and not engine.agrees
-
-    def _kind_of_replacement(self) -> str:
-        return AVERAGE if self._uses_average else SHARED
-
     def scored_model(self) -> str:
         """Return the model to which a value belongs that the script logs at this moment."""
+        training = self._training
+        engine = training.engine
         if self._scored:
             return self._scored
-        return OWN if self._models_differ() else AVERAGE
+        if engine is None or training.finished or engine.over or training.steps == 0:
+            return AVERAGE
+        return AVERAGE if engine.agrees else OWN
 
-    def _with_scripts_changes(self, common: list[Tensor] | None) -> list[Tensor] | None:
-        """Return a model in which the tensors that the script has changed are as it left them."""
-        if not common or self._fingerprint is None or self._after_step is None:
-            return common
-        changed = self._fingerprint.changed_since(self._after_step)
-        if not changed:
-            return common
-        trained = self.replica.trained
-        kept = {index: p for index, p in enumerate(trained) if id(p) in changed}
-        if not self._has_warned_of_changes:
-            self._has_warned_of_changes = True
-            self._context.warn(
-                f"after step {self._training.steps}, the script has changed the weights "
-                f"{listed([self.replica.name(p) for p in kept.values()])}, so "
-                f"--{self._kind_of_replacement()}-model leaves them as they are on each worker: "
-                "to change a common model, do so after the last step, with --steps"
-            )
-        if len(kept) == len(trained):
-            self._has_warned = True
-            return None
-        merged = list(common)
-        for index, parameter in kept.items():
-            (merged[index],) = host_copies([local(parameter)])
-        return merged
+    def _tensors(self) -> list[Tensor]:
+        return self.replica.values + self.replica.statistics()
 
-    def shared(self) -> list[Tensor] | None:
-        """Return the shared model if that replaces the worker's own at this moment, or None."""
-        if not self._uses_shared_model or not self._models_differ():
-            return None
-        return self._with_scripts_changes(self._training.open().shared())
-
-    def replacement(self) -> list[Tensor] | None:
-        """Like shared(), for an evaluation. An average also has the statistics."""
-        if self.is_evaluating():
-            return self._given
-        if not self._uses_average:
-            return self.shared()
-        return self._with_scripts_changes(self.average) if self._is_under_way() else None
-
-    def _replaced_tensors(self) -> list[Tensor]:
-        has_statistics = len(self._given) > len(self.replica.trained)
-        return self.replica.values + (self.replica.statistics() if has_statistics else [])
-
-    def _count_effect(self) -> None:
-        self._context.tally.effects[f"--{self._kind_of_replacement()}-model"] += 1
-
-    def _note_use_of_equal_models(self) -> None:
-        """Right after an outer step, the script gets the shared model without a replacement."""
-        if self._training.finished:
-            self._watch.has_used_final_model = True
-        elif self._uses_shared_model and self._has_shared_model() and self._is_under_way():
-            self._count_effect()
-
-    def _has_shared_model(self) -> bool:
-        """This never opens an engine. That is collective, and a worker may save alone."""
+    def _means(self) -> list[list[Tensor]]:
+        """Return the common model of the latest step, and then the means of its followers."""
+        snapshot = self._snapshot
         engine = self._training.engine
-        return engine is not None and engine.has_shared_model
+        if snapshot is None or engine is None:
+            return []
+        if not snapshot.means and self._snapshots is None:
+            return [engine.shared() or self.average]
+        if not snapshot.means and self._snapshots is not None:
+            self._snapshots.average()
+        self._followers_are_paired = len(snapshot.means) > 1
+        return snapshot.means
 
-    def _averages_shared_model(self) -> bool:
-        """Return whether a moving average gets its values from the shared model."""
-        if not self._uses_shared_model or not self._has_shared_model():
-            return False
-        return self._steps <= _STEPS_PER_AVERAGED_READ * self._shared_reads
+    def _read(self) -> _Swap | None:
+        """Return the model's own and common values, or None if it holds the right ones."""
+        self._write_through()
+        means = self._means()
+        if not means or self._snapshot is None or self._evaluated is not None:
+            return None
+        # A pass of the next step changes the statistics too, but that is no change by the script.
+        has_passed = self._context.tally.passes != self._passes_at_step
+        swap = _Swap([], [], [])
+        for tensor, after_step, common in zip(self._tensors(), self._snapshot.models[0], means[0]):
+            own = after_step
+            if not _equal(tensor, after_step):
+                (own,) = host_copies([tensor])
+                is_statistic = len(swap.tensors) >= len(self.replica.trained)
+                if self._has_loaded or own.shape != after_step.shape:
+                    common = own
+                elif not (is_statistic and has_passed):
+                    common = torch.where(own == after_step.cpu(), common.to(own), own)
+            swap.tensors.append(tensor)
+            swap.own.append(own)
+            swap.common.append(common)
+        self._first_read = self._first_read or swap
+        if self.kind() == SHARED:
+            self._context.tally.effects["--shared-model"] += 1
+        return swap
 
-    def _needs_warning_as_average(self, module: Module) -> bool:
-        """Return whether the module is a copy that has followed this worker's own weights."""
-        if self._has_warned or not self._models_have_differed:
-            return False
-        if not self._averages.has_all_shapes(module):
-            return False
-        if module in self._averages.has_read_own:
-            return self._averages.has_read_own[module]
-        if self._averages_shared_model():
-            return False
-        self._note_weights_if_common()
-        return self._averages.follows_model(module, self._watch.trained_ids())
+    def saved_values(self) -> list[Tensor]:
+        """Return the parameters that a save gets now, or none if those are the worker's own."""
+        swap = self._read() or self._swap
+        if swap is None:
+            return []
+        values = swap.tensors if swap is self._swap else swap.common
+        return [part.to(value.dtype) for part, value in zip(values, self.replica.values)]
 
-    def _cure(self, evaluates_weights: bool) -> str:
-        settings = self._context.settings
-        if self._fingerprint is not None:  # The user has passed the option already.
-            return "read the weights within chorale.torch.common_model()"
-        if evaluates_weights and self._context.record.simulates and not self._uses_shared_model:
-            return "use --average-model"
-        if settings.method is None:  # There is no launcher.
-            return "use chorale.torch.common_model(), or the model after finish()"
-        if self._has_shared_model():
-            return "use --shared-model"
-        if settings.steps:
-            return "use the model after the last step"
-        return "use the model after the last step, with --steps=N"
+    def _give_back(self) -> None:
+        """Let the model and its followers have their own values."""
+        self._write_through()
+        self._end_evaluation()
+        while self._swapped_followers:
+            self._swapped_followers.popitem()[1].take_out()
+        if self._forward_hook is not None:
+            self._forward_hook.remove()
+        self._forward_hook = None
 
-    def _warn_once(self, action: str, evaluates_weights: bool = False) -> None:
-        if self._has_warned:
+    def _watch_forward_passes(self) -> None:
+        """A hook on the model itself would be copied and pickled with it."""
+        if self._forward_hook is None:
+            register = torch.nn.modules.module.register_module_forward_pre_hook
+            self._forward_hook = register(self._before_forward)
+
+    def _before_forward(self, module: Module, inputs: Any) -> None:
+        if may_be_compiling() or self._is_held or self._pid != os.getpid():
             return
-        self._has_warned = True
-        training = self._training
-        is_certain = training.engine is None or training.engine.can_compare
-        self._context.warn(
-            f"after step {training.steps}, the script {action} of one worker, and the workers' "
-            f"models {'differ' if is_certain else 'may differ'} under {training.spec}: "
-            f"for a common model, {self._cure(evaluates_weights)}"
-        )
+        if module is not self._evaluated and not any(map(self.replica.has, module.parameters())):
+            return
+        self._write_through()
+        if not torch.is_grad_enabled():
+            self._awaits_score = False
+        elif self._awaits_score and not any(layer.training for layer in self._layers):
+            self._has_differentiated = True
+        else:
+            self._give_back()
+            if self.after_load is not None and not self._has_loaded:
+                self.after_load()  # The script may have copied the weights in by hand.
 
-    # ---- saves ----
+    # ---- moving averages ----
 
-    def on_save(self, state: dict[Any, Any], module: Module | None, may_replace: bool) -> None:
-        """The script saves the values in `state`, which may come from a `module`.
+    def _give_followers(self, wanted: Iterable[Copy]) -> None:
+        """Put the workers' means into those of the copies that follow the model on all workers."""
+        for copy in wanted:
+            if copy not in self._followers or copy in self._swapped_followers or not copy.follows:
+                continue
+            means = self._means()
+            if len(means) == 1 or self._snapshot is None:
+                return
+            index = 1 + self._followers.index(copy)
+            tensors = copy.tensors()
+            swap = _Swap(tensors, host_copies(tensors), [])
+            models = self._snapshot.models
+            count = len(copy.parameters)
+            for part in slice(count), slice(count, len(tensors)):  # Statistics have their own rule.
+                own = models[0][part], models[index][part]
+                mean = means[0][part], means[index][part]
+                swap.common.extend(mean_after_update(swap.own[part], own, mean))
+            self._swapped_followers[copy] = swap.put_in()
+            self._watch_forward_passes()
 
-        With `may_replace`, the script gets this very dictionary, so its weights can be replaced.
+    def _judge_new_followers(self) -> None:
+        """Stop early if a moving average can never be that of the common model."""
+        for copy in self._followers:
+            if copy.is_judged or not copy.has_changed():
+                continue
+            copy.is_judged = True
+            may_have_read_common = self._first_read is not None or self._has_loaded
+            if not may_have_read_common and len(self._means()) == 1:
+                raise Error(
+                    f"after step {self._training.steps}, rank {self._context.rank()} updates a "
+                    "copy or moving average from its own weights, but other ranks do not: "
+                    "update it on all ranks, or from model.state_dict(), or pass --own-model"
+                )
+
+    def is_on_all_workers(self, average: Module) -> bool:
+        """Only then may a moving average follow the worker's own weights."""
+        copies = self.copies.within(average.parameters())
+        return self._followers_are_paired and any(copy.follows for copy in copies)
+
+    def _updates_followers(self, updater: Any) -> bool:
+        """Return whether this code reads in every step, for an average that all workers have."""
+        if updater is None:
+            return False
+        steps = self._training.steps
+        is_regular = self._updaters.get(updater, -2) >= steps - 1
+        self._updaters[updater] = steps
+        return is_regular and self._followers_are_paired
+
+    # ---- saves and loads ----
+
+    def _followers_among(self, addresses: set[int | None]) -> list[Copy]:
+        return [c for c in self._followers if not addresses.isdisjoint(map(_address, c.parameters))]
+
+    def on_state_dict(self, state: dict[Any, Any], updater: Any) -> None:
+        """Replace the model's tensors in a result of state_dict(). Tied weights stay tied.
+
+        `updater` identifies the calling code if that may be the update of a moving average.
         """
-        positions = self._find_weights(state)
-        shared = None
-        if positions and may_replace and self._are_whole(state, positions):
-            # An evaluated model holds the replacement already, or else what the script has loaded.
-            shared = self.replica.values if self.is_evaluating() else self.shared()
-            if self._prediction:
-                shared = self._prediction.displaced_weights()
-        elif positions and self._prediction:
+        if self._updates_followers(updater):
+            return
+        # With keep_vars=True, the script asks for the parameters themselves.
+        found = {key: _address(v) for key, v in state.items() if not isinstance(v, Parameter)}
+        addresses = set(found.values()) - {None}
+        self._give_followers(self._followers_among(addresses))
+        if addresses.isdisjoint(map(_address, self._tensors())):
+            return
+        swap = self._read()
+        if swap is None:
+            displaced = self._prediction.displaced_weights() if self._prediction else None
+            # An evaluated model holds the common one, or else what the script has loaded.
+            live = self._swap.tensors if self._swap else []
+            swap = _Swap(self._tensors(), [], displaced or live)
+        handed = _Swap([], [], [])
+        sources = {_address(t): (t, common) for t, common in zip(swap.tensors, swap.common)}
+        copies: dict[tuple, Tensor] = {}
+        for key, address in found.items():
+            if address is None or address not in sources:
+                continue
+            tensor, common = sources[address]
+            view = local(state[key])  # A hook may return a part of a parameter.
+            identity = address, view.shape, view.stride()
+            if identity not in copies:
+                whole = torch.empty_like(tensor).copy_(common.detach())
+                copies[identity] = state[key].detach().clone()
+                local(copies[identity]).copy_(whole.as_strided(view.shape, view.stride()))
+                if view.shape == tensor.shape and not self._prediction:
+                    handed.tensors.append(tensor)
+                    handed.own.append(local(copies[identity]))
+                    handed.common.append(whole.cpu() if common is tensor else common)
+            state[key] = copies[identity]
+        if handed.tensors:
+            self._handed_out.append(handed)
+            self._watch_forward_passes()
+
+    def _write_through(self) -> None:
+        """A script may change its model by writing to the tensors of state_dict()."""
+        while self._handed_out:
+            for tensor, copy, common in zip(*self._handed_out.pop(0)):
+                if not _equal(copy, common):
+                    tensor.data.copy_(copy)
+
+    @contextlib.contextmanager
+    def reading(self, tensors: Iterable[Any]) -> Iterator[None]:
+        """Surround a call that reads these tensors, of which some may be the model's own."""
+        addresses = set(map(_address, tensors)) - {None}
+        self._give_followers(self._followers_among(addresses))
+        reads_model = not addresses.isdisjoint(map(_address, self.replica.values))
+        if reads_model and self._prediction:
             self._prediction.suspend()
-        if shared:
-            self._replace_weights(state, positions, shared)
-            self._averages.note_common(shared)
-            if not self._is_held and not self._prediction:
-                self._count_effect()
-        elif positions and not self._models_differ():
-            self.note_common_weights()
-            if module is not None:  # Otherwise its state_dict() has counted.
-                self._note_use_of_equal_models()
-        elif positions and self._holds_differing_weights():
-            self._warn_once("saves or copies the weights")
-        if module is not None and self._needs_warning_as_average(module):
-            self._warn_once("saves a copy or moving average")
+        swap = self._read() if reads_model else None
+        if swap:
+            swap.put_in()
+        try:
+            yield
+        finally:
+            if swap:
+                swap.take_out()
 
-    def _holds_differing_weights(self) -> bool:
-        return self._models_differ() and self._training.began and not self.is_evaluating()
+    @contextlib.contextmanager
+    def loading(self, module: Module) -> Iterator[None]:
+        """Surround load_state_dict(). Loading this step's common model changes no training."""
+        loads_model = any(map(self.replica.has, module.parameters()))
+        may_be_backup = loads_model and self.after_load is None and not self._is_held
+        if may_be_backup:
+            self._read()
+        yield
+        self.copies.note_load(module)
+        if not loads_model or self._is_held:
+            return
+        evaluated = self._evaluated
+        self._end_evaluation()
+        self._has_loaded = True
+        if self.after_load is not None:
+            self.after_load()
+        elif self._first_read is not None:
+            tensors, _, common = self._first_read
+            self._has_undone_load = all(map(_equal, tensors, common))
+            self._first_read.take_out()
+        if evaluated is not None:
+            self._begin_evaluation(evaluated, self._read(), self._awaits_score)
 
-    def _find_weights(self, state: dict[Any, Any]) -> dict[Any, int]:
-        """Return the keys that have trained weights, each with its position in replica.values."""
-        by_address = {value.data_ptr(): index for index, value in enumerate(self.replica.values)}
-        positions = {}
-        for key, value in state.items():
-            tensor = local(value)
-            if _is_dense_tensor(tensor) and tensor.data_ptr() in by_address:
-                positions[key] = by_address[tensor.data_ptr()]
-        return positions
+    def begin_resume(self) -> None:
+        """The optimizer has loaded a checkpoint, so a load of the model was no mere backup."""
+        self.after_load = None
+        self._give_back()
+        if self._has_undone_load and self._first_read is not None:
+            self._first_read.put_in()
+        self._has_undone_load = False
 
-    def _are_whole(self, state: dict[Any, Any], positions: dict[Any, int]) -> bool:
-        """A hook of state_dict() may return only a part of a parameter."""
-        shapes = self.replica.shapes
-        return all(local(state[key]).shape == shapes[index] for key, index in positions.items())
+    def await_weights(self, after_load: Callable[[], None]) -> None:
+        """Call the function whenever the script may have set its weights, until the next step."""
+        self.after_load = after_load
+        if self.models_can_differ():
+            self._watch_forward_passes()
 
-    def _replace_weights(
-        self, state: dict[Any, Any], positions: dict[Any, int], shared: list[Tensor]
-    ) -> None:
-        # Each parameter gets one copy, so tied weights stay tied.
-        copies: dict[int, Tensor] = {}
-        for key, position in positions.items():
-            if position not in copies:
-                copies[position] = state[key].detach().clone()
-                assign([local(copies[position])], [shared[position]])
-            state[key] = copies[position]
-        self._shared_reads += 1
-        statistics = self._replaced_tensors()[len(shared) :]
-        addresses = {buffer.data_ptr() for buffer in statistics}
-        for key, value in state.items():
-            if _is_dense_tensor(value) and value.data_ptr() in addresses:
-                state[key] = value.clone()  # The worker's own values will return to the buffer.
+    @contextlib.contextmanager
+    def leaving_common_model(self) -> Iterator[None]:
+        """A resume replaces the loaded common model by the worker's own. Reads still get it."""
+        common = host_copies(self._tensors())
+        yield
+        self._snapshot = Snapshot([self._tensors()], on_host=True, spare=None)
+        self._snapshot.means = [common]
+        self._followers = []
 
     # ---- evaluations ----
-
-    def is_evaluating(self) -> bool:
-        """Return whether the model holds a replacement's weights for an evaluation."""
-        return self._evaluated is not None
-
-    def on_eval(self, module: Module) -> None:
-        """The script is about to put a module into eval mode. It may be any module."""
-        self.has_evaluated = True
-        if self._replaces:
-            reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
-        if not self.is_evaluating() and self._is_whole_model(module):
-            self._on_eval_of_model(module)
-        if module is not self._evaluated and self._needs_warning_as_average(module):
-            self._warn_once("evaluates a copy or moving average")
-
-    def _on_eval_of_model(self, module: Module) -> None:
-        if self._prediction:
-            self._prediction.suspend()
-        # The statistics differ even when the parameters agree.
-        needs_replacement = self._is_under_way() if self.average else self._models_differ()
-        if not needs_replacement:
-            self._note_use_of_equal_models()
-            return
-        # After an evaluation, Lightning restores only the modes inside DDP's wrapper.
-        was_training = any(part.training for part in module.modules())
-        replacement = self.replacement()
-        kind = self._kind_of_replacement()
-        if replacement and was_training:
-            self._replace(module, replacement, host_copies)
-            self._scored = kind
-            self._count_effect()
-        elif replacement:  # No train() would tell when the worker needs its own weights again.
-            self._context.findings.warn_once(
-                f"--{kind}-model",
-                f"after step {self._training.steps}, --{kind}-model has no effect on eval(), "
-                "because the model is in eval mode already: call model.train() for the training, "
-                "or evaluate within chorale.torch.common_model()",
-            )
-        elif self._models_differ():
-            self._warn_once("evaluates the weights", evaluates_weights=True)
-
-    @contextlib.contextmanager
-    def read_by_average(self, average: Module, source: Module) -> Iterator[None]:
-        """Surround an update of torch's AveragedModel, which reads as an evaluation would."""
-        if self._uses_shared_model:
-            reshard(source)
-        reads_model = self._is_whole_model(source)
-        shared = self.shared() if reads_model and not self.is_evaluating() else None
-        if shared:
-            self._replace(source, shared, clones)  # This happens in every step, so it must be fast.
-            self._count_effect()
-        reads_own = reads_model and self._holds_differing_weights()
-        has_read_own = self._averages.has_read_own
-        for module in average, average.module:
-            has_read_own[module] = has_read_own.get(module) or reads_own
-        try:
-            yield
-        finally:
-            if shared:
-                self.end_evaluation()
-
-    @contextlib.contextmanager
-    def holding(
-        self, module: Module, kind: str, compute: Callable[[], list[Tensor]]
-    ) -> Iterator[None]:
-        """Give the module the model of this `kind`, whatever its mode is or becomes."""
-        self._check_not_held("common_model")
-        interrupted = self._evaluated
-        self.end_evaluation()
-        reshard(module)
-        self._replace(module, compute(), host_copies)
-        self._scored = kind
-        self.has_evaluated = True
-        self._is_held = True
-        try:
-            yield
-        finally:
-            self._is_held = False
-            self.end_evaluation()
-            if interrupted is not None and not interrupted.training:
-                self._replace(interrupted, self.replacement() or [], host_copies)
-
-    def on_train(self, module: Module) -> None:
-        """The script has put a module into training mode. It may be any module."""
-        if self._prediction and not self._is_held and self._is_whole_model(module):
-            self._prediction.resume()
-        if module is self._evaluated or module is self.replica.model:
-            self.end_evaluation()
 
     def _is_whole_model(self, module: Module) -> bool:
         """Return whether the module has all parameters of the optimizer, or of one DDP model.
@@ -455,48 +495,112 @@ class Outputs:
         claims = self._context.claims.covering(trained)
         return any(present.issuperset(claim.parameters) for claim in claims)
 
-    def _replace(self, module: Module, replacement: list[Tensor], keep: Keep) -> None:
-        """keep() copies the worker's own weights, which end_evaluation() puts back."""
-        self._given = replacement
-        self._own_weights = keep(self._replaced_tensors())
-        self._evaluated = module
-        assign(self._replaced_tensors(), replacement)
-        self.note_common_weights()
-
-    def end_evaluation(self) -> None:
-        """Put the worker's own weights back. Those that the script has replaced meanwhile stay."""
-        if self._evaluated is None or self._is_held:
+    def on_eval(self, module: Module) -> None:
+        """The script is about to put a module into eval mode. It may be any module."""
+        self.has_evaluated = True
+        if self._snapshot is not None:
+            reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
+        if self.give_copies(module):
+            self._scored = AVERAGE
+        if self._evaluated is not None or not self._is_whole_model(module):
             return
-        reshard(self._evaluated)
-        for value, own, given in zip(self._replaced_tensors(), self._own_weights, self._given):
-            if torch.equal(value, given.to(value)):
-                assign([value], [own])
+        if self._prediction:
+            self._prediction.suspend()
+        # A model that is in eval mode already also trains in it.
+        was_training = any(part.training for part in module.modules())
+        self._begin_evaluation(module, self._read(), awaits_score=was_training)
+        if self._evaluated is not None:
+            engine = self._training.engine
+            self._scored = AVERAGE if engine and engine.agrees else self.kind()
+
+    def give_copies(self, module: Module) -> bool:
+        """Give the module's moving averages their means. Return whether it has any."""
+        copies = self.copies.within(module.parameters())
+        self._give_followers(copies)
+        return any(copy in self._swapped_followers for copy in copies)
+
+    def on_train(self, module: Module) -> None:
+        """The script has put a module into training mode. It may be any module."""
+        if self._is_held or (self._evaluated is None and not self._prediction):
+            return
+        if module is self._evaluated or self._is_whole_model(module):
+            self._end_evaluation()
+            if self._prediction:
+                self._prediction.resume()
+
+    def _begin_evaluation(self, module: Module, swap: _Swap | None, awaits_score: bool) -> None:
+        if swap is None:
+            return
+        has = self.replica.has
+        self._layers = [m for m in module.modules() if any(map(has, m.parameters(recurse=False)))]
+        self._evaluated = module
+        self._swap = swap.put_in()
+        self._awaits_score = awaits_score
+        self._has_differentiated = False
+        self._watch_forward_passes()
+
+    def _end_evaluation(self) -> None:
+        if self._evaluated is not None and self._swap is not None:
+            reshard(self._evaluated)
+            self._write_through()
+            self._swap.take_out()
         self._evaluated = None
-        self._own_weights = []
-        self._given = []
+        self._swap = None
+        self._awaits_score = False
+
+    @contextlib.contextmanager
+    def holding(
+        self, module: Module, kind: str, compute: Callable[[], list[Tensor]]
+    ) -> Iterator[None]:
+        """Give the module the model of this `kind`, whatever its mode is or becomes."""
+        self._check_not_held("common_model")
+        interrupted = self._evaluated
+        awaited_score = self._awaits_score
+        self._end_evaluation()
+        reshard(module)
+        common = compute()
+        tensors = self._tensors()[: len(common)]
+        swap = _Swap(tensors, host_copies(tensors), common)
+        self._first_read = self._first_read or swap
+        self._begin_evaluation(module, swap, awaits_score=False)
+        self._scored = kind
+        self.has_evaluated = True
+        self._is_held = True
+        try:
+            yield
+        finally:
+            self._is_held = False
+            self._end_evaluation()
+            if interrupted is not None and not interrupted.training:
+                self._begin_evaluation(interrupted, self._read(), awaited_score)
 
     @contextlib.contextmanager
     def own_model(self) -> Iterator[None]:
         """Interrupt any evaluation, so that the model has the worker's own weights."""
-        if not self.is_evaluating():
+        tensors, own, _ = self._swap or _Swap([], [], [])
+        interruption = _Swap(tensors, host_copies(tensors), own).put_in()
+        try:
             yield
-            return
-        evaluated_weights = host_copies(self._replaced_tensors())
-        assign(self._replaced_tensors(), self._own_weights)
-        yield
-        assign(self._replaced_tensors(), evaluated_weights)
+        finally:
+            interruption.take_out()
 
 
 class OutputWatch:
     """The Outputs of all trainings of one session. patches/_modules.py reports to them."""
 
     def __init__(self) -> None:
-        self.outputs: weakref.WeakSet[Outputs] = weakref.WeakSet()  # Each adds itself.
-        # The script has saved, loaded or evaluated these, perhaps before any training began.
-        self.used_modules: weakref.WeakSet[Module] = weakref.WeakSet()
-        self.has_used_final_model = False  # The script has saved or evaluated after the end.
+        # All workers must read in one order, which is that of the creation. Each adds itself.
+        self.outputs: list[weakref.ref[Outputs]] = []
+        # The script has copied, loaded or evaluated these modules. The keys count such calls.
+        self._modules: weakref.WeakValueDictionary[int, Module] = weakref.WeakValueDictionary()
+        self._module_ids: weakref.WeakValueDictionary[int, Module] = weakref.WeakValueDictionary()
+        self.noted_modules = 0
         # It has an element for each open unwatched(). Unlike a counter, a list is safe in threads.
         self._pauses: list[None] = []
+
+    def _every(self) -> list[Outputs]:
+        found = [reference() for reference in self.outputs]
+        return [outputs for outputs in found if outputs is not None]
 
     @contextlib.contextmanager
     def unwatched(self) -> Iterator[None]:
@@ -511,23 +615,26 @@ class OutputWatch:
         """Return the Outputs that must hear of a save or an evaluation at this moment."""
         if self._pauses:
             return []
-        return [outputs for outputs in self.outputs if outputs.models_can_differ()]
+        return [outputs for outputs in self._every() if outputs.models_can_differ()]
 
     def has_evaluated(self) -> bool:
-        return any(outputs.has_evaluated for outputs in self.outputs)
+        return any(outputs.has_evaluated for outputs in self._every())
 
     def scored_model(self) -> str:
         """With several optimizers, the one whose model is least common decides."""
-        models = {outputs.scored_model() for outputs in self.outputs}
+        models = {outputs.scored_model() for outputs in self._every()}
         return next((model for model in (OWN, SHARED) if model in models), AVERAGE)
 
     def note_use(self, module: Module) -> None:
-        if not self._pauses:
-            self.used_modules.add(module)
+        if not self._pauses and id(module) not in self._module_ids:
+            self._module_ids[id(module)] = module
+            self._modules[self.noted_modules] = module
+            self.noted_modules += 1
+
+    def modules_since(self, count: int) -> list[Module]:
+        found = map(self._modules.get, range(count, self.noted_modules))
+        return [module for module in found if module is not None]
 
     def trained_ids(self) -> set[int]:
         """Return the id() of the parameters of all trainings."""
-        ids: set[int] = set()
-        for outputs in self.outputs:
-            ids.update(id(parameter) for parameter in outputs.replica.trained)
-        return ids
+        return {id(p) for outputs in self._every() for p in outputs.replica.trained}

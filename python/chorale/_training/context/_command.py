@@ -121,11 +121,18 @@ class Parser(argparse.ArgumentParser):
             help="group this many consecutive ranks, or each node, into one replica; DDP averages "
             "within a replica, and the method runs between replicas (default 1)",
         )
-        self.add_argument(
+        model = self.add_mutually_exclusive_group()
+        model.add_argument(
+            "--own-model",
+            action="store_true",
+            help="save and evaluate each worker's own model, instead of the average of all "
+            "workers' models (default: on if CHORALE_OWN_MODEL=1)",
+        )
+        model.add_argument(
             "--shared-model",
             action="store_true",
             help="save and evaluate the method's shared model, such as DiLoCo's, "
-            "instead of the worker's own",
+            "instead of the average",
         )
         self.add_argument(
             "--carrier",

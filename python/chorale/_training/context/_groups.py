@@ -8,6 +8,7 @@ once, so all trainings of a session share the groups.
 from __future__ import annotations
 
 import datetime
+import json
 import os
 import zlib
 from typing import NamedTuple, Sequence
@@ -28,6 +29,8 @@ from ._settings import Settings
 
 # This is torch's default timeout. The workers wait while rank 0 evaluates or saves.
 _LEAST_DEADLINE_S = 1800
+_STORE_BYTES = 4096  # enough for a key and its value
+_SEPARATE = "separate"  # It stands for the wire format of a group that has a single user.
 
 
 def script_timeout(device: torch.device) -> datetime.timedelta | None:
@@ -43,12 +46,34 @@ def script_timeout(device: torch.device) -> datetime.timedelta | None:
         return None
 
 
-def _deadline_s() -> float:
+def deadline_s() -> float:
     chosen = os.environ.get("CHORALE_DEADLINE")
     if chosen:
         return _sites.seconds("CHORALE_DEADLINE", chosen)
     timeouts = [script_timeout(torch.device(kind)) for kind in ("cpu", "cuda")]
     return max([_LEAST_DEADLINE_S, *(timeout.total_seconds() for timeout in timeouts if timeout)])
+
+
+class _StoreInGroup:
+    """A store for workers that already have a group, in which all must use it alike."""
+
+    def __init__(self, group: chorale.Group) -> None:
+        self._group = group
+        self._texts: dict[str, str] = {}
+
+    def _share(self, own: dict[str, str]) -> None:
+        block = json.dumps(own).encode().ljust(_STORE_BYTES)
+        blocks = self._group.allgather(block, bytearray(_STORE_BYTES * self._group.size))
+        for start in range(0, len(blocks), _STORE_BYTES):
+            self._texts.update(json.loads(blocks[start : start + _STORE_BYTES]))
+
+    def set(self, key: str, text: str) -> None:
+        self._share({key: text})
+
+    def get(self, key: str, seconds: float) -> str:
+        if key not in self._texts:
+            self._share({})
+        return self._texts[key]
 
 
 class _Opened(NamedTuple):
@@ -109,6 +134,13 @@ class Groups:
         opened = self._opened_for(key)
         return opened[0].group if opened else self._open(key)
 
+    def separate(self, ranks: Sequence[int]) -> chorale.Group:
+        """Return a new group, whose calls may run beside all others. This is collective."""
+        self.of(ranks)
+        group = self._open(self._key(ranks))
+        self._opened()[-1] = self._opened()[-1]._replace(wire=_SEPARATE)
+        return group
+
     def with_chosen_wire(self, ranks: Sequence[int]) -> chorale.Group:
         """Like of(), but the group's sums of floats use the wire format that is chosen now.
 
@@ -161,14 +193,11 @@ class Groups:
         if dist.is_initialized():
             default_store = _patches.private(dist.distributed_c10d, "_get_default_store")()
             torch_store = dist.PrefixStore(name, default_store)
-            store = Store(torch_store, own_rank, ranks or range(size), _deadline_s())
+            store = Store(torch_store, own_rank, ranks or range(size), deadline_s())
             return store, own_rank, size
         assert ranks is None, "Only DDP and FSDP define subgroups, and they need torch.distributed."
-        if self._opened() and size > 1:
-            raise chorale.Error(
-                "CHORALE_WIRE has changed, and a second format needs torch.distributed: "
-                "call init_process_group() before the first Method"
-            )
+        if self._opened():
+            return _StoreInGroup(self._opened()[0].group), own_rank, size
         return ()
 
     def _open(self, ranks: Ranks | None) -> chorale.Group:
@@ -186,7 +215,7 @@ class Groups:
             transport=options.transport,
             interface=options.interface,
             wire=settings.chosen_wire(),
-            deadline=_deadline_s(),
+            deadline=deadline_s(),
             job_ranks=ranks if rendezvous else None,
         )
         if settings.node_workers:

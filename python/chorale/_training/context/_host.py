@@ -17,6 +17,8 @@ import chorale
 from ..._backend._memory import Host
 from ..._bindings import _library
 
+_AVERAGED_AT_ONCE = 1 << 23  # elements
+
 
 def memory(tensor: Tensor) -> memoryview:
     """Return the bytes of a contiguous tensor on the CPU. The caller keeps the tensor alive."""
@@ -58,6 +60,14 @@ def broadcast(group: chorale.Group, tensor: Tensor) -> None:
     # An expanded constant cannot be written, so only a changed tensor is copied back.
     if after != before:
         tensor.data.copy_(host)
+
+
+def exact_mean(group: chorale.Group, flat: Tensor, is_alive: bool = True) -> None:
+    """Replace a flat tensor by its mean over the living workers, which is rounded only once."""
+    living = sum(gather_one(group, is_alive))
+    for piece in flat.split(_AVERAGED_AT_ONCE):
+        exact = piece.double() if is_alive else piece.double().zero_()
+        piece.copy_(allreduce(group, "ring", exact, _library.F64, "sum") / living)
 
 
 def allreduce(

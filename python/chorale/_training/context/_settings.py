@@ -50,6 +50,7 @@ class Settings:
     meetings: str | None = None  # the path of a list
     replica: str = "1"  # the consecutive ranks that DDP keeps equal, or "node"
     shared_model: bool = False  # The script saves and evaluates the method's shared model.
+    own_model: bool = False  # It saves and evaluates the worker's own model.
     carrier: str | None = None
     offload: bool = False  # The method's own vectors are in host memory.
     sites: Sites | None = None  # The method runs between this job and others, on real workers only.
@@ -59,12 +60,15 @@ class Settings:
     node_workers: int = 0  # the workers per node of the platform; 0 on real workers
     platform: str | None = None  # It gives the workers their sites.
     length: int | None = None  # the steps that an earlier training made
-    average_model: bool = False  # The script evaluates the average of all workers' models.
     # These options of the library time an asynchronous run. Any other run has none.
     clock: dict[str, Any] = dataclasses.field(default_factory=dict)
 
     def chosen_method(self, default: str | None = None) -> str | None:
         return self.method or os.environ.get("CHORALE_METHOD") or default
+
+    def reads_own_model(self) -> bool:
+        by_variable = os.environ.get("CHORALE_OWN_MODEL") == "1" and not self.shared_model
+        return self.own_model or by_variable
 
     def chosen_wire(self) -> str | None:
         return self.wire or os.environ.get("CHORALE_WIRE") or None

@@ -72,11 +72,6 @@ class WeightWatch:
             f"the script changes its weights between steps: {name} counts that as progress of the "
             "training: its own state can undo a large change, or carry it further"
         )
-        if self._context.tally.effects["--shared-model"] > 0:
-            text += (
-                "; --shared-model has given the script the shared model, and restoring a copy of "
-                "that discards the local steps: back up parameters() before eval()"
-            )
         self._context.warn(text)
 
     def _current_bits(self) -> Tensor:

@@ -42,15 +42,3 @@ class Fingerprint:
         sample = self._probe.read().view(torch.int32)
         sums = [_sum_of_bits(local(p)).to(sample.device) for p in self.parameters]
         return torch.cat([torch.stack(sums).int(), sample])
-
-    def changed_since(self, earlier: Tensor) -> set[int]:
-        """Return the id() of the parameters that differ from a result of read()."""
-        now = self.read().cpu()
-        if now.shape != earlier.shape:  # The script has resized a tensor.
-            return set(map(id, self.parameters))
-        differs = now != earlier.cpu()
-        if not differs.any():
-            return set()
-        sums, *samples = differs.split([len(self.parameters), *self._probe.lengths()])
-        found = zip(self.parameters, sums, samples)
-        return {id(parameter) for parameter, total, sample in found if total or sample.any()}

@@ -53,9 +53,6 @@ def for_method(session: Session, spec: str) -> None:
     session.models_can_differ = True
     _dcp.install()
     _modules.install()
-    settings = session.context.settings
-    if settings.shared_model or settings.average_model:
-        _modules.install_end_of_evaluation()
 
 
 def for_fsdp(session: Session, spec: str) -> None:

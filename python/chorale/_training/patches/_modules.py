@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sys
+import traceback
 from typing import Any, Callable
 
 from torch.nn import Module
@@ -19,34 +21,46 @@ def _watch() -> OutputWatch:
     return _session.current().trainings.output_watch
 
 
+def _updater() -> Any:
+    """Return the code of the script's calling function if its name suits an EMA's update."""
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        if not frame.f_globals.get("__name__", "").startswith(("chorale.", "torch.")):
+            return frame.f_code if "update" in frame.f_code.co_name else None
+    return None
+
+
 def _state_dict(original: Callable, module: Module, *arguments: Any, **named: Any) -> Any:
     watch = _watch()
-    watch.note_use(module)
     with watch.unwatched():
         state = original(module, *arguments, **named)
     for outputs in watch.watching():
-        outputs.on_save(state, module, may_replace=True)
+        watch.note_use(module)
+        outputs.on_state_dict(state, _updater())
     return state
 
 
 def _save(original: Callable, obj: Any, *arguments: Any, **named: Any) -> Any:
-    for outputs in _watch().watching():
-        parts = leaves(obj)
-        outputs.on_save(dict(enumerate(parts)), None, may_replace=False)
-        for part in parts:
-            if isinstance(part, Module):
-                outputs.on_save(dict(part.named_parameters()), part, may_replace=False)
-    return original(obj, *arguments, **named)
+    tensors: list[Any] = []
+    for part in leaves(obj):
+        tensors += part.parameters() if isinstance(part, Module) else [part]
+    with contextlib.ExitStack() as stack:
+        for outputs in _watch().watching():
+            stack.enter_context(outputs.reading(tensors))
+        return original(obj, *arguments, **named)
 
 
 def _load_state_dict(original: Callable, module: Module, *arguments: Any, **named: Any) -> Any:
-    watch = _watch()
-    watch.note_use(module)
-    result = original(module, *arguments, **named)
-    for outputs in watch.watching():
-        if outputs.after_load is not None:
-            outputs.after_load()
-    return result
+    _watch().note_use(module)
+    with contextlib.ExitStack() as stack:
+        for outputs in _watch().watching():
+            stack.enter_context(outputs.loading(module))
+        return original(module, *arguments, **named)
+
+
+def _set_state(original: Callable, module: Module, state: dict) -> None:
+    """deepcopy() calls this."""
+    original(module, state)
+    _watch().note_use(module)
 
 
 def _train(original: Callable, module: Module, mode: bool = True) -> Module:
@@ -59,15 +73,17 @@ def _train(original: Callable, module: Module, mode: bool = True) -> Module:
     with watch.unwatched():
         result: Module = original(module, mode)
     if mode:  # A layer's train() may undo what its eval() has computed from the replaced weights.
-        for outputs in watch.outputs:
+        for outputs in watch.watching():
             outputs.on_train(module)
     return result
 
 
 def _update_average(original: Callable, averaged: AveragedModel, model: Module) -> None:
+    _watch().note_use(averaged.module)
     with contextlib.ExitStack() as stack:
         for outputs in _watch().watching():
-            stack.enter_context(outputs.read_by_average(averaged, model))
+            if not outputs.is_on_all_workers(averaged):
+                stack.enter_context(outputs.reading(model.parameters()))
         original(averaged, model)
 
 
@@ -77,19 +93,6 @@ def install() -> None:
     _patches.around("Module.state_dict", _state_dict)
     _patches.around("torch.save", _save)
     _patches.around("Module.load_state_dict", _load_state_dict)
+    _patches.around("Module.__setstate__", _set_state)
     _patches.around("Module.train", _train)
     _patches.around("AveragedModel.update_parameters", _update_average)
-
-
-def _set_attribute(original: Callable, module: Module, name: str, value: Any) -> None:
-    """A patch of train() would not do, because Lightning sets the attribute directly."""
-    original(module, name, value)
-    if name == "training" and value:
-        for outputs in _watch().watching():  # Within _train(), there are none.
-            outputs.on_train(module)
-
-
-@functools.lru_cache(maxsize=None)
-def install_end_of_evaluation() -> None:
-    """Install the patch that gives a worker its own model back. Further calls do nothing."""
-    _patches.around("Module.__setattr__", _set_attribute)

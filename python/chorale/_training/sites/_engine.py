@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
+import torch
+from torch import Tensor
+from torch.optim import Optimizer
+
+from ..checkpoints._checkpoint import Entry
 from ..context._context import Context
 from ..engines._engines import Engine
 from ..engines._weight_watch import WeightWatch
-from ..model._replica import Replica
+from ..model._replica import Replica, checksum, host_copies, optimized
 from ..stepping._update import Update
 from ._site import Site
 
@@ -18,6 +23,7 @@ class SiteEngine(Engine):
     exact = False
     replicated = False
     can_compare = False
+    has_shared_model = True
 
     def __init__(
         self, context: Context, replica: Replica, update: Update, site: Site, spec: str
@@ -29,11 +35,20 @@ class SiteEngine(Engine):
         self._site = site
         self._ids = frozenset(map(id, replica.trained))
         self.weight_watch = WeightWatch(context, replica, spec)
+        self._note_shared_model()
         site.after_exchange[self._ids] = self._follow_exchange
 
     def _follow_exchange(self) -> None:
         self._update.move_masters()
         self.weight_watch.forget()
+        self._note_shared_model()
+
+    def _note_shared_model(self) -> None:
+        self._shared = host_copies(self.replica.values)
+
+    def shared(self) -> list[Tensor]:
+        """Return the parameters with which the present round has begun."""
+        return self._shared
 
     def remembers_weights(self) -> bool:
         return self._site.has_outer_state()
@@ -54,4 +69,21 @@ class SiteEngine(Engine):
         return self._site.update(self.replica.optimizer, self._ids, update)
 
     def save(self) -> dict[str, Any]:
-        return self._site.entry_for(self._ids)
+        """The script saves the shared model, so the entry keeps the progress of this round."""
+        replica = self.replica
+        shared = dict(zip(map(id, replica.trained), self._shared))
+        own = {}
+        for index, parameter in enumerate(optimized(replica.optimizer)):
+            if id(parameter) in shared:
+                (value,) = host_copies([parameter])
+                if not torch.equal(value, shared[id(parameter)]):
+                    own[index] = [checksum(shared[id(parameter)]), value]
+        return {**self._site.entry_for(self._ids), "own": own}
+
+
+def restore_own_weights(optimizer: Optimizer, entry: Entry | None) -> None:
+    """Give each parameter that has the entry's shared value the site's own value."""
+    parameters = optimized(optimizer)
+    for index, (shared, value) in (entry or {}).get("own", {}).items():
+        if checksum(parameters[index]) == shared:
+            parameters[index].data.copy_(value)

@@ -26,7 +26,7 @@ from ..model._replica import Replica, optimized
 from ..model._sharded import is_sharded
 from ..stepping._training import Training
 from ..stepping._trainings import Trainings
-from ._engine import SiteEngine
+from ._engine import SiteEngine, restore_own_weights
 from ._model import FirstPass, site_size
 from ._site import Progress, Site
 
@@ -45,12 +45,11 @@ class SiteTraining(TakenTraining):
     def _report_beginning(self, engine: Engine, spec: str, prints_banner: bool) -> None:
         pass
 
-    def finish(self, extensible: bool = False) -> bool:
+    def finish(self, extensible: bool = False) -> None:
         self.leave()
         self.compare_ranks(follows_step=extensible)
         self.rules.judge_own(self.engine)
         self.context.readings.deliver(waits=True)
-        return False
 
 
 class SiteTakeover(Takeover):
@@ -77,6 +76,7 @@ class SiteTakeover(Takeover):
     def note_load(self, optimizer: Optimizer, entry: Entry | None) -> None:
         if self._site is None:
             self._loaded.waiting[optimizer] = entry
+            restore_own_weights(optimizer, entry)
         elif any(each.replica.optimizer is optimizer for each in self._by_parameters.values()):
             raise Error(
                 "--sites: the script loads a checkpoint after it has joined the job, which would "
@@ -138,6 +138,8 @@ class SiteTakeover(Takeover):
         states = [Progress.of(entry).outer for entry in self._loaded.waiting.values()]
         progress = Progress.of(self._loaded.waiting.get(first))
         progress = progress._replace(outer=next(filter(None, states), None))
+        for optimizer, entry in self._loaded.waiting.items():  # The model may have loaded last.
+            restore_own_weights(optimizer, entry)
         self._loaded.waiting.clear()
         return Site(self._context, replica, optimizers, self._first_pass, progress)
 

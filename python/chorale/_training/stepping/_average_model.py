@@ -76,7 +76,15 @@ class AverageModel:
     def of_this_moment(self, engine: Engine) -> list[Tensor]:
         """Return the average. That takes no simulated time, and changes no worker's model."""
         with self._context.record.waiting(IN_METHOD):
-            return self._compute(engine)
+            if engine.exact or engine.asynchronous:
+                return self._compute(engine)
+            # These are the bits that a save gets.
+            tensors = self._replica.values + self._replica.statistics()
+            flat = flatten(tensors, torch.float32)
+            group = self._context.group(self._ranks)
+            with self._context.tally.left_out(group):
+                _host.exact_mean(group, flat, engine.is_alive())
+            return unflatten(flat, [tensor.shape for tensor in tensors])
 
     def become_final(self, engine: Engine, steps: int) -> None:
         """Evaluate the last average, and put it into the model.

@@ -21,11 +21,13 @@ _AT_END = {
     False: "differ at the end",
     None: "were not compared at the end",
 }
-_USE_THE_CALL = "or use chorale.torch.common_model()"
+_READ_MODELS = {
+    "shared": "the last shared model",
+    "average": "the average model at the last step that all workers had completed",
+    "own": "each worker's own model",
+}
 _WHY_NO_EFFECT = {
     "--steps": "the training ended at another step: pass the exact length of the script's loop",
-    "--shared-model": f"evaluate between model.eval() and model.train(), {_USE_THE_CALL}",
-    "--average-model": f"evaluate between model.eval() and model.train(), {_USE_THE_CALL}",
     "--offload": "this method has no vectors that it could move: remove the option",
 }
 
@@ -35,7 +37,6 @@ def _effects(context: Context) -> dict[str, int]:
     given = {
         "--steps": settings.steps,
         "--shared-model": settings.shared_model,
-        "--average-model": settings.average_model,
         "--offload": settings.offload,
     }
     return {flag: context.tally.effects[flag] for flag, value in given.items() if value}
@@ -90,6 +91,11 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
         lines.append(weights + _buffers_clause(facts["differing_buffers"]))
     else:
         lines.append("the model has one replica")
+    if context.tally.read_model:
+        lines.append(
+            "the workers have no common step, so saves and evaluations during the training got "
+            + _READ_MODELS[context.tally.read_model]
+        )
     if facts["uneven_steps"]:
         lines.append(
             f"at {plural(facts['uneven_steps'], 'step')}, the workers had run different numbers of "
@@ -101,13 +107,13 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
     return lines
 
 
-def report(context: Context, has_used_final_model: bool) -> None:
+def report(context: Context) -> None:
     """Print the summary. Only rank 0 calls this."""
     facts = facts_of(context)
     context.record.summarized(facts)
     for flag, count in facts["options"].items():
         # One command line often serves for a method and for its synchronous baseline.
-        is_needless = not facts["differed"] or (flag == "--shared-model" and has_used_final_model)
+        is_needless = not facts["differed"] or flag not in _WHY_NO_EFFECT
         if count == 0 and not is_needless:
             context.findings.warn_once(flag, f"{flag} had no effect: {_WHY_NO_EFFECT[flag]}")
     say(*(f"summary: {line}" for line in _lines(context, facts)))

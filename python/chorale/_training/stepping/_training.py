@@ -131,6 +131,10 @@ class Training:
     def group(self) -> chorale.Group:
         return self.context.group(self.ranks)
 
+    @property
+    def offloads(self) -> bool:
+        return self.choices.offloads or self.context.settings.offload
+
     def is_averaged(self) -> bool:
         """Return whether the gradients need no exchange, as when DDP or FSDP averages them."""
         if self.spec is None:
@@ -184,7 +188,7 @@ class Training:
             self.spec,
             length=self.choices.length or context.settings.length,
             step_ended=self._step_ended,
-            offloads=self.choices.offloads or context.settings.offload,
+            offloads=self.offloads,
         )
 
     def follow(self, earlier: Training) -> None:
@@ -254,7 +258,7 @@ class Training:
             self._report_beginning(engine, self.spec, prints_banner=is_first_training)
             self._begin_measuring(engine, self.spec)
         self.average.evaluate_start(self.steps)
-        if self.context.settings.average_model and engine.asynchronous:
+        if self.outputs.needs_averages():
             # A fast worker can evaluate before the run's first step has ended.
             self.outputs.average = host_copies(self.replica.values + self.replica.statistics())
 
@@ -368,7 +372,7 @@ class Training:
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._take_final_average(engine)
                     self._note_idle_step(engine)
-                self.outputs.end_step()
+                self.outputs.end_step(engine)
         self._count_step()
         self._trainings.note_step(self)
         if not engine.asynchronous:
@@ -473,7 +477,7 @@ class Training:
             self._trainings.coverage.check_no_averaging(steps)
         # Only in a simulation can each step afford to wait for all workers.
         engine.compare_models(is_due=self.context.record.simulates or is_audit_due(steps))
-        if self.context.settings.average_model and not engine.exact:
+        if self.outputs.needs_averages():
             self.outputs.average = self.average.of_this_moment(engine)
         self.average.evaluate_if_due(engine, steps)
         self._report_new_routes(engine, steps)
@@ -481,18 +485,18 @@ class Training:
 
     # ---- the end ----
 
-    def finish(self, extensible: bool = False) -> bool:
+    def finish(self, extensible: bool = False) -> None:
         """Perform the final acts, and put the average into every model. This is collective.
 
-        Return whether the models differed. If the run is `extensible`, later checkpoints get the
-        method's state from before these acts, so that a longer run can resume from them.
+        If the run is `extensible`, later checkpoints get the method's state from before these acts,
+        so that a longer run can resume from them.
         """
         if self.finished:
-            return False
-        self.outputs.end_training()
+            return
+        self.outputs.end_training(script_goes_on=extensible)
         self.leave()
         if self.engine is None and not self.began:
-            return False
+            return
         engine = self.open()
         self.compare_ranks(follows_step=False)
         compares = not engine.is_plain and not engine.asynchronous
@@ -513,7 +517,6 @@ class Training:
             self.rules.judge_own(engine)
             self.context.readings.deliver(waits=True)
             self.average.become_final(engine, self.steps)
-            self.outputs.note_common_weights()
             if self.spec:
                 self.rules.check_finite(self.steps)
             if extensible and self.spec:  # Otherwise the script has ended, and gets no model.
@@ -523,7 +526,7 @@ class Training:
             if compares:
                 self._note_end(self._weights_differ() if extensible else differed)
         self.average.drop_final()
-        return differed
+        self.outputs.close()
 
     def _note_end(self, weights_differ: bool) -> None:
         if len(self.ranks) > 1:
@@ -548,7 +551,7 @@ class Training:
     def leave(self) -> None:
         """Mark the training as finished, without the final acts and without communication."""
         self.finished = True
-        self.outputs.average = None
+        self.outputs.leave()
         if self.engine and self.engine.prediction:
             self.engine.prediction.close()
         if self._at_exit is not None:

@@ -1,0 +1,210 @@
+"""Lets any worker get the average model of its present step, even if no other worker asks for it.
+
+The others may be in a barrier, or some steps ahead. So each worker copies its model after each
+step, and keeps that snapshot until all workers have begun a later step. It waits only if its
+snapshots fill their budget of memory.
+
+A thread with a group of its own does the rest. In each round, the threads tell each other how far
+their workers are, and which average one of them wants. They average those snapshots together. The
+result depends only on the snapshots, and never on the timing of the rounds.
+"""
+
+from __future__ import annotations
+
+import array
+import contextlib
+import sys
+import threading
+import time
+from typing import Callable, NamedTuple, Sequence
+
+import torch
+from torch import Tensor
+
+from ... import Error, Mismatch, Timeout
+from ..._bindings import _exit
+from ..context import _host
+from ..context._context import Context
+from ..context._groups import deadline_s
+from ..context._ranks import Ranks
+from ..context._record import IN_METHOD
+from ..model._replica import assign, flatten, unflatten
+
+_BUDGET_BYTES = 512 << 20
+_SIMULATED_BUDGET_BYTES = 16 << 20  # All simulated workers share one host.
+_LEAST_SNAPSHOTS = 2
+_LONGEST_PAUSE_S = 0.02  # between rounds; the pause is shorter if a worker has waited recently
+_NEVER = sys.maxsize
+
+Model = list  # of tensors
+_copy_all = getattr(torch, "_foreach_copy_", assign)  # It is a single launch from torch 2.1 on.
+
+
+def _layout(models: Sequence[Model]) -> list:
+    return [[(tensor.shape, tensor.dtype) for tensor in model] for model in models]
+
+
+class Snapshot:
+    """Copies of the worker's model, and of the moving averages that follow it."""
+
+    def __init__(self, models: Sequence[Model], on_host: bool, spare: Snapshot | None) -> None:
+        """The memory of a `spare` snapshot is used again."""
+        self.layout = _layout(models)
+        self.is_alive = True  # Otherwise the average leaves it out.
+        # The averages, in host memory. There is only one if the workers' moving averages differ in
+        # their number.
+        self.means: list[Model] = []
+        if spare is not None and spare.layout == self.layout:
+            self.models: list[Model] = spare.models
+        else:
+            device = "cpu" if on_host else None
+            self.models = [[torch.empty_like(t, device=device) for t in model] for model in models]
+        with torch.no_grad():
+            for copies, model in zip(self.models, models):
+                (assign if on_host else _copy_all)(copies, model)
+        device = self.models[0][0].device
+        is_on_gpu = device.type == "cuda"
+        self._copied = torch.cuda.current_stream(device).record_event() if is_on_gpu else None
+
+    def on_host(self, index: int) -> Tensor:
+        """Return a flat model. The script's stream may be blocked in a barrier, so avoid that."""
+        model = self.models[index]
+        if self._copied is None:
+            return flatten(model, torch.float32)
+        stream = torch.cuda.Stream(model[0].device)
+        stream.wait_event(self._copied)
+        with torch.cuda.stream(stream):
+            return flatten(model, torch.float32)
+
+
+class _Progress(NamedTuple):
+    """One worker's news, or their minima over all workers. Snapshots are numbered from 1."""
+
+    taken: int  # its latest snapshot
+    needed: int  # the oldest one whose average it may still want
+    wanted: int
+    last: int  # the final one, if it has ended
+    is_patient: int  # It does not wait for the rounds.
+
+
+class Snapshots:
+    """Those of one training on the workers with these `ranks`. Creating it is collective."""
+
+    def __init__(self, context: Context, ranks: Ranks, on_host: bool) -> None:
+        self._record = context.record
+        self._on_host = on_host
+        with self._record.waiting(IN_METHOD), context.tally.left_out(context.group(ranks)):
+            self._group = context.groups.separate(ranks)
+        self._deadline_s = deadline_s()
+        self._changed = threading.Condition()  # It guards all that follows.
+        self._own = _Progress(taken=0, needed=1, wanted=_NEVER, last=_NEVER, is_patient=True)
+        self._kept: dict[int, Snapshot] = {}
+        self._spares: list[Snapshot] = []
+        self._capacity = _LEAST_SNAPSHOTS
+        self._failure: Exception | None = None
+        self._thread = threading.Thread(target=self._serve, name="chorale averages", daemon=True)
+        self._thread.start()
+
+    # ---- in the script's thread ----
+
+    def begin_step(self) -> None:
+        """This worker will not ask for the average of its latest snapshot any more."""
+        self._own = self._own._replace(needed=self._own.taken + 1)
+
+    def take(self, models: Sequence[Model], is_alive: bool) -> Snapshot:
+        """Call this at the end of each step."""
+        if len(self._kept) >= self._capacity:
+            self._wait_until(lambda: len(self._kept) < self._capacity)
+        spare = self._spares.pop() if self._spares else None
+        snapshot = Snapshot(models, self._on_host, spare)
+        snapshot.is_alive = is_alive
+        if spare is None or spare.models is not snapshot.models:
+            size = sum(t.numel() * t.element_size() for model in models for t in model)
+            budget = _SIMULATED_BUDGET_BYTES if self._record.simulates else _BUDGET_BYTES
+            self._capacity = max(_LEAST_SNAPSHOTS, budget // size)
+        with self._changed:
+            self._kept[self._own.taken + 1] = snapshot
+            self._own = self._own._replace(taken=self._own.taken + 1)
+        return snapshot
+
+    def average(self) -> None:
+        """Wait until the latest snapshot has its means."""
+        snapshot = self._kept[self._own.taken]
+        self._wait_until(lambda: bool(snapshot.means), wanted=self._own.taken)
+
+    def end(self) -> None:
+        """This worker makes no further step. Its thread serves the others until they end too."""
+        with self._changed:
+            self._own = self._own._replace(needed=_NEVER, last=self._own.taken, is_patient=False)
+            self._changed.notify_all()
+
+    def close(self) -> None:
+        """Call this only when all workers have called end()."""
+        self._thread.join(self._deadline_s)
+        self._spares.clear()
+        _exit.closer().close(self._group, cause=None, seconds=0)
+
+    def _wait_until(self, is_done: Callable[[], bool], wanted: int = _NEVER) -> None:
+        with self._record.waiting(IN_METHOD), self._changed:
+            self._own = self._own._replace(wanted=wanted, is_patient=False)
+            self._changed.notify_all()
+            try:
+                self._changed.wait_for(lambda: is_done() or self._failure, self._deadline_s)
+            finally:
+                self._own = self._own._replace(wanted=_NEVER, is_patient=True)
+            if not is_done():
+                raise self._failure or Timeout(
+                    f"a worker has not reached this one's step within {self._deadline_s:g} s",
+                    "timeout",
+                )
+
+    # ---- in the thread ----
+
+    def _serve(self) -> None:
+        try:
+            self._make_rounds()
+        except Exception as error:
+            with contextlib.suppress(Error):
+                self._group.abort(str(error))
+            with self._changed:
+                self._failure = error
+                self._changed.notify_all()
+
+    def _make_rounds(self) -> None:
+        earlier = None
+        hurried_at = float("-inf")
+        while earlier is None or earlier.needed != _NEVER:
+            with self._changed:
+                self._changed.wait(min(_LONGEST_PAUSE_S, (time.monotonic() - hurried_at) / 4))
+                own = self._own
+                if own.wanted != _NEVER and self._kept[own.wanted].means:
+                    own = own._replace(wanted=_NEVER)
+            least = _Progress(*self._group.allreduce(array.array("q", own), op="min"))
+            if least.wanted <= least.taken:
+                self._average(self._kept[least.wanted])
+            elif least.last < least.wanted < _NEVER:
+                raise Mismatch(
+                    "the script reads its model after a step that another worker never makes: "
+                    "give all workers the same number of batches and steps",
+                    "mismatch",
+                )
+            if not least.is_patient and least != earlier:
+                hurried_at = time.monotonic()
+            earlier = least
+            self._release(least.needed)
+
+    def _release(self, needed: int) -> None:
+        with self._changed:
+            for number in [number for number in self._kept if number < needed]:
+                self._kept[number].means = []
+                self._spares.append(self._kept.pop(number))
+            self._changed.notify_all()
+
+    def _average(self, snapshot: Snapshot) -> None:
+        counts = _host.gather_one(self._group, len(snapshot.models))
+        means = []
+        for index in range(1 if _host.differ(counts) else counts[0]):
+            flat = snapshot.on_host(index)
+            _host.exact_mean(self._group, flat, snapshot.is_alive)
+            means.append(unflatten(flat, [shape for shape, _ in snapshot.layout[index]]))
+        snapshot.means = means
