@@ -169,10 +169,11 @@ static const struct setting table[] = {
     ROW("out", FIELD(out), LOCAL, "basics", STRING(NULL), "output folder (default: a new one under results/)"),
     ROW("json", FIELD(json), LOCAL, "basics", FLAG, "print only the summary, as JSON"),
 
-    ROW("image-size", FIELD(image_size), COMPARED, "data", INT(NULL, 8, 1024),
+    /* Workers compare these two once the data has completed them, because a restarted one reads them from a checkpoint. */
+    ROW("image-size", FIELD(image_size), CHECKPOINT, "data", INT(NULL, 8, 1024),
         "resize images to this width and height in pixels (default: the images' own size, but at least 64 and at most "
         "224)"),
-    ROW("augment", FIELD(augment), WORKERS, "data", CHOICE(NULL, "none|crop-flip"),
+    ROW("augment", FIELD(augment), LOCAL, "data", CHOICE(NULL, "none|crop-flip"),
         "augmentation of training images (default crop-flip for colour photographs, otherwise none)"),
     ROW("shard", CUSTOM(describe_shard), RESULT, "data", STRING("global"),
         "how the data is split among workers: global = reshuffled every epoch; fixed = each worker keeps one random "

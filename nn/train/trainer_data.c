@@ -45,12 +45,18 @@ static enum status open_for_test(struct trainer *trainer)
 static enum status compare_data(struct trainer *trainer)
 {
     struct data_facts facts;
-    int labels, images;
+    int labels, images, rank;
     data_facts(trainer->data, &facts);
+    const int look[] = {data_size(trainer->data), strcmp(facts.augment, "none") == 0};
+    TRY(together_equal(trainer->job, look, sizeof look, &rank));
+    if (rank >= 0)
+        return fail(STATUS_MISMATCH,
+                    "--image-size or --augment differs between rank 0 and rank %d: use the same options and the same "
+                    "data set on all workers",
+                    rank);
     TRY(data_contents(trainer->data, &trainer->contents));
-    const uint64_t look[] = {trainer->contents, (uint64_t)data_size(trainer->data), strcmp(facts.augment, "none") == 0};
     TRY(together_equal(trainer->job, &facts.hash, sizeof facts.hash, &labels));
-    TRY(together_equal(trainer->job, look, sizeof look, &images));
+    TRY(together_equal(trainer->job, &trainer->contents, sizeof trainer->contents, &images));
     if (labels < 0 && images < 0)
         return STATUS_OK;
     return fail(STATUS_MISMATCH, "data %s: %s of rank 0 and of rank %d differ; use the same data set on all workers",

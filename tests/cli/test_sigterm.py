@@ -229,6 +229,16 @@ class Sigterm(InFolder):
         self.assertEqual(resumed["resumed_at"], step)
         self.assertEqual(resumed["parameter_hash"], changed["parameter_hash"])
 
+    def test_a_restarted_worker_may_find_a_checkpoint_that_the_others_did_not(self):
+        words = "-n 3 --allreduce=double-buffered --tolerate=1 --max-restarts=1 --checkpoint=4"
+        launcher = self.start(words + " --out=results/run --resume")
+        self.await_steps(launcher, 9)
+        os.kill(workers_of(launcher)[1], signal.SIGKILL)
+        while "3 of 3 workers continue" not in Path("errors").read_text():
+            self.await_steps(launcher, logged() + 1)
+        terminate(launcher.pid)
+        self.assertEqual(launcher.wait(PATIENCE), 143, Path("errors").read_text())
+
     def test_ctrl_c_and_a_closed_terminal_save_too(self):
         """The signal also ends the reader of the output, as in `chorale train | tee`."""
         for words, number, code in (
