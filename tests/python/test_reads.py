@@ -77,7 +77,11 @@ def by_state_dict(model):
     return floats(model.state_dict().values())
 
 
-READS = by_state_dict, by_eval, by_pickle, by_backup, by_eval_without_train
+def by_copy(model):
+    return live(copy.deepcopy(model))
+
+
+READS = by_state_dict, by_copy, by_eval, by_pickle, by_backup, by_eval_without_train
 
 
 def reads_at_random(rank, size, seed):

@@ -146,7 +146,7 @@ def _command_in(folder: pathlib.Path, wires: FormerWires | None) -> Command:
     output = next(word for word in words if word.startswith(("--out=", "--csv=")))
     before_name, _, _ = output.partition("=")[2].rpartition(folder.name)
     former_folder = before_name + folder.name
-    unfilled = [word.replace(former_folder, "{out}") for word in words]
+    unfilled = [word.replace(former_folder, "{out}") for word in words if word != AVERAGE_MODEL]
     return _comparable(unfilled, os.path.dirname(os.path.dirname(former_folder)), wires)
 
 

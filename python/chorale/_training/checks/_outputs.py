@@ -4,7 +4,7 @@ The common model is the average of all workers' models after the latest step, wi
 It is the method's shared model under --shared-model, and where the workers have no common step.
 Elements that the script has changed since that step stay as it left them.
 
-- state_dict() returns copies of the common model in place of the worker's own weights.
+- state_dict() and deepcopy() return the common model in place of the worker's own weights.
 - eval() puts the common model into the module, until train() or the next pass of the training.
 - torch.save() puts it there for the duration of the call, and so does common_model().
 - A moving average of the model gets the mean of the workers' moving averages (_averages.py).
@@ -410,6 +410,17 @@ class Outputs:
         if handed.tensors:
             self._handed_out.append(handed)
             self._watch_forward_passes()
+
+    def on_copy(self, module: Module) -> None:
+        """The script has copied some module. A copy of the whole model gets the common one."""
+        if self._snapshot is None:
+            return
+        self.copies.add(module)
+        for copy in self.copies.within(module.parameters()):
+            swap = self._read() if all(map(_equal, copy.parameters, self.replica.values)) else None
+            if swap is not None:
+                assign(copy.tensors(), swap.common)
+                copy.note_values()
 
     def _write_through(self) -> None:
         """A script may change its model by writing to the tensors of state_dict()."""

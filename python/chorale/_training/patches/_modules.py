@@ -61,6 +61,8 @@ def _set_state(original: Callable, module: Module, state: dict) -> None:
     """deepcopy() calls this."""
     original(module, state)
     _watch().note_use(module)
+    for outputs in _watch().watching():
+        outputs.on_copy(module)
 
 
 def _train(original: Callable, module: Module, mode: bool = True) -> Module:
