@@ -144,11 +144,18 @@ class Controls(WithStudies):
         self.assertEqual(list((self.folder / "short").glob("control*")), [])
 
     def test_warnings_stand_under_the_table_once(self):
-        words = "--allreduce=db,diloco", "--steps=4", "--tune=none", "--no-controls", "--out=warn"
+        words = (
+            "--allreduce=db:predict=none,diloco",
+            "--steps=4",
+            "--tune=none",
+            "--no-controls",
+            "--out=warn",
+        )
         done = self.study(*words, after=["--lr=0.3"])
         _, _, below = done.stdout.rpartition("|\n")
         self.assertRegex(
-            below, "runs of db warn: .*may diverge.* use predict=local, or --momentum=0"
+            below,
+            "runs of db:predict=none warn: .*may diverge.* use predict=local, or --momentum=0",
         )
         self.assertEqual(below.count("runs of diloco warn: the run is shorter than"), 1)
         rows = json.loads((self.folder / "warn/study.json").read_text())["rows"]

@@ -334,7 +334,7 @@ class Costs(Case):
             with self.subTest(link):
                 mine, built_in = (
                     simulated(WORKERS, script, spec, f"--platform={link}")
-                    for spec in (self.method_file(LATE_DILOCO), "diloco:period=4,late=2")
+                    for spec in (self.method_file(LATE_DILOCO), "diloco:period=4,late=2,keep=0")
                 )
                 self.assert_all_close(mine.results, built_in.results[0], 1e-5)
                 self.assertEqual(
