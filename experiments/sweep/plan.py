@@ -43,7 +43,8 @@ def counts_of(options: Options, cluster: Cluster | None) -> Counts:
 
 def _narrowed(settings: Settings, specs: str) -> list[Entry]:
     """Return some of the default algorithms, and all default entries that have options."""
-    plain = map(Entry, catalogue.canonical(settings.program.path, specs))
+    canonical = catalogue.canonical(settings.program.path, specs)
+    plain = [Entry(settings.adapter.spec(spec)) for spec in canonical]
     return [*plain, *(entry for entry in settings.entries if entry.own)]
 
 

@@ -7,6 +7,7 @@ import os
 import re
 import unittest
 
+from experiments.sweep import origin
 from tests.running import ROOT
 from tests.sweep import stand_ins
 
@@ -16,6 +17,19 @@ with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
 OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-)")
 # A key needs a method's cycle, so the sweep also asks for it if the cell does not run here.
 OF_THE_CYCLE = re.compile(r"sim train .* --segment=0 --steps=1 ")
+
+
+def with_last_platform(words):
+    """The release ignored a --platform that another one followed."""
+    platforms = [word for word in words if word.startswith("--platform=")]
+    return [word for word in words if word not in platforms[:-1]]
+
+
+def in_its_spelling(outcome):
+    """The release's double buffering never predicted, and its copy had another folder."""
+    text = json.dumps(outcome).replace(origin.COPY, "program")
+    assert not re.search("double-buffered(?!:predict=none)", text)
+    return json.loads(text.replace(":predict=none,", ":").replace(":predict=none", ""))
 
 
 def with_its_defaults(words):
@@ -42,7 +56,8 @@ class Recorded(unittest.TestCase):
         for old in RECORDS:
             words = old["words"]
             with self.subTest(words), stand_ins.world() as world:
-                new = world.sweep(with_its_defaults(words), **old["variables"])
+                line = with_its_defaults(with_last_platform(words))
+                new = in_its_spelling(world.sweep(line, **old["variables"]))
                 self.assertEqual((new["code"], new["unused"]), (old["code"], old["unused"]))
                 added = set(filter(OF_THE_COMMON_ERROR.search, new["commands"]))
                 added.update(filter(OF_THE_CYCLE.search, new["commands"]))
@@ -68,6 +83,6 @@ class Recorded(unittest.TestCase):
                     writer.writeheader()
                     for row in old["rows"]:
                         writer.writerow({**row, "key": row["key"].replace("=build", "=earlier")})
-                new = world.sweep([*words, "--keep"], **old["variables"])
+                new = world.sweep([*with_last_platform(words), "--keep"], **old["variables"])
                 self.assertRegex(world.messages, r" (\d+) cells, \1 done before")
                 self.assertEqual(len(new["rows"]), len(old["rows"]))
