@@ -184,14 +184,16 @@ int meetings_threads(const char *line)
     return threads >= 0 && threads <= MOST_THREADS ? (int)threads : 1;
 }
 
+#define OTHER_METHOD "the list was made for another method: use --method=%s"
+
 /* A list of this version names a resolved method, which the upgrade leaves as it is. */
-static enum status check_method(const struct list_reader *reader, const char *stored)
+static enum status check_method(const char *ours, const char *stored)
 {
     struct text upgraded = {0};
     const char *method = spec_upgrade(SPEC_OF_0_8_0, stored, &upgraded) >= 0 ? text_string(&upgraded) : stored;
     enum status status = STATUS_OK;
-    if (reader->list == NULL || strcmp(method, reader->list->method) != 0)
-        status = fail(STATUS_USAGE, "the list was made for another method: use --method=%s", method);
+    if (strcmp(method, ours) != 0)
+        status = fail(STATUS_USAGE, OTHER_METHOD, method);
     text_release(&upgraded);
     return status;
 }
@@ -214,11 +216,12 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
     TRY(read_count(next_word(reader), LLONG_MAX, &steps));
     if (live)
         TRY(read_count(next_word(reader), MOST_THREADS, &threads));
-    if (reader->plan->gathering != NULL && tolerant)
+    if (reader->plan->gathering == NULL)
+        return fail(STATUS_USAGE, OTHER_METHOD, method);
+    if (tolerant)
         plan_tolerate(reader->plan);
-    if (reader->plan->gathering != NULL)
-        TRY(meetings_create(reader->plan, (uint64_t)steps, &reader->list));
-    TRY(check_method(reader, method));
+    TRY(meetings_create(reader->plan, (uint64_t)steps, &reader->list));
+    TRY(check_method(reader->list->method, method));
     reader->list->live = live;
     reader->list->threads = (int)threads;
     if (workers != reader->list->workers)

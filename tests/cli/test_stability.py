@@ -41,18 +41,19 @@ def setUpModule():
 
 
 class BatchNorms(unittest.TestCase):
-    def test_one_value_per_channel_gets_one_warning(self):
+    def test_one_value_per_channel_is_refused(self):
         train = "train -n 3 --model=cnn --data=synthetic --steps=1 --eval=never --threads=1 --json"
-        for words, count in (
-            ("--batch=1 --image-size=8 --accumulate=2", 1),
-            ("--batch=1 --image-size=8 --platform=ideal --profile=p100-fp32", 1),
-            ("--batch=1 --image-size=8 --bn=sync", 0),
-            ("--batch=2 --image-size=8", 0),
-            ("--batch=1 --image-size=16", 0),
+        for words, is_refused in (
+            ("--batch=1 --image-size=8 --accumulate=2", True),
+            ("--batch=1 --image-size=8 --platform=ideal --profile=p100-fp32", True),
+            ("--batch=1 --image-size=8 --bn=sync", False),
+            ("--batch=2 --image-size=8", False),
+            ("--batch=1 --image-size=16", False),
         ):
             with tempfile.TemporaryDirectory() as folder:
-                said = run(*train.split(), *words.split(), f"--out={folder}/run").stderr
-            self.assertEqual(said.count("one value per channel"), count, words)
+                command = f"{train} {words} --out={folder}/run".split()
+                said = run_chorale(command, 2 if is_refused else 0).stderr
+            self.assertEqual("one value per channel" in said, is_refused, words)
 
 
 class Stability(unittest.TestCase):
