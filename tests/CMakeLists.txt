@@ -218,7 +218,7 @@ endforeach()
 chorale_test(experiments.pytorch ${CMAKE_CURRENT_SOURCE_DIR}/experiments/pytorch.sh ${CMAKE_BINARY_DIR})
 
 foreach(program comm_test_library comm_test_library_failures comm_test_library_methods comm_test_library_weights
-                comm_test_library_traffic comm_plain_library comm_plain_sites
+                comm_test_library_order comm_test_library_traffic comm_plain_library comm_plain_sites
         comm_worker_library comm_worker_verbs)
     target_link_libraries(${program} PRIVATE chorale_library)
 endforeach()
