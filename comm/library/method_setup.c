@@ -222,6 +222,12 @@ static enum status find_facts(chorale_method *method)
     return STATUS_OK;
 }
 
+/* Other methods can continue with other neighbours, as they do on a graph that changes in every turn. */
+static bool stores_sums_over_neighbours(const struct method *method)
+{
+    return (method->graph_needs & GRAPH_STATIC) != 0 || method->needs_equal_starts;
+}
+
 /* Saved states hold this hash, so a change needs a new STATE_VERSION. */
 uint64_t method_identity(const chorale_method *method, const char *name)
 {
@@ -235,7 +241,7 @@ uint64_t method_identity(const chorale_method *method, const char *name)
     if (method->plan->spares_weights)
         hash = hash_bytes(hash, ":weights=exact", strlen(":weights=exact"));
     const struct node_order *order = plan_graph_order(method->plan);
-    if (order != NULL && plan_own_vectors(method->plan) > 0) /* These can hold sums over a worker's neighbours. */
+    if (order != NULL && stores_sums_over_neighbours(method->plan->method))
         hash = hash_bytes(hash, order->rank, (size_t)method->facts.workers * sizeof *order->rank);
     return hash_bytes(hash, method->tensor, method->tensors * sizeof *method->tensor);
 }
