@@ -32,7 +32,8 @@ def rows(path):
 
 
 def training(words):
-    return frozenset(word.replace("-even", "") for word in words if not word.startswith(NEUTRAL))
+    ignored = (*NEUTRAL, "--data-rules=4")
+    return frozenset(word.replace("-even", "") for word in words if not word.startswith(ignored))
 
 
 class ReleasedStudy(unittest.TestCase):
@@ -274,6 +275,7 @@ class StudyOf060(ReleasedStudy):
         self.assertGreaterEqual(len(self.resume(*self.defaults)), 3)
 
         self.assertEqual({training(line.split()) for line in self.trainings()} & finished, set())
+        self.assertEqual({"--data-rules=4" in line for line in self.trainings()}, {True})
         self.assertEqual({path: path.read_bytes() for path in stored}, stored)
         self.assertEqual(len(self.timing("whole")), 4)
         self.assertEqual(self.timing("half"), self.timing("whole"))

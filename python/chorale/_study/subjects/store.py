@@ -41,6 +41,8 @@ RESULT_FILE = "result.json"
 RULES_KEY = "rules"
 RULES = "0.9.0"
 SERIAL_RULES = ("0.6.0", "0.7.0")  # Their simulator exchanged only one bucket at a time.
+# Up to 0.8.0, the default image size and augmentation did not depend on the images.
+FORMER_DATA_RULES = "--data-rules=4"
 EQUAL_RULES = (*SERIAL_RULES, "0.8.0")  # These trained as today, but for some methods' defaults.
 ROWS_FILE = "simulated.csv"  # of a script
 OUTPUT_FILE = "output.txt"
@@ -161,6 +163,7 @@ class Store:
             )
         # New runs must be timed like those of the earlier release.
         self._is_serial = bool(defaults or _runs_with_rules(study.out, SERIAL_RULES))
+        self._began_earlier = bool(defaults) or began_earlier(study.out)
         self._unrecorded: set[str] = set()  # inputs that the releases' runs have not listed
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
         self._modified_ns = functools.lru_cache(maxsize=None)(inputs.modified_ns)
@@ -186,6 +189,11 @@ class Store:
         if self.as_released and not self.program_is_old:
             return released.with_former_reports(options)
         return options
+
+    def with_data_rules(self, words: Sequence[str]) -> list[str]:
+        """Return the words of a training that treats its images as the study's earlier ones did."""
+        has_rules = any(word.startswith("--data-rules") for word in words)
+        return [*words, FORMER_DATA_RULES] if self._began_earlier and not has_rules else [*words]
 
     def attempt(self, words: Sequence[str]) -> tuple[subprocess.CompletedProcess[str], set[str]]:
         """Run a command. Return its end, and the paths that it has read."""
@@ -236,8 +244,11 @@ class Store:
 
     def _released_run(self, key: Sequence[str]) -> pathlib.Path | None:
         """Return the folder of a release's run of this command, unless an input has changed."""
+        if any(word.startswith("--eval-images") for word in key):
+            return None  # The releases tested the first images, and not an even sample.
+        without_rules = [word for word in key if word != FORMER_DATA_RULES]
         for runs in self._released_runs, self._equal_runs:
-            folder = runs.find(key)
+            folder = runs.find(key) or runs.find(without_rules)
             if not folder or _scores_own_models(folder):
                 continue
             if self._has_former_inputs(folder) and self._is_newest(folder, key):

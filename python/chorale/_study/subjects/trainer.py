@@ -298,7 +298,7 @@ class Trainer(Subject):
             executable=str(self.study.program),
             subcommand=["train"],
             neutral_options=["--out={out}", "--json", "--checkpoint=never", f"--threads={threads}"],
-            arguments=[f"--workers={workers}", *words],
+            arguments=[f"--workers={workers}", *self.store.with_data_rules(words)],
             former_options=tuple(self._former_options),
         )
         return self.store.run(invocation, _has_diverged, shelf)
