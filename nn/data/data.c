@@ -1,7 +1,6 @@
 /* data.c - opens a data set and turns its samples into network inputs. */
 #include "nn/data/data.h"
 
-#include <assert.h>
 #include <math.h>
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -111,6 +110,8 @@ static enum status open_set(const struct data_request *request, struct data *dat
     set->traits = (set->reader->photographs ? DATA_PHOTOGRAPHS : 0U) | (set->reader->repeats ? DATA_REPEATS : 0U) |
                   (set->reader->encoded != NULL ? DATA_DECODED : 0U);
     TRY(set->reader->open(data->path, set));
+    data->encoded = set->reader->encoded != NULL;
+    data->decoded = (set->traits & DATA_DECODED) != 0;
     TRY(set_check_classes(set, data->path));
     TRY(text_check(&set->notes));
     into_one_line(set->notes.data);
@@ -149,9 +150,6 @@ static enum status open_all(const struct data_request *request, struct data *dat
 {
     struct data_set *set = &data->set;
     TRY(open_set(request, data));
-    assert(set->reader != NULL);
-    data->encoded = set->reader->encoded != NULL;
-    data->decoded = (set->traits & DATA_DECODED) != 0;
     data->checked = !request->unchecked && set->rules > DATA_RULES_UNCHECKED;
     data->tests = set->count[PART_TEST];
     TRY(NEW_IN(&set->memory, data->undecodable, PARTS));

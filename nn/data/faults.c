@@ -25,10 +25,10 @@ enum status set_fault(struct data_set *set, enum part part, const char *format, 
 
 enum status set_fault_same_file(struct data_set *set, const char *tested, const char *trained)
 {
-    return set_fault(set, PART_TEST,
-                     "%s is the same file as %s, so training images would be tested: remove the links, and train "
-                     "with --holdout=N",
-                     tested, trained);
+    return set_fault(
+        set, PART_TEST,
+        "%s is the same file as %s, so training images would be tested: use other images, or train with --holdout=N",
+        tested, trained);
 }
 
 enum status set_find_unused_split(struct data_set *set, const char *root)

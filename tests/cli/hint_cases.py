@@ -43,6 +43,7 @@ PLAN = f"chorale plan --platform=ideal -n 2 {MODEL}"
 LIMITED = "--nodes=3x2 --parameters=10M --pass=1ms --reduce-on=platform"
 TOY = 'CHORALE_MODULES="$BUILD/toy"'  # a mock of the GPU
 MPI = "mpiexec.mpich -n 2"
+IMAGE_SET = f"chorale train {SMALL} --steps=1"
 TINY_SET = f"chorale train {SMALL} --data=digits --eval=never --steps=1"
 ADD_TIMES = "chorale train --add-times=new --platform=ideal"
 INVENT = "chorale invent --bytes=1K"
@@ -66,6 +67,17 @@ FIXTURES = [
         head -c 1024 /dev/zero >>digits/$part-images-idx3-ubyte
         printf '\0\0\10\1\0\0\0\4\0\1\0\1' >digits/$part-labels-idx1-ubyte
     done""",
+    # An image folder with two classes, and copies with one fault each.
+    """mkdir -p pets/train/cat pets/train/dog && for name in cat/1 cat/2 dog/1 dog/2; do
+        cp "$SOURCE"/tests/released/81d4c50/data/folder/train/a/1.jpg pets/train/$name.jpg
+    done""",
+    "cp -r pets hollow && mkdir hollow/val",
+    "cp -r pets unsorted && cp -r pets/train/cat unsorted/val",
+    "cp -r pets linked && ln -s train linked/val",
+    "cp -r pets torn && truncate -s 9 torn/train/*/1.jpg",
+    "cp -r pets/train renamed && mv renamed/dog renamed/fox",
+    f"{IMAGE_SET} --data=pets --save=pets.safetensors",
+    "LC_ALL=C sed s/chorale_model/unknown_model/ pets.safetensors >foreign.safetensors",
     "echo allreduce,workers,bytes,time_us >empty.csv",
     "cp -r digits damaged && truncate -s 100 damaged/train-images-idx3-ubyte",
     "printf 'bytes,time_us\\n1024,10\\n65536,40\\n1048576,500\\n16777216,8000\\n' >times.csv",
@@ -403,6 +415,15 @@ OTHERS = [
     ),
     (f"{TINY_SET} --batch=8", r"or (--last=keep)"),
     (f"{TINY_SET} | --accumulate=8", r"lower (--accumulate)", "{kept} {}=2"),
+    (f"{IMAGE_SET} --data=hollow", r"add some, or train with (--eval=never)"),
+    (f"{IMAGE_SET} --data=unsorted", r"without labels: .* (--eval=never) .(--check-data=no)"),
+    (f"{IMAGE_SET} --data=linked", r"use other images, or train with (--holdout=N)"),
+    (f"{IMAGE_SET} --data=torn", r"--decode lists .(--check-data=no)"),
+    ("chorale eval --init=pets.safetensors --data=renamed", r"or pass (--check-data=no) to match"),
+    (
+        "chorale eval --init=foreign.safetensors --data=pets --model=lenet --image-size=16",
+        r"or pass (--check-data=no) to assume",
+    ),
     (f"{TRAIN} | --data=damaged", r"another set with (--data=)", "{kept} {}synthetic"),
     (f"{TRAIN} | --data=unsaved", r"(--data=)FOLDER accepts", "{kept} {}digits"),
     (f"{TRAIN} --out=unfinished", r"or (--resume) to restart"),

@@ -269,7 +269,8 @@ Test(tolerate, a_dropped_worker_0_does_not_delete_checkpoints)
 /* The others must not take its lock on the folder for that of another run. */
 Test(tolerate, worker_0_may_hang_while_it_opens_the_data)
 {
-    run("", "mkdir set && head -c 122960 /dev/zero >set/train.bin && head -c 30740 /dev/zero >set/test.bin");
+    run("", "mkdir set && printf '\\0\\1' | tee set/train.bin >set/test.bin && "
+            "truncate -s 122960 set/train.bin && truncate -s 30740 set/test.bin");
     expect_no_trace_of_worker_0("pread:1", "--data=set");
 }
 
