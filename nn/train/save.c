@@ -304,7 +304,9 @@ static enum status write_files(const struct trainer *trainer, struct saving *sav
 
 enum status resume_save(struct trainer *trainer, uint64_t steps)
 {
-    struct saving saving = {.step = steps, .finite = trainer->stepper == NULL || !steps_diverged(trainer)};
+    struct saving saving = {.step = steps, .finite = true};
+    if (trainer->stepper != NULL) /* A GPU reports its loss too late for the step itself. */
+        TRY(all_succeeded(trainer->job, steps_check_loss(trainer)));
     enum status status = collect_state(trainer, &saving);
     job_enter(trainer->job, JOB_FILES);
     if (status >= 0)

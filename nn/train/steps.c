@@ -105,7 +105,7 @@ uint64_t steps_first_wait(const struct trainer *trainer)
     return option_given(trainer->settings->options, "timing-skip") && first < trainer->steps ? first : 0;
 }
 
-bool steps_diverged(const struct trainer *trainer)
+static bool steps_diverged(const struct trainer *trainer)
 {
     return !isfinite(trainer->stepper->bad_loss);
 }
@@ -127,6 +127,12 @@ enum status steps_not_finite(const struct trainer *trainer, uint64_t step, doubl
         return fail(STATUS_FORMAT, "step %llu: the gradient is not finite: lower --lr", (unsigned long long)step);
     return fail(STATUS_FORMAT, "step %llu: the loss is %s: lower --lr, or raise --warmup-steps",
                 (unsigned long long)step, isnan(loss) ? "nan" : "inf");
+}
+
+enum status steps_check_loss(const struct trainer *trainer)
+{
+    const struct stepper *stepper = trainer->stepper;
+    return steps_diverged(trainer) ? steps_not_finite(trainer, stepper->bad_step, stepper->bad_loss) : STATUS_OK;
 }
 
 /* Report that the gradient of `step` was not finite. Replicated workers all call this in the same step. Only the

@@ -162,8 +162,9 @@ uint64_t steps_first_wait(const struct trainer *trainer);
 void steps_record_divergence(const struct trainer *trainer, uint64_t step);
 /* Exclude the time since the last step from the next step's timing. */
 void steps_restart_clock(struct trainer *trainer);
-bool steps_diverged(const struct trainer *trainer);       /* true once this worker has seen a non-finite loss */
-double steps_images_per_s(const struct trainer *trainer); /* 0 until a step has been timed */
+enum status
+steps_check_loss(const struct trainer *trainer) MUST_CHECK; /* fails once this worker's loss was not finite */
+double steps_images_per_s(const struct trainer *trainer);   /* 0 until a step has been timed */
 
 /* A live run has no steps of its own, and uses these parts. `step` names the pass in errors and traces. */
 struct batch_result {
