@@ -13,7 +13,6 @@ const struct option prediction_options[] = {
      .type = OPTION_STRING,
      .help = "the model to train and its compute times: a profile file, or a name from chorale list profiles"},
     {.key = "segment",
-     .unitless_least = 1024,
      .type = OPTION_SIZE,
      .default_text = DEFAULT_SEGMENT_TEXT,
      .unit = "B",

@@ -63,7 +63,6 @@ const struct option worker_options[] = {
      .help = "TCP connections to each peer, 1 to 16, for networks that limit each connection; `auto` measures how many "
              "fill the link (default: CHORALE_CONNECTIONS, or 1)"},
     {.key = "segment",
-     .unitless_least = 1024,
      .group = "network",
      .type = OPTION_SIZE,
      .min = 64,

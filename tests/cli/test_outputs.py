@@ -209,13 +209,11 @@ class Units(Case):
         for line, unit in (
             (f"{SIMULATE} --bucket=1000", "B"),
             (f"{SIMULATE} --bucket=0.5", "M"),
-            (f"{SIMULATE} --segment=256", "K"),
             (f"{SIMULATE} --gpu-memory=80", "GB"),
             (f"{SIMULATE} --pass=120", "s"),
             (f"{plan} --pass=1 --measured-step=1900", "ms"),
             ("explain --profile=p100-fp32 --bucket=25", "M"),
             (f"{INVENT} --out=x --bytes=512", "K"),
-            (f"{BENCH} --sizes=8 --segment=256", "B"),
             (f"{BENCH} --sizes=8 --inject=delay=0.001", "s"),
             (f"{TRAIN} --steps=1 --out=run --bucket=25", "M"),
         ):
