@@ -55,10 +55,15 @@ def workers_in(words):
     return sum(map(int, (given.get("ntasks") or given["workers"]).split(",")))
 
 
+def without_former_rule(text):
+    """Spell ChainerMN's double buffering as the releases up to 0.8.0 did."""
+    return text.replace(":predict=none,", ":").replace(":predict=none", "")
+
+
 def made_up_result(words):
     """Return the fields of both `train` and `sim train`."""
     given, workers = options_in(words), workers_in(words)
-    name = given.get("allreduce", "ring")
+    name = without_former_rule(given.get("allreduce", "ring"))
     exposed_ms = 0.0 if name == "none" else 10.0 * workers + zlib.crc32(name.encode()) % 50
     batch = int(given.get("batch", 32))
     return {

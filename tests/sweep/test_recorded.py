@@ -29,7 +29,7 @@ def in_its_spelling(outcome):
     """The release's double buffering never predicted, and its copy had another folder."""
     text = json.dumps(outcome).replace(origin.COPY, "program")
     assert not re.search("double-buffered(?!:predict=none)", text)
-    return json.loads(text.replace(":predict=none,", ":").replace(":predict=none", ""))
+    return json.loads(stand_ins.without_former_rule(text))
 
 
 def with_its_defaults(words):
