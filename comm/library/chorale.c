@@ -219,6 +219,14 @@ int chorale_allreduce_with_residual(chorale_group *group, const char *spec, cons
     return submit(group, call, count, work);
 }
 
+int chorale_allreduce_uncompressed(chorale_group *group, const char *spec, const void *input, void *output,
+                                   size_t count, chorale_dtype dtype, chorale_op op, chorale_work **work)
+{
+    struct call call = {CALL_ALLREDUCE, spec, input, output, .dtype = (enum dtype)dtype, .op = (enum reduce_op)op};
+    call.is_exact = true;
+    return submit(group, call, count, work);
+}
+
 int chorale_broadcast(chorale_group *group, const char *spec, void *data, size_t bytes, int root, chorale_work **work)
 {
     const struct call call = {CALL_BROADCAST, spec, data, data, .root = root};

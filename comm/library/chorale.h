@@ -194,6 +194,9 @@ int chorale_allreduce(chorale_group *group, const char *spec, const void *input,
 int chorale_allreduce_with_residual(chorale_group *group, const char *spec, const void *input, void *output,
                                     size_t count, chorale_dtype dtype, chorale_op op, float *residual, uint32_t seed,
                                     chorale_work **work);
+/* Like chorale_allreduce(), but without the group's wire format, as a sum of metrics needs. Since 0.9.0. */
+int chorale_allreduce_uncompressed(chorale_group *group, const char *spec, const void *input, void *output,
+                                   size_t count, chorale_dtype dtype, chorale_op op, chorale_work **work);
 /* Copy the buffer `data` of the rank `root` to all workers. The default `spec` is "broadcast". */
 int chorale_broadcast(chorale_group *group, const char *spec, void *data, size_t bytes, int root, chorale_work **work);
 /* Gather the inputs of all workers into `output`, in rank order. `bytes` is the size of one worker's input. The default

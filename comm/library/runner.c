@@ -61,7 +61,7 @@ static size_t vector_bytes(const struct runner *runner, const struct call *call)
 
 bool runner_wire_applies(const struct runner *runner, const struct call *call)
 {
-    if (runner->wire.codec == NULL || call->kind != CALL_ALLREDUCE)
+    if (runner->wire.codec == NULL || call->kind != CALL_ALLREDUCE || call->is_exact)
         return false;
     const bool adds = call->op == REDUCE_SUM || call->op == REDUCE_AVG;
     const bool fits_f32 = call->dtype == DTYPE_F32 || dtype_is_half(call->dtype);
@@ -232,7 +232,7 @@ done:
 bool calls_are_alike(const struct call *a, const struct call *b)
 {
     return a->bytes == b->bytes && a->kind == b->kind && a->dtype == b->dtype && a->op == b->op && a->root == b->root &&
-           strcmp(a->spec, b->spec) == 0;
+           a->is_exact == b->is_exact && strcmp(a->spec, b->spec) == 0;
 }
 
 static enum status entry_fill(struct runner *runner, const struct call *call, struct cached *entry)

@@ -31,6 +31,7 @@ struct call {
     enum reduce_op op;
     int root;
     uint64_t step;
+    bool is_exact;   /* the wire format does not apply */
     float *residual; /* the caller's error feedback, with `step` as the seed; if NULL, the runner keeps both */
     enum status (*own)(struct comm *comm, void *context); /* if set, this function is the whole call */
     void *context;

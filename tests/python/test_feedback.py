@@ -13,6 +13,7 @@ import os
 import tempfile
 import unittest
 import weakref
+from unittest import mock
 
 import torch
 import torch.distributed as dist
@@ -229,6 +230,8 @@ def saves_or_resumes(folder, route, rank, size, saver=None):
 
 def averages_by_hand(tensor_of, set_to_none, route, rank, size):
     init("chorale")
+    options = chorale.torch.Options(wire=os.environ["CHORALE_WIRE"])
+    group = dist.new_group(backend="chorale", pg_options=options)
     model = Linear()
     optimizer = torch.optim.SGD(model.parameters(), 1)
     for step in range(STEPS + EMPTYING_STEPS):
@@ -236,7 +239,7 @@ def averages_by_hand(tensor_of, set_to_none, route, rank, size):
         loss = model(gradient(step, rank))
         loss.backward()
         for parameter in model.parameters():
-            dist.all_reduce(tensor_of(parameter.grad))
+            dist.all_reduce(tensor_of(parameter.grad), group=group)
             parameter.grad /= size
         optimizer.step()
         # These new tensors leave no residual.
@@ -249,19 +252,25 @@ def averages_by_hand(tensor_of, set_to_none, route, rank, size):
 class OwnAllreduces(unittest.TestCase):
     WARNING = "chorale: warning: all_reduce gets new memory for a tensor of shape (40,)"
 
+    def check_loss(self, work):
+        with self.assertRaisesRegex(AssertionError, "(?s)codes .1, 1, 1.*--allow=lost-residuals"):
+            run("backend", work)
+        with mock.patch.dict(os.environ, CHORALE_ALLOW="lost-residuals"):
+            self.assertEqual(run("backend", work).output.count(self.WARNING), 1)
+
     def test_reused_gradients_keep_their_residuals(self):
         job = run("backend", functools.partial(averages_by_hand, torch.detach, False))
         assert_close(job.results, [expected().tolist()] * WORKERS, 1e-5)
         self.assertNotIn("chorale: warning", job.output)
 
-    def test_new_gradients_get_one_warning_if_the_format_has_residuals(self):
+    def test_new_gradients_stop_the_run_if_the_format_has_residuals(self):
         work = functools.partial(averages_by_hand, torch.detach, True)
-        self.assertEqual(run("backend", work).output.count(self.WARNING), 1)
+        self.check_loss(work)
         self.assertNotIn("chorale: warning", run("backend", work, "bf16").output)
 
     def test_so_do_reused_gradients_that_the_library_gets_as_copies(self):
         work = functools.partial(averages_by_hand, lambda flat: flat.view(2, -1).t(), False)
-        self.assertEqual(run("backend", work).output.count(self.WARNING), 1)
+        self.check_loss(work)
 
 
 class Checkpoints(unittest.TestCase):

@@ -462,7 +462,12 @@ class Matrix(unittest.TestCase):
             cases = random.Random(SEED).sample(cases, OVERFLOWS)
         for case in cases:
             with self.subTest(**case._asdict()):
-                job = Job(WORKERS, functools.partial(overflow, case), **variables(case.wire))
+                job = Job(
+                    WORKERS,
+                    functools.partial(overflow, case),
+                    **variables(case.wire),
+                    CHORALE_ALLOW="wire-range,not-finite",
+                )
                 self.assertRegex(job.output, r"the wire format f16 overflowed: [1-9]")
 
     def test_a_16_bit_ring_runs_without_a_format_that_it_cannot_use(self) -> None:

@@ -319,7 +319,8 @@ class Behaviour(unittest.TestCase):
             for step, optimizer.param_groups[0]["lr"] in enumerate(rates):
                 train(model, optimizer, step + 1, step)
 
-        for run in simulate(3, work, "double-buffered"), Job(3, work, CHORALE_METHOD="double-buffered"):
+        spec = "double-buffered:predict=none"
+        for run in simulate(3, work, spec), Job(3, work, CHORALE_METHOD=spec):
             self.assertEqual(re.findall(r"may diverge.* rate (\S+) with momentum 0.9", run.output), ["0.1"])
         self.assertNotIn("diverge", simulate(3, work, "gossip").output)
 

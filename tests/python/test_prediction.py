@@ -175,6 +175,38 @@ class Prediction(unittest.TestCase):
         self.check(Job(WORKERS, functools.partial(work, wrapped)), expected)
         self.check(launched(WORKERS, functools.partial(work, under_ddp), SPEC), expected)
 
+    def test_the_prediction_is_the_default(self):
+        self.check(launched(WORKERS, script, "double-buffered"), oracle(MOMENTUM)[:-1])
+
+    def test_the_default_gives_way_to_a_script_that_cannot_be_predicted(self):
+        def bypasses(rank, size):
+            init("gloo")
+            model, optimizer = under_ddp()
+            return torch.stack(train(model.eval(), optimizer, rank, range(STEPS)))
+
+        def clamps(model, _):
+            with torch.no_grad():
+                model.module[0].bias.clamp_(-99, 99)
+
+        expected = oracle(MOMENTUM, predicts=False)[:-1]
+        self.check(launched(WORKERS, bypasses, "double-buffered"), expected)
+        job = launched(WORKERS, functools.partial(script, within_pass=clamps), "double-buffered")
+        self.check(job, job.results[0])
+        self.assertIn("goes on as with predict=none", job.output)
+
+    def test_a_state_without_the_prediction_keeps_its_rule(self):
+        def work(rank, size):
+            model, optimizer = build(MOMENTUM)
+            first = chorale.torch.Method(model, optimizer, "double-buffered:predict=none")
+            train(model, first, rank, range(3))
+            state = copy.deepcopy(first.state_dict())
+            model, optimizer = build(MOMENTUM)
+            second = chorale.torch.Method(model, optimizer, "double-buffered")
+            second.load_state_dict(state)
+            return train(model, second, rank, range(3, STEPS))[-1]
+
+        self.check(Job(WORKERS, work), oracle(MOMENTUM, predicts=False)[-2])
+
     def test_what_cannot_be_predicted_is_an_error(self):
         def work(rank, size):
             model, optimizer = wrapped()

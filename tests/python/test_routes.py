@@ -216,7 +216,8 @@ class Overflows(unittest.TestCase):
 
             def launch_it(rank, size):
                 sys.script = functools.partial(work, rank, size)
-                launch.main([f"--method={method}", "--wire=f16", carrier, str(path)])
+                options = "--wire=f16", "--allow=wire-range,not-finite", carrier
+                launch.main([f"--method={method}", *options, str(path)])
 
             output = Job(3, launch_it).output
         warned = re.findall(r"rank (\d): the wire format f16\S* overflowed", output)
@@ -233,6 +234,13 @@ class Overflows(unittest.TestCase):
                         self.assertIn("1", warned)
                         self.assertGreater(totals[1][0], WIDTH // 4)
                         self.assertEqual(self.reports(method, carrier, scale=1)[0], [])
+
+    def test_a_vector_outside_the_range_of_f16_stops_the_run(self):
+        for method in "ring", "diloco:period=1":
+            for scale, cause in (1e9, "f16 overflowed"), (1e-12, "f16 flushes whole vectors"):
+                work = functools.partial(one_layer, steps=6, scale=scale)
+                output = launched(3, work, method, "--wire=f16", code=1).output
+                self.assertRegex(output, cause.replace(" ", r"\S* ", 1))
 
     def test_flushed_values_are_counted_alike_by_both_carriers(self):
         work = functools.partial(one_layer, steps=1, scale=1e-12)

@@ -176,6 +176,8 @@ class PlantedFaults(unittest.TestCase):
                     optimizer.param_groups[0]["lr"] /= 2
 
         fault = "unequal-rates", "0.weight", "learning rate", [16]
+        self.expect(OwnRate(), *fault, ROUTES[:3])
+        self.assertIn("learning rate of step 16", OwnRate().run("sites")[1])
         self.expect(OwnRate(), *fault, ["launcher"], spec="ring")
 
     def test_a_synchronous_method_compares_rates_that_are_on_a_gpu(self):
@@ -236,6 +238,16 @@ class PlantedFaults(unittest.TestCase):
 
         self.assertIn("inside the backward pass", launched(3, work, "ring", code=1).output)
 
+    def test_a_script_without_an_optimizer_stops_before_it_has_trained(self):
+        def work(rank, size):
+            init("gloo")
+            model = DDP(network())
+            for step in range(10**6):
+                loss_of(model, step, rank).backward()
+                model.module[0].weight.data -= 0.01 * model.module[0].weight.grad
+
+        self.assertIn("learns without an optimizer", launched(3, work, LOCAL, code=1).output)
+
     def test_a_fault_at_exit_sets_the_exit_code_after_the_files_are_written(self):
         script = (
             "import torch, chorale.torch; model = torch.nn.Linear(1, 1); "
@@ -269,6 +281,24 @@ class RightResults(unittest.TestCase):
 
         for script in Attacking(), Ignored(), Teaching():
             self.assertNotIn("warning", script.run("launcher")[1], script)
+
+    def test_the_next_fold_starts_the_method_anew(self):
+        def work(rank, size):
+            init("gloo")
+            model = DDP(network())
+            folds = []
+            for _ in range(2):
+                model.module.load_state_dict(network().state_dict())
+                optimizer = PLAIN(model.parameters())
+                for step in range(8):
+                    optimizer.zero_grad()
+                    loss_of(model, step, rank).backward()
+                    optimizer.step()
+                folds.append(values(model))
+            return folds
+
+        for first, second in launched(3, work, "diloco:period=4").results:
+            self.assertEqual(second, first)
 
     def test_an_unused_layer_keeps_its_weights(self):
         idle = slice(42, 42 + 256)

@@ -302,7 +302,7 @@ class WithoutFaults(Case):
         with Sites(2, None, LOCAL, 12) as job:
             job.start(0, function=functools.partial(train, steps=13))
             job.start(1, function=functools.partial(train, steps=6))
-            job.end_of(1)
+            job.end_of(1, code=1)
             job.end_of(0, code=1)
             self.assertIn("has ended after 6 of 12 steps", job.output(1))
             self.assertIn("goes on after --steps=12", job.output(0))
@@ -331,7 +331,7 @@ class Restarts(Case):
             self.assertEqual(rates, sorted(rates, reverse=True))
             self.assertLess(len(rates), STEPS / 2)
             self.assertAlmostEqual(rates[-1], PEAK_RATE / STEPS)
-            self.assertRegex(job.output(2), "take the final model from site [01]")
+            self.assertRegex(job.output(2), "steps left, in which the final model stays unchanged")
 
     def test_a_script_that_resumes_and_sets_its_own_rate_gets_the_jobs_rate(self):
         script = functools.partial(train, scheduler=False, resumes=True)

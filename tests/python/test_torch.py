@@ -215,7 +215,7 @@ class Torch(unittest.TestCase):
         dist.init_process_group("chorale", pg_options=Options(wire="bf16", transport="tcp"))
         expect.assertIn("127.0.0.1", dist.group.WORLD.group.description)
         dist.all_reduce(data := torch.full((9,), 1.001))
-        equal(data, torch.full((9,), 2.0))
+        equal(data, torch.full((9,), 2.002))
 
     def test_wait_can_time_out_and_be_repeated(self):
         timed_out = FORK.Event()

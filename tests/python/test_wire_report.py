@@ -20,6 +20,7 @@ from tests.python.support import Job, expect, init, on_workers
 
 BYTES_RECEIVED_AT = 128  # the offset of tcpi_bytes_received in Linux's struct tcp_info
 HEADERS_MOST = 8192  # bytes of barriers and heartbeats; headers and grants add less than 1 %
+ALLOWED = {"CHORALE_ALLOW": "wire-range"}
 
 
 def open_group(rank, size, name, **options):
@@ -126,7 +127,41 @@ class Gradients(unittest.TestCase):
                 self.assertEqual(reports(job.output), [])
 
 
+class OwnCollectives(unittest.TestCase):
+    def test_only_gradients_are_compressed_unless_a_new_group_asks(self):
+        def work(rank, size):
+            init()
+            model = DDP(torch.nn.Linear(500, 1, bias=False))
+            with model.join():
+                gradients = [gradient_of(model, torch.full((500,), 3.003)) for _ in range(rank + 1)]
+            sums = []
+            for options in None, Options("ring"), Options(wire="bf16"):
+                group = options and dist.new_group(backend="chorale", pg_options=options)
+                dist.all_reduce(counts := torch.full((500,), 1001.0), group=group)
+                sums.append(counts[0].item())
+            return gradients[0][0].item(), sums
+
+        for gradient, sums in Job(3, work, CHORALE_WIRE="bf16").results:
+            self.assertEqual(gradient, torch.tensor(gradient).bfloat16().item())
+            self.assertEqual(sums, [3003, 3003, 3008])
+
+
 class Report(unittest.TestCase):
+    @unittest.skipUnless(hasattr(torch.amp, "GradScaler"), "this torch scales only on CUDA")
+    def test_only_a_grad_scaler_may_overflow(self):
+        def work(rank, size, scales):
+            model = model_with("backend", Options("ring", wire="f16"), torch.float32)
+            scaler = torch.amp.GradScaler("cpu", enabled=scales)
+            try:
+                scaler.scale(model(torch.full((500,), 1e6)).sum()).backward()
+            except chorale.Error as error:
+                return "f16 overflowed" in str(error)
+            return False
+
+        for scales in True, False:
+            job = Job(3, functools.partial(work, scales=scales))
+            self.assertEqual(job.results, [not scales] * 3)
+
     def test_an_overflow_is_reported_once_and_in_total(self):
         def work(rank, size, route, destroys):
             model = model_with(route, Options("one-shot", wire="f16"), torch.float32)
@@ -140,7 +175,9 @@ class Report(unittest.TestCase):
 
         for route, destroys in ("backend", True), ("hook", False):
             with self.subTest(route=route):
-                output = Job(3, functools.partial(work, route=route, destroys=destroys)).output
+                output = Job(
+                    3, functools.partial(work, route=route, destroys=destroys), **ALLOWED
+                ).output
                 totals, warning = reports(output)
                 self.assertIn("rank 1: the wire format f16 overflowed: 7 finite values", warning)
                 self.assertIn("rank 1: the wire format f16 in total: 21 values overflowed", totals)
@@ -154,7 +191,7 @@ class Report(unittest.TestCase):
                 dist.all_reduce(torch.full((1,), 1e6 if rank == 2 else 0.0), group=group)
             dist.barrier()
 
-        lines = reports(Job(3, work).output)
+        lines = reports(Job(3, work, **ALLOWED).output)
         self.assertEqual([line.split(": ")[1] for line in lines], ["rank 2", "rank 2"])
 
     def test_added_counts_are_reported_after_the_group_has_closed(self):

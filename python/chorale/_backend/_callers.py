@@ -16,6 +16,17 @@ _C10D_AND_ITS_DECORATORS = (
 )
 # The training wraps the methods of ProcessGroup by a function of this module.
 _WATCHER = "chorale._training.patches._collectives"
+# The allreduces of floats that these modules make carry gradients.
+_SENDERS_OF_GRADIENTS = (
+    "torch.nn.parallel.distributed",  # under join() and static_graph
+    "torch.distributed.algorithms.ddp_comm_hooks.default_hooks",
+    "torch.distributed.fsdp._runtime_utils",
+    "torch.distributed.fsdp._fully_shard._fsdp_collectives",
+    "torch.distributed._composable.fsdp._fsdp_collectives",
+)
+_ADAPTERS = tuple(
+    f"{__package__}.{name}" for name in ("_calls", "_process_group", "_torch_backend")
+)
 
 
 def is_in(frame: Optional[FrameType], *modules: str) -> bool:
@@ -33,6 +44,13 @@ def caller_of(method: FrameType) -> Optional[FrameType]:
 def is_reducer(caller: Optional[FrameType]) -> bool:
     """True for DDP's reducer. It is C++ code within backward(), or in autograd's device threads."""
     return caller is None or is_in(caller, "torch.autograd", "torch.autograd.graph")
+
+
+def sends_gradients(frame: Optional[FrameType]) -> bool:
+    """True if DDP or FSDP makes this call outside the reducer's own hooks."""
+    while frame and is_in(frame, _WATCHER, *_ADAPTERS, *_C10D_AND_ITS_DECORATORS):
+        frame = frame.f_back
+    return is_in(frame, *_SENDERS_OF_GRADIENTS)
 
 
 def is_direct(caller: Optional[FrameType]) -> bool:

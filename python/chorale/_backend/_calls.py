@@ -23,6 +23,7 @@ import chorale
 
 from .._bindings import _exit, _library, _traffic
 from . import _totals
+from ._callers import sends_gradients
 from ._gloo_copies import Copies, CopyingWork, needs_copies
 from ._memory import Buckets, Host, local_pids, print_once, size_of
 from ._residual_watch import ResidualWatch
@@ -62,6 +63,14 @@ def _from_variable(name: str, default: Optional[str] = None) -> Any:
     return dataclasses.field(default_factory=lambda: os.environ.get(name) or default)
 
 
+class _JobsWire(str):
+    """The value of CHORALE_WIRE, by which no script has asked for anything."""
+
+
+def _wire_by_default() -> Optional[str]:
+    return _JobsWire(os.environ.get("CHORALE_WIRE", "")) or None
+
+
 def _shares_by_default() -> bool:
     return os.environ.get("CHORALE_SHARE") != "0"
 
@@ -83,8 +92,9 @@ class Options:
     transport: Optional[str] = _from_variable("CHORALE_TRANSPORT")
     # the network interfaces or adapters; the default is CHORALE_INTERFACE
     interface: Optional[str] = _from_variable("CHORALE_INTERFACE")
-    # the compression of float32, float16 and bfloat16 sums and means; the default is CHORALE_WIRE
-    wire: Optional[str] = _from_variable("CHORALE_WIRE")
+    # the compression of gradients; the default is CHORALE_WIRE. If you pass it to new_group(), it
+    # also applies to your own sums and means of float32, float16 and bfloat16 in that group.
+    wire: Optional[str] = dataclasses.field(default_factory=_wire_by_default)
     # move DDP's gradient buckets to shared memory; the default is True unless CHORALE_SHARE=0
     share: bool = dataclasses.field(default_factory=_shares_by_default)
 
@@ -213,6 +223,8 @@ class Calls:
         )
         self.started = 0  # the number of collectives, on either route
         self._spec = chorale._encode(options.allreduce)
+        is_for_job = job_ranks is None or isinstance(options.wire, _JobsWire)
+        self.compresses_all = bool(options.wire) and not is_for_job
         self._buckets = Buckets(self.group, options.share)
         self._wire_report: Optional[WireReport] = None
         if options.wire:
@@ -282,10 +294,7 @@ class Calls:
         if reason:
             return self.fall_back("allreduce", reason, tensors, opts)
         if not bucket:
-            host = Host(tensors)
-            if self._residual_watch:
-                self._residual_watch.note_allreduce(host.memory, _op(opts))
-            return self._allreduce(tensors, host, opts, blocking)
+            return self._allreduce_of_script(tensors, opts, blocking)
         # DDP's own wait would turn PeerLost into a plain RuntimeError. Waiting before DDP does
         # would delay its copies of earlier buckets. So DDP sees no failure, and a callback raises
         # it afterwards.
@@ -320,10 +329,7 @@ class Calls:
                 return self.fall_back("allreduce_coalesced", reason, tensors, opts)
         if len({tensor.dtype for tensor in tensors}) != 1:
             return self.fall_back("allreduce_coalesced", "several types", tensors, opts)
-        host = Host(tensors)
-        if self._residual_watch:
-            self._residual_watch.note_allreduce(host.memory, _op(opts))
-        return self._allreduce(tensors, host, opts)
+        return self._allreduce_of_script(tensors, opts)
 
     def broadcast(self, tensors: List[Tensor], opts: Any) -> Any:
         """`opts` may be the root's rank."""
@@ -425,14 +431,31 @@ class Calls:
                 )
         self.group._check_blocks(name, size_of(blocks), size_of([block]))
 
+    def _allreduce_of_script(
+        self, tensors: List[Tensor], opts: Any, blocking: bool = False
+    ) -> Work:
+        host = Host(tensors)
+        if self.options.wire and not self.compresses_all and not sends_gradients(sys._getframe()):
+            return self._allreduce(tensors, host, opts, blocking, "_uncompressed")
+        if self._residual_watch:
+            self._residual_watch.note_allreduce(host.memory, _op(opts))
+        return self._allreduce(tensors, host, opts, blocking)
+
     def _allreduce(
-        self, tensors: List[Tensor], host: Host, opts: Any, blocking: bool = False
+        self,
+        tensors: List[Tensor],
+        host: Host,
+        opts: Any,
+        blocking: bool = False,
+        variant: str = "",
     ) -> Work:
         host.load()
         dtype = _DTYPES[tensors[0].dtype]
+        if self._wire_report and not variant:
+            self._wire_report.inspect(host.memory)
         source = target = host
         arguments = (self._spec, source, target, host.memory.numel(), dtype, _op(opts))
-        return self._start("allreduce", arguments, opts, tensors, tensors, host, blocking)
+        return self._start("allreduce", arguments, opts, tensors, tensors, host, blocking, variant)
 
     def _start(
         self,
@@ -463,7 +486,7 @@ class Calls:
             if end_event:
                 end_event()
             if self._wire_report:
-                self._wire_report.check()
+                self._wire_report.check(may_be_scaled=True)
 
         # torch marks an unset timeout by a negative value, and some forms of `opts` have none.
         seconds = opts.timeout.total_seconds() if hasattr(opts, "timeout") else -1

@@ -10,7 +10,9 @@ import torch
 from torch import Tensor
 from torch.multiprocessing.reductions import StorageWeakRef
 
+from .. import Error
 from .._bindings import _library
+from .._common.faults import Rule
 from ._memory import print_once, storage_of
 
 COMPRESSED_TYPES = (torch.float32, torch.float16, torch.bfloat16)
@@ -18,7 +20,7 @@ _COMPRESSED_OPS = (_library.OPS["sum"], _library.OPS["avg"])
 
 
 class ResidualWatch:
-    """Warns once for a group whose format `wire` has error feedback. It keeps no tensor alive."""
+    """Stops a group whose format `wire` has error feedback. It keeps no tensor alive."""
 
     def __init__(self, wire: str) -> None:
         self._wire = wire
@@ -36,8 +38,11 @@ class ResidualWatch:
         self._latest[length] = StorageWeakRef(storage_of(memory))
         if earlier is not None and earlier.expired():
             self._has_warned = True
-            print_once(
-                f"warning: all_reduce gets new memory for a tensor of shape {tuple(memory.shape)}, "
+            text = (
+                f"all_reduce gets new memory for a tensor of shape {tuple(memory.shape)}, "
                 f"so {self._wire} can lose what it has held back: use DDP, or reuse contiguous "
                 "CPU tensors, as with zero_grad(set_to_none=False)"
             )
+            if not Rule.KEEPS_RESIDUALS.is_allowed():
+                raise Error(Rule.KEEPS_RESIDUALS.explained(text), "refused")
+            print_once(f"warning: {text}")

@@ -41,6 +41,7 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "size": (c_int, c_void_p),
     "describe": (c_char_p, c_void_p),
     "allreduce": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, _OUT),
+    "allreduce_uncompressed": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, _OUT),
     "allreduce_with_residual": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, c_void_p,
                                 ctypes.c_uint32, _OUT),
     "broadcast": (c_int, c_void_p, c_char_p, c_void_p, c_size_t, c_int, _OUT),

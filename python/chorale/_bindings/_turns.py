@@ -25,7 +25,7 @@ class Options(ctypes.Structure):
     _fields_ = [("size", c_size_t), *_named(c_char_p, "method wire"), ("tensor_sizes", POINTER(c_size_t)),
                 ("tensors", c_size_t), ("start", c_void_p), *_named(c_uint64, "seed steps"), ("workers", c_int),
                 ("platform", c_char_p), ("pass_seconds", c_double), *_named(c_char_p, "inject meetings"),
-                ("reduces_on_gpu", ctypes.c_int64)]
+                *_named(ctypes.c_int64, "reduces_on_gpu can_predict")]
 
 
 class Facts(ctypes.Structure):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import weakref
 from typing import Any, Callable
 
 from ..checks._rules import is_power_of_two
+from ..context import _host
 from ..context._context import Context
 from ..context._ranks import Ranks
 from ..model._replica import Replica, optimized
@@ -37,13 +39,32 @@ class TakenTraining(Training):
         choices = Choices(spec=settings.method, ranks=ranks, length=settings.steps)
         super().__init__(context, trainings, replica, choices)
         self._nesting = nesting
+        self._optimizers = weakref.WeakSet([replica.optimizer])
         self._check_orphans = check_orphans
         # A later training with all its parameters has begun after so many of its steps.
         self._covered_after: int | None = None
         self.call_before_next_step(lambda: _ddp.check_no_join(context))
 
     def use_optimizer(self, optimizer: Any) -> None:
-        """Make later updates by this optimizer, which replaces or wraps the last one."""
+        """Make later updates by this optimizer, which replaces or wraps the last one.
+
+        A new optimizer with new weights is a new training, as for the next fold of a
+        cross-validation, into which the method's state must not leak. This can be collective.
+        """
+        engine = self.engine
+        is_new = optimizer not in self._optimizers
+        self._optimizers.add(optimizer)
+        if (
+            is_new
+            and engine
+            and engine.group
+            and engine.remembers_weights()
+            and not engine.asynchronous
+        ):
+            with self.context.record.waiting():
+                is_reset = engine.weight_watch.has_new_weights()
+                if all(_host.gather_one(self.group, is_reset)):
+                    self.close()
         self.replica.optimizer = optimizer
 
     def plain_update(self) -> Any:

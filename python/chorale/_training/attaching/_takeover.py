@@ -21,6 +21,7 @@ from torch.optim import Optimizer
 from ... import Error
 from ..checkpoints import _resume
 from ..checkpoints._checkpoint import Entry, LoadedEntries, trained_in
+from ..checks._rules import is_power_of_two
 from ..context._claims import Claim
 from ..context._context import Context
 from ..context._ranks import Ranks
@@ -152,6 +153,11 @@ class Takeover:
             return ids
         _sharded.check_recognised(parameters[:1])
         return frozenset(id(each) for each in parameters if _sharded.is_sharded(each))
+
+    def check_pass_before_steps(self) -> None:
+        """A script that updates its weights itself, as in a hook, would never reach a step."""
+        if is_power_of_two(self._context.tally.passes):
+            self._check_orphans(step=0)
 
     def _check_orphans(self, step: int) -> None:
         """A parameter is no orphan if an optimizer has it, or has had it in a training."""

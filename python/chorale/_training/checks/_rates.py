@@ -68,8 +68,4 @@ class Rates:
             for index, (least, most) in enumerate(sums)
             if not math.isclose(least, most, rel_tol=_ROUNDING, abs_tol=allowed)
         ]
-        if is_exact:
-            self._context.findings.report(Rule.SAME_RATE, int(steps.most), names, UNEQUAL_RATES)
-        elif names:
-            text = f"step {int(steps.most)}: {names[0]}: {UNEQUAL_RATES}"
-            self._context.findings.warn_once("rates", text)
+        self._context.findings.report(Rule.SAME_RATE, int(steps.most), names, UNEQUAL_RATES)

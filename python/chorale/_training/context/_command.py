@@ -179,7 +179,7 @@ class Parser(argparse.ArgumentParser):
             os.environ["CHORALE_PERSONAL"] = options.personal
         if options.allow:
             os.environ["CHORALE_ALLOW"] = options.allow
-        _findings.allowed_rules()  # A wrong name must fail before the script starts.
+        _findings.check_allowed_names()  # A wrong name must fail before the script starts.
         return options
 
     def command(self, summary: str) -> commands.Command:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import enum
 import fnmatch
 import multiprocessing.util
 import os
@@ -17,24 +16,11 @@ from typing import Callable, Iterator, Sequence
 
 from ... import Error
 from ..._common.errors import FAILED
+from ..._common.faults import NAMES, Rule, allowed_names
 from ._console import say
 
 _LISTED_NAMES = 4
-
-
-class Rule(enum.Enum):
-    """The values are the names in --allow."""
-
-    UNDER_METHOD = "unexchanged"  # Each updated parameter is exchanged, and only by the method.
-    KEEPS_EXCHANGE = "undone-exchange"  # Updates start from the weights of the last exchange.
-    SAME_RATE = "unequal-rates"  # The workers apply the same learning rate.
-    SAME_MODEL = "unequal-weights"  # A model that should be common is the same on all workers.
-    NO_GRADIENT = "idle-change"  # A parameter without a gradient stays as it is.
-    OWN_BATCHES = "equal-batches"  # Each worker learns from other data.
-    FINITE = "not-finite"  # The weights are numbers.
-
-
-RULE_NAMES = ", ".join(rule.value for rule in Rule)
+RULE_NAMES = ", ".join(NAMES)
 
 
 def listed(names: Sequence[str]) -> str:
@@ -43,13 +29,11 @@ def listed(names: Sequence[str]) -> str:
     return f"{shown} and {more} more" if more > 0 else shown
 
 
-def allowed_rules() -> list[Rule]:
-    """Return those of --allow, which sets the variable. An unknown name raises Error."""
-    names = os.environ.get("CHORALE_ALLOW", "")
-    try:
-        return [Rule(name) for name in names.split(",") if name]
-    except ValueError:
-        raise Error(f"--allow={names}: unknown fault: use some of {RULE_NAMES}") from None
+def check_allowed_names() -> None:
+    """Raise Error if --allow has an unknown name."""
+    for name in allowed_names():
+        if name not in NAMES:
+            raise Error(f"--allow={name}: unknown fault: use some of {RULE_NAMES}")
 
 
 def is_personal(name: str) -> bool:
@@ -89,11 +73,11 @@ class Findings:
 
     def stop(self, rule: Rule, text: str) -> None:
         """Fail the run with this cause and cure, unless the user allows breaking the rule."""
-        if rule in allowed_rules():
+        if rule.is_allowed():
             self.warn_once(text, text)
             return
         status = "format" if rule is Rule.FINITE else "refused"  # The first means "diverged".
-        self.fail(Error(f"{text} (--allow={rule.value} makes this error a warning)", status))
+        self.fail(Error(rule.explained(text), status))
 
     def fail(self, error: Error) -> None:
         """Raise the error. Within deferred() and at exit, let the process end with it instead."""

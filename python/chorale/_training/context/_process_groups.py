@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import datetime
-import os
-from typing import Any, Iterator
+from typing import Any
 
 import torch
 import torch.distributed as dist
@@ -15,20 +13,6 @@ from . import _host
 from ._collectives import uncounted
 from ._groups import Groups, script_timeout
 from ._ranks import Ranks
-
-
-@contextlib.contextmanager
-def _without_default_wire() -> Iterator[None]:
-    """Keep a new group of the backend "chorale" from compressing its sums.
-
-    `pg_options` cannot do this, because torch would pass them to NCCL too in a mixed backend.
-    """
-    wire = os.environ.pop("CHORALE_WIRE", None)
-    try:
-        yield
-    finally:
-        if wire is not None:
-            os.environ["CHORALE_WIRE"] = wire
 
 
 class ProcessGroups:
@@ -80,13 +64,11 @@ class ProcessGroups:
         """Give exchanges a group of their own, so that they do not queue behind the script's calls.
 
         The first call with these arguments is collective, and so is the first one after the script
-        has initialised torch.distributed anew. The group compresses nothing, because an exchange
-        applies its own wire format.
+        has initialised torch.distributed anew.
         """
         key = (dist.group.WORLD, ranks, device, more_minutes)
         if key not in self._for_exchanges:
-            with _without_default_wire():
-                group = self.create(ranks, device, more_minutes)
+            group = self.create(ranks, device, more_minutes)
             # NCCL's first call needs all members, and an exchange may involve only some.
             with uncounted:
                 dist.all_reduce(torch.zeros(1, device=device), group=group)

@@ -37,7 +37,7 @@ from ..model._replica import Replica, checksum, flatten
 from . import _builtin_state
 from ._engines import Engine, Handover
 from ._exchanges import Exchanges
-from ._prediction import Prediction
+from ._prediction import Prediction, can_predict
 from ._stability import StabilityCheck
 from ._vectors import Vectors, has_equal_updates, members
 from ._weight_watch import WeightWatch
@@ -118,24 +118,36 @@ class Builtin(Engine):
         self.asynchronous = bool(describe(settings, replica, group, spec).asynchronous)
         if self.asynchronous and settings.clock:
             self.meetings = _simulate_meetings(settings, spec, replica.sizes, group.size, length)
+        self._peers = peers
+        self._spec = spec
+        self._offloads = offloads
+        self._predicts_by_default = "predict" not in specs.parse(spec)[1]
+        self._open(predicts=can_predict(replica))
+
+    def _open(self, predicts: bool) -> None:
+        """Set up the method. Unless the spec decides that, double buffering `predicts` or not."""
+        context, replica, settings = self._context, self.replica, self._context.settings
         self._loop = _turns.Loop(
-            group,
+            self.group,
             replica.sizes,
             lists_acts=True,
-            steps=length if self.asynchronous else None,
+            can_predict=predicts,
+            steps=self._length if self.asynchronous else None,
             meetings=self.meetings or settings.stored_meetings(),
-            **_method_options(settings, spec),
+            **_method_options(settings, self._spec),
         )
         facts = self._loop.facts
         self._turn: _turns.Turn | None = None  # the library's current turn
 
-        self._vectors = Vectors(replica, update, facts, offloads)
-        self._exchanges = Exchanges(context, self._loop, peers, self._vectors)
+        self._vectors = Vectors(replica, self._call_optimizer, facts, self._offloads)
+        self._exchanges = Exchanges(context, self._loop, self._peers, self._vectors)
         self.routes = self._exchanges.routes
         self.weight_watch = WeightWatch(context, replica, facts.method, bool(facts.push_sum))
         self._stability = StabilityCheck(context, replica, self._loop)
+        self.prediction = None
         if facts.pass_vector != PARAMETERS:
-            self.prediction = Prediction(replica, self._vectors, facts, context.readings)
+            is_default = self._predicts_by_default
+            self.prediction = Prediction(context, replica, self._vectors, facts, is_default)
 
         # These vectors are the same on all workers.
         self._equal = set(members(facts.saved_vectors))
@@ -524,6 +536,10 @@ class Builtin(Engine):
         self._context.readings.deliver(waits=True)
 
     def load(self, entry: dict[str, Any], as_copy: bool) -> None:
+        has_predicted = specs.parse(entry.get("method", self._spec))[1].get("predict") == "local"
+        if self.prediction and self._predicts_by_default and not has_predicted:
+            self.close()  # A resumed run keeps its rule.
+            self._open(predicts=False)
         state = _builtin_state.library_state(entry, self._loop.facts)
         if self.prediction:
             self.prediction.drop_pass()

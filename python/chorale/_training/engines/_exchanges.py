@@ -302,6 +302,8 @@ class Exchanges:
         if buffer is not self._vectors.flat(act.vector):
             assign(self._vectors.split(buffer, act), self._vectors.parts(act.vector, act))
         self.check_finite([buffer[_elements(act)]], act.name.decode(), step)
+        if self._report is not None:
+            self._report.inspect(buffer[_elements(act)])
         return buffer
 
     def _send(

@@ -2,7 +2,8 @@
 
 The model holds the prediction from the first forward pass in training mode until step(). The common
 weights are meanwhile in the prediction's vector, where checks/_outputs.py finds them for saves and
-evaluations. A gradient that was computed at any other time is an error.
+evaluations. A gradient that was computed at any other time is an error, and so is a change of the
+predicted weights. If the user has not asked for the prediction, the run instead goes on without it.
 
 The library predicts by a trial update (algos/prediction.h). A script would notice that second call
 of its optimizer, through hooks and counters, so the formula of SGD replaces those acts here.
@@ -10,6 +11,7 @@ of its optimizer, through hooks and counters, so the formula of SGD replaces tho
 
 from __future__ import annotations
 
+import functools
 import weakref
 from typing import Any, Sequence
 
@@ -20,41 +22,69 @@ from torch.nn import Module
 from ... import Error
 from ..._bindings._turns import ACT_UPDATE, GRADIENT, MOMENTUM, Act
 from ..._patches import private
-from ..context._readings import Readings
+from ..context._context import Context
 from ..model._inputs import may_be_compiling
 from ..model._probe import Probe
-from ..model._replica import Replica
+from ..model._replica import Replica, assign
 from ..model._sharded import is_sharded
 from ._vectors import Vectors
 
 _COPIES_BEFORE_TRIAL = 2  # of the weights and of the momentum; one more copy follows the trial
+_TRIAL_PASSES = 2  # The first pass may precede the engine.
 _CLIP_EPSILON = 1e-6  # as in clip_grad_norm_()
+_HAS_LIST_COPY = hasattr(torch, "_foreach_copy_")  # from torch 2.1 on, like a tensor as a factor
 
 
-def _sgd_direction(group: dict, weights: Tensor, gradient: Tensor, buffer: Tensor | None) -> Tensor:
-    """Return what torch.optim.SGD would multiply by the learning rate."""
-    if group.get("maximize", False):
-        gradient = -gradient
-    gradient = gradient + group["weight_decay"] * weights
+def can_predict(replica: Replica) -> bool:
+    """A subclass of SGD may have another formula."""
+    is_sgd = type(replica.optimizer) is torch.optim.SGD
+    return is_sgd and not any(map(is_sharded, replica.trained))
+
+
+def _copy(targets: list[Tensor], sources: list[Tensor]) -> None:
+    if not targets or targets[0].device != sources[0].device:
+        assign(targets, sources)
+    elif _HAS_LIST_COPY:
+        torch._foreach_copy_(targets, sources)
+    else:
+        torch._foreach_zero_(targets)
+        torch._foreach_add_(targets, sources)
+
+
+def _sgd_updates(
+    group: dict, weights: list[Tensor], gradients: list[Tensor], buffers: list[Tensor]
+) -> Sequence[Tensor]:
+    """Return what torch.optim.SGD would subtract. Either all weights have `buffers` or none."""
+    updates = torch._foreach_mul(weights, group["weight_decay"])
+    torch._foreach_add_(updates, gradients, alpha=-1 if group.get("maximize", False) else 1)
     momentum = group["momentum"]
-    if momentum == 0:
-        return gradient
-    velocity = gradient
-    if buffer is not None:
-        velocity = momentum * buffer.float() + (1 - group["dampening"]) * gradient
-    return gradient + momentum * velocity if group["nesterov"] else velocity
+    velocities = updates
+    if momentum != 0 and buffers:
+        velocities = torch._foreach_mul(buffers, momentum)
+        torch._foreach_add_(velocities, torch._foreach_mul(updates, 1 - group["dampening"]))
+    if group["nesterov"]:
+        torch._foreach_add_(updates, torch._foreach_mul(velocities, momentum))
+    else:
+        updates = velocities
+    torch._foreach_mul_(updates, float(group["lr"]))
+    return updates
 
 
 class Prediction:
     """The predicted weights of one replica. It watches all forward passes until close()."""
 
-    def __init__(self, replica: Replica, vectors: Vectors, facts: Any, readings: Readings) -> None:
+    def __init__(
+        self, context: Context, replica: Replica, vectors: Vectors, facts: Any, is_default: bool
+    ) -> None:
         self._name = facts.method
         if any(map(is_sharded, replica.trained)):
             raise Error(f"{self._name}: FSDP's weights cannot be predicted: remove predict=")
         self._replica = replica
         self._vectors = vectors
-        self._readings = readings
+        self._context = context
+        self._is_default = is_default
+        self._passes = 0
+        self._has_given_up = False
         self._vector = facts.pass_vector
         self._is_in_pass = False  # A forward pass has begun since the last step.
         self._is_in_model = False
@@ -64,7 +94,8 @@ class Prediction:
         self._sample: Tensor | None = None
         self._sample_has_changed: Tensor | None = None  # a truth value on the device
         self._has_missed_gradient = False
-        self._script_has_written = False
+        # The parameters that the script has written in this pass, with their common weights.
+        self._overwritten: list[tuple[Tensor, Tensor]] = []
         self._is_trained: weakref.WeakKeyDictionary[Module, bool] = weakref.WeakKeyDictionary()
         # A hook on the model itself would be copied and pickled with it.
         watch_modules = torch.nn.modules.module.register_module_forward_pre_hook
@@ -82,7 +113,7 @@ class Prediction:
     # ---- the model's weights ----
 
     def _before_forward(self, module: Module, inputs: Any) -> None:
-        if may_be_compiling() or self._is_in_model:
+        if may_be_compiling() or self._is_in_model or self._has_given_up:
             return
         if not module.training or not torch.is_grad_enabled():
             return
@@ -100,13 +131,17 @@ class Prediction:
     def _swap(self) -> None:
         """Autograd does not see a write to `data`, so a pass can be suspended."""
         parts = self._vectors.parts(self._vector)
+        values = [parameter.data for parameter in self._replica.trained]
+        held = list(torch._foreach_mul(values, 1))
+        targets, sources = [], []
         for parameter, part, version in zip(self._replica.trained, parts, self._versions):
-            held = parameter.detach().clone()
             if private(parameter, "_version") == version:
-                parameter.data.copy_(part)
+                targets.append(parameter.data)
+                sources.append(part)
             else:  # The script's own values stay, such as those of a checkpoint.
-                self._script_has_written = True
-            part.copy_(held)
+                self._overwritten.append((parameter.data, part.clone()))
+        _copy(targets, sources)
+        _copy(list(parts), held)
         self._is_in_model = not self._is_in_model
 
     def resume(self) -> None:
@@ -139,28 +174,36 @@ class Prediction:
         self.suspend()
         self._is_in_pass = False
         self._has_missed_gradient = False
-        self._script_has_written = False
+        self._overwritten = []
         self._sample_has_changed = None
 
     def end_pass(self) -> None:
         self.suspend()
         self._is_in_pass = False
-        if self._has_missed_gradient:
-            raise Error(
-                f"{self._name}: the gradient was not computed at the predicted weights: "
-                "call the model as model(inputs), after model.train()"
-            )
-        self._check_unchanged(self._script_has_written)
+        self._passes += 1
+        missed = "the gradient was not computed at the predicted weights"
+        self._judge(self._is_default, missed, self._has_missed_gradient)
+        # Giving up loses this one change, which is harmless only if each pass makes it.
+        judge = functools.partial(self._judge, self._is_default and self._passes <= _TRIAL_PASSES)
+        change = "the script changes its weights between the forward pass and step()"
+        judge(change, bool(self._overwritten))
+        while self._overwritten:  # Each worker has changed its own prediction.
+            value, common = self._overwritten.pop()
+            value.copy_(common)
         if self._sample_has_changed is not None:  # On a GPU, a later step gets the answer.
-            self._readings.read(self._sample_has_changed, self._check_unchanged)
+            self._context.readings.read(self._sample_has_changed, functools.partial(judge, change))
             self._sample_has_changed = None
 
-    def _check_unchanged(self, has_changed: bool) -> None:
-        if has_changed:
+    def _judge(self, may_give_up: bool, cause: str, has_happened: bool) -> None:
+        if not has_happened or self._has_given_up:
+            return
+        if not may_give_up:
             raise Error(
-                f"{self._name}: the script changes its weights between the forward pass and "
-                "step(), while they are a prediction: remove predict="
+                f"{self._name}: {cause}: call model(inputs) after model.train(), and leave the "
+                "weights alone until step(), or pass predict=none"
             )
+        self._has_given_up = True
+        self._context.warn(f"{self._name}: {cause}, so the run goes on as with predict=none")
 
     # ---- predicting ----
 
@@ -175,24 +218,36 @@ class Prediction:
                 return range(index - _COPIES_BEFORE_TRIAL, index + 2)
         return range(0)
 
-    def _clip_factor(self) -> Tensor | float:
-        gradients = [each.grad for each in self._replica.trained if each.grad is not None]
+    def _clip_factor(self) -> Tensor | None:
+        gradients = [each.grad.float() for each in self._replica.trained if each.grad is not None]
         if not self._replica.clip or not gradients:
-            return 1.0
-        norm = torch.stack([each.float().norm() for each in gradients]).norm()
+            return None
+        norm = torch.stack(torch._foreach_norm(gradients)).norm()
         return (self._replica.clip / (norm + _CLIP_EPSILON)).clamp(max=1)
 
     @torch.no_grad()
     def predict(self) -> None:
         """Compute where the optimizer would move the weights with the script's gradients."""
+        trained = self._replica.trained
         optimizer = self._replica.optimizer
-        groups = {id(p): group for group in optimizer.param_groups for p in group["params"]}
-        clip_factor = self._clip_factor()
-        for parameter, part in zip(self._replica.trained, self._vectors.parts(self._vector)):
-            weights = parameter.float()
-            if parameter.grad is not None:
-                group = groups[id(parameter)]
-                gradient = clip_factor * parameter.grad.float()
-                buffer = optimizer.state.get(parameter, {}).get("momentum_buffer")
-                weights = weights - group["lr"] * _sgd_direction(group, weights, gradient, buffer)
-            part.copy_(weights)
+        predicted = {id(parameter): parameter.float() for parameter in trained}
+        factor = self._clip_factor()
+        # A launched script may have replaced its optimizer.
+        predicts = isinstance(optimizer, torch.optim.SGD) and not self._has_given_up
+        for group in optimizer.param_groups if predicts else ():
+            learning = [p for p in group["params"] if id(p) in predicted and p.grad is not None]
+            buffers = {id(p): optimizer.state.get(p, {}).get("momentum_buffer") for p in learning}
+            new = [p for p in learning if buffers[id(p)] is None]
+            known = [p for p in learning if buffers[id(p)] is not None]
+            for parameters in filter(None, (new, known)):
+                weights = [predicted[id(p)] for p in parameters]
+                gradients = [p.grad.float() for p in parameters]
+                if factor is not None:
+                    factors = factor if _HAS_LIST_COPY else [factor] * len(gradients)
+                    gradients = list(torch._foreach_mul(gradients, factors))
+                moments = [buffers[id(p)].float() for p in known] if parameters is known else []
+                moved = torch._foreach_sub(
+                    weights, _sgd_updates(group, weights, gradients, moments)
+                )
+                predicted.update(zip(map(id, parameters), moved))
+        _copy(list(self._vectors.parts(self._vector)), list(predicted.values()))

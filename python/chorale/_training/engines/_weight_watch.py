@@ -30,6 +30,7 @@ class WeightWatch:
         self._name = name
         self._is_push_sum = is_push_sum
         self._is_active = True
+        self._has_compared = False
         self._snapshot: Tensor | None = None
         self._changed: Tensor | None = None  # a truth value on the device
         self._probe = Probe(replica.trained)
@@ -42,6 +43,12 @@ class WeightWatch:
         """Drop the snapshot, because chorale itself changes the weights."""
         self._snapshot = None
 
+    def has_new_weights(self) -> bool:
+        """Return whether the script has just replaced most weights, and changed none before."""
+        if self._snapshot is None or not self._has_compared or self._changed:
+            return False
+        return bool((self._current_bits() != self._snapshot).float().mean() > 0.5)
+
     def compare(self) -> None:
         if self._snapshot is None:
             return
@@ -49,6 +56,7 @@ class WeightWatch:
         if self._changed is not None:
             changed = self._changed | changed
         self._changed = changed
+        self._has_compared = True
 
     def report(self) -> None:
         """Raise or warn if a comparison has found a change. On a GPU, a later step does that."""

@@ -109,6 +109,8 @@ class WorkerExchanges:
         backend = _backend_of_mean(self._peers, allreduce, wire)
         flat = self._flat_copy(tensor, torch.float32, backend)
         own, sliced = self._own_part(flat)
+        if self._report is not None:
+            self._report.inspect(own)
         feedback = self._feedback_for(len(own))
         is_backends_own = backend is not None and allreduce is None and wire == "f32"
         if is_backends_own:

@@ -72,7 +72,7 @@ def in_place_of(model: DDP, hook: CommHook) -> CommHook:
         return hook
     if hook.function in plain_hooks:
         return CommHook(lambda workers: workers, _Hook(model, calls))
-    if calls.group.rank == 0:
+    if calls.group.rank == 0 and calls.compresses_all:
         print_once(
             f"warning: under the script's communication hook, {calls.options.wire} can add one "
             "parameter's residual to another: register chorale.torch.allreduce_hook itself"

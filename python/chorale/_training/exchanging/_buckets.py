@@ -17,6 +17,7 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Mismatch
+from ..._backend._calls import after_reducer
 from ..._backend._memory import size_of
 from ..._bindings import _library, _programs, _traffic
 from ..._common import spec as specs
@@ -174,6 +175,8 @@ class BucketHook:
         """Begin to sum a bucket over all workers."""
         with self._record.bucket(gradients.numel(), waits):
             self._record_allreduce(self._schedule, DTYPES[gradients.dtype], gradients.numel())
+        if self._report is not None:
+            self._report.inspect(gradients)
         program = self._program(gradients.numel(), gradients.dtype)
         if program is not None:
             return self._start_by_torch(program, gradients)
@@ -244,4 +247,6 @@ class BucketHook:
         with self._record.waiting(_record.IN_METHOD):
             self._running.complete()
         if self._report is not None:
-            self._report.check()
+            check = functools.partial(self._report.check, may_be_scaled=True)
+            if not after_reducer(check):  # DDP would turn a hook's error into a RuntimeError.
+                check()

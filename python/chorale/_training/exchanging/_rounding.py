@@ -54,4 +54,3 @@ class Rounding:
         assert self._report
         infinite, nan, flushed = totals
         self._report.add(Traffic(infinite=infinite, nan=nan, flushed=flushed))
-        self._report.check()

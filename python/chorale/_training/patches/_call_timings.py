@@ -153,7 +153,7 @@ def library_input_bytes(name: str, call: Call) -> int:
 
 def of_library(name: str, workers: int, arguments: tuple) -> Call:
     """Describe chorale_NAME(group, *arguments, work). chorale.h declares these functions."""
-    if name in ("allreduce", "allreduce_with_residual", "reduce_scatter"):
+    if name.startswith("allreduce") or name == "reduce_scatter":
         spec, _input, _output, count, dtype, *_ = arguments
         collective = REDUCE_SCATTER if name == "reduce_scatter" else ALLREDUCE
         return Call(collective, _decoded(spec), dtype, count, workers)

@@ -1,4 +1,4 @@
-"""Counts the script's backward passes, for the summary."""
+"""Counts the script's backward passes, for the summary and for a script that never steps."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from ..model._inputs import may_be_compiling
 
 def _backward(original: Callable, *arguments: Any, **named: Any) -> Any:
     if not may_be_compiling():  # Each new count would compile the function again.
-        _session.current().context.tally.passes += 1
+        session = _session.current()
+        session.context.tally.passes += 1
+        if session.takeover and session.models_can_differ and not session.trainings.any_began:
+            session.takeover.check_pass_before_steps()
     return original(*arguments, **named)
 
 

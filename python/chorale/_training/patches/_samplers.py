@@ -7,7 +7,7 @@ from typing import Any, Callable
 
 from ... import _patches
 from .. import _session
-from ..context._findings import Rule, allowed_rules
+from ..context._findings import Rule
 
 _SEED_STRIDE = 1000003  # A sampler adds its epoch to the seed.
 
@@ -16,7 +16,7 @@ def _create(original: Callable, sampler: Any, *arguments: Any, **named: Any) -> 
     """A sampler that does not shuffle keeps its order, on which an evaluation may rely."""
     original(sampler, *arguments, **named)
     sites = _session.current().context.settings.sites
-    if sites and Rule.OWN_BATCHES not in allowed_rules():
+    if sites and not Rule.OWN_BATCHES.is_allowed():
         sampler.seed += _SEED_STRIDE * sites.number
 
 

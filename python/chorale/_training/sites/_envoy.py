@@ -61,8 +61,6 @@ class News(NamedTuple):
     job: int = 0  # identifies the job
     rounds: int = 0  # those that all sites together have begun
     keeps_gradient: bool = False  # The parameters are those at which the script has made its pass.
-    nearest: int = 0  # the living site whose script is nearest to the end of its loop
-    most_steps: int = 0  # those of that script
     site_with_other_rates: int = -1
     furthest: Point = Point()
     reference: Reference = Reference()
@@ -204,7 +202,6 @@ class Envoy:
         if is_last:
             self._tell_end(round_, all(note.fixed == own.fixed for note in living.values()))
             self._last_state = self.outer_state()  # A longer job may resume from the end.
-        nearest = max(living, key=lambda site: living[site].steps)
         return News(
             step=round_.step,
             steps=round_.steps,
@@ -212,8 +209,6 @@ class Envoy:
             job=round_.job,
             rounds=round_.rounds,
             keeps_gradient=keeps_gradient,
-            nearest=nearest,
-            most_steps=living[nearest].steps,
             site_with_other_rates=_site_with_other_rates(own, living),
             furthest=max(note.furthest for note in (own, *notes.values())),
             reference=self._reference_among(living, has_joined=round_.donor >= 0),

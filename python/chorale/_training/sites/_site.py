@@ -11,7 +11,6 @@ one comes again before that, the others step more rarely, and later steps do not
 from __future__ import annotations
 
 import contextlib
-import sys
 import weakref
 from typing import AbstractSet, Any, Callable, NamedTuple
 
@@ -103,6 +102,7 @@ class Site:
         self._has_step_to_spare = False  # The script is behind the job that it has just joined.
         self._final_statistics: list[Tensor] = []
         self._has_warned_of_rate = False
+        self._has_saved = False
 
     def progress(self) -> Progress:
         rates = self._rates
@@ -112,6 +112,7 @@ class Site:
 
     def entry_for(self, ids: AbstractSet[int]) -> Entry:
         """Of several optimizers, only the one that has stepped first stores the method's state."""
+        self._has_saved = True
         progress = self.progress()
         if self._envoy is not None and self._state_keeper in ids:
             progress = progress._replace(outer=self._envoy.outer_state())
@@ -263,7 +264,7 @@ class Site:
         self._rounds = news.rounds
         self._check_rates_of_round(news)
         if news.steps == 0:
-            self._end_job(news)
+            self._end_job()
             return
         self._rates.begin_round(
             news.step, news.steps, news.furthest, news.reference, news.has_joined
@@ -304,8 +305,7 @@ class Site:
 
     # ---- the end ----
 
-    def _end_job(self, news: News) -> None:
-        """The script that is nearest to the end of its loop always gets there."""
+    def _end_job(self) -> None:
         self._final_statistics = clones(self._model.statistics())
         self.is_over = True
         self._context.tally.effects["--steps"] += 1
@@ -315,12 +315,6 @@ class Site:
         if self._model.ranks_differ(int(findings.fault is not None)) and not findings.fault:
             findings.fault = Error("--sites: the final model is faulty: see the error of rank 0")
         left = self._length - self._steps
-        if news.most_steps - self._steps > _FAR_BEHIND * self._length:
-            self._context.warn(
-                f"this site's script has {left} steps left, so it stops here: "
-                f"take the final model from site {news.nearest}"
-            )
-            sys.exit(0)
         if left > 0:
             self._context.warn(
                 f"this site's script has {left} step{'s' * (left > 1)} left, "
@@ -333,8 +327,15 @@ class Site:
             self._envoy.close()
 
     def warn_if_unfinished(self) -> None:
-        if not self.is_over:
-            self._context.warn(
-                f"the script has ended after {self._steps} of {self._length} steps while the job "
-                "was running, so its model is not the job's final one: check --steps"
-            )
+        """A script that has saved a checkpoint may have stopped on purpose. Rank 0 knows that."""
+        if self.is_over:
+            return
+        text = (
+            f"the script has ended after {self._steps} of {self._length} steps while the job "
+            "was running, so its model is not the job's final one: check --steps"
+        )
+        if self._envoy is not None and not self._has_saved:
+            with self._context.findings.deferred():
+                self._context.findings.stop(Rule.SAME_MODEL, text)
+        else:
+            self._context.warn(text)
