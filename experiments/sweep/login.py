@@ -39,7 +39,7 @@ def jobs_of(settings: Any, argv: Sequence[str], folder: str) -> Batch | None:
     job_argv = [*argv, f"--gpus-per-node={per_node}"]
     for name in ("data", "platform", "profile"):
         if options[name]:
-            job_argv.append(f"--{name}={options[name]}")
+            job_argv += [f"--{name}=", f"--{name}={options[name]}"]  # The first clears a list.
     return Batch(options, job_argv, folder, per_node)
 
 

@@ -522,7 +522,7 @@ class Command:
                 values.words.append(text)
                 continue
             option = self.options[self.options[typed_key].same_as or typed_key]
-            if option.repeats and option.key in texts:
+            if option.repeats and text and texts.get(option.key):  # An empty value clears a list.
                 text = texts[option.key] + option.joiner + text
             texts[option.key] = text
             values.given[typed_key] = text
