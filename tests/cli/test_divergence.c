@@ -67,10 +67,12 @@ Test(divergence, that_only_the_test_set_shows)
     expect_divergence("simulated", GROWS SIMULATED "--steps=1", "the test loss is", 1);
 }
 
-Test(divergence, that_only_saving_the_model_shows)
+Test(divergence, that_only_the_final_model_shows)
 {
-    expect_divergence("real", GROWS "--steps=3 --eval=never --save=a.safetensors", "--save=", 3);
-    expect_divergence("simulated", GROWS SIMULATED "--steps=3 --eval=never --save=b.safetensors", "--save=", 3);
+    expect_divergence("real", GROWS "--steps=3 --eval=never", "the model is not finite", 3);
+    expect_divergence("unsaved", GROWS "--steps=3 --eval=never --checkpoint=never", "the model is not finite", 3);
+    expect_divergence("simulated", GROWS SIMULATED "--steps=3 --eval=never --checkpoint=never",
+                      "the model is not finite", 3);
 }
 
 /* A worker can be killed at any moment once another has failed, so no temporary file may exist even briefly. */
@@ -86,7 +88,7 @@ Test(divergence, replaces_an_earlier_record_without_a_temporary_file)
     cr_assert_gt(length, 0, "the run must have created its log");
     for (ssize_t at = 0; at < length;) {
         const struct inotify_event *event = (const struct inotify_event *)(events + at);
-        cr_expect_not(contains(event->name, "failure.json"), "%s was created", event->name);
+        cr_expect_not(contains(event->name, "failure.json."), "%s was created", event->name);
         at += (ssize_t)(sizeof *event + event->len);
     }
     (void)close(watch);

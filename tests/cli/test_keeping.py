@@ -106,16 +106,6 @@ class Defaults(WithData):
         self.assertGreater(min(nobody_sent.sum(), np.count_nonzero(momentum)), 1000)
         self.assertEqual(np.count_nonzero(momentum[nobody_sent]), 0)
 
-    def test_a_last_update_that_overflows_fails_the_run(self):
-        words = "train --data=set --model=lenet --image-size=16 --steps=1 --eval=never --out=run"
-        words += " --checkpoint=never -n 3 --allreduce=diloco:period=1,inner=one-shot --wire=f16"
-        words += " --lr=1e6 --lr-batch=0 --weight-decay=1 --lr-schedule=constant"
-        for more in ("", SIMULATED):
-            self.assertEqual(self.run_chorale(words + more).returncode, 1)
-            self.assertTrue(json.loads(Path("run/failure.json").read_text())["diverged"])
-            self.assertFalse(Path("run/summary.json").exists())
-            shutil.rmtree("run")
-
 
 class EarlierResults(WithData):
     def test_files_of_the_user_are_refused(self):

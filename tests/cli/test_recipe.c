@@ -198,13 +198,13 @@ Test(recipe, goyals_keeps_the_batch_of_a_worker_and_scales_the_rate)
     }
 }
 
-Test(recipe, an_empty_one_gets_one_warning)
+Test(recipe, an_empty_one_is_refused)
 {
     static const char words[] = "-n 3 --model=cnn --image-size=8 --data=synthetic --batch=2 --steps=1 --eval=never";
     char errors[2048];
-    cr_assert_eq(run("# steps=2\n\n", words, errors, sizeof errors), 0, "%s", errors);
-    const char *warning = strstr(errors, "sets no option");
-    cr_expect(warning != NULL && strstr(warning + 1, "sets no option") == NULL, "%s", errors);
+    cr_assert_eq(run("# steps=2\n\n", words, errors, sizeof errors), 2, "%s", errors);
+    const char *cause = strstr(errors, "sets no option");
+    cr_expect(cause != NULL && strstr(cause + 1, "sets no option") == NULL, "%s", errors);
     cr_assert_eq(run("steps=2\n", words, errors, sizeof errors), 0, "%s", errors);
     cr_expect_null(strstr(errors, "sets no option"), "the command line only overrides it");
 }

@@ -68,11 +68,14 @@ static enum status inherit_spec(struct option_values *options, int version, cons
     return option_set(options, "allreduce", stored);
 }
 
-/* An option that the user has not set takes the run's stored value, if there is one. */
+/* An option that the user has not set takes the run's stored value. An invalid one is left to the later comparison. */
 static enum status keep_stored(struct option_values *options, const json_t *stored, const char *key)
 {
     const char *value = json_string_value(json_object_get(stored, key));
-    return value != NULL && !option_given(options, key) ? option_set(options, key, value) : STATUS_OK;
+    if (value == NULL || option_given(options, key))
+        return STATUS_OK;
+    const enum status status = option_set(options, key, value);
+    return status == STATUS_USAGE ? STATUS_OK : status;
 }
 
 /* True if `typed` leaves the option `weights` open, and equals `stored` with rounded weights. */
