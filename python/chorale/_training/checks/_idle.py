@@ -16,6 +16,7 @@ from ..context._findings import Rule
 from ..exchanging._roll_call import Range
 from ..model._probe import Probe
 from ..model._replica import Replica
+from ..model._sharded import local
 
 _NO_SUSPECT = -1
 _ROUNDING = 1e-4  # Means of equal weights can differ from them by rounding, which adds up.
@@ -41,7 +42,9 @@ class Idle:
     def note_gradients(self) -> None:
         idle = [parameter for parameter in self._probe.parameters if parameter.grad is None]
         if len(idle) < len(self._probe.parameters):
-            self._probe = Probe(idle)
+            # Tied parameters can share their memory, so that one's update changes the other.
+            learning = {local(p).data_ptr() for p in self._replica.trained if p.grad is not None}
+            self._probe = Probe([p for p in idle if local(p).data_ptr() not in learning])
             self._before = self._after = self._change = self._edits = None
 
     def begin_step(self) -> None:
