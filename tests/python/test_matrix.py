@@ -26,6 +26,7 @@ from chorale._simulate import _times
 from chorale._simulate._run import Run
 from chorale._training import _session
 from chorale._training.checks import _last_facts
+from chorale._training.context._groups import Groups
 from chorale._training.context._record import Call, Opening, Recorder, Route
 from chorale._training.context._settings import Settings
 from chorale._training.engines._builtin import Builtin
@@ -265,6 +266,8 @@ class Meter:
         self._roll_calls: list[concurrent.futures.Future] = []
         self.types: set[torch.dtype] = set()  # of the messages that torch has sent
         self._after(chorale, "open", lambda group, *_: self._groups.append(group))
+        # The group of the common model closes with its training, and carries no exchange.
+        self._after(Groups, "separate", lambda group, *_: self._groups.remove(group))
         self._after(dist, "batch_isend_irecv", self._count_batch)
         self._after(dist, "all_reduce", self._count_allreduce)
         self._after(RollCall, "_start", self._count_roll_call)

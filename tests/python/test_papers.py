@@ -217,8 +217,8 @@ class Results(Case):
 
         for undisturbed, resumed in launched(WORKERS, script, SPECS[2]).results:
             np.testing.assert_array_equal(resumed, undisturbed)
-        run = launched(WORKERS, script, f"{SPECS[2]},average=senders")
-        self.assertIn("starts anew", run.output)
+        run = launched(WORKERS, script, f"{SPECS[2]},average=senders", code=1)
+        self.assertIn("cannot continue from this checkpoint", run.output)
 
     def test_powersgd_recovers_from_a_gradient_of_zero(self):
         """As in an embedding with unused tokens, the matrix's first rows never get a gradient."""
