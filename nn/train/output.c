@@ -83,6 +83,8 @@ static enum status check_free_names(const struct trainer *trainer)
         TRY_TO(done, output_check_new("--out", run_folder_file(folder, "meetings.txt", &path)));
     if (measures_profile && settings->meetings == NULL)
         TRY_TO(done, output_check_new("--out", run_folder_file(folder, "profile.txt", &path)));
+    if (settings->has_checkpoints)
+        TRY_TO(done, output_check_new("--out", run_folder_file(folder, METRICS_ORIGINAL, &path)));
     TRY_TO(done, output_check_own("--out", run_folder_file(folder, "failure.json", &path), "\"diverged\": true"));
     if (file_is_plain(text_string(&path)))
         (void)unlink(text_string(&path));

@@ -312,7 +312,8 @@ static enum status list_candidates(const struct trainer *trainer, struct candida
                     "--resume=%s: no checkpoint found; name another folder, or start a run with --out=FOLDER --resume",
                     path);
     warn(trainer, "--resume: %s holds no checkpoint: the run begins at step 0", path);
-    return STATUS_OK;
+    const bool log_is_of_this_job = job_generation(trainer->job) > 0;
+    return log_is_of_this_job ? STATUS_OK : later_results_keep_log(path);
 }
 
 static enum status broadcast_candidate(struct job *job, const struct candidates *candidates, size_t k, char *path)

@@ -181,6 +181,21 @@ class EarlierResults(WithData):
         self.result(OPEN_ENDED + "--steps=3 --resume=run")
         self.assertEqual(Path("run/metrics.earlier-1.jsonl").read_text(), edited)
 
+    def test_a_log_without_a_checkpoint_is_kept(self):
+        Path("run").mkdir()
+        Path("run/metrics.jsonl").write_text('{"mine": 1}\n')
+        self.result(OPEN_ENDED + "-n 3 --steps=2 --out=run --resume")
+        self.assertEqual(names("run", "metrics.*"), ["metrics.earlier-1.jsonl", "metrics.jsonl"])
+        self.assertEqual(Path("run/metrics.earlier-1.jsonl").read_text(), '{"mine": 1}\n')
+        self.assertEqual(len(Path("run/metrics.jsonl").read_text().splitlines()), 2)
+
+    def test_a_file_named_like_the_original_log_is_kept(self):
+        Path("run").mkdir()
+        Path("run/metrics.original.jsonl").write_text('{"mine": 1}\n')
+        for words in "", SIMULATED:
+            command = TRAIN + "--steps=2 --out=run" + words
+            self.refused_without_change(command, "metrics.original.jsonl exists")
+
     def test_times_of_another_profile_are_kept(self):
         self.result(TRAIN + "--steps=2 --out=run" + SIMULATED)
         before = self.times_in("run")
