@@ -28,6 +28,11 @@ static bool has_mark(const char *path, const char *mark)
     return strstr(start, mark) != NULL;
 }
 
+bool output_is_own(const char *path, const char *mark)
+{
+    return output_holds_data(path) && has_mark(path, mark);
+}
+
 static enum status check_writable(const char *option, const char *path)
 {
     const enum status status = file_writable(path);

@@ -17,7 +17,8 @@
 
 enum { OUTPUT_MARK_WINDOW = 1024 };
 
-bool output_holds_data(const char *path); /* false for all that is always accepted */
+bool output_holds_data(const char *path);               /* false for all that is always accepted */
+bool output_is_own(const char *path, const char *mark); /* a file with the `mark` of output_check_own() */
 
 /* For output that is costly or cannot be repeated: refuse any file that holds data. */
 enum status output_check_new(const char *option, const char *path) MUST_CHECK;

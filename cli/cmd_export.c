@@ -1,6 +1,8 @@
 /* cmd_export.c - chorale export: writes a schedule in another program's format. */
+#include <errno.h>
 #include <math.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "algos/formats/export.h"
 #include "base/file.h"
@@ -112,6 +114,23 @@ done:
     return status;
 }
 
+/* An earlier export for more workers has further files, which a reader would take for a part of this one. */
+static enum status remove_further_files(const struct exporter *exporter, const char *out)
+{
+    enum status status = STATUS_OK;
+    struct text path = {0};
+    for (int i = export_files(exporter); status >= 0; i++) {
+        TRY_TO(done, name_file(exporter, out, i, &path));
+        if (!output_is_own(text_string(&path), export_mark(exporter->format)))
+            break;
+        if (remove(text_string(&path)) != 0)
+            status = fail(STATUS_IO, "--out: remove %s of an earlier export: %s", text_string(&path), strerror(errno));
+    }
+done:
+    text_release(&path);
+    return status;
+}
+
 static enum status write_files(const struct exporter *exporter, const char *out)
 {
     enum status status = STATUS_OK;
@@ -125,6 +144,8 @@ static enum status write_files(const struct exporter *exporter, const char *out)
         TRY_TO(done, file_write_atomic(text_string(&path), text_string(&file), file.length));
         bytes += file.length;
     }
+    if (exporter->format == EXPORT_CHAKRA)
+        TRY_TO(done, remove_further_files(exporter, out));
     print_summary(exporter, out, bytes);
     status = program_flush();
 done:

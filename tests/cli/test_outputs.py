@@ -62,6 +62,13 @@ class Files(Case):
         (self.folder / "trace/trace.0.json").touch()
         self.assert_refused(f"{SIMULATE} --trace=trace", "trace.1.json exists")
 
+    def test_an_export_for_fewer_workers_removes_only_its_own_files(self):
+        self.chorale("export -n 5 --format=chakra --out=ring")
+        (self.folder / "ring.5.et").write_text("mine")
+        self.chorale("export -n 3 --format=chakra --out=ring")
+        left = sorted(path.name for path in self.folder.glob("*.et"))
+        self.assertEqual(left, ["ring.0.et", "ring.1.et", "ring.2.et", "ring.5.et"])
+
     def test_cheap_output_is_replaced(self):
         exports = (
             f"export --format={each} --out={each} -n"
