@@ -513,6 +513,7 @@ class Studies(WithStudies):
             (["--steps=3", "--tune=perid"], [], "check the spelling"),
             (["--steps=3", "--vary=shard=no"], [], "shard"),
             (["--steps=3"], ["--epochs=2"], "the study sets --epochs"),
+            (["--steps=3"], ["--save=model.safetensors"], "a study trains many models"),
             (["--steps=3"], ["--decay-epochs=30"], "must span"),
             (["--budget=9s"], ["--warmup-epochs=1"], "warm-up takes 66 of"),
             (["--steps=3"], ["--holdout=0"], "test set"),

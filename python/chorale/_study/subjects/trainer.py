@@ -201,6 +201,11 @@ class Trainer(Subject):
                     f"use its own {own_option}, before --",
                     WRONG_USAGE,
                 )
+        if "save" in given:
+            raise Failure(
+                "--save names one file, but a study trains many models: remove the option",
+                WRONG_USAGE,
+            )
         if self.options.get("holdout") == "0":
             raise Failure(
                 "--holdout=0 would let tuning read the test set: remove the option", WRONG_USAGE
