@@ -181,6 +181,20 @@ class Faults(WithSet):
         os.link("set/train.tar", "set/val.tar")
         self.rejected("same file")
 
+    def test_an_idx_or_cifar_test_file_that_links_to_the_training_file(self) -> None:
+        labels = np.arange(6) % 3
+        write_idx("set", "train", images_of(labels), labels)
+        for name in os.listdir("set"):
+            os.symlink(name, "set/" + name.replace("train", "t10k"))
+        self.rejected("same file")
+        shutil.rmtree("set")
+        os.mkdir("set")
+        for number in range(1, 6):
+            records = b"".join(bytes([label]) + bytes(3 * 32 * 32) for label in range(3))
+            Path(f"set/data_batch_{number}.bin").write_bytes(records)
+        os.symlink("data_batch_4.bin", "set/test_batch.bin")
+        self.rejected("same file")
+
     def test_images_that_are_left_out(self) -> None:
         fill_classes("set/train", 4)
         fill("set/train/ant", 9, b"a caption", "txt")

@@ -1,5 +1,6 @@
 /* cifar.c - the binary versions of CIFAR-10 and CIFAR-100 (fine labels). A record has one or two label bytes, then
  * 32x32 pixels in three planes. Source: https://www.cs.toronto.edu/~kriz/cifar.html. */
+#include "nn/data/faults.h"
 #include "nn/data/reader.h"
 
 enum { SIDE = 32, PIXELS = SIDE * SIDE, COLOURS = 3, MOST_FILES = 5 };
@@ -98,6 +99,16 @@ static enum status open_part(const char *folder, struct data_set *set, enum part
     return STATUS_OK;
 }
 
+static enum status find_link_to_training(struct data_set *set)
+{
+    const struct cifar *cifar = set->state;
+    const char *tested = cifar->file[PART_TEST][0].path;
+    for (int f = 0; cifar->kind->files[PART_TRAIN][f] != NULL; f++)
+        if (is_same_file(tested, cifar->file[PART_TRAIN][f].path))
+            return set_fault_same_file(set, tested, cifar->file[PART_TRAIN][f].path);
+    return STATUS_OK;
+}
+
 static enum status cifar_open(const char *folder, struct data_set *set)
 {
     struct cifar *cifar = NULL;
@@ -107,8 +118,10 @@ static enum status cifar_open(const char *folder, struct data_set *set)
     if (cifar->kind == NULL)
         return fail(STATUS_IO, "data %s: found neither data_batch_1.bin nor train.bin: " CURE, folder);
     TRY(open_part(folder, set, PART_TRAIN));
-    if (!set->skips_test)
+    if (!set->skips_test) {
         TRY(open_part(folder, set, PART_TEST));
+        TRY(find_link_to_training(set));
+    }
     set->height = SIDE;
     set->width = SIDE;
     set->channels = COLOURS;

@@ -5,6 +5,7 @@
 
 #include "base/file.h"
 #include "nn/data/data.h"
+#include "nn/data/faults.h"
 #include "nn/data/reader.h"
 
 enum { LARGEST_SIDE = 1024, IMAGES_HEADER = 16, LABELS_HEADER = 8 };
@@ -12,6 +13,7 @@ enum { LARGEST_SIDE = 1024, IMAGES_HEADER = 16, LABELS_HEADER = 8 };
 
 struct idx {
     unsigned char *images[PARTS]; /* whole files, with their headers */
+    const char *images_path[PARTS];
     int height[PARTS], width[PARTS];
 };
 
@@ -105,6 +107,7 @@ static enum status read_part(const char *folder, struct data_set *set, enum part
     char *images = NULL, *labels = NULL;
     TRY(find_file(folder, prefix_of[part], "images-idx3-ubyte", set, &images));
     TRY(find_file(folder, prefix_of[part], "labels-idx1-ubyte", set, &labels));
+    idx->images_path[part] = images;
     TRY(read_idx(images, 0x803, IMAGES_HEADER, &idx->images[part]));
     idx->height[part] = (int)big_endian(idx->images[part] + 8);
     idx->width[part] = (int)big_endian(idx->images[part] + 12);
@@ -126,6 +129,8 @@ static enum status read_parts(const char *folder, struct data_set *set)
     if (idx->height[PART_TRAIN] != idx->height[PART_TEST] || idx->width[PART_TRAIN] != idx->width[PART_TEST])
         return fail(STATUS_FORMAT, "data %s: training images have %dx%d pixels, but test images %dx%d", folder,
                     idx->width[PART_TRAIN], idx->height[PART_TRAIN], idx->width[PART_TEST], idx->height[PART_TEST]);
+    if (is_same_file(idx->images_path[PART_TEST], idx->images_path[PART_TRAIN]))
+        return set_fault_same_file(set, idx->images_path[PART_TEST], idx->images_path[PART_TRAIN]);
     return STATUS_OK;
 }
 
