@@ -333,7 +333,7 @@ static bool forward_signal(struct launcher *launcher, int signal)
         return clock_ns() <= launcher->forwarded_at + LAUNCH_REPEAT_NS;
     launcher->forwarded_at = clock_ns();
     launcher->forwarded_signal = signal;
-    if (signal == SIGINT && launcher->note != NULL)
+    if (signal == SIGINT && launcher->note != NULL && isatty(STDERR_FILENO))
         launcher->note(launcher->note_context, LAUNCH_STOPPING);
     for (int i = 0; i < launcher->size; i++)
         if (launcher->members[i].pid > 1)
