@@ -307,7 +307,7 @@ static const struct setting table[] = {
         "allow --resume with a different worker count or batch size"),
     ROW("tolerate", FIELD(tolerate), WORKERS | SUMMARY, "checkpoints", INT("0", 0, 1023),
         "fault tolerance: the number of failed or hung workers that the run survives; synchronous methods with an "
-        "allreduce need --checkpoint"),
+        "allreduce continue from their last checkpoint"),
     ROW("max-restarts", FIELD(max_restarts), LOCAL, "checkpoints", INT("0", 0, 1e6),
         "with -n and --tolerate: total number of times that killed workers are restarted"),
 

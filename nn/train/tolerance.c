@@ -222,7 +222,7 @@ static enum status choose_recovery(const struct trainer *trainer, struct history
                     plan->method->name);
     if (needs_checkpoints && !has_checkpoints)
         return fail(STATUS_USAGE,
-                    "--tolerate: the method %s continues from its last checkpoint: add --checkpoint=STEPS",
+                    "--tolerate: the method %s continues from its last checkpoint: use --checkpoint=STEPS",
                     plan->method->name);
     memcpy(history->started, trainer->started, sizeof history->started);
     return job_generation(trainer->job) == 0 ? check_fewer_workers(settings) : STATUS_OK;

@@ -33,8 +33,17 @@ WITHOUT_NAME = "LC_ALL=C sed -e s/chorale_model/another_field/ weights.safetenso
 FULL_DISK = "ulimit -f 100"
 
 DIVERGENCE = [
+    (
+        f"{TRAIN} -n 2 | --method=double-buffered",
+        r"add the option to (--method)",
+        "{kept} {}=double-buffered:predict=none",
+    ),
+    (
+        f"{TOY} {TRAIN} -n 2 --device=cuda --method=gossip --precision=f16 --json",
+        r"typical of this method: use (--precision=bf16) or (--loss-scaling=fixed)",
+    ),
     (f"{GROWING} --eval=end", r"test loss is \w+: lower (--lr)", LOWER_RATE),
-    (f"{GROWING} --steps=3 --save=new.safetensors", r"not finite: lower (--lr)", LOWER_RATE),
+    (f"{GROWING} --steps=3 --save=new.safetensors", r"not saved: lower (--lr)", LOWER_RATE),
     (
         f"{GROWING} --steps=2 -n 2 --method=diloco:period=1 --wire=f16",
         r"gradient is not finite: lower (--lr)",
@@ -66,19 +75,38 @@ FOLDERS = [
         f"mkdir -p old/metrics.jsonl && {TRAIN} --resume | --out=old",
         r"use an (--out=FOLDER) that can be written",
     ),
+    (f"{FULL_DISK} && {TRAIN}", r"or use (--checkpoint=never) to keep"),
     (
-        f"{FULL_DISK} && {CONSTANT} --steps=2 -n 2 --out=saved --resume --save=new.safetensors",
-        r"and use --out with (--resume)",
-        f"{CONSTANT} --steps=2 -n 2 --out=saved --save=new.safetensors {{}}",
+        f"{CONSTANT} --checkpoint=1 --steps=2 --out=long"
+        f" && {CONSTANT} --steps=3 | --resume=long/checkpoint-000000001",
+        r"would replace .* add (--out=NEW_FOLDER),",
+        "{kept} --resume=long/checkpoint-000000001 {}",
     ),
     (
-        f"{FULL_DISK} && {TRAIN} --checkpoint=never --save=new.safetensors",
-        r"free some space, and (train) again",
-        f"{TRAIN} --checkpoint=never --save=new.safetensors",
+        f"{CONSTANT} --checkpoint=1 --steps=2 --out=long"
+        f" && {CONSTANT} --steps=3 | --resume=long/checkpoint-000000001",
+        r"would replace .* or use (--resume=\S+)",
+    ),
+    (
+        f"{CONSTANT} --steps=4 -n 2 --resume=saved --checkpoint=never"
+        f" && {CONSTANT} --steps=3 -n 2 --resume=saved",
+        r"finished at step 4: add (--out=NEW_FOLDER)",
+    ),
+    # The folder of --trace takes the model's name after the checks.
+    (
+        f"{CONSTANT} --steps=1 --out=new | --trace=new/model.safetensors",
+        r"and add (--resume) to write the model",
+        "{kept} --trace=new/model.safetensors 2>err; rm -r new/model.safetensors && {kept} {}",
     ),
 ]
 
 FILES = [
+    (f": >blank.txt && {TRAIN} | --recipe=blank.txt", r"or remove (--recipe)", REMOVE),
+    (
+        'tar xzf "$SOURCE/tests/released/0.8.0/runs.tar.gz" noloco && rm noloco/summary.json'
+        " && chorale convert --save=new.safetensors | --init=noloco",
+        r"or pass (--init=\S+) for worker 0's",
+    ),
     (
         f"{WITHOUT_NAME} -e 's/conv/CONV/g' >foreign.safetensors && chorale convert"
         " --init=foreign.safetensors --save=new.safetensors",
@@ -102,12 +130,6 @@ FILES = [
         f"{CONSTANT} --steps=3 -n 2 --out=saved --resume --checkpoint=never"
         " && chorale convert --save=new.safetensors | --init=saved",
         r"or pass (--init=\S+) for",
-    ),
-    (
-        f"{CONSTANT} --steps=3 -n 2 --out=saved --resume --checkpoint=never"
-        " | && chorale convert --save=new.safetensors --init=saved",
-        r"resume it with (--save=FILE)",
-        "{kept} && {kept} {} && test -s new.safetensors",
     ),
     (
         f"{START} --epochs=0.00001 --lr-schedule=cosine --out=new"
@@ -325,7 +347,7 @@ NOT_FOLLOWED = {
     "the GPUs cannot reach": "the fake NCCL hangs for ever or not at all, so no deadline helps",
     "MPI_Allreduce not done": "a worker must hang, which test_inner_libraries.py arranges",
     "were not timed within": "it depends on how long the timing of convolutions takes",
-    "so it was not saved": "SIGTERM must arrive in the one step before the loss overflows",
+    "the model has values that are not finite": "an earlier check gives the hint",
     "times hardly grow": "following it means a real measurement, which depends on the load",
     "run chorale data fetch": "the machine must lack the data set, and the fix downloads it",
     "more than 2^32 segments": "it needs a vector of 256 GiB; the simulator rejects that earlier",

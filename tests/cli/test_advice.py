@@ -64,6 +64,11 @@ class Case(unittest.TestCase):
         for nodes, rate in rates.items():
             rows += [(nodes, 8 * nodes, s, time_us(8 * nodes, s, rate(s))) for s in sizes]
         self.write_rows(rows)
+        return self.fit(options)
+
+    def fit(self, options):
+        """Fit the platform p to log.csv, in place of an earlier one."""
+        (self.folder / "p").unlink(missing_ok=True)
         return self.text(f"calibrate --from=log.csv --out=p {options}")
 
     def assert_near(self, value, expected, share):
@@ -134,9 +139,7 @@ class Faults(Case):
 
     def test_latency_and_short_logs_are_no_shortfall(self):
         self.write_rows([(64, 512, size, 2000 + 2 * size / 90e3) for size in SIZES[:16]])
-        self.assertNotIn(
-            "nominal", self.text("calibrate --from=log.csv --node-rate=800Gbit/s --out=p")
-        )
+        self.assertNotIn("nominal", self.fit("--node-rate=800Gbit/s"))
         report = self.calibrate({4: lambda _: 12}, "--node-rate=800Gbit/s", SIZES[:12])
         self.assertNotIn("nominal", report)
 
@@ -177,9 +180,7 @@ class Faults(Case):
             ]
             logs = [self.random_rows(rng, *layout) for layout in layouts]
             self.write_rows([row for log in logs for row in log])
-            self.text(
-                "calibrate --from=log.csv --out=p " + rng.choice(["", "--node-rate=100Gbit/s"])
-            )
+            self.fit(rng.choice(["", "--node-rate=100Gbit/s"]))
             for (_, workers), log in zip(layouts, logs):
                 sizes = ",".join(str(row[2]) for row in log)
                 words = f"sim allreduce --allreduce=nccl --platform=p -n {workers} --bytes={sizes}"

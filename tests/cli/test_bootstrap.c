@@ -503,7 +503,7 @@ Test(bootstrap, names_an_option_that_differs_between_workers)
                   {"--steps=3", "--steps=2 on rank 0, 3 on rank 1"},
                   {"--overlap=none", "--overlap=bucket on rank 0, none on rank 1"},
                   {"--inject=straggler=0:2", "--inject=(unset) on rank 0, straggler=0:2 on rank 1"},
-                  {"--checkpoint=1", "--checkpoint=never on rank 0, 1 on rank 1"},
+                  {"--checkpoint=1", "--checkpoint=epoch on rank 0, 1 on rank 1"},
                   {"--transport=tcp", "--transport is auto on rank 0 but tcp on rank 1"},
                   {"--provider=net", "--provider is (default) on rank 0 but net on rank 1"},
                   {"--segment=64K", "--segment is (default) on rank 0 but 65536 on rank 1"},

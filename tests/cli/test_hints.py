@@ -146,7 +146,7 @@ class Hints(unittest.TestCase):
         for proposal in hint.groups():
             if template == REMOVE:
                 self.assertTrue(dropped.startswith(proposal), output)
-            filled = re.sub(r"\b[A-Z]+\b", lambda word: PLACEHOLDERS[word[0]], proposal)
+            filled = re.sub(r"\b[A-Z][A-Z_]*\b", lambda word: PLACEHOLDERS[word[0]], proposal)
             command = template.format(filled, kept=kept)
             done = self.run_in_copy(command)
             self.assertEqual(done.returncode, 0, f"{command}: {done.stdout}")

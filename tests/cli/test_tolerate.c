@@ -316,7 +316,7 @@ Test(tolerate, refuses_runs_that_could_not_continue)
 {
     REFUSED(TRAIN "-n 2 --allreduce=gossip --tolerate=2", 2, "no worker would be left");
     REFUSED(TRAIN "--allreduce=gossip --tolerate=1", 2, "no worker would be left");
-    REFUSED(TRAIN "-n 2 --tolerate=1", 2, "add --checkpoint");
+    REFUSED(TRAIN "-n 2 --tolerate=1 --checkpoint=never", 2, "use --checkpoint");
     REFUSED(TRAIN "-n 2 --max-restarts=1", 2, "requires --tolerate");
     REFUSED(TRAIN "-n 4 --allreduce=gossip:graph=hypercube --tolerate=1", 2, "could leave 3 workers");
 }
