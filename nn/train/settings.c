@@ -264,7 +264,7 @@ static const struct setting table[] = {
         "neighbours change from step to step: shared = in one vector for all neighbours; per-turn = in a separate "
         "vector for each step of the graph's repeating cycle, which takes more memory"),
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
-        "write each worker's timeline to this folder, replacing older ones; view them at ui.perfetto.dev"),
+        "write each worker's timeline to this folder, which no other run may have used; view them at ui.perfetto.dev"),
     ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
         "initial steps to exclude from the timings (default 2, fewer in very short runs)"),
 
@@ -294,7 +294,7 @@ static const struct setting table[] = {
                 .group = "device",
                 .help = "obsolete option without effect; convolutions always use cuDNN's graph API"}},
     ROW("profile-out", FIELD(profile_out), LOCAL, "device", STRING(NULL),
-        "write the measured layer times to this file, for --device=replay and chorale sim"),
+        "write the measured layer times to this new file, for --device=replay and chorale sim"),
 
     ROW("checkpoint", FIELD(checkpoint), WORKERS, "checkpoints", STRING(NULL),
         "checkpoint interval: epoch, a number of steps, end or never (default epoch). Ctrl-C and SIGTERM also save a "
