@@ -35,6 +35,17 @@ static enum status match_classes(struct trainer *trainer)
     return STATUS_OK;
 }
 
+/* The default data set has no class names, so weights with names were trained on other images. */
+static enum status check_default_data(const struct train_settings *settings)
+{
+    const bool has_names = json_array_size(settings->weights->class_names) > 0;
+    if (settings->data != NULL || !has_names || !settings->check_data)
+        return STATUS_OK;
+    return fail(STATUS_USAGE,
+                "--data is missing, but %s was not trained on the default data set: pass --data=DIR" DATA_ACCEPT,
+                text_string(&settings->weights->path));
+}
+
 static enum status check_weights(const struct weights *weights)
 {
     enum { IMAGENET_CLASSES = 1000 };
@@ -93,6 +104,7 @@ enum status train_test(const struct train_request *request, struct train_test *t
     struct trainer trainer;
     float *parameters = NULL;
     enum status status;
+    TRY(check_default_data(request->settings));
     TRY_TO(done, trainer_prepare_test(request, &trainer));
     TRY_TO(done, match_classes(&trainer));
     if (request->settings->check_data)

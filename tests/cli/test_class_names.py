@@ -79,6 +79,15 @@ class ClassNames(InFolder):
         notes = self.expect("--check-data=no", unknown=0, ant=1, bee=2, cat=3, dog=1)
         self.assertIn("cats", notes)
 
+    def test_named_classes_are_not_tested_on_the_default_data(self) -> None:
+        write_classes("ten", **dict.fromkeys("abcdefghij", 1))
+        self.result(
+            "train --data=ten --model=lenet --image-size=16 --batch=2 --steps=1 --out=of-ten"
+        )
+        for weights in "of-ten", "of-ten/checkpoint-000000001":
+            self.refused(f"eval --init={weights} --eval-images=10", "pass --data=DIR")
+        self.assertEqual(self.result("eval --init=of-ten --data=ten")["images"], 10)
+
     def test_a_checkpoint_has_the_names_of_its_run(self) -> None:
         write_classes("new", ant=1, cat=1, dog=1, elk=2)
         self.assertEqual(self.result(EVAL + "--init=run")["unknown_class_images"], 2)
