@@ -50,8 +50,9 @@ enum status output_check_new(const char *option, const char *path)
 enum status output_check_own(const char *option, const char *path, const char *mark)
 {
     if (output_holds_data(path) && !has_mark(path, mark))
-        return fail(STATUS_REFUSED, "%s: %s exists, and this command did not write it: use another name, or remove it",
-                    option, path);
+        return fail(STATUS_REFUSED,
+                    "%s: %s exists, and this command cannot recompute it: use another name, or remove it", option,
+                    path);
     return check_writable(option, path);
 }
 

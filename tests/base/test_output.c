@@ -29,7 +29,7 @@ Test(output, replaces_only_a_file_with_its_mark)
     EXPECT_OK(file_write_atomic("ours", "# by a tool\n", 12));
     EXPECT_OK(file_write_atomic("theirs", "# by a user\n", 12));
     EXPECT_OK(output_check_own("--out", "ours", "by a tool"));
-    EXPECT_FAIL(STATUS_REFUSED, "did not write it", output_check_own("--out", "theirs", "by a tool"));
+    EXPECT_FAIL(STATUS_REFUSED, "cannot recompute it", output_check_own("--out", "theirs", "by a tool"));
 }
 
 Test(output, refuses_a_path_that_cannot_be_written)

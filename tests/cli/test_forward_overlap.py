@@ -65,7 +65,8 @@ class ForwardOverlap(InFolder):
         self.addCleanup(variables.stop)
 
     def train(self, words):
-        shutil.rmtree("run", ignore_errors=True)
+        for folder in "run", "trace":
+            shutil.rmtree(folder, ignore_errors=True)
         return self.result(TRAIN + words)
 
     def expect_equal_bits(self, words, faults):

@@ -126,15 +126,16 @@ class Mpich(Checks, InFolder):
 
     def test_a_stuck_worker_ends_the_run_at_the_deadline(self):
         """Each worker reads its own profile, and the pass of rank 1 takes an hour."""
-        words = "train --method=synchronous:inner=mpi --device=replay:profile.txt --deadline=10"
+        words = "train --method=synchronous:inner=mpi --deadline=10"
         programs = []
         for folder, seconds in ("fast", 0.001), ("stuck", 3600):
             Path(folder).mkdir()
-            Path(folder, "profile.txt").write_text(
+            Path(folder, f"{folder}.txt").write_text(
                 "model mine parameters=1000\ndevice mine\n"
                 f"step fixed={seconds}s per_image=0ms backward=0.5\n"
             )
-            programs.append(["-n", "1", "-wdir", Path(folder).resolve(), PROGRAM, *words.split()])
+            train = [*words.split(), f"--device=replay:{folder}.txt"]
+            programs.append(["-n", "1", "-wdir", Path(folder).resolve(), PROGRAM, *train])
         done = run_command(["mpiexec.mpich", *programs[0], ":", *programs[1]], code=None)
         self.assertNotEqual(done.returncode, 0)
         self.assertIn("MPI_Allreduce not done within 10 s", done.stderr)

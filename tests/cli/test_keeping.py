@@ -208,12 +208,12 @@ class EarlierResults(WithData):
 
 
 class BeforeTheFirstStep(WithData):
-    def on_hosts(self, words):
+    def on_hosts(self, words, command=OPEN_ENDED):
         """Run three workers in the folders host0 to host2, which stand for separate disks."""
         for rank in range(3):
             Path(f"host{rank}").mkdir(exist_ok=True)
         enter = ["sh", "-c", 'cd "host$RANK" && exec "$@"', "-"]
-        train = f"{OPEN_ENDED}{words}".replace("=set", "=../set").split()
+        train = f"{command}{words}".replace("=set", "=../set").split()
         return run_chorale(["run", "-n", "3", "--", *enter, PROGRAM, *train], code=None)
 
     def expect_early(self, done, *fragments):
@@ -243,6 +243,16 @@ class BeforeTheFirstStep(WithData):
         self.expect_early(self.on_hosts(words), "latest differs between rank 0 and rank 2")
         shutil.copy("host0/latest", "host2/latest")
         self.assertEqual(self.on_hosts(words).returncode, 0)
+
+    def test_copies_of_a_profile_that_differ(self):
+        for rank, step in enumerate(("1ms", "1ms", "2ms")):
+            Path(f"host{rank}").mkdir()
+            Path(f"host{rank}/mine.txt").write_text(
+                "model mine parameters=1000\ndevice mine\n"
+                f"step fixed={step} per_image=0ms backward=0.5\n"
+            )
+        done = self.on_hosts("--steps=2 --out=run", "train --device=replay:mine.txt ")
+        self.expect_early(done, "profile differs between rank 0 and rank 2")
 
     def test_a_limit_on_the_size_of_files(self):
         def limit():

@@ -6,6 +6,7 @@ With CHORALE_TEST_SAMPLE, each gathering and worker count gets one of the three 
 
 import os
 import random
+import shutil
 
 from tests.cli.live_runs import TOY, TRAIN, LiveRuns
 
@@ -43,7 +44,9 @@ class Threads(LiveRuns):
         folder = f"{gathering}-{workers}-{PATHS.index(path)}"
         with self.subTest(words=words, faults=faults):
             self.use(CHORALE_TOY=f"seed={choose.randrange(1000)}")
+            shutil.rmtree("trace", ignore_errors=True)
             self.result(f"{words} --inject={faults} --out={folder}")
+            shutil.rmtree("trace", ignore_errors=True)
             self.expect_repeats(words, folder)
 
     def test_every_gathering_on_1_to_7_workers(self):

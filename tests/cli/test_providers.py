@@ -273,6 +273,7 @@ class Auto(Case):
                     "--device=cuda",
                     "--transport=shm+verbs",
                     "--sizes=400K",
+                    bench=[*BENCH, "--allreduce=ring"],
                     before=before,
                     adapters="verbs0",
                 )

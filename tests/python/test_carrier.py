@@ -419,7 +419,9 @@ class Placement(unittest.TestCase):
                 / 2**15
             )
 
-        held, peak, finished = Job(2, work, CHORALE_METHOD="diloco:period=2").results[1]
+        # The snapshots for the common model have their own budget.
+        job = Job(2, work, CHORALE_METHOD="diloco:period=2", CHORALE_OWN_MODEL="1")
+        held, peak, finished = job.results[1]
         self.assertTrue(
             2 <= held < 3 and peak < 3 and finished < held + 1.2, (held, peak, finished)
         )
@@ -441,7 +443,7 @@ class Placement(unittest.TestCase):
         with expect.assertRaisesRegex(chorale.Error, "damaged"):
             optimizer.load_state_dict(state)
 
-    def test_an_inner_step_copies_nothing(self):
+    def test_an_inner_step_copies_nothing_but_the_snapshot(self):
         class Copies(TorchDispatchMode):
             elements = 0
 
@@ -463,5 +465,7 @@ class Placement(unittest.TestCase):
             return copied
 
         for spec in "diloco:period=8", "local:period=8":
-            *inner, outer = launched(2, work, spec).results[0][1:]
+            *inner, outer = launched(2, work, spec, "--own-model").results[0][1:]
             self.assertTrue(max(inner) < 0.02 and outer >= 1, (spec, inner, outer))
+            inner = launched(2, work, spec).results[0][1:-1]
+            self.assertLess(max(inner), 2.02, spec)  # A new snapshot is allocated, and then filled.

@@ -296,7 +296,7 @@ class Sweeps(unittest.TestCase):
             found[:3], [("hierarchical", "", ""), ("", "nodes", "yes"), ("", "workers", "no")]
         )
         self.assertEqual(found[4], ("", "nodes", "no"))
-        self.assertIn("double-buffered: allreduce by hierarchical", said)
+        self.assertIn("double-buffered: with predict=local; allreduce by hierarchical", said)
         self.assertIn(
             "gossip: between nodes, after an exact mean in each; "
             "one exchange gives the exact mean (4 workers)",
