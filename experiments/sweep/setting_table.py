@@ -20,9 +20,7 @@ from .setting import Setting, Use
 MOST_PARAMETERS = 10**13  # as in chorale sim
 
 BASICS = [
-    Setting(
-        "allreduce", "algorithms and methods, or all; may be repeated", default=SPECS, joiner=" "
-    ),
+    Setting("allreduce", "algorithms and methods, or all", default=SPECS, joiner=" "),
     Setting(
         "gpus",
         "worker counts, e.g. 1,2,4 or 1..128:x2; counts too large for this host are only simulated",

@@ -60,6 +60,7 @@ class Case(unittest.TestCase):
         names = [f"{k}.log" for k in range(len(logs))]
         for name, log in zip(names, logs):
             (self.folder / name).write_text(log)
+        (self.folder / "p").unlink(missing_ok=True)
         return self.text(f"calibrate --from={','.join(names)} --out=p {options}", code)
 
     def platform_lines(self, *words):

@@ -49,5 +49,6 @@ class HalfWeights(InFolder):
             whole = self.result(f"{run} --steps=8 --checkpoint=4 --out={method}")
             resumed = self.result(
                 f"{run} --steps=8 {SIMULATED} --resume={method}/checkpoint-000000004"
+                f" --out=resumed-{method}"
             )
             self.assertEqual(resumed["parameter_hash"], whole["parameter_hash"], method)

@@ -4,6 +4,7 @@ The tests read the order of events from --trace. They compare no duration with a
 """
 
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -69,6 +70,11 @@ class TimedExchanges(InFolder):
         labels = np.arange(WORKERS * 2 * EPOCH_STEPS) % 3
         write_idx("set", "train", images_of(labels), labels)
         write_idx("set", "t10k", images_of(labels[:9]), labels[:9])
+
+    def result(self, words):
+        """Each run writes its timelines to the same folder."""
+        shutil.rmtree("trace", ignore_errors=True)
+        return super().result(words)
 
     def traces(self, words):
         self.result(TRAIN + words)
