@@ -291,12 +291,14 @@ class Hosts(Case):
             [log_text("a b", 10)],
             [log_text("b a", 10)],
             [log_text("a b", 10), log_text("c d", 10)],
-            [log_text("c d", 10, gpu="Y2")],
             [log_text("c d", 20, latency_us=10)],
             [cut_list],
         ):
             self.assertIn("disagree", self.calibrate(fast, *logs, code=2))
             self.calibrate(fast, *logs, options="--force")
+        other_gpu = log_text("c d", 10, gpu="Y2")
+        self.assertIn("of X1 and of Y2", self.calibrate(fast, other_gpu, code=2))
+        self.calibrate(fast, other_gpu, options="--force")
         self.calibrate(fast, log_text("b a", 10), options="--force")
         self.assertEqual(self.suspects(), [])
 

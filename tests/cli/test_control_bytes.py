@@ -19,7 +19,7 @@ from tests.cli.trainings import PATIENCE, images_of, write_idx
 from tests.running import PROGRAM
 
 TRAIN = (
-    "train --data=set --model=cnn --image-size=8 --batch=1 --threads=1 --loaders=0 "
+    "train --data=set --model=cnn --image-size=8 --batch=2 --threads=1 --loaders=0 "
     "--eval-images=2 --lr=0.001 --lr-batch=0 --lr-schedule=constant --deadline=3000"
 )
 STEPS, MORE_STEPS, EVENTS = 4, 128, 4
