@@ -10,6 +10,7 @@ import os
 import re
 import sys
 import tempfile
+import threading
 import unittest
 from pathlib import Path
 from unittest import mock
@@ -24,6 +25,7 @@ from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import (
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 import chorale
+from chorale._simulate._recorder import Record
 from chorale._training.engines import _plugin
 from tests.python import oracle
 from tests.python.launchers import launched, simulated
@@ -605,6 +607,22 @@ class Time(unittest.TestCase):
             return self.simulate(functools.partial(loop, after=after), "local:period=100")
 
         self.assertEqual(time_and_bytes(True), time_and_bytes(False))
+
+    def test_only_the_scripts_thread_waits_on_the_record(self):
+        """A wait of another thread would hide the script's calls of the same moment."""
+        threads = set()
+        original = Record.waiting
+
+        def waiting(*arguments):
+            threads.add(threading.current_thread().name)
+            return original(*arguments)
+
+        def work(rank, size):
+            with mock.patch.object(Record, "waiting", waiting):
+                loop(rank, size, after=lambda model: model.state_dict())
+            return threads
+
+        self.assertEqual(simulated(3, work, "local:period=100").results, [{"MainThread"}] * 3)
 
     def test_calls_of_a_chorale_group_count_once(self):
         def work(rank, size):

@@ -29,13 +29,13 @@ EXIT_WAIT_S = 5  # A worker that ends or fails waits so long for its jobs.
 _POLL_S = 0.01
 
 
-class _JobThread(threading.Thread):
-    """A class of its own lets is_inside() recognise these threads."""
+class JobThread(threading.Thread):
+    """A thread whose collectives are not recorded, because the recorder belongs to the script."""
 
 
 def is_inside() -> bool:
-    """Return whether the caller runs in one of this module's threads."""
-    return isinstance(threading.current_thread(), _JobThread)
+    """Return whether the caller runs in a JobThread."""
+    return isinstance(threading.current_thread(), JobThread)
 
 
 class Background(Protocol):
@@ -51,7 +51,7 @@ class Thread:
         self._jobs: queue.SimpleQueue[tuple[Job, concurrent.futures.Future] | None]
         self._jobs = queue.SimpleQueue()
         self._last: concurrent.futures.Future | None = None
-        _JobThread(target=self._run_jobs, name="chorale exchanges", daemon=True).start()
+        JobThread(target=self._run_jobs, name="chorale exchanges", daemon=True).start()
         # A thread that returns from torch's C++ code while Python shuts down aborts the process.
         multiprocessing.util.Finalize(None, self.drain, (EXIT_WAIT_S,), {}, _EXIT_PRIORITY)
 

@@ -24,6 +24,7 @@ from torch import Tensor
 from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit
 from ..context import _host
+from ..context._background import JobThread
 from ..context._context import Context
 from ..context._groups import deadline_s
 from ..context._ranks import Ranks
@@ -102,7 +103,7 @@ class Snapshots:
         self._spares: list[Snapshot] = []
         self._capacity = _LEAST_SNAPSHOTS
         self._failure: Exception | None = None
-        self._thread = threading.Thread(target=self._serve, name="chorale averages", daemon=True)
+        self._thread = JobThread(target=self._serve, name="chorale averages", daemon=True)
         self._thread.start()
 
     # ---- in the script's thread ----
