@@ -92,7 +92,7 @@ class Int8Weights(unittest.TestCase):
             init("gloo")
             return [largest_move(spec, carrier) for spec in METHODS for carrier in CARRIERS]
 
-        for moves in Job(3, work, CHORALE_WIRE="int8").results:
+        for moves in Job(3, work, CHORALE_WIRE="int8", CHORALE_ALLOW="equal-batches").results:
             self.assertLess(max(moves), 1e-6, moves)
 
     def test_a_run_of_0_5_0_in_int8_keeps_its_rounding(self) -> None:
