@@ -19,7 +19,7 @@ import torch.distributed as dist
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel as DDP
 
-from chorale import launch
+from chorale import Error, launch
 from chorale._training.context import _board, _console, _waits
 from chorale._training.engines import _vectors
 from chorale.torch import Method
@@ -245,6 +245,19 @@ class Contradictions(unittest.TestCase):
         ):
             run = start(size, script_with(bypasses=True), *options, code=1)
             self.assertRegex(run.output, r"step 1: the weights of synchronous .*\.module")
+
+    def test_ranks_in_a_barrier_end_with_the_cause_that_stopped_another(self):
+        def work(rank, size, stopped):
+            def stop(model, step):
+                if step == 2 and rank == stopped:
+                    raise Error("the true cause")
+                dist.barrier()
+
+            script(rank, size, before_step=stop)
+
+        for spec, stopped in ("ring", 0), (DILOCO, 2):
+            run = launched(3, functools.partial(work, stopped=stopped), spec, code=1)
+            self.assertEqual(run.output.count("chorale.launch: the true cause\n"), 3, run.output)
 
     def test_a_script_that_averages_its_gradients(self):
         work = script_with(before_step=lambda model, _: dist.all_reduce(model.module.weight.grad))

@@ -17,7 +17,7 @@ import runpy
 import sys
 from typing import Sequence
 
-from .. import Error, Timeout
+from .. import Error, PeerLost, Timeout
 from . import _session
 from ._session import Session
 from .context._record import Recorder
@@ -34,7 +34,27 @@ def start(settings: Settings, record: Recorder | None = None) -> Session:
 
 
 def run(session: Session, command: Sequence[str], module: bool) -> None:
-    """Run the script as Python would, and finish its trainings."""
+    """Run the script as Python would, and finish its trainings.
+
+    A worker that chorale stops breaks the others' collectives, of which torch tells only that a
+    connection has closed. They raise that worker's cause instead, if torch's store still exists.
+    """
+    board = session.context.board
+    try:
+        _run_and_finish(session, command, module)
+    except Error as error:
+        board.first_error(str(error))
+        raise
+    except RuntimeError as error:
+        # Before the first model, the board may still show the run before a restart by torchrun.
+        has_model = session.trainings.any_began or session.context.claims.every()
+        cause = board.first_error() if has_model else ""
+        if cause:
+            raise PeerLost(cause, "peer-lost") from error
+        raise
+
+
+def _run_and_finish(session: Session, command: Sequence[str], module: bool) -> None:
     has_failed = True
     try:
         _run_script(command, module)

@@ -1,4 +1,4 @@
-"""Lets workers leave numbers for each other in the store of torch.distributed.
+"""Lets workers leave numbers and errors for each other in the store of torch.distributed.
 
 Unlike a collective, this works while the workers are at different places of their script, as under
 DDP's join() or in a deadlock, and it needs no connections of chorale's own. No call raises an error
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import collections
 import time
-from typing import Callable, NamedTuple, Sequence
+from typing import Any, Callable, NamedTuple, Sequence
 
 import torch.distributed as dist
 
@@ -59,12 +59,20 @@ class Board:
         """Add to a number that starts at 0. Return the sum, or None without a store."""
         return self._add(f"{self._add('run', 0)}/{key}", amount)
 
+    def first_error(self, own: str = "") -> str:
+        """Offer the text of an error. Return the first one that any worker has offered, or ""."""
+        key = f"{self._add('run', 0)}/error"
+        return (self._call_store("compare_set", key, "", own) or b"").decode()
+
     def _add(self, key: str, amount: int) -> int | None:
+        return self._call_store("add", key, amount)
+
+    def _call_store(self, method: str, key: str, *arguments: Any) -> Any:
         if self._has_failed or not dist.is_initialized():
             return None
         try:
             store = _patches.private(dist.distributed_c10d, "_get_default_store")()
-            return int(store.add(f"{self._prefix}/{key}", amount))
+            return getattr(store, method)(f"{self._prefix}/{key}", *arguments)
         except Exception:  # A store can be any class of the script's, and its host may have ended.
             self._has_failed = True
             return None
