@@ -11,6 +11,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 COMMON = (
     "-n 4 --model=cnn --data=synthetic --image-size=16 --batch=2 --threads=1 --eval=never "
@@ -73,6 +74,13 @@ def train(program, options):
     return summary["parameter_hash"] + summary["state_hash"]
 
 
+def name_method_as(old_list, new_list):
+    """NEW's list states options that were OLD's defaults, and OLD compares the spelling."""
+    method = Path(old_list).read_text().split()[1]
+    version, _, rest = Path(new_list).read_text().split(" ", 2)
+    Path(new_list).write_text(f"{version} {method} {rest}")
+
+
 def main():
     old, new = map(os.path.abspath, sys.argv[1:3])
     equal = failed = 0
@@ -91,6 +99,7 @@ def main():
             reached = train(new, f"{options} --checkpoint=3 --out={work}/new {resume}")
             meetings = f"{work}/new/meetings.txt"
             if os.path.exists(meetings):  # A live run depends on timing, so OLD repeats NEW's list.
+                name_method_as(f"{work}/old/meetings.txt", meetings)
                 expected = train(old, f"{options} --out={work}/repeated --meetings={meetings}")
         equal, failed = equal + (reached == expected), failed + (reached != expected)
         print(
