@@ -208,7 +208,7 @@ add_library(chorale_cli INTERFACE)
 target_link_libraries(chorale_cli INTERFACE chorale_nn chorale_sim chorale_comm chorale_algos chorale_base)
 
 target_sources(nn_test_acts PRIVATE comm/support_loopback.c)
-file(GLOB plugins ${CMAKE_CURRENT_SOURCE_DIR}/released/plugins/*/*.c)
+file(GLOB plugins ${CMAKE_CURRENT_SOURCE_DIR}/stored/plugins/*/*.c)
 target_sources(nn_test_released_plugins PRIVATE ${plugins})
 chorale_adapt_plugins(nn_test_released_plugins)
 target_sources(cli_test_export PRIVATE comm/support_loopback.c)
@@ -328,7 +328,7 @@ chorale_test(installed ${here}/system/installed.sh)
 chorale_test(defects ${here}/defects.sh --first)
 chorale_test(defects.cuda ${here}/nn/cuda/defects.sh)
 foreach(release e98d41f 81d4c50 73ec0af fdafe462 8c2cca34 554d5339 045a2519 6059ec69)
-    chorale_test(releases.${release} ${here}/released/resume_release.sh ${build} ${release})
+    chorale_test(releases.${release} ${here}/stored/resume_release.sh ${build} ${release})
 endforeach()
 
 # ---- Python files ----

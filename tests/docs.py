@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the Markdown files: links, named source files, and every command in an `sh` block.
 It also checks the generated tables against the program, and the table of environment variables against the sources.
-Every page that a source or a release (released/pages.txt) names must exist, and links must lead from the README to each.
+Every page that a source or a release (stored/pages.txt) names must exist, and links must lead from the README to each.
 
     tests/docs.py BUILD [FILE...]
 
@@ -124,7 +124,7 @@ def check_manual(path, build):
 
 
 def released_pages():
-    return [line for line in (ROOT / "tests/released/pages.txt").read_text().splitlines() if not line.startswith("#")]
+    return [line for line in (ROOT / "tests/stored/pages.txt").read_text().splitlines() if not line.startswith("#")]
 
 
 @functools.lru_cache(None)

@@ -688,11 +688,11 @@ static bool try_old_index(struct draw *draw, bool second)
     struct input input, index = {.length = 0};
     struct stat about;
     char head[256];
-    get_source("released/e98d41f/data/shards/train-0.tar", &input);
+    get_source("stored/e98d41f/data/shards/train-0.tar", &input);
     write_file("train.tar", &input);
     if (utimensat(AT_FDCWD, path_of("train.tar"), times, 0) != 0 || stat(path_of("train.tar"), &about) != 0)
         broken("a tar file's times");
-    get_source("released/e98d41f/data/shards/train-0.tar.index", &input);
+    get_source("stored/e98d41f/data/shards/train-0.tar.index", &input);
     mutate_samples(draw, &input);
     input.bytes[least(input.length, MOST - 1)] = '\0';
     const char *body = strstr((const char *)input.bytes, "hash=") + strlen("hash=0123456789abcdef\n");

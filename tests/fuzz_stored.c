@@ -1,6 +1,6 @@
 /* fuzz_stored.c - fuzzes the readers of checkpoints, summaries and library states, including their upgrades.
  *
- * Inputs are mutations of the releases' files (tests/released/RUNS.md) with valid checksums, so that they reach the code
+ * Inputs are mutations of the releases' files (tests/stored/RUNS.md) with valid checksums, so that they reach the code
  * behind those. A reader must succeed or report the file. An input depends only on --seed and its number. Reproduce a
  * crash with --from=N --count=1. For a long run use --seconds=N. */
 #include <glob.h>
@@ -19,9 +19,9 @@
 #include "nn/train/files/metrics.h"
 #include "nn/train/files/summary_upgrade.h"
 #include "nn/train/settings.h"
-#include "tests/released/states.h"
+#include "tests/stored/states.h"
 
-#define RELEASED CHORALE_SOURCE_DIR "/tests/released/"
+#define RELEASED CHORALE_SOURCE_DIR "/tests/stored/"
 enum { COUNT = 1500, MOST_SEEDS = 128, SECTION_BYTES = 1024, PARAMETERS_KEPT = 64 };
 
 static char folder[] = "/tmp/chorale-fuzz-XXXXXX";

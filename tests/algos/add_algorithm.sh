@@ -248,9 +248,9 @@ C
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(forgetful)/' algos/catalogue.def
 
 # Files of the first release, in its folders and with its catalogue lines.
-cp tests/released/plugins/algorithms/old_swing.c algos/algorithms
-cp tests/released/plugins/graphs/old_one_peer_exponential.c algos/graphs
-cp -r tests/released/plugins/codecs comm
+cp tests/stored/plugins/algorithms/old_swing.c algos/algorithms
+cp tests/stored/plugins/graphs/old_one_peer_exponential.c algos/graphs
+cp -r tests/stored/plugins/codecs comm
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(old_swing)\nGRAPH(old_one_peer_exponential, "old-one-peer-exponential")/' algos/catalogue.def
 printf 'CODEC(f32)\nCODEC(old_top_k)\n' >comm/codec.def
 

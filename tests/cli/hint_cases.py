@@ -70,7 +70,7 @@ FIXTURES = [
     done""",
     # An image folder with two classes, and copies with one fault each.
     """mkdir -p pets/train/cat pets/train/dog && for name in cat/1 cat/2 dog/1 dog/2; do
-        cp "$SOURCE"/tests/released/81d4c50/data/folder/train/a/1.jpg pets/train/$name.jpg
+        cp "$SOURCE"/tests/stored/81d4c50/data/folder/train/a/1.jpg pets/train/$name.jpg
     done""",
     "cp -r pets hollow && mkdir hollow/val",
     "cp -r pets unsorted && cp -r pets/train/cat unsorted/val",

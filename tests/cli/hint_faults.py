@@ -103,7 +103,7 @@ FOLDERS = [
 FILES = [
     (f": >blank.txt && {TRAIN} | --recipe=blank.txt", r"or remove (--recipe)", REMOVE),
     (
-        'tar xzf "$SOURCE/tests/released/0.8.0/runs.tar.gz" noloco && rm noloco/summary.json'
+        'tar xzf "$SOURCE/tests/stored/0.8.0/runs.tar.gz" noloco && rm noloco/summary.json'
         " && chorale convert --save=new.safetensors | --init=noloco",
         r"or pass (--init=\S+) for worker 0's",
     ),
@@ -121,7 +121,7 @@ FILES = [
         "{kept} {}=lenet",
     ),
     (
-        'tar xzf "$SOURCE/tests/released/0.3.0/runs.tar.gz" auto data'
+        'tar xzf "$SOURCE/tests/stored/0.3.0/runs.tar.gz" auto data'
         " && chorale convert --init=auto --save=new.safetensors",
         r"add (--data) to store",
         "{kept} {}=data",

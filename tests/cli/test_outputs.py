@@ -5,11 +5,11 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from tests.released.write_runs import nccl_log
 from tests.running import PROGRAM, ROOT, run_chorale
+from tests.stored.write_runs import nccl_log
 
 REFUSED = 2
-TIMES = ROOT / "tests/released/inputs/times.csv"
+TIMES = ROOT / "tests/stored/inputs/times.csv"
 MODEL = "--parameters=1M --pass=1s"
 SIMULATE = f"sim train -n 3 --platform=ethernet-1g {MODEL}"
 COSTS = "sim allreduce -n 3 --platform=ethernet-1g"

@@ -144,7 +144,7 @@ class Released(Case):
                 times = []
                 for number, profile in enumerate(("--profile=p100-fp32", AS_RELEASED)):
                     self.folder = self.folder / f"{release}-{number}"
-                    with tarfile.open(ROOT / f"tests/released/{release}/runs.tar.gz") as archive:
+                    with tarfile.open(ROOT / f"tests/stored/{release}/runs.tar.gz") as archive:
                         archive.extractall(self.folder)
                     options = (self.folder / "diloco/options").read_text()
                     options = re.sub(r"--checkpoint=\S+", "", options)

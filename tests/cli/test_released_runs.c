@@ -1,4 +1,4 @@
-/* test_released_runs.c - run folders that the releases wrote (tests/released/RUNS.md), and files of a newer version. */
+/* test_released_runs.c - run folders that the releases wrote (tests/stored/RUNS.md), and files of a newer version. */
 #include <math.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -48,7 +48,7 @@ static void expect_error(struct outcome outcome, const char *fragment)
 
 static void unpack(const char *release)
 {
-    drop(shell(0, "tar --no-same-owner -mxzf '" CHORALE_SOURCE_DIR "/tests/released/%s/runs.tar.gz'", release));
+    drop(shell(0, "tar --no-same-owner -mxzf '" CHORALE_SOURCE_DIR "/tests/stored/%s/runs.tar.gz'", release));
 }
 
 static struct outcome resume(int exit_code, const char *name, const char *more)

@@ -19,7 +19,7 @@ TRAIN = "train --data=set --batch=4 --threads=1 --steps=4 --eval=end --lr-schedu
 CNN = TRAIN + "--model=cnn --image-size=12 "
 EVAL = "eval --data=set --batch=4 --threads=1 "
 TYPES = {"F32": "<f4", "F16": "<f2", "BF16": "<u2", "I64": "<i8", "F64": "<f8"}
-RELEASED = Path(__file__).resolve().parent.parent / "released"
+RELEASED = Path(__file__).resolve().parent.parent / "stored"
 SANITIZED = b"__asan_init" in Path(PROGRAM).read_bytes()
 
 

@@ -7,7 +7,7 @@
 
 #include "base/hash.h"
 #include "tests/comm/support_library.h"
-#include "tests/released/states.h"
+#include "tests/stored/states.h"
 
 enum { MOST = 7, STEPS = 11, BREAK = 6, SHORT = 205, LONG = 70105 }; /* LONG exceeds a segment. */
 static const size_t short_model[] = {37, 0, 64, 3, 1, 100}, long_model[] = {37, 0, 64, 3, 1, 70000};
@@ -731,7 +731,7 @@ static void resume_after(chorale_group *group, const char *platform, const char 
     const int first = group != NULL ? chorale_rank(group) : 0, end = group != NULL ? first + 1 : STATES_WORKERS;
     char path[4096], stored[16384], state[4096];
     chorale_method *before, *after;
-    (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/tests/released/%s/states/%s", release, run->file);
+    (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/tests/stored/%s/states/%s", release, run->file);
     FILE *file = fopen(path, "rb");
     MUST(file != NULL);
     const size_t length = fread(stored, 1, sizeof stored, file), model = STATES_COUNT * sizeof(float);
@@ -817,10 +817,10 @@ Test(released, their_states_resume_on_sites)
         if (strcmp(released_states[k].file, "auto") != 0) /* It follows the platform's nodes. */
             resume_on(NULL, "aws-regions", "0.3.0", &released_states[k]);
     for (size_t k = 0; k < sizeof states_on_sites / sizeof *states_on_sites; k++) {
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/released/0.6.0/states/sites.txt", "0.6.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
+        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.6.0/states/sites.txt", "0.6.0", &states_on_sites[k]);
     }
 }
 

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "tests/comm/support_library.h"
-#include "tests/released/states.h"
+#include "tests/stored/states.h"
 
 enum { MODEL_BYTES = STATES_COUNT * sizeof(float), STATE_BYTES_MOST = 4096 };
 
@@ -31,7 +31,7 @@ static void resume_released_ring(struct player *player)
     chorale_group *group = open_on_node(player, player->rank % 2);
     chorale_method *before = open_method(group, NULL), *after = open_method(group, NULL);
     const size_t bytes = chorale_method_describe(before)->state_bytes;
-    FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/released/0.6.0/states/synchronous", "rb");
+    FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/stored/0.6.0/states/synchronous", "rb");
     MUST(file != NULL && fread(stored, 1, sizeof stored, file) == STATES_WORKERS * (bytes + MODEL_BYTES));
     MUST(fclose(file) == 0);
     OK(chorale_method_load(before, player->rank, stored + rank * bytes, bytes));

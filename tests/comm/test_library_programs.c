@@ -10,7 +10,7 @@
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 #include "tests/comm/support_library.h"
-#include "tests/released/states.h"
+#include "tests/stored/states.h"
 
 enum { STEPS = 14, WIDE = 1000, NARROW = 24 }; /* The last two are rooms. NARROW cuts the messages. */
 
@@ -184,7 +184,7 @@ static void loads_another_order(struct player *p)
     chorale_group *group = player_open(p);
     char stored[16384];
     struct twins twins;
-    FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/released/81d4c50/states/rhd", "rb");
+    FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/stored/81d4c50/states/rhd", "rb");
     MUST(file != NULL);
     const size_t bytes = fread(stored, 1, sizeof stored, file) / STATES_WORKERS - STATES_COUNT * sizeof(float);
     MUST(fclose(file) == 0);

@@ -42,7 +42,7 @@ class Claims(unittest.TestCase):
 
     def test_small_gpt_summarises_the_csv_file_of_a_simulation(self):
         small_gpt = sys.modules[recorded.experiment("small_gpt").__module__]
-        text = (ROOT / "tests/released/0.4.0/torch/simulated.csv").read_text()
+        text = (ROOT / "tests/stored/0.4.0/torch/simulated.csv").read_text()
         table = small_gpt.SmallGpt.table(small_gpt.summary_rows(tables.from_csv(text)))
         # The last evaluation is the target, and all evaluations from step 3 on are above it.
         self.assertIn("| simulated s | s to 0.9363 | MB/worker |", table)

@@ -211,7 +211,7 @@ class Runs(unittest.TestCase):
         self.check_example(re.search(r"```python\n(.*?)```", manual, re.S)[1])
 
     def test_the_example_of_release_0_4_0_runs(self):
-        self.check_example((ROOT / "tests/released/0.4.0/experiment.txt").read_text("utf-8"))
+        self.check_example((ROOT / "tests/stored/0.4.0/experiment.txt").read_text("utf-8"))
 
     def test_a_killed_run_resumes_and_a_finished_one_starts_again(self):
         self.assertEqual(self.call("counting.py", stop="kill 3").returncode, -9)

@@ -1,4 +1,4 @@
-"""Resumes and redraws the studies that releases wrote (tests/released/RUNS.md)."""
+"""Resumes and redraws the studies that releases wrote (tests/stored/RUNS.md)."""
 
 import csv
 import json
@@ -13,7 +13,7 @@ from chorale._study.subjects import released
 from chorale.lab.former_wires import FormerWires
 from tests.running import PROGRAM, run_chorale, run_command
 
-RELEASED = Path(__file__).resolve().parents[1] / "released"
+RELEASED = Path(__file__).resolve().parents[1] / "stored"
 # These options change no result here.
 NEUTRAL = (
     "--checkpoint=never",

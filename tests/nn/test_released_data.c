@@ -1,4 +1,4 @@
-/* test_released_data.c - packs, tar indexes and data sets as the releases wrote and read them (released/DATA.md). */
+/* test_released_data.c - packs, tar indexes and data sets as the releases wrote and read them (stored/DATA.md). */
 #define _DEFAULT_SOURCE /* setreuid() */
 #include <stdio.h>
 #include <stdlib.h>
@@ -65,7 +65,7 @@ static void copy_release(int rules)
 {
     struct text script = {0};
     text_addf(&script,
-              "R='" CHORALE_SOURCE_DIR "/tests/released' && chmod -R u+w . && rm -rf ./* && "
+              "R='" CHORALE_SOURCE_DIR "/tests/stored' && chmod -R u+w . && rm -rf ./* && "
               "for r in %s %s; do cp -r \"$R\"/$r/data/* . && chmod -R u+w,a+rX . || exit; done && "
               "touch -d @1700000000 */*.tar && cp \"$R\"/$r/data/shards/*.index shards/",
               rules == RULES_OF_0_3_0 ? "81d4c50" : "", releases[rules]);

@@ -1,4 +1,4 @@
-/* test_released_plugins.c - plug-in files of the first release (tests/released/plugins) build and give right results. */
+/* test_released_plugins.c - plug-in files of the first release (tests/stored/plugins) build and give right results. */
 
 #include "algos/codec.h"
 #include "algos/graph.h"

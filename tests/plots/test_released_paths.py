@@ -14,7 +14,7 @@ try:
 except ImportError:
     from chorale._curves import Curve
 
-TABLE = ROOT / "tests/released/81d4c50/sweep/runs.csv"
+TABLE = ROOT / "tests/stored/81d4c50/sweep/runs.csv"
 MODULES = """accuracy bench_figure canvas curves efficiency networks plot published ranking released
 report runs simulate_figure spreadsheet step_bars training_figure""".split()
 

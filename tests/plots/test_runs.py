@@ -194,7 +194,7 @@ class Reader(Folder):
         ]
         for release in ("e98d41f", "81d4c50"):
             with open(
-                os.path.join(ROOT, "tests", "released", release, "sweep", "runs.csv"), "rb"
+                os.path.join(ROOT, "tests", "stored", release, "sweep", "runs.csv"), "rb"
             ) as file:
                 seeds.append(b"".join(file.readlines()[:5]))
         pieces = [

@@ -63,7 +63,7 @@ class Timelines(Folder):
         self.assertIn("rank 2", texts(figure))
 
     def test_a_timeline_of_0_8_0_is_drawn(self):
-        folder = ROOT / "tests/released/0.8.0/timeline"
+        folder = ROOT / "tests/stored/0.8.0/timeline"
         events = json.loads((folder / "trace.0.json").read_text("utf-8"))
         forward_us = [event["dur"] for event in events if event["name"] == "forward"]
         ((begin_ms, end_ms),) = bars(self.drawn(str(folder)), "forward pass")

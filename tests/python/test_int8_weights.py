@@ -13,7 +13,7 @@ from torch import nn
 from chorale.torch import Method
 from tests.python.support import Job, init
 
-RELEASED = Path(__file__).resolve().parents[1] / "released"
+RELEASED = Path(__file__).resolve().parents[1] / "stored"
 METHODS = ["local:inner=one-shot", "gossip", "gossip:order=overlapped", "sgp:order=overlapped"]
 CARRIERS = ["chorale", "torch"]
 WIDTH = 24

@@ -554,7 +554,7 @@ class OwnState(unittest.TestCase):
                 optimizer.step()
             optimizer.finish()
             return model.weight.item()
-        saved = json.loads((Path(__file__).parents[1] / "released/81d4c50/torch_method.json").read_text())
+        saved = json.loads((Path(__file__).parents[1] / "stored/81d4c50/torch_method.json").read_text())
         self.assertEqual(on_both(3, work, "diloco:period=3"), [each["final"] for each in saved])
         self.assertIn("only rank 0's state", Job(3, functools.partial(work, writer=0)).output)
 

@@ -17,10 +17,10 @@ from tests.python import launchers  # noqa: F401 (It imports what every run need
 from tests.python.support import Job
 from tests.python.test_method import assert_close
 from tests.python.test_site_recovery import PERIOD, diloco_weight, run_until
-from tests.released.write_runs import TORCH_METHODS
-from tests.released.write_torch_states import METHODS, ROUNDS, train_with_residuals, two_sites
+from tests.stored.write_runs import TORCH_METHODS
+from tests.stored.write_torch_states import METHODS, ROUNDS, train_with_residuals, two_sites
 
-SCRIPT = Path(__file__).resolve().parents[1] / "released/torch_script.py"
+SCRIPT = Path(__file__).resolve().parents[1] / "stored/torch_script.py"
 METHOD = "diloco:period=3"
 
 

@@ -41,7 +41,7 @@ static void open_random_trial(struct trial *trial, uint64_t key)
                                             BUNDLED("fdr-4gpu"),
                                             BUNDLED("wan-1g"),
                                             BUNDLED("dgx-a100"),
-                                            CHORALE_SOURCE_DIR "/tests/released/0.5.0/torch/fitted.txt"};
+                                            CHORALE_SOURCE_DIR "/tests/stored/0.5.0/torch/fitted.txt"};
     const int many = 2 + (int)rng_below(key, 0, 15), few = 2 + (int)rng_below(key, 1, 5);
     const int size = 2 + (int)rng_below(key, 2, 7);
     char nodes[4][40];

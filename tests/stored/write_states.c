@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "tests/released/states.h"
+#include "tests/stored/states.h"
 
 static void check(int good, const char *name)
 {

@@ -50,5 +50,5 @@ class Cluster(unittest.TestCase):
         self.assertEqual(connections.words(self.job("old", takes_connections=False), 3), [])
 
     def test_a_sweep_of_0_7_0_keeps_its_stored_default(self):
-        shutil.copy(ROOT / "tests/released/0.7.0/connections.json", self.folder)
+        shutil.copy(ROOT / "tests/stored/0.7.0/connections.json", self.folder)
         self.assertEqual(connections.words(self.job("old"), 3), MEASURES)

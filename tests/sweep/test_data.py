@@ -16,7 +16,7 @@ from chorale._places import PROGRAM
 from experiments.sweep import dataset
 from tests.running import run_command
 
-IMAGE = pathlib.Path(__file__).resolve().parents[1] / "released/81d4c50/data/folder/train/a/1.jpg"
+IMAGE = pathlib.Path(__file__).resolve().parents[1] / "stored/81d4c50/data/folder/train/a/1.jpg"
 TINY = (
     "--modes=measured --allreduce=none --gpus=1 --model=cnn --image-size=8 --batch=2 "
     "--steps=2 --threads=1 --cell-seconds=0"

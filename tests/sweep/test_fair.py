@@ -336,7 +336,7 @@ class Sweeps(unittest.TestCase):
 
     def test_the_first_run_on_image_files_is_discarded(self):
         images = shutil.copytree(
-            EXPERIMENTS.parent / "tests/released/81d4c50/data/folder",
+            EXPERIMENTS.parent / "tests/stored/81d4c50/data/folder",
             os.path.join(self.folder, "images"),
         )
         self.sweep(*TINY, f"--data={images}", "--allreduce=ring rd")

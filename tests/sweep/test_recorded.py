@@ -11,7 +11,7 @@ from experiments.sweep import origin
 from tests.running import ROOT
 from tests.sweep import stand_ins
 
-with lzma.open(ROOT / "tests/released/0.7.0/sweep-lines.json.xz") as file:
+with lzma.open(ROOT / "tests/stored/0.7.0/sweep-lines.json.xz") as file:
     RECORDS = json.load(file)
 # These further simulations ask for a platform's error, and try both of its ends.
 OF_THE_COMMON_ERROR = re.compile(r"sim train (--allreduce=none |.*\.txt\.times-)")

@@ -1,4 +1,4 @@
-"""Resumes and plots the sweep folders that the releases wrote (tests/released/*/sweep)."""
+"""Resumes and plots the sweep folders that the releases wrote (tests/stored/*/sweep)."""
 
 import csv
 import json
@@ -20,7 +20,7 @@ from tests.running import ROOT, run_chorale, run_command
 
 FAR = "recursive-halving-doubling:order=far"
 GOSSIP = {"e98d41f": "gossip:graph=[one-peer-exponential:over=workers]", "81d4c50": "gossip"}
-METHODS_OF_0_8_0 = ROOT / "tests/released/0.8.0/sweep-methods"
+METHODS_OF_0_8_0 = ROOT / "tests/stored/0.8.0/sweep-methods"
 WORDS = (
     "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic "
     "--cell-seconds=0"
@@ -39,7 +39,7 @@ exec {program} run -n "$workers" -- "$@"
 
 
 def stored(release, name="runs.csv"):
-    return os.path.join(ROOT, "tests", "released", release, "sweep", name)
+    return os.path.join(ROOT, "tests", "stored", release, "sweep", name)
 
 
 def raw(path):
@@ -255,7 +255,7 @@ class Released(unittest.TestCase):
         job, site = folder / "jobs/old", folder / "site"
         job.mkdir(parents=True)
         site.mkdir()
-        fields = json.loads(Path(ROOT, "tests/released/0.5.0/job.json").read_text())
+        fields = json.loads(Path(ROOT, "tests/stored/0.5.0/job.json").read_text())
         fields["cells"] = [["replayed", "none", 1], ["replayed", "auto", 2]]
         (job / "job.json").write_text(json.dumps(fields))
         for name, script in {
@@ -345,12 +345,12 @@ class Released(unittest.TestCase):
 
     def collect_job(self, release):
         folder = self.copy(release)
-        path = os.path.join(ROOT, "tests", "released", release, "job.json")
+        path = os.path.join(ROOT, "tests", "stored", release, "job.json")
         os.makedirs(os.path.join(folder, "jobs", "old"))
         copy = shutil.copy(path, os.path.join(folder, "jobs", "old"))
         shutil.copy(os.devnull, os.path.join(folder, "jobs", "old", "log"))  # as after scancel
         # Its queue is always empty.
-        slurm = os.path.join(ROOT, "tests", "released", "inputs", "slurm")
+        slurm = os.path.join(ROOT, "tests", "stored", "inputs", "slurm")
         variables = {
             name: value for name, value in os.environ.items() if not name.startswith("SLURM_")
         }

@@ -221,7 +221,7 @@ make_imagenet() {
     for class in n01 n02; do
         mkdir -p imagenet "classes/$class"
         for ((i = 0; i < 16 * nodes * gpus; i++)); do
-            ln -s "$root/tests/released/81d4c50/data/folder/train/a/1.jpg" "classes/$class/${class}_$i.JPEG"
+            ln -s "$root/tests/stored/81d4c50/data/folder/train/a/1.jpg" "classes/$class/${class}_$i.JPEG"
         done
         (cd "classes/$class" && tar -c --dereference --hard-dereference -f "../$class.tar" -- *.JPEG) || return 1
     done
