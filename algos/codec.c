@@ -218,6 +218,9 @@ enum status wire_format_check(const struct wire_format *format, enum dtype dtype
                     format->codec->name, dtype_name(dtype));
     if (wire_format_by_element(format))
         return STATUS_OK;
+    if (wire_format_has_pages(format))
+        return fail(STATUS_REFUSED, "collectives cannot use the wire format %s: use --wire=f16 or bf16",
+                    format->codec->name);
     if (op != REDUCE_SUM && op != REDUCE_AVG)
         return fail(STATUS_REFUSED,
                     "the wire format %s works only for sums and means, not %s: use "
@@ -278,6 +281,16 @@ bool wire_format_by_element(const struct wire_format *format)
     return (format->codec->traits & CODEC_CLOSED_UNDER_SUM) != 0;
 }
 
+bool wire_format_has_pages(const struct wire_format *format)
+{
+    return format != NULL && format->codec != NULL && format->codec->page > 0;
+}
+
+bool wire_format_has_feedback(const struct wire_format *format)
+{
+    return !wire_format_by_element(format) && !wire_format_has_pages(format);
+}
+
 size_t wire_format_bound(const struct wire_format *format, size_t count)
 {
     const struct codec *codec = format->codec;
@@ -303,13 +316,27 @@ size_t wire_format_encode(const struct wire_format *format, uint64_t key, const 
     return format->codec->encode(&format->options, key, values, count, bytes);
 }
 
+static enum status check_length(const struct wire_format *format, size_t length, size_t count)
+{
+    const bool codec_checks = format->codec->element_bytes == 0 && !wire_format_has_pages(format);
+    if (codec_checks || length == wire_format_bound(format, count))
+        return STATUS_OK;
+    return fail(STATUS_FORMAT, "%s: wrong message length for %zu elements (%zu bytes received)", format->codec->name,
+                count, length);
+}
+
 enum status wire_format_decode(const struct wire_format *format, const void *bytes, size_t length, float *values,
                                size_t count)
 {
-    if (format->codec->element_bytes > 0 && length != wire_format_bound(format, count))
-        return fail(STATUS_FORMAT, "%s: wrong message length for %zu elements (%zu bytes received)",
-                    format->codec->name, count, length);
+    TRY(check_length(format, length, count));
     return format->codec->decode(&format->options, bytes, length, values, count);
+}
+
+enum status wire_format_decode_add(const struct wire_format *format, const void *bytes, size_t length,
+                                   const float *addends, float *sums, size_t count)
+{
+    TRY(check_length(format, length, count));
+    return format->codec->decode_add(&format->options, bytes, length, addends, sums, count);
 }
 
 double wire_format_error(const struct wire_format *format, size_t count, double norm, double most)

@@ -3,9 +3,12 @@
  * A message is first split into segments for pipelining, and then each segment is encoded separately. The encoded
  * length depends only on the number of elements, so traffic can be predicted exactly. Encoding is deterministic.
  *
- * The formats f16 and bf16 round each element and work with every schedule. The other lossy formats need error
- * feedback, which adds the encoding error to the next input. They work only with schedules that send no partial
- * sums. */
+ * There are three kinds of lossy formats:
+ *  - f16 and bf16 round each element and work with every schedule.
+ *  - Formats with pages encode a fixed number of values at a time, and work with every allreduce of gradients. They
+ *    encode only the messages between nodes (algos/interpreter/paging.h).
+ *  - The others need error feedback, which adds the encoding error to the next input. They work only with schedules
+ *    that send no partial sums. */
 #ifndef CHORALE_ALGOS_CODEC_H
 #define CHORALE_ALGOS_CODEC_H
 
@@ -45,7 +48,20 @@ struct codec {
     /* Returns an upper bound on the L2 norm of the encoding error, assuming finite input and no overflow. `norm` and
      * `most` are the L2 norm and the maximum norm of the input. If `error` is NULL, the bound is `norm`. */
     double (*error)(const struct option_values *o, size_t count, double norm, double most);
+
+    /* The remaining fields are for formats with pages. Each page is encoded by itself, without `key` or any state, and
+     * only the last page of a call may be short. The encoding of a call is that of its pages, one after another, so
+     * bound() is the sum over the pages. The caller checks `length`. Bytes and values may have any alignment. */
+
+    size_t page; /* values per page: a power of two up to CODEC_PAGE_MOST; 0 for a format without pages */
+    /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`. */
+    enum status (*decode_add)(const struct option_values *o, const unsigned char *bytes, size_t length,
+                              const float *addends, float *sums, size_t count);
+    /* The measured speeds of one CPU core, in bytes of f32 values per second. The simulator charges them. */
+    double encode_bytes_per_s, decode_bytes_per_s;
 };
+
+#define CODEC_PAGE_MOST 4096
 
 /* Every format with error feedback has the option `decay`. */
 #define CODEC_DECAY_OPTION                                                                                             \
@@ -97,9 +113,11 @@ enum status wire_format_check(const struct wire_format *format, enum dtype dtype
                               const struct shape *shape) MUST_CHECK;
 /* Like wire_format_check(), for f32 exchanges that keep no residual (emit_compressed_exchange() in method.h). */
 enum status wire_format_check_compressed(const struct wire_format *format, const struct shape *shape) MUST_CHECK;
-/* True if the format rounds each element separately (CODEC_CLOSED_UNDER_SUM). The other formats keep residuals for
- * error feedback. */
+/* True if the format rounds each element separately (CODEC_CLOSED_UNDER_SUM). */
 bool wire_format_by_element(const struct wire_format *format);
+bool wire_format_has_pages(const struct wire_format *format); /* false if `format` is NULL or zeroed */
+/* True if the format keeps residuals for error feedback. Formats that round by element or have pages keep none. */
+bool wire_format_has_feedback(const struct wire_format *format);
 /* True if the codec is lossy, but fine enough for weights. It then accepts the option `weights`. */
 bool codec_can_round_weights(const struct codec *codec);
 /* True if a method must keep the format's errors out of its weights. `format` may be NULL. */
@@ -117,6 +135,9 @@ size_t wire_format_encode(const struct wire_format *format, uint64_t key, const 
                           void *bytes);
 enum status wire_format_decode(const struct wire_format *format, const void *bytes, size_t length, float *values,
                                size_t count) MUST_CHECK;
+/* Only for formats with pages: sums = addends + the decoded values. */
+enum status wire_format_decode_add(const struct wire_format *format, const void *bytes, size_t length,
+                                   const float *addends, float *sums, size_t count) MUST_CHECK;
 double wire_format_error(const struct wire_format *format, size_t count, double norm, double most);
 
 /* The accuracy lost by compression, accumulated over all encoded segments. */
