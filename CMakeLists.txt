@@ -32,7 +32,7 @@ if(CHORALE_SANITIZE)
     target_link_options(chorale_flags INTERFACE -fsanitize=${CHORALE_SANITIZE})
 endif()
 
-include(experiments/package/dependencies.cmake)
+include(packaging/dependencies.cmake)
 
 # Each layer is a static library that links only the layers below it. `.ci/run layers` checks the includes.
 function(chorale_layer name)
@@ -59,6 +59,7 @@ add_subdirectory(nn)
 add_subdirectory(sim)
 add_subdirectory(cli)
 add_subdirectory(experiments)
+add_subdirectory(packaging)
 
 # The target `without_cuda` builds all that `all` does, except what nn/cuda defines.
 function(add_without_cuda folder)

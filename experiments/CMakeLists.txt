@@ -21,5 +21,3 @@ set_target_properties(chorale_delay_line PROPERTIES OUTPUT_NAME chorale-delay-li
 add_library(chorale_connection_rate MODULE emulation/connection_rate.c)
 set_target_properties(chorale_connection_rate PROPERTIES OUTPUT_NAME chorale-connection-rate PREFIX ""
                       LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR})
-
-include(package/install.cmake)

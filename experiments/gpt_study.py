@@ -11,7 +11,7 @@ import os
 import pathlib
 from typing import Any, Iterable
 
-from chorale._places import EXPERIMENTS
+from chorale._places import ROOT
 from chorale._study import grid, report, verdicts
 from chorale._study.grid import Cell
 from chorale._study.grid.controls import SYNCHRONOUS
@@ -26,7 +26,7 @@ from chorale.plots import canvas, curves
 from chorale.results import scored_models
 from chorale.results.traces import Point, Trace
 
-SCRIPT = EXPERIMENTS / "pytorch/language_model.py"
+SCRIPT = ROOT / "examples/pytorch/language_model.py"
 SCORE = "validation_loss"
 WORKERS = 4
 LINK = "50Mbit/s"

@@ -11,13 +11,13 @@ import re
 from typing import Any, Iterator
 
 from chorale._common import outputs
-from chorale._places import EXPERIMENTS
+from chorale._places import EXPERIMENTS, ROOT
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option
 from chorale.lab.tables import Row, Rows, from_csv, markdown
 
 HOSTS = 4
-SCRIPT = EXPERIMENTS / "pytorch/paced.py"
+SCRIPT = ROOT / "examples/pytorch/paced.py"
 # The script prints its mean time per step between the ends of these steps, in this form. It has its
 # own copy of the two numbers, which must agree with these.
 FIRST_STEP = 5

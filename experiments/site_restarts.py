@@ -15,13 +15,13 @@ import tempfile
 import time
 from typing import Iterator
 
-from chorale._places import EXPERIMENTS
+from chorale._places import ROOT
 from chorale.lab import _clouds, king_james, site_hosts
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import FLAG, Option, whole
 from chorale.lab.tables import Row, Rows, markdown
 
-SCRIPT = EXPERIMENTS / "pytorch/language_model.py"
+SCRIPT = ROOT / "examples/pytorch/language_model.py"
 LINK = "1gbit"
 SITES = 3
 RANKS = 2

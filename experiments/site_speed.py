@@ -13,14 +13,14 @@ import time
 from statistics import median
 from typing import Iterator, NamedTuple
 
-from chorale._places import EXPERIMENTS
+from chorale._places import ROOT
 from chorale.lab import site_hosts
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
-SCRIPT = EXPERIMENTS / "pytorch/paced_site.py"
+SCRIPT = ROOT / "examples/pytorch/paced_site.py"
 LINK = "1gbit"
 STEP_S = 0.1
 PERIOD = 10

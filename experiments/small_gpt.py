@@ -6,7 +6,7 @@ and does not rank the methods."""
 
 from __future__ import annotations
 
-from chorale._places import EXPERIMENTS
+from chorale._places import ROOT
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Rows, from_csv, groups, markdown
 from chorale.results._curves import Curve, summary
@@ -53,7 +53,7 @@ class SmallGpt(Experiment):
     heading = "A small GPT on simulated workers"
     kind = "Simulated"
     timed = False
-    pictures = {"gpt.png": "experiments/pytorch/gpt.png"}
+    pictures = {"gpt.png": "examples/pytorch/gpt.png"}
 
     def measure(self) -> Rows:
         steps_file = self.out / "curves.csv"
@@ -64,7 +64,7 @@ class SmallGpt(Experiment):
             *OPTIONS,
             f"--figure={self.out}/gpt.png",
             f"--csv={steps_file}",
-            EXPERIMENTS / "pytorch/gpt.py",
+            ROOT / "examples/pytorch/gpt.py",
         )
         return summary_rows(from_csv(steps_file.read_text(encoding="utf-8")))
 

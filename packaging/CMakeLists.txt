@@ -26,7 +26,9 @@ foreach(target ${program_targets})
     endif()
 endforeach()
 set(data ${prefix}share/chorale)
-install(DIRECTORY convex links platforms profiles recipes reports sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
+set(experiments ${CMAKE_SOURCE_DIR}/experiments)
+install(DIRECTORY ${experiments}/platforms ${experiments}/profiles ${experiments}/recipes DESTINATION ${data})
+install(DIRECTORY ${experiments}/links ${experiments}/reports ${experiments}/sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
 # Scripts of 0.4.0 find all of plots/ here. Its CSV file is a link, so an installation gets the target.
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
@@ -34,12 +36,12 @@ install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMI
 install(FILES ${CMAKE_SOURCE_DIR}/python/chorale/results/chainermn-2017.csv DESTINATION ${data}/plots)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md"
         REGEX "/(__pycache__|_sphinx|generate)$" EXCLUDE)
-file(GLOB scripts CONFIGURE_DEPENDS *.py)
+file(GLOB scripts CONFIGURE_DEPENDS ${experiments}/*.py)
 list(FILTER scripts EXCLUDE REGEX "/chorale.py$")
-install(PROGRAMS ${scripts} hosts.sh python.sh run.sh DESTINATION ${data})
-install(FILES common.sh DESTINATION ${data})
+install(PROGRAMS ${scripts} ${experiments}/hosts.sh ${experiments}/python.sh ${experiments}/run.sh DESTINATION ${data})
+install(FILES ${experiments}/common.sh DESTINATION ${data})
 # studies/ has the earlier names of some of these scripts, as links. A wheel or a source archive has copies.
-file(GLOB earlier_names CONFIGURE_DEPENDS .released/studies/*)
+file(GLOB earlier_names CONFIGURE_DEPENDS ${experiments}/.released/studies/*)
 file(MAKE_DIRECTORY ${CMAKE_CURRENT_BINARY_DIR}/studies)
 foreach(link ${earlier_names})
     file(REAL_PATH ${link} script)
@@ -52,8 +54,8 @@ foreach(link ${earlier_names})
         install(FILES ${CMAKE_CURRENT_BINARY_DIR}/studies/${earlier_name} DESTINATION ${data}/studies)
     endif()
 endforeach()
-foreach(folder . convex plots studies)
-    install(FILES chorale.py DESTINATION ${data}/${folder})
+foreach(folder . plots studies)
+    install(FILES ${experiments}/chorale.py DESTINATION ${data}/${folder})
 endforeach()
 
 # An install run path lacks the folders within the checkout, where an environment with libraries may lie.
@@ -128,18 +130,18 @@ endif()
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME development)
 include(CMakePackageConfigHelpers)
 write_basic_package_version_file(${generated}/choraleConfigVersion.cmake COMPATIBILITY SameMajorVersion)
-configure_file(package/chorale.pc.in ${generated}/chorale.pc @ONLY)
+configure_file(chorale.pc.in ${generated}/chorale.pc @ONLY)
 install(FILES ${CMAKE_SOURCE_DIR}/comm/library/chorale.h DESTINATION include)
 install(EXPORT chorale FILE choraleConfig.cmake NAMESPACE chorale:: DESTINATION lib/cmake/chorale)
 install(FILES ${generated}/choraleConfigVersion.cmake DESTINATION lib/cmake/chorale)
 install(FILES ${generated}/chorale.pc DESTINATION lib/pkgconfig)
-install(DIRECTORY package/example DESTINATION share/doc/libchorale-dev)
+install(DIRECTORY ${CMAKE_SOURCE_DIR}/examples/c/ DESTINATION share/doc/libchorale-dev/example)
 
 # ---- the Python package ----
 
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME python)
 set(metadata ${generated}/chorale-${PROJECT_VERSION}.dist-info)
-configure_file(package/METADATA.in ${metadata}/METADATA @ONLY)
+configure_file(METADATA.in ${metadata}/METADATA @ONLY)
 file(WRITE ${metadata}/entry_points.txt "[torch.distributed.backends]\nchorale = chorale._autoload:register\n")
 install(DIRECTORY ${metadata} DESTINATION lib/python3/dist-packages)
 install_python_package(lib/python3/dist-packages)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # manylinux.sh - builds a self-contained wheel into FOLDER. It holds oneDNN, libfabric and the other libraries.
 #
-#   experiments/package/manylinux.sh FOLDER
+#   packaging/manylinux.sh FOLDER
 #
 # Run it in the environment of environment.yml, whose compiler targets glibc 2.28. It downloads auditwheel and patchelf.
 # The wheel has no module for CUDA, MPI or PMIx, because those must match the host's libraries.
@@ -12,7 +12,7 @@ set -euo pipefail
 here=$(dirname "${BASH_SOURCE[0]}")
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-"$("$here/../python.sh" ensurepip)" -m venv "$scratch/tools"
+"$("$here/../experiments/python.sh" ensurepip)" -m venv "$scratch/tools"
 export PYTHON=$scratch/tools/bin/python PATH=$scratch/tools/bin:$PATH
 "$PYTHON" -m pip install --quiet auditwheel patchelf scikit-build-core wheel
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # wheel.sh - builds a wheel for this host into FOLDER, through pyproject.toml. CMake's target `wheel` runs it.
 #
-#   experiments/package/wheel.sh FOLDER
+#   packaging/wheel.sh FOLDER
 #
 # PYTHON selects the interpreter. pip downloads scikit-build-core unless that has it. CMAKE_ARGS adds options of CMake.
 set -euo pipefail
 [ "${1---help}" != --help ] || exec sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
 
-root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 options=(--no-deps --wheel-dir "$1")
 if python=$("$root/experiments/python.sh" pip scikit_build_core); then
     options+=(--no-build-isolation)

@@ -23,7 +23,7 @@ import sys
 import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "plots", "tests", "docs")
+FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "examples", "packaging", "plots", "tests", "docs")
 READS = r"\b(?:getenv|environment_variable|environment_number)\("
 UNLISTED = "<!-- not in the navigation -->"  # Such a page only points onwards from a path that a release names.
 README_WORDS = 850

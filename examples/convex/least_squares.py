@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares methods on a least-squares problem whose workers have different data.
 
-    python3 experiments/convex/least_squares.py [METHOD...]
+    PYTHONPATH=python python3 examples/convex/least_squares.py [METHOD...]
 
 For a problem of your own, copy this file and change gradient() and the optimum.
 """

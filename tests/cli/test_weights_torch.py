@@ -29,7 +29,7 @@ try:
 except ModuleNotFoundError as missing:
     raise unittest.SkipTest(f"{missing.name} is not installed") from None
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples/pytorch"
 FASHION = Path("/usr/share/datasets/fashion-mnist")
 LABELS = np.arange(48) % 5
 torch.set_num_threads(1)

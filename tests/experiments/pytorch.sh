@@ -12,11 +12,11 @@ done
 export PYTHONPATH=$scratch/prefix/lib/python3/dist-packages CUDA_VISIBLE_DEVICES=
 run=("$build/chorale" run -n 2 -- "$python")
 
-CHORALE_ALLREDUCE=ring shows 'step 100: loss 0\.' "${run[@]}" "$root/experiments/pytorch/ddp.py"
+CHORALE_ALLREDUCE=ring shows 'step 100: loss 0\.' "${run[@]}" "$root/examples/pytorch/ddp.py"
 grep -q ring output
-shows 'step 100: loss 0\.' "${run[@]}" "$root/experiments/pytorch/hook.py"
+shows 'step 100: loss 0\.' "${run[@]}" "$root/examples/pytorch/hook.py"
 grep -q bf16 output
-shows '^rhd .* 0$' "${run[@]}" "$root/experiments/pytorch/compare.py" rhd
+shows '^rhd .* 0$' "${run[@]}" "$root/examples/pytorch/compare.py" rhd
 shows 'platforms: .*ethernet' "$python" -m chorale.simulate --help
 shows ',0,1,DDP step' "$python" "$root/experiments/peers/torch_allreduce.py" --system=torch-own --workers=2 --sizes=65540 \
     --ddp --calls=1 --warmup=0

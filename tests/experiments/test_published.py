@@ -166,7 +166,8 @@ class Convex(unittest.TestCase):
 
     def test_in_the_example_gossip_stalls_and_d2_converges(self):
         text = subprocess.check_output(
-            [sys.executable, "-B", ROOT / "experiments/convex/least_squares.py", "gossip", "d2"],
+            [sys.executable, "-B", ROOT / "examples/convex/least_squares.py", "gossip", "d2"],
+            env={**os.environ, "PYTHONPATH": str(ROOT / "python")},
             text=True,
             timeout=300,
         )

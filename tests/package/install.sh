@@ -8,7 +8,7 @@ test -z "$(readelf -d "$build/chorale" "$build"/*.so | sed -En '/R(UN)?PATH.*(\[
 
 # A build that has left the CUDA module out is installed with a warning. Other tests need the module, so it is not removed.
 if [[ -f $build/chorale-device-cuda.so ]]; then
-    sed 's/chorale-device-cuda[.]so/never-built.so/g' "$build/experiments/cmake_install.cmake" >partial.cmake
+    sed 's/chorale-device-cuda[.]so/never-built.so/g' "$build/packaging/cmake_install.cmake" >partial.cmake
     cmake -DCMAKE_INSTALL_PREFIX="$scratch/partial" -P partial.cmake >/dev/null 2>warnings
     grep -q 'CUDA module' warnings
     partial/bin/chorale --version

@@ -15,6 +15,6 @@ for name in libchorale-dev python3-chorale; do
     shows "libchorale0 (= $version)" dpkg-deb --field "$name"_*.deb Depends
     dpkg-deb --extract "$name"_*.deb unpacked
 done
-${CC:-cc} "$root/experiments/package/example/sum.c" -Iunpacked/usr/include -Lunpacked/usr/lib -lchorale -o sum
+${CC:-cc} "$root/examples/c/sum.c" -Iunpacked/usr/include -Lunpacked/usr/lib -lchorale -o sum
 LD_LIBRARY_PATH=unpacked/usr/lib shows 'rank 0 has 1 0 0' ./sum
 PYTHONPATH=unpacked/usr/lib/python3/dist-packages shows 'sum 3 6' "$build/chorale" run -n 3 -- $python -c "$python_sum"

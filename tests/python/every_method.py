@@ -10,7 +10,7 @@ from pathlib import Path
 import chorale
 from chorale._bindings import _turns
 
-GPT = Path(__file__).resolve().parents[2] / "experiments/pytorch/gpt.py"
+GPT = Path(__file__).resolve().parents[2] / "examples/pytorch/gpt.py"
 STEPS = 4
 # Short periods put exchanges into these few steps, and leave work for finish().
 SETTINGS = {"local": ":period=3,momentum=mean", "slowmo": ":period=3", "diloco": ":period=3", "noloco": ":period=3",

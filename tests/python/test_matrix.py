@@ -56,7 +56,7 @@ ROLL_CALL_BYTES = 22 * 8 * (WORKERS - 1)  # of one worker, per audit or exchange
 
 # ---- the combinations ----
 
-IN_PYTHON = str(Path(__file__).resolve().parents[2] / "experiments/pytorch/my_diloco.py:period=2")
+IN_PYTHON = str(Path(__file__).resolve().parents[2] / "examples/pytorch/my_diloco.py:period=2")
 DDP_RING = "synchronous"
 DDP_ONE_SHOT = "one-shot"
 WITH_DDP = (DDP_RING, DDP_ONE_SHOT)

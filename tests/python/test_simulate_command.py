@@ -21,7 +21,7 @@ from chorale._simulate import _memory, _processes, _queue, _run, _units
 from chorale import simulate
 from chorale.plots.curves import simulation_figure
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples/pytorch"
 needs_matplotlib = unittest.skipUnless(importlib.util.find_spec("matplotlib"), "install python3-matplotlib")
 
 # Worker r's gradient is r + 1 everywhere. So each step lowers the mean weight by (workers + 1) / 2.

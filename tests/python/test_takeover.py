@@ -42,7 +42,7 @@ from tests.python.test_method import (
     values,
 )
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "experiments/pytorch"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples/pytorch"
 STEPS = 8
 needs_fsdp2 = unittest.skipUnless(
     importlib.util.find_spec("torch.distributed.tensor"), "this torch has no FSDP2"

@@ -106,7 +106,7 @@ make_conda() {
 }
 
 make_wheel() {
-    in_conda env SKBUILD_BUILD_DIR=build/wheel checkout/experiments/package/manylinux.sh dist
+    in_conda env SKBUILD_BUILD_DIR=build/wheel checkout/packaging/manylinux.sh dist
     in_conda python3 -m pip download --quiet --only-binary=:all: --dest dist \
         --python-version="$(user python3 -c 'import platform; print(platform.python_version())')" dist/chorale-*.whl
 }

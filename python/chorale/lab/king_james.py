@@ -1,4 +1,4 @@
-"""The text that experiments/pytorch/language_model.py learns in the recorded experiments."""
+"""The text that examples/pytorch/language_model.py learns in the recorded experiments."""
 
 from __future__ import annotations
 
