@@ -37,30 +37,25 @@ LAYERS = [
     ["chorale.plots"],
     ["chorale._simulate"],
     ["chorale.lab"],
-    ["chorale._study"],
-    ["chorale.torch", "chorale.plots.plot", "chorale._program"],
+    ["chorale.study"],
+    ["chorale.sweep", "chorale.sweep.machines"],
+    ["chorale.torch", "chorale.plot", "chorale._program", "chorale._start"],
     ["chorale._autoload", "chorale.launch", "chorale.simulate", "chorale.__main__"],
     ["chorale._preloaded"],
-    ["sweep"],
 ]
 RANKS = {name: rank for rank, names in enumerate(LAYERS) for name in names}
-# The folder of each package that is checked.
-FOLDERS = {"chorale": "python/chorale", "chorale.plots": "plots", "sweep": "experiments/sweep"}
-# This is the only link that the package may contain. Its modules are found under plots/ instead.
-ONLY_LINK = "python/chorale/plots"
+PACKAGE = "python/chorale"
+MOST_MODULES = 20  # in one folder
 
 
 def find_modules(root: Path) -> dict[str, Path]:
     """Return the file of each module by its dotted name."""
     modules = {}
-    for package, folder in FOLDERS.items():
-        for path in sorted((root / folder).rglob("*.py")):
-            if path.is_symlink() or root / ONLY_LINK in path.parents:
-                continue
-            parts = path.relative_to(root / folder).with_suffix("").parts
-            if parts[-1] == "__init__":
-                parts = parts[:-1]
-            modules[".".join([package, *parts])] = path
+    for path in sorted((root / PACKAGE).rglob("*.py")):
+        parts = path.relative_to(root / PACKAGE).with_suffix("").parts
+        if parts[-1] == "__init__":
+            parts = parts[:-1]
+        modules[".".join(["chorale", *parts])] = path
     return modules
 
 
@@ -126,17 +121,19 @@ def circle_faults(imports: dict[str, set[str]]) -> Iterator[str]:
         yield from visit(module, [])
 
 
-def link_faults(root: Path) -> Iterator[str]:
-    for path in sorted((root / FOLDERS["chorale"]).rglob("*")):
-        is_exempt = root / ONLY_LINK in (path, *path.parents)
-        if path.is_symlink() and not is_exempt:
-            yield f"{path.relative_to(root)} is a link: move its target into the package"
+def folder_faults(root: Path) -> Iterator[str]:
+    for path in [root / PACKAGE, *sorted((root / PACKAGE).rglob("*"))]:
+        name = path.relative_to(root)
+        if path.is_symlink():
+            yield f"{name} is a link: move its target into the package"
+        elif len(list(path.glob("*.py"))) > MOST_MODULES:
+            yield f"{name} has over {MOST_MODULES} modules: group some in a subpackage"
 
 
 def main(root: Path) -> int:
     modules = find_modules(root)
     imports = {module: imports_of(module, modules) for module in modules}
-    faults = [*order_faults(imports), *circle_faults(imports), *link_faults(root)]
+    faults = [*order_faults(imports), *circle_faults(imports), *folder_faults(root)]
     for fault in faults:
         print(f"layers: {fault}")
     return 1 if faults or not modules else 0

@@ -1,8 +1,9 @@
-/* cmd_script.c - `chorale sweep`, `study` and `plot`: find a Python and the script, and run it. */
+/* cmd_script.c - `chorale sweep`, `study` and `plot`: find a Python and the package, and run the module of that name. */
 #include "cli/cmd_script.h"
 
 #include <errno.h>
 #include <libgen.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,55 +14,58 @@
 
 enum { PATH_BYTES = 4096, SCRIPT_BYTES = PATH_BYTES + 64, START_WORDS = 5 };
 
-/* bash runs this with python.sh as $0, and the script and its arguments after that. */
+/* bash runs this with python.sh as $0, and _start.py and the command's words after that. */
 static char launch[] =
+    "[[ -z $CHORALE_WHEEL_PYTHON ]] || export PYTHON=${PYTHON:-$CHORALE_WHEEL_PYTHON}; "
     "python=${PYTHON:-$(\"$BASH\" \"$0\" matplotlib)}; type \"$python\" &>/dev/null && exec \"$python\" \"$@\"; "
     "echo \"chorale: $python: not found: set PYTHON to a Python 3 with matplotlib\" >&2; exit 1";
 
-/* `installed` is relative to PREFIX/share/chorale, and `source` to the checkout's folder experiments. */
-static enum status find_script(const char *installed, const char *source, char script[SCRIPT_BYTES])
+/* The paths of an installation start at the program's folder, and those of the checkout at experiments/. */
+static const struct {
+    bool is_installed;
+    const char *finder, *starter;
+} layouts[] = {
+    {true, "../../share/chorale/python.sh", "../python3/dist-packages/chorale/_start.py"}, /* a prefix */
+    {true, "../../share/chorale/python.sh", "../../_start.py"},                            /* a wheel */
+    {false, "python.sh", "../python/chorale/_start.py"},
+};
+
+static enum status find_scripts(char finder[SCRIPT_BYTES], char starter[SCRIPT_BYTES])
 {
     char program[PATH_BYTES];
     program_path(program);
-    (void)snprintf(script, SCRIPT_BYTES, "%s/../../share/chorale/%s", dirname(program), installed);
-    if (access(script, R_OK) != 0)
-        (void)snprintf(script, SCRIPT_BYTES, "%s/%s", CHORALE_EXPERIMENTS, source);
-    if (access(script, R_OK) != 0)
-        return fail(STATUS_UNAVAILABLE, "share/chorale/%s is missing: install chorale again", installed);
-    return STATUS_OK;
+    const char *const program_folder = dirname(program);
+    for (size_t i = 0; i < sizeof layouts / sizeof *layouts; i++) {
+        const char *const folder = layouts[i].is_installed ? program_folder : CHORALE_EXPERIMENTS;
+        (void)snprintf(finder, SCRIPT_BYTES, "%s/%s", folder, layouts[i].finder);
+        (void)snprintf(starter, SCRIPT_BYTES, "%s/%s", folder, layouts[i].starter);
+        if (access(finder, R_OK) == 0 && access(starter, R_OK) == 0)
+            return STATUS_OK;
+    }
+    return fail(STATUS_UNAVAILABLE,
+                "the Python package is missing: install chorale again, with python3-chorale on Debian");
 }
 
-static enum status run_script(const char *installed, const char *source, int argc, char **argv)
+static enum status run_script(int argc, char **argv)
 {
     char bash[] = "bash", option[] = "-c", finder[SCRIPT_BYTES], script[SCRIPT_BYTES], program[PATH_BYTES],
          **words = NULL;
     char *const start[START_WORDS] = {bash, option, launch, finder, script};
-    TRY(find_script("python.sh", "python.sh", finder));
-    TRY(find_script(installed, source, script));
+    TRY(find_scripts(finder, script));
     program_path(program);
     if (setenv("CHORALE_PROGRAM", program, 1) != 0 || setenv("PYTHONDONTWRITEBYTECODE", "1", 1) != 0)
         return fail(STATUS_NO_MEMORY, "out of memory for the environment");
-    TRY(NEW(words, START_WORDS + (size_t)argc));
+    TRY(NEW(words, START_WORDS + (size_t)argc + 1));
     memcpy(words, start, sizeof start);
-    memcpy(words + START_WORDS, argv + 1, ((size_t)argc - 1) * sizeof *argv);
+    memcpy(words + START_WORDS, argv, (size_t)argc * sizeof *argv);
     (void)execvp(bash, words);
     (void)execv("/bin/bash", words);
     const int error = errno;
     free(words);
-    return fail(STATUS_UNAVAILABLE, "bash: %s: install it, or run %s with Python", strerror(error), script);
+    return fail(STATUS_UNAVAILABLE, "bash: %s: install it, or run python3 -m chorale.%s", strerror(error), argv[0]);
 }
 
-int cmd_sweep(int argc, char **argv)
+int cmd_script(int argc, char **argv)
 {
-    return program_error(run_script("sweep", "sweep", argc, argv));
-}
-
-int cmd_study(int argc, char **argv)
-{
-    return program_error(run_script("study.py", "study.py", argc, argv));
-}
-
-int cmd_plot(int argc, char **argv)
-{
-    return program_error(run_script("plots/plot.py", "../plots/plot.py", argc, argv));
+    return program_error(run_script(argc, argv));
 }

@@ -25,9 +25,9 @@ static const struct {
     {"sim", cmd_sim, "predict allreduce and training times on a simulated cluster"},
     {"plan", cmd_plan, "rank training configurations for your model on a simulated cluster"},
     {"invent", cmd_invent, "synthesize and verify an allreduce that fits a cluster's links"},
-    {"sweep", cmd_sweep, "compare algorithms over worker counts, and rank them"},
-    {"study", cmd_study, "compare training methods at equal simulated time, with tuning and seeds"},
-    {"plot", cmd_plot, "draw a sweep, a study, a benchmark or training runs"},
+    {"sweep", cmd_script, "compare algorithms over worker counts, and rank them"},
+    {"study", cmd_script, "compare training methods at equal simulated time, with tuning and seeds"},
+    {"plot", cmd_script, "draw a sweep, a study, a benchmark or training runs"},
     {"verify", cmd_verify, "prove that an algorithm is correct and free of deadlocks"},
     {"explain", cmd_explain, "show an algorithm's rounds, messages and bytes"},
     {"export", cmd_export, "write an algorithm's schedule for MSCCL, SimGrid, GOAL or Chakra"},
@@ -72,8 +72,7 @@ static enum status seek_key(const struct option_values *values)
 static bool can_be_diverted(int command)
 {
     int (*const run)(int, char **) = commands[command].run;
-    const bool is_script = run == cmd_sweep || run == cmd_study || run == cmd_plot;
-    return !is_script && run != cmd_parse;
+    return run != cmd_script && run != cmd_parse;
 }
 
 /* A diverted command shows its table without running. No command can run afterwards, so this is only for refusals. */

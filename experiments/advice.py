@@ -22,8 +22,9 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
+from chorale._common import emulated
 from chorale._common.errors import Failure
-from chorale.lab import emulated, stats
+from chorale.lab import stats
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import SIZES, Option, choice, plain, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, size_name, write

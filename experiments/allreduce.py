@@ -24,13 +24,13 @@ from statistics import median
 from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
+from chorale._common.machine import CORES
 from chorale._places import EXPERIMENTS, ROOT
-from chorale._study.report import joined
 from chorale.lab import peers
 from chorale.lab.experiment import alternate
-from chorale.lab.machine import CORES
 from chorale.lab.options import COUNTS, FILE, FLAG, SIZES, Option, choice, whole
 from chorale.lab.tables import Row, Rows, markdown, size_name, where
+from chorale.study.report import joined
 
 K = 1 << 10
 M = 1 << 20

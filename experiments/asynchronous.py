@@ -13,12 +13,12 @@ from __future__ import annotations
 from statistics import median
 from typing import Iterator, NamedTuple
 
-from chorale._study.grid import Cell
-from chorale._study.study import Described, accuracies, options_of
-from chorale._study.subjects import Outcome
-from chorale._study.tuning import Setting
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown
+from chorale.study.grid import Cell
+from chorale.study.run import Described, accuracies, options_of
+from chorale.study.subjects import Outcome
+from chorale.study.tuning import Setting
 
 
 class Entry(NamedTuple):

@@ -19,10 +19,10 @@ import time
 from multiprocessing.pool import ThreadPool
 from typing import Any, Callable, Dict, Iterator, NamedTuple
 
-from chorale._common import program
+from chorale._common import machine, program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
-from chorale.lab import machine, peers, recorded, tables
+from chorale.lab import peers, recorded, tables
 from chorale.lab.experiment import Experiment, digest
 from chorale.lab.options import FLAG, REAL, Option, choice, whole
 from chorale.lab.tables import Row, Rows, where

@@ -12,19 +12,19 @@ import pathlib
 from typing import Any, Iterable
 
 from chorale._places import ROOT
-from chorale._study import grid, report, verdicts
-from chorale._study.grid import Cell
-from chorale._study.grid.controls import SYNCHRONOUS
-from chorale._study.study import Described
-from chorale._study.study.published import MOST_SEEDS
-from chorale._study.subjects import Outcome
-from chorale._study.tuning import Setting
 from chorale.lab import king_james
 from chorale.lab.options import FLAG, Command, Option, Values, whole
 from chorale.lab.tables import Row, Rows, markdown
 from chorale.plots import canvas, curves
-from chorale.results import scored_models
-from chorale.results.traces import Point, Trace
+from chorale.results.training import scored_models
+from chorale.results.training.traces import Point, Trace
+from chorale.study import grid, report, verdicts
+from chorale.study.grid import Cell
+from chorale.study.grid.controls import SYNCHRONOUS
+from chorale.study.run import Described
+from chorale.study.run.published import MOST_SEEDS
+from chorale.study.subjects import Outcome
+from chorale.study.tuning import Setting
 
 SCRIPT = ROOT / "examples/pytorch/language_model.py"
 SCORE = "validation_loss"

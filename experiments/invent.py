@@ -19,9 +19,9 @@ from statistics import median
 from typing import Any, Iterator, NamedTuple
 
 from chorale._common import outputs, program
+from chorale._common.emulated import Namespaces, link_name
 from chorale._common.errors import FAILED, SKIPPED, WRONG_USAGE, Failure
 from chorale._places import EXPERIMENTS
-from chorale.lab.emulated import Namespaces, link_name
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, plain, whole
 from chorale.lab.stats import spread, spread_legend

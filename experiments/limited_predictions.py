@@ -13,8 +13,7 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
-from chorale._common import outputs
-from chorale.lab import emulated
+from chorale._common import emulated, outputs
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, groups, markdown

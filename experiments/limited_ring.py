@@ -14,8 +14,8 @@ from statistics import median
 from typing import Any, Iterator
 
 from chorale._common import outputs
+from chorale._common.emulated import HOSTS_SCRIPT
 from chorale.lab import site_hosts
-from chorale.lab.emulated import HOSTS_SCRIPT
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend

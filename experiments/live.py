@@ -12,7 +12,7 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
-from chorale.lab import emulated
+from chorale._common import emulated
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend

@@ -10,8 +10,8 @@ import sys
 from statistics import median
 from typing import Iterator
 
+from chorale._common.emulated import HOSTS_SCRIPT
 from chorale._places import EXPERIMENTS
-from chorale.lab.emulated import HOSTS_SCRIPT
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend

@@ -13,13 +13,13 @@ from __future__ import annotations
 from statistics import mean
 from typing import Any, Iterator, NamedTuple
 
-from chorale._study import report, verdicts
-from chorale._study.grid import Cell
-from chorale._study.study import Described, accuracies, options_of
-from chorale._study.subjects import Outcome
-from chorale._study.tuning import Setting
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import canvas
+from chorale.study import report, verdicts
+from chorale.study.grid import Cell
+from chorale.study.run import Described, accuracies, options_of
+from chorale.study.subjects import Outcome
+from chorale.study.tuning import Setting
 
 
 class Method(NamedTuple):

@@ -13,9 +13,8 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
-from chorale._common import outputs
+from chorale._common import emulated, outputs
 from chorale._places import EXPERIMENTS
-from chorale.lab import emulated
 from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, where

@@ -9,7 +9,7 @@ from __future__ import annotations
 from chorale._places import ROOT
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Rows, from_csv, groups, markdown
-from chorale.results._curves import Curve, summary
+from chorale.results.training._curves import Curve, summary
 
 PLATFORMS = ("ethernet-1g", "ethernet-10g")
 METHODS = ("synchronous", "gossip", "diloco:period=50", "ad-psgd")

@@ -13,20 +13,20 @@ import shlex
 from typing import Any, Iterator
 
 from chorale._places import EXPERIMENTS
-from chorale._study import report, verdicts
-from chorale._study.grid import Cell
-from chorale._study.grid.controls import ONE_WORKER, SYNCHRONOUS
-from chorale._study.study import Described
-from chorale._study.study.folder import CURVES_FILE
-from chorale._study.study.published import MOST_SEEDS
-from chorale._study.subjects import Outcome
-from chorale._study.tuning import Setting
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, markdown, where
 from chorale.plots import canvas, curves
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
-from chorale.results import traces
+from chorale.results.training import traces
+from chorale.study import report, verdicts
+from chorale.study.grid import Cell
+from chorale.study.grid.controls import ONE_WORKER, SYNCHRONOUS
+from chorale.study.run import Described
+from chorale.study.run.folder import CURVES_FILE
+from chorale.study.run.published import MOST_SEEDS
+from chorale.study.subjects import Outcome
+from chorale.study.tuning import Setting
 
 LINKS = EXPERIMENTS / "links"
 # The value of the column `panel`, by the link's file.

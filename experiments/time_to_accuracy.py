@@ -16,15 +16,15 @@ import math
 from statistics import mean
 from typing import Collection, Iterator, NamedTuple
 
-from chorale._study import report, verdicts
-from chorale._study.grid import Cell
-from chorale._study.study import Described, accuracies, options_of
-from chorale._study.subjects import Outcome
-from chorale._study.tuning import Setting
 from chorale.lab.options import Option, choice
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import canvas, curves
-from chorale.results.traces import load as load_traces
+from chorale.results.training.traces import load as load_traces
+from chorale.study import report, verdicts
+from chorale.study.grid import Cell
+from chorale.study.run import Described, accuracies, options_of
+from chorale.study.subjects import Outcome
+from chorale.study.tuning import Setting
 
 
 class Scenario(NamedTuple):

@@ -11,8 +11,9 @@ import re
 import tempfile
 from typing import Iterator, NamedTuple
 
+from chorale._common import emulated
 from chorale._places import EXPERIMENTS
-from chorale.lab import emulated, peers
+from chorale.lab import peers
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend

@@ -28,12 +28,8 @@ endforeach()
 set(data ${prefix}share/chorale)
 set(experiments ${CMAKE_SOURCE_DIR}/experiments)
 install(DIRECTORY ${experiments}/platforms ${experiments}/profiles ${experiments}/recipes DESTINATION ${data})
-install(DIRECTORY ${experiments}/links ${experiments}/reports ${experiments}/sweep DESTINATION ${data} USE_SOURCE_PERMISSIONS
+install(DIRECTORY ${experiments}/links ${experiments}/reports DESTINATION ${data} USE_SOURCE_PERMISSIONS
         REGEX "/(__pycache__|chorale.py)$|\\.(md|png|svg|pdf)$" EXCLUDE)
-# Scripts of 0.4.0 find all of plots/ here. Its CSV file is a link, so an installation gets the target.
-install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${data} USE_SOURCE_PERMISSIONS
-        REGEX "/(__pycache__|chorale.py)$|\\.(csv|md|png|svg|pdf)$" EXCLUDE)
-install(FILES ${CMAKE_SOURCE_DIR}/python/chorale/results/chainermn-2017.csv DESTINATION ${data}/plots)
 install(DIRECTORY ${CMAKE_SOURCE_DIR}/docs DESTINATION ${data} FILES_MATCHING PATTERN "*.md"
         REGEX "/(__pycache__|_sphinx|generate)$" EXCLUDE)
 file(GLOB scripts CONFIGURE_DEPENDS ${experiments}/*.py)
@@ -54,7 +50,7 @@ foreach(link ${earlier_names})
         install(FILES ${CMAKE_CURRENT_BINARY_DIR}/studies/${earlier_name} DESTINATION ${data}/studies)
     endif()
 endforeach()
-foreach(folder . plots studies)
+foreach(folder . studies)
     install(FILES ${experiments}/chorale.py DESTINATION ${data}/${folder})
 endforeach()
 
@@ -78,12 +74,9 @@ foreach(target ${program_targets} chorale_library chorale_bootstrap_pmix)
     endif()
 endforeach()
 
-# In the checkout, chorale.plots is a link. An installation gets the folder itself.
 function(install_python_package folder)
     install(DIRECTORY ${CMAKE_SOURCE_DIR}/python/ DESTINATION ${folder}
-            REGEX "/(__pycache__|README.md|chorale/plots)$" EXCLUDE)
-    install(DIRECTORY ${CMAKE_SOURCE_DIR}/plots DESTINATION ${folder}/chorale
-            REGEX "/(__pycache__|chorale.py)$|\\.(csv|md|png|svg|pdf)$" EXCLUDE)
+            REGEX "/(__pycache__|README.md)$" EXCLUDE)
 endfunction()
 
 # ---- the wheel ----

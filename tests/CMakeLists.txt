@@ -16,7 +16,7 @@ if(NOT CRITERION_FOUND)
 endif()
 if(NOT DNNL_FOUND)
     list(APPEND lacking oneDNN)
-    set(needs_oneDNN "^nn[._]|^(cli|lab|sweep|package|experiments)[.]")
+    set(needs_oneDNN "^nn[._]|^(cli|lab|study|sweep|package|experiments)[.]")
 endif()
 
 # The tests that also run in a sanitized build. They get its name as a label, and the target NAME_tests builds them.
@@ -36,7 +36,7 @@ endforeach()
 set(targets_file ${CMAKE_CURRENT_BINARY_DIR}/targets.txt)
 file(WRITE ${targets_file} "")
 # These tests run the product, but none of its CUDA modules and no program or module of the tests.
-set(runs_only_the_product "^(ci|site|reference|verify.*)$|^(cli|lab|sim|plots|python|sweep|experiments)[.]")
+set(runs_only_the_product "^(ci|site|reference|verify.*)$|^(cli|lab|study|sim|results|plots|python|sweep|experiments)[.]")
 # These suites load modules, or start programs, on which their targets do not depend.
 set(loads_modules "^cli[.]test_(bootstrap|catalogue|cuda|death|device|doctor|external|repeat)|^nn[.]cuda[.]test_cuda$"
                   "^cli[.](gpu_defaults|hints|live|providers)" "^sweep[.](cluster|graph_captures|hardware|host_overhead|network)"
@@ -64,10 +64,10 @@ set(python_modules "numpy matplotlib")
 set(python_path PYTHONPATH=${CMAKE_SOURCE_DIR}/python:${CMAKE_SOURCE_DIR})
 
 # These tests start many tiny trainings, which take twice as long if oneDNN generates its kernels for AVX-512.
-set(limited_to_avx2 "^(cli|lab|sweep|experiments)[.]|^(cluster|hosts|slurm|kills|tolerate)$")
+set(limited_to_avx2 "^(cli|lab|study|sweep|experiments)[.]|^(cluster|hosts|slurm|kills|tolerate)$")
 set(uses_the_whole_processor "^cli[.]test_(train|resume)")
 # These tests share matplotlib's list of fonts, which each command would otherwise make again.
-set(shares_font_list "^(lab|sweep|experiments|python)[.]|^cluster$")
+set(shares_font_list "^(lab|study|sweep|experiments|python)[.]|^cluster$")
 
 # register_test(NAME COMMAND...) adds one test with the seconds and labels of its row in seconds.txt.
 function(register_test name program)
@@ -112,7 +112,7 @@ function(register_test name program)
         set(command sh -c [[exec "$0" --filter "${CRITERION_TEST_PATTERN:-$1}"]] $<TARGET_FILE:${program}> ${CMAKE_MATCH_1})
     endif()
     set(folder ${CMAKE_SOURCE_DIR})
-    if(name MATCHES "^(base|algos|comm|nn|sim|cli|lab|sweep|package|experiments)[.]")
+    if(name MATCHES "^(base|algos|comm|nn|sim|cli|lab|study|sweep|package|experiments)[.]")
         set(folder ${CMAKE_CURRENT_BINARY_DIR})
         list(APPEND labels suites ${CMAKE_MATCH_1})
         list(APPEND environment IPATH_NO_BACKTRACE=1 CHORALE_DEADLINE=200)

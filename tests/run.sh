@@ -118,7 +118,7 @@ run_ctest() {
 }
 
 # chorale's commands write no bytecode, so each of their many starts would compile the package again.
-"$(experiments/python.sh numpy matplotlib)" -m compileall -q python/chorale plots experiments/sweep &>/dev/null || true
+"$(experiments/python.sh numpy matplotlib)" -m compileall -q python/chorale &>/dev/null || true
 
 passed=0 failed=0 skipped=0
 for preset in "${presets[@]}"; do

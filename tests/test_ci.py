@@ -181,9 +181,8 @@ class Layers(InTree):
         self.write("python/chorale/_bindings/library.py", "import ctypes\n")
         self.write("python/chorale/results/rows.py", "")
         self.write("python/chorale/lab/runner.py", "from ..plots import canvas\n")
-        self.write("plots/canvas.py", "from chorale.results import rows\n")
-        self.write("experiments/sweep/cells.py", "from chorale.lab import runner\n")
-        (self.root / "python/chorale/plots").symlink_to("../../plots")
+        self.write("python/chorale/plots/canvas.py", "from chorale.results import rows\n")
+        self.write("python/chorale/sweep/cells.py", "from chorale.lab import runner\n")
 
     def faults(self):
         command = [sys.executable, "-B", ROOT / ".ci/layers.py", self.root]
@@ -206,12 +205,21 @@ class Layers(InTree):
             self.assertIn("results.table may not import chorale.plots.canvas", self.faults(), line)
 
     def test_a_circle_within_a_layer_is_found(self):
-        self.write("experiments/sweep/one.py", "from . import other\n")
-        self.write("experiments/sweep/other.py", "if TYPE_CHECKING:\n    from .one import Name\n")
-        self.assertIn("sweep.one -> sweep.other -> sweep.one", self.faults())
+        self.write("python/chorale/sweep/one.py", "from . import other\n")
+        self.write(
+            "python/chorale/sweep/other.py", "if TYPE_CHECKING:\n    from .one import Name\n"
+        )
+        self.assertIn("sweep.one -> chorale.sweep.other -> chorale.sweep.one", self.faults())
 
-    def test_a_module_without_a_layer_and_a_second_link_are_found(self):
+    def test_a_module_without_a_layer_and_a_link_are_found(self):
         self.write("python/chorale/_stray.py", "")
-        (self.root / "python/chorale/sweep").symlink_to("../../experiments/sweep")
+        (self.root / "python/chorale/study").symlink_to("../../experiments")
         self.assertIn("chorale._stray has no layer", self.faults())
-        self.assertIn("python/chorale/sweep is a link", self.faults())
+        self.assertIn("python/chorale/study is a link", self.faults())
+
+    def test_a_folder_may_have_twenty_modules(self):
+        for number in range(19):
+            self.write(f"python/chorale/results/table{number}.py", "")
+        self.assertEqual(self.faults(), "")
+        self.write("python/chorale/results/one_more.py", "")
+        self.assertIn("python/chorale/results has over 20 modules", self.faults())

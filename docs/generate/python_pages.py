@@ -104,11 +104,7 @@ PAGES = [
         """The package `chorale.results` reads the file `runs.csv` that a [sweep](../../sweep.md)
         writes, and converts the files of earlier releases to the current columns. It needs neither
         libchorale nor matplotlib. The functions that are described here raise an exception with a
-        one-line message if the file is missing or damaged.
-
-        The module paths below `chorale.results` may change in a later release. In a script that
-        must keep working, import the same functions from `chorale.plots.runs` and
-        `chorale.plots.networks`, whose paths [will not change](../../compatibility.md).""",
+        one-line message if the file is missing or damaged.""",
         [
             Part("chorale.results.runs", ["load"]),
             Part("chorale.results.networks", ["rows_of", "of_sweeps", "Network"]),

@@ -10,10 +10,10 @@ import math
 from statistics import fmean, stdev
 from typing import Any, NamedTuple
 
-from chorale._study import paired
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import curves
-from chorale.results.traces import Point, Trace
+from chorale.results.training.traces import Point, Trace
+from chorale.study import paired
 
 WIRE = " --wire="  # In the name of a method, this can follow the spec.
 HALF_RING = f"ring{WIRE}f16"

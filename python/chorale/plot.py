@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """`chorale plot`: draws the figure that belongs to the kind of its inputs."""
 
 from __future__ import annotations
@@ -25,8 +24,9 @@ from chorale.plots import (
 )
 from chorale.plots.page import COLUMN_INCHES, PAGE_INCHES
 from chorale.plots.wording import Wording
-from chorale.results import bandwidths, bench, networks, runs, timelines, traces, trainings
+from chorale.results import bandwidths, bench, networks, runs, timelines
 from chorale.results.inputs import CURE, Inputs, recognise
+from chorale.results.training import traces, trainings
 
 USAGE = """usage: chorale plot FILE... [-o figure.pdf] [--width=column]
 Draws results as one figure. All files must be of one kind:

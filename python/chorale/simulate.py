@@ -26,7 +26,7 @@ from ._simulate import _options, _tasks, _units
 from ._simulate._output import note
 from ._simulate._processes import TERMINATING_SIGNALS
 from ._training.context import _command
-from .results._curves import MEDIAN, WORST, Target
+from .results.training._curves import MEDIAN, WORST, Target
 
 _OFTEN_MISPLACED_FLAGS = "method platform figure inject pass csv replica shared-model own-model"
 _ENDED_BY_SIGNAL = 128  # The exit code adds the signal's number, as a shell does.

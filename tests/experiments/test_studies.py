@@ -11,8 +11,8 @@ import sys
 import tempfile
 import unittest
 
-from chorale._study.study import TUNING_SEED
-from chorale._study.study.published import FASHION_MNIST
+from chorale.study.run import TUNING_SEED
+from chorale.study.run.published import FASHION_MNIST
 from tests.running import PROGRAM, ROOT, run_command
 
 SCRATCH = tempfile.TemporaryDirectory()

@@ -9,8 +9,8 @@ import os
 import re
 import shlex
 
-from tests.lab.study_tools import WithStudies
 from tests.running import PROGRAM, ROOT, run_chorale, run_command
+from tests.study.study_tools import WithStudies
 
 OPTION = r"(?<![\w-])--[a-z][a-z-]*"
 SIZE = "--parameters=1M --pass=1s"
@@ -190,11 +190,9 @@ class Hints(WithStudies):
         of_other_programs |= {"--query-gpu", "--format", "--version"}  # in the probe of a node
         of_trial_steps = {"--eval", "--checkpoint"}
         examples = {"--key"}
-        parts = ROOT / "python/chorale/_study"
-        study = [ROOT / "experiments/study.py"]
-        for package in "study", "grid", "subjects":
-            study += (parts / package).glob("*.py")
-        sweep = (ROOT / "experiments/sweep").glob("*.py")
+        package = ROOT / "python/chorale/study"
+        study = [package / "__main__.py", *package.glob("*/*.py")]
+        sweep = (ROOT / "python/chorale/sweep").rglob("*.py")
         for paths, accepted in [
             (sweep, accepted_by("sweep") | of_trial_steps),
             (study, accepted_by("study") | accepted_by("train") | examples),

@@ -166,9 +166,9 @@ class Parser(unittest.TestCase):
 class Scripts(unittest.TestCase):
     def test_help_is_like_that_of_the_program(self):
         theirs = json.loads(output(PROGRAM, "train", "--help=json"))
-        for script in ("experiments/sweep", "plots/plot.py"):
-            ours = json.loads(output(sys.executable, "-B", ROOT / script, "--help=json"))
-            text = output(sys.executable, "-B", ROOT / script, "--help=all")
+        for module in ("chorale.sweep", "chorale.study", "chorale.plot"):
+            ours = json.loads(output(sys.executable, "-Bm", module, "--help=json"))
+            text = output(sys.executable, "-Bm", module, "--help=all")
             self.assertEqual(list(ours), list(theirs))
             self.assertLessEqual(max(map(len, text.splitlines())), 100)
             for option in ours["options"]:
@@ -194,9 +194,11 @@ class Scripts(unittest.TestCase):
                     top / root / package,
                     ignore=shutil.ignore_patterns("plots", "lab"),
                 )
-                (top / root / data / "sweep").mkdir(parents=True)
-                shutil.copy(ROOT / "experiments/chorale.py", top / root / data / "sweep")
-                found = output(sys.executable, "-Bc", probe, cwd=top / root / data / "sweep")
+                (top / root / data).mkdir(parents=True)
+                (top / root / package / "probe.py").write_text(probe)
+                start = top / root / package / "_start.py"
+                with mock.patch.dict(os.environ, CHORALE_PROGRAM=""):
+                    found = output(sys.executable, "-B", start, "probe", cwd=top)
                 self.assertEqual(
                     found,
                     f"{top / root / package} {top / root / data} {top / root / program}/chorale\n",
@@ -208,17 +210,23 @@ class Scripts(unittest.TestCase):
                 ["plot", "a b", "$HOME"], code=None, env={**os.environ, "PYTHON": python}
             )
 
-        self.assertRegex(plot("echo").stdout, r"plots/plot.py a b \$HOME\n$")
+        self.assertRegex(plot("echo").stdout, r"/_start.py plot a b \$HOME\n$")
         done = plot("nosuch")
         self.assertEqual((done.returncode, done.stderr.count("\n")), (1, 1))
         self.assertIn("nosuch: not found: set PYTHON", done.stderr)
 
+    def test_files_of_the_current_folder_hide_no_module(self):
+        with tempfile.TemporaryDirectory() as folder:
+            for name in "chorale", "statistics", "json":
+                Path(folder, f"{name}.py").write_text("raise SystemExit(9)\n")
+            for command in "sweep", "study", "plot":
+                done = run_chorale([command, "--help"], cwd=folder)
+                self.assertIn(f"usage: chorale {command}", done.stdout)
+
     def test_imports_need_neither_matplotlib_nor_torch(self):
-        modules = ", ".join(
-            path.stem for path in (ROOT / "plots").glob("[a-z]*.py") if not path.is_symlink()
-        )
+        modules = ", ".join(path.stem for path in ROOT.glob("python/chorale/plots/[a-z]*.py"))
         probe = (
             f"import sys; from chorale.plots import {modules}; "
             "print(*map(sys.modules.get, ['matplotlib', 'torch']))"
         )
-        self.assertEqual(output(sys.executable, "-Bc", probe, cwd=ROOT / "plots"), "None None\n")
+        self.assertEqual(output(sys.executable, "-Bc", probe), "None None\n")

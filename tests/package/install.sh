@@ -36,7 +36,7 @@ if "$python" -c 'import matplotlib' 2>/dev/null; then
     shows 'unknown method' bash -c '! moved/share/chorale/studies/time.sh --only=nosuch'
 fi
 shows 'ring' "$root/tests/package/batch_job.sh" chorale --platform=installed --profile=installed
-shows ring "$python" moved/share/chorale/plots/ranking.py results/tiny/runs.csv
+shows ring cat results/tiny/ranking.txt
 test -z "$(find -L moved -type l)" # No link is broken.
 test -x moved/share/chorale/hosts.sh
 has_manual moved/share/chorale/docs

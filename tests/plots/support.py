@@ -9,7 +9,8 @@ import tempfile
 import unittest
 
 from chorale.plots import canvas, fonts
-from chorale.results import runs
+from chorale.results import networks, pending, runs
+from chorale.results.text import ranking
 from tests.running import PROGRAM
 
 needs_program = unittest.skipUnless(os.access(PROGRAM, os.X_OK), "the program is not built")
@@ -62,6 +63,12 @@ def failed(spec, **changes):
         "",
     )
     return row(spec, **{**empty, "status": "failed", "reason": "a worker died", **changes})
+
+
+def ranking_of(table):
+    """Return the ranking.txt that a sweep writes for this runs.csv."""
+    rows = networks.rows_of(table)
+    return ranking.text(networks.group(rows), pending.of_table(table, rows))
 
 
 def call(main, *arguments):

@@ -3,7 +3,8 @@
 import unittest
 
 from chorale.plots import canvas, panels
-from chorale.results import bandwidths, conclusion, networks
+from chorale.results import bandwidths, networks
+from chorale.results.text import conclusion
 from tests.plots.support import Folder, failed, labelled, row, texts
 
 

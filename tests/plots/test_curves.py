@@ -5,8 +5,9 @@ import os
 import pathlib
 from unittest import mock
 
-from chorale.plots import canvas, plot
-from chorale.results import traces
+from chorale import plot
+from chorale.plots import canvas
+from chorale.results.training import traces
 from tests.plots.support import AWKWARD, Folder, call, texts
 
 SIMULATED = (

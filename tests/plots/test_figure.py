@@ -12,7 +12,8 @@ from unittest import mock
 
 from chorale._common.errors import Failure
 from chorale.plots import canvas, efficiency, fonts, training_figure
-from chorale.results import networks, published, trainings
+from chorale.results import networks, published
+from chorale.results.training import trainings
 from tests.plots.support import AWKWARD, Folder, failed, labelled, needs_program, row, texts
 from tests.running import PROGRAM, ROOT, run_command
 
@@ -34,14 +35,10 @@ class Figure(Folder):
         for text in (None, "key;allreduce;workers\nring;ring;2\n", "a,b\n1,2,3\n", "\0\n\0\n"):
             if text is not None:
                 pathlib.Path(self.path).write_text(text, encoding="utf-8")
-            for program, *result in (
-                ("efficiency.py", "x.png"),
-                ("report.py", "x.html"),
-                ("ranking.py",),
-            ):
-                command = [sys.executable, os.path.join(ROOT, "plots", program), self.path, *result]
+            for result in "x.png", "x.html":
+                command = [sys.executable, "-m", "chorale.plot", self.path, "-o", result]
                 done = run_command(command, code=None, cwd=self.folder)
-                with self.subTest(text, program=program):
+                with self.subTest(text, result=result):
                     self.assertEqual(
                         (done.returncode, done.stderr.count("\n")), (1, 1), done.stderr
                     )
@@ -50,10 +47,10 @@ class Figure(Folder):
         self.write(row())
         for ending, magic in ((".svg", b"<?xml"), (".png", b"\x89PNG"), (".PDF", b"%PDF")):
             picture = os.path.join(self.folder, f"x{ending}")
-            efficiency.main(self.path, picture)
+            efficiency.write_file(self.path, picture)
             self.assertTrue(pathlib.Path(picture).read_bytes().startswith(magic))
         with self.assertRaisesRegex(Failure, ".pdf, .svg, .png"):
-            efficiency.main(self.path, "x.docx")
+            efficiency.write_file(self.path, "x.docx")
 
     def test_splits_each_step_and_shows_its_prediction(self):
         link = {"mode": "emulated", "link": "2Gbit/s", "workers": 8}
@@ -220,9 +217,9 @@ class UsersText(Folder):
         summary.update(allreduce="$x_$y", workers=2)
         accuracies = {"run_$a_$b": trainings.Series([1], [50])}
         training = trainings.Training("run", summary, timed_accuracy=accuracies)
-        drawing = training_figure.accuracy_figure(self.pyplot, [training])
-        drawing.savefig(io.BytesIO(), format="raw", dpi=20)  # A caller may save it itself.
-        self.assertRegex(self.svg(drawing), r"<text[^>]*>run_\$a_\$b</text>")
+        training.loss.add(1, 2)
+        drawing = training_figure.figure(self.pyplot, [training], 7)
+        self.assertRegex(self.svg(drawing), r"<text[^>]*>[^<]*run_\$a_\$b</text>")
 
     def test_chinese_uses_a_fallback_font(self):
         if not fonts.fallback("集"):

@@ -8,10 +8,10 @@ import shutil
 import sys
 from unittest import mock
 
-from chorale._common.errors import Failure
-from chorale.plots import accuracy, canvas, plot
+from chorale import plot
+from chorale.plots import canvas
 from chorale.results import runs
-from tests.plots.support import Folder, call, labelled, needs_program, row, texts
+from tests.plots.support import Folder, call, labelled, row, texts
 from tests.running import ROOT, run_chorale, run_command
 
 # The CSV columns of bench in the first release, which had no intervals.
@@ -73,17 +73,13 @@ class Plot(Folder):
     def test_an_installed_copy_writes_into_the_current_folder(self):
         self.write(row("ring"), row("gossip", 150))
         shutil.copytree(
-            os.path.join(ROOT, "plots"),
-            "share/chorale/plots",
-            ignore=shutil.ignore_patterns("*.png", "__pycache__"),
-        )
-        shutil.copytree(
             os.path.join(ROOT, "python"),
             "lib/python3/dist-packages",
             ignore=shutil.ignore_patterns("*.png"),
         )
         os.mkdir("here")
-        command = [sys.executable, "../share/chorale/plots/plot.py", "..", "--width=column"]
+        start = "../lib/python3/dist-packages/chorale/_start.py"
+        command = [sys.executable, start, "plot", "..", "--width=column"]
         run_command(command, cwd="here")
         self.assertEqual(os.listdir("here"), ["figure.pdf"])
         pdf = pathlib.Path("here/figure.pdf").read_bytes()
@@ -177,25 +173,12 @@ class Plot(Folder):
         last = {"step": 1, "top1": 0.75, "simulated_s": summary["simulated_s"]}
         for name in ("a", "b"):
             self.training(name, [2], tail=json.dumps(last) + "\n", **summary)
-        with mock.patch.object(accuracy, "save") as save:
-            accuracy.main(["a", "b"], "x.png")
-        drawing = save.call_args[0][0]
-        points = [[line.get_xydata().tolist() for line in axes.lines] for axes in drawing.axes]
+        drawing = self.drawn("a", "b")
+        timed = drawing.axes[2:]
+        points = [[line.get_xydata().tolist() for line in axes.lines] for axes in timed]
         self.assertEqual(points, [[[[3, 75]], [[3, 75]]], [[[30, 75]], [[30, 75]]]])
-        self.assertRegex(texts(drawing), r"ring, n = 2 ring, n = 2 \(b\) lan .* wan .* A limit")
+        self.assertRegex(texts(drawing), r"2 workers \(b\) .* on lan .* on wan .* A limit")
 
-        self.training("unfinished", [2])
-        self.training("real", [2], allreduce="ring")
-        self.training("unevaluated", [2], **summary)
-        for name, cure in (
-            ("missing", "finished run"),
-            ("unfinished", "finished run"),
-            ("real", "--add-times"),
-            ("unevaluated", "--eval"),
-        ):
-            self.assertRaisesRegex(Failure, f"^{name}: .*{cure}", accuracy.main, [name], "x.png")
-
-    @needs_program
     def test_the_programs_own_results(self):
         def chorale(words):
             return run_chorale(words.split()).stdout

@@ -95,9 +95,9 @@ class Report(Folder):
         ]
         self.write(*table, row(mode="simulated", platform=AWKWARD))
         if picture:
-            efficiency.main(self.path, os.path.join(self.folder, "efficiency.png"))
+            efficiency.write_file(self.path, os.path.join(self.folder, "efficiency.png"))
         result = pathlib.Path(self.folder, "report.html")
-        report.main(self.path, str(result))
+        report.write_file(self.path, str(result))
         return result
 
     def test_leads_with_the_conclusion_and_escapes_text(self):

@@ -2,7 +2,8 @@
 
 from unittest import mock
 
-from chorale.plots import canvas, plot
+from chorale import plot
+from chorale.plots import canvas
 from chorale.results import networks
 from tests.plots.support import AWKWARD, Folder, call, failed, labelled, row, texts
 

@@ -5,7 +5,8 @@ import os
 import pathlib
 from unittest import mock
 
-from chorale.plots import canvas, plot
+from chorale import plot
+from chorale.plots import canvas
 from tests.plots.support import Folder, call, needs_program, texts
 from tests.running import ROOT, run_chorale
 

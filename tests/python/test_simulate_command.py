@@ -16,7 +16,8 @@ from unittest import mock
 from tests.python import launchers  # noqa: F401 (It imports what every run needs.)
 from tests.python.support import DEADLINE, Job, execute
 
-from chorale.results import _curves, networks
+from chorale.results.training import _curves
+from chorale.results import networks
 from chorale._simulate import _memory, _processes, _queue, _run, _units
 from chorale import simulate
 from chorale.plots.curves import simulation_figure

@@ -3,9 +3,10 @@
 import json
 import os
 
-from chorale.plots import ranking, report
-from chorale.results import conclusion, networks, pending
-from tests.plots.support import Folder, call, failed, row
+from chorale.plots import report
+from chorale.results import networks, pending
+from chorale.results.text import conclusion
+from tests.plots.support import Folder, failed, ranking_of, row
 
 
 def said(*rows):
@@ -54,7 +55,7 @@ class Conclusion(Folder):
 
     def test_the_ranking_ends_with_it(self):
         self.write(row("ring"), row("naive", 300), row("gossip", 120))
-        _, out, _ = call(ranking.main, self.path)
+        out = ranking_of(self.path)
         lines = out.partition("\nConclusion\n")[2].splitlines()
         self.assertTrue(lines[0].startswith("measured, 2 workers: Fastest exact: ring"), out)
         self.assertEqual(lines[-1], conclusion.CAVEAT)
@@ -141,7 +142,7 @@ class Pending(Folder):
         self.write(*table)
         with open(os.path.join(self.folder, "provenance.json"), "w", encoding="utf-8") as file:
             json.dump({"pending": entries}, file)
-        _, out, _ = call(ranking.main, self.folder)
+        out = ranking_of(self.path)
         text = " ".join(out.partition("\nConclusion\n")[2].split())
         page = report.page(table, self.path, None)
         for words in "Not run yet", "No winner", "Fastest exact", "Fastest of all":

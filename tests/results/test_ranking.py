@@ -6,10 +6,10 @@ import random
 import subprocess
 import sys
 
-from chorale.plots import ranking, report
+from chorale.plots import report
 from chorale.results import networks
-from tests.plots.support import Folder, call, failed, needs_program, row
-from tests.running import PROGRAM, ROOT, run_command
+from tests.plots.support import Folder, failed, ranking_of, row
+from tests.running import PROGRAM, run_command
 
 
 def places(*table):
@@ -22,11 +22,8 @@ def places(*table):
 class Ranking(Folder):
     def printed(self, *table):
         self.write(*table)
-        code, out, err = call(ranking.main, self.path)
-        self.assertEqual((code, err), (0, ""))
-        return out
+        return ranking_of(self.path)
 
-    @needs_program
     def test_a_label_names_the_default_period_of_the_catalogue(self):
         listed = json.loads(subprocess.check_output([PROGRAM, "list", "--json"]))["algorithms"]
         periods = {
@@ -260,7 +257,8 @@ class Ranking(Folder):
 
     def test_prints_on_an_ascii_terminal(self):
         self.write(row("环\x1b[2J"))
-        command = [sys.executable, os.path.join(ROOT, "plots", "ranking.py"), self.folder]
+        code = "import sys; from chorale.sweep.report import outputs; outputs._rank(sys.argv[1])"
+        command = [sys.executable, "-c", code, self.folder]
         done = run_command(command, env={**os.environ, "PYTHONIOENCODING": "ascii"})
-        self.assertIn("50.0 +-1.0", done.stdout)
+        self.assertIn("50+-1", done.stdout)
         self.assertNotIn("\x1b", done.stdout)

@@ -20,7 +20,7 @@ from unittest import mock
 from chorale._common import lock
 from chorale._common.errors import Failure
 from chorale.results import runs, spreadsheet
-from experiments.sweep import rows
+from chorale.sweep.store import rows
 from tests.running import ROOT, run_command
 
 
@@ -174,14 +174,9 @@ class Reader(Folder):
 
     def test_the_plots_report_a_bad_table_in_one_line(self):
         self.write(text_of([row(efficiency="inf")]))
-        for script, result in (("efficiency.py", "x.png"), ("report.py", "x.html")):
-            command = [
-                sys.executable,
-                "-B",
-                os.path.join(ROOT, "plots", script),
-                self.path,
-                os.path.join(self.folder, result),
-            ]
+        for result in "x.png", "x.html":
+            out = os.path.join(self.folder, result)
+            command = [sys.executable, "-Bm", "chorale.plot", self.path, "-o", out]
             done = run_command(command, code=None)
             self.assertEqual((done.returncode, done.stderr.count("\n")), (1, 1), done.stderr)
 

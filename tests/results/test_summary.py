@@ -4,7 +4,8 @@ import random
 import unittest
 
 from chorale.plots import canvas, efficiency, panels, report, scaling
-from chorale.results import conclusion, networks, runs, summary
+from chorale.results import networks, runs
+from chorale.results.text import conclusion, summary
 from tests.plots.support import Folder, labelled, row
 
 SPECS = (*networks.PICTURED, *(f"own-{number}" for number in range(7)))

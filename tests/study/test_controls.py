@@ -2,8 +2,8 @@
 
 import json
 
-from tests.lab.study_tools import WithStudies
 from tests.running import run_command
+from tests.study.study_tools import WithStudies
 
 ONE_WORKER = "control: one worker"
 SYNCHRONOUS = "control: synchronous"

@@ -7,10 +7,10 @@ import shutil
 import types
 
 from chorale._common.errors import Failure
-from chorale._study.subjects import Store
 from chorale.lab.options import names_table
 from chorale.plots import canvas
-from tests.lab.study_tools import WithStudies, write_images
+from chorale.study.subjects import Store
+from tests.study.study_tools import WithStudies, write_images
 
 PLATFORM = """platform mine
 node workers=1

@@ -5,9 +5,9 @@ from __future__ import annotations
 import shlex
 import unittest
 
-from chorale._study import grid
-from chorale._study.study.keys import Keys, Meaning
 from chorale.lab.options import Command
+from chorale.study import grid
+from chorale.study.run.keys import Keys, Meaning
 
 SUBJECT_OPTIONS = {"lr", "momentum", "batch", "wire"}
 CONTROL = "control: synchronous"

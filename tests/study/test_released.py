@@ -8,9 +8,9 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from chorale._study import report
-from chorale._study.subjects import released
 from chorale.lab.former_wires import FormerWires
+from chorale.study import report
+from chorale.study.subjects import released
 from tests.running import PROGRAM, run_chorale, run_command
 
 RELEASED = Path(__file__).resolve().parents[1] / "stored"

@@ -10,15 +10,15 @@ import unittest
 from unittest import mock
 
 from chorale._common.errors import Refused
-from chorale._study.grid.entries import entries
-from chorale._study.grid.options import tuned, varied
-from chorale._study.grid.placeholders import filled
-from chorale._study.grid.specs import methods
-from chorale._study.study import budget, training
-from chorale._study.subjects import Outcome, Run
-from chorale._study.tuning import DIVERGED, MOST_TRIALS, Axis, Search
-from tests.lab.study_tools import WithStudies
+from chorale.study.grid.entries import entries
+from chorale.study.grid.options import tuned, varied
+from chorale.study.grid.placeholders import filled
+from chorale.study.grid.specs import methods
+from chorale.study.run import budget, training
+from chorale.study.subjects import Outcome, Run
+from chorale.study.tuning import DIVERGED, MOST_TRIALS, Axis, Search
 from tests.running import PROGRAM
+from tests.study.study_tools import WithStudies
 
 RATE, MOMENTUM = Axis("lr", [0.1]), Axis("momentum", [0.9])
 

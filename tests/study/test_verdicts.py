@@ -3,8 +3,8 @@
 import random
 import unittest
 
-from chorale._study import paired, report, verdicts
-from chorale._study.markup import literal
+from chorale.study import paired, report, verdicts
+from chorale.study.markup import literal
 
 STUDIES = 10_000
 SHARED = dict(

@@ -20,12 +20,14 @@ import unittest
 import zlib
 from unittest import mock
 
-from chorale._common import program, spec
+from chorale._common import emulated, machine, program, schedules, spec
 from chorale._places import PROGRAM, ROOT
-from chorale.lab import emulated, machine, schedules
-from experiments.sweep import origin, outputs, probe, turns
+from chorale.sweep.grid import origin
+from chorale.sweep.machines import probe
+from chorale.sweep.report import outputs
+from chorale.sweep.run import turns
 
-main = importlib.import_module("experiments.sweep.__main__")
+main = importlib.import_module("chorale.sweep.__main__")
 REAL_RUN = program.run
 MODULES = ("device-cuda", "external-nccl", "external-openmpi")
 SITE_ANSWERS = {
@@ -188,7 +190,7 @@ def world():
         os.chdir(found.folder)
         pathlib.Path("hosts").write_text("n[1-9] slots=2\n")
         variables = {"PATH": os.environ["PATH"], "CHORALE_PROGRAM": str(PROGRAM)}
-        modules = [each for name, each in sys.modules.items() if "experiments.sweep." in name]
+        modules = [each for name, each in sys.modules.items() if "chorale.sweep." in name]
         counting = [each for each in modules if isinstance(getattr(each, "CORES", None), int)]
         for patch in (
             *(mock.patch.object(each, "CORES", 2) for each in (machine, *counting)),

@@ -8,8 +8,9 @@ import tempfile
 import unittest
 from unittest import mock
 
-from experiments.sweep import entries, options, resolve
-from experiments.sweep.settings import Settings
+from chorale.sweep.command_line import options
+from chorale.sweep.grid import entries, resolve
+from chorale.sweep.grid.settings import Settings
 from tests.running import run_chorale
 
 TINY = "--model=cnn --image-size=8 --batch=2 --data=synthetic --threads=1"

@@ -5,7 +5,7 @@ import shlex
 import shutil
 
 from chorale.results import networks, runs
-from experiments.sweep import platform_links, values
+from chorale.sweep.command_line import platform_links, values
 from tests.running import ROOT, run_chorale
 from tests.sweep.sweep_case import SweepCase
 

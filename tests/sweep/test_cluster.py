@@ -18,8 +18,9 @@ from unittest import mock
 from chorale._common import lock
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM
-from experiments.sweep import hostfile, launchers, options
-from experiments.sweep.batch import Batch
+from chorale.sweep.command_line import options
+from chorale.sweep.jobs.batch import Batch
+from chorale.sweep.machines import hostfile, launchers
 from tests.running import ROOT, run_chorale, run_command
 
 TINY = (
@@ -195,7 +196,7 @@ class Commands(Folder):
             "  Nodes=b CPU_IDs=0 GRES=nic:1(IDX:0),gpu:2(IDX:0,2)\n"
         )
         self.write(os.path.join(self.slurm, "job"), nodes)
-        with mock.patch("experiments.sweep.allocation.log") as log:
+        with mock.patch("chorale.sweep.machines.allocation.log") as log:
             self.assertEqual(launchers.Srun(None, [], cuda=True).per_node, 2)
         self.assertIn("2 to 4 GPUs", log.call_args[0][0])
         for request in "gres:gpu:3", "gres/gpu:a100:3,gres/nic:1":  # as with --exclusive

@@ -7,7 +7,7 @@ import tempfile
 import types
 import unittest
 
-from experiments.sweep import connections
+from chorale.sweep.grid import connections
 from tests.running import ROOT
 
 MEASURES = ["--connections=auto"]

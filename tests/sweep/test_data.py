@@ -13,7 +13,7 @@ import zlib
 from unittest import mock
 
 from chorale._places import PROGRAM
-from experiments.sweep import dataset
+from chorale.sweep.grid import dataset
 from tests.running import run_command
 
 IMAGE = pathlib.Path(__file__).resolve().parents[1] / "stored/81d4c50/data/folder/train/a/1.jpg"

@@ -10,10 +10,11 @@ import tempfile
 import unittest
 from unittest import mock
 
+from chorale._common import emulated
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM
-from chorale.lab import emulated
-from experiments.sweep import options, twins, values
+from chorale.sweep.command_line import options, values
+from chorale.sweep.grid import twins
 from tests.running import run_command
 
 VECTOR_MS = 80  # 4 MB at 400 Mbit/s

@@ -5,7 +5,8 @@ import os
 import pathlib
 import shlex
 
-from chorale.results import networks, runs, summary
+from chorale.results import networks, runs
+from chorale.results.text import summary
 from tests.sweep import stand_ins
 
 ON_CLUSTER = "--launcher=slurm --gpus-per-node=2 --data=synthetic"

@@ -13,8 +13,11 @@ import tempfile
 import unittest
 from unittest import mock
 
-from chorale.lab import emulated
-from experiments.sweep import cell_rows, main, modes, options, origin, rows, unused, values
+from chorale._common import emulated
+from chorale.sweep import main
+from chorale.sweep.command_line import modes, options, values
+from chorale.sweep.grid import origin, unused
+from chorale.sweep.store import cell_rows, rows
 
 BASE = {"allreduce": "ring,rd,auto", "gpus": "3"}
 # Each value differs from the default. None stands for a flag.

@@ -7,21 +7,22 @@ import shlex
 import shutil
 import signal
 import struct
-import subprocess
-import sys
 import tempfile
 import types
 import unittest
 from unittest import mock
 
+from chorale._common import emulated
 from chorale._places import EXPERIMENTS, PROGRAM
-from chorale.lab import emulated
 from chorale.results.cells import has_copied_times
-from experiments.sweep import commands, limits, model_size, run_length, turns
-from experiments.sweep.cells import Cell
-from experiments.sweep.defaults import Steps
-from experiments.sweep.describe import key_of
-from experiments.sweep.modes import BY_NAME, MEASURED
+from chorale.sweep.command_line import model_size
+from chorale.sweep.command_line.defaults import Steps
+from chorale.sweep.command_line.modes import BY_NAME, MEASURED
+from chorale.sweep.grid import commands, run_length
+from chorale.sweep.grid.cells import Cell
+from chorale.sweep.grid.describe import key_of
+from chorale.sweep.run import limits, turns
+from tests.plots.support import ranking_of
 from tests.running import run_chorale
 from tests.sweep.sweep_case import settings_of
 
@@ -152,8 +153,7 @@ class Sweeps(unittest.TestCase):
         missing = "No winner of all yet. Not run yet: diloco:period=2 on 2 workers."
 
         def printed_again():
-            script = [sys.executable, EXPERIMENTS.parent / "plots/ranking.py", "results/default"]
-            return subprocess.check_output(script, cwd=self.folder, text=True)
+            return ranking_of(os.path.join(self.folder, "results/default/runs.csv"))
 
         for number, code in (signal.SIGKILL, -signal.SIGKILL), (signal.SIGTERM, 143):
             with mock.patch.dict(os.environ, SIGNAL=str(int(number))):

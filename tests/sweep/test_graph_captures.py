@@ -10,7 +10,7 @@ import shlex
 import tempfile
 import unittest
 
-from experiments.sweep import defaults
+from chorale.sweep.command_line import defaults
 from tests.running import BUILD, run_chorale
 
 SWEEP = (

@@ -6,7 +6,7 @@ from unittest import mock
 from chorale._common.errors import Failure
 from chorale._places import PROGRAM
 from chorale.results.cells import Cell
-from experiments.sweep import host_overhead
+from chorale.sweep.run import host_overhead
 from tests.sweep.sweep_case import ONE_RUN, TINY, SweepCase
 
 FAKE = pathlib.Path(PROGRAM).parent / "fake"

@@ -8,22 +8,17 @@ import shutil
 import types
 from unittest import mock
 
+from chorale._common import emulated
 from chorale._common.errors import Failure
-from chorale.lab import emulated
-from experiments.sweep import (
-    catalogue,
-    cell_rows,
-    commands,
-    dry_run,
-    limits,
-    origin,
-    releases,
-    run_length,
-)
-from experiments.sweep.cells import Cell
-from experiments.sweep.describe import key_of
-from experiments.sweep.modes import EMULATED, MEASURED, REPLAYED, SIMULATED
-from experiments.sweep.work import Work
+from chorale.sweep.command_line import releases
+from chorale.sweep.command_line.modes import EMULATED, MEASURED, REPLAYED, SIMULATED
+from chorale.sweep.grid import catalogue, commands, origin, run_length
+from chorale.sweep.grid.cells import Cell
+from chorale.sweep.grid.describe import key_of
+from chorale.sweep.report import dry_run
+from chorale.sweep.run import limits
+from chorale.sweep.store import cell_rows
+from chorale.sweep.store.work import Work
 from tests.sweep import record, stand_ins
 from tests.sweep.sweep_case import settings_of
 from tests.sweep.test_every_option import COMPANIONS, VALUES

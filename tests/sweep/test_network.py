@@ -11,7 +11,8 @@ import unittest
 from pathlib import Path
 
 from chorale._places import PROGRAM
-from experiments.sweep import cluster, options, probe
+from chorale.sweep.command_line import options
+from chorale.sweep.machines import cluster, probe
 from tests.running import BUILD, run_command
 from tests.sweep.test_cluster import TINY, Folder
 

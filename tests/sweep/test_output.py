@@ -9,7 +9,7 @@ import subprocess
 from unittest import mock
 
 from chorale._places import PROGRAM
-from experiments.sweep import progress
+from chorale.sweep.run import progress
 from tests.sweep.sweep_case import SweepCase
 
 SWEEP = "sweep ring,rhd,naive --modes=simulated --platform=ethernet-1g --gpus=1,3,5"

@@ -7,7 +7,7 @@ import os
 import re
 import unittest
 
-from experiments.sweep import origin
+from chorale.sweep.grid import origin
 from tests.running import ROOT
 from tests.sweep import stand_ins
 

@@ -13,9 +13,9 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from chorale.lab import machine
+from chorale._common import machine
 from chorale.results import released, runs
-from experiments.sweep import origin
+from chorale.sweep.grid import origin
 from tests.running import ROOT, run_chorale, run_command
 
 FAR = "recursive-halving-doubling:order=far"
@@ -272,7 +272,7 @@ class Released(unittest.TestCase):
         words += ["--gpus-per-node=2", f"--profile={ROOT}/experiments/profiles/p100-fp32.txt"]
         inside = {**outside, "SLURM_JOB_ID": "1", "CHORALE_PROGRAM": str(site / "chorale")}
         inside["COMMANDS"] = str(site / "commands")
-        command = [sys.executable, "-B", f"{ROOT}/experiments/sweep", *WORDS, *words]
+        command = [sys.executable, "-Bm", "chorale.sweep", *WORDS, *words]
         run_command([*command, "--defaults=current", f"--job={job}"], env=inside)
         self.assertIn("train --allreduce=auto --batch", (site / "commands").read_text())
 

@@ -1,4 +1,4 @@
-"""Tests experiments/sweep on synthetic runs and tables. Nothing is measured."""
+"""Tests chorale.sweep on synthetic runs and tables. Nothing is measured."""
 
 import itertools
 import os
@@ -9,9 +9,9 @@ import tempfile
 import unittest
 from unittest import mock
 
-from experiments.sweep import run_length
-from experiments.sweep import origin
-from experiments.sweep import turns
+from chorale.sweep.grid import run_length
+from chorale.sweep.grid import origin
+from chorale.sweep.run import turns
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 CORES = 2

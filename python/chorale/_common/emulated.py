@@ -13,8 +13,8 @@ from typing import Callable, NamedTuple, Tuple, Union
 
 from chorale._common import program as commands
 from chorale._common.errors import Failure
+from chorale._common.nodes import node_sizes
 from chorale._places import EXPERIMENTS
-from chorale.results.layouts import node_sizes
 
 HOSTS_SCRIPT = os.path.join(EXPERIMENTS, "hosts.sh")
 WORKERS_PER_HOST = 2

@@ -19,7 +19,7 @@ VARIABLE = "CHORALE_INPUT_LOG"
 @functools.lru_cache(maxsize=None)
 def _installed_folders() -> tuple[str, ...]:
     folders = [sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages()]
-    folders += [str(PACKAGE), str(PACKAGE / "plots")]  # In a checkout, the second one is a link.
+    folders.append(str(PACKAGE))
     return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders)
 
 

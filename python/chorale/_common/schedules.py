@@ -11,13 +11,13 @@ both choose here, in three stages:
 
 from __future__ import annotations
 
-from typing import Any, Callable, List, NamedTuple, Sequence
+from typing import Any, Callable, Dict, List, NamedTuple, Sequence
 
 from chorale._common import spec as specs
 
 from .search import Point, climb
-from .tables import Row
 
+Row = Dict[str, Any]
 Query = Callable[[List[str]], Any]  # returns the JSON of `chorale WORDS --json`
 
 # The sizes of --bucket, by their position on the grid. ResNet-50 has 102 MB.

@@ -8,7 +8,7 @@ from typing import Iterable, List, Optional
 
 from .. import Error
 from ..plots import canvas
-from ..results._curves import Target
+from ..results.training._curves import Target
 
 DEFAULT_METHOD = "synchronous"
 DEFAULT_PLATFORM = "ethernet-10g"

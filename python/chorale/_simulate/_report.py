@@ -13,8 +13,8 @@ from .._common.python_methods import shipped_path
 from .._training.context._settings import python_file
 from ..plots import canvas
 from ..plots.curves import simulation_figure
-from ..results import _curves
 from ..results.networks import STEP_NOTE
+from ..results.training import _curves
 from . import _grace, _profile, _times, _validity
 from ._options import Options
 from ._output import Files, note

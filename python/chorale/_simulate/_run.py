@@ -7,7 +7,7 @@ import statistics
 from typing import Any, Callable, DefaultDict, Dict, Iterator, List, NamedTuple, Optional, Set
 
 from .._training.context._record import Bucket, Call, Computed, Event, Opening, Route, Started
-from ..results import scored_models
+from ..results.training import scored_models
 from ._failures import WorkerError
 
 _COLD_PASSES = 2  # The first passes include the start of the script.

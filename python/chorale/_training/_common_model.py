@@ -7,7 +7,7 @@ from typing import Iterator, List
 import torch
 
 from .. import Error
-from ..results.scored_models import AVERAGE, SHARED
+from ..results.training.scored_models import AVERAGE, SHARED
 from . import _session
 from .model._sharded import reshard
 from .stepping._training import Training

@@ -26,12 +26,12 @@ import threading
 import time
 from typing import Any, Callable, Iterable, Iterator, Sequence, TypeVar
 
-from chorale._common import outputs
+from chorale._common import inputs, machine, outputs
 from chorale._common import program as commands
 from chorale._common.errors import FAILED, SKIPPED, Failure
 from chorale._places import EXPERIMENTS, INSTALLED, PACKAGE, PROGRAM, ROOT
 
-from . import inputs, machine, options, pages, recorded, tables
+from . import options, pages, recorded, tables
 from .options import FLAG, Command, Option
 from .tables import Row, Rows
 

@@ -22,11 +22,9 @@ import textwrap
 from dataclasses import dataclass
 from typing import Any, Callable, Dict, Iterator, NamedTuple, NoReturn, Sequence
 
-from chorale._common import program
+from chorale._common import inputs, program
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._places import PROGRAM as _DEFAULT_PROGRAM
-
-from . import inputs
 
 # The path of the chorale executable that parses units and ranges. use_program() changes the path,
 # so write `options.PROGRAM` at each use, instead of importing the name.

@@ -11,11 +11,11 @@ import os
 import time
 from typing import Any, Iterable, Sequence
 
-from chorale._common import program
+from chorale._common import machine, program
 from chorale._common.errors import FAILED, Failure
 from chorale._places import EXPERIMENTS
 
-from . import machine, stats
+from . import stats
 from .experiment import Experiment
 from .options import Option
 from .tables import Row, Rows

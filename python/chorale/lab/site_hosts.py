@@ -15,9 +15,8 @@ import time
 from typing import Any, Callable, Iterator, Mapping, Sequence
 
 from chorale._common import program as commands
+from chorale._common.emulated import HOSTS_SCRIPT
 from chorale._common.errors import FAILED, SKIPPED, Failure
-
-from .emulated import HOSTS_SCRIPT
 
 PATIENCE_S = 1800
 _POLL_S = 0.05

@@ -1,15 +1,11 @@
 """Draws parallel efficiency over the bandwidth, for networks that differ in nothing else.
 
-With enough worker counts, a panel beside it shows their curves at one of the bandwidths.
-
-usage: bandwidth_figure.py RUNS.csv bandwidth.png     (or .pdf, .svg)
-"""
+With enough worker counts, a panel beside it shows their curves at one of the bandwidths."""
 
 from __future__ import annotations
 
 import functools
 import math
-import sys
 from typing import Any, Mapping, Sequence
 
 from chorale._common.errors import Failure
@@ -17,7 +13,7 @@ from chorale.plots import canvas, scaling
 from chorale.plots.canvas import QUIET, Style
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page, Tile
 from chorale.plots.wording import Wording
-from chorale.results import bandwidths, layouts, networks, runs
+from chorale.results import bandwidths, layouts, networks
 from chorale.results.bandwidths import Point, Series
 from chorale.results.cells import Cell
 from chorale.results.networks import Network
@@ -149,11 +145,7 @@ def draw(
     return page.finish(page.footnotes(top, notes), [])
 
 
-def main(table: str, picture: str) -> None:
+def write_file(table: str, picture: str) -> None:
     found = networks.group(networks.rows_of(table))
     canvas.check_format(picture)
     canvas.save(draw(canvas.import_pyplot(), found), picture)
-
-
-if __name__ == "__main__":
-    sys.exit(runs.run("bandwidth_figure.py", main))

@@ -93,7 +93,7 @@ def _restart_with_matplotlib() -> None:
     done = program.run([finder, "matplotlib"])
     python = done.stdout.rstrip("\n")
     found_another = done.returncode == 0 and python != sys.executable
-    runs_a_script = os.path.isfile(sys.argv[0])
+    runs_a_script = sys.modules["__main__"].__spec__ is None and os.path.isfile(sys.argv[0])
     if found_another and runs_a_script:
         os.execv(python, [python, *sys.argv])
 

@@ -15,8 +15,8 @@ from chorale.plots import canvas
 from chorale.plots.canvas import Style
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page, Tile
 from chorale.plots.wording import Wording
-from chorale.results._curves import LIMITS, Curve, about_models, logged_names, quantity
-from chorale.results.traces import (
+from chorale.results.training._curves import LIMITS, Curve, about_models, logged_names, quantity
+from chorale.results.training.traces import (
     Panel,
     Point,
     SeedsByLabel,

@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Compares the algorithms of a sweep, with one panel for each mode and link.
-
-usage: efficiency.py RUNS.csv efficiency.pdf     (or .svg, .png)
 
 The figure is one paper column wide for one algorithm, and page-wide for several.
 """
@@ -11,7 +8,6 @@ from __future__ import annotations
 import functools
 import math
 import os
-import sys
 from typing import Any, NamedTuple
 
 from chorale._common.errors import Failure
@@ -197,11 +193,7 @@ def figure(pyplot: Any, rows: list[Row], origin: dict[str, Any], folder: str = "
     return draw(pyplot, networks.group(rows, folder), [origin])
 
 
-def main(table: str, picture: str) -> None:
+def write_file(table: str, picture: str) -> None:
     rows = networks.rows_of(table)
     canvas.check_format(picture)
     save(figure(import_pyplot(), rows, runs.provenance(table), os.path.dirname(os.path.abspath(table))), picture)
-
-
-if __name__ == "__main__":
-    sys.exit(runs.run("efficiency.py", main))

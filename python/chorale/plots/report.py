@@ -1,8 +1,4 @@
-#!/usr/bin/env python3
-"""Writes a self-contained HTML report of a sweep, with ranking, plot, table and provenance.
-
-usage: report.py RUNS.csv report.html      (embeds the figures from the folder of RUNS.csv)
-"""
+"""Writes a self-contained HTML report of a sweep, with ranking, plot, table and provenance."""
 
 from __future__ import annotations
 
@@ -10,13 +6,13 @@ import base64
 import math
 import os
 import pathlib
-import sys
 from html import escape
 from typing import Callable, Iterable, NamedTuple, Sequence
 
 from chorale._common import outputs
-from chorale.results import caveats, networks, pending, ranking, runs
-from chorale.results.conclusion import verdicts
+from chorale.results.text import caveats, ranking
+from chorale.results import networks, pending, runs
+from chorale.results.text.conclusion import verdicts
 from chorale.results.cells import MARKS, Cell, Row
 from chorale.results.networks import Network
 
@@ -150,7 +146,7 @@ steps. <code>chorale study</code> compares accuracies after equal times.</p>{dou
 def picture(png: bytes | None, description: str = "Step time and efficiency by algorithm") -> str:
     """Embed the plot, or return a note if it is missing."""
     if png is None:
-        return '<p class="note">There is no picture: plots/efficiency.py draws it.</p>'
+        return '<p class="note">There is no picture: python/chorale/chorale plot draws it.</p>'
     data = base64.b64encode(png).decode("ascii")
     return f'<img alt="{description}" src="data:image/png;base64,{data}">'
 
@@ -227,12 +223,8 @@ def write(rows: list[Row], path: str, png: bytes | None, result: str, scaling: b
     outputs.write(result, outputs.stamped(page(rows, path, png, scaling, bandwidth).encode("utf-8", "replace")))
 
 
-def main(path: str, result: str) -> None:
+def write_file(path: str, result: str) -> None:
     rows = networks.current_rows(path)
     files = [pathlib.Path(os.path.abspath(path)).with_name(f"{name}.png") for name in ("efficiency", "scaling", "by-bandwidth")]
     figure, scaling, bandwidth = (file.read_bytes() if file.exists() else None for file in files)
     write(rows, path, figure, result, scaling, bandwidth)
-
-
-if __name__ == "__main__":
-    sys.exit(runs.run("report.py", main))

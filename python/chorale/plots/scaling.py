@@ -1,14 +1,9 @@
-#!/usr/bin/env python3
-"""Draws a sweep's one picture: parallel efficiency over the worker count, for each network.
-
-usage: scaling.py RUNS.csv scaling.png     (or .pdf, .svg)
-"""
+"""Draws a sweep's one picture: parallel efficiency over the worker count, for each network."""
 
 from __future__ import annotations
 
 import functools
 import math
-import sys
 from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
@@ -18,9 +13,10 @@ from chorale.plots.canvas import QUIET, Style
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
-from chorale.results import conclusion, layouts, networks, published, released, runs
+from chorale.results import layouts, networks, published, released
 from chorale.results.cells import MARKS, MEETINGS, Cell, exchange_settings
 from chorale.results.networks import USUAL, Network
+from chorale.results.text import conclusion
 
 MOST_CURVES = len(canvas.COLORS)
 SHORT_NAMES = {"recursive-halving-doubling": "halving-doubling"}
@@ -283,11 +279,7 @@ def draw(
     return page.finish(page.footnotes(top, notes_of(found, cells)), [])
 
 
-def main(table: str, picture: str) -> None:
+def write_file(table: str, picture: str) -> None:
     found = networks.group(networks.rows_of(table))
     canvas.check_format(picture)
     canvas.save(draw(canvas.import_pyplot(), found), picture)
-
-
-if __name__ == "__main__":
-    sys.exit(runs.run("scaling.py", main))

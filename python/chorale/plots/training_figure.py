@@ -1,8 +1,4 @@
-"""Draws the runs of `chorale train`.
-
-figure() shows their loss, their accuracy and the split of a step. accuracy_figure() shows only the
-accuracy against simulated time, on one scale for all platforms.
-"""
+"""Draws the runs of `chorale train`: their loss, their accuracy and the split of a step."""
 
 from __future__ import annotations
 
@@ -10,13 +6,13 @@ import functools
 import math
 from typing import Any, NamedTuple, Sequence
 
-from chorale.plots import canvas, fonts, step_bars
+from chorale.plots import canvas, step_bars
 from chorale.plots.canvas import Style
-from chorale.plots.page import MARGIN, PAGE_INCHES, Page
+from chorale.plots.page import MARGIN, Page
 from chorale.plots.step_bars import Bar
 from chorale.plots.wording import Wording
-from chorale.results import trainings
-from chorale.results.trainings import Series, Training
+from chorale.results.training import trainings
+from chorale.results.training.trainings import Series, Training
 
 MOST_POINTS = 300  # A longer loss curve is averaged over windows of steps.
 MARKER_INTERVALS = 8  # on one line
@@ -156,43 +152,3 @@ def figure(
     top = _draw_legend_and_charts(page, top, learning, _learning_charts(learning), columns=2)
     top = _draw_steps(page, top, runs)
     return page.finish(top, _notes(learning))
-
-
-# ---- accuracy alone ----
-
-
-def _accuracy_runs(found: Sequence[Training]) -> list[Run]:
-    """Runs of one algorithm and worker count look alike, unless they meet on a platform."""
-    labels = []
-    labels_by_platform: dict[str, set[str]] = {}
-    for training in found:
-        label = f"{training.summary['allreduce']}, n = {training.summary['workers']}"
-        platforms = list(training.timed_accuracy)
-        if any(label in labels_by_platform.get(platform, ()) for platform in platforms):
-            label += f" ({training.folder})"
-        for platform in platforms:
-            labels_by_platform.setdefault(platform, set()).add(label)
-        labels.append(label)
-    styles = canvas.curve_styles(labels)
-    return [Run(training, label, styles[label]) for training, label in zip(found, labels)]
-
-
-def accuracy_figure(pyplot: Any, found: Sequence[Training]) -> Any:
-    """Draw a chart for each platform. The trainings come from trainings.load_timed()."""
-    runs = _accuracy_runs(found)
-    charts = [
-        Chart(platform, lines, by_time=True) for platform, lines in _lines_by_platform(runs).items()
-    ]
-    subtitle = f"Top-1 of the averaged model, in %. {trainings.shared_models(found)}"
-    limits = [limit for training in found for limit in training.summary["limits"]]
-
-    page = Page(pyplot, PAGE_INCHES)
-    top = page.heading("Accuracy against simulated time", subtitle)
-    top = _draw_legend_and_charts(page, top, runs, charts, columns=3)
-    drawing = page.finish(top, list(dict.fromkeys(limits)))
-    first_axes, *other_axes = drawing.axes
-    for axes in other_axes:
-        axes.sharey(first_axes)
-    first_axes.autoscale(axis="y")
-    fonts.keep_literal(drawing)
-    return drawing

@@ -22,7 +22,7 @@ import re
 from chorale.results.cells import Cell
 from chorale.results.places import Score
 
-# The sweep doubts a run beyond these three limits (experiments/sweep/turns.py).
+# The sweep doubts a run beyond these three limits (python/chorale/sweep/run/turns.py).
 WIDE_INTERVAL = 0.10  # relative to the efficiency
 QUIET_CORES = 0.10  # used by other programs and by the hypervisor
 PLAUSIBLE_EFFICIENCY = 1.10

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple, Sequence
 
+from chorale._common.nodes import node_sizes
 from chorale._common.text import plural
 from chorale.results import released
 from chorale.results.cells import Cell
@@ -34,11 +35,6 @@ def parse(text: str) -> Layout:
         return Layout()
     sizes = [int(size) for size in text.split("+")]
     return Layout(len(sizes), max(sizes))
-
-
-def node_sizes(workers: int, size: int) -> list[int]:
-    """Return the workers on each node, if they fill nodes of this size one after another."""
-    return [min(size, workers - first) for first in range(0, workers, size)]
 
 
 def filled(workers: int, size: int) -> str:

@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 import math
 import os
-import sys
 from dataclasses import dataclass
 
-from chorale._common import outputs
 from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
@@ -230,23 +228,3 @@ def provenance(path):
     if "table_version" not in notes:
         released.migrate_provenance(notes)
     return notes
-
-
-write = outputs.replace  # Scripts of 0.4.0 use this name.
-
-
-def run(name, work):
-    """Call work(input, output) and return the exit code: 0 done, 1 failed, 2 wrong usage."""
-    if len(sys.argv) != 3:
-        print(f"usage: {name} RUNS.csv RESULT", file=sys.stderr)
-        return 2
-    try:
-        outputs.check_file(sys.argv[2], "name")
-        work(*sys.argv[1:])
-    except Failure as error:
-        print(f"{name}: {error}", file=sys.stderr)
-        return 1
-    except OSError as error:
-        print(f"{name}: {error.filename or sys.argv[2]}: {error.strerror}", file=sys.stderr)
-        return 1
-    return 0

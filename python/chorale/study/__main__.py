@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Compares the accuracy that training methods reach in the same simulated time. Each method gets
 its fastest allreduce and bucket size, and the same number of tuning runs. The study adds two
 baselines, called controls: a single worker, and synchronous training with its best compression.
@@ -19,16 +18,16 @@ import tempfile
 from typing import Iterable
 
 from chorale._common.errors import Failure
-from chorale._study import grid
-from chorale._study.study import Study
-from chorale._study.study.folder import holds_study, refuse_foreign
-from chorale._study.study.keys import run_of
-from chorale._study.subjects import is_script
-from chorale._study.subjects.trainer import SET_BY_STUDY
-from chorale._study.tuning import first_setting
 from chorale.lab.experiment import digest
 from chorale.lab.options import FOREIGN, Option, Values, plain, platform_notes
 from chorale.lab.tables import Row, Rows, markdown
+from chorale.study import grid
+from chorale.study.run import Study
+from chorale.study.run.folder import holds_study, refuse_foreign
+from chorale.study.run.keys import run_of
+from chorale.study.subjects import is_script
+from chorale.study.subjects.trainer import SET_BY_STUDY
+from chorale.study.tuning import first_setting
 
 # These options change no training. All others that the user gives decide the default folder.
 PRESENTATION = ("baseline", "dry-run", "json", "jobs", "program", "same-time")
@@ -58,6 +57,11 @@ class Command(Study):
             "out", None, "folder for the runs, the table and the figure (default: under results/)"
         ),
     ]
+
+    @classmethod
+    def source(cls) -> pathlib.Path:
+        """Return the package, after which the log of a study is named."""
+        return pathlib.Path(__file__).resolve().parent
 
     def _whole_command(self, arguments: list[str]) -> list[str]:
         return ["chorale", "study", *arguments]

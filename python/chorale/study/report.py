@@ -8,8 +8,9 @@ from typing import Any, Callable, Sequence
 from chorale._common.text import plural
 from chorale.lab import stats
 from chorale.lab.tables import Row, Rows, markdown, where
-from chorale.results import released, scored_models
+from chorale.results import released
 from chorale.results.networks import STEP_NOTE
+from chorale.results.training import scored_models
 
 from . import paired, verdicts
 from .markup import literal

@@ -19,7 +19,7 @@ import itertools
 import math
 from typing import Any, Iterable, Mapping, NamedTuple, Sequence, Tuple
 
-from chorale.lab.search import Point, moved
+from chorale._common.search import Point, moved
 
 Setting = Tuple[Tuple[str, Any], ...]  # a number or a name for each tuned key
 

@@ -1,14 +1,13 @@
 """`chorale sweep`: runs each algorithm at each worker count in each mode. See docs/sweep.md.
 
-main.py takes a command through these stages:
+A cell is one algorithm at one worker count in one mode. main.py takes a command through these
+packages, each of which imports only from those before it:
 
-  options.py, resolve.py       read the options of setting_table.py, and fill in their defaults
-  plan.py                      lists the cells (cells.py) from entries.py and modes.py
-  describe.py, commands.py     give each cell its key and its commands
-  run_length.py                fits the steps of a real cell to its method
-  work.py                      finds the cells whose keys have no row in runs.csv
-  runner.py                    runs them with simulation.py or real_runs.py; login.py submits them
-  outputs.py                   draws and ranks the rows with chorale.results
-
-releases.py translates the defaults and keys of earlier releases.
+  machines/      starts workers on the nodes of a cluster
+  command_line/  reads the options
+  grid/          chooses the cells, and gives each its key and its commands
+  store/         keeps the rows of runs.csv, and finds the cells that lack one
+  run/           simulates or runs the missing cells
+  jobs/          submits them to Slurm instead
+  report/        draws and ranks the rows, or prints a dry run
 """

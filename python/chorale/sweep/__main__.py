@@ -1,13 +1,9 @@
-"""Starts the sweep. `python3 experiments/sweep` runs this file outside its package."""
+"""`python -m chorale.sweep`, which is the command `chorale sweep`."""
 
-import importlib
-import os
 import signal
 import sys
 
-if not __package__:
-    sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
-main = importlib.import_module(f"{__package__ or 'sweep'}.main").main
+from .main import main
 
 if __name__ == "__main__":
     CODE = main()

@@ -12,41 +12,27 @@ import tempfile
 import types
 from typing import Any, Iterator, Sequence
 
-from chorale import _places
 from chorale._common.errors import FAILED, Failure, Interrupted
-from chorale.lab.machine import CORES
+from chorale._common.machine import CORES
 from chorale.lab.options import Values, platform_notes
-from chorale.results.ranking import printable
+from chorale.results.text.ranking import printable
 
-from . import (
-    connections,
-    dry_run,
-    entries,
-    history,
-    in_job,
-    job_plan,
-    login,
-    modes,
-    origin,
-    outputs,
-    plan,
-    platform_links,
-    preflight,
-    provenance,
-    resolve,
-    rows,
-    unused,
-)
-from .batch import Batch
-from .cells import Cell, Row
-from .cluster import Cluster
-from .in_job import SIGNAL_EXIT_BASE
-from .job import Job
-from .options import SCRIPT_RESULTS, check_choices, parse, whole_command
-from .runner import Runner, failure_line
+from .command_line import modes, platform_links
+from .command_line.options import check_choices, parse, whole_command
+from .grid import connections, entries, origin, plan, resolve, unused
+from .grid.cells import Cell, Row
+from .grid.settings import Settings
+from .jobs import in_job, job_plan, login
+from .jobs.batch import Batch
+from .jobs.in_job import SIGNAL_EXIT_BASE
+from .jobs.job import Job
+from .machines.cluster import Cluster
+from .report import dry_run, outputs
+from .run import preflight
+from .run.runner import Runner, failure_line
 from .running import log
-from .settings import Settings
-from .work import Work
+from .store import history, provenance, rows
+from .store.work import Work
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -211,9 +197,6 @@ def _recompute(options: Values) -> int:
 
 def main() -> int:
     argv = sys.argv[1:]
-    is_started_by_python = "CHORALE_PROGRAM" not in os.environ and not _places.INSTALLED
-    if is_started_by_python:
-        argv.insert(0, f"--results={SCRIPT_RESULTS}")
     options = parse(argv)
     if options["check-options"]:
         return 0

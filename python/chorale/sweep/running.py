@@ -15,7 +15,7 @@ from typing import Any, Mapping, Sequence
 
 from chorale._common import program
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
-from chorale.results.layouts import node_sizes
+from chorale._common.nodes import node_sizes
 
 CLEAR_LINE = "\r\033[K"
 

@@ -22,7 +22,7 @@ from torch import Tensor
 from torch.nn import Module, Parameter
 
 from ... import Error
-from ...results.scored_models import AVERAGE, OWN, SHARED
+from ...results.training.scored_models import AVERAGE, OWN, SHARED
 from ..context._context import Context
 from ..context._ranks import Ranks
 from ..engines._engines import Engine

@@ -7,7 +7,7 @@ from typing import Sequence
 from chorale._common.text import plural
 from chorale.results import doubts
 from chorale.results.cells import Cell
-from chorale.results.conclusion import names_of
+from chorale.results.text.conclusion import names_of
 
 # By doubts.kind_of(). Each follows a number of cells.
 DOUBTS = {

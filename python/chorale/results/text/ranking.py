@@ -6,10 +6,11 @@ import math
 import textwrap
 from typing import NamedTuple, Sequence
 
-from chorale.results import conclusion, networks
+from chorale.results import networks
 from chorale.results.cells import Cell, rounded_up
 from chorale.results.networks import Network
 from chorale.results.places import CLEAR_LEAD, RESOLUTION, Place
+from chorale.results.text import conclusion
 
 WIDTH = 100  # of the terminal, in characters
 INDENT = "  "  # before each column

@@ -8,10 +8,11 @@ from __future__ import annotations
 import math
 from typing import Sequence
 
-from chorale.results import bandwidths, caveats, conclusion, networks, ranking
+from chorale.results import bandwidths, networks
 from chorale.results.cells import Cell
 from chorale.results.networks import USUAL, Network
 from chorale.results.places import Place
+from chorale.results.text import caveats, conclusion, ranking
 
 ALL_LINES = 24  # The tables share this many lines for their algorithms,
 LEAST_LINES = 6  # but each may have this many.

@@ -1,4 +1,4 @@
-"""Presents the results of chorale.simulate as a table and a CSV file. plots/curves.py draws them."""
+"""Presents the results of chorale.simulate as a table and a CSV file. python/chorale/plots/curves.py draws them."""
 import csv
 import dataclasses
 import io
@@ -9,7 +9,7 @@ from typing import Dict, List, Optional, Sequence, Union
 
 from .scored_models import words_for_curve
 from .smoothing import trailing_means
-from .spreadsheet import protect
+from ..spreadsheet import protect
 
 FEWEST_BATCHES = 5  # in one point of a smoothed curve
 MOST_POINTS = 2000

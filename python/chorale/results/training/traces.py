@@ -14,7 +14,8 @@ from typing import Dict, List, NamedTuple, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import PLACEHOLDER
-from chorale.results import released, scored_models, spreadsheet
+from chorale.results import released, spreadsheet
+from chorale.results.training import scored_models
 
 POSITION_COLUMNS = ("step", "simulated_s", "bytes_per_worker")
 REQUIRED = ("method", "platform", *POSITION_COLUMNS)  # Both kinds of file have these columns.

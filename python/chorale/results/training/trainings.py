@@ -145,22 +145,6 @@ def load(folder: str) -> Training:
     return run
 
 
-def load_timed(folder: str) -> Training:
-    """Read a finished run that has evaluations and simulated times. Raises Failure."""
-    cure = "pass the folder of a finished run"
-    try:
-        run = load(folder)
-    except OSError as error:
-        raise Failure(f"{folder}: {error}: {cure}") from None
-    if not run.summary:
-        raise Failure(f"{folder}: summary.json is missing or empty: {cure}")
-    if "simulated_s" not in run.summary:
-        raise Failure(f"{folder}: simulated times are missing: use chorale train --add-times")
-    if not run.timed_accuracy:
-        raise Failure(f"{folder}: the run has no evaluation: train with --eval=STEPS")
-    return run
-
-
 # ---- labels ----
 
 
@@ -200,22 +184,3 @@ def labels_of(runs: Sequence[Training]) -> list[str]:
         f"{label} ({run.folder})" if labels.count(label) > 1 else label
         for run, label in zip(runs, labels)
     ]
-
-
-def _models_of(run: Training) -> str:
-    summary = run.summary
-    timed = summary["timed"]
-    if timed:
-        megabytes = timed["parameters"] * 4e-6  # A parameter has four bytes.
-        timed_text = f"{timed['model']}, {megabytes:.3g} MB, on {timed['device']}"
-    else:
-        timed_text = "as in the replayed run"
-    return f"Learnt: {summary['model']}, {summary['parameters']:,} parameters. Timed: {timed_text}"
-
-
-def shared_models(runs: Sequence[Training]) -> str:
-    """Name the learnt and the timed model of runs from load_timed(). All must have the same."""
-    names = sorted({_models_of(run) for run in runs})
-    if len(names) > 1:
-        raise Failure(f"the runs have different models ({'; '.join(names)}): draw them separately")
-    return names[0]

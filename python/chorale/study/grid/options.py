@@ -130,7 +130,7 @@ def _release_with_other_rules(text: str) -> str | None:
 
 DEFAULTS = Type(_RELEASES.name, _release_with_other_rules, _RELEASES.choices)
 
-# List an option that changes no result in PRESENTATION of experiments/study.py. Any other option
+# List an option that changes no result in PRESENTATION of __main__.py. Any other option
 # is part of the default folder's name, so that another value of it starts a new study.
 _OPTIONS = [
     _repeated(

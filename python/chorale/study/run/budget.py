@@ -9,10 +9,9 @@ import functools
 import math
 from typing import Any, Callable, NamedTuple
 
-from chorale._common import program
+from chorale._common import program, schedules
 from chorale._common import spec as specs
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
-from chorale.lab import schedules
 
 from ..grid import Cell
 from ..grid.options import MOST_STEPS, WIRE

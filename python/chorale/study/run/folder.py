@@ -7,7 +7,8 @@ import pathlib
 
 from chorale._common import outputs
 from chorale._common.errors import WRONG_USAGE, Failure
-from chorale.results import spreadsheet, traces
+from chorale.results import spreadsheet
+from chorale.results.training import traces
 
 from ..grid.options import EVEN_RELEASE, RELEASED
 from ..subjects.store import PLANS, PROBES, RUNS, has_inputs, runs_of_releases

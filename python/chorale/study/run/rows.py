@@ -7,7 +7,7 @@ import os
 import pathlib
 
 from chorale.lab.tables import Row, Rows
-from chorale.results import traces
+from chorale.results.training import traces
 
 from .. import report, verdicts
 from ..grid import Cell

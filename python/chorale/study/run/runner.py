@@ -22,7 +22,7 @@ from chorale.lab.experiment import Experiment
 from chorale.lab.options import Values
 from chorale.lab.tables import Row, Rows
 from chorale.plots import canvas, curves
-from chorale.results import traces
+from chorale.results.training import traces
 
 from .. import report
 from ..grid import Cell, cells_of

@@ -7,7 +7,7 @@ import pathlib
 import statistics
 from typing import Any, Dict, List, Mapping, NamedTuple, Sequence
 
-from chorale.results.smoothing import trailing_means
+from chorale.results.training.smoothing import trailing_means
 
 from ..grid import Cell
 

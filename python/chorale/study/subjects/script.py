@@ -9,10 +9,10 @@ import pathlib
 import re
 from typing import Callable, Dict, List, NamedTuple, Sequence
 
+from chorale._common import inputs
 from chorale._common import spec as specs
 from chorale._common.errors import WRONG_USAGE, Failure
-from chorale.lab import inputs
-from chorale.results import traces
+from chorale.results.training import traces
 
 from ..grid.placeholders import filled, placeholders
 from ..grid.specs import in_python

@@ -17,12 +17,12 @@ import subprocess
 import time
 from typing import Any, Callable, NamedTuple, Sequence, Set, Tuple
 
-from chorale._common import program
+from chorale._common import inputs, program
 from chorale._common.errors import FAILED, WRONG_USAGE, Failure, Refused
-from chorale.lab import inputs, tables
+from chorale.lab import tables
 from chorale.lab.experiment import Experiment
 from chorale.lab.former_wires import FormerWires
-from chorale.results import scored_models, traces
+from chorale.results.training import scored_models, traces
 
 from ..grid.options import RELEASED
 from ..grid.placeholders import filled

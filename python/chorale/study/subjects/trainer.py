@@ -12,7 +12,7 @@ from typing import Any, Sequence
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.spec import without_brackets
 from chorale.lab.options import plain
-from chorale.results.scored_models import AVERAGE, OWN
+from chorale.results.training.scored_models import AVERAGE, OWN
 
 from ..grid.placeholders import filled, placeholders
 from .runs import KeyValues, Outcome, Run, Sample, Series, smoothed

@@ -10,8 +10,8 @@ from __future__ import annotations
 import math
 from typing import Any, Mapping, Sequence
 
-from chorale.lab.emulated import Link
-from chorale.lab.machine import CORES
+from chorale._common.emulated import Link
+from chorale._common.machine import CORES
 
 from . import scopes
 from .defaults import USUAL_STEPS, Defaults, Steps

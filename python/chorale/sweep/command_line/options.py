@@ -7,8 +7,9 @@ from typing import Sequence
 
 from chorale.lab.options import Command, Values, plain
 
-from . import launchers, model_size, values
-from .running import log
+from ..machines import launchers
+from ..running import log
+from . import model_size, values
 from .setting_table import GROUPS, SETTINGS
 
 # sweep.sh passes this as --results, before the user's options.

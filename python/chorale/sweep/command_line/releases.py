@@ -21,8 +21,10 @@ from chorale._places import EXPERIMENTS
 from chorale.lab.former_wires import LAST_THAT_ROUNDED, FormerWires
 from chorale.results import released
 
-from . import running, scopes, slurm
-from .cells import BASELINE_SPEC, Description, Row
+from .. import running
+from ..grid.cells import BASELINE_SPEC, Description, Row
+from ..machines import slurm
+from . import scopes
 from .defaults import USUAL_STEPS, Defaults
 
 Options = Mapping[str, Any]

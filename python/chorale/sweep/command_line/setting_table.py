@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import shlex
 
-from chorale.lab.emulated import link_name
+from chorale._common.emulated import link_name
 from chorale.lab.options import FILE, FLAG, Type, choice, whole
 from chorale.results.runs import CLUSTER_LAUNCHERS
 
-from . import launchers, releases, scopes, values
+from ..machines import launchers
+from . import releases, scopes, values
 from .defaults import LINKED_CELL_SECONDS, SPECS
 from .setting import Setting, Use
 

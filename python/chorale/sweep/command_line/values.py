@@ -7,7 +7,7 @@ import os
 import re
 
 from chorale import _places
-from chorale.lab.emulated import BITS_PER_GIGABYTE, Link, link_name
+from chorale._common.emulated import BITS_PER_GIGABYTE, Link, link_name
 from chorale.lab.options import choice, plain
 
 from .modes import BY_NAME, NO_LINK

@@ -6,7 +6,7 @@ import json
 import sys
 from typing import Collection
 
-from .running import check, run_query
+from ..running import check, run_query
 
 
 def kinds(program: str) -> dict[str, str]:

@@ -9,11 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Dict, Tuple
 
-from chorale.lab.emulated import Link, link_name
+from chorale._common.emulated import Link, link_name
 from chorale.results.runs import stored_text
 
-from .modes import NO_LINK, Mode
-from .scopes import Scope
+from ..command_line.modes import NO_LINK, Mode
+from ..command_line.scopes import Scope
 
 Row = Dict[str, str]  # a row of runs.csv, by column
 OwnOptions = Tuple[Tuple[str, str], ...]  # the names and texts of an entry's settings, sorted

@@ -12,9 +12,10 @@ from __future__ import annotations
 import os
 from typing import Mapping
 
-from . import connections, scopes
+from ..command_line import scopes
+from ..command_line.defaults import HOST_OVERHEAD_US, Steps
+from . import connections
 from .cells import Cell
-from .defaults import HOST_OVERHEAD_US, Steps
 from .describe import describe, folder_of
 from .settings import Settings
 

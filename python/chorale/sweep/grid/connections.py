@@ -13,7 +13,8 @@ from typing import Any, Mapping
 
 from chorale.results.runs import json_object
 
-from . import json_files, releases
+from .. import json_files
+from ..command_line import releases
 
 AUTO = "auto"
 FILE = "connections.json"

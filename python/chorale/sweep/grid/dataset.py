@@ -31,10 +31,10 @@ from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.results.runs import json_object
 
-from .cluster import UNKNOWN
-from .json_files import store
+from ..json_files import store
+from ..machines.cluster import UNKNOWN
+from ..running import log
 from .origin import GENERATED, read, stem
-from .running import log
 
 # These patterns and limits all shape the identities in stored row keys. After a change to one of
 # them, sweeps take a data set for another one, and run their cells again.

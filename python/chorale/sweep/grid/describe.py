@@ -15,10 +15,11 @@ from typing import Any
 from chorale._common.errors import Failure
 from chorale.results.keys import ENTRY_PREFIX
 
-from . import connections, model_size, run_length, scopes
+from ..command_line import model_size, scopes
+from ..command_line.setting import Setting, Use
+from ..command_line.setting_table import SETTINGS
+from . import connections, run_length
 from .cells import BASELINE_SPEC, Cell, Description
-from .setting import Setting, Use
-from .setting_table import SETTINGS
 from .settings import Settings
 
 FOLDER_DIGITS = 16

@@ -7,10 +7,11 @@ from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.lab.options import Command
 
-from . import catalogue, forms, origin, releases
+from ..command_line import releases
+from ..command_line.options import COMMAND, checked_by_train, usage_error
+from ..command_line.setting_table import SETTINGS
+from . import catalogue, forms, origin
 from .cells import OwnOptions
-from .options import COMMAND, checked_by_train, usage_error
-from .setting_table import SETTINGS
 
 EXAMPLE = "--entry='ring --bucket=4M'"
 # Unlike the sweep's own parser, this proposes no corrected command, which would lack the rest.

@@ -6,11 +6,11 @@ import json
 import re
 from typing import Any, Mapping, Sequence
 
+from chorale._common import schedules
 from chorale._common import spec as specs
 from chorale._common.errors import Failure, Refused
-from chorale.lab import schedules
 
-from . import running
+from .. import running
 
 # This matches inner=NAME and inner=[SPEC] in a list of specs as the user typed it, with any case
 # and spacing. A value with brackets inside its brackets is never the default, and is skipped.

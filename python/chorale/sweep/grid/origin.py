@@ -11,7 +11,7 @@ from chorale._common.errors import Failure
 from chorale._common.program import check, run
 from chorale._places import PROGRAM
 from chorale.lab.options import names_table, plain
-from .values import ROOT, stem
+from ..command_line.values import ROOT, stem
 
 BUILT = PROGRAM
 DATA_FOLDER = "/usr/share/datasets/fashion-mnist"  # must match the default in nn/data/data.h

@@ -6,15 +6,16 @@ import dataclasses
 import itertools
 from typing import Any, Dict, Iterator, List, Mapping, Sequence
 
-from chorale.lab.machine import CORES
+from chorale._common.machine import CORES
 
-from . import catalogue, modes, releases
+from ..command_line import modes, releases
+from ..command_line.modes import Mode
+from ..command_line.setting_table import SETTINGS
+from ..machines.cluster import Cluster
+from ..running import log
+from . import catalogue
 from .cells import BASELINE_SPEC, Cell
-from .cluster import Cluster
 from .entries import Entry
-from .modes import Mode
-from .running import log
-from .setting_table import SETTINGS
 from .settings import Settings
 
 Options = Mapping[str, Any]

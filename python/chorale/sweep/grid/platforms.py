@@ -10,7 +10,7 @@ from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.results import layouts, networks
 
-from . import releases, values
+from ..command_line import releases, values
 
 SECOND = "ethernet-10g"
 SECOND_PER_NODE = 4  # as on ChainerMN's cluster

@@ -8,14 +8,16 @@ import os
 import sys
 from typing import Any, Collection, Dict, Type
 
-from chorale.lab import emulated
+from chorale._common import emulated
 
-from . import catalogue, model_size, modes, origin, releases, rows
-from .defaults import LINKED_CELL_SECONDS
-from .job import Job
-from .options import usage_error
+from ..command_line import model_size, modes, releases
+from ..command_line.defaults import LINKED_CELL_SECONDS
+from ..command_line.options import usage_error
+from ..jobs.job import Job
+from ..running import log
+from ..store import rows
+from . import catalogue, origin
 from .plan import Counts
-from .running import log
 from .settings import Hosts
 
 Options = Dict[str, Any]

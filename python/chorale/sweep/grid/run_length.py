@@ -12,9 +12,9 @@ from typing import NamedTuple
 from chorale._common import spec as specs
 from chorale.results.cells import library_of
 
-from . import scopes
+from ..command_line import scopes
+from ..command_line.defaults import Steps
 from .cells import Cell
-from .defaults import Steps
 from .settings import Settings
 
 # A GPU captures a graph at its third use, and the step after an exchange has a graph of its own.

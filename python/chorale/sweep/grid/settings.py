@@ -6,18 +6,19 @@ import os
 import socket
 from typing import Any, Mapping, NamedTuple, Sequence, Type, Union
 
-from chorale.lab import emulated, machine
+from chorale._common import emulated, machine
 from chorale.results import released
 from chorale.results.cells import library_of
 
-from . import catalogue, dataset, forms, model_size, origin, platforms, releases, scopes
+from ..command_line import model_size, releases, scopes
+from ..command_line.defaults import Steps
+from ..command_line.modes import Mode
+from ..command_line.values import stem
+from ..machines.cluster import Cluster
+from ..running import Local
+from . import catalogue, dataset, forms, origin, platforms
 from .cells import BASELINE_SPEC, Cell
-from .cluster import Cluster
-from .defaults import Steps
 from .entries import Entry
-from .modes import Mode
-from .running import Local
-from .values import stem
 
 Hosts = Union[emulated.Namespaces, emulated.Loopback]
 

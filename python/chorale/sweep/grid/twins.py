@@ -10,7 +10,7 @@ import os
 import tempfile
 from typing import NamedTuple
 
-from .running import run_query
+from ..running import run_query
 
 MOST_WORKERS = 16  # Twins are rare beyond this, and schedules get long.
 FLOAT_BYTES = 4

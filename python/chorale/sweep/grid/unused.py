@@ -9,10 +9,10 @@ from typing import Any, Mapping, Sequence
 
 from chorale._common.errors import Failure, Refused
 
-from . import scopes
+from ..command_line import scopes
+from ..command_line.options import SCRIPT_RESULTS, is_by_script
+from ..command_line.setting_table import SETTINGS
 from .cells import Cell
-from .options import SCRIPT_RESULTS, is_by_script
-from .setting_table import SETTINGS
 from .settings import Settings
 
 

@@ -18,13 +18,17 @@ from typing import Any, Mapping, Sequence
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
+from chorale._places import PACKAGE
 
-from . import origin, releases, rows, slurm
+from ..command_line import releases
+from ..grid import origin
+from ..machines import slurm
+from ..machines.site_commands import ask, gist, require
+from ..running import log
+from ..store import rows
 from .job import CellName, Job
-from .running import log
-from .site_commands import ask, gist, require
 
-SCRIPT = os.path.dirname(os.path.realpath(__file__))  # A job runs this folder with Python.
+SCRIPT = str(PACKAGE / "_start.py")
 # `sbatch --parsable` prints NUMBER or NUMBER;CLUSTER. A site's wrapper may print more lines.
 SBATCH_ANSWER = re.compile(r"(?m)^([0-9]+)(?:;(\S+))?")
 ALL_MEMORY = "--mem=0"  # --exclusive alone grants only the site's default amount.
@@ -281,7 +285,7 @@ class Batch:
                 if job.owns(row):
                     job_table.put(row)
         copied_program = os.path.join(copy, os.path.basename(program))
-        sweep = [sys.executable, "-B", SCRIPT, *self.argv, f"--job={job.folder}"]
+        sweep = [sys.executable, "-B", SCRIPT, "sweep", *self.argv, f"--job={job.folder}"]
         script = (
             "#!/bin/sh\n"
             f"cd {shlex.quote(os.getcwd())}\n"

@@ -8,12 +8,12 @@ from typing import Sequence
 from chorale._common.errors import FAILED, Failure, Interrupted
 from chorale._common.lock import job_runs
 
-from . import preflight, slow_paths, trial
-from .cells import Cell
+from ..grid.cells import Cell
+from ..run import preflight, slow_paths, trial
+from ..run.runner import Runner
+from ..running import log
+from ..store.work import Work
 from .job import DONE, ERROR, STARTED, Job
-from .runner import Runner
-from .running import log
-from .work import Work
 
 SIGNAL_EXIT_BASE = 128  # A shell reports the death by signal N as this plus N.
 

@@ -19,9 +19,9 @@ from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.results.runs import json_object
 
-from . import releases
-from .cluster import UNKNOWN
-from .json_files import update
+from ..command_line import releases
+from ..json_files import update
+from ..machines.cluster import UNKNOWN
 
 # These are the states in outcome.json. A job that stays STARTED was cut short.
 STARTED = "started"

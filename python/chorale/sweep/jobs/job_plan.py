@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, Sequence
 
-from . import modes, slow_paths
+from ..command_line import modes
+from ..grid.cells import Cell
+from ..grid.describe import key_of
+from ..run import slow_paths
+from ..run.trial import NETWORK_NODES
 from .batch import Batch
-from .cells import Cell
-from .describe import key_of
 from .job import CellName, Job
-from .trial import NETWORK_NODES
 
 
 class Submission(NamedTuple):

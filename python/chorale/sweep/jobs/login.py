@@ -11,15 +11,16 @@ from typing import Any, Callable, Sequence
 from chorale._common.errors import FAILED, Failure
 from chorale._common.text import plural
 
-from . import job_plan, preflight, slow_paths
+from ..grid.cells import Cell
+from ..run import preflight, slow_paths
+from ..run.runner import Runner
+from ..run.trial import NETWORK_NODES
+from ..running import log
+from ..store.work import Work
+from . import job_plan
 from .batch import Batch, start_error
-from .cells import Cell
 from .job import DONE, Job
 from .job_plan import Submission
-from .runner import Runner
-from .running import log
-from .trial import NETWORK_NODES
-from .work import Work
 
 # The pause between two questions to Slurm grows, so that a long wait does not load the scheduler.
 FIRST_PAUSE_S = 1.0

@@ -10,7 +10,7 @@ import re
 
 from chorale._common.errors import Failure
 
-from .running import log
+from ..running import log
 from .site_commands import ask
 
 # `scontrol --details show job` has a line for each group of equal nodes. Its resources look like

@@ -22,7 +22,8 @@ from chorale._common.text import plural
 from chorale.results import pending
 from chorale.results.cells import library_of
 
-from . import allocation, hostfile, launchers, probe, running
+from .. import running
+from . import allocation, hostfile, launchers, probe
 from .launchers import Launcher
 from .site_commands import gist
 

@@ -12,8 +12,8 @@ import shlex
 from typing import Mapping, Sequence
 
 from chorale._common.errors import Failure
+from chorale._common.nodes import node_sizes
 from chorale._common.text import plural
-from chorale.results.layouts import node_sizes
 
 from . import allocation, slurm
 from .site_commands import ask, require

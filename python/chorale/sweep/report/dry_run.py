@@ -13,14 +13,17 @@ from typing import Any, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 
-from . import catalogue, estimate, job_plan, preflight, slow_paths, trial
-from .batch import Batch
-from .cells import Cell
-from .cluster import UNKNOWN
-from .commands import sim_words, train_command
-from .describe import folder_of, key_of
-from .running import log
-from .work import Work
+from ..grid import catalogue
+from ..grid.cells import Cell
+from ..grid.commands import sim_words, train_command
+from ..grid.describe import folder_of, key_of
+from ..jobs import job_plan
+from ..jobs.batch import Batch
+from ..machines.cluster import UNKNOWN
+from ..run import preflight, slow_paths, trial
+from ..running import log
+from ..store.work import Work
+from . import estimate
 
 CHAINERMN_SPEC = "chainermn-hierarchical"
 CHAINERMN_OPTIONS = {

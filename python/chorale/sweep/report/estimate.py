@@ -10,11 +10,12 @@ from typing import Any
 
 from chorale._common.errors import Failure
 
-from . import model_size, run_length, scopes
-from .cells import Cell
-from .defaults import Steps
-from .origin import GENERATED
-from .work import Work
+from ..command_line import model_size, scopes
+from ..command_line.defaults import Steps
+from ..grid import run_length
+from ..grid.cells import Cell
+from ..grid.origin import GENERATED
+from ..store.work import Work
 
 CLUSTER_START_S = 15.0  # launching a run, loading the data, tuning the kernels
 LOCAL_START_S = 1.0

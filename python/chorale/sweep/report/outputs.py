@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import contextlib
 import os
-import subprocess
 import sys
-from typing import Any, Mapping
+from typing import Any, Callable
 
 from chorale._common import outputs
 from chorale._common.errors import Failure
-from chorale.results import bandwidths, networks, pending, ranking, runs, summary
+from chorale.plots import bandwidth_figure, efficiency, report, scaling
+from chorale.results import bandwidths, networks, pending, runs
+from chorale.results.text import ranking, summary
 
-from . import rows
-from .running import log
-from .values import ROOT
+from ..running import log
+from ..store import rows
 
 TABLE = "runs.csv"
 RANKING = "ranking.txt"
@@ -40,25 +40,16 @@ def check_folder(folder: str) -> None:
         outputs.check_folder(folder, names, "a sweep")
 
 
-def _run_scripts(settings: Any, scripts: Mapping[str, str]) -> dict[str, bool]:
-    """Run scripts of plots/ side by side. Both mappings have the names of the results as keys."""
-    environment = {
-        # By default, matplotlib gets a scratch folder, because HOME may be read-only.
-        "MPLCONFIGDIR": os.path.join(os.path.dirname(settings.program.path), "matplotlib"),
-        **os.environ,
-        "MPLBACKEND": "Agg",
-        "PYTHONDONTWRITEBYTECODE": "1",
-        "CHORALE_PROGRAM": settings.program.path,
-    }
-    processes = {}
-    with contextlib.ExitStack() as stack:  # It waits for the processes.
-        for result, script in scripts.items():
-            paths = [os.path.join(settings.folder, name) for name in (TABLE, result)]
-            outputs.make_room(paths[-1])
-            command = [sys.executable, os.path.join(ROOT, "plots", script), *paths]
-            process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
-            processes[result] = stack.enter_context(process)
-    return {result: process.returncode == 0 for result, process in processes.items()}
+def _make(settings: Any, name: str, write_file: Callable[[str, str], None]) -> bool:
+    """Make one file of the folder from the table. Report a failure, and return False for it."""
+    path = os.path.join(settings.folder, name)
+    try:
+        outputs.make_room(path)
+        write_file(os.path.join(settings.folder, TABLE), path)
+    except (Failure, OSError) as error:
+        log(f"{name}: {error}")
+        return False
+    return True
 
 
 def _networks(folder: str) -> list[networks.Network]:
@@ -71,15 +62,15 @@ def _networks(folder: str) -> list[networks.Network]:
 def draw_figures(settings: Any) -> dict[str, bool]:
     """Return for each figure's file whether it was made."""
     found = _networks(settings.folder)
-    scripts = {}
+    figures = {}
     if any(network.has_curves for network in found):
-        scripts[SCALING] = "scaling.py"
+        figures[SCALING] = scaling.write_file
     if bandwidths.series_of(found):
-        scripts[BANDWIDTH] = "bandwidth_figure.py"
-    scripts[EFFICIENCY] = "efficiency.py"
-    for outdated in {SCALING, BANDWIDTH} - scripts.keys():
+        figures[BANDWIDTH] = bandwidth_figure.write_file
+    figures[EFFICIENCY] = efficiency.write_file
+    for outdated in {SCALING, BANDWIDTH} - figures.keys():
         outputs.make_room(os.path.join(settings.folder, outdated))  # of an earlier sweep
-    return _run_scripts(settings, scripts)
+    return {name: _make(settings, name, write_file) for name, write_file in figures.items()}
 
 
 def _rank(folder: str) -> bool:
@@ -105,7 +96,7 @@ def _rank(folder: str) -> bool:
 def write_all(settings: Any) -> bool:
     """Write all files, print the summary, and return True if nothing is missing."""
     made = draw_figures(settings)
-    made.update(_run_scripts(settings, {REPORT: "report.py"}))  # It embeds the figures.
+    made[REPORT] = _make(settings, REPORT, report.write_file)  # It embeds the figures.
     made[RANKING] = _rank(settings.folder)
     for name, exists in made.items():
         if not exists:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import math
 from typing import Any, Mapping, NamedTuple, Sequence
 
+from chorale._common.emulated import EXPOSED
 from chorale._common.errors import Failure
-from chorale.lab.emulated import EXPOSED
 
-from .defaults import HOST_OVERHEAD_US
+from ..command_line.defaults import HOST_OVERHEAD_US
 from .turns import Run
 
 LIMIT = "host"  # a value of the column limited_by

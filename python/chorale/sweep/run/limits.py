@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import Sequence
 
-from . import host_overhead, scopes, turns
-from .cell_rows import Fields
-from .cells import Cell
-from .settings import Settings
+from ..command_line import scopes
+from ..grid.cells import Cell
+from ..grid.settings import Settings
+from ..store.cell_rows import Fields
+from . import host_overhead, turns
 
 # These are values of the column limited_by.
 PROCESSORS = "processors"

@@ -13,9 +13,10 @@ from typing import NamedTuple
 from chorale._common import outputs
 from chorale._common.errors import Failure
 
-from . import commands, platform_links, values
-from .cells import BASELINE_SPEC, Cell
-from .settings import Settings
+from ..command_line import platform_links, values
+from ..grid import commands
+from ..grid.cells import BASELINE_SPEC, Cell
+from ..grid.settings import Settings
 
 
 class Ends(NamedTuple):

@@ -14,11 +14,12 @@ from typing import Any, NamedTuple, Sequence
 from chorale._common.errors import Failure
 from chorale.results.cells import library_of, name_of
 
-from . import running, slow_paths, trial
-from .cells import BASELINE_SPEC, Cell
-from .cluster import UNKNOWN
-from .running import log
-from .work import Row, Work
+from .. import running
+from ..grid.cells import BASELINE_SPEC, Cell
+from ..machines.cluster import UNKNOWN
+from ..running import log
+from ..store.work import Row, Work
+from . import slow_paths, trial
 
 
 class Module(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Mapping
 
 from chorale.results.cells import name_of
 
-from .running import CLEAR_LINE, is_on_terminal, log
+from ..running import CLEAR_LINE, is_on_terminal, log
 
 # The pause between two lines of a log grows, so that a long sweep does not bury its result.
 FIRST_PAUSE_S = 30.0

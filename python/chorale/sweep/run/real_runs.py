@@ -11,17 +11,19 @@ import re
 from statistics import fmean
 from typing import Any, Mapping
 
+from chorale._common import emulated
 from chorale._common.errors import Failure
-from chorale.lab import emulated, stats
+from chorale.lab import stats
 
-from . import commands, connections, interval, limits, run_length, turns
-from .cell_rows import Fields
-from .cells import BASELINE_SPEC, Cell
-from .defaults import Steps
-from .describe import describe, folder_of
-from .modes import NO_LINK
-from .running import result_of
-from .settings import Settings
+from ..command_line.defaults import Steps
+from ..command_line.modes import NO_LINK
+from ..grid import commands, connections, run_length
+from ..grid.cells import BASELINE_SPEC, Cell
+from ..grid.describe import describe, folder_of
+from ..grid.settings import Settings
+from ..running import result_of
+from ..store.cell_rows import Fields
+from . import interval, limits, turns
 
 IN_MEMORY = ("synthetic", "idx", "cifar")  # These formats of data sets are not read image by image.
 

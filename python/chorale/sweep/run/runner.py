@@ -11,13 +11,14 @@ from typing import Callable, Sequence
 from chorale._common.text import duration
 from chorale.results.cells import name_of
 
-from . import cell_rows, real_runs, simulation, slow_paths
-from .cells import Cell, Row
-from .modes import Mode
+from ..command_line.modes import Mode
+from ..grid.cells import Cell, Row
+from ..running import log
+from ..store import cell_rows
+from ..store.work import Work
+from . import real_runs, simulation, slow_paths
 from .progress import Progress, log_cell
-from .running import log
 from .simulate_ahead import Simulator
-from .work import Work
 
 
 def failure_line(rows: Sequence[Row]) -> str:

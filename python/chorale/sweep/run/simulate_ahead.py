@@ -10,9 +10,9 @@ import contextlib
 import threading
 from typing import Any, Sequence
 
-from chorale.lab.machine import CORES
+from chorale._common.machine import CORES
 
-from .cells import Cell
+from ..grid.cells import Cell
 from .simulation import simulate
 
 THREADS = min(CORES, 2)  # A sweep may run on a shared login node.

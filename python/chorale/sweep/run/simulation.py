@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 from typing import Any, NamedTuple
 
-from . import commands, host_overhead, network_error, platform_links
-from .cell_rows import Fields
-from .cells import Cell
-from .running import log
-from .settings import Settings
+from ..command_line import platform_links
+from ..grid import commands
+from ..grid.cells import Cell
+from ..grid.settings import Settings
+from ..running import log
+from ..store.cell_rows import Fields
+from . import host_overhead, network_error
 
 
 class Outcome(NamedTuple):

@@ -11,10 +11,10 @@ from typing import Any, Sequence
 
 from chorale._common.errors import Failure
 
+from ..grid.cells import Cell
+from ..store.work import Work
 from . import trial
-from .cells import Cell
 from .limits import FALLBACK
-from .work import Work
 
 
 class SlowPath(Failure):

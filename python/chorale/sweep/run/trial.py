@@ -12,8 +12,8 @@ from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.results.cells import library_of
 
-from . import connections
-from .cells import BASELINE_SPEC
+from ..grid import connections
+from ..grid.cells import BASELINE_SPEC
 
 STEP = (
     "--model=cnn --image-size=8 --batch=2 --data=synthetic --steps=1 --threads=1 "

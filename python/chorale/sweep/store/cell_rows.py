@@ -10,11 +10,11 @@ from chorale._common.text import plural
 from chorale.results import released, runs
 from chorale.results.cells import MEETINGS
 
-from . import catalogue, commands
-from .cells import Cell, Row
-from .describe import key_of
-from .settings import Settings
-from .values import stem
+from ..command_line.values import stem
+from ..grid import catalogue, commands
+from ..grid.cells import Cell, Row
+from ..grid.describe import key_of
+from ..grid.settings import Settings
 
 Fields = Dict[str, Any]  # some columns of a row, with values of any type
 SIMULATED_PIPELINE = {"segment": 262144, "window": 4}  # the defaults of chorale sim

@@ -23,12 +23,13 @@ from chorale._places import EXPERIMENTS
 from chorale.lab.options import FLAG, Values
 from chorale.results import runs
 
-from . import json_files, origin
-from .options import usage_error, whole_command
-from .running import log
-from .setting_table import SETTINGS
-from .settings import Copy, Settings
-from .values import stem
+from .. import json_files
+from ..command_line.options import usage_error, whole_command
+from ..command_line.setting_table import SETTINGS
+from ..command_line.values import stem
+from ..grid import origin
+from ..grid.settings import Copy, Settings
+from ..running import log
 
 FILE = "commands.json"
 FORMAT = 1

@@ -10,9 +10,10 @@ from typing import Sequence
 from chorale.results import runs
 from chorale.results.pending import entry_of
 
-from . import cell_rows, json_files
-from .cells import Cell
-from .options import whole_command
+from .. import json_files
+from ..command_line.options import whole_command
+from ..grid.cells import Cell
+from . import cell_rows
 from .work import Work
 
 

@@ -9,11 +9,13 @@ from typing import Any, Hashable, Mapping, Sequence
 from chorale.results import released
 from chorale.results.cells import has_copied_times
 
-from . import cell_rows, network_error, twins
-from .cells import Cell, Row
-from .cluster import UNKNOWN
-from .describe import describe, key_of
-from .settings import Settings
+from ..grid import twins
+from ..grid.cells import Cell, Row
+from ..grid.describe import describe, key_of
+from ..grid.settings import Settings
+from ..machines.cluster import UNKNOWN
+from ..run import network_error
+from . import cell_rows
 
 UNKNOWN_PART = re.compile(rf"(?<= )(?P<name>\w+)={UNKNOWN}(?= |$)")
 

@@ -1,0 +1,1 @@
+"""Runs the missing cells (runner.py), in the simulator or on real workers."""

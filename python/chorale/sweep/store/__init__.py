@@ -1,0 +1,1 @@
+"""Keeps the files of a results folder: runs.csv (rows.py), and the notes on how it was made."""
