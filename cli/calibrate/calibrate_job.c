@@ -1,12 +1,12 @@
 /* calibrate_job.c - see calibrate_job.h. Each pass times all rows once more, and fits a platform to their medians. */
 #include "cli/calibrate/calibrate_job.h"
-#include "base/output.h"
 
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/output.h"
 #include "cli/calibrate/calibrate.h"
 #include "cli/calibrate/calibrate_logs.h"
 #include "cli/common/program.h"

@@ -4,7 +4,6 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
-#include <sys/stat.h>
 
 #include "base/file.h"
 
@@ -49,12 +48,6 @@ enum status set_find_unused_split(struct data_set *set, const char *root)
 size_t images_tolerated(size_t count)
 {
     return count >= 100 ? count / 100 : 1;
-}
-
-bool is_same_file(const char *one, const char *other)
-{
-    struct stat a, b;
-    return stat(one, &a) == 0 && stat(other, &b) == 0 && a.st_dev == b.st_dev && a.st_ino == b.st_ino;
 }
 
 static const char *name_class(const struct data_set *set, int label, char name[NAME_BYTES])

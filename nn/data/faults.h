@@ -21,7 +21,5 @@ enum status set_find_single_class(struct data_set *set) MUST_CHECK;
 
 /* The most images of `count` that may be missing from a result: 1 %, but at least one. */
 size_t images_tolerated(size_t count);
-/* True if both paths lead to one file. */
-bool is_same_file(const char *one, const char *other);
 
 #endif

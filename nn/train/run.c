@@ -1,5 +1,4 @@
 /* run.c - one worker's training run: set-up, the loop over steps, and teardown. */
-#include "comm/exchange/timeline_files.h"
 #include "nn/train/train.h"
 
 #include <math.h>
@@ -10,6 +9,7 @@
 #include "base/file.h"
 #include "base/hash.h"
 #include "base/output.h"
+#include "comm/exchange/timeline_files.h"
 #include "nn/train/epoch_copies.h"
 #include "nn/train/live.h"
 #include "nn/train/output.h"

@@ -1,5 +1,6 @@
 /* cifar.c - the binary versions of CIFAR-10 and CIFAR-100 (fine labels). A record has one or two label bytes, then
  * 32x32 pixels in three planes. Source: https://www.cs.toronto.edu/~kriz/cifar.html. */
+#include "base/file.h"
 #include "nn/data/faults.h"
 #include "nn/data/reader.h"
 
@@ -104,7 +105,7 @@ static enum status find_link_to_training(struct data_set *set)
     const struct cifar *cifar = set->state;
     const char *tested = cifar->file[PART_TEST][0].path;
     for (int f = 0; cifar->kind->files[PART_TRAIN][f] != NULL; f++)
-        if (is_same_file(tested, cifar->file[PART_TRAIN][f].path))
+        if (file_is_same(tested, cifar->file[PART_TRAIN][f].path))
             return set_fault_same_file(set, tested, cifar->file[PART_TRAIN][f].path);
     return STATUS_OK;
 }

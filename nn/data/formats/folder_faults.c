@@ -4,6 +4,7 @@
 #include <ctype.h>
 #include <string.h>
 
+#include "base/file.h"
 #include "nn/data/faults.h"
 
 static enum status lost_class(struct data_set *set, enum part part, const char *name, size_t length)
@@ -76,7 +77,7 @@ static enum status find_linked_images(struct data_set *set, const struct listing
             TRY(format_in(&set->memory, &tested, "%s/%s", test->folder, image->name));
             TRY(format_in(&set->memory, &trained, "%s/%s", train->folder, image->name));
         }
-        if (is_same_file(tested, trained))
+        if (file_is_same(tested, trained))
             return set_fault_same_file(set, tested, trained);
     }
     return STATUS_OK;

@@ -129,7 +129,7 @@ static enum status read_parts(const char *folder, struct data_set *set)
     if (idx->height[PART_TRAIN] != idx->height[PART_TEST] || idx->width[PART_TRAIN] != idx->width[PART_TEST])
         return fail(STATUS_FORMAT, "data %s: training images have %dx%d pixels, but test images %dx%d", folder,
                     idx->width[PART_TRAIN], idx->height[PART_TRAIN], idx->width[PART_TEST], idx->height[PART_TEST]);
-    if (is_same_file(idx->images_path[PART_TEST], idx->images_path[PART_TRAIN]))
+    if (file_is_same(idx->images_path[PART_TEST], idx->images_path[PART_TRAIN]))
         return set_fault_same_file(set, idx->images_path[PART_TEST], idx->images_path[PART_TRAIN]);
     return STATUS_OK;
 }

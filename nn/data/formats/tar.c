@@ -5,6 +5,7 @@
 #include <string.h>
 #include <strings.h>
 
+#include "base/file.h"
 #include "nn/data/data.h"
 #include "nn/data/faults.h"
 #include "nn/data/formats/tar_index.h"
@@ -240,7 +241,7 @@ static enum status find_linked_shards(struct data_set *set)
         return STATUS_OK;
     const char *tested = tar->shard[PART_TEST][0].file.path;
     for (size_t s = 0; s < tar->shards[PART_TRAIN]; s++)
-        if (is_same_file(tested, tar->shard[PART_TRAIN][s].file.path))
+        if (file_is_same(tested, tar->shard[PART_TRAIN][s].file.path))
             return set_fault_same_file(set, tested, tar->shard[PART_TRAIN][s].file.path);
     return STATUS_OK;
 }
