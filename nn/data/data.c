@@ -127,10 +127,16 @@ static enum status open_set(const struct data_request *request, struct data *dat
     return status;
 }
 
+/* Return the set as it was before a holdout divided it. */
+static const struct data_set *whole_set(const struct data *data)
+{
+    return data->whole.reader != NULL ? &data->whole : &data->set;
+}
+
 /* With a holdout, the survey still covers all training images, so that the holdout changes no default. */
 static enum status survey_data(const struct data *data, struct survey *survey)
 {
-    return survey_images(data->whole.reader != NULL ? &data->whole : &data->set, survey);
+    return survey_images(whole_set(data), survey);
 }
 
 static enum status choose_size_and_augmentation(const struct data_request *request, struct data *data)
@@ -270,23 +276,35 @@ static uint64_t hash_sample(uint64_t hash, const struct data_set *set, enum part
     return hash_bytes(hash, words, sizeof words);
 }
 
-enum status data_contents(const struct data *data, uint64_t *hash)
+static enum status hash_part(const struct data_set *set, enum part part, uint64_t *hash)
 {
     enum { SAMPLES = 64 };
-    const struct data_set *set = &data->set;
     const size_t stored = (size_t)set->height * (size_t)set->width * (size_t)set->channels;
+    const size_t count = set->count[part];
     const uint64_t key = rng_key(0, "contents", 0, 0);
     struct bytes bytes = {.data = NULL};
-    *hash = HASH_START;
     TRY(bytes_reserve(&bytes, stored > 0 ? stored : 1));
-    for (enum part part = PART_TRAIN; part < PARTS; part++) {
-        const size_t count = set->count[part];
-        *hash = hash_lengths(*hash, set, part);
-        for (size_t k = 0; k < count && k < SAMPLES; k++)
-            *hash = hash_sample(*hash, set, part, (size_t)rng_permute(key, count, k), &bytes, stored);
-    }
+    *hash = hash_lengths(*hash, set, part);
+    for (size_t k = 0; k < count && k < SAMPLES; k++)
+        *hash = hash_sample(*hash, set, part, (size_t)rng_permute(key, count, k), &bytes, stored);
     free(bytes.data);
     return STATUS_OK;
+}
+
+enum status data_contents(const struct data *data, uint64_t *hash)
+{
+    *hash = HASH_START;
+    TRY(hash_part(&data->set, PART_TRAIN, hash));
+    return hash_part(&data->set, PART_TEST, hash);
+}
+
+enum status data_training_set(const struct data *data, struct training_set *training_set)
+{
+    const struct data_set *whole = whole_set(data);
+    const size_t count = whole->count[PART_TRAIN];
+    training_set->holdout = count - data->set.count[PART_TRAIN];
+    training_set->hash = hash_bytes(HASH_START, whole->label[PART_TRAIN], count * sizeof(int32_t));
+    return hash_part(whole, PART_TRAIN, &training_set->hash);
 }
 
 /* ---- resizing ---- */

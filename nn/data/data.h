@@ -126,6 +126,13 @@ void data_facts(const struct data *data, struct data_facts *facts);
  * Unreadable images count as empty. */
 enum status data_contents(const struct data *data, uint64_t *hash) MUST_CHECK;
 
+/* Identifies the images that a model was trained on. */
+struct training_set {
+    uint64_t hash;  /* of the training labels and a sample of the images, held-out ones included; 0 if unknown */
+    size_t holdout; /* so many of these images were only tested */
+};
+enum status data_training_set(const struct data *data, struct training_set *training_set) MUST_CHECK;
+
 /* Fill *form with the dimensions and normalisation constants of loaded images. The pointers in *form are set to NULL.
  * Image files are resized during loading, so they have the network's input size. */
 void data_form(const struct data *data, struct stored_images *form);

@@ -230,7 +230,7 @@ bool output_wants_model(const struct trainer *trainer)
 enum status output_write_model(const struct trainer *trainer, const float *parameters, const float *state)
 {
     const struct run_model files = model_files(trainer, tolerance_folder(trainer));
-    struct weights weights = {.model = trainer->model};
+    struct weights weights = {.model = trainer->model, .training_set = trainer->training_set};
     enum status status;
     TRY(NEW(weights.values, trainer->model->parameters + trainer->model->state));
     weights_describe(&weights, trainer->data);

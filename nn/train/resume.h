@@ -1,7 +1,7 @@
 /* resume.h - save a run in a checkpoint, and resume it. checkpoint.h describes the file format.
  *
  * Rank 0 writes FOLDER/checkpoint-STEP with the options, the data set's hashes, the data position, the images'
- * normalisation, the name and hash of --init, and the metrics.
+ * normalisation, the training set (weights.h), the name and hash of --init, and the metrics.
  * A checkpoint without a normalisation uses the data set's own.
  * Its sections "step times" and "push-sum weights" are f64. The section "exchanges" is u32, and all others are f32.
  * If all workers hold the same vectors, this file also has these vectors and all running statistics. Each vector of the
@@ -27,7 +27,8 @@ struct resumed;
  * All workers must find the same checkpoint. *resumed stays NULL if the folder has no checkpoint.
  * Returns STATUS_USAGE if an option differs from the checkpoint's. Call resume_close() even after a failure. */
 enum status resume_find(struct trainer *trainer, struct resumed **resumed) MUST_CHECK;
-/* Collective. Load the checkpoint into the trainer, unless the run would replace later results (later_results.h). Points `metrics->saved` at data that is valid until resume_close(). */
+/* Collective. Load the checkpoint into the trainer, unless the run would replace later results (later_results.h).
+ * Points `metrics->saved` at data that is valid until resume_close(). */
 enum status resume_restore(struct trainer *trainer, struct resumed *resumed,
                            struct metrics_request *metrics) MUST_CHECK;
 /* Open trainer->metrics, also in a new run. Warn if the earlier lines of the log are lost. */

@@ -184,6 +184,7 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
         {"metrics", metrics_mark_json(&saving->metrics)}, {"loss_scale", loss_scale_json(&trainer->loss_scale)},
         {STORED_ORDER_KEY, stored_order_json(&trainer->plan->layout)}, {"normalisation", normalisation_json(trainer)},
         {"rate_limit", json_number(trainer->rate.limit)});
+    header = weights_add_training_set(header, trainer->training_set);
     text_release(&milestones);
     return summary_add_init(header, trainer);
 }

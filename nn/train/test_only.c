@@ -35,15 +35,43 @@ static enum status match_classes(struct trainer *trainer)
     return STATUS_OK;
 }
 
+static enum status needs_data(const struct weights *weights)
+{
+    return fail(STATUS_USAGE,
+                "--data is missing, but %s was not trained on the default data set: pass --data=DIR" DATA_ACCEPT,
+                text_string(&weights->path));
+}
+
 /* The default data set has no class names, so weights with names were trained on other images. */
 static enum status check_default_data(const struct train_settings *settings)
 {
     const bool has_names = json_array_size(settings->weights->class_names) > 0;
-    if (settings->data != NULL || !has_names || !settings->check_data)
+    return settings->data == NULL && has_names && settings->check_data ? needs_data(settings->weights) : STATUS_OK;
+}
+
+static enum status check_training_set(const struct trainer *trainer)
+{
+    const struct train_settings *settings = trainer->settings;
+    const struct training_set trained = settings->weights->training_set;
+    const char *path = text_string(&settings->weights->path);
+    if (trained.hash == 0)
         return STATUS_OK;
-    return fail(STATUS_USAGE,
-                "--data is missing, but %s was not trained on the default data set: pass --data=DIR" DATA_ACCEPT,
-                text_string(&settings->weights->path));
+    if (trained.hash != trainer->training_set.hash)
+        return settings->data == NULL ? needs_data(settings->weights) : STATUS_OK;
+    if (settings->holdout == 0 || (size_t)settings->holdout == trained.holdout)
+        return STATUS_OK;
+    return fail(STATUS_REFUSED, "%s was trained on images of this holdout: pass --holdout=%zu, as in its training",
+                path, trained.holdout);
+}
+
+static void note_missing_test_set(const struct trainer *trainer)
+{
+    const bool is_training_set = trainer->settings->weights->training_set.hash == trainer->training_set.hash;
+    const bool tests_all = trainer->settings->holdout == 0 && trainer->training_set.holdout > 0;
+    if (tests_all)
+        note(trainer, "--data has no test set",
+             is_training_set ? "the model was trained on its images, so this is a training accuracy"
+                             : "all its images are tested");
 }
 
 static enum status check_weights(const struct weights *weights)
@@ -107,8 +135,11 @@ enum status train_test(const struct train_request *request, struct train_test *t
     TRY(check_default_data(request->settings));
     TRY_TO(done, trainer_prepare_test(request, &trainer));
     TRY_TO(done, match_classes(&trainer));
-    if (request->settings->check_data)
+    if (request->settings->check_data) {
         TRY_TO(done, check_weights(request->settings->weights));
+        TRY_TO(done, check_training_set(&trainer));
+    }
+    note_missing_test_set(&trainer);
     TRY_TO(done, open_model(&trainer, &parameters));
     status = score(&trainer, parameters, test);
 done:

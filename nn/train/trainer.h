@@ -40,6 +40,7 @@ struct trainer {
 
     struct data *data; /* NULL with --device=replay, which reads no images */
     uint64_t contents; /* hash of a sample of the images */
+    struct training_set training_set;
     struct data_order order;
     uint32_t *by_label; /* sample indices in share order; `order` borrows this array */
     double skew;        /* see data_order_skew(); NAN unless the shares depend on the labels */
@@ -162,9 +163,9 @@ uint64_t steps_first_wait(const struct trainer *trainer);
 void steps_record_divergence(const struct trainer *trainer, uint64_t step);
 /* Exclude the time since the last step from the next step's timing. */
 void steps_restart_clock(struct trainer *trainer);
-enum status
-steps_check_loss(const struct trainer *trainer) MUST_CHECK; /* fails once this worker's loss was not finite */
-double steps_images_per_s(const struct trainer *trainer);   /* 0 until a step has been timed */
+/* Fail if a loss of this worker was not finite. */
+enum status steps_check_loss(const struct trainer *trainer) MUST_CHECK;
+double steps_images_per_s(const struct trainer *trainer); /* 0 until a step has been timed */
 
 /* A live run has no steps of its own, and uses these parts. `step` names the pass in errors and traces. */
 struct batch_result {

@@ -35,10 +35,7 @@ static enum status open_for_test(struct trainer *trainer)
                     facts.path, facts.unused_split);
     data_close(trainer->data);
     request.holdout = DATA_HOLD_OUT_ALL;
-    TRY(data_open(&request, &trainer->data));
-    if (job_rank(trainer->job) == 0)
-        trainer->request->note(trainer->request->context, "--data has no test set, so all its images are tested");
-    return STATUS_OK;
+    return data_open(&request, &trainer->data);
 }
 
 /* Check that all workers have the same labels, and compare a sample of their images and the defaults drawn from them. */
@@ -76,6 +73,7 @@ enum status trainer_open_data(struct trainer *trainer, bool only_tests)
     int failed;
     TRY(only_tests ? open_for_test(trainer) : data_open(&request, &trainer->data));
     TRY(compare_data(trainer));
+    TRY(data_training_set(trainer->data, &trainer->training_set));
     /* One check serves all workers, which spares a shared file system. */
     const bool checks = job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0;
     TRY(together_first_failure(trainer->job, checks ? check_parts_in_use(trainer, only_tests) : STATUS_OK, &failed));

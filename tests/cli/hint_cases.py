@@ -421,6 +421,7 @@ OTHERS = [
     (f"{IMAGE_SET} --data=linked", r"use other images, or train with (--holdout=N)"),
     (f"{IMAGE_SET} --data=torn", r"--decode lists .(--check-data=no)"),
     ("chorale eval --init=pets.safetensors", r"pass (--data=)DIR", "{kept} {}pets"),
+    ("chorale eval --init=pets.safetensors --data=pets | --holdout=2", r"pass (--holdout=0)"),
     ("chorale eval --init=pets.safetensors --data=renamed", r"or pass (--check-data=no) to match"),
     (
         "chorale eval --init=foreign.safetensors --data=pets --model=lenet --image-size=16",

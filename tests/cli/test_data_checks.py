@@ -289,6 +289,31 @@ class Defaults(WithSet):
 
 
 class Weights(WithSet):
+    def test_eval_knows_the_images_that_a_model_was_trained_on(self) -> None:
+        fill_classes("set", 3)
+        fill_classes("other", 3, png(noise(8, 8) // 2))  # Only its pixels differ.
+        self.result(QUICK + "--image-size=8 --out=all")
+        self.result(QUICK + "--image-size=8 --out=most --holdout=3")
+        converted = self.run_chorale("convert --init=all/checkpoint-000000001 --save=c.safetensors")
+        self.assertEqual(converted.returncode, 0, converted.stderr)
+        for weights in "all", "all/checkpoint-000000001", "c.safetensors":
+            command = f"eval --init={weights} --threads=1 "
+            self.refused(command + "--data=set --holdout=3", "pass --holdout=0")
+            self.assertEqual(self.result(command + "--data=other --holdout=3")["images"], 3)
+            for data, is_trained_on in ("set", True), ("other", False):
+                done = self.run_chorale(command + f"--data={data}")
+                self.assertEqual(done.returncode, 0, done.stderr)
+                self.assertEqual("training accuracy" in done.stderr, is_trained_on)
+        self.refused("eval --init=most --data=set --holdout=6", "pass --holdout=3")
+        self.assertEqual(self.result("eval --init=most --data=set --holdout=3")["images"], 3)
+
+    def test_eval_needs_the_data_of_a_model_with_ten_other_classes(self) -> None:
+        write_idx("set", "train", images_of(range(10), side=20), range(10))
+        write_idx("set", "t10k", images_of(range(10), side=20, seed=2), range(10))
+        self.result(TRAIN + "--save=model.safetensors")
+        self.refused("eval --init=model.safetensors --eval-images=10", "pass --data=DIR")
+        self.assertEqual(self.result(EVAL)["images"], 10)
+
     def test_eval_needs_the_normalisation_of_foreign_weights(self) -> None:
         self.make_model()
         fill_classes("set", 1)

@@ -113,6 +113,7 @@ static enum status read_mean(struct reading *reading)
                     checkpoint_name(reading->main));
     weights->step = (uint64_t)json_integer_value(json_object_get(header, "step"));
     weights->of_worker_0 = entries == NULL;
+    weights->training_set = weights_parse_training_set(header);
     weights->has_normalisation = normalisation != NULL;
     if (normalisation != NULL && !weights_parse_normalisation(normalisation, &weights->normalisation))
         return invalid(reading->main, "normalisation");

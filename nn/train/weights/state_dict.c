@@ -222,7 +222,7 @@ static enum status read_config(const char *path, const char *model, json_t *abou
 /* Metadata values are texts. Ours hold JSON. */
 static enum status read_metadata(struct reading *reading)
 {
-    static const char *const keys[] = {"classes", "image_size", "mean", "std", "class_names"};
+    static const char *const keys[] = {"classes", "image_size", "mean", "std", "class_names", "training_set"};
     for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++) {
         const char *text = json_string_value(json_object_get(reading->file.metadata, keys[k]));
         if (text != NULL && json_object_set_new(reading->about, keys[k], json_loads(text, JSON_DECODE_ANY, NULL)) != 0)
@@ -275,6 +275,7 @@ static enum status describe(struct reading *reading, const char *wanted, struct 
         return fail(STATUS_FORMAT, "\"mean\" or \"std\" in %s is invalid: each needs three numbers",
                     stated != NULL ? "its metadata" : "the config.json next to it");
     weights->class_names = json_incref(json_object_get(reading->about, "class_names"));
+    weights->training_set = weights_parse_training_set(reading->about);
     const enum status status = create_model(reading, name, weights);
     return status == STATUS_USAGE ? STATUS_FORMAT : status;
 }
@@ -364,6 +365,7 @@ static json_t *metadata_of(const struct weights *weights)
     const char *key;
     if (weights->has_normalisation)
         about = weights_add_normalisation(about, &weights->normalisation);
+    about = weights_add_training_set(about, weights->training_set);
     json_object_foreach(about, key, value)
     {
         char *text = json_dumps(value, JSON_ENCODE_ANY | JSON_REAL_PRECISION(9));

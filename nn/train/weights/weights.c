@@ -251,3 +251,21 @@ bool weights_parse_normalisation(const json_t *object, struct normalisation *nor
     }
     return valid;
 }
+
+json_t *weights_add_training_set(json_t *object, struct training_set training_set)
+{
+    if (training_set.hash == 0)
+        return object;
+    json_t *hash = json_sprintf("%016llx", (unsigned long long)training_set.hash);
+    json_t *value = json_pack("{so sI}", "hash", hash, "holdout", (json_int_t)training_set.holdout);
+    return JSON_EXTEND(object, {"training_set", value});
+}
+
+struct training_set weights_parse_training_set(const json_t *object)
+{
+    const char *hash;
+    json_int_t holdout;
+    if (json_unpack(json_object_get(object, "training_set"), "{ss sI}", "hash", &hash, "holdout", &holdout) != 0)
+        return (struct training_set){.hash = 0};
+    return (struct training_set){.hash = strtoull(hash, NULL, 16), .holdout = (size_t)holdout};
+}

@@ -17,13 +17,14 @@ struct weights {
     float *values;       /* the parameters in PyTorch's element order, then the running statistics */
     bool headless;       /* the file lacks the last layer */
     uint64_t step;       /* of a checkpoint or final model */
-    bool
-        of_worker_0; /* the file is the final-model of release 0.8.0 or earlier, and the other workers' models may have differed */
+    /* The file is the final-model of a release up to 0.8.0, and the other workers' models may have differed. */
+    bool of_worker_0;
     /* Checkpoints of releases up to 0.3.0 do not record the normalisation. They used the data set's own. */
     bool has_normalisation;
     bool assumes_imagenet; /* nothing states the normalisation, so it is a guess */
     struct normalisation normalisation;
-    json_t *class_names; /* an array, or NULL */
+    json_t *class_names;              /* an array, or NULL */
+    struct training_set training_set; /* of the latest run; releases up to 0.8.0 did not record it */
 };
 
 /* Read a safetensors file, a checkpoint, or the newest of them in a folder. `model` is the expected network, or NULL to
@@ -49,6 +50,9 @@ enum status weights_write(const char *path, const struct weights *weights) MUST_
 /* Add "mean" and "std" to a JSON object, as JSON_EXTEND() does, or read them. Parsing fails for invalid values. */
 json_t *weights_add_normalisation(json_t *object, const struct normalisation *normalisation);
 bool weights_parse_normalisation(const json_t *object, struct normalisation *normalisation);
+/* The same for "training_set". One that is missing or invalid is unknown. */
+json_t *weights_add_training_set(json_t *object, struct training_set training_set);
+struct training_set weights_parse_training_set(const json_t *object);
 
 /* The two readers behind weights_read(). They read weights->path. */
 enum status weights_from_safetensors(const char *model, struct weights *weights) MUST_CHECK;
