@@ -307,7 +307,7 @@ class Advice(Experiment):
         Option("models", "even,top-heavy", "models to train", parse_models),
         Option("buckets", "256K,1M", "bucket sizes of the usual algorithms", SIZES),
         Option("calibrations", "5", "calibrations of each rate and layout", whole(1, 99)),
-        Option("repeats", "2", "longer runs of each close candidate", whole(1, 99), since=(0, 4)),
+        Option("repeats", "2", "longer runs of each close candidate", whole(1, 99)),
         Option("steps", "5", "timed steps per longer run", whole(1, 9999)),
     )
     kind = "Emulated"

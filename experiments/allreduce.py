@@ -29,7 +29,7 @@ from chorale._places import EXPERIMENTS, ROOT
 from chorale.lab import peers
 from chorale.lab.experiment import alternate
 from chorale.lab.options import COUNTS, FILE, FLAG, SIZES, Option, choice, whole
-from chorale.lab.tables import Row, Rows, markdown, size_name, where
+from chorale.lab.tables import Row, Rows, markdown, size_name
 from chorale.study.report import joined
 
 K = 1 << 10
@@ -58,7 +58,6 @@ IDLE_CALLS = (5000, 200, 8)
 BUSY_CLASS_LIMITS = (4 * K, 64 * K, M)
 BUSY_CALLS = {"shm": (50_000, 3000, 300, 12), "tcp": (3000, 800, 80, 6)}
 SPINNING_CALLS = 3  # With too few cores, MPICH spins, and each call costs several time slices.
-EARLIER_BUSY_CALLS = 200  # Up to release 0.3.0, a call beside a busy process costs a time slice.
 BARE_SHM_LARGEST = 8 * K  # In shared memory, bench/bare_exchange.c refuses larger sizes.
 
 DEBIAN_MPIS = {"openmpi": ("openmpi-bin", "libopenmpi-dev"), "mpich": ("mpich", "libmpich-dev")}
@@ -187,11 +186,7 @@ def legend(rows: Rows) -> str:
 
 def our_systems(measured: set[str]) -> dict[str, str]:
     """Return the heading of each measured system that is this chorale."""
-    ours = {name: heading for name, heading in OURS.items() if name in measured}
-    # The rows of the first release name an algorithm as their system.
-    for algorithm in sorted(measured - {*SYSTEMS, *EARLIER, *UNDER_TORCH}):
-        ours[algorithm] = algorithm
-    return ours
+    return {name: heading for name, heading in OURS.items() if name in measured}
 
 
 def ratio_columns(measured: set[str], network: str) -> list[RatioColumn]:
@@ -207,31 +202,7 @@ def ratio_columns(measured: set[str], network: str) -> list[RatioColumn]:
     return columns
 
 
-def explains(cause: Row, network: str, point: Point) -> bool:
-    return (
-        cause["network"] == network
-        and cause["workers"] in ("any", point.workers)
-        and cause["from"] <= point.size <= cause["to"]
-    )
-
-
-def known_causes(cells: Cells, ours: Iterable[str], network: str, causes: Sequence[Row]) -> str:
-    """List the rows of peers/causes.csv for the points at which a peer is the fastest."""
-    items = []
-    for point, times in cells.items():
-        against_peers = ratio(times, ours, PEERS)
-        if against_peers is None or against_peers <= 1:
-            continue
-        place = f"{point.workers} workers, {size_name(point.size)}"
-        for cause in causes:
-            if explains(cause, network, point):
-                items.append(f"- {place}: {cause['cause']} ({cause['date']})\n")
-    if not items:
-        return ""
-    return "\nKnown causes where chorale is slower:\n\n" + "".join(items)
-
-
-def comparison(rows: Rows, network: str, in_place: str, causes: Sequence[Row]) -> str:
+def comparison(rows: Rows, network: str, in_place: str) -> str:
     """Return the table of one network and placement, or "" if chorale did not run there."""
     cells = cells_of(rows, network, in_place)
     measured: set[str] = set()
@@ -248,15 +219,15 @@ def comparison(rows: Rows, network: str, in_place: str, causes: Sequence[Row]) -
     head += [column.heading for column in ratios]
     title = f"\n### {NETWORKS[network]}, {PLACEMENTS[in_place]}\n\n"
     table = markdown(head, table_lines(cells, shown, ratios), texts=0)
-    return title + table + known_causes(cells, ours, network, causes)
+    return title + table
 
 
-def comparisons(rows: Rows, causes: Sequence[Row] = ()) -> str:
+def comparisons(rows: Rows) -> str:
     """Return the tables of a measurement without --pytorch."""
     text = legend(rows)
     for in_place in PLACEMENTS:
         for network in NETWORKS:
-            text += comparison(rows, network, in_place, causes)
+            text += comparison(rows, network, in_place)
     return peers.framed(rows, text)
 
 
@@ -396,16 +367,6 @@ def is_program(path: str) -> bool:
     return os.path.isfile(path) and os.access(path, os.X_OK)
 
 
-def release_and_commit(report: Any) -> tuple[str, str]:
-    """Read them from the JSON of chorale doctor. Raises KeyError or ValueError if it lacks them."""
-    if "commit" in report:
-        return report["version"], report["commit"]
-    # Up to release 0.4.0, only one check's value has the two.
-    (check,) = where(report["checks"], group="build", name="chorale")
-    release, commit = check["value"].split(", ")
-    return release, commit
-
-
 class Allreduce(peers.Comparison):
     options = (
         Option(
@@ -458,10 +419,6 @@ class Allreduce(peers.Comparison):
         peers.PYTHON,
     )
     patience_s = 300
-
-    # peers/table.py calls these two.
-    comparisons = staticmethod(comparisons)
-    under_pytorch = staticmethod(under_pytorch)
 
     # prepare() sets these.
     systems: Sequence[str]  # those of --systems
@@ -569,10 +526,10 @@ class Allreduce(peers.Comparison):
         # The exit code does not matter, because any other check of `doctor` may fail.
         printed = self.attempt(self.args.earlier, "doctor", "--local", "--json").stdout
         try:
-            release, commit = release_and_commit(json.loads(printed))
+            report = json.loads(printed)
+            return f"{report['version']}, {report['commit'][:7]}"
         except (ValueError, KeyError):
             return "of unknown version"
-        return f"{release}, {commit[:7]}"
 
     def prepare_mpi(self, mpi: str) -> None:
         """Find an MPI's launcher and its version."""
@@ -674,8 +631,6 @@ class Allreduce(peers.Comparison):
         lacks_cores = run.workers > CORES
         if run.system == "mpich" and lacks_cores:
             return SPINNING_CALLS
-        if run.system in EARLIER and self.args.busy:
-            return min(calls, EARLIER_BUSY_CALLS)
         if lacks_cores:  # Each call is slower, so fewer calls fill the same time.
             return calls // 5 + 4
         return calls

@@ -20,9 +20,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Dict, List, NamedTuple
 
 from chorale._common.errors import Failure
-from chorale.lab import pages, recorded, stats
+from chorale.lab import recorded, stats
 from chorale.lab.experiment import Experiment
-from chorale.lab.options import Option
 from chorale.lab.tables import Rows, column, groups, markdown, where
 from chorale.plots import canvas
 from chorale.plots.bench_figure import time_text
@@ -288,25 +287,16 @@ def draw(rows: Rows, picture: str) -> None:
 
 
 class Clusters(Experiment):
-    options = (
-        Option("plot", None, "draw predicted against published times into this file"),
-        Option(
-            "record",
-            None,
-            "write the table into this page; for docs/published.md, also keep the rows",
-            pathlib.Path,
-        ),
-    )
     arguments = "FOLDER"
     kind = "Simulated"
     timed = False
     page = recorded.PUBLISHED
+    pictures = {"clusters.png": "docs/clusters.png"}
 
     def prepare(self) -> None:
         if len(self.args.words) != 1:
             self.command.refuse("name one folder with published measurements: see --help")
-        if self.args.plot:
-            canvas.import_pyplot()  # This may restart the script, so it comes before the work.
+        canvas.import_pyplot()  # This may restart the script, so it comes before the work.
 
     def predict_parts(self, folder: pathlib.Path) -> Parts:
         sources = find_file(folder, "sources.csv")
@@ -379,20 +369,7 @@ class Clusters(Experiment):
         )
 
     def finish(self, rows: Rows) -> None:
-        if self.args.plot:
-            draw(rows, self.args.plot)
-
-    def _is_recording(self) -> bool:
-        """Only the manual keeps rows. Scripts for release 0.4.0 name its results page."""
-        if not self.args.record:
-            return False
-        return pathlib.Path(self.args.record).resolve() in (recorded.PUBLISHED, recorded.RESULTS)
-
-    def record(self, rows: Rows) -> None:
-        if self._is_recording():
-            super().record(rows)
-        else:
-            pages.record(self.args.record, self.section, f"\n{self.table(rows)}\n")
+        draw(rows, str(self.out / "clusters.png"))
 
 
 if __name__ == "__main__":

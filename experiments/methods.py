@@ -146,7 +146,7 @@ class Methods(Described):
                 f"--allreduce={method.spec}",
                 f"-n {workers}",
                 "--platform=ideal",
-                "--defaults=0.4.0",  # The table ranks nothing, and has a single worker of its own.
+                "--no-controls",  # The table ranks nothing, and has a single worker of its own.
                 f"--steps={steps}",
                 f"--vary=shard={','.join(DATA)}",
                 f"--tune=lr={method.first_rate():.3g},momentum={method.momentum}",

@@ -18,7 +18,7 @@ import tempfile
 from statistics import median
 from typing import Any, Dict, Iterator, NamedTuple
 
-from chorale._common import machine, outputs
+from chorale._common import machine
 from chorale._places import EXPERIMENTS
 from chorale.lab import peers
 from chorale.lab.experiment import alternate
@@ -93,8 +93,7 @@ def parse_variants(text: str) -> list[str]:
 
 
 def case_of(row: Row) -> Case:
-    """The rows of early releases lack the workers or the threads, and had one of each."""
-    return Case(*(int(row.get(key) or 1) for key in Case._fields))
+    return Case(*(int(row[key]) for key in Case._fields))
 
 
 def usable(rows: Rows) -> Rows:
@@ -402,13 +401,6 @@ class Resnet50(peers.Comparison):
                 f"{conditions}. The only configuration compared was {' or '.join(variants)}.",
             )
         ]
-
-    def finish(self, rows: Rows) -> None:
-        if self.on_gpu:  # Earlier releases wrote these names.
-            rows_text = (self.out / self.rows_file).read_bytes()
-            outputs.write_measured(self.out / f"resnet50-{self.started}.csv", rows_text)
-            outputs.write(self.out / "resnet50.md", (self.out / self.table_file).read_bytes())
-        super().finish(rows)
 
 
 if __name__ == "__main__":

@@ -152,7 +152,6 @@ class Top1(Experiment):
     def measure(self, inputs: str, **case: Any) -> Row:
         path = self.out / "accuracy.csv"
         finished = tables.from_csv(path.read_text(encoding="utf-8")) if path.exists() else []
-        # The rows of release 0.4.0 lack this column. They stay in the file, but are never reused.
         earlier = where(finished, inputs=tables.value_of(inputs))
         if earlier:
             return {"top1": earlier[0]["top1"], "inputs": inputs}

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the Markdown files: links, named source files, and every command in an `sh` block.
 It also checks the generated tables against the program, and the table of environment variables against the sources.
-Every page that a source or a release (stored/pages.txt) names must exist, and links must lead from the README to each.
+Every page that a source names must exist, and links must lead from the README to each.
 
     tests/docs.py BUILD [FILE...]
 
@@ -25,7 +25,6 @@ import tempfile
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "python", "experiments", "examples", "packaging", "plots", "tests", "docs")
 READS = r"\b(?:getenv|environment_variable|environment_number)\("
-UNLISTED = "<!-- not in the navigation -->"  # Such a page only points onwards from a path that a release names.
 README_WORDS = 850
 BLOCK = re.compile(r"(?:<!-- needs: (.*?) -->\s*)?^ *```(\w*)\n((?s:.*?))^ *```$", re.M)
 
@@ -79,8 +78,7 @@ def check_references(path):
         yield excerpt, None if any(excerpt in text for text in linked) else "the linked source lacks these lines"
         reached = reachable_from(path)
         for page in sorted((ROOT / "docs").rglob("*.md")):
-            is_fine = page in reached or UNLISTED in page.read_text().splitlines()
-            yield str(page.relative_to(ROOT)), None if is_fine else "no chain of links leads from the README to this page"
+            yield str(page.relative_to(ROOT)), None if page in reached else "no chain of links leads from the README to this page"
 
 
 @functools.lru_cache(None)
@@ -119,12 +117,6 @@ def check_manual(path, build):
         for source, text in sources().items():
             for name in sorted(set(re.findall(r"\bdocs/[a-z0-9_/-]+\.md(?:#[\w-]+)?", text))):
                 yield name, None if leads_somewhere(name, path) else f"{source.relative_to(ROOT)} names a missing page"
-        for name in released_pages():
-            yield name, None if leads_somewhere(name, path) else "a release names it: keep a page or heading that points onwards"
-
-
-def released_pages():
-    return [line for line in (ROOT / "tests/stored/pages.txt").read_text().splitlines() if not line.startswith("#")]
 
 
 @functools.lru_cache(None)

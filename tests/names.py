@@ -11,16 +11,8 @@ import sys
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parent
-# Up to 0.4.0, the names of the suites in all these folders began with `experiments`.
-ONCE_EXPERIMENTS = ("cli", "lab", "sweep", "package", "experiments")
-LAYERS = ("base", "algos", "comm", "nn", "sim")
-FORMER_NAMES = {
-    "emulated": "sweep.emulated",
-    "nn.cuda.ptx_translate": "nn.cuda.ptx.translate",
-    "peers": "experiments.peers",
-    "studies": "experiments.studies",
-    "sweep_fair": "sweep.fair",
-}
+# In these folders, the beginning of a name selects all suites that have it.
+FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "lab", "sweep", "package", "experiments")
 CASE = re.compile(r"^(?:Test\(\w+,\s+|    def (?=test))(\w+)", re.MULTILINE)
 MOST_LISTED = 40
 
@@ -37,12 +29,10 @@ def name_of(path):
 
 def beginnings(name):
     """Return the beginnings of the names that this name selects, besides itself."""
-    folder, dot, rest = name.partition(".")
+    folder, dot, _ = name.partition(".")
     if name == "suites":
-        return tuple(f"{each}." for each in LAYERS + ONCE_EXPERIMENTS)
-    if folder == "experiments":
-        return tuple(f"{each}.{rest}" for each in ONCE_EXPERIMENTS)
-    if dot and folder in LAYERS + ONCE_EXPERIMENTS:
+        return tuple(f"{each}." for each in FOLDERS)
+    if dot and folder in FOLDERS:
         return (name,)
     return (f"{name}.",)
 
@@ -76,7 +66,7 @@ def select(word, known):
     name, _, case = word.partition("::")
     path = Path(name).resolve()
     is_file = path.is_file() and TESTS in path.parents
-    name = name_of(path) if is_file else FORMER_NAMES.get(name, name)
+    name = name_of(path) if is_file else name
     matches = [each for each in known if name in each]
     # The parts of a suite, such as SUITE.sample, do not count as further matches.
     matches = [each for each in matches if each.rpartition(".")[0] not in matches]

@@ -127,8 +127,7 @@ class Names(InTree):
             ("plots", "plots.curves", ""),
             ("plots/test_curves.py::Axes::test_has_units", "plots.curves", "Axes.test_has_units"),
             ("has_units", "plots.curves", "test_has_units"),
-            ("sweep_fair", "sweep.fair", ""),
-            ("experiments.test_ring", "cli.test_ring", ""),
+            ("sweep.fa", "sweep.fair", ""),
         ):
             call = re.search(r"-R (\S+) case=(.*)", self.run_tests(name).stdout)
             selected = [test for test in known if re.search(call[1], test)]
@@ -147,7 +146,7 @@ class Names(InTree):
         self.assertNotRegex("plots.curves", left_out)
 
     def test_a_name_builds_only_its_targets(self):
-        for name, wanted in ("algos", "a b"), ("census", "a"), ("experiments", "c product"):
+        for name, wanted in ("algos", "a b"), ("census", "a"), ("cli", "c product"):
             printed = self.run_tests(name).stdout
             self.assertEqual(re.findall(r"--target=(\w+)", printed), wanted.split())
 

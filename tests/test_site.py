@@ -14,7 +14,6 @@ import unittest
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from tests.docs import released_pages
 from tests.running import ROOT, run_command
 
 TOOLS = ROOT / "build/site-tools"
@@ -214,17 +213,6 @@ class Manual(InBrowser):
         if faults := self.browser.faults(self.site):
             self.fail("\n".join(faults))
 
-    def test_the_pages_that_releases_name_exist(self):
-        names = [name for name in released_pages() if name.startswith("docs/")]
-        self.assertTrue(names)
-        for name in names:
-            with self.subTest(name):
-                path, _, anchor = name.partition("#")
-                page = self.site / Path(path).relative_to("docs").with_suffix(".html")
-                self.assertTrue(page.is_file())
-                if anchor:
-                    self.assertIn(anchor, self.browser.survey(page)["anchors"])
-
 
 PAGES = {
     "docs/index.md": "# Home\n\n[A](a.md)\n\n## First\n\n[C](b/c.md), [B](b.md), [A](a.md#a)\n\n"
@@ -236,7 +224,6 @@ PAGES = {
     "docs/b/c.md": "# C\n\nPass `--rope` to tie a knot.\n",
     "docs/b/d.md": "# D\n\nFirst words.\n\n## Later\n\nOne knot, two knots in `<b>`.\n",
     "docs/reference/e.md": "# E\n\n* **`--rope=N`**: sets the length.\n",
-    "docs/moved.md": "# Moved\n\n<!-- not in the navigation -->\n\nSee [A](a.md).\n",
     "README.md": "# Readme\n\n## Limits\n\nSee [B](docs/b.md).\n",
     "x.h": "#include <stdio.h>\n",
 }

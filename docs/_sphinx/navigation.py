@@ -2,7 +2,7 @@
 
 Each `##` section of index.md is a group, with its pages in the order of their first link. The pages
 in docs/PAGE/ are children of docs/PAGE.md, in the order of its links. A page that is in neither
-causes a warning, unless it has the line `<!-- not in the navigation -->`.
+causes a warning.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ from .files import DOCS, is_remote, name_on_site, target_of
 
 LOGGER = logging.getLogger(__name__)
 INDEX = DOCS / "index.md"
-UNLISTED = "<!-- not in the navigation -->"
 
 
 def is_unlisted(path: Path) -> bool:
-    return DOCS not in path.parents or UNLISTED in path.read_text(encoding="utf-8").splitlines()
+    return DOCS not in path.parents
 
 
 def parent_of(path: Path) -> Path:

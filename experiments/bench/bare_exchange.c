@@ -11,7 +11,7 @@
  *   tcp   The processes use one nonblocking connection on 127.0.0.1.
  *
  * The loop is that of chorale bench: processes are bound, the input is written before each call, and each call is
- * timed. The time is the mean over calls and processes. The CSV columns are those of peers/mpi_allreduce.c.
+ * timed. The time is the mean over calls and processes. It prints one CSV row per size.
  * Exits with 1 if a step fails, takes 30 s or delivers wrong bytes, and with 2 for wrong usage. */
 #define _GNU_SOURCE /* sched_setaffinity, MAP_ANONYMOUS */
 #include <errno.h>

@@ -12,7 +12,6 @@ or a folder of WebDataset shards. tests/nn/test_torchvision.c compares the losse
 --speed times ResNet-50 on one prepared batch and prints images/s of all workers as CSV. The CPU uses f32, fused SGD
 (foreach before torch 2.4) and DistributedDataParallel over gloo.
 A GPU uses bf16 autocast, cudnn.benchmark and fused SGD. --autocast makes the CPU use bf16 too.
-Under the name peers/torch_resnet50.py, --speed is the default, needs no torchvision, and prints its settings too.
 
 --ceilings prints the GPU's TFLOP/s in bf16 products of 8192 x 8192 matrices, and the GB/s read and written by a copy.
 """
@@ -38,7 +37,6 @@ FASHION = "/usr/share/datasets/fashion-mnist"
 KNOWN = {"model", "image-size", "batch", "augment", "epochs", "lr", "lr-batch", "lr-schedule", "warmup-epochs",
          "momentum", "weight-decay", "norm-weight-decay", "bias-weight-decay", "optimizer", "label-smoothing", "clip"}
 RULES = ("sgd", "nesterov")
-PLAIN = os.path.basename(sys.argv[0]) == "torch_resnet50.py"
 
 
 def read_recipe(path):
@@ -102,45 +100,6 @@ def cnn(classes):
             layers.append(nn.MaxPool2d(3, 2, 1))
         before = channels
     return nn.Sequential(*layers, nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(before, classes))
-
-
-class Bottleneck(nn.Module):
-    """1x1, 3x3 (which has the stride), 1x1 with four times the channels."""
-
-    def __init__(self, inputs: int, width: int, stride: int) -> None:
-        super().__init__()
-        outputs = 4 * width
-        self.conv1 = nn.Conv2d(inputs, width, 1, bias=False)
-        self.bn1 = nn.BatchNorm2d(width)
-        self.conv2 = nn.Conv2d(width, width, 3, stride, padding=1, bias=False)
-        self.bn2 = nn.BatchNorm2d(width)
-        self.conv3 = nn.Conv2d(width, outputs, 1, bias=False)
-        self.bn3 = nn.BatchNorm2d(outputs)
-        self.relu = nn.ReLU(inplace=True)
-        self.downsample = None
-        if stride != 1 or inputs != outputs:
-            self.downsample = nn.Sequential(nn.Conv2d(inputs, outputs, 1, stride, bias=False), nn.BatchNorm2d(outputs))
-
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        shortcut = x if self.downsample is None else self.downsample(x)
-        y = self.relu(self.bn1(self.conv1(x)))
-        y = self.relu(self.bn2(self.conv2(y)))
-        y = self.bn3(self.conv3(y))
-        y += shortcut
-        return self.relu(y)
-
-
-def plain_resnet50(classes: int) -> nn.Module:
-    layers = [nn.Conv2d(3, 64, 7, 2, padding=3, bias=False), nn.BatchNorm2d(64), nn.ReLU(inplace=True),
-              nn.MaxPool2d(3, 2, padding=1)]
-    inputs = 64
-    for stage, blocks in enumerate((3, 4, 6, 3)):
-        width = 64 << stage
-        for block in range(blocks):
-            layers.append(Bottleneck(inputs, width, 2 if stage > 0 and block == 0 else 1))
-            inputs = 4 * width
-    layers += [nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(inputs, classes)]
-    return nn.Sequential(*layers)
 
 
 def make_model(name, classes):
@@ -254,7 +213,7 @@ def speed(options):
     torch.set_num_interop_threads(1)
     torch.backends.cudnn.benchmark = True
     layout = torch.channels_last if options.channels_last else torch.contiguous_format
-    model = (plain_resnet50(10) if PLAIN else make_model("resnet50", 10)).to(options.device, memory_format=layout)
+    model = make_model("resnet50", 10).to(options.device, memory_format=layout)
     images = torch.randn(options.batch, 3, options.image_size, options.image_size).to(options.device, memory_format=layout)
     labels = torch.randint(0, 10, (options.batch,)).to(options.device)
     fused = cuda or torch.__version__ >= (2, 4)
@@ -278,9 +237,7 @@ def speed(options):
     if not math.isfinite(loss.item()):
         sys.exit("torch_train.py: the loss is not finite, so the speed is meaningless")
     if os.environ.get("RANK", "0") == "0":
-        row = {key: getattr(options, key) for key in ("image_size", "batch", "threads", "workers", "steps") if PLAIN}
-        row["images_per_s"] = f"{options.workers * options.batch / seconds:.6g}"
-        print(",".join(row), ",".join(map(str, row.values())), sep="\n")
+        print(f"images_per_s\n{options.workers * options.batch / seconds:.6g}")
 
 
 def ceilings():
@@ -289,20 +246,13 @@ def ceilings():
     seconds = min(seconds_per_call(lambda: a @ b, 12, 2, True)[0] for _ in range(5))
     source, target = (torch.zeros(1 << 30, device="cuda", dtype=torch.uint8) for _ in range(2))
     copy = min(seconds_per_call(lambda: target.copy_(source), 12, 2, True)[0] for _ in range(5))
-    print(f"{'card' if PLAIN else 'gpu'},bf16_tflops,copy_gb_per_s")
+    print("gpu,bf16_tflops,copy_gb_per_s")
     print(f"{torch.cuda.get_device_name()},{2 * side ** 3 / seconds / 1e12:.5g},{2 * len(source) / copy / 1e9:.5g}")
-
-
-def spelled_out(word: str) -> str:
-    """Expand the abbreviations that were unique in an earlier release."""
-    meanings = {"--s": "--seed", "--d": "--device" if PLAIN else "--data"}
-    flag, equals, value = word.partition("=")
-    return meanings.get(flag, flag) + equals + value
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    task = parser.add_mutually_exclusive_group(required=not PLAIN)
+    task = parser.add_mutually_exclusive_group(required=True)
     task.add_argument("--recipe")
     for group, name in (task, "speed"), (task, "ceilings"), (parser, "channels-last"), (parser, "compile"), (parser, "autocast"):
         group.add_argument(f"--{name}", action="store_true")
@@ -311,8 +261,7 @@ def main():
     parser.add_argument("--data")
     parser.add_argument("--epochs", type=float)
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")
-    options = parser.parse_args([spelled_out(word) for word in sys.argv[1:]])
-    options.speed |= PLAIN and not options.ceilings
+    options = parser.parse_args()
     if min(options.image_size, options.batch, options.threads, options.workers) < 1 or not 0 <= options.skip < options.steps:
         parser.error("numbers must be positive, and --skip below --steps")
     if (options.device == "cuda" or options.ceilings) and not torch.cuda.is_available():

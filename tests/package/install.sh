@@ -33,19 +33,12 @@ if "$python" -c 'import matplotlib' 2>/dev/null; then
     test -s results/tiny/efficiency.png
     chorale plot results/tiny/runs.csv -o figure.pdf >/dev/null
     shows '^%PDF' head -c 4 figure.pdf
-    shows 'unknown method' bash -c '! moved/share/chorale/studies/time.sh --only=nosuch'
 fi
 shows 'ring' "$root/tests/package/batch_job.sh" chorale --platform=installed --profile=installed
 shows ring cat results/tiny/ranking.txt
 test -z "$(find -L moved -type l)" # No link is broken.
 test -x moved/share/chorale/hosts.sh
 has_manual moved/share/chorale/docs
-shows 'DiLoCo' moved/share/chorale/studies/bandwidth.sh --models=1B --workers=2
-test -s results/bandwidth/table.md
-# Every script finds what it imports. chorale.py only leads them to the package.
-for script in moved/share/chorale/*.py; do
-    [[ $script == */chorale.py ]] || shows '^usage' "$python" "$script" --help
-done
 
 for module in "$build"/*chorale-*.so; do
     test -f "moved/lib/chorale/${module##*/}"

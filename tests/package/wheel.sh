@@ -31,5 +31,3 @@ shows ring chorale sweep --name=tiny --modes=simulated --allreduce=ring --gpus=4
 test -s results/tiny/report.html
 shows wrote chorale plot results/tiny
 shows ring "$root/tests/package/batch_job.sh" chorale --platform=installed
-unset PYTHONPATH # The installed scripts find the package by themselves.
-shows DiLoCo site/chorale/share/chorale/studies/bandwidth.sh --models=1B --workers=2

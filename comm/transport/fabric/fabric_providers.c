@@ -24,7 +24,7 @@
 #define IP_WINDOW 8
 
 /* Between hosts, use short segments, so that the pipeline drains quickly. At 1 Gbit/s, a receiver would wait 8 ms for a
- * final segment of 1 MiB (experiments/bench/link.sh). */
+ * final segment of 1 MiB. */
 #define LINK_SEGMENT ((size_t)128 << 10)
 #define LINK_WINDOW 32
 #define LINK_AHEAD 2 /* sends in flight per connection; control messages would queue behind more */

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import csv
 import os
+import shlex
+import shutil
 import time
 from typing import Any, Iterable, Sequence
 
 from chorale._common import machine, program
-from chorale._common.errors import FAILED, Failure
-from chorale._places import EXPERIMENTS
+from chorale._common.errors import Failure
 
 from . import stats
 from .experiment import Experiment
@@ -173,17 +174,23 @@ class Comparison(Experiment):
                 self.args[key] = value
 
     def install(self, *packages: str, needed: bool = True) -> None:
-        """Install the Debian packages that are missing. Exits if `needed` ones cannot be had."""
-        if not packages:
+        """Install the Debian packages that are missing. Fails if `needed` ones cannot be had."""
+        missing = [name for name in packages if not self._is_installed(name)]
+        if not missing:
             return
-        # common.sh reads `me` for its messages. It sets `log`, so that is replaced afterwards.
-        script = 'me=$1; source "$0"; log=$2; install_packages "${@:3}"'
-        # bash calls these $0, $1, $2 and so on.
-        arguments = [EXPERIMENTS / "common.sh", self.command.name, self.log, *packages]
-        # sudo may ask for a password. common.sh prints the cause of a failure, and its fix.
-        code = program.run_on_terminal(["bash", "-c", script, *arguments])
-        if code != 0 and needed:
-            raise SystemExit(FAILED)
+        self.note(f"installing {' '.join(missing)}")
+        as_root = [] if os.geteuid() == 0 else ["sudo"]
+        command = ["apt-get", "install", "--yes", "--no-install-recommends", *missing]
+        # sudo may ask for a password.
+        script = f"apt-get update; {shlex.join(command)}"
+        can_start = all(map(shutil.which, [*as_root, "apt-get"]))
+        is_done = can_start and program.run_on_terminal([*as_root, "sh", "-c", script]) == 0
+        if needed and not is_done:
+            raise Failure(f"packages are missing: as root on Debian, run {shlex.join(command)}")
+
+    def _is_installed(self, package: str) -> bool:
+        done = self.attempt("dpkg-query", "--show", "--showformat=${db:Status-Status}", package)
+        return done.stdout.startswith("installed")
 
     def rows_of(self, printed: str, code: int, sizes: Sequence[int] = (), **keys: Any) -> Rows:
         """Return the rows of a run from its output and its exit code. See checked()."""

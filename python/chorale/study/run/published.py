@@ -10,7 +10,6 @@ from chorale.lab.options import Command, Option, Values, whole
 from chorale.lab.tables import Row, Rows
 
 from .. import grid, verdicts
-from ..grid.options import DEFAULTS
 from ..subjects import Outcome
 from .runner import Study
 from .training import TUNING_SEED
@@ -37,8 +36,6 @@ class Described(Study):
             self.output(self.program, "data", "pack", FASHION_MNIST, f"--out={data}")
         parser = Command("chorale study", "", grid.OPTIONS, words=True)
         study_options = [f"--seeds={self.args.seeds}", f"--profile={self.profile}"]
-        if self.args.get("defaults"):  # Only a study with options_of() has this option.
-            study_options.append(f"--defaults={self.args.defaults}")
         for name, text in self.described():
             training = [f"--data={data}", *self.model_options, *RATE_OPTIONS]
             yield name, parser.parse([*study_options, *shlex.split(text), *training])
@@ -74,12 +71,6 @@ def options_of(methods: Iterable[str], workers: int, steps: int | None) -> list[
         Option("steps", default_steps, "number of steps for every method", whole(1)),
         Option("seeds", "3", "number of seeds for each case", whole(1, MOST_SEEDS)),
         Option("only", "", f"run only some of {listed}", chosen_methods),
-        Option(
-            "defaults",
-            None,
-            "use the timing, tuning and ranking rules of that release",
-            DEFAULTS,
-        ),
     ]
 
 

@@ -1,1 +1,0 @@
-../../../cli/manual.py

@@ -1,1 +1,0 @@
-../../bandwidth.py

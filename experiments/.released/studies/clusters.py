@@ -1,1 +1,0 @@
-../../clusters.py

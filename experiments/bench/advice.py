@@ -1,1 +1,0 @@
-../advice.py

@@ -1,1 +1,0 @@
-../chorale.py

@@ -1,1 +1,0 @@
-../bench/torch_train.py
