@@ -1,15 +1,6 @@
-# Each bench/NAME.c is the program bench_NAME, which times one part alone.
+# allreduce.py compares the libraries with this program.
 add_executable(bench_bare_exchange bench/bare_exchange.c)
 target_link_libraries(bench_bare_exchange PRIVATE chorale_flags)
-add_executable(bench_progression bench/progression.c)
-target_link_libraries(bench_progression PRIVATE chorale_flags chorale_algos)
-add_executable(bench_matchmaker bench/matchmaker.c)
-target_link_libraries(bench_matchmaker PRIVATE chorale_flags chorale_comm)
-if(DNNL_FOUND)
-    find_package(OpenMP REQUIRED COMPONENTS C)
-    add_executable(bench_train_cpu bench/train_cpu.c)
-    target_link_libraries(bench_train_cpu PRIVATE chorale_flags chorale_nn OpenMP::OpenMP_C)
-endif()
 
 add_executable(write_layers bench/write_layers.c)
 target_link_libraries(write_layers PRIVATE chorale_flags chorale_nn)

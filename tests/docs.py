@@ -66,7 +66,7 @@ def check_references(path):
     for link in links(path):
         yield link, None if leads_somewhere(link, path) else "broken link"
     for name in re.findall(rf"`((?:{'|'.join(FOLDERS)})/[a-z0-9_./-]+)[` ]", prose):
-        if "mine" not in name:  # Readers create these files.
+        if "mine" not in name and path.name != "changelog.md":  # Readers create the former. The latter names old paths.
             yield name, None if (ROOT / name).exists() or (path.parent / name).exists() else "no such file"
     if path == ROOT / "README.md":
         typed = re.sub(r"(?s)<!-- begin .*?<!-- end -->", "", path.read_text()).splitlines()

@@ -1,11 +1,10 @@
 """Checks what the experiments claim about their rows, in the summaries and in their own tables."""
 
 import re
-import sys
 import unittest
 
 from chorale._places import ROOT
-from chorale.lab import recorded, tables
+from chorale.lab import recorded
 
 
 def headline(name, rows):
@@ -40,14 +39,6 @@ class Claims(unittest.TestCase):
         self.assertIn("worst ratio is 1.20, on two emulated hosts at 10 Gbit/s.", limits)
         self.assertRegex(recorded.experiment("ddp").highlight(rows), r"0\.70 .* 1\.20 .* 10 Gbit/s")
 
-    def test_small_gpt_summarises_the_csv_file_of_a_simulation(self):
-        small_gpt = sys.modules[recorded.experiment("small_gpt").__module__]
-        text = (ROOT / "tests/stored/0.4.0/torch/simulated.csv").read_text()
-        table = small_gpt.SmallGpt.table(small_gpt.summary_rows(tables.from_csv(text)))
-        # The last evaluation is the target, and all evaluations from step 3 on are above it.
-        self.assertIn("| simulated s | s to 0.9363 | MB/worker |", table)
-        self.assertIn("| diloco:period=3 | 12 | 0.9363 | 0.1201 | 0.03004 | 2.100e-05 |", table)
-
     def test_clusters_keeps_nccl_and_mpi_apart(self):
         rows = [
             {"part": "larger", "measured_us": 100, "predicted_us": 110},
@@ -64,13 +55,6 @@ class Claims(unittest.TestCase):
 
     def test_the_limits_name_what_was_measured(self):
         run = {"round": 1, "threads": 1, "precision": "f32", "images_per_s": 1, "reason": ""}
-        run.update(version="V", machine="M")
+        run.update(image_size=64, batch=16, workers=1, version="V", machine="M")
         trainings = [{**run, "system": system} for system in ("chorale", "PyTorch, compiled")]
         self.assertIn('compared was "PyTorch, compiled"', headline("resnet50", trainings)[0][2])
-
-    def test_method_step_names_the_other_checkout(self):
-        run = {"round": 1, "method": "diloco", "optimizer": "sgd", "torch": "2"}
-        run.update(plain_ms=1, ms=2, last_ms=3, held=4, peak=5)
-        rows = [{**run, "checkout": "other", "version": "chorale 0.4.0 at fdafe46"}]
-        table = recorded.experiment("method_step").table(rows)
-        self.assertIn("| diloco | sgd | other: chorale 0.4.0 at fdafe46 | 1.0 (", table)

@@ -102,32 +102,6 @@ class DefaultSweep(InFolder):
         self.assertEqual(tables.column(sweep.measure(), "step_ms"), [1])
 
 
-class Overlap(InFolder):
-    name = "overlap"
-
-    def measured_before_the_last_run(self, bucket):
-        """Interrupt the last run of one round, and return the number of runs before it."""
-        last_run = list(self.module.RUNS)[-1]
-        measured = []
-
-        def measure(run, **_case):
-            if run == last_run:
-                raise Failure("interrupted")
-            measured.append(run)
-            return {}
-
-        self.module.BUCKET = bucket
-        overlap = self.experiment("1")
-        overlap.measure = measure
-        overlap.prepare()
-        self.assertRaises(Failure, overlap.measure_all)
-        return len(measured)
-
-    def test_another_bucket_does_not_resume(self):
-        counts = [self.measured_before_the_last_run(bucket) for bucket in ("4M", "4M", "1M")]
-        self.assertEqual(counts, [4, 0, 4])
-
-
 class Advice(InFolder):
     name = "advice"
 

@@ -1,7 +1,6 @@
 """Runs the training studies at a tiny size, and checks their tables against their runs."""
 
 import csv
-import json
 import math
 import pathlib
 import subprocess

@@ -138,7 +138,7 @@ class Published(unittest.TestCase):
 
     def test_each_section_stands_once_and_has_rows(self):
         files = sorted(path.stem for path in recorded.FOLDER.glob("*.csv"))
-        may_be_empty = {"train-cuda", "time-to-accuracy", "method-step", "small-gpt"} - set(files)
+        may_be_empty = {"train-cuda"} - set(files)
         self.assertEqual(sorted(recorded.section_names()), sorted([*files, *may_be_empty]))
         in_readme = pages.names(recorded.README)
         self.assertEqual(len(set(in_readme)), len(in_readme))

@@ -26,9 +26,9 @@ def address(site: int) -> str:
     return f"10.77.0.{site + 1}"
 
 
-def site_options(site: int, sites: int, address_of: Callable[[int], str] = address) -> list[str]:
+def site_options(site: int, sites: int) -> list[str]:
     """Return the options of chorale.launch that place a site in its job."""
-    peers = ",".join(address_of(each) for each in range(sites))
+    peers = ",".join(address(each) for each in range(sites))
     return [f"--sites={sites}", f"--site={site}", f"--peers={peers}"]
 
 
@@ -47,7 +47,6 @@ class Hosts:
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self._logs: dict[int, pathlib.Path] = {}
         self._starts = 0
-        self._services: set[int] = set()
 
     def namespace(self, site: int) -> str:
         return f"chorale-{self._name}-h{site + 1}"
@@ -58,17 +57,6 @@ class Hosts:
     def _pids(self, site: int) -> set[int]:
         listed = commands.run(["ip", "netns", "pids", self.namespace(site)])
         return set(map(int, listed.stdout.split()))
-
-    def shell(self, site: int, *lines: str) -> str:
-        """Run shell commands on a site's host, and return their output or raise Failure."""
-        done = commands.run([*self._on_host(site), "bash", "-e", "-c", "\n".join(lines)])
-        if done.returncode != 0:
-            raise Failure(f"host h{site + 1}: {commands.cause(done)}")
-        return done.stdout
-
-    def keep_services(self, site: int) -> None:
-        """Let kill() spare the host's present processes, such as the daemon of a tunnel."""
-        self._services |= self._pids(site)
 
     def start(self, site: int, words: Sequence[Any], **variables: Any) -> None:
         self._starts += 1
@@ -84,18 +72,14 @@ class Hosts:
             )
 
     def kill(self, site: int) -> None:
-        """Send SIGKILL to every process of the site's host, except for its services."""
-        for pid in sorted(self._pids(site) - self._services):
+        """Send SIGKILL to every process of the site's host."""
+        for pid in sorted(self._pids(site)):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         self._processes.pop(site).wait()
 
     def output(self, site: int) -> str:
         return self._logs[site].read_text(errors="replace")
-
-    def all_outputs(self) -> list[str]:
-        """Return the output of each start of each site, including the killed ones."""
-        return [log.read_text(errors="replace") for log in self._folder.glob("*-site*.log")]
 
     def have_ended(self) -> bool:
         return all(process.poll() is not None for process in self._processes.values())
@@ -121,11 +105,10 @@ def hosts(
     rate: str,
     folder: pathlib.Path,
     environment: Mapping[str, str],
-    round_trip: str = "",
 ) -> Iterator[Hosts]:
     """Create hosts with links of a rate such as 1gbit, and kill their processes in the end."""
     name = f"sites{os.getpid()}"
-    options = [f"--rate={rate}", f"--round-trip={round_trip}", f"--set={name}"]
+    options = [f"--rate={rate}", f"--set={name}"]
     done = commands.run(["bash", HOSTS_SCRIPT, "up", str(count), *options], environment=environment)
     if done.returncode != 0:
         raise Failure(commands.cause(done), SKIPPED if done.returncode == SKIPPED else FAILED)
