@@ -819,6 +819,7 @@ class Library(Case):
         for transport, version, described in (
             ("shm+verbs;ofi_rxm", "1.11", "hosts verbs;"),
             ("efa", "2.6", "adapters efa0"),
+            ("cxi", "2.6", "adapters cxi0"),
         ):
             command = [
                 sys.executable,
@@ -830,6 +831,11 @@ class Library(Case):
             self.assertIn(
                 described,
                 self.job(
-                    "aab", command, self.before, adapters="verbs0 efa0", late=1, version=version
+                    "aab",
+                    command,
+                    self.before,
+                    adapters="verbs0 efa0 cxi0",
+                    late=1,
+                    version=version,
                 ),
             )

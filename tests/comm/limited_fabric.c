@@ -131,10 +131,18 @@ static void find(void *library, const char *name, void *function)
     memcpy(function, &address, sizeof address);
 }
 
+static bool is_fork_safe(void)
+{
+    if (fi_version() == FI_VERSION(1, 11))
+        return number("RDMAV_FORK_SAFE") != 0;
+    if (is("cxi")) /* The real provider would corrupt data instead of aborting. */
+        return number("CXI_FORK_SAFE") != 0 && number("CXI_FORK_SAFE_HP") != 0;
+    return !is("efa") || number("FI_EFA_FORK_SAFE") != 0;
+}
+
 static void check_fork(void)
 {
-    if (fi_version() == FI_VERSION(1, 11) ? number("RDMAV_FORK_SAFE") == 0
-                                          : is("efa") && number("FI_EFA_FORK_SAFE") == 0)
+    if (!is_fork_safe())
         abort();
 }
 

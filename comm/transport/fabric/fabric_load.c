@@ -33,6 +33,9 @@ void fabric_set_environment(void)
     variable_set_default("FI_TCP_RX_SIZE", "2048");
     /* Before Linux 5.13 and rdma-core 35, efa otherwise aborts a process that forks, as a data loader does. */
     variable_set_default("FI_EFA_FORK_SAFE", "1");
+    /* After a fork, cxi's adapter could otherwise keep using pages that now belong only to the child (fi_cxi(7)). */
+    variable_set_default("CXI_FORK_SAFE", "1");
+    variable_set_default("CXI_FORK_SAFE_HP", "1");
 }
 
 bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
