@@ -165,7 +165,7 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
     struct train_settings *settings = &plan->settings;
     TRY(resume_layout(settings, worker));
     TRY(init_join(settings, worker));
-    if (exchanges_leave_sums(&settings->spec, library->external))
+    if (exchanges_leave_sums(&settings->spec, &settings->wire, library->external))
         settings->optimizer.summands = job_size(worker->job);
     struct train_printer printer = {.settings = settings, .worker = worker, .printed_ns = clock_ns()};
     const struct train_request request = {.settings = settings,

@@ -71,8 +71,8 @@ static enum status join_nccl(const struct external *external, const struct worke
     char network[NCCL_LOG_NAME_BYTES];
     if (uses_network)
         nccl_log_begin(job_rank(worker->job));
-    const enum status status =
-        external_join(external->stem, worker->job, worker->device, report_and_exit, &library->external);
+    const struct external_watchers watchers = {.stuck = report_and_exit, .note = program_note};
+    const enum status status = external_join(external->stem, worker->job, worker->device, watchers, &library->external);
     nccl_log_end(network);
     TRY(status);
     library->joined = true;

@@ -1,6 +1,7 @@
 /* external.c - loading and calling the MPI and NCCL modules. */
 #include "comm/collective/external.h"
 
+#include <math.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -11,10 +12,12 @@
 #include "base/memory.h"
 #include "base/module.h"
 #include "comm/bootstrap/environment.h"
+#include "comm/control/control.h"
 
 #define SPIN_NS 2000000U /* external_wait() polls this long before it starts to sleep */
 #define PAUSE_NS 20000U
 #define WATCH_NS 50000000U /* the watchdog checks the deadline at this interval */
+#define START_DEADLINE_S 300.0
 
 struct external_library {
     const struct external_module *module;
@@ -26,10 +29,11 @@ struct external_library {
     char network[128];          /* "" = unknown */
 
     /* NCCL's calls have no timeout, so a joined library has a watchdog thread. */
-    external_stuck_fn *stuck;
+    struct external_watchers watchers;
     pthread_t watchdog;
     _Atomic uint64_t began_ns;  /* start of the watched call; 0 outside of one */
     _Atomic(const char *) call; /* its name */
+    atomic_bool has_started;    /* the first call of allreduce has returned */
     atomic_bool closing, reported;
 };
 
@@ -111,22 +115,39 @@ enum status external_job(struct external_library *library, const struct job_opti
 /* Hand the first failure of a joined library to its callback, which does not return. */
 static enum status give_up(struct external_library *library, enum status status)
 {
-    if (status >= 0 || library->stuck == NULL)
+    if (status >= 0 || library->watchers.stuck == NULL)
         return status;
     if (!atomic_exchange(&library->reported, true))
-        library->stuck(library->job, status);
+        library->watchers.stuck(library->job, status);
     for (;;) /* The other thread is ending the process. */
         clock_sleep_ns(WATCH_NS);
+}
+
+static double present_deadline(const struct external_library *library)
+{
+    const double deadline = job_deadline(library->job);
+    const bool is_patient = !atomic_load(&library->has_started) && deadline >= CONTROL_DEFAULT_DEADLINE;
+    return is_patient ? fmax(deadline, START_DEADLINE_S) : deadline;
+}
+
+static void note_slow_start(const struct external_library *library)
+{
+    char line[160];
+    (void)snprintf(line, sizeof line, "NCCL is still starting after %g s; it may take up to %g s",
+                   job_deadline(library->job), present_deadline(library));
+    if (job_rank(library->job) == 0)
+        library->watchers.note(NULL, line);
 }
 
 static void *watch(void *argument)
 {
     struct external_library *library = argument;
-    const double deadline = job_deadline(library->job);
     uint64_t watched = 0;
     double waited = 0;
+    bool has_noted = false;
     while (!atomic_load(&library->closing)) {
         clock_sleep_ns(WATCH_NS);
+        const double deadline = present_deadline(library);
         const uint64_t began_ns = atomic_load(&library->began_ns);
         /* Count sleeps instead of reading the clock, so that the time of a suspended job does not count. */
         waited = began_ns != 0 && began_ns == watched ? waited + WATCH_NS * 1e-9 : 0;
@@ -134,9 +155,13 @@ static void *watch(void *argument)
         if (waited > deadline)
             (void)give_up(library, fail(STATUS_TIMEOUT,
                                         "%s: %s not done within %g s: a worker is stuck, or the GPUs cannot reach each "
-                                        "other: try NCCL_P2P_DISABLE=1, NCCL_DEBUG=INFO, or a longer CHORALE_DEADLINE "
-                                        "or --deadline",
+                                        "other: try a longer CHORALE_DEADLINE or --deadline, or NCCL_DEBUG=INFO to "
+                                        "see where NCCL waits",
                                         library->name, atomic_load(&library->call), deadline));
+        if (waited > job_deadline(library->job) && !has_noted) {
+            note_slow_start(library);
+            has_noted = true;
+        }
     }
     return NULL;
 }
@@ -155,7 +180,7 @@ static enum status watch_end(struct external_library *library, enum status statu
 
 void external_abandon(struct external_library *library)
 {
-    if (library != NULL && library->stuck != NULL) {
+    if (library != NULL && library->watchers.stuck != NULL) {
         atomic_store(&library->closing, true);
         (void)pthread_join(library->watchdog, NULL);
     }
@@ -172,7 +197,7 @@ static enum status allgather(void *context, const void *mine, size_t bytes, void
     return STATUS_OK;
 }
 
-enum status external_join(const char *stem, struct job *job, struct device *device, external_stuck_fn *stuck,
+enum status external_join(const char *stem, struct job *job, struct device *device, struct external_watchers watchers,
                           struct external_library **out)
 {
     struct external_library *library = NULL;
@@ -181,7 +206,7 @@ enum status external_join(const char *stem, struct job *job, struct device *devi
         .rank = job_rank(job), .size = job_size(job), .allgather = allgather, .context = library};
     library->job = job;
     library->device = device;
-    library->stuck = stuck;
+    library->watchers = watchers;
     const int error = pthread_create(&library->watchdog, NULL, watch, library);
     if (error != 0) {
         free(library);
@@ -205,6 +230,7 @@ enum status external_allreduce(struct external_library *library, const void *inp
     void *stream = device->ops->native(queue);
     watch_begin(library, "allreduce");
     const enum status status = watch_end(library, library->module->allreduce(input, output, count, dtype, op, stream));
+    atomic_store(&library->has_started, true);
     return give_up(library, named(library, status));
 }
 

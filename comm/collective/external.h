@@ -55,9 +55,16 @@ enum status external_job(struct external_library *library, const struct job_opti
 /* Called with status_message() set, from any thread, if NCCL fails or misses the job's deadline. NCCL then holds the
  * calling thread or its queue, and even freeing memory would block. The callback must report and _exit(). */
 typedef void external_stuck_fn(struct job *job, enum status status);
+struct external_watchers {
+    external_stuck_fn *stuck;
+    job_note_fn *note; /* is told once, from another thread and with a NULL context, that the start is slow */
+};
 /* Load a module that reduces on a device (NCCL); collective. `job` and `device` must outlive the library. Returns
- * STATUS_UNAVAILABLE if loading fails and STATUS_REFUSED if initialisation fails. Close with external_close(). */
-enum status external_join(const char *stem, struct job *job, struct device *device, external_stuck_fn *stuck,
+ * STATUS_UNAVAILABLE if loading fails and STATUS_REFUSED if initialisation fails. Close with external_close().
+ *
+ * NCCL loads its kernels and connects the GPUs in its initialisation and its first allreduce, which has taken 55 s on a
+ * DGX B200 (NVIDIA/nccl#1646). So each of the two gets five minutes, unless the job's deadline is below its default. */
+enum status external_join(const char *stem, struct job *job, struct device *device, struct external_watchers watchers,
                           struct external_library **library) MUST_CHECK;
 /* With MPI this is a blocking call on host buffers, and `queue` is NULL. With NCCL it takes device buffers and is
  * enqueued on `queue`. `input` may equal `output`. Returns STATUS_IO for library errors and unsupported types. */

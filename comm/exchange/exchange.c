@@ -136,13 +136,20 @@ static enum status open_library(struct exchanges *exchanges)
     return library_thread_create(request->library, flights, &exchanges->library_thread);
 }
 
-static enum status check_wire(const struct exchanges *exchanges)
+/* The library's queue runs in order, so all buckets can share one copy. */
+static enum status open_library_wire(struct exchanges *exchanges)
 {
-    const struct wire_format *wire = exchanges->request.wire;
-    if (wire != NULL && exchanges->request.library != NULL)
-        return fail(STATUS_REFUSED,
-                    "%s: an external library supports no wire format; remove --wire=", exchanges->name.data);
-    return traffic_check_method(exchanges->request.plan, wire);
+    const struct exchange_request *request = &exchanges->request;
+    size_t largest = 0;
+    if (request->device == NULL)
+        return fail(STATUS_REFUSED, "%s: MPI supports no wire format; remove --wire=", exchanges->name.data);
+    if (!wire_format_by_element(request->wire))
+        return fail(STATUS_REFUSED, "%s: NCCL can add no other wire format than f16 and bf16", exchanges->name.data);
+    TRY(dtype_parse(request->wire->codec->name, &exchanges->half_type));
+    for (size_t b = 0; b < request->buckets; b++)
+        if (request->bucket[b].count > largest)
+            largest = request->bucket[b].count;
+    return request->device->ops->alloc(request->device, largest * dtype_size(exchanges->half_type), &exchanges->half);
 }
 
 /* Create another team of all workers. Workers may interleave the collectives of different teams in any order. */
@@ -179,7 +186,9 @@ static enum status prepare(struct exchanges *exchanges)
     TRY(text_check(&exchanges->name));
     if (request->library != NULL)
         TRY(open_library(exchanges));
-    TRY(check_wire(exchanges));
+    if (request->library != NULL && request->wire != NULL)
+        TRY(open_library_wire(exchanges));
+    TRY(traffic_check_method(request->plan, request->wire));
     if (request->device != NULL)
         TRY(request->device->ops->event_create(request->device, &exchanges->idle.event));
     TRY(NEW_IN(&exchanges->memory, exchanges->member, (size_t)comm_size(request->comm)));
@@ -214,8 +223,10 @@ static void release_device(const struct exchanges *exchanges, const struct devic
         }
     }
     ops->event_destroy(exchanges->idle.event);
-    if (!exchanges_in_flight(exchanges)) /* After a failure, the library may still wait there for its peers. */
-        ops->queue_destroy(exchanges->library_queue);
+    if (exchanges_in_flight(exchanges)) /* After a failure, the library may still wait for its peers in its queue. */
+        return;
+    ops->queue_destroy(exchanges->library_queue);
+    ops->free(exchanges->request.device, exchanges->half);
 }
 
 void exchanges_destroy(struct exchanges *exchanges)
@@ -237,9 +248,10 @@ void exchanges_destroy(struct exchanges *exchanges)
     free(exchanges);
 }
 
-bool exchanges_leave_sums(const struct spec *spec, const struct external_library *library)
+bool exchanges_leave_sums(const struct spec *spec, const struct wire_format *wire,
+                          const struct external_library *library)
 {
-    return spec->kind == SPEC_EXTERNAL && external_prefers_sums(library);
+    return spec->kind == SPEC_EXTERNAL && external_prefers_sums(library) && !wire_format_changes(wire, DTYPE_F32);
 }
 
 bool exchanges_share_team(const struct exchanges *exchanges)
@@ -378,28 +390,49 @@ static enum status start_call(struct exchanges *exchanges, struct flight *flight
     return exchange_calls_start(&exchanges->calls, r, task, flight->call, vector, runs);
 }
 
+static enum status enqueue_in_f32(const struct exchanges *exchanges, const float *from, float *to, size_t count)
+{
+    const struct exchange_request *request = &exchanges->request;
+    struct device_queue *queue = exchanges->library_queue;
+    TRY(external_allreduce(request->library, from, to, count, DTYPE_F32, REDUCE_SUM, queue));
+    if (exchanges_leave_sums(request->spec, request->wire, request->library))
+        return STATUS_OK;
+    return request->device->ops->scale(queue, DTYPE_F32, to, to, 1.0 / comm_size(request->comm), count);
+}
+
+/* The division precedes the sum, which could otherwise overflow. PyTorch's fp16_compress_hook does the same. */
+static enum status enqueue_in_half(const struct exchanges *exchanges, const float *from, float *to, size_t count)
+{
+    const struct exchange_request *request = &exchanges->request;
+    const struct device_ops *ops = request->device->ops;
+    struct device_queue *queue = exchanges->library_queue;
+    const enum dtype type = exchanges->half_type;
+    void *half = exchanges->half;
+    TRY(ops->convert(queue, type, half, DTYPE_F32, from, count));
+    TRY(ops->scale(queue, type, half, half, 1.0 / comm_size(request->comm), count));
+    TRY(external_allreduce(request->library, half, half, count, type, REDUCE_SUM, queue));
+    return ops->convert(queue, DTYPE_F32, to, type, half, count);
+}
+
 static enum status call_library(struct exchanges *exchanges, struct flight *flight, const float *from, float *to,
                                 size_t count)
 {
     const struct device *device = exchanges->request.device;
-    struct device_queue *queue = exchanges->library_queue;
-    const enum reduce_op op = external_prefers_sums(exchanges->request.library) ? REDUCE_SUM : REDUCE_AVG;
     if (exchanges->library_thread != NULL) {
         flight->ticket = library_thread_start(exchanges->library_thread, (struct library_mean){from, to, count});
         flight->in_library = true;
         return STATUS_OK;
     }
-    if (device != NULL)
-        TRY(device->ops->order(queue, flight->ready.event));
-    TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, op, queue));
     if (device == NULL) {
+        TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, REDUCE_AVG, NULL));
         exchanges_count_flight(exchanges, flight->started_ns, clock_ns());
         return STATUS_OK;
     }
+    TRY(device->ops->order(exchanges->library_queue, flight->ready.event));
     flight->in_library = true;
-    if (!exchanges_leave_sums(exchanges->request.spec, exchanges->request.library))
-        TRY(device->ops->scale(queue, DTYPE_F32, to, to, 1.0 / comm_size(exchanges->request.comm), count));
-    return device->ops->record(queue, flight->done.event);
+    TRY(exchanges->half != NULL ? enqueue_in_half(exchanges, from, to, count)
+                                : enqueue_in_f32(exchanges, from, to, count));
+    return device->ops->record(exchanges->library_queue, flight->done.event);
 }
 
 enum status exchanges_start(struct exchanges *exchanges, const struct act_task *task, float *const *arena)

@@ -50,9 +50,10 @@ void exchanges_destroy(struct exchanges *exchanges); /* accepts NULL */
 /* Append to `text` the algorithms that a selector such as --allreduce=auto chose for the first step's buckets. */
 void exchanges_describe(const struct exchanges *exchanges, struct text *text);
 
-/* True for the plain spec `nccl`. Its exchanges give sums, which the caller's update must divide. All other allreduces
- * give means. `library` may be NULL. */
-bool exchanges_leave_sums(const struct spec *spec, const struct external_library *library);
+/* True for the plain spec `nccl` in f32. Its exchanges give sums, which the caller's update must divide. All other
+ * allreduces give means. `library` may be NULL. */
+bool exchanges_leave_sums(const struct spec *spec, const struct wire_format *wire,
+                          const struct external_library *library);
 /* True if all workers must start all exchanges in one order; see agenda_request.one_team. */
 bool exchanges_share_team(const struct exchanges *exchanges);
 

@@ -48,7 +48,9 @@ struct exchanges {
     int *member; /* scratch space for the ranks of a group */
     bool lost;   /* a blocking call failed; the transport might still write to the buffer */
 
-    struct device_queue *library_queue;    /* NULL unless an external library works on the GPU */
+    struct device_queue *library_queue; /* NULL unless an external library works on the GPU */
+    void *half;                         /* that queue's 16-bit copy of a bucket; NULL without a wire format */
+    enum dtype half_type;
     struct library_thread *library_thread; /* NULL unless MPI overlaps the computation */
 
     bool in_pass;

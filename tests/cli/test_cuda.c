@@ -109,7 +109,7 @@ Test(cuda, nccl_trains_like_ring)
     cr_expect(json_is_null(json_object_get(theirs, "bytes_sent_per_step")), "NCCL's traffic is not counted");
     json_decref(ours);
     json_decref(theirs);
-    REFUSED("train --allreduce=nccl -n 2 --wire=f16 --out=c" SMALL ON_CUDA, 2, "supports no wire format", "--wire=");
+    REFUSED("train --allreduce=nccl -n 2 --wire=int8 --out=c" SMALL ON_CUDA, 2, "f16", "bf16");
 }
 
 /* The fake adds in rank order, so neither the buckets nor the order of the streams may change a bit. */

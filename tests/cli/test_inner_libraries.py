@@ -160,9 +160,39 @@ class Nccl(Checks, InFolder):
             write_idx("set", part, images_of([0, 1, 2] * 4), [0, 1, 2] * 4)
         self.compare_with_ring(f"--method=double-buffered:inner={{}} {words}")
 
+    def trained(self, words):
+        name = f"{len(os.listdir())}.safetensors"
+        summary = self.train(f"{words} --save={name}")
+        self.assertEqual(summary["parameter_hash"], summary["parameter_hash"][:1] * 3)
+        return weights_in(name).astype(np.float64)
+
+    def test_16_bits_change_the_update_by_their_precision(self):
+        """The update of one step is linear in the gradients, which are rounded four times."""
+        start = self.trained("--method=nccl --steps=1 --lr=0 --weight-decay=0")
+        for method in "nccl", "db:inner=nccl,predict=none", "local:period=1,inner=nccl":
+            words = f"--method={method} --steps=1 --lr=1 --lr-batch=0 --weight-decay=0"
+            exact = self.trained(words)
+            for wire, precision in ("f16", 2**-11), ("bf16", 2**-8):
+                with self.subTest(method=method, wire=wire):
+                    error = np.linalg.norm(self.trained(f"{words} --wire={wire}") - exact)
+                    share = error / np.linalg.norm(exact - start)
+                    self.assertTrue(precision / 8 < share < 4 * precision, share)
+
+    def test_16_bits_give_equal_weights_with_any_overlap_and_after_resuming(self):
+        words = "--method=nccl --wire=f16"
+        usual = self.trained(f"{words} --steps=4")
+        np.testing.assert_array_equal(self.trained(f"{words} --steps=4 --overlap=forward"), usual)
+        self.train(f"{words} --steps=3 --out=run")
+        np.testing.assert_array_equal(self.trained(f"{words} --steps=4 --resume=run"), usual)
+
+    def test_the_start_may_outlast_the_default_deadline(self):
+        with mock.patch.dict(os.environ, CHORALE_FAKE="gpus=3 nccl-slow=40", CHORALE_DEADLINE="30"):
+            done = run_command(self.command("--method=nccl --steps=1"))
+        self.assertLessEqual(done.stderr.count("NCCL is still starting"), 1)
+
     def test_what_a_library_cannot_do_is_rejected(self):
         for words, cause in (
-            ("db:inner=nccl --wire=f16", "supports no wire format"),
+            ("db:inner=nccl --wire=int8", "f16"),
             ("db:inner=nccl --tolerate=1", "cannot drop a worker"),
             ("db:inner=nccl --inject=delay=1us", "omit --inject"),
             ("db:inner=[nccl:algo=ring]", "use inner=nccl, and set NCCL_ALGO=ring"),

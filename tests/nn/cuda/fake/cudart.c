@@ -87,7 +87,7 @@ static void set_word(const char *word)
         settings.zeros = value;
     else if (IS("launches="))
         settings.launches = value;
-    else if (!IS("nccl-stuck=") && !IS("nccl-net=") && !IS("nccl-old")) { /* nccl.c reads those */
+    else if (!IS("nccl-stuck=") && !IS("nccl-slow=") && !IS("nccl-net=") && !IS("nccl-old")) { /* nccl.c reads those */
         (void)fprintf(stderr, "fake device: CHORALE_FAKE: %s is not a known setting\n", word);
         abort();
     }

@@ -24,6 +24,7 @@
  *     zeros=N         imports succeed, but deliver zeros to kernels (1), copies (2) or both (3)
  *     launches=N      abort at more than N kernel launches
  *     nccl-stuck=N    NCCL never ends its initialisation (1), its allreduce call (2), its kernel (3) or its closing (4)
+ *     nccl-slow=N     NCCL's initialisation takes N seconds
  *     nccl-net=NAME   the network in NCCL's log, with ~ for a space (default IB); an empty name omits the line
  *     nccl-old        NCCL prints its version to stdout at every level of its log, as version 2.19 does
  *     clobber=0       do not overwrite workspaces

@@ -254,6 +254,8 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t *out, int size, ncclUniqueId id, 
 {
     log_initialisation(rank);
     stick_with("nccl-stuck=1");
+    if (after("nccl-slow=") != NULL)
+        (void)sleep((unsigned)strtoul(after("nccl-slow="), NULL, 10));
     struct ncclComm *comm = calloc(1, sizeof *comm);
     if (comm == NULL || config->blocking != 1 || size > RANKS_MOST) {
         free(comm);
