@@ -69,26 +69,6 @@ class ScriptInputs(unittest.TestCase):
         for path in self.folder.glob("o/runs/*/inputs.json"):
             self.assertLess(len(json.loads(path.read_text())), 20)
 
-    def test_a_run_of_0_8_0_is_repeated_if_it_scored_one_worker_or_a_module_is_younger(self):
-        options = "--steps=3 --score=test_loss"
-        self.score(options)
-        for path in self.folder.glob("o/*/*/result.json"):
-            (path.parent / "inputs.json").write_text("{}")
-            if "rules" in path.read_text():
-                path.write_text(json.dumps({**json.loads(path.read_text()), "rules": "0.8.0"}))
-        for folder in self.folder.glob("o/*/*"):  # Its program had another hash.
-            for path in folder.glob("result.json"):
-                path.write_text(path.read_text().replace(folder.name, f"old{folder.name}"))
-            folder.rename(folder.with_name(f"old{folder.name}"))
-        self.assertEqual(self.score(options), (1101, 1))
-        (table,) = self.folder.glob("o/runs/*/simulated.csv")
-        of_average = table.read_text()
-        table.write_text(of_average.replace(",average", ",worker 0"))
-        self.assertEqual(self.score(options), (1101, 2))
-        table.write_text(of_average)
-        self.write("mine/prices.py", "VALUE = 20000")
-        self.assertEqual(self.score(options), (20101, 3))
-
     def test_it_scores_by_the_test_set_and_tunes_by_the_validation_set(self):
         self.study("--steps=3 --tune=lr=0.1", words="{lr}")
         rows = csv.DictReader((self.folder / "o/runs.csv").read_text().splitlines())

@@ -96,7 +96,7 @@ class Inputs(WithStudies):
             folder.mkdir()
             return compute(folder), folder
 
-        store = Store(types.SimpleNamespace(out=self.folder / "none", cached=cached), False)
+        store = Store(types.SimpleNamespace(out=self.folder / "none", cached=cached))
         edited = self.folder / "edited.txt"
         edited.write_text("one")
         store.remember(["a"], lambda _folder: (1, {str(edited)}), "runs")

@@ -29,7 +29,7 @@ SHARED = dict(
 )
 
 
-def runs_of(methods, controls=None, better="higher", judged_by="paired", baseline=None):
+def runs_of(methods, controls=None, better="higher", baseline=None):
     """Each method has a value for each seed. None stands for a divergence."""
     return [
         {
@@ -40,7 +40,7 @@ def runs_of(methods, controls=None, better="higher", judged_by="paired", baselin
             "value": "" if value is None else value,
             "status": "diverged" if value is None else "ok",
             "better": better,
-            "judged_by": "baseline" if name == baseline else judged_by,
+            "judged_by": "baseline" if name == baseline else "paired",
         }
         for purpose, group in (("result", methods), ("control", controls or {}))
         for name, values in group.items()
@@ -117,10 +117,6 @@ class Intervals(unittest.TestCase):
         self.assertEqual(
             report.conclusion(panel),
             "gossip ends highest, with a lead of +0.97 (+0.28..+1.66) over synchronous",
-        )
-        self.assertEqual(
-            report.conclusion(judge(recorded, judged_by="ranges")),
-            "not decided between gossip and synchronous",
         )
 
 
@@ -240,17 +236,16 @@ class Verdicts(unittest.TestCase):
         self.assertRegex(report.limits(runs_of(methods, {"x": [1]})), r"toy .* 7 .* a and b\.$")
         self.assertIn("No control ran", report.limits(runs_of(methods)))
 
-    def test_under_the_former_rules_overlapping_seeds_are_no_difference(self):
-        panel = judge(dict(a=[1, 2], b=[5, 8], c=[8, 9], d=[3, 5]), judged_by="ranges")
-        self.assertEqual(
-            places(panel),
-            [
-                ("c", "1-2", "no difference"),
-                ("b", "1-3", "no difference"),
-                ("d", "2-3", "behind"),
-                ("a", "4", "behind"),
-            ],
-        )
+    def test_the_report_describes_a_format_that_the_script_chose(self):
+        for wire, sent in (
+            ("script", "a format that the script chooses"),
+            ("bf16 and script", "bf16 and a format that the script chooses"),
+            ("bf16 and f32", "bf16 and f32"),
+        ):
+            text = report._about_conditions([{"budget_s": 1, "wire": wire}])
+            self.assertTrue(text.endswith(f" All entries send {sent}."), text)
+        summary = {"refused": None, "spec": "ring", "bucket": "", "wire": "script"}
+        self.assertEqual(report._runs_as(summary), "ring (script's format)")
 
     def test_a_varied_value_may_have_the_separator(self):
         varied = {"note": "a; b=c", "shard": "label"}

@@ -57,15 +57,10 @@ def workers_in(words):
     return sum(map(int, (given.get("ntasks") or given["workers"]).split(",")))
 
 
-def without_former_rule(text):
-    """Spell ChainerMN's double buffering as the releases up to 0.8.0 did."""
-    return text.replace(":predict=none,", ":").replace(":predict=none", "")
-
-
 def made_up_result(words):
     """Return the fields of both `train` and `sim train`."""
     given, workers = options_in(words), workers_in(words)
-    name = without_former_rule(given.get("allreduce", "ring"))
+    name = given.get("allreduce", "ring")
     exposed_ms = 0.0 if name == "none" else 10.0 * workers + zlib.crc32(name.encode()) % 50
     batch = int(given.get("batch", 32))
     return {
@@ -74,6 +69,7 @@ def made_up_result(words):
         **{key: given.get(key, 64) for key in ("segment", "window")},
         **dict.fromkeys(("loss_last", "consensus", "top1"), 0.5),
         **dict.fromkeys(("exposed_ms", "comm_ms"), exposed_ms),
+        "resolved_method": name,
         "workers": workers,
         "batch": batch,
         "image_size": int(given.get("image-size", 224)),

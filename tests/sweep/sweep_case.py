@@ -41,6 +41,6 @@ class SweepCase(unittest.TestCase):
 def settings_of(folder, *words):
     """Return the settings of a sweep on this host, without running it."""
     given = options.parse([*words, "--data=synthetic"])
-    resolve.apply_defaults(given)
+    resolve.choose_measured_link(given)
     with mock.patch.dict(os.environ):
         return Settings(given, entries.of_options(given), 1, folder)

@@ -87,12 +87,6 @@ class Answers(SweepCase):
         line = "sweep diloco:inner=nccl,period=30 -n3 --launcher=slurm --device=cuda --dry-run"
         self.assertIn(f"--steps={91 + 7 * 30} --timing-skip=91", self.chorale(line).stdout)
 
-    def test_a_variable_that_no_key_holds_changes_no_row(self):
-        line = "hierarchical -n12 --platform=fdr-4gpu --profile=a100-amp"
-        done = self.chorale(f"sweep --modes=simulated {line}", CHORALE_SIM_SERIAL="1")
-        self.assertIn("ignores CHORALE_SIM_SERIAL", done.stderr)
-        self.assert_simulates(self.rows()[0]["step_ms"], line)
-
     def test_a_fault_in_a_platform_names_the_users_file(self):
         (self.folder / "ours.txt").write_text(PLATFORM.format(1, 2, 3, 4).partition("reduce")[0])
         words = "sweep ring --modes=simulated -n3 --platform=ours.txt".split()

@@ -487,16 +487,12 @@ class Login(Folder):
         self.assertLessEqual(chosen["step_ms"], 1.05 * min(row["step_ms"] for row in others))
 
     def test_the_choice_of_a_schedule_charges_the_host_for_each_message(self):
-        """Without that cost, a multi-ring wins, which has several times the messages.
-
-        With a GPU's sums it wins either way, so this takes the costs of 0.5.0.
-        """
+        """Without that cost, a multi-ring wins, which has several times the messages."""
         words = "--launcher=slurm --device=cuda --gpus=32 --gpus-per-node=8 --allreduce=db"
-        words += " --defaults=0.5.0"
+        words += " --profile=a100-amp"
 
         def step_ms(spec):
-            command = "sim train --nodes=4x8 --platform=fdr-4gpu --profile=a100-amp-even --batch=1"
-            command += " --reduce-on=platform"
+            command = "sim train --nodes=4x8 --platform=fdr-4gpu --profile=a100-amp --batch=1"
             words = [*command.split(), "--host-overhead=7us", f"--allreduce={spec}", "--json"]
             return json.loads(subprocess.check_output([PROGRAM, *words]))["step_ms"]
 
@@ -505,32 +501,9 @@ class Login(Folder):
         rivals = [f"db:inner={name}" for name in ("ring", "multi-ring", "hierarchical", "rhd")]
         self.assertLessEqual(step_ms(chosen), 1.02 * min(map(step_ms, rivals)))
 
-    def test_nccl_overlaps_unless_the_defaults_are_older(self):
+    def test_nccl_overlaps_like_its_rivals(self):
         words = "--dry-run --launcher=slurm --device=cuda --gpus=2 --allreduce=ring,nccl".split()
         self.assertNotRegex(self.sweep(*words).stdout, r"\n +.*--(overlap|bucket|tiny-buckets)=")
-        former = self.sweep(*words, "--defaults=0.4.0").stdout
-        self.assertRegex(former, "--allreduce=nccl .*--overlap=none .*--tiny-buckets=keep ")
-        former = self.sweep(*words[:-1], "--allreduce=ring", "--defaults=0.4.0").stdout
-        self.assertRegex(former, "--allreduce=ring .*--tiny-buckets=keep --bucket=4M ")
-
-    def test_keep_takes_the_defaults_of_jobs_that_0_3_0_submitted(self):
-        words = *self.WORDS, "--allreduce=diloco"
-        self.sweep(*words, "--defaults=0.3.0")
-        submitted = self.submitted()
-        for path in glob.glob(
-            os.path.join(glob.escape(self.folder), "results/default/jobs/*/job.json")
-        ):
-            with open(path, encoding="utf-8") as file:
-                self.write(
-                    path,
-                    json.dumps(
-                        {key: value for key, value in json.load(file).items() if key != "defaults"}
-                    ),
-                )
-        self.assertIn(
-            "continues with the defaults of release 0.3.0", self.sweep(*words, "--keep").stderr
-        )
-        self.assertEqual(self.submitted(), submitted)
 
     def test_waiting_jobs_are_found(self):
         for number, (variables, *words) in enumerate(

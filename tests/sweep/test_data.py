@@ -1,30 +1,23 @@
-"""Tests a data set's identity in the sweep's keys: what changes it, its cost, and rows of 0.3.0."""
+"""Tests a data set's identity in the sweep's keys: what changes it, and its cost."""
 
 import contextlib
 import hashlib
 import io
 import os
 import pathlib
-import re
 import shutil
 import tempfile
 import unittest
 import zlib
 from unittest import mock
 
-from chorale._places import PROGRAM
 from chorale.sweep.grid import dataset
-from tests.running import run_command
 
 IMAGE = pathlib.Path(__file__).resolve().parents[1] / "stored/81d4c50/data/folder/train/a/1.jpg"
-TINY = (
-    "--modes=measured --allreduce=none --gpus=1 --model=cnn --image-size=8 --batch=2 "
-    "--steps=2 --threads=1 --cell-seconds=0"
-)
 
 
-def identity_of_0_3_0(path):
-    """Return the identity that 0.3.0 gave a folder of up to 256 MiB."""
+def identity_of_all_files(path):
+    """Return the identity of a small folder, as stored keys have it."""
     files = sorted(
         str(file.relative_to(path))
         for file in path.rglob("*")
@@ -63,7 +56,6 @@ class Identity(unittest.TestCase):
         usual = {
             "out": str(self.results),
             "job": None,
-            "keep": False,
             "dry-run": False,
         }
         with contextlib.redirect_stderr(io.StringIO()):
@@ -85,12 +77,12 @@ class Identity(unittest.TestCase):
                     self.write(name, b"dog")
                     self.assertNotIn(self.identify(), seen, name)
                     seen.append(self.identify())
-        self.assertEqual(self.identify("synthetic"), ("synthetic", {}))
+        self.assertEqual(self.identify("synthetic"), "synthetic")
 
-    def test_few_files_keep_the_identity_of_0_3_0(self):
+    def test_few_files_are_all_in_the_identity(self):
         for name in "train-images-idx3-ubyte.gz", "a/1.jpg", "a.b/2.png":
             self.write(name, name.encode())
-        self.assertEqual(self.identify()[0], identity_of_0_3_0(self.data))
+        self.assertEqual(self.identify(), identity_of_all_files(self.data))
 
     def test_5000_images_cost_a_sample_once(self):
         self.link_images(5000)
@@ -116,9 +108,9 @@ class Identity(unittest.TestCase):
     def test_a_job_gets_the_identity_from_the_login_node(self):
         self.write("1.jpg")
         (self.results / "job.json").write_text('{"data": "set@given"}')
-        self.assertEqual(self.identify(job=str(self.results))[0], "set@given")
+        self.assertEqual(self.identify(job=str(self.results)), "set@given")
         (self.results / "job.json").write_text("{}")
-        self.assertEqual(self.identify(job=str(self.results))[0], identity_of_0_3_0(self.data))
+        self.assertEqual(self.identify(job=str(self.results)), identity_of_all_files(self.data))
 
     def test_a_damaged_record_is_computed_again(self):
         self.write("1.jpg")
@@ -126,27 +118,3 @@ class Identity(unittest.TestCase):
         for entry in "7", "[]", '{"timed": 7}', "{":
             (self.results / "data.json").write_text(f'{{"{self.data}": {entry}}}')
             self.assertEqual(self.identify(), first)
-
-    def test_rows_of_0_3_0_are_kept_unless_the_data_has_changed(self):
-        def sweep(*words):
-            command = [PROGRAM, "sweep", *TINY.split(), f"--data={self.data}", "--keep", *words]
-            done = run_command(command, cwd=self.folder)
-            return done.stdout + done.stderr
-
-        self.link_images(100)
-        before = identity_of_0_3_0(self.data)
-        self.write("other.tar.list")
-        sweep()
-        table = (self.results / "runs.csv").read_text()
-        for old, missing in (
-            (before, "0 cells"),
-            (identity_of_0_3_0(self.data), "0 cells"),
-            ("set@0123456789ab", "1 cell"),
-        ):
-            self.assertNotIn(old, table)
-            (self.results / "runs.csv").write_text(re.sub(r"set@\w+", old, table))
-            self.assertIn(f"# {missing} to run", sweep("--dry-run"))
-        self.assertEqual(set(self.identify(keep=True)[1]), {before, identity_of_0_3_0(self.data)})
-        with mock.patch("zlib.crc32", wraps=zlib.crc32) as checksum:  # They are stored too.
-            self.assertIn(before, self.identify(keep=True)[1])
-        self.assertEqual(checksum.call_count, 1)  # of the folders' listings

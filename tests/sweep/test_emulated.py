@@ -182,7 +182,7 @@ class Rules(unittest.TestCase):
             "--link=1 Gbit/s, 2500Mbps",
             "--bucket=25MiB",
             "--steps=1e3",
-            "--warmup-steps=3",
+            "--timing-skip=3",
             "--platform=10GbE",
             "--wire=bfloat16",
             "--model=ResNet-50",

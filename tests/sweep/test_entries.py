@@ -121,8 +121,10 @@ class Rows(Case):
 
     def test_times_of_the_simulator_of_0_7_0_are_neither_reused_nor_ranked_with_todays(self):
         line = "-n3 --modes=simulated --keep"
-        self.sweep(f"ring naive {line} --defaults=0.7.0")
-        self.sweep(f"ring gossip {line} --defaults=current")
+        self.sweep(f"ring naive {line}")
+        table = pathlib.Path("out/runs.csv")
+        table.write_text(table.read_text().replace("defaults=0.8.0", "defaults=0.6.0"))
+        self.sweep(f"ring gossip {line}")
         self.assertIn(" 0 done before", self.world.messages)
         rankings = [set(each.labels) for each in networks.of_sweeps(["out/runs.csv"])]
         self.assertCountEqual(rankings, [{"ring", "naive"}, {"ring", "gossip"}])
@@ -144,8 +146,8 @@ class Recompute(Case):
         os.rename("out", "sent")
         return outcome
 
-    def test_a_command_keeps_its_defaults_and_its_environment(self):
-        line = "gossip -n3 --defaults=0.4.0 --as-library"
+    def test_a_command_keeps_its_options_and_its_environment(self):
+        line = "gossip -n3 --as-library"
         first = self.sweep(line, CHORALE_CONNECTIONS="2")
         self.send(f"{line} --retry", CHORALE_CONNECTIONS="2")
         self.assertEqual(

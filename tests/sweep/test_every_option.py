@@ -40,12 +40,10 @@ VALUES = {
     "name": "other",
     "results": "others",
     "keep": None,
-    "defaults": "0.4.0",
     "allow-fallbacks": None,
     "retry": None,
     "steps": "5",
     "timing-skip": "7",
-    "warmup-steps": "7",
     "repeats": "900",
     "cell-seconds": "9000",
     "scaling": "strong",
@@ -99,7 +97,6 @@ VALUES = {
 COMPANIONS = {"parameters": "pass", "pass": "parameters"}
 # These change a command, but neither the default platform nor shared memory has connections.
 PASSED_IN_VAIN = {("simulated", "connections"), ("replayed", "connections")}
-# Release 0.6.0 rejects exactly these.
 NEED_A_LAUNCHER = {"launcher-options", "hostfile", "share-gpus", "interface", "provider"}
 NEED_A_LAUNCHER |= {"partition", "account", "time", "sbatch-options", "wait", "job"}
 REJECTED = {

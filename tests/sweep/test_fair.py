@@ -233,19 +233,6 @@ class Sweeps(unittest.TestCase):
         self.assertEqual([charges_cpu(mode) for mode in modes], [False, True, True, True])
         on_gpus = [charges_cpu(mode, "--device=cuda") for mode in modes]
         self.assertEqual(on_gpus, [False, True, True, False])
-        self.assertTrue(
-            all(charges_cpu(mode, "--device=cuda", "--defaults=0.5.0") for mode in modes)
-        )
-
-    def test_the_defaults_of_0_4_0_keep_small_buckets(self):
-        words = "--modes=simulated", "--allreduce=ring", "--gpus=5"
-        self.sweep(*words, "--defaults=0.4.0")
-        self.assertIn("2 done before", self.sweep(*words, "--keep").stderr)
-        self.sweep(*words, "--keep", "--defaults=current")
-        found = [
-            (row["defaults"], row["bucket_bytes"]) for row in self.rows() if row["workers"] == "5"
-        ]
-        self.assertEqual(found, [("0.4.0", str(4 << 20)), ("0.9.0", str(25 << 20))])
 
     def test_a_named_schedule_stays_even_if_it_is_the_default(self):
         def specs(*words):
@@ -258,9 +245,6 @@ class Sweeps(unittest.TestCase):
         )
         both = specs("--allreduce=db:inner=ring db")
         self.assertEqual(both, ["double-buffered:inner=ring", "double-buffered:inner=hierarchical"])
-        self.assertEqual(
-            specs("--allreduce=db", "--defaults=0.3.0"), ["double-buffered:predict=none"]
-        )
 
     def test_asynchronous_methods_are_measured_beside_a_slow_worker(self):
         with open(os.path.join(self.folder, "quick.txt"), "w", encoding="ascii") as file:

@@ -10,7 +10,6 @@ from unittest import mock
 
 from chorale._common import emulated
 from chorale._common.errors import Failure
-from chorale.sweep.command_line import releases
 from chorale.sweep.command_line.modes import EMULATED, MEASURED, REPLAYED, SIMULATED
 from chorale.sweep.grid import catalogue, commands, origin, run_length
 from chorale.sweep.grid.cells import Cell
@@ -19,12 +18,47 @@ from chorale.sweep.report import dry_run
 from chorale.sweep.run import limits
 from chorale.sweep.store import cell_rows
 from chorale.sweep.store.work import Work
-from tests.sweep import record, stand_ins
+from tests.sweep import stand_ins
 from tests.sweep.sweep_case import settings_of
 from tests.sweep.test_every_option import COMPANIONS, VALUES
 
 # These choose a folder or the nodes of a cluster. A key names only the kind of the nodes.
 OF_THE_SITE = {"out", "name", "results", "job", "launcher-options"}
+SPECS = (
+    "ring rhd hierarchical auto gossip double-buffered diloco:period=4 local:inner=ring local none"
+).split()
+LAUNCHERS = {
+    "local": [],
+    "mpirun": ["--launcher=mpirun", "--hostfile=hosts"],
+}
+ANYWHERE = (
+    "--gpus-per-node=2 --gpus-per-node=3 --platform=ethernet-1g --platform=3Gbit/s,aws-p3 "
+    "--profile=v100-fp32 --model=cnn --device=cuda --device=cuda --batch=30 --steps=5 "
+    "--timing-skip=0 --repeats=2 --scaling=strong --seed=0 --data=synthetic:classes=3 "
+    "--image-size=32 --precision=bf16 --loss-scaling=fixed --loaders=0 --bn=sync --threads=3 "
+    "--bucket=1M --bucket=all --overlap=none --wire=f16 --wire=int8 --transport=tcp "
+    "--connections=2 --connections=auto --segment=4K --window=9 --inject=straggler=1:2 --retry"
+).split()
+ON_HOSTS = ["--connection-rate=100Mbit/s", "--round-trip=5ms", "--emulate=loopback"]
+ON_CLUSTERS = ["--interface=ib0", "--provider=verbs", "--launcher-options=-v", "--allow-fallbacks"]
+OF_MODE = {
+    "emulated": ["--link=2Gbit/s,500Mbit/s", "--link=500Mbit/s+1Gbit/s"],
+    "measured": ["--measured-link=2Gbit/s"],
+}
+
+
+def random_line(chance, launcher, modes):
+    words = [*LAUNCHERS[launcher], f"--gpus={chance.choice(['3', '1,2', '5', '2,7'])}"]
+    words += [f"--modes={modes}"] if modes else []
+    words += chance.sample(ANYWHERE, chance.randint(0, 9))
+    special = [*ON_HOSTS, *OF_MODE.get(modes, [])] if launcher == "local" else ON_CLUSTERS
+    words += chance.sample(special, chance.randint(0, 2))
+    if modes != "measured" and chance.random() < 0.15:
+        words += ["--parameters=1M", "--pass=20ms"]
+    specs = chance.sample(SPECS, 3)
+    if chance.random() < 0.3:
+        specs.append("nccl" if "--device=cuda" in words else "mpi")
+    return [*words, f"--method={' '.join(specs)}"]
 
 
 class Property(stand_ins.InWorld):
@@ -36,14 +70,9 @@ class Property(stand_ins.InWorld):
                 words = commands.train_command(settings, cell, "out", steps)
             else:
                 words = commands.sim_words(settings, cell)
-            if settings.chooses(cell) or not cell.mode.starts_workers:
-                words += settings.forms.variables
             text = " ".join(words).replace(settings.folder, "")
-            # One worker has no layout, and only a method exchanges weights.
-            if cell.workers == 1:
+            if cell.workers == 1:  # It has no layout.
                 text = re.sub(r"--nodes=\S+", "", text)
-            if settings.kind(cell) != "method":
-                text = text.replace(":weights=rounded", "")
             key = key_of(settings, cell)
             self.compared += key in self.commands
             words = set(text.split())
@@ -52,22 +81,21 @@ class Property(stand_ins.InWorld):
     def test_cells_with_different_commands_never_share_a_key(self):
         """Each line is tried with every option added, because a fault needs two similar lines."""
         self.commands, self.compared = {}, 0
-        changes = [[f"--defaults={name}"] for name in releases.RELEASES]
+        changes = []
         for name in sorted(VALUES.keys() - OF_THE_SITE):
             names = {name, COMPANIONS.get(name, name)}
             changes.append(
                 [f"--{one}={VALUES[one]}" if VALUES[one] else f"--{one}" for one in names]
             )
         changes += [["--steps=10"], ["--steps=200"], ["--timing-skip=20"]]  # Each is a default.
-        changes += [["--defaults=0.3.0", "--steps=8"]]  # Today's default, but not that release's.
         chance = random.Random(2)
         every_mode = "simulated,emulated,replayed,measured"
         lines = [
             ["--method=ring,gossip,local", "-n3", "--wire=f16", f"--modes={every_mode}"],
             ["--method=ring,local:period=80", "-n5", "--launcher=slurm", "--device=cuda"],
             ["diloco:period=8,inner=rhd", "-n2", "--modes=measured", "--measured-link=1Gbit/s"],
-            record.random_line(chance, "local", every_mode),
-            record.random_line(chance, "mpirun", "simulated,replayed"),
+            random_line(chance, "local", every_mode),
+            random_line(chance, "mpirun", "simulated,replayed"),
         ]
         with mock.patch.object(dry_run, "show", self.note_commands):
             for line, change in itertools.product(lines, changes):
@@ -134,22 +162,16 @@ class Keys(stand_ins.InWorld):
 
     def test_a_queued_cell_with_other_steps_is_another_cell(self):
         cell = Cell(REPLAYED, "diloco:period=8", 2)
-        queued = key_of(self.settings(), cell)
+        queued = cell_rows.planned_row(self.settings(), cell)
         for words, is_queued in ([], True), (["--steps=10"], False):
             work = Work(self.settings("--keep", *words), None)
             self.assertEqual(work.is_queued_as(queued, cell), is_queued)
 
-    def test_a_former_key_matches_only_rows_of_earlier_releases(self):
-        """Today, the key that a cell once had belongs to a cell with another command."""
-        for cell, stored_by, asked_by in (
-            (Cell(REPLAYED, "diloco:period=8", 2), [], ["--steps=10"]),
-            (Cell(MEASURED, "ring", 2), ["--transport=auto"], []),
-        ):
-            modes = f"--modes={cell.mode.name}"
-            row = {**cell_rows.planned_row(self.settings(modes, *stored_by), cell), "status": "ok"}
-            table = types.SimpleNamespace(by_key={row["key"]: row})
-            work = Work(self.settings(modes, "--keep", *asked_by), table)
-            self.assertFalse(work.is_done(cell), cell)
-            row["defaults"] = "0.6.0"
-            row["key"] = re.sub(r" run-length=\S+", "", row["key"])
-            self.assertTrue(work.is_done(cell), cell)
+    def test_keep_reuses_no_row_whose_release_wrote_incomplete_keys(self):
+        cell = Cell(MEASURED, "ring", 2)
+        row = {**cell_rows.planned_row(self.settings(), cell), "status": "ok"}
+        row["key"] = row["key"].replace("program=", "program=old")
+        work = Work(self.settings("--keep"), types.SimpleNamespace(by_key={row["key"]: row}))
+        for release, is_done in ("0.8.0", True), ("0.6.0", False), ("current", False):
+            row["defaults"] = release
+            self.assertEqual(work.is_done(cell), is_done, release)

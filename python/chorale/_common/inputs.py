@@ -32,10 +32,7 @@ ABOUT_THE_MACHINE = ("/proc/", "/sys/", "/dev/cpu/")  # These files are no input
 
 
 def logged(run: Callable[[dict[str, str]], Result]) -> tuple[Result, set[str]]:
-    """Call `run` with the variables for a command's environment. Also return what that has read.
-
-    A program of release 0.4.0 or earlier logs nothing.
-    """
+    """Call `run` with the variables for a command's environment. Also return what that has read."""
     with tempfile.TemporaryDirectory(prefix="chorale-inputs-") as folder:
         log = pathlib.Path(folder, "log")
         log.touch()
@@ -91,8 +88,8 @@ def imported_files() -> list[str]:
     return sorted({path for path in paths if path and not is_installed(path)})
 
 
-def named_paths(words: Iterable[str]) -> set[str]:
-    """Return the existing files and folders in a command's words: in paths, options or specs.
+def named_files(words: Iterable[str]) -> set[str]:
+    """Return the existing files in a command's words: in paths, options or specs.
 
     This is a guess, for files that a command may read without logging them.
     """
@@ -101,12 +98,7 @@ def named_paths(words: Iterable[str]) -> set[str]:
         value_of_option = word.partition("=")[2]
         parts_of_spec = re.split(r"[=:,\[\]]", word)
         candidates += [word, value_of_option, *parts_of_spec]
-    return set(filter(os.path.exists, map(os.path.expanduser, candidates)))
-
-
-def named_files(words: Iterable[str]) -> set[str]:
-    """Like named_paths(), without the folders."""
-    return set(filter(os.path.isfile, named_paths(words)))
+    return set(filter(os.path.isfile, map(os.path.expanduser, candidates)))
 
 
 def _fingerprint_of_group(group: str) -> str:

@@ -196,8 +196,6 @@ class Cell:
             facts.append("one exchange gives the exact mean")
         return facts
 
-    form = exchange_facts  # Scripts of 0.4.0 use this name.
-
     @property
     def prediction_error(self) -> float:
         """The relative error that the simulator expects in its time of communication."""

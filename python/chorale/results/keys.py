@@ -40,11 +40,10 @@ def own_files_of(key: str) -> frozenset[str]:
     A bundled file may have several, because a release has changed only its comments.
     """
     parts = released.settings_of(key)
-    bundled = {fingerprint.partition("@")[0] for fingerprint in released.BUNDLED}
     found = set()
     for part in "platform", "profile", "device":
         name, _, checksum = parts.get(part, "").replace("replay:", "").rpartition("@")
         is_rate = name.endswith("bitps")  # as the sweep names its file
-        if name and name not in bundled and not is_rate:
+        if name and name not in released.BUNDLED and not is_rate:
             found.add(f"{name}@{checksum}")
     return frozenset(found)

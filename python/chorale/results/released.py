@@ -25,7 +25,6 @@ import contextlib
 import math
 import os
 import re
-import zlib
 from typing import Any, Collection, Mapping, NamedTuple
 
 from chorale._common import spec as specs
@@ -58,29 +57,15 @@ FORMER_DEFAULTS = (
     FormerDefault(4, "auto", "release", "0.5.0"),
 )
 LAYOUT_OF_0_8_0 = 7
-# The fingerprints of the bundled platforms and profiles in old keys, and values_checksum() of
-# those files.
-BUNDLED = {
-    "ethernet-10g@7a3ee259": 0xD19E060D,
-    "fdr-4gpu@c594857f": 0x19C31358,
-    "ideal@db15e7f4": 0x4ABBFD59,
-    "p100-fp32@d9e99036": 0x6D470801,
-    "v100-fp32@44e4e1e8": 0x3DB0B26E,
-    "dgx-a100@148d5c4b": 0xBF628669,
-    "dgx-h100@d2c32126": 0x0062AB58,
-    "edr-4gpu@9271fa6b": 0x74CCDB7D,
-    "ethernet-100g@e4f049bd": 0x61571BC4,
-    "ethernet-10g@a3c582e3": 0xD19E060D,
-    "ethernet-1g@3c01af9a": 0xCD8DD2AE,
-    "ethernet-25g@2f71dbeb": 0x9F695C96,
-    "fdr-4gpu@068f7abc": 0x19C31358,
-    "ideal@647026bc": 0x4ABBFD59,
-    "infiniband-hdr@b84b3e8c": 0xE152B57A,
-    "a100-amp@98ccf1a6": 0xA5A812AF,
-    "a100-tf32@773c4a85": 0x873A1C80,
-    "p100-fp32@947e2532": 0x6D470801,
-    "v100-fp32@5e932b4e": 0x3DB0B26E,
-}
+# The keys of earlier releases have several fingerprints for each of these platforms and profiles.
+BUNDLED = (
+    *("dgx-a100", "dgx-h100", "edr-4gpu", "fdr-4gpu", "ideal", "infiniband-hdr"),
+    *("ethernet-1g", "ethernet-10g", "ethernet-25g", "ethernet-100g"),
+    *("a100-amp", "a100-tf32", "p100-fp32", "v100-fp32"),
+)
+# The values of the column `defaults` up to 0.5.0, and up to 0.7.0, which stored 0.6.0.
+UP_TO_0_5_0 = ("", "current", "0.3.0", "0.4.0", "0.5.0")
+UP_TO_0_7_0 = (*UP_TO_0_5_0, "0.6.0")
 # e98d41f marked a cell whose interval exceeded this fraction of the step time.
 WIDE_INTERVAL = 0.10
 MEANINGLESS_INTERVAL = 10  # From this multiple of the step time, an interval counts as missing.
@@ -318,27 +303,9 @@ def migrate(rows: list[dict[str, str]], layout: int) -> None:
 # ---- keys ----
 
 
-def values_checksum(data: bytes) -> int:
-    """Return the checksum of a platform or profile without its comments and layout."""
-    words = []
-    for line in data.splitlines():
-        before_comment, _, _ = line.partition(b"#")
-        words += before_comment.split()
-    return zlib.crc32(b" ".join(words))
-
-
-def aliases(files: Mapping[str, bytes]) -> dict[str, str]:
-    """Map the fingerprints of the releases' bundled files to those of `files` with equal values.
-
-    `files` maps the fingerprints of a sweep's input files to their contents.
-    """
-    renamed = {}
-    for fingerprint, data in files.items():
-        checksum = values_checksum(data)
-        for old_fingerprint, old_checksum in BUNDLED.items():
-            if old_checksum == checksum:
-                renamed[old_fingerprint] = fingerprint
-    return renamed
+def has_whole_key(row: Mapping[str, str]) -> bool:
+    """False for a row whose key lacks settings, so that it may equal the key of another cell."""
+    return row["defaults"] not in UP_TO_0_7_0
 
 
 def _data_set_name(path: str) -> str:
@@ -358,53 +325,3 @@ def comparable_settings_of(key: str) -> dict[str, str]:
         data = settings.get("data", "fashion-mnist")
         settings["data"] = _data_set_name(data) if is_of_layout_1 else data.rsplit("@", 1)[0]
     return settings
-
-
-def settings_of_layout_1(row: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings of an e98d41f row, spelt so that they compare with `wanted`."""
-    old = settings_of(row["key"])
-    if "warmup-steps" in old:
-        old["timing-skip"] = old.pop("warmup-steps")
-    unrecorded = {
-        "seed": "1",
-        "wire": "f32",
-        "host": row["host"],
-        "processor": wanted.get("processor", ""),
-    }
-    for name, value in unrecorded.items():
-        if name in wanted:
-            old.setdefault(name, value)
-    # Its keys have the path of the data, where later ones have NAME@CHECKSUM.
-    wanted_data, _, _ = wanted.get("data", "").rpartition("@")
-    if wanted_data == _data_set_name(old.get("data", "fashion-mnist")):
-        old["data"] = wanted["data"]
-    for name, default in DEFAULTS_OF_LAYOUT_1.items():
-        if old.get(name) == default and wanted.get(name) == "auto":
-            old[name] = "auto"
-    # Its gossip did not overlap by default, so `auto` had another meaning.
-    if old["spec"].startswith("gossip") and old.get("overlap") == "auto":
-        old["overlap"] = row["overlap"]
-    return old
-
-
-def same_cell(row: Mapping[str, str], key: str, renamed: Mapping[str, str]) -> bool:
-    """True if `row` is the result of the cell with this key, from any build or release.
-
-    `renamed` maps former fingerprints, from aliases(), and former identities of the data set to
-    the current ones. Of a row after layout 1, only the key is read.
-    """
-    old = settings_of(row["key"])
-    new = settings_of(key)
-    is_of_layout_1 = "program" not in old
-    if is_of_layout_1:
-        old = settings_of_layout_1(row, new)
-    for name in ("platform", "profile", "device"):
-        if name in old:
-            # A device can be replay:FINGERPRINT.
-            prefix, colon, fingerprint = old[name].rpartition(":")
-            old[name] = prefix + colon + renamed.get(fingerprint, fingerprint)
-    if old.get("data") in renamed:
-        old["data"] = renamed[old["data"]]
-    old.pop("program", None)
-    new.pop("program", None)
-    return old == new

@@ -65,8 +65,6 @@ def _about_undecided(panel: Panel, leaders: Rows) -> str:
     unequal = [other for other in others if other["values"] != first["values"]]
     if not unequal:
         return f"no difference between {names}, whose scores are equal"
-    if not panel.is_paired:
-        return f"{NOT_DECIDED} between {names}"
     if len(leaders) == 2:
         return f"{NOT_DECIDED} between {names}, which would take {_seeds_text(panel, *leaders)}"
     needs = [f"from {row['allreduce']} with {_seeds_text(panel, first, row)}" for row in unequal]
@@ -160,8 +158,6 @@ def _about_scores(runs: Rows, baseline: str | None) -> str:
         f"Mean (range) of {literal(_quantity(runs[0]))} over {plural(seeds, 'seed')}; "
         f"{runs[0]['better']} is better."
     )
-    if not verdicts.are_paired(runs):
-        return f"{text} A method is behind only if its range does not overlap that of a better one."
     if baseline is None:
         text += (
             "\nA lead is the mean gain on equal seeds: the first method's over the second, and any "
@@ -267,7 +263,7 @@ def _verdict_text(summary: Row) -> str:
     return NOT_DECIDED if is_undecided else str(summary["verdict"])
 
 
-def _cells(summary: Row, with_lead: bool) -> dict[str, Any]:
+def _cells(summary: Row) -> dict[str, Any]:
     """Return a method's line of the table, by the titles of the columns.
 
     The first TEXT_COLUMNS of them are aligned left.
@@ -280,7 +276,7 @@ def _cells(summary: Row, with_lead: bool) -> dict[str, Any]:
         "tuned (trials)": _tuned(summary),
         "place": summary["place"] or "-",
         "score": mean_and_range(summary),
-        **({"lead": lead_text(summary)} if with_lead else {}),
+        "lead": lead_text(summary),
         "steps": summary["steps"] or "-",
         "simulated s": f"{seconds:.4g}" if seconds else "-",
     }
@@ -289,7 +285,7 @@ def _cells(summary: Row, with_lead: bool) -> dict[str, Any]:
 def panel_table(panel: Panel) -> str:
     """Return a line for each method and control."""
     summaries = [*panel.methods, *panel.controls]
-    lines = [_cells(summary, panel.is_paired) for summary in summaries]
+    lines = [_cells(summary) for summary in summaries]
     head = [_quantity(summaries[0]) if title == "score" else title for title in lines[0]]
     body = [[literal(cell) for cell in line.values()] for line in lines]
     return markdown([literal(title) for title in head], body, texts=TEXT_COLUMNS, padded=True)

@@ -1,7 +1,6 @@
 """The ranking of a study. It depends on nothing but the rows of runs.csv and controls.csv.
 
-A method is ahead of another if the interval of their paired differences lies above 0. Under the
-rules of release 0.4.0, its worst seed must be better than the other's best one instead. If the user
+A method is ahead of another if the interval of their paired differences lies above 0. If the user
 has named a baseline, all others are compared with it alone, which makes the intervals narrower.
 
 Two kinds of rows occur here. A run is a row of those files, and describes one training. A summary
@@ -28,9 +27,8 @@ OK = "ok"
 DIVERGED = "diverged"
 REFUSED = "refused"
 
-# The values of a run's `judged_by`. The rows of release 0.4.0 lack the column.
+# The values of a run's `judged_by`.
 PAIRED = "paired"
-RANGES = "ranges"
 BASELINE = "baseline"  # like PAIRED, for the runs of the baseline; it is also their `verdict`
 
 # The values of a ranked summary's `verdict`. Without a baseline, only a control can be AHEAD, and
@@ -144,10 +142,6 @@ def _why_not_ranked(summary: Row) -> str:
     return "not ranked"  # No other method can be compared.
 
 
-def are_paired(runs: Rows) -> bool:
-    return runs[0].get("judged_by") in (PAIRED, BASELINE)
-
-
 def baseline_name(runs: Rows) -> str | None:
     return next((str(run["method"]) for run in runs if run.get("judged_by") == BASELINE), None)
 
@@ -163,7 +157,6 @@ class Panel:
     def __init__(self, runs: Rows) -> None:
         self.methods = _summaries(runs, RESULT)
         self.controls = _summaries(runs, CONTROL)
-        self.is_paired = are_paired(runs)
         self.baseline = next(iter(where(self.methods, allreduce=baseline_name(runs))), None)
         self._ranked = list(filter(is_ranked, self.methods))
         if self.baseline is not None:
@@ -193,11 +186,7 @@ class Panel:
 
     def is_ahead(self, one: Row, other: Row) -> bool:
         """True if one ranked summary is better than another beyond chance."""
-        if self.is_paired:
-            return self.lead(one, other).is_certain
-        if one["better"] == "higher":
-            return bool(one["least"] > other["most"])
-        return bool(one["most"] < other["least"])
+        return self.lead(one, other).is_certain
 
     def leaders(self) -> Rows:
         """Return the ranked methods that are behind no other."""
@@ -248,7 +237,7 @@ class Panel:
     def _add_leads(self) -> None:
         """The first method is compared with the second, and all others with the first."""
         complete = list(filter(_is_complete, self.methods))
-        if not complete or not self.is_paired:
+        if not complete:
             return
         first, *others = complete
         pairs = [(first, second) for second in others[:1]]

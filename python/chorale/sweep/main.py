@@ -15,11 +15,12 @@ from typing import Any, Iterator, Sequence
 from chorale._common.errors import FAILED, Failure, Interrupted
 from chorale._common.machine import CORES
 from chorale.lab.options import Values, platform_notes
+from chorale.results import released, runs
 from chorale.results.text.ranking import printable
 
 from .command_line import modes, platform_links
 from .command_line.options import check_choices, parse, whole_command
-from .grid import connections, entries, origin, plan, resolve, unused
+from .grid import entries, origin, plan, resolve, unused
 from .grid.cells import Cell, Row
 from .grid.settings import Settings
 from .jobs import in_job, job_plan, login
@@ -77,8 +78,9 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     check_choices(options)
     job = Job.load(options["job"]) if options["job"] else None
     folder = job.folder if job else os.path.abspath(options["out"])
-    resolve.choose_release(options, job)
-    resolve.apply_defaults(options)
+    if job and job.defaults != runs.RELEASE:
+        raise Failure("another release has submitted this job: run the sweep again")
+    resolve.choose_measured_link(options)
     _note_assumptions(options["platforms"])
     rivals = entries.of_options(options)
     starts_workers = any(mode.starts_workers for mode in modes.of_options(options))
@@ -92,8 +94,6 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     # Wrong usage has been rejected by now, so it leaves no folder behind.
     with _opened(folder, options["dry-run"]) as (table, writable):
         settings = Settings(options, rivals, threads, writable, hosts, cluster)
-        if cluster:
-            settings.default_connections = connections.choose_default(options, bool(table.by_key))
         work = Work(settings, table)
         if job:
             return in_job.run_job(work, job_plan.cells_of(job), job)
@@ -104,6 +104,10 @@ def _carry_out(work: Work, planned: Sequence[Cell], argv: Sequence[str], folder:
     settings = work.settings
     for text in unused.warnings(settings, planned, argv):
         log(text)
+    if settings.options["keep"] and not all(
+        map(released.has_whole_key, work.table.by_key.values())
+    ):
+        log("warning: the rows of releases before 0.8.0 stay in the table, but --keep reuses none")
     if settings.cluster:
         preflight.check_nodes(settings, planned)
     batch = login.jobs_of(settings, argv, folder)

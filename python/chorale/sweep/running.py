@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import sys
-from typing import Any, Mapping, Sequence
+from typing import Any, Sequence
 
 from chorale._common import program
 from chorale._common.errors import WRONG_USAGE, Failure, Refused
@@ -51,14 +51,12 @@ def log(text: str) -> None:
     print(f"{start}sweep: {text}\n", end="", file=sys.stderr, flush=True)
 
 
-def run_query(
-    command: Sequence[str], variables: Mapping[str, str] | None = None
-) -> subprocess.CompletedProcess[str]:
-    """Run a command of chorale that starts no workers. `variables` extend its environment.
+def run_query(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
+    """Run a command of chorale that starts no workers.
 
     It gets no time limit: it waits for no peer, and a large simulation or data set can take hours.
     """
-    return program.run(command, environment={**os.environ, **(variables or {})}, timeout_s=None)
+    return program.run(command, timeout_s=None)
 
 
 def run_cell(command: Sequence[str], log_path: str) -> subprocess.CompletedProcess[str]:

@@ -11,14 +11,11 @@ import itertools
 from typing import Any, Iterator, Mapping, Sequence, TypeVar
 
 from chorale.lab.options import Values, whole
-from chorale.results.released import with_former_defaults
 
 from ..tuning import Search
 from .controls import ONE_WORKER, Control, controls_of
 from .entries import Entry, name_among
-from .options import AS_BEFORE, RELEASED
 from .placeholders import placeholders
-from .specs import former_spec
 
 Value = TypeVar("Value")
 
@@ -82,11 +79,6 @@ def _entries_of(args: Values) -> dict[str, Entry]:
 def _baseline_of(args: Values, entries: Mapping[str, Entry]) -> str | None:
     if not args.baseline:
         return None
-    if args.defaults == RELEASED:
-        raise ValueError(
-            f"--baseline needs paired verdicts, which the rules of {RELEASED} lack: "
-            "remove it, or begin a new study without --defaults"
-        )
     name = name_among(args.baseline, entries)
     if name is None:
         listed = ", ".join(map(repr, entries))
@@ -112,24 +104,15 @@ def cells_of(args: Values, name: str = "") -> Iterator[Cell]:
         )
     entries = _entries_of(args)
     baseline = _baseline_of(args, entries)
-    if args.defaults:
-        entries = {name: Entry(former_spec(old.spec), old.own) for name, old in entries.items()}
     named = placeholders(*args.words, *(entry.spec for entry in entries.values()))
     tuned = None if args.tune is None else _respelt(args.tune, named)
     variations = _variations(args, _respelt(args.vary or {}, named))
-    if args.get(AS_BEFORE):
-        open_keys = {*(tuned or {}), *variations[0]}
-        entries = {
-            name: Entry(with_former_defaults(old.spec, but=open_keys), old.own)
-            for name, old in entries.items()
-        }
     for key in tuned or {}:
         if key in variations[0]:
             raise ValueError(
                 f"{key} is both varied and tuned: remove it from --vary or from --tune"
             )
 
-    has_controls = not args.no_controls and args.defaults != RELEASED
     budgets = args.budget or [None]
     for varied, budget_s, platform in itertools.product(variations, budgets, args.platform):
         workers = whole(1)(varied["workers"]) if "workers" in varied else args.workers[0]
@@ -137,5 +120,5 @@ def cells_of(args: Values, name: str = "") -> Iterator[Cell]:
         for typed, entry in entries.items():
             own = _respelt(entry.own, named)
             yield Cell(name or typed, entry.spec, *shared, own, is_baseline=typed == baseline)
-        for control in controls_of(workers) if has_controls else []:
+        for control in [] if args.no_controls else controls_of(workers):
             yield Cell(control.name, "synchronous", *shared, control.own, control)

@@ -15,14 +15,6 @@ from .placeholders import SUPPLIED
 from .specs import methods
 
 MOST_STEPS = 2**31 - 1
-# The values of --defaults. Both releases timed with even profiles and the platform's sums.
-RELEASED = "0.4.0"  # It also tuned and judged in another way.
-EVEN_RELEASE = "0.5.0"
-UNCHANGED_RELEASES = ("0.6.0", "0.7.0", "0.8.0")  # These time, tune and rank as today.
-# This item of the parsed options is true for any --defaults, and in a folder of any of these
-# releases. Methods and a script's metrics then have the defaults of 0.8.0.
-AS_BEFORE = "as-before"
-_RELEASES = choice(RELEASED, EVEN_RELEASE, *UNCHANGED_RELEASES)
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
 WIRE_NAME = re.compile(r"(b?f16|f32|int8|top-k|random-k|sign)(:.*)?|\[.*\]", re.IGNORECASE)
@@ -122,13 +114,6 @@ def _platforms(text: str) -> list[str]:
 def _repeated(key: str, default: str | None, text: str, convert: Callable[[str], Any]) -> Option:
     return Option(key, default, f"{text}; may be repeated", convert, repeats=True, joiner="\n")
 
-
-def _release_with_other_rules(text: str) -> str | None:
-    release = _RELEASES.convert(text)
-    return None if release in UNCHANGED_RELEASES else str(release)
-
-
-DEFAULTS = Type(_RELEASES.name, _release_with_other_rules, _RELEASES.choices)
 
 # List an option that changes no result in PRESENTATION of __main__.py. Any other option
 # is part of the default folder's name, so that another value of it starts a new study.
@@ -253,14 +238,6 @@ _OPTIONS = [
         choice("platform", "gpu"),
         since=(0, 6),
     ),
-    Option(
-        "defaults",
-        None,
-        "use that release's rules for timing, tuning and ranking, and its methods' defaults; "
-        " 0.4.0 adds no baselines",
-        DEFAULTS,
-        since=(0, 5),
-    ),
     Option("jobs", None, "maximum parallel runs (default: use all cores)", whole(1, 4096)),
     Option("dry-run", None, "only print each method's steps and the study's duration", FLAG),
     Option("json", None, "print the table as JSON", FLAG),
@@ -268,7 +245,7 @@ _OPTIONS = [
 _GROUPS = {
     "tuning": ("tune", "trials", "recheck", "tune-by", "same-time"),
     "conditions": ("vary", "wire", "inject", "reduce-on"),
-    "other": ("own-model", "shared-model", "no-controls", "defaults", "jobs", "json"),
+    "other": ("own-model", "shared-model", "no-controls", "jobs", "json"),
 }
 _GROUP_OF = {key: group for group, keys in _GROUPS.items() for key in keys}
 OPTIONS = [option._replace(group=_GROUP_OF.get(option.key, option.group)) for option in _OPTIONS]

@@ -16,11 +16,8 @@ from chorale._common import program
 from chorale._common import spec as specs
 from chorale._common.python_methods import shipped_path
 from chorale.lab import options
-from chorale.results.released import upgrade
 
 from .placeholders import placeholders
-
-LAYOUT_OF_0_5_0 = 4  # of a sweep's table, by which upgrade() knows the release
 
 
 def in_python(spec: str) -> bool:
@@ -70,11 +67,6 @@ def _split_at_blanks(typed: str) -> list[str]:
     words = typed.split()
     is_list = len(words) > 1 and any(map(in_python, words)) and all(map(_is_method, words))
     return words if is_list else [typed]
-
-
-def former_spec(spec: str) -> str:
-    """Return the spec in which `auto` chooses as it did in releases 0.4.0 and 0.5.0."""
-    return upgrade(spec, LAYOUT_OF_0_5_0) if "auto" in spec else spec
 
 
 def _with_typed_defaults(plain_spec: str, typed: str) -> str:

@@ -163,8 +163,8 @@ class Planner:
 
     def run_of(self, cell: Cell, setting: Setting) -> Run:
         """Return a setting's run with its schedule, its bucket and its extra time."""
-        route_keys = {WIRE} if self.store.as_released else set(ROUTE_KEYS)
-        if in_python(cell.spec) and not self.store.defaults:  # Only a probe shows its exchanges.
+        route_keys = set(ROUTE_KEYS)
+        if in_python(cell.spec):  # Only a probe shows its exchanges.
             route_keys |= placeholders(cell.spec) - WITHOUT_EFFECT_ON_TIME
         deciding = {key: value for key, value in setting if key in route_keys}
         start = tuple({**dict(first_setting(cell.search.axes)), **deciding}.items())
@@ -193,7 +193,7 @@ class Planner:
         These calls are uncompressed under any method, so all methods get the fastest one for f32.
         """
         cell = run.cell
-        if not cell.subject.makes_own_calls or cell.training_workers == 1 or self.store.defaults:
+        if not cell.subject.makes_own_calls or cell.training_workers == 1:
             return ""
         wire = specs.without_brackets(str(run.values.get(WIRE) or cell.args.wire or "f32"))
         is_named = schedules.names_allreduce(self._questions().query(["list"]), run.spec)

@@ -10,8 +10,7 @@ from chorale._common.errors import WRONG_USAGE, Failure
 from chorale.results import spreadsheet
 from chorale.results.training import traces
 
-from ..grid.options import EVEN_RELEASE, RELEASED
-from ..subjects.store import PLANS, PROBES, RUNS, has_inputs, runs_of_releases
+from ..subjects.store import PLANS, PROBES, RUNS
 
 VERSION = 4  # of runs.csv, controls.csv, study.json and the finished runs
 
@@ -82,9 +81,6 @@ def mark(folder: pathlib.Path) -> None:
     outputs.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
 
 
-def first_release(folder: pathlib.Path) -> str | None:
-    """Return the earliest release that has run commands here. The study keeps its rules."""
-    runs = runs_of_releases(folder)
-    if not runs:
-        return None
-    return EVEN_RELEASE if all(map(has_inputs, runs)) else RELEASED
+def is_of_earlier_release(folder: pathlib.Path) -> bool:
+    """True until mark() has noted today's version in the folder of such a study."""
+    return holds_study(folder) and _version_of(folder / VERSION_FILE) < VERSION

@@ -65,7 +65,6 @@ class Plan:
 
     def __init__(self, store: Store, cells: list[Cell]) -> None:
         self.study = store.study
-        self.confirms = not store.as_released  # A second seed confirms the tuning.
         self.cells = cells
         self.args = cells[0].args
         self.planner = Planner(store)
@@ -179,8 +178,7 @@ class Plan:
         processor_s = 0.0
         for cells in self.panels().values():
             trials = max(self.args.trials, *(_usual_trials(cell) for cell in cells))
-            if self.confirms:
-                trials += FINALISTS
+            trials += FINALISTS
             for cell in cells:
                 tuning_runs = rounds * trials if cell.search.axes else 0
                 trainings += tuning_runs + reported_runs

@@ -11,7 +11,6 @@ import functools
 from typing import Any, Sequence
 
 from ..grid import Cell
-from ..grid.options import AS_BEFORE
 from ..subjects import Description, Script, Store, Subject, Trainer, is_script
 from ..tuning import WITHOUT_EFFECT_ON_TIME, Search
 from .axes import axes_of, first_values_of_script
@@ -38,7 +37,6 @@ def _description_of_subject(keys: Keys) -> Description:
         pass_time=cell.args["pass"],
         wire=cell.args.wire,
         inject=cell.args.inject,
-        as_before=bool(cell.args.get(AS_BEFORE)),
         reduce_on=cell.args["reduce-on"],
         own_model=bool(cell.args["own-model"]),
         shared_model=bool(cell.args["shared-model"]),

@@ -11,7 +11,6 @@ from chorale.results.training import traces
 
 from .. import report, verdicts
 from ..grid import Cell
-from ..grid.options import AS_BEFORE, RELEASED
 from ..subjects import Outcome, Run, Sample
 from ..tuning import Setting
 from .folder import VERSION
@@ -61,8 +60,6 @@ def _purpose(training: Training) -> str:
 
 
 def _judged_by(cell: Cell) -> str:
-    if cell.args.defaults == RELEASED:
-        return verdicts.RANGES
     return verdicts.BASELINE if cell.is_baseline else verdicts.PAIRED
 
 
@@ -70,11 +67,6 @@ def _setting_text(setting: Setting) -> str:
     return " ".join(
         f"{key}={value}" if isinstance(value, str) else f"{key}={value:g}" for key, value in setting
     )
-
-
-def _resolved_method(cell: Cell, run: Run, outcome: Outcome) -> str:
-    """The runs of earlier releases have not reported it, but their study's specs state it."""
-    return run.spec if cell.args.get(AS_BEFORE) else outcome.resolved_method
 
 
 def run_row(training: Training, run: Run, outcome: Outcome, study_folder: pathlib.Path) -> Row:
@@ -113,7 +105,7 @@ def run_row(training: Training, run: Run, outcome: Outcome, study_folder: pathli
         "judged_by": _judged_by(cell),
         "warnings": "\n".join(outcome.warnings),
         "scored_model": series[-1].model if series else "",
-        "resolved_method": _resolved_method(cell, run, outcome),
+        "resolved_method": outcome.resolved_method,
     }
 
 

@@ -26,9 +26,7 @@ from chorale.results.training import traces
 
 from .. import report
 from ..grid import Cell, cells_of
-from ..grid.options import AS_BEFORE, EVEN_RELEASE, RELEASED
 from ..subjects import Outcome, Run, Store, is_script
-from ..subjects.store import began_earlier
 from ..tuning import Setting
 from . import folder, keys
 from .folder import COMMANDS_FILE, CONTROLS_FILE, CURVES_FILE, FIGURE_FILE, JSON_FILE
@@ -86,34 +84,23 @@ class Study(Experiment):
         self._lock = Lock(self.out, "study", "--out")
 
     def prepare(self) -> None:
+        if folder.is_of_earlier_release(self.out):
+            self.note(
+                f"warning: an earlier release began the study in {self.out}, so all runs are "
+                "repeated: its runs stay, and its tables get names such as runs.1.csv"
+            )
         self._remember_command()
         folder.mark(self.out)
         self.cells = self._all_cells()
-        store = Store(self, self.cells[0].args.defaults)
+        store = Store(self)
         set_up(store, self.cells)
         self.plan = Plan(store, self.cells)
         self.check_refusals()
 
     def _all_cells(self) -> list[Cell]:
-        release = folder.first_release(self.out)
-        if release == EVEN_RELEASE:
-            self.note(
-                f"warning: chorale {EVEN_RELEASE} began this study, so it keeps that release's "
-                "times: use another --out for profiles with layers and a GPU's sums"
-            )
-        if release == RELEASED:
-            self.note(
-                f"warning: chorale {RELEASED} began this study, so it keeps that release's rules, "
-                "and the inputs of those runs cannot be checked except by their times: "
-                "use another --out for controls and paired verdicts"
-            )
-        is_of_earlier_release = began_earlier(self.out)
         cells: list[Cell] = []
         try:
             for name, args in self.commands():
-                if release and args.defaults != RELEASED:
-                    args["defaults"] = release
-                args[AS_BEFORE] = is_of_earlier_release or "defaults" in args.given
                 cells += cells_of(args, name)
         except ValueError as error:
             raise Failure(str(error), WRONG_USAGE) from None

@@ -99,8 +99,7 @@ class Trainings:
                     cell.search.scores[training.setting] = self._score(cell, result)
                     cell.refused = ""  # An earlier setting of this batch may have been refused.
                     yield training, result
-        if self.plan.confirms:
-            yield from self._confirm()
+        yield from self._confirm()
 
     def _next_finalists(self) -> list[Training]:
         trainings = []

@@ -18,7 +18,6 @@ PARTS_PER_WINDOW = 2
 
 # chorale.simulate's column `wire` has this name if the script's own hook or FSDP2 chose the format.
 SCRIPTS_WIRE = "script"
-WIRES_JOINED_BY = " and "  # if a run has used several formats
 
 
 class Run(NamedTuple):

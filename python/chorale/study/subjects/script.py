@@ -16,10 +16,9 @@ from chorale.results.training import traces
 
 from ..grid.placeholders import filled, placeholders
 from ..grid.specs import in_python
-from . import released
-from .runs import WIRES_JOINED_BY, KeyValues, Outcome, Run, Sample, Series, smoothed
+from .runs import KeyValues, Outcome, Run, Sample, Series, smoothed
 from .simulations import SUBCOMMAND
-from .store import PROBES, RUNS, Invocation, Store, Stored, is_of_release
+from .store import PROBES, RUNS, Invocation, Store, Stored
 from .subject import VALIDATION, Description, Subject, flags, warnings_in
 
 StepRows = List[Dict[str, str]]  # of chorale.simulate's CSV file; row N is the state after N steps
@@ -143,12 +142,6 @@ class Script(Subject):
                 "--profile cannot time a script, whose own model counts: set its speed with --pass",
                 WRONG_USAGE,
             )
-        if store.defaults and "wire" in placeholders(*self.words):
-            self.study.note(
-                "warning: the script gets {wire} as you typed it, so int8 no longer rounds the "
-                f"weights as in chorale {store.defaults}: to keep that, let the script pass "
-                "int8:weights=rounded to chorale"
-            )
         self.python = self.study.python("torch")
         self.options: KeyValues = {
             "pass": description.pass_time,
@@ -165,17 +158,15 @@ class Script(Subject):
         self.surplus_steps = 0  # Some loops make one more step than they are asked to.
 
         probed_values = dict(description.values)
-        if not store.as_released and "wire" not in placeholders(*self.words):
+        if "wire" not in placeholders(*self.words):
             probed_values["wire"] = ""  # The probes' schedule does not accept every format.
 
-        def probe_of(steps: int) -> Invocation:
-            launch = _Launch("synchronous", platform, probed_values, steps, seed=1)
-            return self._invocation(launch, PROBES, profiling=True)
-
         def probe(steps: int) -> Stored:
-            return store.run(probe_of(steps), _has_diverged, PROBES)
+            launch = _Launch("synchronous", platform, probed_values, steps, seed=1)
+            return store.run(
+                self._invocation(launch, PROBES, profiling=True), _has_diverged, PROBES
+            )
 
-        store.find_inputs(probe_of(PROBED_STEPS), _has_diverged)
         self._check_that_no_file_changes(probe)
         more_steps = self.fit_cost(probe, PROBED_STEPS)
         rows = _rows_in(probe(more_steps).folder)
@@ -192,18 +183,14 @@ class Script(Subject):
             self.options["reduce-on"] = "platform"
         self.options["ready"] = ",".join(rows[0]["ready"].split())
 
-        self._choose_metrics(description.as_before)
+        self._choose_metrics()
         self.title = self._title(rows[0])
         self.model = os.path.basename(next(word for word in self.words if word[:1] != "-"))
 
-    def _choose_metrics(self, as_before: bool) -> None:
+    def _choose_metrics(self) -> None:
         """The training loss comes last, because it describes each worker's own model and data."""
         known = self.scores(tuning=False)
         evaluation = [name for name in known if name == "evaluation"]
-        if as_before:
-            self.score = [*evaluation, "training_loss"][0]
-            self.tune_by = "training_loss"
-            return
         tests = list(filter(TEST.search, known))
         validations = list(filter(VALIDATION.search, known))
         self.score = [*evaluation, *tests, *validations, "training_loss"][0]
@@ -263,7 +250,7 @@ class Script(Subject):
         for key, value in values.items():
             if self.accepts(key) and key not in placeholders(*self.words):
                 options[key] = specs.without_brackets(str(value))
-        return self.store.under_rules(options)
+        return options
 
     def simulator_options(self, values: KeyValues) -> list[str]:
         options = self._options_with(values)
@@ -296,8 +283,6 @@ class Script(Subject):
         values = {**launch.values, "steps": asked_steps, "seed": launch.seed}
         script = [filled(word, values) for word in self.words]
         further = flags({"script-allreduce": launch.script_allreduce})
-        if self.store.defaults:
-            further = [released.SCRIPTS_ALLREDUCE]
         if shelf == RUNS:  # The choice of a model changes no time, so all share their probes.
             further += self.model_flags
         return Invocation(
@@ -313,7 +298,7 @@ class Script(Subject):
 
     def extra_s(self, run: Run, predicted_s: Callable[[int], float]) -> float:
         """DDP's overlap and the script's own collectives change each step by the same time."""
-        steps = PROBED_STEPS if self.store.defaults else _steps_to_probe(run.spec)
+        steps = _steps_to_probe(run.spec)
         probe = self._simulate(_launch_of(run)._replace(steps=steps), PROBES)
         rows = _rows_in(probe.folder)
         first = FIRST_STEADY_STEP
@@ -324,22 +309,11 @@ class Script(Subject):
         expected_s = predicted_s(last) - predicted_s(first)
         return (taken_s - expected_s) / (last - first)
 
-    def _wire_of(self, run: Run, outcome: Outcome) -> str:
-        """Name a run's formats. In a resumed study, equal runs must get equal names."""
-        wire = outcome.wire
-        probed = self.profile.parent
-        if is_of_release(probed) and not is_of_release(outcome.folder):
-            asked = run.values.get("wire") or self.options["wire"]
-            typed = specs.without_brackets(str(asked)) if asked else None
-            wire = released.former_wire_column(wire, typed, usual=_outcome_in(probed).wire)
-        return WIRES_JOINED_BY.join(map(self.store.wires.as_released, wire.split(WIRES_JOINED_BY)))
-
     def run(self, run: Run) -> Outcome:
         result = self._simulate(_launch_of(run), RUNS)
         outcome = Outcome(result.folder, {}, run.steps)
         if not result.diverged:
             outcome = _outcome_in(result.folder)
-            outcome = outcome._replace(wire=self._wire_of(run, outcome))
         messages = warnings_in(result.output(), "chorale: ", "chorale.simulate: warning: ")
         warnings = [text for text in messages if not text.startswith("summary: ")]
         return outcome._replace(warnings=warnings)

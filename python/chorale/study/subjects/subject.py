@@ -59,7 +59,6 @@ class Description(NamedTuple):
     wire: str | None
     inject: str | None
     reduce_on: str | None = None
-    as_before: bool = False  # The study keeps the defaults of releases up to 0.8.0.
     own_model: bool = False
     shared_model: bool = False
 

@@ -25,7 +25,6 @@ HELD_OUT_ONE_IN = 10  # Tuning holds out one of so many training images.
 MOST_HELD_OUT = 5000  # images
 EVALUATIONS_PER_STEP = 3  # A step costs as much as about three forward passes.
 MEGABYTES_PER_PARAMETER = 4e-6
-FORMER_DATA_RULES = "--data-rules=4"  # of releases 0.4.0 to 0.8.0
 
 # The study sets these options of each training. A user must give the study's own option instead.
 SET_BY_STUDY = {
@@ -156,10 +155,6 @@ class Trainer(Subject):
         self.options.update(_options_in(self.words))
         self._check_options(description.values)
         self._add_recipe()
-        self._former_options: list[str] = []
-        has_data_rules = "data-rules" in self._recipe()
-        if description.as_before and not has_data_rules:
-            self._former_options.append(FORMER_DATA_RULES)
 
         # A probe's command has self.options, so they stay as they are until the last probe.
         probe = functools.partial(self._probe, description.values)
@@ -176,8 +171,6 @@ class Trainer(Subject):
                 WRONG_USAGE,
             )
         self.summary = _summary_in(longest.folder)
-        if description.as_before:  # The trainer limits only a learning rate that nothing has set.
-            self._former_options.append(f"--lr-batch={self.summary['learning_rate']['lr_batch']}")
         self._check_rate_schedule(steps)
         self.score = "top1" if "top1" in self.scores(tuning=False) else "training_loss"
 
@@ -278,12 +271,11 @@ class Trainer(Subject):
 
     def simulator_options(self, values: KeyValues) -> list[str]:
         options = {key: self.summary[key] for key in TIMING_KEYS_IN_SUMMARY}
-        if not self.store.program_is_old:
-            options["tiny-buckets"] = "keep"  # the default of a CPU, on which the study trains
+        options["tiny-buckets"] = "keep"  # the default of a CPU, on which the study trains
         for key, value in self._options_with(values).items():
             if key in TIMING_KEYS_IN_SUMMARY or key in OTHER_TIMING_KEYS:
                 options[key] = value
-        return [f"--workers={self.workers_with(values)}", *flags(self.store.under_rules(options))]
+        return [f"--workers={self.workers_with(values)}", *flags(options)]
 
     def _held_out_images(self) -> int:
         share = int(self.summary["data"]["train_images"]) // HELD_OUT_ONE_IN
@@ -303,8 +295,7 @@ class Trainer(Subject):
             executable=str(self.study.program),
             subcommand=["train"],
             neutral_options=["--out={out}", "--json", "--checkpoint=never", f"--threads={threads}"],
-            arguments=[f"--workers={workers}", *self.store.with_data_rules(words)],
-            former_options=tuple(self._former_options),
+            arguments=[f"--workers={workers}", *words],
         )
         return self.store.run(invocation, _has_diverged, shelf)
 
@@ -324,10 +315,10 @@ class Trainer(Subject):
         options.update(
             allreduce=run.spec, platform=run.cell.platform, steps=run.steps, seed=run.seed
         )
-        words = flags(self.store.under_rules(options))
+        words = flags(options)
         result = self._train(self.workers_with(run.values), words, run.threads, RUNS)
         outcome = Outcome(result.folder, {}, run.steps)
         if not result.diverged:
             outcome = _outcome_in(result.folder)
         warnings = warnings_in(result.output(), "chorale: ")
-        return outcome._replace(wire=self.store.wires.as_released(outcome.wire), warnings=warnings)
+        return outcome._replace(warnings=warnings)

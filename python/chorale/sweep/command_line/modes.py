@@ -1,8 +1,7 @@
 """The modes of a sweep, which decide what really runs and what is modelled.
 
-The defaults that stand here as numbers are those of all releases. To change one, first move it into
-Defaults, so that releases.py can keep its former value. options.py overrides some on GPU clusters,
-and the help texts there and in setting_table.py repeat them.
+options.py overrides some of their defaults on GPU clusters. The help texts there and in
+setting_table.py repeat the defaults.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from typing import Any, Mapping, Sequence
 from chorale._common.emulated import Link
 from chorale._common.machine import CORES
 
-from . import scopes
-from .defaults import USUAL_STEPS, Defaults, Steps
+from . import defaults, scopes
+from .defaults import Steps
 
 Options = Mapping[str, Any]
 NO_LINK = 0.0
@@ -30,6 +29,8 @@ class Mode:
     # profile, as a link and a replayed device do; describe.py adds no checksums of these files.
     is_predicted = False
     default_batch = 32
+    default_counts: Sequence[int]
+    default_specs = defaults.SHORT_SPECS  # of a sweep without --method and --modes
     # With more, a measurement reflects the OS scheduler rather than the algorithm.
     most_workers_per_core: float = 16
     first_guess_s = 1.5  # per unit of weight(), until the mode's first cell has finished
@@ -51,15 +52,8 @@ class Mode:
         """Name what computes. `profile` is the profile's name, path or fingerprint."""
         return f"replay:{profile}"
 
-    def default_counts(self, defaults: Defaults) -> Sequence[int]:
-        raise NotImplementedError
-
-    def default_specs(self, defaults: Defaults) -> str:
-        """Return the algorithms of a sweep without --method and --modes."""
-        return defaults.short_specs
-
-    def default_steps(self, options: Options, defaults: Defaults) -> Steps:
-        return USUAL_STEPS
+    def default_steps(self, options: Options) -> Steps:
+        return defaults.USUAL_STEPS
 
     def weight(self, workers: int) -> float:
         """Estimate a cell's duration, relative to the mode's other cells."""
@@ -69,6 +63,8 @@ class Mode:
 class Simulated(Mode):
     name = "simulated"
     starts_workers = False
+    default_counts = 2, 4, 8, 16, 32, 64, 128
+    default_specs = defaults.SPECS
     most_workers_per_core = math.inf
     first_guess_s = 0.05
 
@@ -78,40 +74,32 @@ class Simulated(Mode):
     def device(self, options: Options, profile: str) -> str:
         return profile
 
-    def default_counts(self, defaults: Defaults) -> Sequence[int]:
-        return defaults.simulated_counts
-
-    def default_specs(self, defaults: Defaults) -> str:
-        return defaults.specs
-
 
 class Emulated(Mode):
     name = "emulated"
     is_predicted = True
     default_batch = 128
+    default_counts = 1, 4, 8
 
     def links(self, options: Options) -> list[Link]:
         return list(options["link"])
 
-    def default_counts(self, defaults: Defaults) -> Sequence[int]:
-        return 1, 4, 8
-
-    def default_steps(self, options: Options, defaults: Defaults) -> Steps:
+    def default_steps(self, options: Options) -> Steps:
         """A limited link makes each step take seconds, and all steps take the same time."""
         return Steps(1, 3)
 
 
 class Replayed(Mode):
     name = "replayed"
-
-    def default_counts(self, defaults: Defaults) -> Sequence[int]:
-        return 1, 2, 4, 8
+    default_counts = 1, 2, 4, 8
 
 
 class Measured(Mode):
     name = "measured"
     trains = True
     default_batch = 16
+    default_counts = 1, 2
+    default_specs = defaults.MEASURED_SPECS
     most_workers_per_core = 4
     first_guess_s = 15.0
 
@@ -125,16 +113,10 @@ class Measured(Mode):
     def device(self, options: Options, profile: str) -> str:
         return str(options["device"])
 
-    def default_counts(self, defaults: Defaults) -> Sequence[int]:
-        return 1, 2
-
-    def default_specs(self, defaults: Defaults) -> str:
-        return defaults.measured_specs
-
-    def default_steps(self, options: Options, defaults: Defaults) -> Steps:
+    def default_steps(self, options: Options) -> Steps:
         if options["device"] != "cpu":
-            return defaults.gpu_steps
-        return defaults.linked_steps if options["measured-link"] else USUAL_STEPS
+            return defaults.GPU_STEPS
+        return defaults.LINKED_STEPS if options["measured-link"] else defaults.USUAL_STEPS
 
     def weight(self, workers: int) -> float:
         return max(1.0, workers / CORES)

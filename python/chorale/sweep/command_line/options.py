@@ -8,7 +8,6 @@ from typing import Sequence
 from chorale.lab.options import Command, Values, plain
 
 from ..machines import launchers
-from ..running import log
 from . import model_size, values
 from .setting_table import GROUPS, SETTINGS
 
@@ -89,8 +88,6 @@ def _apply_model_size(options: Values) -> None:
 
 
 def _apply_environment(options: Values) -> None:
-    if os.environ.pop("CHORALE_SIM_SERIAL", None):
-        log("warning: the sweep ignores CHORALE_SIM_SERIAL, because --defaults decides that")
     text = os.environ.get("CHORALE_CONNECTIONS")
     if text and not options["connections"]:
         try:

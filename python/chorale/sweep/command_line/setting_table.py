@@ -14,7 +14,7 @@ from chorale.lab.options import FILE, FLAG, Type, choice, whole
 from chorale.results.runs import CLUSTER_LAUNCHERS
 
 from ..machines import launchers
-from . import releases, scopes, values
+from . import scopes, values
 from .defaults import LINKED_CELL_SECONDS, SPECS
 from .setting import Setting, Use
 
@@ -132,7 +132,7 @@ RESULTS = [
     ),
     Setting(
         "keep",
-        "when resuming, also reuse the results of other builds or releases of chorale",
+        "when resuming, also reuse the results of other builds of chorale",
         FLAG,
         is_local=True,
     ),
@@ -142,13 +142,6 @@ RESULTS = [
         "profiles, and write to --out; further options replace the stored ones",
         FILE,
         is_local=True,
-    ),
-    Setting(
-        "defaults",
-        "reproduce an earlier release by using its default algorithms, bucket sizes, step counts, "
-        "links, profiles and simulated costs (default: current, but with --keep, the release that "
-        "wrote the latest result in --out)",
-        choice(*releases.RELEASES),
     ),
     Setting(
         "allow-fallbacks",
@@ -578,7 +571,6 @@ SLURM = [
 
 OTHER = [
     Setting("workers", "the same as --gpus", values.counts, same_as="gpus"),
-    Setting("warmup-steps", "the same as --timing-skip", whole(0, 1000000), same_as="timing-skip"),
     Setting(
         "no-setup",
         "with experiments/sweep.sh: do not install or build anything first",

@@ -3,8 +3,8 @@
 What is added here follows from the description, but needs an answer of the program: the fastest
 schedule, and the measured number of connections.
 
-How full_spec() chooses is in no key. To change that, make it a field of Defaults, and let
-releases.py give the affected cells a new value of their part `chosen-by`.
+How full_spec() chooses is in no key. After a change to that, raise RULES_OF_SIMULATOR in
+describe.py.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def full_spec(settings: Settings, cell: Cell) -> str:
     if scopes.GPU_TRAINING in settings.scopes(cell):
         # A real GPU may be far faster than the profile's, and hide less of the exchange.
         options["batch"] = "1"
-    if settings.defaults.choice_pays_host and scopes.CPU_TRAINING not in settings.scopes(cell):
+    if scopes.CPU_TRAINING not in settings.scopes(cell):
         options.setdefault("host-overhead", f"{HOST_OVERHEAD_US}us")
     return settings.forms.best(cell.spec, ["-n", str(cell.workers), *_words(options)])
 

@@ -14,11 +14,9 @@ from typing import Any, Mapping
 from chorale.results.runs import json_object
 
 from .. import json_files
-from ..command_line import releases
 
 AUTO = "auto"
 FILE = "connections.json"
-DEFAULT = "default"  # the file's entry that applies without --connections
 
 
 def _path(options: Mapping[str, Any]) -> str:
@@ -33,17 +31,6 @@ def _stored(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def _store(options: Mapping[str, Any], name: str, value: str) -> None:
     json_files.update(_path(options), {**_stored(options), name: value})
-
-
-def choose_default(options: Mapping[str, Any], has_rows: bool) -> str:
-    """Return a cluster's default, and store it. A job and --keep take the stored one."""
-    has_begun = has_rows or os.path.isdir(os.path.join(options["out"], "jobs"))
-    if options["job"] or (options["keep"] and has_begun):
-        return str(_stored(options).get(DEFAULT, releases.UNRECORDED_CONNECTIONS))
-    default = releases.of_options(options).defaults.cluster_connections
-    if not options["dry-run"]:
-        _store(options, DEFAULT, default)
-    return default
 
 
 def _wanted(settings: Any) -> str:
@@ -61,7 +48,7 @@ def words(settings: Any, nodes: int, link: str = "") -> list[str]:
     """Return the options of a real run. `link` names the rate between emulated hosts."""
     wanted = _wanted(settings)
     is_plain = not settings.options["connections"] and (wanted == "1" or nodes == 1)
-    if is_plain or not settings.adapter.program_takes_connections:
+    if is_plain:
         return []
     if wanted == AUTO and nodes > 1:
         wanted = _stored(settings.options).get(_network(settings, link), AUTO)

@@ -13,15 +13,11 @@ may miss single ones, which change no step time. A record has these fields:
   listed    the folders whose list of names shows a change
   stamps    the state of these two, as _stamps() returns it
   sampled   true if `timed` has some images, which it lacks up to release 0.8.0
-  former    the identities that releases up to 0.3.0 gave the same data, if --keep needed them
-
-Those releases read every file, including FILE.tar.list. For few files, both checksums agree.
 """
 
 from __future__ import annotations
 
 import contextlib
-import glob
 import hashlib
 import math
 import os
@@ -33,8 +29,7 @@ from chorale.results.runs import json_object
 
 from ..json_files import store
 from ..machines.cluster import UNKNOWN
-from ..running import log
-from .origin import GENERATED, read, stem
+from .origin import read, stem
 
 # These patterns and limits all shape the identities in stored row keys. After a change to one of
 # them, sweeps take a data set for another one, and run their cells again.
@@ -51,31 +46,26 @@ CHECKSUM_DIGITS = 12
 MOST_TIMED_IMAGES = 16  # Later sweeps compare the size and mtime of so many.
 
 
-class Identity(NamedTuple):
-    text: str
-    aliases: dict[str, str]  # maps each former identity to `text`, for --keep
-
-
 class Tree(NamedTuple):
     folders: list[str]
     files: list[str]  # sorted
 
 
-def identify(options: Mapping[str, Any]) -> Identity:
+def identify(options: Mapping[str, Any]) -> str:
     """Return the identity of the option --data.
 
     A value that names no readable files is its own identity. Either the data is synthetic, or
     training will report the error.
     """
-    value = options["data"]
+    value: str = options["data"]
     job_folder = options["job"]
     if job_folder:  # The login node has stored its result as the field `data` of job.Job.
         from_login_node = json_object(os.path.join(job_folder, "job.json")).get("data", UNKNOWN)
         if from_login_node != UNKNOWN:
-            return Identity(from_login_node, {})
+            return str(from_login_node)
     path = _existing_path_in(value)
     if path is None:
-        return Identity(value, {})
+        return value
 
     folder = job_folder or options["out"]
     records_path = os.path.join(folder, "data.json")
@@ -84,14 +74,10 @@ def identify(options: Mapping[str, Any]) -> Identity:
     try:
         record = dict(stored) if _is_current(stored) else _new_record(path)
     except OSError:
-        return Identity(value, {})
-    identity: str = record["identity"]
-    may_need_former = options["keep"] and not job_folder and "former" not in record
-    if may_need_former and _has_other_data(folder, identity):
-        record["former"] = _former_identities(path, value)
+        return value
     if record != stored and not options["dry-run"]:
         store(records_path, {**records, path: record})
-    return Identity(identity, dict.fromkeys(record.get("former", ()), identity))
+    return str(record["identity"])
 
 
 def _existing_path_in(value: str) -> str | None:
@@ -162,7 +148,7 @@ def _sample(files: list[str], most: int) -> list[str]:
     return files[::stride]
 
 
-def _checksum(path: str, examined: Sequence[str], only_named: Sequence[str] = ()) -> str:
+def _checksum(path: str, examined: Sequence[str], only_named: Sequence[str]) -> str:
     """Return an identity from the contents of some files under `path`, and the names of others.
 
     Stored row keys hold the result, so the hashed bytes must never change.
@@ -189,33 +175,3 @@ def _stamps(timed: Sequence[str], listed: Sequence[str]) -> list[Any]:
     for folder in listed:
         listings.append(sorted(name for name in os.listdir(folder) if not CACHE.search(name)))
     return [times, zlib.crc32(ascii(listings).encode())]
-
-
-def _former_identities(path: str, value: str) -> list[str]:
-    """Return the identities that releases up to 0.3.0 gave the data set of --data=VALUE.
-
-    There can be two, because the first training adds FILE.tar.list.
-    """
-    log(f"some rows have another checksum of the data set: checking every file of {path}, once")
-    after_training = [file for file in _walk(path).files if not file.endswith(".index")]
-    before_training = [file for file in after_training if not CACHE.search(file)]
-    try:
-        identities = [_checksum(path, before_training)]
-        if after_training != before_training:
-            identities.append(_checksum(path, after_training))
-    except OSError:  # Those releases used the value itself, for example after a dangling link.
-        return [value]
-    return identities
-
-
-def _has_other_data(folder: str, identity: str) -> bool:
-    """True if a key in this results folder or in one of its batch jobs names another data set."""
-    # The files are searched as bytes. In a key, a space stands before and after data=IDENTITY.
-    expected = {os.fsencode(name) for name in (identity, GENERATED, UNKNOWN)}
-    any_expected = b"|".join(re.escape(name) for name in expected)
-    other_data = re.compile(b" data=(?!(?:" + any_expected + b") )")
-    for pattern in ("runs.csv", "jobs/*/job.json", "jobs/*/runs.csv"):
-        for path in glob.glob(os.path.join(glob.escape(folder), pattern)):
-            if other_data.search(read(path)):
-                return True
-    return False

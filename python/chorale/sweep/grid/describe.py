@@ -2,7 +2,7 @@
 
 Both come from one pass over the table of settings, so no setting can reach a command without
 reaching the key. A usual setting needs no line here. Stored rows are found by the names and texts
-of their keys' parts, so a change to one needs a former spelling in releases.py.
+of their keys' parts, so after a change to one the cells run again.
 """
 
 from __future__ import annotations
@@ -23,6 +23,10 @@ from .cells import BASELINE_SPEC, Cell, Description
 from .settings import Settings
 
 FOLDER_DIGITS = 16
+# Keys name the release that last changed how their kind of cell runs. So rows from before and after
+# such a change are neither ranked together nor reused by --keep.
+RULES_OF_SIMULATOR = "0.8.0"
+RULES_OF_WORKERS = "0.6.0"  # These train on GPUs, or sleep.
 
 
 def describe(settings: Settings, cell: Cell) -> Description:
@@ -43,7 +47,7 @@ def describe(settings: Settings, cell: Cell) -> Description:
     description.parts.update(_timing_parts(settings, cell))
     if settings.chooses(cell):
         description.parts.update(_choice_parts(settings, cell))
-    settings.adapter.translate(description)
+    description.parts.update(_rule_parts(description))
     description.parts.update(_origin_parts(settings, cell))
     return description
 
@@ -162,6 +166,18 @@ def _choice_parts(settings: Settings, cell: Cell) -> dict[str, str]:
         return {"schedule": "best"}
     files = f"{settings.platform_files[0].fingerprint},{settings.profile.fingerprint}"
     return {"schedule": "best", "chosen-for": files}
+
+
+def _rule_parts(description: Description) -> dict[str, str]:
+    """A real cell depends on the simulator only by its schedule, and stays with its rivals."""
+    if scopes.SIMULATED in description.scopes:
+        return {"defaults": RULES_OF_SIMULATOR}
+    parts = {}
+    if scopes.CPU_TRAINING not in description.scopes:
+        parts["defaults"] = RULES_OF_WORKERS
+    if "schedule" in description.parts:
+        parts["chosen-by"] = RULES_OF_SIMULATOR
+    return parts
 
 
 def _origin_parts(settings: Settings, cell: Cell) -> dict[str, str]:

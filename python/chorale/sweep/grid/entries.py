@@ -7,7 +7,7 @@ from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.lab.options import Command
 
-from ..command_line import releases
+from ..command_line import defaults
 from ..command_line.options import COMMAND, checked_by_train, usage_error
 from ..command_line.setting_table import SETTINGS
 from . import catalogue, forms, origin
@@ -57,22 +57,20 @@ def _read(line: str) -> _Typed:
     return _Typed(specs, tuple(sorted(own.items())))
 
 
-def _canonical(lists: Sequence[_Typed], options: Mapping[str, Any]) -> list[Entry]:
+def _canonical(lists: Sequence[_Typed]) -> list[Entry]:
     """The canonical spelling omits inner=ring. That stays if a rival lets the sweep choose."""
-    may_choose = releases.of_options(options).defaults.chooses_schedules
     spellings = []
     for typed in lists:
         plain = catalogue.canonical(origin.BUILT, typed.specs)
         marked = catalogue.canonical(origin.BUILT, forms.keep_inner(typed.specs))
         spellings += [(spec, mark, typed.own) for spec, mark in zip(plain, marked)]
-    free = {spec for spec, mark, _ in spellings if spec == mark and may_choose}
-    adapter = releases.Adapter(options, origin.BUILT)
+    free = {spec for spec, mark, _ in spellings if spec == mark}
     found = []
     for spec, mark, own in spellings:
         if spec != mark and spec in free:
             schedule = forms.Forms(origin.BUILT).schedule(spec)
             spec = mark.replace(forms.NAMED_MARK, f"inner={schedule}")
-        found.append(Entry(adapter.spec(spec), own, spec in free))
+        found.append(Entry(spec, own, spec in free))
     return list(dict.fromkeys(found))
 
 
@@ -85,7 +83,6 @@ def of_options(options: Mapping[str, Any]) -> list[Entry]:
     if "entry" in given:
         lists += map(_read, options["entry"] or [""])
     if not lists:
-        defaults = releases.of_options(options).defaults
-        lists.append(_Typed(defaults.specs))
-        lists += [each for each in map(_read, defaults.entries) if given.isdisjoint(dict(each.own))]
-    return _canonical(lists, options)
+        lists.append(_Typed(defaults.SPECS))
+        lists += [each for each in map(_read, defaults.ENTRIES) if given.isdisjoint(dict(each.own))]
+    return _canonical(lists)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any, Mapping, Sequence
+from typing import Any, Sequence
 
 from chorale._common import schedules
 from chorale._common import spec as specs
@@ -34,14 +34,8 @@ class Forms:
     passes the specs in which the user has named no schedule, and those with an allreduce are kept.
     """
 
-    def __init__(
-        self,
-        program: str,
-        open_specs: Sequence[str] = (),
-        variables: Mapping[str, str] | None = None,
-    ) -> None:
+    def __init__(self, program: str, open_specs: Sequence[str] = ()) -> None:
         self.program = program
-        self.variables = variables or {}  # for the environment of each query
         self.answers: dict[tuple[str, ...], Any] = {}
         # The stderr of each query, also of one that has failed.
         self.messages: dict[tuple[str, ...], str] = {}
@@ -55,7 +49,7 @@ class Forms:
         """Return the JSON of `chorale WORDS --json`, and remember it. Raises Refused or Failure."""
         key = tuple(words)
         if key not in self.answers:
-            done = running.run_query([self.program, *words, "--json"], self.variables)
+            done = running.run_query([self.program, *words, "--json"])
             self.messages[key] = done.stderr
             self.answers[key] = json.loads(running.check(done))
         return self.answers[key]

@@ -8,7 +8,7 @@ from typing import Any, Dict, Iterator, List, Mapping, Sequence
 
 from chorale._common.machine import CORES
 
-from ..command_line import modes, releases
+from ..command_line import modes
 from ..command_line.modes import Mode
 from ..command_line.setting_table import SETTINGS
 from ..machines.cluster import Cluster
@@ -23,7 +23,7 @@ Counts = Dict[Mode, List[int]]  # the worker counts of each of a sweep's modes, 
 
 
 def _counts_on_this_host(options: Options, mode: Mode) -> list[int]:
-    wanted = options["gpus"] or mode.default_counts(releases.of_options(options).defaults)
+    wanted = options["gpus"] or mode.default_counts
     most = mode.most_workers_per_core * CORES
     too_many = ",".join(str(count) for count in wanted if count > most)
     if too_many and options["gpus"]:
@@ -45,7 +45,7 @@ def counts_of(options: Options, cluster: Cluster | None) -> Counts:
 def _narrowed(settings: Settings, specs: str) -> list[Entry]:
     """Return some of the default algorithms, and all default entries that have options."""
     canonical = catalogue.canonical(settings.program.path, specs)
-    plain = [Entry(settings.adapter.spec(spec)) for spec in canonical]
+    plain = [Entry(spec) for spec in canonical]
     return [*plain, *(entry for entry in settings.entries if entry.own)]
 
 
@@ -66,7 +66,7 @@ def _cells_beside(
 def _cells_of_mode(settings: Settings, mode: Mode, counts: Sequence[int]) -> Iterator[Cell]:
     entries = settings.entries
     if not settings.options["given"] & {"allreduce", "entry", "modes"}:
-        entries = _narrowed(settings, mode.default_specs(settings.defaults))
+        entries = _narrowed(settings, mode.default_specs)
     for link in mode.links(settings.options):
         baseline = Cell(mode, BASELINE_SPEC, 1, link)
         yield baseline

@@ -10,7 +10,7 @@ from typing import Any, Mapping, NamedTuple, Sequence
 
 from chorale.results import layouts, networks
 
-from ..command_line import releases, values
+from ..command_line import values
 
 SECOND = "ethernet-10g"
 SECOND_PER_NODE = 4  # as on ChainerMN's cluster
@@ -35,7 +35,7 @@ def of_options(options: Mapping[str, Any]) -> list[Platform]:
     if "simulated" not in options["modes"]:
         return found[:1]
     has_own_choice = options["given"] & {"allreduce", "entry", "platform"}
-    if releases.of_options(options).defaults.has_second_platform and not has_own_choice:
+    if not has_own_choice:
         second = values.platform(SECOND)
         found.append(Platform(second, per_node or SECOND_PER_NODE, SECOND_SPECS))
     return found

@@ -1,21 +1,17 @@
-"""Sets the options whose defaults depend on the results folder, the machine or the cells."""
+"""Sets the options whose defaults depend on the launcher, the machine or the cells."""
 
 from __future__ import annotations
 
-import glob
 import math
-import os
 import sys
 from typing import Any, Collection, Dict, Type
 
 from chorale._common import emulated
 
-from ..command_line import model_size, modes, releases
-from ..command_line.defaults import LINKED_CELL_SECONDS
+from ..command_line import model_size, modes
+from ..command_line.defaults import LINKED_CELL_SECONDS, MEASURED_LINK
 from ..command_line.options import usage_error
-from ..jobs.job import Job
 from ..running import log
-from ..store import rows
 from . import catalogue, origin
 from .plan import Counts
 from .settings import Hosts
@@ -25,34 +21,11 @@ Options = Dict[str, Any]
 # --scaling=strong without --batch uses the first multiple of all worker counts in this range.
 LEAST_DEFAULT_BATCH = 32
 MOST_DEFAULT_BATCH = 1024
+OVERLAPPING_LIBRARY = "nccl"  # The others wait for the end of the backward pass.
 
 
-def _release_of_folder(folder: str) -> releases.Release | None:
-    """Go by a job whose rows the table still lacks, or else by the latest row."""
-    for path in sorted(glob.glob(os.path.join(glob.escape(folder), "jobs", "*", "job.json"))):
-        job = Job.load(os.path.dirname(path))
-        if not job.closed:
-            return job.release
-    _, table = rows.read(os.path.join(folder, "runs.csv"))
-    latest = max(table.rows, key=lambda row: row["started"], default=None)
-    return releases.of_stored(latest["defaults"]) if latest else None
-
-
-def choose_release(options: Options, job: Job | None) -> None:
-    """Set --defaults. A job, and a sweep with --keep, continue as they began."""
-    if job:  # In its script, --defaults=current means the release that submitted it.
-        options["defaults"] = job.release.name
-    elif options["defaults"] is None and options["keep"]:
-        began = _release_of_folder(os.path.abspath(options["out"]))
-        if began and began != releases.of_options(options):
-            options["defaults"] = began.name
-            continues = f"this sweep continues with the defaults of release {began.name}"
-            log(f"{continues}; --defaults=current changes that")
-
-
-def apply_defaults(options: Options) -> None:
-    """Set the options that depend on --defaults."""
-    defaults = releases.of_options(options).defaults
+def choose_measured_link(options: Options) -> None:
+    """By default, training on this host's CPU runs between emulated hosts."""
     given = options["given"]
     if options["measured-link"] is not None:
         return
@@ -60,7 +33,7 @@ def apply_defaults(options: Options) -> None:
     has_own_choice = bool(given & {"modes", "transport", "parameters"})
     workers_share_hosts = (options["gpus-per-node"] or 1) > 1
     is_linked = is_on_this_cpu and not has_own_choice and not workers_share_hosts
-    options["measured-link"] = defaults.measured_link if is_linked else modes.NO_LINK
+    options["measured-link"] = MEASURED_LINK if is_linked else modes.NO_LINK
     if options["measured-link"] and "cell-seconds" not in given:
         options["cell-seconds"] = LINKED_CELL_SECONDS
 
@@ -96,8 +69,9 @@ def _check_memory(options: Options, counts: Counts) -> None:
 def _choose_overlap(options: Options, specs: Collection[str]) -> None:
     """On a cluster, no algorithm overlaps unless all do by default."""
     kinds = catalogue.kinds(origin.BUILT)
-    overlapping = releases.of_options(options).defaults.overlapping_libraries
-    blocking = [spec for spec in specs if kinds.get(spec) == "external" and spec not in overlapping]
+    blocking = [
+        spec for spec in specs if kinds.get(spec) == "external" and spec != OVERLAPPING_LIBRARY
+    ]
     if not blocking or len(blocking) == len(specs):
         return
     reason = f"{blocking[0]} does not overlap with the backward pass by default"

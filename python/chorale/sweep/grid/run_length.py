@@ -1,7 +1,7 @@
 """Fits the steps of a real cell's runs to its method.
 
 The result is the part `run-length` of a method's key. So a changed rule here gives new keys to
-exactly the cells that it affects. To keep a rule for --defaults, make it a field of Defaults.
+exactly the cells that it affects.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from ..command_line.defaults import Steps
 from .cells import Cell
 from .settings import Settings
 
+LEAST_ROUNDS = 3  # A periodic method's interval comes from its rounds.
 # A GPU captures a graph at its third use, and the step after an exchange has a graph of its own.
 CAPTURE_ROUNDS = 3
 # The steps of an asynchronous method differ by chance, and a straggler is in only some of them.
@@ -70,11 +71,11 @@ def steps_of(settings: Settings, cell: Cell) -> Steps:
         return Steps(untimed, timed)
     cycle = cycle_of(settings, cell)
     if settings.options["steps"] is None:
-        timed = max(timed, settings.defaults.least_rounds * cycle.period)
+        timed = max(timed, LEAST_ROUNDS * cycle.period)
         if settings.forms.meets(cell.spec, cell.workers):
             timed = max(timed, MEETING_STEPS)
     is_on_gpus = scopes.GPU_TRAINING in settings.scopes(cell)
-    if is_on_gpus and settings.defaults.skips_captures and settings.options["timing-skip"] is None:
+    if is_on_gpus and settings.options["timing-skip"] is None:
         untimed = max(untimed, cycle.start + CAPTURE_ROUNDS * cycle.period + 1)
     # A worker maps a peer's memory on first use. Gossip meets lg n peers in turn, and alternates
     # between two arenas. A limited link hides that.

@@ -7,16 +7,15 @@ import socket
 from typing import Any, Mapping, NamedTuple, Sequence, Type, Union
 
 from chorale._common import emulated, machine
-from chorale.results import released
 from chorale.results.cells import library_of
 
-from ..command_line import model_size, releases, scopes
+from ..command_line import model_size, scopes
 from ..command_line.defaults import Steps
 from ..command_line.modes import Mode
 from ..command_line.values import stem
 from ..machines.cluster import Cluster
 from ..running import Local
-from . import catalogue, dataset, forms, origin, platforms
+from . import catalogue, connections, dataset, forms, origin, platforms
 from .cells import BASELINE_SPEC, Cell
 from .entries import Entry
 
@@ -54,8 +53,6 @@ class Settings:
         self.entries = entries
         self.specs = list(dict.fromkeys(entry.spec for entry in entries))
         self.folder = folder
-        self.release = releases.of_options(options)
-        self.defaults = self.release.defaults
 
         self.hosts = hosts
         self.cluster = cluster
@@ -63,25 +60,19 @@ class Settings:
         self.processor: str = machine.processor()["model name"]
         self.cores: int = machine.CORES
         self.threads: int | str = threads  # On a login node, it may be UNKNOWN.
-        self.default_connections = "1"
+        self.default_connections = connections.AUTO if cluster else "1"
 
         self.program = origin.Program(os.path.join(folder, origin.COPY), local=cluster is None)
-        self.adapter = releases.Adapter(options, self.program.path)
         self.kinds = catalogue.kinds(self.program.path)
         self.identities = catalogue.identities(self.program.path, self.specs)
         free_specs = [entry.spec for entry in entries if entry.may_choose]
-        self.forms = forms.Forms(self.program.path, free_specs, self.adapter.variables)
+        self.forms = forms.Forms(self.program.path, free_specs)
 
         self.platforms = platforms.of_options(options)
         self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]
         self.profile = self._copy_profile()
-        # This maps the fingerprints and data sets of stored keys to those of equal contents.
-        copies = (self.platform_files[0], self.profile)
-        self.aliases = released.aliases({one.fingerprint: origin.read(one.path) for one in copies})
-        self.data = ""  # the identity of the data set
-        if "measured" in options["modes"]:
-            self.data, aliases_of_data = dataset.identify(options)
-            self.aliases.update(aliases_of_data)
+        # This is the identity of the data set.
+        self.data = dataset.identify(options) if "measured" in options["modes"] else ""
 
     def _copy_platform(self, index: int) -> Copy:
         folder = f"platform-{index + 1}" if index else "platform"
@@ -93,7 +84,7 @@ class Settings:
             contents = model_size.profile_text(self.options).encode()
         else:
             name = stem(self.options["profile"])
-            contents = origin.read(self.adapter.profile_source(self.options["profile"]))
+            contents = origin.read(self.options["profile"])
         return _copy_at(self.program.keep_profile(name, contents))
 
     def use_nodes(self) -> None:
@@ -124,7 +115,7 @@ class Settings:
 
     def steps(self, mode: Mode) -> Steps:
         """Return the steps that were asked for. run_length.py fits them to a method."""
-        usual = mode.default_steps(self.options, self.defaults)
+        usual = mode.default_steps(self.options)
         untimed = self.options["timing-skip"]
         timed = self.options["steps"] or usual.timed
         return Steps(usual.untimed if untimed is None else untimed, timed)

@@ -1,7 +1,4 @@
-"""Warns about the options that have no effect on a sweep's cells.
-
-Releases have accepted them, so they are never rejected.
-"""
+"""Warns about the options that have no effect on a sweep's cells."""
 
 from __future__ import annotations
 

@@ -19,8 +19,8 @@ from typing import Any, Mapping, Sequence
 from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale._places import PACKAGE
+from chorale.results.runs import RELEASE
 
-from ..command_line import releases
 from ..grid import origin
 from ..machines import slurm
 from ..machines.site_commands import ask, gist, require
@@ -191,7 +191,7 @@ class Batch:
             placement=self.placement,
             cluster=self.requested_clusters,
             data=data,
-            defaults=releases.of_options(self.options).stored_as,
+            defaults=RELEASE,
             folder=os.path.join(self.folder, "jobs", name),
         )
 

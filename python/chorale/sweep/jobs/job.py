@@ -19,9 +19,9 @@ from chorale._common.errors import Failure
 from chorale._common.text import plural
 from chorale.results.runs import json_object
 
-from ..command_line import releases
 from ..json_files import update
 from ..machines.cluster import UNKNOWN
+from . import released
 
 # These are the states in outcome.json. A job that stays STARTED was cut short.
 STARTED = "started"
@@ -69,22 +69,18 @@ class Job:
     # The identity of the data set, if the login node sees it. dataset.py reads it from job.json.
     data: str = UNKNOWN
     after: str = ""  # the name of the job on one or two nodes that must pass first
-    defaults: str = ""  # the release whose defaults apply
+    defaults: str = ""  # the release that has submitted it
     tries_network: bool = False  # It begins with a network test, for the large jobs.
     # The options of each cell's entry. It is empty in the jobs of earlier releases.
     own: list[dict[str, str]] = dataclasses.field(default_factory=list)
     folder: str = dataclasses.field(default="", compare=False)
-
-    @property
-    def release(self) -> releases.Release:
-        return releases.of_stored(self.defaults)
 
     @classmethod
     def load(cls, folder: str) -> Job:
         """Read the job.json of any release. Raises Failure."""
         stored = json_object(os.path.join(folder, "job.json"))
         try:
-            job = cls(**{**releases.upgrade_job(stored), "folder": folder})
+            job = cls(**{**released.with_all_fields(stored), "folder": folder})
             job.cells = [CellName(*cell) for cell in job.cells]
         except (TypeError, KeyError, ValueError):
             cause = "damaged, or from a newer chorale"
@@ -110,27 +106,24 @@ class Job:
             parts.append(plural(len(self.cells), "cell"))
         return " and ".join(parts)
 
-    # A job of an earlier release runs that release's program, so its files keep the specs of that
-    # time. The next three methods give these their current spelling.
-
-    def current_cells(self) -> list[CellName]:
-        return [
-            cell._replace(spec=releases.spec_of_today(cell.spec, self.release))
-            for cell in self.cells
-        ]
-
-    def current_keys(self) -> list[str]:
-        rows = ({"allreduce": cell.spec, "key": key} for cell, key in zip(self.cells, self.keys))
-        return [self.current_row(row)["key"] for row in rows]
-
     def current_row(self, row: Mapping[str, str]) -> dict[str, str]:
-        return releases.row_of_today(row, self.release)
+        """Return a row of this job in today's spelling."""
+        return released.row_of_today(row, self.defaults)
+
+    def planned_rows(self) -> list[tuple[CellName, dict[str, str]]]:
+        """Return each cell with the start of its future row, both in today's spelling."""
+        planned = []
+        for cell, key in zip(self.cells, self.keys):
+            row = self.current_row({"allreduce": cell.spec, "key": key, "defaults": self.defaults})
+            planned.append((cell._replace(spec=row["allreduce"]), row))
+        return planned
 
     def owns(self, row: Mapping[str, str]) -> bool:
         """True if the row, in its current spelling, is a result of one of this job's cells."""
         if row["launcher"] != "slurm":
             return False
-        return CellName(row["mode"], row["allreduce"], int(row["workers"])) in self.current_cells()
+        name = CellName(row["mode"], row["allreduce"], int(row["workers"]))
+        return any(cell == name for cell, _ in self.planned_rows())
 
     def outcome(self) -> Outcome:
         stored = json_object(self.path("outcome.json"))

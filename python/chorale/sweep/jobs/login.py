@@ -168,8 +168,8 @@ class Login:
         """Return the first of these jobs that has the cell."""
         name = job_plan.name_of(cell)
         for job in jobs:
-            for job_cell, job_key in zip(job.current_cells(), job.current_keys()):
-                if job_cell == name and self.work.is_queued_as(job_key, cell):
+            for job_cell, job_row in job.planned_rows():
+                if job_cell == name and self.work.is_queued_as(job_row, cell):
                     return job
         return None
 

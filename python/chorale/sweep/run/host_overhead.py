@@ -27,16 +27,11 @@ class Estimate(NamedTuple):
     failure: str = ""  # why the simulator gave no step time
 
 
-def issue_ms(runs: Sequence[Run]) -> float | None:
-    """Return the busiest worker's time per step for issuing messages.
-
-    Return None for a program up to 0.6.0, which a waiting batch job may still run.
-    """
+def issue_ms(runs: Sequence[Run]) -> float:
+    """Return the busiest worker's time per step for issuing messages."""
     times = []
     for run in runs:
         processor = run.summary["processor"]
-        if "issue_s" not in processor:
-            return None
         shares = [issue / wall for issue, wall in zip(processor["issue_s"], processor["wall_s"])]
         times.append(max(shares) * run.step_ms)
     return float(sum(times) / len(times))

@@ -30,7 +30,7 @@ def applies(settings: Settings, cell: Cell) -> bool:
     """Only the rivals at the largest worker count, which decide the places, need the ends."""
     if cell.mode.starts_workers or cell.spec == BASELINE_SPEC or cell.workers == 1:
         return False
-    counts = settings.options["gpus"] or cell.mode.default_counts(settings.defaults)
+    counts = settings.options["gpus"] or cell.mode.default_counts
     return cell.workers == max(counts)
 
 

@@ -159,8 +159,8 @@ def _run_fields(settings: Settings, cell: Cell, summary: Mapping[str, Any]) -> F
     """Return what the summary of the cell's first run says about how it ran."""
     exchange = ("bytes_sent_per_step", "nodes", "segment", "window", "bucket_bytes", "overlap")
     fields = {name: summary[name] for name in ("model", "image_size", "top1", *exchange)}
-    fields["wire"] = settings.adapter.wire_to_store(summary["wire"])
-    fields["resolved_method"] = summary.get("resolved_method")  # A job may run an earlier program.
+    fields["wire"] = summary["wire"]
+    fields["resolved_method"] = summary["resolved_method"]
     fields["library_network"] = summary.get("library_network")
     if summary.get("peer_access") is not None:
         fields["peer_access"] = "yes" if summary["peer_access"] else "no"

@@ -90,7 +90,7 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         "efficiency_ci95": 0.0,
         "efficiency_with_host": efficiency * result["step_ms"] / outcome.with_host.step_ms,
         "baseline_images_per_s": baseline_images_per_s,
-        "resolved_method": result.get("resolved_method"),  # A job may run an earlier program.
+        "resolved_method": result["resolved_method"],
         "trainable": "yes" if result["trainable"] else "no",
         "nodes": settings.nodes(cell) or result["nodes"],
         "intra_rate": _intra_rate(settings, cell),
@@ -98,5 +98,5 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         "network_error": outcome.ends.error,
         "step_ms_slower": outcome.ends.slower_ms,
         "step_ms_faster": outcome.ends.faster_ms,
-        "wire": settings.adapter.wire_to_store(result["wire"]),
+        "wire": result["wire"],
     }

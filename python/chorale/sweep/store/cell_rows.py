@@ -79,7 +79,7 @@ def planned_row(settings: Settings, cell: Cell) -> Row:
         "program": settings.program.hash,
         "host": settings.host,
         "started": now(),
-        "defaults": settings.release.stored_as,
+        "defaults": runs.RELEASE,
     }
     for name in "seed", "wire", "overlap", "segment", "window", "scaling":
         fields[name] = options[name]

@@ -22,6 +22,7 @@ from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
 from chorale.lab.options import FLAG, Values
 from chorale.results import runs
+from chorale.results.text.ranking import printable
 
 from .. import json_files
 from ..command_line.options import usage_error, whole_command
@@ -34,6 +35,7 @@ from ..running import log
 FILE = "commands.json"
 FORMAT = 1
 INPUTS = "inputs"
+RELEASE_ENTRY = "defaults"  # Among the options, this names the release that ran the command.
 
 
 def _holds_anywhere(name: str) -> bool:
@@ -80,8 +82,8 @@ def _record(settings: Settings, argv: Sequence[str]) -> dict[str, Any]:
         inputs["profile"] = [_kept(settings, "profile", options["profile"], settings.profile)]
     names = [name for name in options["typed"] if _holds_anywhere(name) and name not in inputs]
     texts = {name: options["typed"][name] for name in names}
-    # These may have come from the folder, the environment or the cluster.
-    texts["defaults"] = settings.release.name
+    texts[RELEASE_ENTRY] = runs.RELEASE
+    # These may have come from the environment or the cluster.
     texts.update({name: options[name] for name in ("connections", "overlap") if options[name]})
     # Simulated cells have had the nodes of their platform, and must keep them.
     if settings.cluster and "simulated" not in options["modes"]:
@@ -128,7 +130,12 @@ def _words(name: str, text: str) -> list[str]:
 
 
 def _arguments(record: dict[str, Any], folder: str, typed: dict[str, str]) -> list[str]:
-    texts = {name: text for name, text in record["options"].items() if _holds_anywhere(name)}
+    stored = dict(record["options"])
+    release = stored.pop(RELEASE_ENTRY)
+    if release != runs.RELEASE:
+        cause = f"a command of {folder} had the defaults of release {release}"
+        log(printable(f"warning: {cause}, so today's results may differ: see docs/changelog.md"))
+    texts = {name: text for name, text in stored.items() if _holds_anywhere(name)}
     for kind in sorted({"platform", "profile"} & record["inputs"].keys()):
         texts[kind] = ",".join(
             os.path.join(folder, name) if name.startswith(f"{INPUTS}/") else name

@@ -11,13 +11,19 @@ from chorale.results.cells import has_copied_times
 
 from ..grid import twins
 from ..grid.cells import Cell, Row
-from ..grid.describe import describe, key_of
+from ..grid.describe import key_of
 from ..grid.settings import Settings
 from ..machines.cluster import UNKNOWN
 from ..run import network_error
 from . import cell_rows
 
 UNKNOWN_PART = re.compile(rf"(?<= )(?P<name>\w+)={UNKNOWN}(?= |$)")
+
+
+def _without_build(key: str) -> dict[str, str]:
+    parts = released.settings_of(key)
+    parts.pop("program", None)
+    return parts
 
 
 class Work:
@@ -37,7 +43,7 @@ class Work:
         self._sources: dict[Cell, Cell] = {}  # the cell that runs for each, which is mostly itself
 
     def row(self, cell: Cell) -> Row | None:
-        """Return the cell's row. With --keep, a row from another build or release also counts."""
+        """Return the cell's row. With --keep, a row from another build also counts."""
         key = key_of(self.settings, cell)
         may_differ = self.settings.options["keep"] or UNKNOWN_PART.search(key)
         if key in self.table.by_key or not may_differ:
@@ -50,31 +56,23 @@ class Work:
         found = [row for row in near if self._is_result(row, cell)]
         return max(found, key=lambda row: (row["status"] != "failed", row["started"]), default=None)
 
-    def _keys(self, cell: Cell, stored: Mapping[str, str]) -> list[str]:
-        """Return the keys under which a stored row counts as the cell's."""
-        description = describe(self.settings, cell)
-        if self.settings.options["keep"]:
-            return [description.key, *self.settings.adapter.former_keys(description, stored)]
-        return [description.key]
-
     def _has_key(self, row: Mapping[str, str], key: str) -> bool:
         if self.settings.options["keep"]:
-            return released.same_cell(row, key, self.settings.aliases)
+            return released.has_whole_key(row) and _without_build(row["key"]) == _without_build(key)
         return row["key"] == key
 
     def _is_result(self, row: Row, cell: Cell) -> bool:
         """A fact that only a cluster's nodes know matches any value."""
         facts = released.settings_of(row["key"])
 
-        def with_facts(key: str) -> str:
-            return UNKNOWN_PART.sub(lambda part: f"{part['name']}={facts.get(part['name'])}", key)
+        def fact(part: re.Match[str]) -> str:
+            return f"{part['name']}={facts.get(part['name'])}"
 
-        return any(self._has_key(row, with_facts(key)) for key in self._keys(cell, row))
+        return self._has_key(row, UNKNOWN_PART.sub(fact, key_of(self.settings, cell)))
 
-    def is_queued_as(self, job_key: str, cell: Cell) -> bool:
-        """True if this key of a batch job is the cell's. With --keep, any build's key counts."""
-        queued = {"key": job_key}
-        return any(self._has_key(queued, key) for key in self._keys(cell, queued))
+    def is_queued_as(self, queued: Mapping[str, str], cell: Cell) -> bool:
+        """True if a batch job's future row is the cell's. With --keep, any build's row counts."""
+        return self._has_key(queued, key_of(self.settings, cell))
 
     def rows(self, planned: Sequence[Cell]) -> list[Row]:
         """Return the existing rows of these cells, without the copied ones."""
