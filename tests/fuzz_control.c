@@ -242,7 +242,6 @@ static size_t plausible(struct draw *draw, enum control_type type, unsigned char
         return CONTROL_CHALLENGE_BYTES;
     case CONTROL_HELLO:
         return control_hello_put(payload, &hello, other, nonce);
-    case CONTROL_GATHER:
     case CONTROL_GATHERED:
         control_put_u32(payload, 1 + (uint32_t)below(draw, 3));
         return 4 + below(draw, 64);

@@ -1,8 +1,6 @@
 /* activity.h - the word in which a worker's heartbeat reports its phase, and whether that has changed.
  *
- * Bits 0 and 1 hold the phase, and bits 2 to 30 count its changes. JOB_COMPUTES_ALONE does not fit into two bits, so it
- * is sent as JOB_FILES with bit 31 set. A launcher of a release up to 0.4.0 takes that bit for a part of the counter,
- * and suspends the deadline all the same. */
+ * Bits 0 to 2 hold the phase, and the other bits count its changes. */
 #ifndef CHORALE_COMM_BOOTSTRAP_ACTIVITY_H
 #define CHORALE_COMM_BOOTSTRAP_ACTIVITY_H
 
@@ -10,26 +8,19 @@
 
 #include "comm/bootstrap/job.h"
 
-#define ACTIVITY_PHASE UINT32_C(0x00000003)
-#define ACTIVITY_COUNTER UINT32_C(0x7ffffffc)
-#define ACTIVITY_ONE_CHANGE UINT32_C(0x00000004)
-#define ACTIVITY_ALONE UINT32_C(0x80000000)
+enum { ACTIVITY_PHASES = 8 };
+_Static_assert((int)JOB_COMPUTES_ALONE < ACTIVITY_PHASES, "a phase needs another bit");
 
 static inline enum job_phase activity_phase(uint32_t activity)
 {
-    const enum job_phase phase = (enum job_phase)(activity & ACTIVITY_PHASE);
-    if (phase == JOB_FILES && (activity & ACTIVITY_ALONE) != 0)
-        return JOB_COMPUTES_ALONE;
-    return phase;
+    return (enum job_phase)(activity % ACTIVITY_PHASES);
 }
 
 /* Return the activity that follows `before` when the worker enters `phase`. */
 static inline uint32_t activity_after(uint32_t before, enum job_phase phase)
 {
-    const uint32_t counter = (before + ACTIVITY_ONE_CHANGE) & ACTIVITY_COUNTER;
-    if (phase == JOB_COMPUTES_ALONE)
-        return counter | ACTIVITY_ALONE | (uint32_t)JOB_FILES;
-    return counter | (uint32_t)phase;
+    const uint32_t changes = before / ACTIVITY_PHASES + 1;
+    return changes * ACTIVITY_PHASES + (uint32_t)phase;
 }
 
 #endif

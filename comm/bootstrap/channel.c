@@ -537,8 +537,6 @@ static enum status send_contribution(struct channel *channel, struct pattern pat
 {
     unsigned char head[CONTROL_COLLECT_FIXED];
     control_put_u32(head, ++channel->sequence);
-    if (pattern.kind == PATTERN_ALLGATHER)
-        return send_frame(channel, CONTROL_GATHER, head, 4, mine, bytes);
     control_put_u32(head + 4, pattern.kind);
     control_put_u32(head + 8, pattern.argument);
     return send_frame(channel, CONTROL_COLLECT, head, sizeof head, mine, bytes);

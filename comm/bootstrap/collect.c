@@ -15,16 +15,12 @@ struct contribution {
 
 static bool parse(const struct control_frame *frame, int workers, struct contribution *part)
 {
-    const bool names_pattern = frame->type == CONTROL_COLLECT;
-    const size_t fixed = names_pattern ? CONTROL_COLLECT_FIXED : 4;
-    if (frame->length < fixed || frame->length - fixed > CONTROL_GATHER_BYTES)
+    if (frame->length < CONTROL_COLLECT_FIXED || frame->length - CONTROL_COLLECT_FIXED > CONTROL_GATHER_BYTES)
         return false;
     *part = (struct contribution){.sequence = control_get_u32(frame->payload),
-                                  .pattern = {.kind = PATTERN_ALLGATHER},
-                                  .data = frame->payload + fixed,
-                                  .bytes = frame->length - fixed};
-    if (names_pattern)
-        part->pattern = (struct pattern){control_get_u32(frame->payload + 4), control_get_u32(frame->payload + 8)};
+                                  .pattern = {control_get_u32(frame->payload + 4), control_get_u32(frame->payload + 8)},
+                                  .data = frame->payload + CONTROL_COLLECT_FIXED,
+                                  .bytes = frame->length - CONTROL_COLLECT_FIXED};
     return pattern_is_valid(part->pattern, workers, part->bytes);
 }
 

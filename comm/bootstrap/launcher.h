@@ -166,7 +166,7 @@ void members_stop(struct launcher *launcher, int low, int high);
 
 /* --- collect.c --- */
 
-/* Add a worker's GATHER or COLLECT frame to the current collective, and answer all workers once it is complete.
+/* Add a worker's COLLECT frame to the current collective, and answer all workers once it is complete.
  * A call that does not match the others' fails the job. Returns false if the frame is malformed. */
 bool collect_frame(struct launcher *launcher, int rank, const struct control_frame *frame);
 

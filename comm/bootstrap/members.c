@@ -426,13 +426,12 @@ static void malformed(struct launcher *launcher, int rank, const char *what)
 static void handle_frame(struct launcher *launcher, int rank, const struct control_frame *frame)
 {
     struct member *member = &launcher->members[rank];
-    const bool contributes = frame->type == CONTROL_GATHER || frame->type == CONTROL_COLLECT;
     if (frame->type == CONTROL_ABORT && member->state == MEMBER_JOINED)
         handle_abort(launcher, rank, frame);
     else if (frame->type == CONTROL_ANSWER && member->state != MEMBER_STARTED) {
         if (heartbeat_answer(launcher, rank, frame) != STATUS_OK)
             malformed(launcher, rank, status_message());
-    } else if (contributes && member->state == MEMBER_JOINED && launcher->welcomed) {
+    } else if (frame->type == CONTROL_COLLECT && member->state == MEMBER_JOINED && launcher->welcomed) {
         if (!collect_frame(launcher, rank, frame))
             malformed(launcher, rank, "control channel: invalid collective");
     } else if (frame->type == CONTROL_GOODBYE && frame->length == 0 && member->state == MEMBER_JOINED)

@@ -4,13 +4,10 @@
  * type, the length and all fields.
  *
  *   server -> worker: CHALLENGE on connect, WELCOME once all have sent HELLO, GATHERED, GOODBYE_ACK, STOP, ASK
- *   worker -> server: HELLO in reply to CHALLENGE, GATHER or COLLECT (one at a time), ABORT, GOODBYE, ANSWER in
- *                     reply to ASK
+ *   worker -> server: HELLO in reply to CHALLENGE, COLLECT (one at a time), ABORT, GOODBYE, ANSWER in reply to ASK
  *
  * ASK is the heartbeat. After a timeout it also requests each worker's pending operations.
  * HALT goes both ways, and implements job_halts().
- *
- * libchorale sends GATHER and never COLLECT, so it also works under the launcher of an earlier release.
  */
 #ifndef CHORALE_COMM_BOOTSTRAP_CONTROL_H
 #define CHORALE_COMM_BOOTSTRAP_CONTROL_H
@@ -27,8 +24,8 @@ enum control_type {
     CONTROL_CHALLENGE = 1, /* version (4 bytes), nonce                               */
     CONTROL_HELLO,         /* struct control_hello                                     */
     CONTROL_WELCOME,       /* HMAC, then the server's struct control_process and host name */
-    CONTROL_GATHER,        /* sequence (4 bytes), the worker's bytes                   */
-    CONTROL_GATHERED,      /* sequence (4 bytes), the result of GATHER or COLLECT      */
+    CONTROL_COLLECT,       /* sequence, a struct pattern's kind and argument (4 bytes each), the worker's bytes */
+    CONTROL_GATHERED,      /* sequence (4 bytes), the result of COLLECT                */
     CONTROL_ABORT,         /* status (4 bytes), text                                   */
     CONTROL_GOODBYE,       /* empty                                                    */
     CONTROL_GOODBYE_ACK,   /* empty                                                    */
@@ -40,8 +37,7 @@ enum control_type {
     /* From a worker: the earliest step at which it can halt (8 bytes). After the first such frame, the server asks all
      * workers for theirs with an empty frame. It finally sends the latest of these steps to all. */
     CONTROL_HALT,
-    CONTROL_COLLECT, /* sequence, a struct pattern's kind and argument (4 bytes each), the worker's bytes */
-    CONTROL_SAVES,   /* empty; implements job_saves_on_signal() */
+    CONTROL_SAVES, /* empty; implements job_saves_on_signal() */
     CONTROL_TYPES
 };
 
@@ -69,7 +65,7 @@ enum {
 #define CONTROL_LONGEST_DEADLINE 86400.0
 
 /* The text of a STOP, with STATUS_REFUSED, after which a worker that has not joined yet connects again.
- * These bytes are part of the protocol, because the launchers of earlier releases send them. Do not reword them. */
+ * These bytes are part of the protocol. */
 #define CONTROL_CROWDED "join the job: other programs keep connecting to the job's port: stop them, or use another port"
 bool control_stop_is_crowded(enum status status, const char *text);
 

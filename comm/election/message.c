@@ -8,7 +8,6 @@
 #include "base/hash.h"
 
 #define PROTOCOL "sites 2" /* Change this with any message between sites, also those of the log. */
-#define PROTOCOL_OF_0_6_0 "sites 1"
 
 _Static_assert(sizeof(struct greeting) == 776, "the greeting's layout is frozen");
 _Static_assert(sizeof(struct message) > 1500, "a probe must fill a packet");
@@ -117,11 +116,9 @@ struct difference message_difference(const struct election_request *request, con
     const struct greeting *greeting = &inbox->message.greeting;
     if (!inbox->is_signed)
         return (struct difference){"another token", "give all sites the same CHORALE_JOB_TOKEN"};
-    if (greeting->protocol != own->greeting.protocol) {
-        const bool is_0_6_0 = greeting->protocol == hash_text(HASH_START, PROTOCOL_OF_0_6_0);
-        return differs_in("release of chorale", is_0_6_0 ? "0.6.0" : greeting->release, request->release,
+    if (greeting->protocol != own->greeting.protocol)
+        return differs_in("release of chorale", greeting->release, request->release,
                           "install the same release on all sites");
-    }
     if (greeting->sites != request->sites || greeting->site < 0 || greeting->site >= request->sites) {
         char theirs[16], ours[16];
         (void)snprintf(theirs, sizeof theirs, "%d", greeting->sites);

@@ -8,7 +8,7 @@
 #include "comm/control/auth.h"
 #include "comm/election/election.h"
 
-enum { MESSAGE_STATUS = 5, MESSAGE_REFUSAL = 7 }; /* the kinds, as chorale 0.6.0 numbers them */
+enum { MESSAGE_STATUS = 5, MESSAGE_REFUSAL = 7 }; /* the kinds, which are the same in all releases */
 
 /* The beginning of a message has the same layout in all releases, so that each can refuse the others by name. */
 struct greeting {
@@ -16,8 +16,8 @@ struct greeting {
     uint64_t nonce;       /* numbers the sender's probes */
     uint64_t unused_1;
     int32_t site, unused_2;
-    char address[ADDRESS_BYTES];       /* where the sender listens */
-    char release[72];                  /* except in chorale 0.6.0 */
+    char address[ADDRESS_BYTES]; /* where the sender listens */
+    char release[72];
     uint64_t to_incarnation, to_nonce; /* An answer repeats those of the probe, so it cannot be replayed. */
     int32_t kind, sites, unused_3[4];
     uint64_t protocol, unused_4[5];

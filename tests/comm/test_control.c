@@ -38,7 +38,7 @@ Test(control, frames_arrive_byte_by_byte)
     struct control_reader reader = {.have = 0};
     struct control_frame frame = {.length = 0};
     unsigned char bytes[CONTROL_HEADER_BYTES + 3] = {0};
-    control_header(bytes, CONTROL_GATHER, 3);
+    control_header(bytes, CONTROL_COLLECT, 3);
     for (size_t i = 0; i < 3; i++)
         bytes[CONTROL_HEADER_BYTES + i] = (unsigned char)('a' + i);
     for (int turn = 0; turn < 2; turn++) {
@@ -47,7 +47,7 @@ Test(control, frames_arrive_byte_by_byte)
             send_bytes(&bytes[i], 1);
         }
         cr_assert_eq(control_read(&reader, near, 64, &frame), STATUS_OK);
-        cr_expect_eq(frame.type, CONTROL_GATHER);
+        cr_expect_eq(frame.type, CONTROL_COLLECT);
         cr_assert_eq(frame.length, 3);
         cr_expect_arr_eq(frame.payload, "abc", 3);
     }
@@ -88,8 +88,8 @@ Test(control, unknown_types_and_long_frames_are_refused)
     expect_bad_header(0, 0, 100);
     expect_bad_header(CONTROL_TYPES, 0, 100);
     expect_bad_header(0xffffffffu, 0, 100);
-    expect_bad_header(CONTROL_GATHER, 101, 100);
-    expect_bad_header(CONTROL_GATHER, 0xffffffffu, CONTROL_WORKER_LIMIT);
+    expect_bad_header(CONTROL_COLLECT, 101, 100);
+    expect_bad_header(CONTROL_COLLECT, 0xffffffffu, CONTROL_WORKER_LIMIT);
 }
 
 static const unsigned char token[CONTROL_TOKEN_BYTES] = "0123456789abcde";
