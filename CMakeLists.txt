@@ -39,9 +39,6 @@ function(chorale_layer name)
     cmake_parse_arguments(LAYER "" "" "LINK" ${ARGN})
     file(GLOB_RECURSE sources RELATIVE ${CMAKE_CURRENT_SOURCE_DIR} CONFIGURE_DEPENDS *.c)
     list(FILTER sources EXCLUDE REGEX "^(modules|cuda|library)/") # These are separate targets.
-    if(name STREQUAL comm)
-        list(FILTER sources EXCLUDE REGEX "^codecs/") # algos/compat/plugins.cmake builds these files of users.
-    endif()
     if(DNNL_FOUND)
         list(REMOVE_ITEM sources cpu/absent.c)
     elseif(name STREQUAL nn)

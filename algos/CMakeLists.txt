@@ -1,6 +1,6 @@
 # catalogue.def lists the source files of the algorithms, collectives, methods, graphs and gatherings.
 set(patterns *.c algorithms/auto_costs.c algorithms/blocks.c algorithms/costs*.c algorithms/radix.c codecs/*.c
-             compat/*.c interpreter/*.c mixing/*.c plan/*.c verify/*.c formats/*.c explain/*.c)
+             interpreter/*.c mixing/*.c plan/*.c verify/*.c formats/*.c explain/*.c)
 file(GLOB sources CONFIGURE_DEPENDS ${patterns})
 set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/catalogue.def)
 set(ALGORITHM_folder algorithms)
@@ -16,7 +16,3 @@ endforeach()
 
 add_library(chorale_algos STATIC ${sources})
 target_link_libraries(chorale_algos PRIVATE chorale_flags PkgConfig::EXPAT PUBLIC chorale_base)
-
-include(compat/plugins.cmake)
-chorale_add_old_codecs(chorale_algos)
-chorale_adapt_plugins(chorale_algos)

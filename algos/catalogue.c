@@ -107,25 +107,12 @@ static bool is_called(const char *name, const char *aliases, const char *word)
     return called;
 }
 
-/* These aliases were free up to release 0.6.0, so a user's plug-in with such a name or alias has precedence. */
-static bool is_late_alias(const struct algorithm *algorithm, const char *word)
-{
-    if (algorithm == &algorithm_hierarchical)
-        return name_same(word, "two-level") || name_same(word, "two-level-hierarchical");
-    return algorithm == &algorithm_recursive_halving_doubling && name_same(word, "halving-doubling");
-}
-
 const struct algorithm *algorithm_find(const char *name)
 {
-    const struct algorithm *by_late_alias = NULL;
-    for (size_t i = 0; i < LENGTH(algorithms); i++) {
-        if (is_late_alias(algorithms[i], name))
-            by_late_alias = algorithms[i];
-        else if (is_called(algorithms[i]->name, algorithms[i]->aliases, name))
+    for (size_t i = 0; i < LENGTH(algorithms); i++)
+        if (is_called(algorithms[i]->name, algorithms[i]->aliases, name))
             return algorithms[i];
-    }
-    const bool is_taken = method_find(name) != NULL || preset_find(name) != NULL || external_find(name) != NULL;
-    return is_taken ? NULL : by_late_alias;
+    return NULL;
 }
 
 const struct algorithm *catalogue_collective(const char *name)

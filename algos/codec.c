@@ -50,41 +50,27 @@ static enum status unknown(const char *name)
     return fail_unknown("wire format", name, names, CODECS);
 }
 
-static bool lists_weights_option(const struct codec *codec)
+static enum status set_weights(struct wire_format *format, const char *value)
 {
-    return codec->options != NULL && option_find(codec->options, "weights") != NULL;
-}
-
-static bool says_rounded(const struct option_values *options)
-{
-    const char *value = option_text(options, "weights");
-    return value != NULL && strcmp(value, "rounded") == 0;
-}
-
-/* Set the option `weights` of a codec that does not list it. */
-static enum status set_unlisted_weights(struct wire_format *format, const char *value)
-{
-    static const struct option table[] = {CODEC_WEIGHTS_OPTION, {.key = NULL}};
+    static const struct option table[] = {
+        {.key = "weights", .type = OPTION_CHOICE, .default_text = "exact", .choices = "exact|rounded"},
+        {.key = NULL},
+    };
     struct option_values options;
     TRY(option_values_init(&options, table));
     const enum status status = option_set(&options, "weights", value);
-    format->rounds_weights = says_rounded(&options);
+    format->rounds_weights = strcmp(option_text(&options, "weights"), "rounded") == 0;
     option_values_release(&options);
     return status;
 }
 
 static enum status set_option(struct wire_format *format, const char *key, const char *value)
 {
-    const struct codec *codec = format->codec;
-    const bool is_unlisted = strcmp(key, "weights") == 0 && !lists_weights_option(codec);
-    if (is_unlisted && codec_can_round_weights(codec))
-        return set_unlisted_weights(format, value);
-    if (codec->options == NULL)
-        return fail(STATUS_USAGE, "its only option is weights=");
-    TRY(option_set(&format->options, key, value));
-    if (lists_weights_option(codec))
-        format->rounds_weights = says_rounded(&format->options);
-    return STATUS_OK;
+    if (name_same(key, "weights") && codec_can_round_weights(format->codec))
+        return set_weights(format, value);
+    if (format->codec->options == NULL)
+        return fail(STATUS_USAGE, "it takes no options");
+    return option_set(&format->options, key, value);
 }
 
 /* Parse "key=value,key=value". Modifies `text`. */
@@ -164,8 +150,7 @@ void wire_format_canonical(const struct wire_format *format, struct text *text)
         return;
     if (format->codec->options != NULL)
         option_describe(&format->options, &options);
-    const bool is_described = lists_weights_option(format->codec) && says_rounded(&format->options);
-    if (format->rounds_weights && !is_described)
+    if (format->rounds_weights)
         text_addf(&options, "%s" CODEC_ROUNDED_OPTION, options.length > 0 ? " " : "");
     if (options.length > 0)
         text_add(text, ":");

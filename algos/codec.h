@@ -69,13 +69,7 @@ struct codec {
         .key = "decay", .type = OPTION_REAL, .default_text = "1", .min = 0, .max = 1,                                  \
         .help = "decay factor of the error-feedback residual in each exchange; 0 = no error feedback"                  \
     }
-/* Every format that could round weights accepts this option. A codec lists it only to show it in the help. */
-#define CODEC_WEIGHTS_OPTION                                                                                           \
-    {                                                                                                                  \
-        .key = "weights", .type = OPTION_CHOICE, .default_text = "exact", .choices = "exact|rounded",                  \
-        .help = "for a training method that exchanges weights: exact = each worker's own weights keep f32 precision; " \
-                "rounded = an exchange also rounds them to this format"                                                \
-    }
+/* Every format that could round weights accepts this option. Only stored runs need it, so no help lists it. */
 #define CODEC_ROUNDED_OPTION "weights=rounded"
 #define CODEC_ROUNDED_WEIGHTS ":" CODEC_ROUNDED_OPTION
 /* The `ratio` option of top-k and random-k. codec_ratio_count() returns how many of `count` elements are sent. */

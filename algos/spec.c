@@ -314,6 +314,8 @@ static enum status missing_key(const struct spec *spec, const char *value)
     struct text fitting = {0}, keys = {0};
     const bool needs_brackets = value[0] != '[' && strchr(value, ':') != NULL;
     for (const struct option *entry = spec->table; entry->key != NULL; entry++) {
+        if (entry->is_hidden)
+            continue;
         text_addf(&keys, "%s%s=", keys.length > 0 ? ", " : "", entry->key);
         if (!takes_name(entry, value))
             continue;

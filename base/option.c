@@ -368,7 +368,8 @@ static const char *key_nearest(const struct option *table, const char *key, cons
     if (NEW(keys, 2 * rows + 1) < 0)
         return NULL;
     for (size_t i = 0; i < rows; i++)
-        keys[count++] = table[i].key;
+        if (!table[i].is_hidden)
+            keys[count++] = table[i].key;
     for (size_t i = 0; extra != NULL && i < rows; i++)
         if (option_synonym(table, &table[i]) != NULL)
             keys[count++] = option_synonym(table, &table[i]);
@@ -388,7 +389,8 @@ static enum status key_error(const struct option *table, const char *key)
         return fail(STATUS_USAGE, "unknown option %s: no options are accepted here", key);
     struct text known = {0};
     for (const struct option *option = table; option->key != NULL; option++)
-        text_addf(&known, "%s%s", known.length != 0 ? ", " : "", option->key);
+        if (!option->is_hidden)
+            text_addf(&known, "%s%s", known.length != 0 ? ", " : "", option->key);
     enum status status = fail(STATUS_USAGE, "unknown option %s: valid options are %s", key, text_string(&known));
     text_release(&known);
     return status;
@@ -489,10 +491,23 @@ static bool is_slip(const char *typed, const char *nearest)
     return strangers <= 1 || strlen(typed) > SHORT_KEY_LETTERS;
 }
 
-const char *option_nearest(const struct option *table, const char *key)
+/* Return the key that begins a longer name, as batch begins batch-size, or NULL. The longest such key is the nearest. */
+static const char *key_at_start(const struct option *table, const char *typed)
+{
+    for (size_t length = strlen(typed); length > 0; length--) {
+        const bool ends_word = typed[length] == '-' || typed[length] == '_';
+        const struct option *option = ends_word ? table_find_typed(table, typed, length) : NULL;
+        if (option != NULL && !option->is_hidden)
+            return option_shown(option->key);
+    }
+    return NULL;
+}
+
+/* Return the key or synonym that an unknown key on a command line probably means, or "help", or NULL. */
+static const char *key_meant(const struct option *table, const char *key)
 {
     const char *nearest = key_nearest(table, key, "help");
-    return nearest != NULL && is_slip(key, nearest) ? nearest : NULL;
+    return nearest != NULL && is_slip(key, nearest) ? nearest : key_at_start(table, key);
 }
 
 enum status option_unknown(const struct option *table, const char *dashes, const char *name)
@@ -500,7 +515,7 @@ enum status option_unknown(const struct option *table, const char *dashes, const
     char *key = NULL;
     TRY(memory_string(&key, name));
     key[strcspn(key, "=")] = '\0';
-    const char *nearest = option_nearest(table, key);
+    const char *nearest = key_meant(table, key);
     enum status status = STATUS_USAGE;
     if (nearest != NULL)
         (void)fail(status, "unknown option %s%s: did you mean --%s?", dashes, key, nearest);
@@ -700,10 +715,10 @@ static void add_help(const struct option *table, const struct option *option, st
     text_release(&facts);
 }
 
-/* Return the first row of `group` at or after `option`, or NULL. */
+/* Return the first row of `group` at or after `option` that is not hidden, or NULL. */
 static const struct option *next_in_group(const struct option *option, const char *group)
 {
-    while (option->key != NULL && strcmp(option_group(option), group) != 0)
+    while (option->key != NULL && (option->is_hidden || strcmp(option_group(option), group) != 0))
         option++;
     return option->key != NULL ? option : NULL;
 }

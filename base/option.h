@@ -33,6 +33,7 @@ struct option {
     /* If a command line repeats any other option, the last value counts, except for these two kinds: */
     bool is_list;   /* the values are joined with commas; an empty one discards those before it */
     bool is_single; /* different values are an error, because the user probably expects a result for each */
+    bool is_hidden; /* Only stored runs need the option, so no help, listing or suggestion names it. */
     enum option_type type;
     const char *default_text; /* NULL = no default */
     const char *bare;         /* value implied by a plain --key; NULL = the user must supply a value */
@@ -70,8 +71,6 @@ const struct option *option_find(const struct option *table, const char *key);
 const struct option *option_find_typed(const struct option *table, const char *key);
 /* Return the row with this short form, or NULL. */
 const struct option *option_find_letter(const struct option *table, char letter);
-/* Return the key or synonym of which a key on a command line is probably a misspelling, or "help", or NULL. */
-const char *option_nearest(const struct option *table, const char *key);
 /* Return the other key by which a command line can name this row of the table, or NULL. */
 const char *option_synonym(const struct option *table, const struct option *option);
 /* Return the name that help and messages give to a key of a command line. Stored files and JSON keep the key. */

@@ -57,9 +57,10 @@ static json_t *options_json(const struct option *table)
 {
     json_t *list = json_array();
     for (; table != NULL && table->key != NULL; table++)
-        json_array_append_new(list, json_pack("{s:s, s:s, s:s?, s:s?, s:s, s:s?}", "key", table->key, "type",
-                                              option_type_name(table), "default", table->default_text, "unit",
-                                              table->unit, "help", table->help, "choices", table->choices));
+        if (!table->is_hidden)
+            json_array_append_new(list, json_pack("{s:s, s:s, s:s?, s:s?, s:s, s:s?}", "key", table->key, "type",
+                                                  option_type_name(table), "default", table->default_text, "unit",
+                                                  table->unit, "help", table->help, "choices", table->choices));
     return list;
 }
 
@@ -353,7 +354,7 @@ static bool add_kind(struct text *text, const json_t *document, const char *word
     if (choice_index("platforms|profiles|recipes", word) >= 0)
         program_add_bundled(word, text);
     if (name_same(word, "models")) {
-        for (const char *c = model_choices; *c != '\0'; c++)
+        for (const char *c = MODEL_CHOICES; *c != '\0'; c++)
             text_add_bytes(text, *c == '|' ? "\n" : c, 1);
         text_add(text, "\n");
     }

@@ -827,41 +827,10 @@ static const struct need train_needs[] = {
 
 #define SIM_TABLES OPTION_TABLES(options_table, prediction_options, simulator_options)
 
-/* Propose the line with `subcommand` in place of argv[0]. */
-static void propose(char *subcommand, const struct need *needs, int argc, char **argv)
-{
-    char *const typed = argv[0];
-    argv[0] = subcommand;
-    program_propose(SIM_TABLES, needs, false, argc, argv);
-    argv[0] = typed;
-}
-
-/* Without a misspelt subcommand, a model shows that training is meant, and a size shows that an allreduce is. */
-static void propose_subcommand(int argc, char **argv)
-{
-    static char train[] = "train", allreduce[] = "allreduce";
-    static const char *const names[] = {train, allreduce};
-    static const struct need size_needs[] = {
-        {.key = "platform", .message = PLATFORM_MISSING},
-        {.key = "bytes", .message = "the size is missing"},
-        {.key = NULL},
-    };
-    const char *nearest = argc > 1 && argv[1][0] != '-' ? nearest_spelling(argv[1], names, 2) : NULL;
-    if (nearest == train) {
-        propose(train, train_needs, argc - 1, argv + 1);
-    } else if (nearest == allreduce) {
-        propose(allreduce, allreduce_needs, argc - 1, argv + 1);
-    } else {
-        propose(train, train_needs, argc, argv);
-        propose(allreduce, size_needs, argc, argv);
-    }
-}
-
 /* The options are checked too, so that one message names all faults. */
 static int refuse_subcommand(int argc, char **argv)
 {
     const bool has_word = argc > 1 && argv[1][0] != '-';
-    propose_subcommand(argc, argv);
     (void)fail(STATUS_USAGE, "sim%s%s: " SUBCOMMAND_MISSING, has_word ? " " : "", has_word ? argv[1] : "");
     return program_error(program_add_faults(SIM_TABLES, argc - has_word, argv + has_word));
 }

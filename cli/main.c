@@ -7,9 +7,8 @@
 #include "base/names.h"
 #include "base/text.h"
 #include "cli/cmd_script.h"
-#include "cli/common/correction.h"
-#include "cli/common/foreign.h"
 #include "cli/common/program.h"
+#include "cli/common/unknown.h"
 #include "cli/worker/signal_thread.h"
 
 static const struct {
@@ -117,24 +116,23 @@ static int meant_command(const char *word)
 }
 
 /* The message also has the faults that the right command would find in the options. */
-static int suggest(const char *program, int command, int argc, char **argv)
+static int suggest(int command, int argc, char **argv)
 {
     static char question[160], name[32];
     (void)snprintf(question, sizeof question, "unknown command %.80s: did you mean %s?", argv[0],
                    commands[command].name);
     (void)snprintf(name, sizeof name, "%s", commands[command].name);
     argv[0] = name;
-    correction_set_command(program, name);
     program_set_first_fault(question);
     program_divert(program_check_line);
     const bool can_check = can_be_diverted(command) && argc > 1 && option_help_topic(argc, argv) == NULL;
     const bool is_reported = can_check && commands[command].run(argc, argv) != 0;
     if (!is_reported)
-        fprintf(stderr, "chorale: %s%s\n", question, correction_text());
+        fprintf(stderr, "chorale: %s\n", question);
     return 2;
 }
 
-static int unknown(const char *program, int argc, char **argv)
+static int unknown(int argc, char **argv)
 {
     const char *word = argv[0];
     const char *cure = "chorale --help lists the commands, and chorale COMMAND --help their options";
@@ -148,7 +146,7 @@ static int unknown(const char *program, int argc, char **argv)
         cure = "chorale bench --method=ring,rhd -n 2 times algorithms, and chorale sweep --method=ring,rhd ranks them "
                "in training";
     else if (meant_command(word) >= 0)
-        return suggest(program, meant_command(word), argc, argv);
+        return suggest(meant_command(word), argc, argv);
     fprintf(stderr, "chorale: unknown command %s: %s\n", word, cure);
     return 2;
 }
@@ -194,7 +192,7 @@ int main(int argc, char **argv)
 {
     handle_signals_as_pid_1();
     (void)signal(SIGXFSZ, SIG_IGN); /* exceeding the file size limit then yields a normal write error */
-    foreign_set_owners(add_owners);
+    unknown_set_owners(add_owners);
     if (argc >= 3 && strcmp(argv[1], "help") == 0)
         return help_on(argv[2]);
     if (argc < 2 || option_help_topic(2, argv) != NULL || strcmp(argv[1], "help") == 0)
@@ -203,12 +201,8 @@ int main(int argc, char **argv)
         puts("chorale " CHORALE_VERSION);
         return end_output();
     }
-    for (int i = 0; i < COMMANDS; i++) {
-        if (strcmp(argv[1], commands[i].name) != 0)
-            continue;
-        if (commands[i].run != cmd_parse) /* Scripts pass the options of other commands to it. */
-            correction_set_command(argv[0], commands[i].name);
-        return end(commands[i].run(argc - 1, argv + 1));
-    }
-    return unknown(argv[0], argc - 1, argv + 1);
+    for (int i = 0; i < COMMANDS; i++)
+        if (strcmp(argv[1], commands[i].name) == 0)
+            return end(commands[i].run(argc - 1, argv + 1));
+    return unknown(argc - 1, argv + 1);
 }

@@ -1,6 +1,5 @@
 find_package(OpenMP REQUIRED COMPONENTS C)
 chorale_layer(nn LINK chorale_comm chorale_algos chorale_base ${DNNL_LIBRARY} ${OpenMP_C_LIBRARIES} Threads::Threads m)
-chorale_adapt_plugins(chorale_nn)
 target_include_directories(chorale_nn SYSTEM PUBLIC ${DNNL_INCLUDE})
 target_compile_options(chorale_nn PRIVATE ${OpenMP_C_FLAGS}) # nn/cpu shares its OpenMP threads with oneDNN
 # errno would keep sqrtf() from being vectorised. Clang warns about `omp simd` loops that sanitizers keep scalar.

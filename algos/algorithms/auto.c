@@ -31,8 +31,8 @@
 
 #include "algos/algorithms/auto_costs.h"
 #include "algos/algorithms/costs.h"
-#include "algos/compat/spec_upgrade.h"
 #include "algos/spec.h"
+#include "algos/spec_upgrade.h"
 
 #define HIERARCHY_SHARE 0.9  /* `hierarchical` competes with this share of its estimated time. */
 #define SLOW_SHARE_MOST 1.25 /* A candidate may take this multiple of a ring's time on the slow network, */
@@ -66,8 +66,8 @@ static const struct option auto_options[] = {
      .type = OPTION_CHOICE,
      .default_text = "current",
      .choices = "current|0.7.0|0.6.0|0.5.0|0.3.0|81d4c50|e98d41f",
-     .help = "choose algorithms as an earlier release did, to reproduce its results; two early releases are named by "
-             "their commit"},
+     .is_hidden = true,
+     .help = "the release whose choices a stored run keeps; spec_upgrade() sets it"},
     {.key = NULL},
 };
 

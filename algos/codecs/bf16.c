@@ -4,8 +4,6 @@
 #include "algos/codec.h"
 #include "base/half.h"
 
-static const struct option bf16_options[] = {CODEC_WEIGHTS_OPTION, {.key = NULL}};
-
 static size_t bf16_encode_segment(const struct option_values *o, uint64_t key, const float *values, size_t count,
                                   unsigned char *bytes)
 {
@@ -34,7 +32,6 @@ const struct codec codec_bf16 = {
     .summary = "bfloat16: half the bytes, f32's range with 8 bits of precision",
     .source = "Google TPU; Kalamkar et al. 2019",
     .traits = CODEC_CLOSED_UNDER_SUM | CODEC_IDEMPOTENT,
-    .options = bf16_options,
     .element_bytes = sizeof(uint16_t),
     .encode = bf16_encode_segment,
     .decode = bf16_decode_segment,

@@ -4,8 +4,6 @@
 #include "algos/codec.h"
 #include "base/half.h"
 
-static const struct option f16_options[] = {CODEC_WEIGHTS_OPTION, {.key = NULL}};
-
 static size_t f16_encode_segment(const struct option_values *o, uint64_t key, const float *values, size_t count,
                                  unsigned char *bytes)
 {
@@ -34,7 +32,6 @@ const struct codec codec_f16 = {
     .summary = "IEEE binary16: half the bytes, 11 bits of precision, values up to 65504",
     .source = "IEEE 754; Micikevicius et al. 2018 (mixed precision)",
     .traits = CODEC_CLOSED_UNDER_SUM | CODEC_IDEMPOTENT,
-    .options = f16_options,
     .element_bytes = sizeof(uint16_t),
     .encode = f16_encode_segment,
     .decode = f16_decode_segment,

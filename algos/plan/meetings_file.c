@@ -3,8 +3,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/compat/spec_upgrade.h"
 #include "algos/plan/meetings.h"
+#include "algos/spec_upgrade.h"
 #include "base/lines.h"
 
 #define STEM "chorale-meetings-"

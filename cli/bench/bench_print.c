@@ -55,7 +55,7 @@ static bool is_table(const struct bench_settings *settings)
 }
 
 /* The CSV columns are keys of the JSON rows. The columns from CSV_EXTENDED_FIRST up to CSV_EXTENDED_END are printed
- * only with --extended. The last one needs --connections, so that other runs keep the columns of release 0.6.0. */
+ * only with --extended. The last one is printed only with --connections. */
 enum { CSV_EXTENDED_FIRST = 25, CSV_EXTENDED_END = 33 };
 static const char *const csv_columns[] = {
     "allreduce",    "workers",      "transport",     "bytes",    "count",          "dtype",

@@ -8,18 +8,18 @@
 #include "base/list.h"
 #include "base/memory.h"
 #include "base/names.h"
-#include "cli/common/correction.h"
-#include "cli/common/foreign.h"
 #include "cli/common/implied.h"
 #include "cli/common/program.h"
 #include "cli/common/spelling.h"
-#include "comm/bootstrap/job.h"
+#include "cli/common/unknown.h"
 #include "sim/platform/platform.h"
 
 static enum status print_help_json(const char *head, const struct option *table)
 {
     json_t *rows = json_array();
     for (const struct option *row = table; row->key != NULL; row++) {
+        if (row->is_hidden)
+            continue;
         const char letter[] = {row->letter, '\0'};
         json_array_append_new(rows,
                               json_pack("{ss ss? ss ss ss? ss? ss? ss? ss?}", "key", row->key, "letter",
@@ -193,26 +193,39 @@ enum status program_check_needs(const struct option_values *values)
     return refuse_faults(&faults);
 }
 
-static enum status check_line(const struct need *own_needs, const struct option_values *values)
+enum status program_check_line(const struct option_values *values)
 {
     struct text faults = {0};
-    add_unmet(own_needs, values, &faults);
+    add_unmet(needs, values, &faults);
     (void)add_wrong_names(values, &faults);
     return refuse_faults(&faults);
 }
 
-enum status program_check_line(const struct option_values *values)
+/* As in nccl-tests, a count may follow -c. Remove the count from `words`, and after a count of 0 also the flag. */
+static void drop_check_counts(const struct option *table, int *argc, char **words)
 {
-    return check_line(needs, values);
+    if (option_find(table, "check") == NULL)
+        return;
+    int kept = 1;
+    for (int i = 1; i < *argc; i++) {
+        long long count = 0;
+        const bool is_check = choice_index("-c|--check", words[i]) >= 0;
+        const bool has_count = is_check && i + 1 < *argc && parse_int(words[i + 1], &count) == STATUS_OK;
+        if (!has_count || count != 0)
+            words[kept++] = words[i];
+        if (has_count)
+            i++;
+    }
+    *argc = kept;
 }
 
 /* Name all faults at once, so that the next try can succeed. `strays` has room for argc words. */
 static enum status parse_words(struct option_values *values, int argc, char **words, char **rest, char **strays)
 {
-    const struct need *own_needs = needs; /* foreign_options() consults other commands, which set theirs. */
+    const struct need *own_needs = needs; /* unknown_options() consults other commands, which set theirs. */
     struct text faults = {0};
-    const char *meant_methods = foreign_methods(values->table, argc, words);
-    foreign_options(values->table, &argc, words, &faults);
+    drop_check_counts(values->table, &argc, words);
+    unknown_options(values->table, &argc, words, &faults);
     const bool has_unknown = faults.length > 0; /* The value of an unknown option may be left as a stray word. */
     const bool takes_bare_method = !has_unknown && rest == NULL && option_find(values->table, "allreduce") != NULL;
     enum status status = option_parse(values, argc, words, has_unknown || takes_bare_method ? strays : rest);
@@ -221,9 +234,7 @@ static enum status parse_words(struct option_values *values, int argc, char **wo
     if (status < 0)
         add_fault(&faults, status_message());
     struct text names = {0};
-    size_t wrong_names = add_wrong_names(values, &names);
-    if (meant_methods != NULL)
-        wrong_names += add_wrong_methods(meant_methods, &names);
+    const size_t wrong_names = add_wrong_names(values, &names);
     const bool is_refused =
         faults.length > 0 || wrong_names > 1; /* The command reports a lone one, with its context. */
     /* Only a line that can be read to its end shows what is missing. */
@@ -252,52 +263,10 @@ static enum status parse(struct option_values *values, int argc, char **argv, ch
     return implied_workers(values);
 }
 
-static enum status check_correction(const struct option *const *tables, const struct need *list, bool has_own_words,
-                                    const struct correction *correction)
+/* Parse the line of the running command. */
+static enum status parse_typed(struct option_values *values, int argc, char **argv, char **rest)
 {
-    struct option_values values;
-    char **rest = NULL;
-    enum status status;
-    TRY(option_values_join(&values, tables));
-    TRY_TO(done, NEW(rest, (size_t)correction->count));
-    TRY_TO(done, parse(&values, correction->count, correction->word, has_own_words ? rest : NULL));
-    TRY_TO(done, check_line(list, &values));
-done:
-    free(rest);
-    option_values_release(&values);
-    return status;
-}
-
-void program_propose(const struct option *const *tables, const struct need *list, bool has_own_words, int argc,
-                     char **argv)
-{
-    char error[1024];
-    struct option_values values;
-    struct correction correction = {0};
-    if (job_is_worker()) /* The command would lack its launcher. */
-        return;
-    (void)snprintf(error, sizeof error, "%s", status_message());
-    enum status status = option_values_join(&values, tables);
-    if (status == STATUS_OK)
-        status = correction_make(values.table, argc, argv, &correction);
-    if (status == STATUS_OK && check_correction(tables, list, has_own_words, &correction) == STATUS_OK)
-        correction_propose(&correction);
-    correction_release(&correction);
-    option_values_release(&values);
-    (void)fail(STATUS_USAGE, "%s", error);
-}
-
-/* Parse the line of the running command. A rejected line gets a correction. So does a valid line that is only
- * checked, because the name of its command is misspelt. */
-static enum status parse_typed(const struct option *const *tables, struct option_values *values, int argc, char **argv,
-                               char **rest)
-{
-    const struct need *own_needs = needs; /* Parsing consults other commands, which set theirs. */
-    const enum status status = parse(values, argc, argv, rest);
-    if (status == STATUS_USAGE || (status == STATUS_OK && diverted == program_check_line))
-        program_propose(tables, own_needs, rest != NULL, argc, argv);
-    if (status != STATUS_OK)
-        return status;
+    TRY(parse(values, argc, argv, rest));
     TRY(check_nodes_unambiguous(values));
     return imply_gpus(values, argv);
 }
@@ -329,8 +298,7 @@ bool program_options(const char *head, const struct option *const *tables, int a
     if (status == STATUS_OK && rest != NULL)
         status = NEW(words, (size_t)argc);
     if (status == STATUS_OK)
-        status =
-            topic != NULL ? print_help(head, values->table, topic) : parse_typed(tables, values, argc, argv, words);
+        status = topic != NULL ? print_help(head, values->table, topic) : parse_typed(values, argc, argv, words);
     if (status == STATUS_OK && topic == NULL && diverted != NULL) {
         status = diverted(values);
     } else if (status == STATUS_OK && topic == NULL) {

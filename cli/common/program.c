@@ -16,7 +16,6 @@
 #include "base/memory.h"
 #include "base/names.h"
 #include "base/text.h"
-#include "cli/common/correction.h"
 #include "comm/bootstrap/job.h"
 #include "sim/platform/platform.h"
 
@@ -32,8 +31,7 @@ void program_set_first_fault(const char *message)
 
 int program_error(enum status status)
 {
-    fprintf(stderr, "chorale: %s%s%s%s\n", first_fault, first_fault[0] != '\0' ? "; " : "", status_message(),
-            correction_text());
+    fprintf(stderr, "chorale: %s%s%s\n", first_fault, first_fault[0] != '\0' ? "; " : "", status_message());
     return status_exit_code(status);
 }
 

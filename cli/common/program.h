@@ -68,10 +68,6 @@ enum status program_check_line(const struct option_values *values) MUST_CHECK;
 void program_set_first_fault(const char *message);
 /* Append the faults of a command line's options to this thread's latest error. Returns STATUS_USAGE. */
 enum status program_add_faults(const struct option *const *tables, int argc, char **argv) MUST_CHECK;
-/* Let the next error line end with the corrected command (correction.h), if the corrected line is valid and has all
- * that `list` names. Keeps this thread's latest error. program_options() calls this for a line that it rejects. */
-void program_propose(const struct option *const *tables, const struct need *list, bool has_own_words, int argc,
-                     char **argv);
 
 /* Run a simple command: parse the options, call run(), print its error and return the exit code. */
 int program_main(const char *head, const struct option *const *tables, int argc, char **argv,

@@ -44,7 +44,7 @@ enum status workload_read(const struct option_values *options, bool tensors, str
         TRY(profile_read(path, profile));
     }
     workload->parameters = profile->parameters;
-    workload->built_in = choice_index(model_choices, profile->model) >= 0 && !profile->ddp && workload->shards == 1;
+    workload->built_in = choice_index(MODEL_CHOICES, profile->model) >= 0 && !profile->ddp && workload->shards == 1;
     workload->gpu = !profile->cpu;
     if (workload->shards > 1)
         keep_one_shard(profile, workload->shards);

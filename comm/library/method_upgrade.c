@@ -14,7 +14,7 @@
  * continues with the format's option weights=rounded, and keeps its identity. */
 #include <string.h>
 
-#include "algos/compat/spec_upgrade.h"
+#include "algos/spec_upgrade.h"
 #include "comm/library/method.h"
 
 enum { FIRST_WITH_SITES = 3 }; /* It is also the first version in which the weights can be exact. */

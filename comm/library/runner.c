@@ -118,8 +118,8 @@ static enum status create_shape(const struct runner *runner, struct spec *spec, 
     return spec_shape_for(spec, &request, shape);
 }
 
-/* A format with error feedback cannot encode partial sums. An f32 call is then refused. A 16-bit call travels as it is,
- * because programs for 0.5.0, which compressed no such call, must keep working. */
+/* A format with error feedback cannot encode partial sums. An f32 call is then refused. A 16-bit call, which is
+ * already half as long, travels as it is (docs/compression.md). */
 static enum status plan_encoding(const struct runner *runner, struct spec *spec, struct cached *entry)
 {
     const struct call *call = &entry->call;

@@ -3,9 +3,6 @@
 
 # Collect the missing dependencies in `missing`.
 set(missing "")
-if(NOT CMAKE_CUDA_COMPILER)
-    unset(CMAKE_CUDA_COMPILER CACHE) # Build folders of 0.3.0 hold NOTFOUND, which check_language() would believe.
-endif()
 get_cmake_property(cached_before CACHE_VARIABLES)
 if(CHORALE_CUDA)
     include(CheckLanguage)

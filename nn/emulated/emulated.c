@@ -56,7 +56,7 @@ enum status emulated_model(const char *profile_path, struct model **model)
     *model = NULL;
     struct profile profile = {.layers = 0};
     TRY(profile_read(profile_path, &profile));
-    enum status status = choice_index(model_choices, profile.model) >= 0 ? named_model(profile_path, &profile, model)
+    enum status status = choice_index(MODEL_CHOICES, profile.model) >= 0 ? named_model(profile_path, &profile, model)
                                                                          : foreign_model(&profile, model);
     profile_release(&profile);
     return status;

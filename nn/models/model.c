@@ -24,20 +24,16 @@ static const struct family families[] = {
 #define MODEL(name, pixels) {#name, (pixels), .layers = name##_layers},
 #define RESNET(name, has_bottleneck, ...) {#name, 32, .resnet = {{__VA_ARGS__}, .bottleneck = (has_bottleneck)}},
 #include "nn/models/catalogue.def"
+#undef MODEL
+#undef RESNET
 };
 enum { FAMILIES = sizeof families / sizeof families[0] };
 
-char model_choices[FAMILIES * sizeof((struct model *)NULL)->name];
-
-/* Option tables need the names at a constant address. The preprocessor cannot join them, because the models that users
- * added up to release 0.6.0 have a row in `families`, but no line in the catalogue. */
-__attribute__((constructor)) static void join_names(void)
-{
-    for (size_t k = 0; k < FAMILIES; k++) {
-        const size_t used = strlen(model_choices);
-        snprintf(model_choices + used, sizeof model_choices - used, "%s%s", k > 0 ? "|" : "", families[k].name);
-    }
-}
+const char model_names[] =
+#define MODEL(name, ...) "|" #name
+#define RESNET(name, ...) "|" #name
+#include "nn/models/catalogue.def" /* NOLINT(readability-duplicate-include) */
+    ;
 
 enum status model_create(const char *name, int classes, int image_size, struct model **model)
 {

@@ -61,9 +61,8 @@ struct model {
     size_t state;      /* total number of running means and variances in all batch norms */
 };
 
-extern char model_choices[]; /* all models, as "resnet18|resnet20|..."; read-only once main() has begun */
-/* The built-in models, for plug-ins that need a string literal. A new model needs no entry here. */
-#define MODEL_NAMES "resnet18|resnet20|resnet34|resnet50|resnet101|resnet152|vgg16|cnn|lenet"
+extern const char model_names[];        /* all models, as "|resnet18|resnet20|..." */
+#define MODEL_CHOICES (model_names + 1) /* the same without the first bar, as an option table needs it */
 
 /* `name` and the least image_size are those of a line in catalogue.def.
  * STATUS_USAGE: invalid argument. Free with model_destroy(). */

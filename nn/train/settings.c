@@ -140,6 +140,7 @@ struct setting {
 #define REAL(initial, low, high) VALUE(REAL, initial), .option.min = (low), .option.max = (high)
 /* The field stores the index of the chosen word, so `words` must be in the same order as the field's enum. */
 #define CHOICE(initial, words) VALUE(CHOICE, initial), .option.choices = (words)
+#define HIDDEN .option.is_hidden = true /* inherit_options() sets it for a run that an earlier release began */
 #define MODEL "model and optimizer"
 
 /* If the default of option B depends on option A, list A first. When workers disagree, the error names only the first
@@ -149,7 +150,7 @@ static const struct setting table[] = {
         "allreduce algorithm or training method; see chorale list"),
     {.option.key = "allreduce", CUSTOM(describe_typed_spec), .uses = SUMMARY},
     {.option.key = "resolved-method", CUSTOM(describe_spec), .uses = SUMMARY},
-    ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", model_choices), "model to train"),
+    ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", MODEL_CHOICES), "model to train"),
     ROW("data", FIELD(data), LOCAL, "basics", STRING(NULL),
         "data set as PATH, FORMAT:PATH or synthetic; see chorale data --help (default Debian's Fashion-MNIST)"),
     ROW("batch", FIELD(batch), RESULT, "basics", INT("16", 1, 65536), "batch size per worker, in images"),
@@ -182,8 +183,7 @@ static const struct setting table[] = {
     ROW("last", FIELD(keep_last), COMPARED, "data", CHOICE("drop", "drop|keep"),
         "images that do not fill a global batch at the end of an epoch: drop them, or train on a smaller batch"),
     ROW("data-rules", FIELD(data_rules), RESULT, "data", INT("5", 1, DATA_RULES_NEWEST),
-        "version of the rules that decide which files of a data set are used; 1 to 4 reproduce earlier releases "
-        "(docs/data.md)"),
+        "version of the rules that decide which files of a data set are used", HIDDEN),
     ROW("check-data", FIELD(check_data), WORKERS | SUMMARY, "data", CHOICE("yes", "no|yes"),
         "reject data that would give a misleading accuracy, such as a single class, validation images without labels, "
         "or over 1 % of unreadable images (docs/data.md)"),
@@ -234,7 +234,8 @@ static const struct setting table[] = {
     ROW("decay-factor", FIELD(decay_factor), COMPARED, MODEL, REAL("0.1", 0, 1),
         "factor by which the step schedule multiplies the learning rate", .schedules = "step"),
     ROW("lr-end", FIELD(lr_end), COMPARED, MODEL, REAL("0", 0, 1e6),
-        "final learning rate of the cosine and polynomial schedules; not scaled with the batch",
+        "final learning rate of the cosine and polynomial schedules; not scaled with the batch, but lowered like "
+        "--warmup-lr",
         .schedules = "cosine|polynomial"),
     ROW("lr-power", FIELD(lr_power), COMPARED, MODEL, REAL("2", 0, 100), "exponent of the polynomial schedule",
         .schedules = "polynomial"),
@@ -243,11 +244,11 @@ static const struct setting table[] = {
     ROW("warmup-epochs", FIELD(warmup_epochs), COMPARED, MODEL, REAL(NULL, 0, 1e6),
         "length of the warm-up in epochs, instead of --warmup-steps"),
     ROW("warmup-lr", FIELD(warmup_lr), COMPARED, MODEL, REAL("0", 0, 1e6),
-        "learning rate at the start of the warm-up; not scaled with the batch"),
+        "learning rate at the start of the warm-up; not scaled with the batch, but lowered to the scaled learning rate "
+        "if it "
+        "lies between that rate and a larger --lr"),
     ROW("lr-cap", FIELD(lr_cap), RESULT, MODEL, CHOICE("yes", "no|yes"),
-        "lower --warmup-lr and --lr-end to the batch-scaled learning rate if they lie between that rate and a larger "
-        "--lr. For example, a global batch of 64 scales --lr=0.1 down to 0.025. --warmup-lr=0.05 then becomes 0.025, "
-        "so that the learning rate does not fall during the warm-up"),
+        "whether the scaled learning rate limits the first and the final one", HIDDEN),
 
     ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, OVERLAP_CHOICES),
         "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
@@ -262,7 +263,8 @@ static const struct setting table[] = {
     ROW("residuals", FIELD(residual_per_turn), RESULT, "exchange", CHOICE("shared", "shared|per-turn"),
         "how a worker stores the compression error that it adds to a later message (error feedback), if its gossip "
         "neighbours change from step to step: shared = in one vector for all neighbours; per-turn = in a separate "
-        "vector for each step of the graph's repeating cycle, which takes more memory"),
+        "vector for each step of the graph's repeating cycle, which takes more memory",
+        HIDDEN),
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
         "write each worker's timeline to this folder, which no other run may have used; view them at ui.perfetto.dev"),
     ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
@@ -281,18 +283,14 @@ static const struct setting table[] = {
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
     ROW("winograd", FIELD(narrow_winograd), SUMMARY, "device", CHOICE("auto", "auto|avx2"),
         "implementation of 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds "
-        "differently"),
+        "differently",
+        HIDDEN),
     ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, NULL),
         "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
     ROW("pointwise", FIELD(onednn_pointwise), SUMMARY, "device", CHOICE("auto", "auto|onednn"),
         "implementation of 1x1 convolutions on the CPU; onednn is slower on processors with AVX-512, and rounds "
-        "differently"),
-    {.option = {.key = "engines", .type = OPTION_STRING, .group = "device", .help = "obsolete option without effect"}},
-    {.option = {.key = "convolutions",
-                .type = OPTION_CHOICE,
-                .choices = "graph|legacy",
-                .group = "device",
-                .help = "obsolete option without effect; convolutions always use cuDNN's graph API"}},
+        "differently",
+        HIDDEN),
     ROW("profile-out", FIELD(profile_out), LOCAL, "device", STRING(NULL),
         "write the measured layer times to this new file, for --device=replay and chorale sim"),
 
@@ -379,17 +377,6 @@ const char *settings_unused_by_schedule(const struct option_values *options)
             choice_index(row->schedules, option_text(options, "lr-schedule")) < 0)
             return row->option.key;
     return NULL;
-}
-
-const char *settings_ignored(const struct option_values *options)
-{
-    const bool legacy =
-        option_given(options, "convolutions") && strcmp(option_text(options, "convolutions"), "legacy") == 0;
-    if (option_given(options, "engines"))
-        return legacy
-                   ? "--engines and --convolutions=legacy have no effect: cuDNN's graph engines are timed at each start"
-                   : "--engines has no effect: cuDNN's engines are timed at each start; --deterministic fixes them";
-    return legacy ? "--convolutions=legacy has no effect: convolutions use cuDNN's graph API" : NULL;
 }
 
 /* SGD's rate would make AdamW diverge, and the linear scaling rule does not hold for it. */

@@ -94,8 +94,6 @@ void settings_release(struct train_settings *settings); /* also needed after a f
 
 /* Return the key of an option that the user set but that the chosen --lr-schedule ignores, or NULL. */
 const char *settings_unused_by_schedule(const struct option_values *options);
-/* Return a note for the user if an option is set that has no effect in any run, or NULL. */
-const char *settings_ignored(const struct option_values *options);
 
 /* Collective. Returns STATUS_MISMATCH with the first option that differs between workers. */
 enum status settings_agree(const struct train_settings *settings, struct job *job) MUST_CHECK;

@@ -411,9 +411,6 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
     struct job *job = request->job;
     *trainer = empty_trainer(request);
     clock_wall_text(trainer->started, sizeof trainer->started);
-    const char *ignored = settings_ignored(settings->options);
-    if (ignored != NULL)
-        note(trainer, ignored);
     TRY(method_setup_open(trainer));
     TRY(tolerance_begin(trainer));
     TRY(output_open_folder(trainer)); /* a bad --out should fail before any slow work */

@@ -247,36 +247,14 @@ const struct algorithm algorithm_forgetful = {.name = "forgetful",
 C
 sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(forgetful)/' algos/catalogue.def
 
-# Files of the first release, in its folders and with its catalogue lines.
-cp tests/stored/plugins/algorithms/old_swing.c algos/algorithms
-cp tests/stored/plugins/graphs/old_one_peer_exponential.c algos/graphs
-cp -r tests/stored/plugins/codecs comm
-sed -i 's/^ALGORITHM(ring)$/&\nALGORITHM(old_swing)\nGRAPH(old_one_peer_exponential, "old-one-peer-exponential")/' algos/catalogue.def
-printf 'CODEC(f32)\nCODEC(old_top_k)\n' >comm/codec.def
-
-# Plug-ins whose names later became aliases, and a model with a row instead of a catalogue line.
-sed -i 's/\.aliases = ""/.aliases = "two-level"/' algos/methods/des_loc.c
-sed -i 's/\.name = "mine"/.name = "halving-doubling"/' algos/algorithms/mine.c
-sed -i '/^ALGORITHM(mine)/d; /^ALGORITHM(trees)/a ALGORITHM(mine)' algos/catalogue.def
-sed -i '/^static const struct family families/a {"oldnet", 8, .layers = lenet_layers},' nn/models/model.c
-
 # Two mistakes: an op that bypasses emit_op(), and a fixed number of classes.
 sed -i 's/emit_op(sink, /sink->op(sink, \&/' algos/algorithms/collect.c
 sed -i 's/build->model->classes/3/' nn/models/mynet.c
 
 experiments/setup.sh --quiet --target=chorale
-shows "an algorithm named like an alias" '^halving-doubling$' "$chorale" list --canonical=halving-doubling
-shows "a method named like an alias" '^des-loc$' "$chorale" list --canonical=two-level
 one_step=(train --data=synthetic --image-size=8 --batch=2 --steps=1 --eval=never --json)
-shows "an old model" '"model": *"oldnet"' "$chorale" "${one_step[@]}" --model=oldnet --out=build/oldnet
 shows "too few outputs" 'build->model->classes' fails "$chorale" "${one_step[@]}" --model=mynet --out=build/mynet
 shows "an op without a weight" 'weight must be 1.*emit_op' fails "$chorale" verify --allreduce=collect -n 3
-shows "an old algorithm" '9 of 9' "$chorale" verify --allreduce=old-swing -n 1..9
-shows "an old graph" '9 of 9' "$chorale" verify --allreduce=gossip:graph=old-one-peer-exponential -n 1..9
-shows "an old wire format" 'values : 0 OK' "$chorale" bench --allreduce=one-shot --wire=old-top-k -n 3 --sizes=4K --iters=2 --check
-for old in '#include "algos/strategy.h"\nconst struct strategy strategy_mine;' '#include "algos/strategies/inner.h"'; do
-    shows "an old strategy" 'error.*docs/compatibility.md' fails "${CC:-cc}" -I. -Ialgos/compat/include -fsyntax-only -x c - < <(printf '%b\n' "$old")
-done
 
 # Every worker detects the error, but none may abort the job before rank 0 has printed the table.
 for _ in {1..10}; do

@@ -381,7 +381,7 @@ Test(codec, parses_and_prints_formats)
     EXPECT_FAIL(STATUS_USAGE, "did you mean top-k?", wire_format_parse("tok-k:ratio=0.1", &format));
     EXPECT_FAIL(STATUS_USAGE, "use one of f32", wire_format_parse("mpeg", &format));
     EXPECT_FAIL(STATUS_USAGE, "f32 takes no options", wire_format_parse("f32:ratio=1", &format));
-    EXPECT_FAIL(STATUS_USAGE, "options are weights", wire_format_parse("f16:ratio=1", &format));
+    EXPECT_FAIL(STATUS_USAGE, "takes no options", wire_format_parse("f16:ratio=1", &format));
     EXPECT_FAIL(STATUS_USAGE, "ratio", wire_format_parse("top-k:ration=0.1", &format));
     EXPECT_FAIL(STATUS_USAGE, "ratio", wire_format_parse("top-k:ratio=2", &format));
     EXPECT_FAIL(STATUS_USAGE, "key=value", wire_format_parse("top-k:", &format));

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <string.h>
 
-#include "algos/compat/spec_upgrade.h"
+#include "algos/spec_upgrade.h"
 #include "tests/algos/support_fingerprint.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())

@@ -21,6 +21,7 @@ from tests.running import BUILD, ROOT, run_command
 TABLE_READERS = ("sim/logs/", "sim/unequal/", "sim/fit/", "sim/platform/platform.", "base/formats/")
 NO_TABLE_READERS = ("sim/fit/calibrate.", "sim/fit/equations.")
 LAYERS = "algos", "base", "cli", "comm", "nn", "sim"
+HIDDEN = ("residuals",)  # Only stored runs need these options, so the help lacks them.
 SHORT_DEADLINES = 1, 4, 16, 64  # in seconds
 
 TOKEN = re.compile(r"""/\*.*?\*/|'(?:\\.|[^'\\])+'|((?:"(?:\\.|[^"\\\n])*"\s*)+)""", re.S)
@@ -34,7 +35,7 @@ PROPOSAL = re.compile(
 # Options of other programs, which some messages name.
 OTHER_PROGRAMS = re.compile(
     r"ulimit -\w|docker run [^)]*|container with \S+|srun --mpi=\w+|Slurm, use \S+|tar --sort"
-    r"|torchrun --no-python|^curl .*|^wget .*|simulate --profile-out|^(?: -[\w-]+)+ $"
+    r"|torchrun --no-python|^curl .*|^wget .*|simulate --profile-out"
 )
 # The commands that can print a file's messages. Every command may print those of other files.
 PRINTERS = {
@@ -209,7 +210,12 @@ class Hints(unittest.TestCase):
         checked = 0
         for path, text in messages():
             rows = [row for name in self.printers(path, text) for row in self.help[name]["options"]]
-            known = {"help", "version", *(row[key] for row in rows for key in ("key", "synonym"))}
+            known = {
+                "help",
+                "version",
+                *HIDDEN,
+                *(row[key] for row in rows for key in ("key", "synonym")),
+            }
             if path.startswith(PRINTED_BY_LAUNCHER):
                 known = launcher_options()
             for key in OPTION.findall(OTHER_PROGRAMS.sub("", text)):
@@ -217,21 +223,3 @@ class Hints(unittest.TestCase):
                 with self.subTest(path=path, key=key):
                     self.assertTrue(key in known, text)
         self.assertGreater(checked, 500)
-
-    def test_advice_on_a_foreign_option_suits_each_command(self):
-        rows = [text for path, text in messages() if path == "cli/common/foreign.c"]
-        names = sorted({row.split()[0] for row in rows if re.fullmatch(r"(?: -[\w-]+)+ ", row)})
-        self.assertGreater(len(names), 50)
-        for command in sorted(self.help.keys() - {"parse"}):
-            options = self.help[command]["options"]
-            known = {f"--{row[key]}" for row in options for key in ("key", "synonym")}
-            known |= {"--help", *(f"-{row['letter']}" for row in options)}
-            start = "sim train" if command == "sim" else command
-            # The last option ensures that no command runs.
-            script = "".join(f"chorale {start} {name} 7 --zzzz\n" for name in names)
-            for line in shell(script, self.fixtures).stdout.splitlines():
-                advice = re.match(r"chorale: unknown option \S+: (.*); unknown option --zz", line)
-                if advice is None or re.search("chorale (?!list)|torchrun", advice[1]):
-                    continue
-                named = set(re.findall(r"(?<![\w-])--?[a-z][a-z\d-]*", advice[1]))
-                self.assertLessEqual(named, known, f"{command}: {line}")

@@ -629,16 +629,3 @@ Test(released_runs, a_kept_last_batch_weighs_all_images_equally)
     json_decref(real);
     json_decref(simulated);
 }
-
-Test(released_runs, options_of_the_engine_cache_are_accepted_with_a_note)
-{
-    struct outcome outcome =
-        shell(0, "\"$CHORALE\" train -n 2 --model=cnn --data=synthetic --image-size=8 --batch=2 "
-                 "--threads=1 --steps=1 --eval=never --engines=cache --convolutions=legacy --json");
-    expect_one_line(&outcome, "--engines");
-    cr_expect(contains(outcome.err, "have no effect"), "%s", outcome.err);
-    json_t *summary = output_of(outcome);
-    cr_expect(json_is_null(json_object_get(summary, "bytes_moved_per_step")));
-    cr_expect_str_eq(string_of(json_object_get(summary, "data"), "last"), "drop");
-    json_decref(summary);
-}

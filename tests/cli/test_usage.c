@@ -84,42 +84,22 @@ Test(usage, rejects_invalid_options)
     REFUSED("calibrate", 2, "--bench=FILE");
 }
 
-Test(usage, answers_nccl_tests_and_osu_flags)
+/* A flag of another tool must not be read as one of ours. */
+Test(usage, rejects_the_flags_of_other_tools)
 {
-    REFUSED("bench -b 8 -i 100", 2, "-i", "--iters=N", "-f");
-    REFUSED("bench -i100", 2, "-i", "--iters=N");
-    REFUSED("bench -x 10", 2, "-x", "--warmup=N");
-    REFUSED("bench -m 8:64", 2, "-m", "--sizes=");
-    REFUSED("bench -g 2", 2, "-g", "-n");
-    REFUSED("bench -z 1", 2, "-z", "leave it out");
-    REFUSED("bench -n 2 -J rows.json", 2, "-J", "--rows=");
-    REFUSED("bench -T 20", 2, "-T", "--dtype", "--deadline=");
-    REFUSED("bench --world-size=1", 2, "--world-size", "-n");
-    REFUSED("bench --minbytes=8", 2, "--minbytes", "-b");
-    REFUSED("bench --full", 2, "--full", "--extended");
+    REFUSED("bench -b 8 -i 100", 2, "unknown option -i", "--help");
+    REFUSED("bench -g 2", 2, "unknown option -g", "--help");
     REFUSED("bench -d cuda", 2, "element type cuda", "float");
+    REFUSED(CNN " -np 2", 2, "--workers=p", "whole number");
+    REFUSED(CNN " --learning-rate=0.1", 2, "unknown option --learning-rate", "--help");
+    REFUSED(CNN " --batch_size 32", 2, "--batch_size", "did you mean --batch?");
+    REFUSED(CNN " --weight-decay-rate=0", 2, "did you mean --weight-decay?");
 }
 
-Test(usage, answers_trainer_and_launcher_flags)
-{
-    REFUSED(CNN " --batch-size=32", 2, "--batch-size", "--batch=");
-    REFUSED(CNN " --batch_size 32", 2, "--batch-size", "--batch=");
-    REFUSED(CNN " --learning-rate=0.1", 2, "--learning-rate", "--lr=");
-    REFUSED(CNN " --gpu=2", 2, "--gpu", "-n");
-    REFUSED(CNN " -np 2", 2, "-np", "-n");
-    REFUSED(CNN " --nnodes=2", 2, "--nnodes", "torchrun");
-    REFUSED(CNN " --master_port 29500", 2, "MASTER_PORT");
-    REFUSED("run --nproc_per_node=2 -- true", 2, "did you mean -n?");
-    REFUSED("verify -np 2", 2, "-np", "-n");
-    REFUSED("sim train --batch-size=32", 2, "--batch-size", "--batch=");
-}
-
-/* A typical nccl-tests command line must work. */
-Test(usage, ignores_foreign_flags_without_effect)
+Test(usage, reads_the_shared_flags_as_nccl_tests_does)
 {
     struct outcome outcome;
-    program_run("bench -n 2 -b 8 -e 8 -f 2 -g 1 -t1 -m 1 -z 0 -a 1 -r 3 --ngpus=1 -w 0 --iters 1 -d float16 -c 1",
-                &outcome);
+    program_run("bench -n 2 -b 8 -e 8 -f 2 -w 0 --iters 1 -d float16 -c 1", &outcome);
     cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
     cr_expect(contains(outcome.out, "values : 0 OK") && contains(outcome.out, "half"), "%s", outcome.out);
     outcome_release(&outcome);

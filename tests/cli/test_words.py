@@ -6,15 +6,13 @@ import pathlib
 import re
 import shlex
 import struct
-import subprocess
 import tempfile
 import unittest
 from unittest import mock
 
-from tests.running import PROGRAM, run_chorale
+from tests.running import run_chorale
 
 SYNONYMS = [("method", "allreduce"), ("pass", "step"), ("bytes", "sizes"), ("workers", "gpus")]
-CORRECTED = "; corrected command: "
 TINY = "--model=lenet --image-size=16 --data=synthetic --batch=2"
 
 
@@ -111,72 +109,23 @@ class Words(unittest.TestCase):
             self.chorale(f"{train} --platform=ideal")
             self.chorale("explain --nodes=2x1")
 
-    def corrected(self, command):
-        """Return the words of the corrected command, as a shell reads them, or None."""
-        done = self.chorale(command, 2)
-        (line,) = done.stderr.splitlines()
-        self.assertEqual(done.stdout, "")
-        if CORRECTED not in line:
-            return None
-        script = "printf '%s\\n' " + line.split(CORRECTED)[1]
-        return subprocess.check_output(["sh", "-c", script], text=True).splitlines()
-
-    def test_an_option_with_one_meaning_gets_the_corrected_command(self):
-        model = "--parameters=1M --pass=1s"
-        sim = f"sim train --platform=ideal {model}"
-        train = "train --model=lenet --image-size=16 --data=synthetic --steps=1 --eval=never"
-        odd = shlex.quote("--out=a b;$HOME`c`'*")
-        for typed, meant in (
-            (f"{train} --batch-size=3 {odd}", f"{train} --batch=3 {odd}"),
-            (f"{train} rd --learning_rate 0.1 -b2", f"{train} rd --lr 0.1 --batch=2"),
-            (f"{train} --world-size=2 --decay-epochs ''", f"{train} -n 2 --decay-epochs ''"),
-            (f"{train} --bucket-cap-mb 25 -lr=0.1", f"{train} --bucket=25M --lr=0.1"),
-            (f"{train} --gpus-per-node=2", f"{train} -n 2"),
-            (f"{train} --nodes=2 --nproc-per-node=1", f"{train} --nodes=2x1"),
-            (f"{sim} --nodes 4 --gpus-per-node 8", f"{sim} --nodes=4x8"),
-            (f"{sim} --nproc_per_node=8 --nnodes=2", f"{sim} --nodes=2x8"),
-            (f"{sim} --world-size=16 --gpus-per-node=8", f"{sim} -n 16 --nodes=2x8"),
-            (f"sim train {model} --bandwidth=10Gbit/s", f"sim train {model} --platform=10Gbit/s"),
-            (f"sim --platform=ideal {model}", sim),
-            (f"sim rd --platfrom=ideal {model}", f"sim train rd --platform=ideal {model}"),
-            (f"sim trian --platform=ideal {model}", sim),
-            (f"simulate train --platform=ideal {model} --batch-size=8", f"{sim} --batch=8"),
-            ("sim --platform=ideal --bytes=1K", "sim allreduce --platform=ideal --bytes=1K"),
-            ("explian ring -n 4", "explain ring -n 4"),
-            ("bench --algo rd -np 2 -e 8 --csv", "bench --method rd -n 2 -e 8 --format=csv"),
-            ("run --lable -- echo --batch-size", "run --label -- echo --batch-size"),
-        ):
-            with self.subTest(typed):
-                self.assertEqual(self.corrected(typed), [PROGRAM, *shlex.split(meant)])
-                self.chorale(meant)
-
-    def test_a_long_corrected_command_is_whole(self):
-        path = "a/" * 900
-        self.assertEqual(self.corrected(f"export --output={path}")[-1], f"--out={path}")
-
-    def test_a_doubtful_or_invalid_command_is_not_proposed(self):
-        sim = "sim train --platform=ideal --parameters=1M --pass=1s"
-        for typed in (
-            "train --batch-size=many",
-            "train --batch-size=2 --verbose",
-            "train --batch-size=2 --batch=4",
-            "train --batch-size=2 --method=rong",
-            "train --algo=ring rhd",
-            "train --nnodes=2 --nproc-per-node=4",
-            "train --nodes=2x2 --nproc-per-node=4",
-            "train --batch-size=2 --out='a\nb'",
-            "sim train --batch-size=2",
-            "sim --platform=ideal",
-            f"{sim} --gpus-per-node=8",
-            f"{sim} -n 6 --gpus-per-node=4",
-            f"{sim} --bandwidth=1Gbit/s",
-            "sim allreduce --bandwidth=100",
-            "plan --platform=ideal -n 2 --parameters=1M --steps=1",
-            "run -n 2 ls --lable",
-            "parse option train --batch-size=2",
-            "trian --lr=high",
-        ):
-            self.assertIsNone(self.corrected(typed), typed)
+    def test_no_help_names_an_option_that_only_stored_runs_need(self):
+        pages = ["train --help=all", "train --help=json", "list --long", "list --json"]
+        texts = [self.chorale(page).stdout for page in pages]
+        mistakes = [
+            "train --lr-cab=no",
+            "explain auto:x=1",
+            "explain auto:x",
+            "bench --wire=int8:x=1",
+        ]
+        texts += [self.chorale(mistake, 2).stderr for mistake in mistakes]
+        for text in texts:
+            self.assertNotRegex(text, r"lr-cap|winograd|pointwise|per-turn|release|\|rounded")
+        stored = "--method=auto:release=0.5.0 --wire=f16:weights=rounded --lr-cap=no"
+        self.assertEqual(
+            self.chorale(f"parse option train {stored}").stdout.split(),
+            ["allreduce=auto:release=0.5.0", "lr-cap=no", "wire=f16:weights=rounded"],
+        )
 
     def test_every_command_has_both_words_of_an_idea_or_neither(self):
         for command in self.commands():
@@ -240,7 +189,6 @@ class Words(unittest.TestCase):
     def test_each_mistake_gets_its_hint(self):
         for command, hint in (
             ("sim train --model=resnet50", "--profile"),
-            ("sim allreduce -b 1K", "--bytes"),
             ("test", "tests/run.sh"),
             ("train --allreduce=diloco --period=50", "diloco:period=50"),
             ("train --period 50 --method local", "local:period="),
@@ -255,31 +203,28 @@ class Words(unittest.TestCase):
             ("run -n 2 ls -l", "put -- before"),
             ("export --out=", "--out=FILE"),
             ("study --epochs=1", "use --steps or --budget"),
-            ("calibrate --output=a", "--out=PATH"),
-            ("bench --method=rong -np 2", "did you mean -n?; unknown algorithm rong"),
+            ("calibrate --out-file=a", "did you mean --out?"),
+            ("bench --method=rong --wokers=2", "did you mean --workers?; unknown algorithm rong"),
             ("bench --method=rong,gosip", "did you mean gossip?"),
             ("sim train --method=ddp", "did you mean synchronous?"),
-            ("sim train --np=2 --platform=ideal --profile=h100", "the bundled profiles are"),
+            ("sim train --wokers=2 --platform=ideal --profile=h100", "the bundled profiles are"),
             ("sim allreduce --platform=none --wire=f17", "f17"),
             ("parse network 25Gbit/s,50us", "one bandwidth alone"),
             ("sim --batch-size=64", "--profile=a100-amp; unknown option --batch-size"),
             ("sim step --method=rong", "--profile=a100-amp; unknown algorithm rong"),
             ("train train.py", "chorale.launch"),
             ("study --dataset=a", "--data: put that after --"),
-            ("train --sync-every=8", "--method=local:period=8"),
-            ("bench --output=a.csv", "--format=csv >FILE"),
             ("calibrate osu.log --ranks=8", "-n and --node-workers"),
             ("bench all_gather", "is read as --method: all_gather is not an allreduce"),
-            ("sim train --compute=400ms", "use --pass"),
             ("study --algo=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
             ("plan --pass=soon", "--pass=soon"),
             ("simulate train -n 2 --platform=ideal", "did you mean sim?; the model is missing"),
-            ("benchmark --count=8", "did you mean bench?; unknown option --count: use --bytes"),
+            ("benchmark --count=8", "did you mean bench?; unknown option --count"),
             ("trian --method=rong", "did you mean train?; unknown algorithm rong"),
             ("describe ring", "did you mean list?"),
-            ("bench --algo tree", "did you mean double-binary-tree?"),
-            ("verify --methods=ring,rong", "unknown algorithm rong"),
+            ("bench tree", "did you mean double-binary-tree?"),
+            ("verify --methods=ring", "did you mean --method?"),
             ("plan --platform=ideal --nodes 2 --gpus 4 --model=resnet50", "--nodes=2x2"),
             ("platforms", "chorale list platforms"),
             ("compare ring rhd", "chorale bench --method="),
@@ -302,7 +247,7 @@ class Words(unittest.TestCase):
         """Return the command after doing literally what its refusal says."""
         (line,) = self.chorale(command, 2).stderr.splitlines()
         words = command.split()
-        for fault in line.split(CORRECTED)[0].split("; "):
+        for fault in line.split("; "):
             if "unknown option" in fault:
                 key = re.findall(r"--[\w-]+", fault)[0]
                 (typed,) = (word for word in words if word.partition("=")[0] == key)
@@ -329,10 +274,10 @@ class Words(unittest.TestCase):
             "verify --method=ring --nodes=2x2 -n 3",
             "explain --nodes=2 -n 8",
             "explain --nodes=3 -n 4",
-            "bench --algo=ring --np=2 --min-bytes=8 --max-bytes=8 --steps=1",
-            f"{train} --checkpoint-dir=c",
+            "bench --methd=ring --wokers=2 -e 8 --iter=1 --steps=1",
+            f"{train} --out-dir=c",
             f"{train} --out=a --nodes=2x1 -n 1",
-            f"{train} --out=b --batch-size=2 --learning-rate=0.1 --bucket-cap-mb=25",
+            f"{train} --out=b --batch-size=2 --learning-rate=0.1 --bucket-size=25M",
             "sweep --algo=ring --np=2 --nodes=2x1 --modes=simulated --dry-run",
         ):
             with self.subTest(command):

@@ -403,6 +403,6 @@ Test(scaled_weights, the_traits_decide_and_the_option_overrides_them)
     expect_spelling(&plain, "weights=rounded", "dithered:weights=rounded", false);
     expect_spelling(&lossless, NULL, "dithered", false);
     EXPECT_FAIL(STATUS_USAGE, "exact", wire_format_open(&dithered, "weights=some", &wire));
-    EXPECT_FAIL(STATUS_USAGE, "only option", wire_format_open(&plain, "decay=1", &wire));
+    EXPECT_FAIL(STATUS_USAGE, "takes no options", wire_format_open(&plain, "decay=1", &wire));
     EXPECT_FAIL(STATUS_USAGE, "weights", wire_format_open(&lossless, "weights=rounded", &wire));
 }

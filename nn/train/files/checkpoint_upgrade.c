@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/compat/spec_upgrade.h"
 #include "algos/plan/plan.h"
+#include "algos/spec_upgrade.h"
 #include "base/memory.h"
 #include "nn/train/files/metrics.h"
 

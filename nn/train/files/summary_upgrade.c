@@ -1,7 +1,7 @@
 /* summary_upgrade.c - see summary_upgrade.h. */
 #include "nn/train/files/summary_upgrade.h"
 
-#include "algos/compat/spec_upgrade.h"
+#include "algos/spec_upgrade.h"
 
 static enum status checked(const json_t *summary)
 {

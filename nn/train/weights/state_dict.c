@@ -167,7 +167,7 @@ static const json_t *shape_of(const struct reading *reading, const char *name)
 static enum status guess_model(struct reading *reading, char name[NAME_BYTES])
 {
     double best = 0.5;
-    for (const char *names = model_choices; *names != '\0'; names += *names == '|') {
+    for (const char *names = MODEL_CHOICES; *names != '\0'; names += *names == '|') {
         char candidate[NAME_BYTES];
         struct model *model;
         size_t common = 0;
@@ -189,7 +189,7 @@ static enum status guess_model(struct reading *reading, char name[NAME_BYTES])
                            : fail(STATUS_FORMAT,
                                   "its tensors fit none of %s: to see the first difference, pass the file and --model "
                                   "to chorale eval",
-                                  model_choices);
+                                  MODEL_CHOICES);
 }
 
 /* timm describes its files in a config.json beside them. Other programs' files of that name lack "pretrained_cfg". */

@@ -15,7 +15,7 @@ The first two releases have no number, and are named by their commits. A fingerp
 checksum of a platform or profile in a row's key, such as `ideal@647026bc`.
 
 A migrated row names the algorithm that was run: 81d4c50's `rhd` becomes
-`recursive-halving-doubling:order=far`. algos/compat/spec_upgrade.c holds the same rules for the
+`recursive-halving-doubling:order=far`. algos/spec_upgrade.c holds the same rules for the
 program, because the plots must work without it.
 """
 

@@ -1,5 +1,5 @@
 /* spec_upgrade.c - rewrites the text of a release's spec, one nesting level at a time. */
-#include "algos/compat/spec_upgrade.h"
+#include "algos/spec_upgrade.h"
 
 #include <stdlib.h>
 #include <string.h>

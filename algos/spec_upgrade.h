@@ -4,8 +4,8 @@
  * stored runs must select it: 81d4c50's `rhd` is `recursive-halving-doubling:order=far`. This file is the only place
  * that knows these differences. The functions keep no state and are thread-safe.
  */
-#ifndef CHORALE_ALGOS_COMPAT_SPEC_UPGRADE_H
-#define CHORALE_ALGOS_COMPAT_SPEC_UPGRADE_H
+#ifndef CHORALE_ALGOS_SPEC_UPGRADE_H
+#define CHORALE_ALGOS_SPEC_UPGRADE_H
 
 #include "base/status.h"
 #include "base/text.h"
