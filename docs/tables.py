@@ -13,7 +13,7 @@ import pathlib
 import sys
 
 DOCS = pathlib.Path(__file__).resolve().parent
-sys.path[:0] = [str(DOCS.parent / "python"), str(DOCS)]
+sys.path[:0] = [str(DOCS.parent / "python"), str(DOCS.parent / "experiments/studies"), str(DOCS)]
 
 from generate import (  # noqa: E402
     c_header,
@@ -23,9 +23,9 @@ from generate import (  # noqa: E402
     python_pages,
     readme,
 )
+from harness import recorded  # noqa: E402
 
 from chorale._common.errors import Failure  # noqa: E402
-from chorale.lab import recorded  # noqa: E402
 
 
 def reference_pages(build: pathlib.Path) -> dict[pathlib.Path, str]:

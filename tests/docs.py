@@ -91,7 +91,7 @@ def variables_read(path, text):
     """C files also keep names in arrays, so every literal like A_B counts in a file that reads the environment."""
     if path.suffix in (".c", ".cu") and re.search(READS, text):
         return re.findall(READS + r'"(\w+)"', text) + re.findall(r'"([A-Z][A-Z0-9]*_[A-Z0-9_]*[A-Z0-9])"', text)
-    if path.suffix == ".py" and not {"bench", "peers", "pytorch"} & set(path.relative_to(ROOT).parts):
+    if path.suffix == ".py" and not {"bench", "pytorch"} & set(path.relative_to(ROOT).parts):
         return re.findall(r"""(?:environ(?:\.get\(|\[)|getenv\(|\b_variable\()["']([A-Z]\w*)["']""", text)
     return []
 

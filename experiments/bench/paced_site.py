@@ -1,4 +1,4 @@
-"""One rank of a job whose steps sleep, for experiments/site_speed.py.
+"""One rank of a job whose steps sleep, for experiments/studies/site_speed.py.
 
 The script appends the time at which each step ends to a file. It uses plain DDP, or with
 --lighthouse torchft's DiLoCo. Its model has 1 MB, and it runs until it is killed.

@@ -22,10 +22,12 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
+from harness.recordable import Recordable
+
 from chorale._common import emulated
 from chorale._common.errors import Failure
 from chorale.lab import stats
-from chorale.lab.experiment import Experiment, alternate
+from chorale.lab.experiment import alternate
 from chorale.lab.options import SIZES, Option, choice, plain, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, size_name, write
 
@@ -300,7 +302,7 @@ def conclusion(rows: Rows) -> str:
     )
 
 
-class Advice(Experiment):
+class Advice(Recordable):
     options = (
         Option("rates", "300Mbit/s", "bandwidths of the hosts' links", parse_rates),
         Option("layouts", "2x3,3x3,4x2", "hosts x workers per host", parse_layouts),

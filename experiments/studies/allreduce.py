@@ -23,10 +23,11 @@ import subprocess
 from statistics import median
 from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Sequence
 
+from harness import peers
+
 from chorale._common.errors import Failure
 from chorale._common.machine import CORES
 from chorale._places import EXPERIMENTS, ROOT
-from chorale.lab import peers
 from chorale.lab.experiment import alternate
 from chorale.lab.options import COUNTS, FILE, FLAG, SIZES, Option, choice, whole
 from chorale.lab.tables import Row, Rows, markdown, size_name
@@ -684,7 +685,7 @@ class Allreduce(peers.Comparison):
     def torch_command(self, run: Run, calls: int) -> list[Any]:
         command = [
             self.torch,
-            EXPERIMENTS / "peers/torch_allreduce.py",
+            EXPERIMENTS / "bench/torch_allreduce.py",
             f"--system={run.system}",
             f"--workers={run.workers}",
             f"--sizes={run.size_list()}",

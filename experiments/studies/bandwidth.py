@@ -13,9 +13,10 @@ import pathlib
 import statistics
 from typing import Any, Iterator, NamedTuple
 
+from harness import recorded
+from harness.recordable import Recordable
+
 from chorale._common import outputs, spec
-from chorale.lab import recorded
-from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
@@ -277,7 +278,7 @@ def platform_text(mbits: int) -> str:
     )
 
 
-class Bandwidth(Experiment):
+class Bandwidth(Recordable):
     options = (
         Option("models", "1B,10B,100B", "sizes of the model", parse_models),
         Option("workers", "8", "workers in the third table", whole(2, 9999)),

@@ -9,9 +9,10 @@ from __future__ import annotations
 import re
 from typing import Any, Iterator
 
+from harness import recorded
+from harness.recordable import Recordable
+
 from chorale._common import outputs
-from chorale.lab import recorded
-from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, column, markdown
 from chorale.plots import canvas
 from chorale.results import published
@@ -48,7 +49,7 @@ def draw(rows: Rows) -> Any:
     return figure
 
 
-class Chainermn(Experiment):
+class Chainermn(Recordable):
     kind = "Simulated"
     timed = False
     page = recorded.PUBLISHED

@@ -19,8 +19,11 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Dict, List, NamedTuple
 
+from harness import recorded
+from harness.recordable import Recordable
+
 from chorale._common.errors import Failure
-from chorale.lab import recorded, stats
+from chorale.lab import stats
 from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Rows, column, groups, markdown, where
 from chorale.plots import canvas
@@ -286,7 +289,7 @@ def draw(rows: Rows, picture: str) -> None:
     canvas.save(figure, picture)
 
 
-class Clusters(Experiment):
+class Clusters(Recordable):
     arguments = "FOLDER"
     kind = "Simulated"
     timed = False

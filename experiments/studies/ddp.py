@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Times a DDP step of two workers on Gloo and on chorale, on one host and between emulated ones."""
 
-# peers/torch_ddp.py alternates between the two backends. A row holds both times of one round, and
+# bench/torch_ddp.py alternates between the two backends. A row holds both times of one round, and
 # the table's ratio is the median of the rounds' ratios.
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import re
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
+from harness.peers import KEEP_FREED_MEMORY, PYTHON
+from harness.recordable import Recordable
+
 from chorale._places import EXPERIMENTS
-from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
-from chorale.lab.peers import KEEP_FREED_MEMORY, PYTHON
 from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
@@ -52,7 +53,7 @@ def printed_times(output: str) -> Any:
     return json.loads(re.findall(r'\{"gloo".*\}', output)[0])
 
 
-class Ddp(Experiment):
+class Ddp(Recordable):
     options = (
         Option(
             "links",
@@ -83,7 +84,7 @@ class Ddp(Experiment):
             *launcher,
             "--",
             self.python("torch"),
-            EXPERIMENTS / "peers/torch_ddp.py",
+            EXPERIMENTS / "bench/torch_ddp.py",
             "--json",
             f"--rounds={self.args.rounds}",
             f"--steps={self.args.steps}",

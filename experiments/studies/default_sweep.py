@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import pathlib
 
-from chorale.lab.experiment import Experiment
+from harness.recordable import Recordable
+
 from chorale.lab.tables import Row, Rows, column, from_csv, markdown, where
 from chorale.results import runs
 from chorale.results.cells import name_of
@@ -70,7 +71,7 @@ def step_table(rows: Rows, activity: str, headings: dict[str, str]) -> str:
     return legend + markdown(["algorithm", *headings.values()], lines)
 
 
-class DefaultSweep(Experiment):
+class DefaultSweep(Recordable):
     kind = "Emulated"
     pictures = {
         "default/scaling.png": "plots/scaling-default.png",

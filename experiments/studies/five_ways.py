@@ -19,11 +19,14 @@ import time
 from multiprocessing.pool import ThreadPool
 from typing import Any, Callable, Dict, Iterator, NamedTuple
 
+from harness import peers, recorded
+from harness.recordable import Recordable
+
 from chorale._common import machine, program
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
-from chorale.lab import peers, recorded, tables
-from chorale.lab.experiment import Experiment, digest
+from chorale.lab import tables
+from chorale.lab.experiment import digest
 from chorale.lab.options import FLAG, REAL, Option, choice, whole
 from chorale.lab.tables import Row, Rows, where
 from chorale.plots import canvas
@@ -136,7 +139,7 @@ def read_results(folder: pathlib.Path) -> Row:
     return {**results, "top1_worst": summary["top1_worst"]}
 
 
-class FiveWays(Experiment):
+class FiveWays(Recordable):
     kind = "Simulated"
     timed = False
     options = (

@@ -18,6 +18,8 @@ import re
 from statistics import median
 from typing import Any, Iterator, NamedTuple
 
+from harness.recordable import Recordable
+
 from chorale._common import outputs, program
 from chorale._common.emulated import Namespaces, link_name
 from chorale._common.errors import FAILED, SKIPPED, WRONG_USAGE, Failure
@@ -186,7 +188,7 @@ def table_line(rows: Rows) -> dict[str, Any]:
     }
 
 
-class Invent(Experiment):
+class Invent(Recordable):
     options = (Option("rounds", "5", "repetitions", whole(1)),)
     kind = "Emulated"
     patience_s = 300

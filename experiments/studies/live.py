@@ -12,8 +12,10 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
+from harness.recordable import Recordable
+
 from chorale._common import emulated
-from chorale.lab.experiment import Experiment, alternate
+from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
@@ -121,7 +123,7 @@ def line_of(rows: Rows, cell: Cell) -> list[str]:
     ]
 
 
-class Live(Experiment):
+class Live(Recordable):
     options = (
         Option("rounds", "3", "repetitions", whole(1)),
         Option("steps", "48", "timed steps of an asynchronous run", whole(RING_SHARE)),

@@ -13,11 +13,12 @@ from __future__ import annotations
 from statistics import mean
 from typing import Any, Iterator, NamedTuple
 
+from harness.described import Described, accuracies, options_of
+
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import canvas
 from chorale.study import report, verdicts
 from chorale.study.grid import Cell
-from chorale.study.run import Described, accuracies, options_of
 from chorale.study.subjects import Outcome
 from chorale.study.tuning import Setting
 

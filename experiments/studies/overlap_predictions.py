@@ -13,9 +13,10 @@ import tempfile
 from statistics import median
 from typing import Iterator, NamedTuple
 
+from harness.recordable import Recordable
+
 from chorale._common import emulated, outputs
 from chorale._places import EXPERIMENTS
-from chorale.lab.experiment import Experiment
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import Row, Rows, groups, markdown, where
 
@@ -89,7 +90,7 @@ def error_percent(row: Row) -> float:
     return float(100 * (row["predicted_ms"] / row["step_ms"] - 1))
 
 
-class OverlapPredictions(Experiment):
+class OverlapPredictions(Recordable):
     options = (
         Option("clusters", "6", "number of clusters", whole(1)),
         Option("seed", "201", "seed of the first cluster", whole(0)),

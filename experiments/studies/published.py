@@ -5,7 +5,7 @@ docs/published/papers.md names the source of each number. The training runs need
 
 # Each paper is one part. A row holds one quantity twice, in the columns `theirs` and `ours`. The
 # column `setting` is the parameter that a paper varies. The properties of graphs come from
-# chorale explain, and the trainings from chorale.lab.papers.
+# chorale explain, and the trainings from harness/papers.py.
 
 from __future__ import annotations
 
@@ -14,13 +14,16 @@ import math
 from statistics import mean
 from typing import Any, Iterable, Iterator
 
+from harness.recordable import Recordable
+from harness.recorded import PUBLISHED
+
 from chorale._common import outputs, spec
-from chorale.lab.experiment import Experiment
+from chorale._places import EXPERIMENTS
 from chorale.lab.options import Option, whole
-from chorale.lab.recorded import PUBLISHED
 from chorale.lab.stats import spread
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
+PAPERS = EXPERIMENTS / "studies/harness/papers.py"
 PARTS = ("relay-sum", "base-k", "exponential", "beyond-gap", "choco")
 
 # For each k, the lengths of the graphs that the code of Takezawa et al. builds for 2 to 40 workers.
@@ -180,7 +183,7 @@ def choco_table(rows: Rows) -> str:
     return markdown(head, lines, texts=0)
 
 
-class Published(Experiment):
+class Published(Recordable):
     options = (
         Option("most-workers", "96", "the largest case of RelaySum's figure", whole(6)),
         Option("seeds", "3", "runs of each noisy case", whole(1)),
@@ -204,9 +207,9 @@ class Published(Experiment):
         return self.train(part)
 
     def train(self, part: str, *arguments: int) -> Rows:
-        """The arguments go by position to the part's function in chorale.lab.papers.PARTS."""
+        """The arguments go by position to the part's function in PARTS of harness/papers.py."""
         python = self.python("numpy")  # This need not be the interpreter that runs this script.
-        return json.loads(self.output(python, "-m", "chorale.lab.papers", part, *arguments))
+        return json.loads(self.output(python, PAPERS, part, *arguments))
 
     def explain(self, graph: str, workers: str, field: str) -> dict[int, Any]:
         """Return a property of a gossip graph for each of these worker counts."""

@@ -6,7 +6,8 @@ from __future__ import annotations
 import shlex
 from typing import Iterator
 
-from chorale.lab.experiment import Experiment
+from harness.recordable import Recordable
+
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.results import bandwidths, networks
 
@@ -111,7 +112,7 @@ def table_of_changes(rows: Rows) -> str:
     return legend + markdown(["setting", *(f"`{method}`" for method in shown)], lines)
 
 
-class Ranking(Experiment):
+class Ranking(Recordable):
     kind = "Simulated"
     timed = False
     pictures = {"figure/by-bandwidth.png": "plots/scaling-and-bandwidth.png"}

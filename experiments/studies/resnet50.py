@@ -18,9 +18,10 @@ import tempfile
 from statistics import median
 from typing import Any, Dict, Iterator, NamedTuple
 
+from harness import peers
+
 from chorale._common import machine
 from chorale._places import EXPERIMENTS
-from chorale.lab import peers
 from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, choice, whole
 from chorale.lab.tables import Row, Rows, from_csv, groups, markdown, to_csv, where

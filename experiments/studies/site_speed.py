@@ -13,14 +13,16 @@ import time
 from statistics import median
 from typing import Iterator, NamedTuple
 
-from chorale._places import ROOT
-from chorale.lab import site_hosts
-from chorale.lab.experiment import Experiment, alternate
+from harness import site_hosts
+from harness.recordable import Recordable
+
+from chorale._places import EXPERIMENTS
+from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
-SCRIPT = ROOT / "examples/pytorch/paced_site.py"
+SCRIPT = EXPERIMENTS / "bench/paced_site.py"
 LINK = "1gbit"
 STEP_S = 0.1
 PERIOD = 10
@@ -224,7 +226,7 @@ def kills_headline(rows: Rows) -> tuple[str, str, str]:
     )
 
 
-class SiteSpeed(Experiment):
+class SiteSpeed(Recordable):
     options = (
         Option("rounds", "3", "repetitions without --kills", whole(1)),
         Option("kills", "0", "kill so many sites in turn, also under torchft", whole(0, SITES)),

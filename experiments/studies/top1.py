@@ -15,11 +15,13 @@ import time
 from statistics import mean, stdev
 from typing import Any, Iterator
 
+from harness.recordable import Recordable
+
 from chorale._common.errors import SKIPPED, Failure
 from chorale._common.text import plural
 from chorale._places import EXPERIMENTS
 from chorale.lab import tables
-from chorale.lab.experiment import Experiment, digest
+from chorale.lab.experiment import digest
 from chorale.lab.options import REAL, Option, whole
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
@@ -77,7 +79,7 @@ def difference_cell(rows: Rows) -> str:
     return f"{points:+.2f}"
 
 
-class Top1(Experiment):
+class Top1(Recordable):
     options = (
         Option("seeds", "3", "trainings per recipe and system", whole(1)),
         Option(

@@ -15,10 +15,11 @@ import pathlib
 from statistics import median
 from typing import Any, Callable, Iterator, NamedTuple
 
+from harness import recorded
+from harness.recordable import Recordable
+
 from chorale._common import outputs
 from chorale._common.errors import Failure
-from chorale.lab import recorded
-from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, column, from_csv, groups, markdown, where
 from chorale.plots import canvas
 from chorale.results import published
@@ -266,7 +267,7 @@ def speed_up_table(rows: Rows) -> str:
     return markdown(head, lines)
 
 
-class Trainings(Experiment):
+class Trainings(Recordable):
     kind = "Simulated"
     timed = False
     page = recorded.PUBLISHED

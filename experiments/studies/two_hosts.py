@@ -11,10 +11,12 @@ import re
 import tempfile
 from typing import Iterator, NamedTuple
 
+from harness import peers
+from harness.recordable import Recordable
+
 from chorale._common import emulated
 from chorale._places import EXPERIMENTS
-from chorale.lab import peers
-from chorale.lab.experiment import Experiment, alternate
+from chorale.lab.experiment import alternate
 from chorale.lab.options import Option, whole
 from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
@@ -51,7 +53,7 @@ def efficiency(row: Row, rows: Rows) -> float:
     return float(alone_ms / row["step_ms"])
 
 
-class TwoHosts(Experiment):
+class TwoHosts(Recordable):
     options = (
         Option("rounds", "3", "repetitions; each starts with another run", whole(1)),
         Option("steps", "7", "steps per run; the first 2 are not timed", whole(UNTIMED_STEPS + 1)),

@@ -4,7 +4,7 @@
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-table=$(experiments/bandwidth.py --models=1B --program=build/release/chorale)
+table=$(experiments/studies/bandwidth.py --models=1B --program=build/release/chorale)
 "${PYTHON:-python3}" - "$table" <<'PYTHON'
 import json, math, re, subprocess, sys
 
@@ -34,6 +34,6 @@ error = float(re.search(r"simulator\s+within\s+([0-9.]+)%", sys.argv[1])[1])
 assert error < 0.5, f"the simulator is {error} % from the study's closed form"
 with open("docs/published/bandwidth.md", encoding="utf-8") as file:
     stale = set(lines) - set(file.read().splitlines())
-assert not stale, f"docs/published/bandwidth.md lacks {stale}: run experiments/bandwidth.py --record"
+assert not stale, f"docs/published/bandwidth.md lacks {stale}: run experiments/studies/bandwidth.py --record"
 print(checks + 2, "checks")
 PYTHON

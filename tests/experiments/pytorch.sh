@@ -18,7 +18,7 @@ shows 'step 100: loss 0\.' "${run[@]}" "$root/examples/pytorch/hook.py"
 grep -q bf16 output
 shows '^rhd .* 0$' "${run[@]}" "$root/examples/pytorch/compare.py" rhd
 shows 'platforms: .*ethernet' "$python" -m chorale.simulate --help
-shows ',0,1,DDP step' "$python" "$root/experiments/peers/torch_allreduce.py" --system=torch-own --workers=2 --sizes=65540 \
+shows ',0,1,DDP step' "$python" "$root/experiments/bench/torch_allreduce.py" --system=torch-own --workers=2 --sizes=65540 \
     --ddp --calls=1 --warmup=0
 shows '^chorale$' "$python" -c 'import importlib.metadata, torch.distributed
 importlib.metadata.entry_points(group="torch.distributed.backends")["chorale"].load()()

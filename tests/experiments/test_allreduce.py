@@ -1,14 +1,16 @@
-"""Checks how experiments/allreduce.py compares beside busy processes, and with an earlier build."""
+"""Checks how allreduce.py compares beside busy processes, and with an earlier build."""
 
 import pathlib
 import sys
 import tempfile
 import unittest
 
-from chorale.lab import recorded, tables
+from harness import recorded
+
+from chorale.lab import tables
 from tests.running import PROGRAM, run_command
 
-SCRIPT = pathlib.Path(__file__).resolve().parents[2] / "experiments/allreduce.py"
+SCRIPT = pathlib.Path(__file__).resolve().parents[2] / "experiments/studies/allreduce.py"
 
 
 def run(*words):

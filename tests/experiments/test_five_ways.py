@@ -1,4 +1,4 @@
-"""Checks experiments/five_ways.py, with a tiny model instead of ResNet-50."""
+"""Checks experiments/studies/five_ways.py, with a tiny model instead of ResNet-50."""
 
 import json
 import math
@@ -11,8 +11,10 @@ import unittest
 from statistics import fmean
 from unittest import mock
 
+from harness import recorded
+
 from chorale._common.errors import Failure
-from chorale.lab import recorded, tables
+from chorale.lab import tables
 from chorale.lab.tables import column, where
 from tests.running import PROGRAM, run_chorale
 

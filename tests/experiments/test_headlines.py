@@ -3,8 +3,9 @@
 import re
 import unittest
 
+from harness import recorded
+
 from chorale._places import ROOT
-from chorale.lab import recorded
 
 
 def headline(name, rows):

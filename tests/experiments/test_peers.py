@@ -2,7 +2,9 @@
 
 import unittest
 
-from chorale.lab import peers, recorded, tables
+from harness import peers, recorded
+
+from chorale.lab import tables
 
 K, M = 1 << 10, 1 << 20
 

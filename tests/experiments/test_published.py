@@ -17,8 +17,10 @@ try:
 except ImportError:
     raise unittest.SkipTest("NumPy is not installed") from None
 
+from harness import papers, recorded
+
 import chorale.convex
-from chorale.lab import papers, recorded, tables
+from chorale.lab import tables
 from chorale.lab.tables import where
 
 RECORDED = tables.from_csv((recorded.FOLDER / "published.csv").read_text(encoding="utf-8"))
@@ -52,7 +54,7 @@ class Results(unittest.TestCase):
                 [
                     sys.executable,
                     "-B",
-                    ROOT / "experiments/published.py",
+                    ROOT / "experiments/studies/published.py",
                     f"--program={BUILD}/chorale",
                     f"--out={out}",
                     "--most-workers=12",

@@ -11,9 +11,11 @@ import tempfile
 import unittest
 from unittest import mock
 
+from harness import recorded
+
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS
-from chorale.lab import recorded, tables
+from chorale.lab import tables
 from tests.running import PROGRAM
 
 

@@ -28,7 +28,7 @@ class Methods(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         words = ["--workers=2", "--steps=40", "--only=local", "--seeds=1"]
-        script = ROOT / "experiments/methods.py"
+        script = ROOT / "experiments/studies/methods.py"
         run_command(
             [sys.executable, "-B", script, *words, f"--program={PROGRAM}", f"--out={FOLDER}"]
         )
@@ -87,7 +87,7 @@ class Clusters(unittest.TestCase):
             [
                 sys.executable,
                 "-B",
-                ROOT / "experiments/clusters.py",
+                ROOT / "experiments/studies/clusters.py",
                 folder,
                 f"--program={PROGRAM}",
                 f"--out={folder}/out",
@@ -112,7 +112,13 @@ class Advice(unittest.TestCase):
         ]
         words += ["--calibrations=1", "--repeats=1"]
         table = subprocess.check_output(
-            [sys.executable, "-B", ROOT / "experiments/advice.py", f"--program={PROGRAM}", *words],
+            [
+                sys.executable,
+                "-B",
+                ROOT / "experiments/studies/advice.py",
+                f"--program={PROGRAM}",
+                *words,
+            ],
             text=True,
         )
         rows = rows_of("advice/runs.csv")

@@ -1,12 +1,13 @@
-"""Checks the fit, the predictions and the tables of experiments/trainings.py against formulas."""
+"""Checks the fit, the predictions and the tables of studies/trainings.py against formulas."""
 
 import sys
 import tempfile
 import unittest
 from statistics import median
 
+from harness import recorded
+
 from chorale._common.errors import Failure
-from chorale.lab import recorded
 from chorale.lab.tables import where
 from tests.running import PROGRAM, run_chorale
 

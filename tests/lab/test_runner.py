@@ -12,7 +12,9 @@ import sys
 import tempfile
 import unittest
 
-from chorale.lab import pages, recorded, stats, tables
+from harness import pages, recorded
+
+from chorale.lab import stats, tables
 from chorale.lab.experiment import alternate
 from tests.running import ROOT, run_chorale, run_command
 
@@ -21,11 +23,11 @@ FIGURE = re.compile(
 )
 COUNTING = '''"""Counts its measurements in a file, and stops at the case that STOP names."""
 import os, signal, sys
-from chorale.lab.experiment import Experiment
+from harness.recordable import Recordable
 from chorale.lab.options import Option, whole
 from chorale.lab.tables import column
 
-class Counting(Experiment):
+class Counting(Recordable):
     options, timed = [Option("scale", "1", "a factor", whole(1))], False
 
     def cases(self):
@@ -169,7 +171,7 @@ class Published(unittest.TestCase):
 
     def test_every_experiment_has_a_short_help_and_a_row_in_the_manual(self):
         manual = (ROOT / "docs/experiments.md").read_text(encoding="utf-8")
-        for path in set((ROOT / "experiments").glob("*.py")) - {ROOT / "experiments/chorale.py"}:
+        for path in recorded.STUDIES.glob("*.py"):
             self.assertIn(f"| `{path.name}` |", manual)
             text = subprocess.check_output(
                 [sys.executable, "-B", path, "--help"], text=True, env={}, timeout=200
@@ -178,7 +180,7 @@ class Published(unittest.TestCase):
 
 
 class Runs(unittest.TestCase):
-    """These run in a copy of the tree, without PYTHONPATH."""
+    """These run in a copy of the tree. A study needs no PYTHONPATH."""
 
     def setUp(self):
         self.root = pathlib.Path(tempfile.mkdtemp())
@@ -186,11 +188,11 @@ class Runs(unittest.TestCase):
         for name in "python", "plots", "experiments", "docs":
             shutil.copytree(ROOT / name, self.root / name, symlinks=True)
         shutil.copy(ROOT / "README.md", self.root)
-        (self.root / "experiments/counting.py").write_text(COUNTING)
+        (self.root / "experiments/studies/counting.py").write_text(COUNTING)
 
     def call(self, script, *words, stop="", path=""):
         return run_command(
-            [sys.executable, "-B", self.root / "experiments" / script, *words],
+            [sys.executable, "-B", self.root / "experiments/studies" / script, *words],
             code=None,
             env={**os.environ, "PYTHONPATH": path, "STOP": stop},
         )
@@ -199,8 +201,9 @@ class Runs(unittest.TestCase):
         return (self.root / "results/counting/calls").read_text()
 
     def check_example(self, source):
-        (self.root / "experiments/mine.py").write_text(source, encoding="utf-8")
-        done = self.call("mine.py", "--sizes", "4K", "--rounds=2")
+        script = self.root / "mine.py"
+        script.write_text(source, encoding="utf-8")
+        done = self.call(script, "--sizes", "4K", "--rounds=2", path=str(self.root / "python"))
         self.assertEqual(done.returncode, 0, done.stderr)
         rows = tables.from_csv((self.root / "results/mine/runs.csv").read_text())
         self.assertEqual([row["spec"] for row in rows], ["ring", "naive", "naive", "ring"])
@@ -268,7 +271,7 @@ class Runs(unittest.TestCase):
         git = ["git", "-C", self.root, "-c", "user.name=test", "-c", "user.email=test@invalid"]
         for words in ["init", "-q"], ["add", "experiments"], ["commit", "-qm", "start"]:
             run_command([*git, *words])
-        script = self.root / "experiments/counting.py"
+        script = self.root / "experiments/studies/counting.py"
         script.write_text(COUNTING + "# changed\n")
         rows = self.root / "experiments/recorded/counting.csv"
         done = self.call("counting.py", "--record")
@@ -284,16 +287,6 @@ class Runs(unittest.TestCase):
         self.assertIn("(../../experiments/recorded/counting.csv)", child)
         self.assertIn("The sum is 30.", child)
 
-    def test_a_section_without_an_introduction_gets_its_heading_with_its_rows(self):
-        self.add_section("docs/results.md")
-        with_heading = COUNTING.replace("    options,", '    heading = "Counts"\n    options,')
-        (self.root / "experiments/counting.py").write_text(with_heading)
-        self.assertEqual(self.call("counting.py", "--record").returncode, 0)
-        self.assertIn(
-            "<!-- begin counting -->\n## Counts\n\nCounts its measurements in a file",
-            (self.root / "docs/results.md").read_text(encoding="utf-8"),
-        )
-
     def test_record_keeps_rows_and_writes_both_pages(self):
         results, readme = self.root / "docs/results.md", self.root / "README.md"
         self.assertIn("has no section counting", self.call("counting.py", "--record").stderr)
@@ -304,7 +297,7 @@ class Runs(unittest.TestCase):
         self.assertEqual(self.call("counting.py", "--scale=2", "--record").returncode, 0)
         self.assertRegex(
             (self.root / "experiments/recorded/counting.csv").read_text(),
-            r"# command: experiments/counting.py --scale=2 --record\n(# .*\n){3}"
+            r"# command: experiments/studies/counting.py --scale=2 --record\n(# .*\n){3}"
             r"case,square\n0,0\n1,2\n2,8\n",
         )
         doctor = run_chorale(["doctor", "--local", "--json"], code=None)
@@ -321,8 +314,8 @@ class Runs(unittest.TestCase):
             "| [squares](results.md#squares-summed) | up to 32 | none |\n",
             results.read_text(encoding="utf-8"),
         )
-        (self.root / "experiments/stale.py").write_text(
-            "from chorale.lab import recorded\nprint(*recorded.stale())"
+        (self.root / "experiments/studies/stale.py").write_text(
+            "from harness import recorded\nprint(*recorded.stale())"
         )
         self.assertEqual(self.call("stale.py").stdout, "\n")
         readme.write_text(text.replace("square is 32", "square is 33"), encoding="utf-8")

@@ -310,7 +310,9 @@ class ChainerMN(Folder):
         manual = pathlib.Path(ROOT, "docs", "published.md").read_text(encoding="utf-8")
         for n in points:
             claim = f"| {n} | {points[n]:.0f} % | {predicted[n]:.0f} % ("
-            self.assertTrue(claim in manual, f"{claim}: run experiments/chainermn.py --record")
+            self.assertTrue(
+                claim in manual, f"{claim}: run experiments/studies/chainermn.py --record"
+            )
         self.assertLess(max(abs(points[n] / predicted[n] - 1) for n in points), 0.03)
         with mock.patch.object(published, "simulate", side_effect=AssertionError):
             self.assertEqual(self.draw()[1], [predicted])

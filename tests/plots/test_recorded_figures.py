@@ -2,7 +2,8 @@
 
 import sys
 
-from chorale.lab import recorded
+from harness import recorded
+
 from tests.plots.support import Folder, texts
 
 

@@ -1,4 +1,4 @@
-"""Checks the PyTorch reference of experiments/five_ways.py against separate workers."""
+"""Checks the PyTorch reference of experiments/studies/five_ways.py against separate workers."""
 
 import argparse
 import copy

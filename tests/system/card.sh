@@ -15,7 +15,7 @@
 #               with two GPUs, also check NCCL, and train with inner=nccl
 #   segments    time the ring with several values of --segment
 #   pytorch     run card_torch.py by chorale.launch: DDP and FSDP2, gossip, DiLoCo, a named schedule and a resume
-#   speed       compare ResNet-50 with PyTorch (experiments/resnet50.py), if that has CUDA and the GPU has bf16
+#   speed       compare ResNet-50 with PyTorch (experiments/studies/resnet50.py), if that has CUDA and the GPU has bf16
 #
 #   tests/system/card.sh [--out=DIR] [--program=PATH] [--torch=PYTHON] [--small] [PART...]
 #
@@ -249,7 +249,7 @@ speed() {
         { echo "no PyTorch with CUDA for python3"; return 77; }
     python3 -c 'import sys, torch; sys.exit(torch.cuda.get_device_capability() < (8, 0))' ||
         { echo "the comparison uses bf16, which this GPU lacks"; return 77; }
-    experiments/resnet50.py --rounds=3 --program="$program"
+    experiments/studies/resnet50.py --rounds=3 --program="$program"
 }
 
 # Train on the device, and compare with the same training on the CPU, where libchorale sends. Then resume from step 5.

@@ -1,4 +1,4 @@
-"""What our published studies share. In all of them, a small model learns Fashion-MNIST."""
+"""A study made of commands of `chorale study`, in which a small model learns Fashion-MNIST."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from typing import Iterable
 from chorale._common.errors import Failure
 from chorale.lab.options import Command, Option, Values, whole
 from chorale.lab.tables import Row, Rows
+from chorale.study import grid, verdicts
+from chorale.study.run import TUNING_SEED, Study
+from chorale.study.subjects import Outcome
 
-from .. import grid, verdicts
-from ..subjects import Outcome
-from .runner import Study
-from .training import TUNING_SEED
+from .recordable import Recordable
 
 FASHION_MNIST = "/usr/share/datasets/fashion-mnist"
 RATE_OPTIONS = ("--lr-batch=0", "--lr-schedule=cosine")
 MOST_SEEDS = (TUNING_SEED - 1) // 2  # Even after --recheck, no reported run has the tuning's seed.
 
 
-class Described(Study):
-    """A study that consists of several commands of `chorale study`, one for each method."""
+class Described(Recordable, Study):
+    """Runs one command for each method."""
 
     model_options = ("--model=lenet", "--image-size=16")
     profile = "p100-fp32"

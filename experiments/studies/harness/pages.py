@@ -13,8 +13,6 @@ from typing import Iterable
 
 from chorale._common.errors import Failure
 
-from . import tables
-
 SECTION = re.compile(r"(?P<begin><!-- begin (?P<name>\S+) -->\n).*?(?P<end><!-- end -->)", re.S)
 HEADING = re.compile(r"^#+ (.*)", re.M)
 COLUMNS = 100
@@ -70,12 +68,6 @@ def anchor(page: pathlib.Path, name: str) -> str:
     above, _, _ = page.read_text(encoding="utf-8").partition(f"<!-- begin {name} -->")
     heading = HEADING.findall(SECTION.sub("", above))[-1]
     return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
-
-
-def record(page: pathlib.Path, name: str, body: str) -> None:
-    """Replace one section of a page or of its child. Raises Failure if none has it."""
-    found = find(page, name)
-    tables.write(found, filled(found.read_text(encoding="utf-8"), {name: body}))
 
 
 def stale(pages: Iterable[pathlib.Path], bodies: dict[str, str]) -> dict[pathlib.Path, str]:

@@ -1,9 +1,9 @@
 """The problems of the papers in docs/published/papers.md, and the numbers to compare with.
 
-That page gives the source of each number. This module needs NumPy, so experiments/published.py
+That page gives the source of each number. This module needs NumPy, so published.py
 runs it with an interpreter that has it:
 
-    python -m chorale.lab.papers relay-sum MOST_WORKERS | beyond-gap SEEDS | choco
+    papers.py relay-sum MOST_WORKERS | beyond-gap SEEDS | choco
 
 It prints a JSON list of rows. Each has the published value `theirs` and chorale's value `ours`.
 """
@@ -19,8 +19,7 @@ from typing import Any, Callable, Iterator, NamedTuple, Sequence
 import numpy
 
 from chorale.convex import iterates
-
-from .tables import Row
+from chorale.lab.tables import Row
 
 Array = Any  # numpy.ndarray
 

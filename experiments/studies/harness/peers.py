@@ -15,11 +15,11 @@ from typing import Any, Iterable, Sequence
 
 from chorale._common import machine, program
 from chorale._common.errors import Failure
+from chorale.lab import stats
+from chorale.lab.options import Option
+from chorale.lab.tables import Row, Rows
 
-from . import stats
-from .experiment import Experiment
-from .options import Option
-from .tables import Row, Rows
+from .recordable import Recordable
 
 # The columns of each kind of comparison. checked() drops a printed column that is not listed.
 COLUMNS = {
@@ -157,7 +157,7 @@ def framed(rows: Rows, tables: str) -> str:
     return text
 
 
-class Comparison(Experiment):
+class Comparison(Recordable):
     """An experiment whose runs print CSV. It fails at its end if any of them has failed."""
 
     folder = "peers"

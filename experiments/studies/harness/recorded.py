@@ -16,11 +16,13 @@ from typing import Any, Iterator, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._places import EXPERIMENTS, ROOT
+from chorale.lab import tables
+from chorale.lab.tables import Rows
 
-from . import pages, tables
-from .tables import Rows
+from . import pages
 
 FOLDER = EXPERIMENTS / "recorded"
+STUDIES = EXPERIMENTS / "studies"
 RESULTS = ROOT / "docs/results.md"
 PUBLISHED = ROOT / "docs/published.md"
 # Both summaries begin with the results of these pages, in this order.
@@ -37,28 +39,24 @@ class Recording(NamedTuple):
     name: str
     page: pathlib.Path
     rows: Rows
-    made_by: Any  # the subclass of Experiment
+    made_by: Any  # the subclass of Recordable
 
 
 @functools.lru_cache(maxsize=None)
 def experiment(name: str) -> Any:
-    """Import experiments/NAME.py, and return the subclass of Experiment that it defines."""
-    path = EXPERIMENTS / f"{name}.py"
-    spec = importlib.util.spec_from_file_location(f"experiments.{name}", path)
+    """Import studies/NAME.py, and return the subclass of Recordable that it defines."""
+    path = STUDIES / f"{name}.py"
+    spec = importlib.util.spec_from_file_location(f"studies.{name}", path)
     assert spec and spec.loader
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module
-    sys.path.append(str(EXPERIMENTS))  # A script can import from its own folder.
-    try:
-        spec.loader.exec_module(module)
-    finally:
-        sys.path.remove(str(EXPERIMENTS))
+    spec.loader.exec_module(module)
     for value in vars(module).values():
-        # The module of Experiment imports this one, so a method stands in for issubclass().
+        # The module of Recordable imports this one, so a method stands in for issubclass().
         is_experiment = isinstance(value, type) and hasattr(value, "headline")
         if is_experiment and value.__module__ == spec.name:
             return value
-    raise Failure(f"{path} has no experiment: define a subclass of Experiment in it")
+    raise Failure(f"{path} has no experiment: define a subclass of Recordable in it")
 
 
 def result_pages() -> list[pathlib.Path]:
@@ -113,12 +111,8 @@ def _origin(recording: Recording) -> str:
 
 
 def _body(recording: Recording) -> str:
-    made_by = recording.made_by
-    paragraphs = [_origin(recording), made_by.table(recording.rows)]
-    if made_by.heading:
-        description = sys.modules[made_by.__module__].__doc__
-        paragraphs = [f"## {made_by.heading}", str(description), *paragraphs]
-    return pages.wrapped("\n\n".join(paragraphs))
+    table = recording.made_by.table(recording.rows)
+    return pages.wrapped(f"{_origin(recording)}\n\n{table}")
 
 
 def _summary(recordings: list[Recording]) -> str:

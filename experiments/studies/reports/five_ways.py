@@ -1,4 +1,4 @@
-"""The tables and the figure of experiments/five_ways.py. They depend on nothing but its rows.
+"""The tables and the figure of five_ways.py. They depend on nothing but its rows.
 
 A row's `purpose` is plateau, tuning or final for a training, and clock for a simulated step time.
 A training that has diverged has no `top1` and no `loss`. Accuracies are stored as fractions.

@@ -1,1 +1,1 @@
-"""The runner of experiments, and the code that they share with the sweep."""
+"""The runner of experiments, with its options, statistics and tables. A study is an experiment."""

@@ -5,8 +5,6 @@ writes the results as CSV and as a Markdown table, and can resume after an inter
 with a one-line error message, raise Failure. docs/experiments.md has an example.
 """
 
-# Users' own experiments import this module, so its public names and keywords must keep working.
-
 from __future__ import annotations
 
 import contextlib
@@ -23,7 +21,6 @@ import shutil
 import subprocess
 import sys
 import threading
-import time
 from typing import Any, Callable, Iterable, Iterator, Sequence, TypeVar
 
 from chorale._common import inputs, machine, outputs
@@ -31,15 +28,11 @@ from chorale._common import program as commands
 from chorale._common.errors import FAILED, SKIPPED, Failure
 from chorale._places import EXPERIMENTS, INSTALLED, PACKAGE, PROGRAM, ROOT
 
-from . import options, pages, recorded, tables
-from .options import FLAG, Command, Option
+from . import options, tables
+from .options import Command, Option
 from .tables import Row, Rows
 
 Turn = TypeVar("Turn")
-
-# Experiments that start a process themselves may use these two names of release 0.4.0.
-PR_SET_PDEATHSIG = 1
-END_WITH_PARENT = commands.end_with_parent
 
 # These exit codes have the same meaning in a shell.
 _NOT_EXECUTABLE = 126
@@ -47,7 +40,7 @@ _NOT_FOUND = 127
 _INTERRUPTED = 130
 
 _COMMIT_DIGITS = 7
-_DIRTY = "-dirty"  # This ends the name of a commit whose checkout has uncommitted changes.
+DIRTY = "-dirty"  # This ends the name of a commit whose checkout has uncommitted changes.
 _IDLE_LOAD = 0.5  # A higher load average causes a warning before times are measured.
 _NO_EFFECT_ON_ROWS = ("record", "out", "program")  # These options do not prevent a resumption.
 
@@ -117,17 +110,11 @@ class Experiment:
 
     name = ""  # the script's name in messages; the default is the file's name
     options: Sequence[Option] = ()  # the script's command-line options
-    recordable = True  # whether the script has the option --record
     arguments = ""  # the usage of arguments other than options, which are in args.words
-    kind = "Measured"  # how results are obtained: "Measured", "Emulated" or "Simulated"
     timed = True  # whether results depend on the load of the machine, which is then checked
     folder = ""  # the output folder below results/; the default is the file's name
-    page = recorded.RESULTS  # This page, or one of its children, has the experiment's section.
-    heading = ""  # If set, the section begins with this heading and the file's docstring.
     rows_file = "runs.csv"
     table_file = "table.md"
-    # Maps an image in the output folder to the path in the repository to which --record copies it.
-    pictures: dict[str, str] = {}
     patience_s = 86400  # the time limit of one command, in seconds
 
     # Define this method to measure one case of `cases()`, which it gets as keyword arguments. It
@@ -146,26 +133,6 @@ class Experiment:
         """
         return [{}]
 
-    @staticmethod
-    def headline(rows: Rows) -> list[tuple[str, str, str]]:
-        """Return lines of the summary in docs/results.md: comparison, result and limits."""
-        return []
-
-    @staticmethod
-    def highlight(rows: Rows) -> str:
-        """Return one sentence for the README's short list of results, without its full stop."""
-        return ""
-
-    @staticmethod
-    def details(rows: Rows) -> dict[str, str]:
-        """Override this to return further Markdown tables for the manual, by name.
-
-        For example, if `details()` in the script `latency.py` returns `{"sizes": table}`, that
-        table goes into the section marked `latency-sizes` on the manual page that shows the
-        script's main table.
-        """
-        return {}
-
     def place(self) -> pathlib.Path:
         """Return the output folder. The constructor calls this before `out` and `log` exist."""
         if self.args.out:
@@ -183,8 +150,7 @@ class Experiment:
         """
         has_run_here = (self.out / f"{self.path.stem}.log").exists()
         if not has_run_here:
-            names = (self.rows_file, self.table_file, *self.pictures)
-            outputs.check_folder(self.out, names, self.name)
+            outputs.check_folder(self.out, self._output_names(), self.name)
 
     def write_rows(self, rows: Rows) -> None:
         """Store the rows in the output folder. The file of an earlier measurement is renamed."""
@@ -195,7 +161,7 @@ class Experiment:
         print(table, end="", flush=True)
 
     def finish(self, rows: Rows) -> None:
-        """Override this to draw figures, or to raise Failure if the rows must not be recorded."""
+        """Override this to draw figures, or to raise Failure if a result is wrong."""
 
     # ---- what a subclass calls ----
 
@@ -292,13 +258,8 @@ class Experiment:
         """The program's commit. It is marked if the checkout's code has uncommitted changes."""
         commit = self._commit_of_program()
         if not INSTALLED and self._has_uncommitted_code():
-            return commit + _DIRTY
+            return commit + DIRTY
         return commit
-
-    @property
-    def section(self) -> str:
-        """The name of the recorded rows, and of their section in the manual."""
-        return self.path.stem.replace("_", "-")
 
     def _environment(self, variables: dict[str, Any]) -> dict[str, str]:
         """Return a command's environment, in which Python finds this package and this library."""
@@ -340,8 +301,6 @@ class Experiment:
         # Only the program reads values with units or ranges. So a first pass finds the program,
         # and a second one reads all values.
         self.args = self.command.parse(self.typed, lenient=True)
-        if INSTALLED and self._is_recording():
-            self.command.refuse("--record writes into a checkout: leave it out")
         self.program = self.find_program()
         # This hash is part of every key of cached(), so another program reuses no result.
         self.build = hashlib.sha256(self.program.read_bytes()).hexdigest()
@@ -357,20 +316,18 @@ class Experiment:
     def _default_folder(self) -> pathlib.Path:
         return pathlib.Path("results", self.folder or self.path.stem)
 
+    def _output_names(self) -> list[str]:
+        return [self.rows_file, self.table_file]
+
+    def _shared_options(self) -> list[Option]:
+        out_help = f"folder for the rows and the table (default {self._default_folder()})"
+        program_help = "path of the chorale program (default: build it in the checkout)"
+        return [Option("out", None, out_help), Option("program", None, program_help)]
+
     def _command_line(self) -> Command:
         """Return the parser. An option of the subclass replaces a shared one with the same key."""
-        out_help = f"folder for the rows and the table (default {self._default_folder()})"
-        shared = [
-            Option("out", None, out_help),
-            Option(
-                "program", None, "path of the chorale program (default: build it in the checkout)"
-            ),
-        ]
-        if self.recordable:
-            record_help = "keep the rows in experiments/recorded, and write the manual's table"
-            shared.append(Option("record", None, record_help, FLAG, since=(0, 4)))
         own_keys = {option.key for option in self.options}
-        added = [option for option in shared if option.key not in own_keys]
+        added = [option for option in self._shared_options() if option.key not in own_keys]
         synopsis = f"usage: {self.name} [options] {self.arguments}".strip()
         description = sys.modules[self.__module__].__doc__
         return Command(
@@ -395,10 +352,6 @@ class Experiment:
     def _missing(self, _keys: set[str]) -> list[str]:
         """Return a message for each thing that a command line with these keys lacks."""
         return []
-
-    def _is_recording(self) -> bool:
-        """True for the shared flag --record. A subclass may have its own --record=TEXT instead."""
-        return self.args.get("record") is True
 
     def find_program(self) -> pathlib.Path:
         """Return the path of the chorale program to run.
@@ -465,8 +418,10 @@ class Experiment:
     def run(self) -> None:
         """Measure, then write and show the results."""
         self.prepare()
-        if self._is_recording():
-            self._check_recording()
+        self._measure_and_show()
+        self.note(f"the rows are in {self.out / self.rows_file}")
+
+    def _measure_and_show(self) -> Rows:
         if self.timed:
             self._warn_of_load()
 
@@ -482,18 +437,7 @@ class Experiment:
 
         self.show(rows, table)
         self.finish(rows)
-        if self.args.get("record"):  # A subclass's own --record=TEXT counts here too.
-            self.record(rows)
-        self.note(f"the rows are in {self.out / self.rows_file}")
-
-    def _check_recording(self) -> None:
-        """Before the work, fail if the rows have no section, and warn of uncommitted code."""
-        pages.find(self.page, self.section)
-        if self.commit.endswith(_DIRTY):
-            self.note(
-                f"warning: the code has uncommitted changes, so --record cites {self.commit}: "
-                "commit them first if others are to reproduce the rows"
-            )
+        return rows
 
     def _warn_of_load(self) -> None:
         load = os.getloadavg()[0]
@@ -501,18 +445,6 @@ class Experiment:
             self.note(
                 f"the load is {load:.2f} before the first run: other programs may distort times"
             )
-
-    def record(self, rows: Rows) -> None:
-        """Store the rows and figures in the source checkout, and update the manual's pages."""
-        command = shlex.join([os.path.relpath(self.path, ROOT), *self.typed])
-        origin = {
-            "date": time.strftime("%Y-%m-%d"),
-            "commit": self.commit,
-            "machine": machine.describe(),
-        }
-        recorded.store(self.section, [{**origin, **row} for row in rows], self.path.stem, command)
-        for name, target in self.pictures.items():
-            shutil.copyfile(self.out / name, ROOT / target)
 
     @classmethod
     def source(cls) -> pathlib.Path:

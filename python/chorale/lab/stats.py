@@ -1,7 +1,5 @@
 """The statistics of all tables."""
 
-# Users' own experiments import this module, so its public names and keywords must keep working.
-
 from __future__ import annotations
 
 import math

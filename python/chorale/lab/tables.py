@@ -1,8 +1,5 @@
 """Selects rows of measurements, and formats Markdown tables. A row is a dictionary."""
 
-# Users' own experiments import this module, so its public names and keywords must keep working.
-# That includes the functions for CSV, which it takes from chorale.results.
-
 from __future__ import annotations
 
 import os

@@ -50,7 +50,6 @@ def plan_table(rows: Rows) -> str:
 class Command(Study):
     name = "chorale study"
     arguments = "[-- OPTIONS OF TRAIN | -- SCRIPT ...]"
-    recordable = False
     options = [
         *grid.OPTIONS,
         Option(

@@ -1,7 +1,7 @@
 """Runs a study (docs/study.md): it plans the cells, tunes them with equal effort, and reports.
 
-runner.py has the order of these stages. `chorale study` passes its own options to it. Our
-published studies are subclasses that list several such commands.
+runner.py has the order of these stages. `chorale study` passes its own options to it. A
+subclass can list several such commands.
 
 The modules of this package use these words:
 
@@ -15,8 +15,7 @@ The modules of this package use these words:
 - An open option is an option of a method that its spec does not spell out.
 """
 
-from .published import Described, accuracies, options_of
 from .runner import Study
 from .training import TUNING_SEED
 
-__all__ = ["TUNING_SEED", "Described", "Study", "accuracies", "options_of"]
+__all__ = ["TUNING_SEED", "Study"]

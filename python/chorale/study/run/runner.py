@@ -42,7 +42,6 @@ from .training import Training, Trainings, effort
 class Study(Experiment):
     """A subclass defines commands()."""
 
-    kind = "Simulated"
     timed = False
     table = staticmethod(report.table)
 
