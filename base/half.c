@@ -1,23 +1,8 @@
 /* half.c - conversions between f32 and 16-bit floats. */
 #include "base/half.h"
 
-#include <string.h>
-
+#include "base/float_bits.h"
 #include "base/half_avx2.h"
-
-static uint32_t bits_of(float value)
-{
-    uint32_t bits;
-    memcpy(&bits, &value, sizeof bits);
-    return bits;
-}
-
-static float float_of(uint32_t bits)
-{
-    float value;
-    memcpy(&value, &bits, sizeof value);
-    return value;
-}
 
 /* Drop the lowest `shift` bits, rounding to nearest even. A mantissa overflow carries into the exponent, as needed. */
 static uint32_t round_off(uint32_t magnitude, unsigned shift)
@@ -33,7 +18,7 @@ static uint32_t round_off(uint32_t magnitude, unsigned shift)
 
 uint16_t f16_from_f32(float value)
 {
-    const uint32_t bits = bits_of(value), sign = bits >> 16 & 0x8000, magnitude = bits & 0x7fffffff;
+    const uint32_t bits = f32_bits(value), sign = bits >> 16 & 0x8000, magnitude = bits & 0x7fffffff;
     if (magnitude > F32_INFINITY)
         return (uint16_t)(sign | 0x7e00 | (magnitude >> 13 & 0x3ff));
     if (magnitude >= F32_OF_65536)
@@ -41,7 +26,7 @@ uint16_t f16_from_f32(float value)
     /* A denormal f16 must be rounded to a multiple of 2^-24. Adding 0.5F does this, because f32 values between 0.5 and
      * 1 are exactly 2^-24 apart. */
     if (magnitude < F32_OF_2_TO_M14)
-        return (uint16_t)(sign | (bits_of(float_of(magnitude) + 0.5F) - bits_of(0.5F)));
+        return (uint16_t)(sign | (f32_bits(f32_from_bits(magnitude) + 0.5F) - f32_bits(0.5F)));
     return (uint16_t)(sign | (round_off(magnitude, 13) - EXPONENTS_APART));
 }
 
@@ -49,17 +34,17 @@ float f16_to_f32(uint16_t bits)
 {
     const uint32_t sign = (uint32_t)(bits & 0x8000) << 16, magnitude = bits & 0x7fff;
     if (magnitude > F16_INFINITY)
-        return float_of(sign | F32_INFINITY | UINT32_C(0x400000) | magnitude << 13);
+        return f32_from_bits(sign | F32_INFINITY | UINT32_C(0x400000) | magnitude << 13);
     if (magnitude == F16_INFINITY)
-        return float_of(sign | F32_INFINITY);
+        return f32_from_bits(sign | F32_INFINITY);
     if (magnitude < 0x400)
-        return float_of(sign | bits_of((float)magnitude * 0x1p-24F));
-    return float_of(sign | (magnitude + EXPONENTS_APART) << 13);
+        return f32_from_bits(sign | f32_bits((float)magnitude * 0x1p-24F));
+    return f32_from_bits(sign | (magnitude + EXPONENTS_APART) << 13);
 }
 
 uint16_t bf16_from_f32(float value)
 {
-    const uint32_t bits = bits_of(value);
+    const uint32_t bits = f32_bits(value);
     if ((bits & 0x7fffffff) > F32_INFINITY)
         return (uint16_t)(bits >> 16 | 0x40);
     return (uint16_t)round_off(bits, 16);
@@ -67,7 +52,7 @@ uint16_t bf16_from_f32(float value)
 
 float bf16_to_f32(uint16_t bits)
 {
-    return float_of((uint32_t)bits << 16);
+    return f32_from_bits((uint32_t)bits << 16);
 }
 
 #if defined(__x86_64__)
