@@ -16,3 +16,5 @@ endforeach()
 
 add_library(chorale_algos STATIC ${sources})
 target_link_libraries(chorale_algos PRIVATE chorale_flags PkgConfig::EXPAT PUBLIC chorale_base)
+# These files pass vectors only to functions that are always inlined, so the calling convention does not matter.
+set_source_files_properties(codecs/rice_decode.c codecs/rice_encode.c PROPERTIES COMPILE_OPTIONS -Wno-psabi)

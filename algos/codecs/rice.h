@@ -1,0 +1,44 @@
+/* rice.h - codes a page of finite values in a given number of bytes, for the wire format `quantized`.
+ *
+ * Each value is rounded to a multiple of a step, and the multiples are written in a Rice code (Golomb 1966; Rice 1979).
+ * The encoder looks for the finest step whose code fits. rice_layout.h describes the bytes.
+ *
+ * A pseudo-random dither is added before rounding and subtracted after decoding (Roberts 1962; Schuchman 1964). The
+ * error then has the variance of rounding to nearest, but a mean of zero, however small the value. The dither's seed is
+ * a hash of the page, so equal pages have equal bytes.
+ *
+ * The coder is written once, with the vector types of GCC and Clang, and compiled for each instruction set. All
+ * versions give the same bits, also in a thread that flushes denormal numbers, because every f32 sum has a fixed order
+ * and no result depends on a denormal number. */
+#ifndef CHORALE_ALGOS_CODECS_RICE_H
+#define CHORALE_ALGOS_CODECS_RICE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+enum {
+    RICE_BLOCK = 32, /* values that share a Rice parameter */
+    RICE_PAGE = 1024,
+    RICE_MOST_BYTES = RICE_PAGE,
+    /* The largest magnitude of a page must be 0, or at least 2^RICE_LEAST_EXPONENT and below 2^RICE_MOST_EXPONENT.
+     * Magnitudes below 2^RICE_ZERO_EXPONENT count as zero. So all squares and their sum are normal numbers. */
+    RICE_ZERO_EXPONENT = -63,
+    RICE_LEAST_EXPONENT = -35,
+    RICE_MOST_EXPONENT = 50
+};
+
+/* In ascending order: a processor that runs one version also runs the earlier ones. */
+enum rice_version { RICE_PLAIN, RICE_AVX2, RICE_AVX512 };
+enum rice_version rice_best_version(void);
+
+/* Encodes 1 to 32 blocks into exactly `length` bytes, of which the first is even. If the bytes are too few for about
+ * 1.5 bits per value, the page may decode as zeros. Returns false, and writes nothing, if the largest magnitude is out
+ * of range or not finite. `ahead` points to as many values again, which are only prefetched. */
+bool rice_encode(enum rice_version version, const float *values, const float *ahead, size_t blocks,
+                 unsigned char *bytes, size_t length);
+/* sums = addends + the decoded values. `addends` may be `sums`, or NULL to add nothing. Returns false, and writes
+ * nothing, if the bytes are not a valid page. */
+bool rice_decode(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,
+                 float *sums, size_t blocks);
+
+#endif

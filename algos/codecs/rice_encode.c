@@ -1,0 +1,370 @@
+/* rice_encode.c - measures a page, finds the finest step whose code fits, and writes the code (see rice.h). */
+#include <math.h>
+#include <stdlib.h>
+
+#include "algos/codecs/rice_layout.h"
+
+#define BITS_OF_POWER(exponent) ((127 + (exponent)) << 23)
+
+struct rows {
+    rice_floats values[RICE_ROWS]; /* negated at random */
+    rice_floats dithers[RICE_ROWS];
+    rice_bits symbols[RICE_ROWS];
+};
+
+struct page {
+    struct rows rows[RICE_BLOCKS];
+    size_t blocks;
+    uint16_t seed;
+    int levels[RICE_BLOCKS]; /* of the mean magnitudes; 0 for an empty block */
+    int zeros[RICE_BLOCKS];
+    float energy; /* the sum of squares */
+    struct rice_plan plan;
+};
+
+RICE_INLINE rice_floats magnitudes_of(rice_floats values)
+{
+    return (rice_floats)((rice_bits)values & ~RICE_SIGN);
+}
+
+/* Returns -1 where the magnitude is below 2^exponent, and otherwise 0. Comparisons would not be split into narrower
+ * vectors on processors without AVX2. */
+RICE_INLINE rice_ints is_below(rice_floats values, int exponent)
+{
+    return ((rice_ints)magnitudes_of(values) - BITS_OF_POWER(exponent)) >> 31;
+}
+
+#define ADD_LANES(v) ((((v)[0] + (v)[1]) + ((v)[2] + (v)[3])) + (((v)[4] + (v)[5]) + ((v)[6] + (v)[7])))
+
+/* ---- measuring ---- */
+
+/* Sets the seed. Returns false if the largest magnitude is out of range. */
+RICE_INLINE bool examine(struct page *page, const float *values)
+{
+    int32_t most = 0;
+    uint32_t sum = 0;
+    for (size_t i = 0; i < page->blocks * RICE_BLOCK; i++) {
+        const int32_t magnitude = (int32_t)(f32_bits(values[i]) & ~RICE_SIGN);
+        most = magnitude > most ? magnitude : most;
+        sum += f32_bits(values[i]);
+    }
+    page->seed = (uint16_t)((sum ^ sum >> 15) * 0x9e3779b1U >> 16);
+    return most == 0 || (most >= BITS_OF_POWER(RICE_LEAST_EXPONENT) && most < BITS_OF_POWER(RICE_MOST_EXPONENT));
+}
+
+RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict values, const float *ahead)
+{
+    _Alignas(rice_floats) float sums[RICE_BLOCKS][RICE_LANES];
+    _Alignas(rice_ints) int32_t zeros[RICE_BLOCKS][RICE_LANES];
+    struct rice_noise noise = rice_noise_of(page->seed);
+    rice_floats energy = {0};
+    for (size_t b = 0; b < page->blocks; b++) {
+        rice_floats sum = {0}, squares = {0};
+        rice_ints count = {0};
+        rice_prefetch_block(ahead + b * RICE_BLOCK);
+        for (int r = 0; r < RICE_ROWS; r++, values += RICE_LANES) {
+            const rice_floats row = rice_load_row(values);
+            const rice_ints is_zero = is_below(row, RICE_ZERO_EXPONENT);
+            const rice_floats kept = (rice_floats)((rice_ints)row & ~is_zero);
+            const rice_bits random = rice_next_noise(&noise);
+            page->rows[b].values[r] = (rice_floats)((rice_bits)kept ^ (random & RICE_SIGN));
+            page->rows[b].dithers[r] = magnitudes_of(rice_to_floats(random)) * -RICE_NOISE_UNIT;
+            sum += magnitudes_of(kept);
+            squares += kept * kept;
+            count -= is_zero;
+        }
+        memcpy(sums[b], &sum, sizeof sum);
+        memcpy(zeros[b], &count, sizeof count);
+        energy += squares;
+    }
+    for (size_t b = 0; b < page->blocks; b++) {
+        page->levels[b] = rice_level(ADD_LANES(sums[b]) / RICE_BLOCK);
+        page->zeros[b] = ADD_LANES(zeros[b]);
+    }
+    for (size_t b = page->blocks; b < RICE_BLOCKS; b++) {
+        page->levels[b] = 0;
+        page->zeros[b] = RICE_BLOCK;
+    }
+    page->energy = ADD_LANES(energy);
+}
+
+/* ---- choosing the ranks ---- */
+
+/* A block suits rank r best if its level is r octaves and RANK_ZERO above the step's. It keeps the rank of the block
+ * before it up to RANK_REACH from there, because a change of rank costs bits too. */
+enum { RANK_ZERO = -86, RANK_REACH = 86, COST_AT_ONE = 356 };
+
+/* Predicts the bits of the page from the levels alone. A value whose level is the step's costs COST_AT_ONE / 128 bits,
+ * with its share of the headers. Each octave adds a bit, or half a bit below that level. */
+RICE_INLINE int predict_bits(const struct page *page, int step)
+{
+    const int least = page->plan.least_rank * RICE_OCTAVE + RANK_ZERO, most = RICE_MOST_K * RICE_OCTAVE + RANK_ZERO;
+    int sum = 0;
+    for (size_t b = 0; b < RICE_BLOCKS; b++) {
+        const int above = rice_clamp(page->levels[b] - step, least, most);
+        const int low = (above - RICE_OCTAVE / 2) >> 1;
+        sum += page->levels[b] == 0 ? 0 : COST_AT_ONE + (above > low ? above : low);
+    }
+    return RICE_HEADER_BITS + sum / (RICE_OCTAVE / RICE_BLOCK);
+}
+
+/* Returns the finest step that is predicted to fit, by bisection. At the coarsest, all blocks have the least rank. */
+RICE_INLINE int predict_step(const struct page *page, int top_level, int budget)
+{
+    int step = top_level - page->plan.least_rank * RICE_OCTAVE - RANK_ZERO;
+    for (int stride = 8 * RICE_OCTAVE; stride > 2; stride /= 2)
+        step -= predict_bits(page, step - stride) <= budget ? stride : 0;
+    return step;
+}
+
+RICE_INLINE void make_plan(struct page *page, int step)
+{
+    struct rice_plan *plan = &page->plan;
+    for (size_t b = 0; b < RICE_BLOCKS; b++)
+        plan->kinds[b] = page->zeros[b] == RICE_BLOCK ? RICE_EMPTY : page->zeros[b] > 0 ? RICE_HAS_ZEROS : RICE_DENSE;
+    int rank = rice_first_rank(plan);
+    for (size_t b = 0; b < RICE_BLOCKS; b++) {
+        const int above = page->levels[b] - step - RANK_ZERO;
+        const int nearest = (above + RICE_OCTAVE / 2) >> RICE_OCTAVE_BITS;
+        const bool is_near = abs(above - rank * RICE_OCTAVE) <= RANK_REACH;
+        rank = (is_near | (page->levels[b] == 0)) ? rank : nearest;
+        plan->ranks[b] = rank;
+    }
+    rice_complete_plan(plan);
+}
+
+/* ---- rounding ---- */
+
+/* Sets the symbols, and returns the zeros of their unary parts in each column. */
+RICE_INLINE rice_bits round_block(struct rows *rows, float factor, int k, bool has_zeros)
+{
+    const float rounder = 0x1.8p23F; /* adding it leaves the nearest integer in the low bits */
+    rice_bits sum = {0};
+    for (int r = 0; r < RICE_ROWS; r++) {
+        const rice_floats steps = rows->values[r] * factor;
+        rice_floats dither = rows->dithers[r];
+        /* A dither that is not subtracted doubles the error. So it goes only to values that would round to zero. */
+        if (has_zeros)
+            dither = (rice_floats)((rice_ints)dither & is_below(steps, -1));
+        const rice_ints multiples = (rice_ints)(steps + dither + rounder) - (int32_t)f32_bits(rounder);
+        rows->symbols[r] = (rice_bits)RICE_FOLD(multiples);
+        sum += rows->symbols[r] >> k;
+    }
+    return sum;
+}
+
+/* Sets the symbols of the blocks that are not empty. Returns the zeros of their unary parts. */
+RICE_INLINE int round_page(struct page *page, int step)
+{
+    const float page_factor = 1 / rice_value(step);
+    rice_bits sum = {0};
+    for (size_t b = 0; b < page->blocks; b++) {
+        const float factor = page_factor * rice_value(RICE_LEVEL_OF_ONE - page->plan.offsets[b]);
+        if (page->plan.kinds[b] == RICE_DENSE)
+            sum += round_block(&page->rows[b], factor, page->plan.ks[b], false);
+        else if (page->plan.kinds[b] == RICE_HAS_ZEROS)
+            sum += round_block(&page->rows[b], factor, page->plan.ks[b], true);
+    }
+    return (int)ADD_LANES(sum);
+}
+
+/* Rounds the page with a step near `guess` that leaves few of `room` zeros unused. Returns 0 if no step fits. */
+RICE_INLINE int fit_step(struct page *page, int guess, int room)
+{
+    const int full_blocks = page->plan.full_blocks;
+    const int finest = guess - RICE_OCTAVE / 2, coarsest = guess + 4 * RICE_OCTAVE;
+    const int bits_per_octave = full_blocks * (page->plan.least_rank < 0 ? 24 : RICE_BLOCK);
+    const int margin = full_blocks / 4;
+    for (int step = guess, attempt = 0; step <= coarsest; attempt++) {
+        const int unused = room - round_page(page, step);
+        if (unused >= 0 && (attempt > 0 || unused <= 3 * margin))
+            return step;
+        const int change = (margin - unused) * RICE_OCTAVE / bits_per_octave;
+        step += unused < 0 ? change + 1 + attempt * attempt : change;
+        step = step < finest ? finest : step;
+    }
+    return 0;
+}
+
+/* Each rounding adds its error to the energy of a partial sum, which would grow exponentially along a ring. Returns
+ * the decoder's step, which shrinks the page if its energy would grow by more than 1/64. That is rare from 4 bits on. */
+RICE_INLINE int limit_growth(const struct page *page, int step)
+{
+    double errors[RICE_BLOCKS]; /* 12 times their expected value */
+    for (size_t b = 0; b < RICE_BLOCKS; b++) {
+        const double size = rice_value(step + page->plan.offsets[b]);
+        errors[b] = size * size * (RICE_BLOCK - page->zeros[b]);
+    }
+    for (size_t b = 0; b < RICE_LANES; b++)
+        errors[b] += errors[b + RICE_LANES] + errors[b + 2 * RICE_LANES] + errors[b + 3 * RICE_LANES];
+    const double energy = page->energy, gain = sqrt(energy * (1 + 0x1p-6) / (energy + ADD_LANES(errors) / 12));
+    return gain < 1 ? rice_level((float)(gain * rice_value(step))) : step;
+}
+
+/* ---- writing ---- */
+
+struct writer {
+    unsigned char *next;
+    uint64_t pending; /* the bits of *next */
+    unsigned used;    /* how many they are, at most 7 */
+};
+
+enum { MOST_PUT = 56 };
+
+/* Appends at most MOST_PUT bits, and overwrites up to 8 bytes after them with zeros. */
+RICE_INLINE void put(struct writer *writer, uint64_t bits, unsigned count)
+{
+    const unsigned used = writer->used + count;
+    writer->pending |= bits << writer->used;
+    rice_store(writer->next, writer->pending);
+    writer->next += used / 8;
+    writer->pending >>= used & ~7U;
+    writer->used = used % 8;
+}
+
+/* Writes the header, with a step of 0, and the blocks' kinds and ranks. Returns their bytes. */
+RICE_INLINE size_t write_headers(const struct page *page, unsigned char *bytes)
+{
+    struct writer writer = {.next = bytes};
+    int zeros = 0, rank = rice_first_rank(&page->plan);
+    for (size_t b = 0; b < page->blocks; b++)
+        zeros += page->zeros[b];
+    const bool sparse = zeros > 0;
+    put(&writer, 0, 1 + RICE_STEP_BITS);
+    put(&writer, page->seed, RICE_SEED_BITS);
+    put(&writer, sparse, 1);
+    for (size_t b = 0; b < page->blocks; b++) {
+        const enum rice_kind kind = page->plan.kinds[b];
+        if (sparse)
+            put(&writer, kind, kind == RICE_DENSE ? 1 : 2);
+        if (kind == RICE_EMPTY)
+            continue;
+        const unsigned number = (unsigned)RICE_FOLD(page->plan.ranks[b] - rank) + 1;
+        const unsigned digits = 31 - (unsigned)__builtin_clz(number); /* after the leading one */
+        put(&writer, (2 * (number - (1U << digits)) + 1) << digits, 2 * digits + 1);
+        rank = page->plan.ranks[b];
+    }
+    return (size_t)(writer.next - bytes) + (writer.used > 0);
+}
+
+/* Returns the end of what it wrote. */
+RICE_INLINE unsigned char *write_low_bits(const rice_bits symbols[RICE_ROWS], int k, unsigned char *bytes)
+{
+    rice_bits columns = {0};
+    for (int r = RICE_ROWS - 1; r >= 0; r--)
+        columns = columns << k | (symbols[r] & ((1U << k) - 1));
+    const rice_words pairs = (rice_words)columns;
+    const rice_words words = (pairs & UINT32_MAX) | pairs >> 32 << RICE_ROWS * k;
+    for (int w = 0; w < RICE_WORDS; w++, bytes += k)
+        rice_store(bytes, words[w]);
+    return bytes;
+}
+
+RICE_INLINE void write_long_unary(const rice_bits symbols[RICE_ROWS], int k, struct writer *writer)
+{
+    for (int i = 0; i < RICE_BLOCK; i++) {
+        unsigned zeros = symbols[i % RICE_ROWS][i / RICE_ROWS] >> k;
+        for (; zeros >= MOST_PUT; zeros -= MOST_PUT)
+            put(writer, 0, MOST_PUT);
+        put(writer, UINT64_C(1) << zeros, zeros + 1);
+    }
+}
+
+/* Builds the code of each column in its lane, and then writes two columns at a time. */
+RICE_INLINE void write_unary(const rice_bits symbols[RICE_ROWS], int k, struct writer *writer)
+{
+    rice_bits lengths = {0}, codes = {0};
+    for (int r = 0; r < RICE_ROWS; r++)
+        lengths += symbols[r] >> k;
+    lengths += RICE_ROWS;
+    const rice_words too_long = (rice_words)((MOST_PUT / 2 - lengths) & RICE_SIGN);
+    if (__builtin_expect((too_long[0] | too_long[1] | too_long[2] | too_long[3]) != 0, 0)) {
+        write_long_unary(symbols, k, writer);
+        return;
+    }
+    for (int r = RICE_ROWS - 1; r >= 0; r--)
+        codes = (codes + codes + 1) << (symbols[r] >> k);
+    const rice_words first_lengths = (rice_words)lengths & UINT32_MAX;
+    const rice_words words = ((rice_words)codes & UINT32_MAX) | (rice_words)codes >> 32 << first_lengths;
+    const rice_words word_lengths = first_lengths + ((rice_words)lengths >> 32);
+    for (int w = 0; w < RICE_WORDS; w++)
+        put(writer, words[w], (unsigned)word_lengths[w]);
+}
+
+/* Writes the symbols into `length` bytes, which must be enough. */
+RICE_INLINE void write_symbols(const struct page *restrict page, unsigned char *restrict bytes, size_t length)
+{
+    unsigned char unary[RICE_MOST_BYTES + RICE_SLACK], *const end = bytes + length;
+    struct writer writer = {.next = unary};
+    memset(unary, 0, length);
+    for (size_t b = 0; b < page->blocks; b++) {
+        if (page->plan.kinds[b] == RICE_EMPTY)
+            continue;
+        bytes = write_low_bits(page->rows[b].symbols, page->plan.ks[b], bytes);
+        write_unary(page->rows[b].symbols, page->plan.ks[b], &writer);
+    }
+    memcpy(bytes, unary, (size_t)(end - bytes));
+}
+
+/* Writes the page into a buffer of RICE_MOST_BYTES + RICE_SLACK bytes. Returns false if it must be all zeros. */
+RICE_INLINE bool write_page(struct page *page, unsigned char *bytes, size_t length)
+{
+    int top_level = 0;
+    for (size_t b = 0; b < RICE_BLOCKS; b++)
+        top_level = page->levels[b] > top_level ? page->levels[b] : top_level;
+    if (top_level == 0)
+        return false;
+    page->plan.least_rank = rice_least_rank(page->blocks, length);
+    const int guess = predict_step(page, top_level, 8 * (int)length);
+    make_plan(page, guess);
+    const size_t headers = write_headers(page, bytes);
+    const int unary_bytes = (int)length - (int)headers - page->plan.low_bytes;
+    const int step = fit_step(page, guess, 8 * unary_bytes - RICE_BLOCK * page->plan.full_blocks);
+    if (step == 0)
+        return false;
+    write_symbols(page, bytes + headers, length - headers);
+    rice_store(bytes, rice_load(bytes) | (uint64_t)limit_growth(page, step) << 1);
+    return true;
+}
+
+RICE_INLINE bool encode(const float *values, const float *ahead, size_t blocks, unsigned char *bytes, size_t length)
+{
+    struct page page;
+    unsigned char buffer[RICE_MOST_BYTES + RICE_SLACK];
+    page.blocks = blocks;
+    if (!examine(&page, values))
+        return false;
+    load_blocks(&page, values, ahead);
+    if (write_page(&page, buffer, length))
+        memcpy(bytes, buffer, length);
+    else
+        memset(bytes, 0, length);
+    return true;
+}
+
+static bool encode_plain(const float *values, const float *ahead, size_t blocks, unsigned char *bytes, size_t length)
+{
+    return encode(values, ahead, blocks, bytes, length);
+}
+
+RICE_FOR_AVX2 static bool encode_avx2(const float *values, const float *ahead, size_t blocks, unsigned char *bytes,
+                                      size_t length)
+{
+    return encode(values, ahead, blocks, bytes, length);
+}
+
+RICE_FOR_AVX512 static bool encode_avx512(const float *values, const float *ahead, size_t blocks, unsigned char *bytes,
+                                          size_t length)
+{
+    return encode(values, ahead, blocks, bytes, length);
+}
+
+bool rice_encode(enum rice_version version, const float *values, const float *ahead, size_t blocks,
+                 unsigned char *bytes, size_t length)
+{
+    if (version == RICE_AVX512)
+        return encode_avx512(values, ahead, blocks, bytes, length);
+    if (version == RICE_AVX2)
+        return encode_avx2(values, ahead, blocks, bytes, length);
+    return encode_plain(values, ahead, blocks, bytes, length);
+}
