@@ -203,14 +203,18 @@ enum status wire_format_check(const struct wire_format *format, enum dtype dtype
                     format->codec->name, dtype_name(dtype));
     if (wire_format_by_element(format))
         return STATUS_OK;
-    if (wire_format_has_pages(format))
-        return fail(STATUS_REFUSED, "collectives cannot use the wire format %s: use --wire=f16 or bf16",
-                    format->codec->name);
     if (op != REDUCE_SUM && op != REDUCE_AVG)
         return fail(STATUS_REFUSED,
                     "the wire format %s works only for sums and means, not %s: use "
                     "--wire=f16 or bf16",
                     format->codec->name, reduce_op_name(op));
+    if (wire_format_has_pages(format) && (shape->traits & TRAIT_MIXING) != 0)
+        return fail(
+            STATUS_REFUSED,
+            "gossip averages weights, and the wire format %s is too lossy for them: use --wire=f16, bf16 or int8",
+            format->codec->name);
+    if (wire_format_has_pages(format))
+        return STATUS_OK;
     return shape->traits & TRAIT_WHOLE_INPUTS ? STATUS_OK : refuse_sums(format, shape);
 }
 
@@ -224,6 +228,11 @@ enum status wire_format_check_compressed(const struct wire_format *format, const
 {
     if (!wire_format_changes(format, DTYPE_F32) || wire_format_by_element(format))
         return STATUS_OK;
+    if (wire_format_has_pages(format))
+        return fail(STATUS_REFUSED,
+                    "%s: this method compresses changes of its weights, but a format with pages is only for sums of "
+                    "gradients: omit --wire",
+                    format->codec->name);
     TRY(wire_format_check(format, DTYPE_F32, REDUCE_SUM, shape));
     if (wire_format_decay(format) != 1)
         return fail(STATUS_REFUSED,
@@ -245,7 +254,7 @@ bool codec_can_round_weights(const struct codec *codec)
 {
     const bool is_lossy = (codec->traits & CODEC_LOSSLESS) == 0;
     const bool is_too_coarse = (codec->traits & (CODEC_COARSE | CODEC_CLOSED_UNDER_SUM)) == CODEC_COARSE;
-    return is_lossy && !is_too_coarse;
+    return is_lossy && !is_too_coarse && codec->page == 0;
 }
 
 /* A lossless format that encodes by element would need no sparing, but its stored states have the reference. */
@@ -266,9 +275,14 @@ bool wire_format_by_element(const struct wire_format *format)
     return (format->codec->traits & CODEC_CLOSED_UNDER_SUM) != 0;
 }
 
+size_t wire_format_page(const struct wire_format *format)
+{
+    return format != NULL && format->codec != NULL ? format->codec->page : 0;
+}
+
 bool wire_format_has_pages(const struct wire_format *format)
 {
-    return format != NULL && format->codec != NULL && format->codec->page > 0;
+    return wire_format_page(format) > 0;
 }
 
 bool wire_format_has_feedback(const struct wire_format *format)
@@ -287,7 +301,10 @@ size_t wire_format_segment(const struct wire_format *format, size_t bytes)
     size_t count = bytes / sizeof(float) > 0 ? bytes / sizeof(float) : 1;
     while (count > 1 && wire_format_bound(format, count) > bytes)
         count -= count / 16 + 1;
-    return count;
+    const size_t page = wire_format_page(format);
+    if (page == 0)
+        return count;
+    return count > page ? count - count % page : page;
 }
 
 double wire_format_ratio(const struct wire_format *format, size_t segment)

@@ -53,7 +53,7 @@ struct codec {
      * only the last page of a call may be short. The encoding of a call is that of its pages, one after another, so
      * bound() is the sum over the pages. The caller checks `length`. Bytes and values may have any alignment. */
 
-    size_t page; /* values per page: a power of two up to CODEC_PAGE_MOST; 0 for a format without pages */
+    size_t page; /* values per page: a power of two from 2 to CODEC_PAGE_MOST; 0 for a format without pages */
     /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`. */
     enum status (*decode_add)(const struct option_values *o, const unsigned char *bytes, size_t length,
                               const float *addends, float *sums, size_t count);
@@ -101,15 +101,21 @@ void wire_format_canonical(const struct wire_format *format, struct text *text);
 
 /* Returns true if the elements need encoding. Returns false if `format` is NULL, is zeroed, or names `dtype`. */
 bool wire_format_changes(const struct wire_format *format, enum dtype dtype);
-/* STATUS_REFUSED if the format cannot be used. Encoding needs f32 elements. Formats with error feedback also need a sum
- * or mean, and a schedule that sends no partial sums. */
+/* STATUS_REFUSED if the format cannot be used. Encoding needs f32 elements. All but those that round by element also
+ * need a sum or mean. Pages rule out gossip, and error feedback rules out schedules that send partial sums. */
 enum status wire_format_check(const struct wire_format *format, enum dtype dtype, enum reduce_op op,
                               const struct shape *shape) MUST_CHECK;
 /* Like wire_format_check(), for f32 exchanges that keep no residual (emit_compressed_exchange() in method.h). */
 enum status wire_format_check_compressed(const struct wire_format *format, const struct shape *shape) MUST_CHECK;
 /* True if the format rounds each element separately (CODEC_CLOSED_UNDER_SUM). */
 bool wire_format_by_element(const struct wire_format *format);
-bool wire_format_has_pages(const struct wire_format *format); /* false if `format` is NULL or zeroed */
+size_t wire_format_page(const struct wire_format *format); /* values per page; 0 without pages, or for NULL */
+bool wire_format_has_pages(const struct wire_format *format);
+/* True if the format encodes the message of `op`. Pass NULL for a format that changes nothing. */
+static inline bool wire_format_encodes(const struct wire_format *format, const struct op *op)
+{
+    return format != NULL && (format->codec->page == 0 || (op->coding & CODING_BYTES) != 0);
+}
 /* True if the format keeps residuals for error feedback. Formats that round by element or have pages keep none. */
 bool wire_format_has_feedback(const struct wire_format *format);
 /* True if the codec is lossy, but fine enough for weights. It then accepts the option `weights`. */
@@ -121,7 +127,8 @@ void wire_format_canonical_rounded(const struct wire_format *format, struct text
 double wire_format_decay(const struct wire_format *format); /* only for formats with error feedback */
 
 size_t wire_format_bound(const struct wire_format *format, size_t count); /* the encoded bytes of one segment */
-/* Return the elements per segment. Both their f32 values and their encoding fit into `bytes`, if one element does. */
+/* Return the elements per segment. Both their f32 values and their encoding fit into `bytes`, if one element does.
+ * A format with pages gets whole pages, and at least one. */
 size_t wire_format_segment(const struct wire_format *format, size_t bytes);
 /* Returns the ratio of compressed to uncompressed size, for a message of `segment` f32 elements. */
 double wire_format_ratio(const struct wire_format *format, size_t segment);
@@ -134,14 +141,25 @@ enum status wire_format_decode_add(const struct wire_format *format, const void 
                                    const float *addends, float *sums, size_t count) MUST_CHECK;
 double wire_format_error(const struct wire_format *format, size_t count, double norm, double most);
 
-/* The accuracy lost by compression, accumulated over all encoded segments. */
+/* Sums of squares over the finite elements. */
+struct codec_squares {
+    double error, norm;
+};
+struct codec_squares codec_squares_of(const float *values, const float *decoded, size_t count);
+
+/* The accuracy lost by compression, accumulated over all encoded segments. A format with pages counts no values, and
+ * measures only a sample of its pages. */
 struct codec_statistics {
     uint64_t infinite; /* finite values that became infinite                           */
     uint64_t nan;      /* values that were decoded as NaN                              */
     uint64_t flushed;  /* values that were not zero and were decoded as zero           */
     double worst;      /* largest relative L2 error of any segment, ignoring non-finite values */
+    /* Only for formats with pages: the rounding errors of all hops, and the results into which they have entered. */
+    struct codec_squares sum;
 };
 void codec_examine(const float *values, const float *decoded, size_t count, struct codec_statistics *statistics);
 void codec_statistics_add(struct codec_statistics *sum, const struct codec_statistics *more);
+/* The squared error of the results, as a fraction of their squared norm. NAN if nothing was measured. */
+double codec_sum_error(const struct codec_statistics *statistics);
 
 #endif

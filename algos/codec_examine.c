@@ -94,11 +94,23 @@ HALF_AVX2 static size_t examine_avx2(const float *values, const float *decoded, 
 
 #endif
 
-void codec_examine(const float *values, const float *decoded, size_t count, struct codec_statistics *statistics)
+static struct findings examine(const float *values, const float *decoded, size_t count)
 {
     struct findings found = {0};
     const size_t done = AVX2_OR_ZERO(examine_avx2(values, decoded, count, &found));
     examine_plain(values + done, decoded + done, count - done, &found);
+    return found;
+}
+
+struct codec_squares codec_squares_of(const float *values, const float *decoded, size_t count)
+{
+    const struct findings found = examine(values, decoded, count);
+    return (struct codec_squares){.error = found.error, .norm = found.norm};
+}
+
+void codec_examine(const float *values, const float *decoded, size_t count, struct codec_statistics *statistics)
+{
+    const struct findings found = examine(values, decoded, count);
     statistics->infinite += found.infinite;
     statistics->nan += found.nan;
     statistics->flushed += found.flushed;
@@ -112,4 +124,11 @@ void codec_statistics_add(struct codec_statistics *sum, const struct codec_stati
     sum->nan += more->nan;
     sum->flushed += more->flushed;
     sum->worst = fmax(sum->worst, more->worst);
+    sum->sum.error += more->sum.error;
+    sum->sum.norm += more->sum.norm;
+}
+
+double codec_sum_error(const struct codec_statistics *statistics)
+{
+    return statistics->sum.norm > 0 ? statistics->sum.error / statistics->sum.norm : (double)NAN;
 }

@@ -252,6 +252,18 @@ size_t range_elements(const struct range *range, size_t count, uint32_t chunks)
     return partition_offset(count, chunks, leaf + range->chunks) - partition_offset(count, chunks, leaf);
 }
 
+static size_t chunk_offset(const struct shape *shape, size_t count, uint32_t c)
+{
+    const size_t offset = partition_offset(shape_grains(shape, count), shape->chunks, c) * shape_grain(shape);
+    return offset < count ? offset : count;
+}
+
+size_t shape_elements(const struct shape *shape, const struct range *range, size_t count)
+{
+    const uint32_t leaf = range->chunk % shape->chunks;
+    return chunk_offset(shape, count, leaf + range->chunks) - chunk_offset(shape, count, leaf);
+}
+
 static enum status traffic_op(struct sink *sink, const struct op *op)
 {
     struct traffic *traffic = (struct traffic *)sink;
@@ -262,7 +274,7 @@ static enum status traffic_op(struct sink *sink, const struct op *op)
         return fail(STATUS_FORMAT, "%s sends chunks %u to %u, but the vector has only %u chunks",
                     traffic->shape->algorithm->name, op->src.chunk, op->src.chunk + op->src.chunks - 1,
                     traffic->shape->chunks);
-    traffic->joined += range_elements(&op->src, traffic->count, traffic->shape->chunks);
+    traffic->joined += shape_elements(traffic->shape, &op->src, traffic->count);
     if ((op->flags & OP_MORE) != 0)
         return STATUS_OK;
     traffic->elements += traffic->joined;

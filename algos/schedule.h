@@ -23,6 +23,7 @@
  *  3. Order between lanes. Only WAIT and FENCE order ops of different lanes. They delay a segment only until the
  *     conflicting segments of the other lane are complete.
  *  4. Partition. With n elements in C chunks, chunk c starts at c * (n / C) + min(c, n % C). Chunks may be empty.
+ *     Under a wire format with pages, this rule counts pages in place of elements.
  *  5. In place. Algorithms are written as if in place. Out of place, a chunk is read from the input until an op
  *     writes it. Chunks that no op writes are copied to the output at the end.
  *  6. Mean. OP_FINAL marks the reduction that adds the last contribution to its dst. An averaging allreduce divides
@@ -84,6 +85,16 @@ enum op_flag {
     OP_KEEP_SOURCE = 64 /* This OP_SEND leaves `src` unrounded, against rule 7. */
 };
 
+/* What an op does with a wire format with pages. Algorithms leave these flags to algos/interpreter/paging.h. */
+enum op_coding {
+    CODING_BYTES = 1, /* The message is encoded. Without this flag it is f32. */
+    /* A SEND forwards the bytes that are kept for `src`, instead of encoding. A RECV or COPY keeps the bytes of `dst`.
+     * A SCALE encodes `dst`, keeps the bytes, and replaces the values by the decoded ones. */
+    CODING_KEEPS = 2,
+    CODING_MEASURES = 4, /* The op measures its rounding error, for the statistics. */
+    CODING_COMPLETE = 8  /* It also measures the norm of the values, which are a part of the result. */
+};
+
 struct op {
     uint8_t kind, flags;
     uint16_t lane;
@@ -91,6 +102,7 @@ struct op {
     uint16_t lanes;     /* FENCE: how many consecutive lanes it synchronises, starting at `lane` */
     int32_t peer;       /* the rank to send to or receive from */
     struct range src, dst;
+    uint8_t coding;      /* enum op_coding */
     double weight;       /* factor on the data; must be 1, except in gossip; emit_op() in message.h sets it */
     double dst_weight;   /* only with OP_BLEND or OP_REPAY */
     uint32_t round;      /* must be sink->round; emit_op() sets it, and also `lane` */
@@ -177,6 +189,7 @@ struct shape_request {
     size_t element_bytes;                  /* bytes per element (0 means 4); only for TRAIT_SIZE_DEPENDENT */
     bool halves;                           /* Prefer a variant with separate reduce-scatter and allgather phases. */
     bool no_shared_memory;                 /* The workers of a node are known to talk through the network. */
+    bool rounds_between_nodes;             /* Each hop of a partial sum between nodes adds a rounding error. */
 };
 
 /* A shape is an algorithm set up for one team of workers. It never changes, so ranks and threads can share it. */
@@ -193,6 +206,8 @@ struct shape {
     void *state;          /* private data that shape() prepares for emit() */
     struct region memory; /* allocator for `state`; freed automatically, even if shape() fails */
     const char *chosen;   /* the spec that `auto` has chosen, which `state` owns; NULL for other algorithms */
+    /* Set by spec_shape_paged(): the elements per page, or 1 if the format encodes no message. Otherwise 0. */
+    size_t page;
 };
 
 /* The alpha-beta-gamma model. sim/platform/platform.h derives the values from a platform file. */
@@ -265,6 +280,8 @@ enum status shape_traffic(const struct shape *shape, int rank, size_t count, siz
 size_t partition_offset(size_t count, uint32_t chunks, uint32_t c);
 /* The number of elements in `range`, for a vector of `count` elements in `chunks` chunks. */
 size_t range_elements(const struct range *range, size_t count, uint32_t chunks);
+/* Like range_elements(), for a shape whose chunks may consist of pages. */
+size_t shape_elements(const struct shape *shape, const struct range *range, size_t count);
 /* True if the range is not empty and lies within the vector or within one scratch buffer. */
 bool range_fits(const struct shape *shape, const struct range *range);
 
@@ -272,6 +289,18 @@ bool range_fits(const struct shape *shape, const struct range *range);
 static inline uint32_t range_start(const struct shape *shape, const struct range *range)
 {
     return range->chunk + (range->buffer == BUFFER_SCRATCH ? shape->chunks : 0);
+}
+
+/* The number of elements that no chunk, slice or segment divides. */
+static inline size_t shape_grain(const struct shape *shape)
+{
+    return shape->page > 0 ? shape->page : 1;
+}
+
+/* The number of grains that `count` elements fill, wholly or in part. */
+static inline size_t shape_grains(const struct shape *shape, size_t count)
+{
+    return count / shape_grain(shape) + (count % shape_grain(shape) > 0);
 }
 
 /* True for broadcast and allgather, which do no arithmetic. */

@@ -213,10 +213,11 @@ static json_t *wire_formats_json(void)
     const struct codec *const *codecs = codec_catalogue(&count);
     for (size_t i = 0; i < count; i++) {
         const unsigned traits = codecs[i]->traits;
-        json_array_append_new(
-            list, json_pack("{s:s, s:s, s:s, s:b, s:b, s:o}", "name", codecs[i]->name, "summary", codecs[i]->summary,
-                            "source", codecs[i]->source, "lossless", (traits & CODEC_LOSSLESS) != 0, "closed_under_sum",
-                            (traits & CODEC_CLOSED_UNDER_SUM) != 0, "options", options_json(codecs[i]->options)));
+        json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:b, s:b, s:i, s:o}", "name", codecs[i]->name, "summary",
+                                              codecs[i]->summary, "source", codecs[i]->source, "lossless",
+                                              (traits & CODEC_LOSSLESS) != 0, "closed_under_sum",
+                                              (traits & CODEC_CLOSED_UNDER_SUM) != 0, "page", (int)codecs[i]->page,
+                                              "options", options_json(codecs[i]->options)));
     }
     return list;
 }

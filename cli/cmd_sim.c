@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "algos/interpreter/progression.h"
+#include "algos/plan/spec_shape.h"
 #include "algos/plan/traffic.h"
 #include "base/file.h"
 #include "base/formats/csv.h"
@@ -349,7 +350,8 @@ static enum status sim_period(const struct run *run, const struct spec *spec, co
     const uint64_t turns = graph_turns(period);
     for (uint64_t step = 0; step < turns; step++) {
         const struct sim_request one = sim_part(&request, (double)step / (double)turns, 1 / (double)turns);
-        TRY(spec_shape(spec, layout, step, run->count, &shape));
+        const struct shape_request wanted = {.layout = layout, .step = step, .count = run->count};
+        TRY(spec_shape_paged(spec, &wanted, wire_format_page(&run->wire), &shape));
         const enum status status = sim_time(&one, shape, run->count, 4, &call);
         if (step == 0)
             (void)shape_describe(shape, decided);
@@ -586,7 +588,8 @@ static void print_head(const struct run *run)
         return;
     printf("# simulated on platform %s", run->platform.name);
     if (wire_format_changes(&run->wire, DTYPE_F32))
-        printf(", %s on the wire (%.3g of the bytes)", option_text(run->options, "wire"), wire_ratio(run));
+        printf(", %s on the wire (%.3g of the bytes%s)", option_text(run->options, "wire"), wire_ratio(run),
+               wire_format_has_pages(&run->wire) ? " between nodes; f32 within a node" : "");
     if (run->train) {
         if (option_given(run->options, "profile"))
             printf(", %s with the profile of %s, batch %lld per worker", run->model.profile.model,

@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/paging.h"
 #include "algos/verify/verify.h"
 #include "algos/verify/verify_method.h"
 #include "base/jobs.h"
@@ -93,10 +94,13 @@ struct proofs {
 
 /* ---- proving, in a process of its own ---- */
 
-static enum status verify_one(const struct shape *shape, struct row *row)
+/* `layout` is NULL for gossip. */
+static enum status verify_one(const struct shape *shape, const struct layout *layout, struct row *row)
 {
     struct verify_result result;
     TRY(verify_shape(shape, &result));
+    if (layout != NULL)
+        TRY(verify_pages(shape, layout, &result));
     if (result.ok && row->followed == row->chunks) { /* report the first partly verified schedule, if any */
         row->chunks = shape->chunks;
         row->followed = result.chunks;
@@ -119,7 +123,7 @@ static enum status verify_graph(const struct mixing *mixing, struct row *row)
     for (uint64_t turn = 0; turn < turns && row->ok; turn++) {
         struct shape *shape = NULL;
         TRY(mixing_schedule(mixing, turn, &shape));
-        const enum status status = verify_one(shape, row);
+        const enum status status = verify_one(shape, NULL, row);
         shape_destroy(shape);
         TRY(status);
     }
@@ -147,7 +151,7 @@ static enum status verify_size(struct sizes *sizes, size_t count, struct text *w
     if (strstr(text_string(&sizes->decisions), text_string(words)) == NULL) {
         text_add(&sizes->decisions, text_string(words));
         sizes->row->same_order &= first; /* different schedules can sum in different orders */
-        status = verify_one(shape, sizes->row);
+        status = verify_one(shape, sizes->layout, sizes->row);
     }
     shape_destroy(shape);
     TRY(text_check(words));
@@ -171,6 +175,19 @@ static enum status verify_between(struct sizes *sizes, size_t low, size_t high, 
     return status;
 }
 
+/* A wire format with pages makes `auto` choose another schedule between nodes. */
+static enum status verify_choice_for_pages(const struct spec *spec, const struct layout *layout, struct row *row)
+{
+    const struct shape_request request = {.layout = layout, .count = PAGING_COUNT_LEAST, .rounds_between_nodes = true};
+    struct shape *shape = NULL;
+    if (layout->nodes == 1)
+        return STATUS_OK;
+    TRY(spec_shape_for(spec, &request, &shape));
+    const enum status status = verify_one(shape, layout, row);
+    shape_destroy(shape);
+    return status;
+}
+
 static enum status verify_sizes(const struct spec *spec, const struct layout *layout, struct row *row)
 {
     struct sizes sizes = {.spec = spec, .layout = layout, .row = row};
@@ -182,6 +199,8 @@ static enum status verify_sizes(const struct spec *spec, const struct layout *la
         if (status >= 0 && count > 1)
             status = verify_between(&sizes, count / 2, count, &words[1 - k], &words[k]);
     }
+    if (status >= 0 && row->ok)
+        status = verify_choice_for_pages(spec, layout, row);
     text_release(&words[0]);
     text_release(&words[1]);
     text_release(&sizes.decisions);
@@ -194,7 +213,7 @@ static enum status verify_schedule(const struct spec *spec, const struct layout 
     if (spec_is_size_dependent(spec))
         return verify_sizes(spec, layout, row);
     TRY(spec_shape(spec, layout, 0, 0, &shape));
-    const enum status status = verify_one(shape, row);
+    const enum status status = verify_one(shape, layout, row);
     shape_destroy(shape);
     return status;
 }

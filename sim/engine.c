@@ -53,9 +53,10 @@ struct message {
     uint32_t post; /* the matching receive, or NONE to match the channel's oldest receive on arrival */
     uint32_t next; /* link in the free list */
     int hop;       /* the one that the head reaches next */
-    size_t segment, elements;
-    double tail_s;     /* how long after its head the segment's end arrives at that hop */
-    double earliest_s; /* the arrival that flows.h allows */
+    size_t elements;
+    double bytes, before; /* on the wire: of this segment, and of the earlier ones of its op */
+    double tail_s;        /* how long after its head the segment's end arrives at that hop */
+    double earliest_s;    /* the arrival that flows.h allows */
 };
 
 struct channel {
@@ -184,6 +185,28 @@ static double bytes_of(const struct engine *engine, const struct span *span)
     return (double)span->count * (double)engine->exchange->size;
 }
 
+static double wire_bytes_of(const struct engine *engine, const struct action *send)
+{
+    return exchange_message_bytes(engine->exchange, &send->op, send->src.count);
+}
+
+/* Return the host's time for encoding and decoding a segment in pages. Forwarding bytes and measuring cost nothing. */
+static double paging_s(const struct engine *engine, const struct action *action)
+{
+    const struct op *op = &action->op;
+    const bool carries_bytes = (op->coding & CODING_BYTES) != 0, keeps = (op->coding & CODING_KEEPS) != 0;
+    const bool rounds = op->kind == OP_SCALE && keeps;
+    const bool encodes = rounds || (op->kind == OP_SEND && carries_bytes && !keeps);
+    const bool decodes = rounds || (op->kind != OP_SEND && carries_bytes);
+    if (!encodes && !decodes)
+        return 0;
+    const struct codec *codec = engine->exchange->wire->codec;
+    const double bytes = bytes_of(engine, op->kind == OP_SEND ? &action->src : &action->dst);
+    const double encoding_s = encodes && codec->encode_bytes_per_s > 0 ? bytes / codec->encode_bytes_per_s : 0;
+    const double decoding_s = decodes && codec->decode_bytes_per_s > 0 ? bytes / codec->decode_bytes_per_s : 0;
+    return encoding_s + decoding_s;
+}
+
 /* Occupy the worker's processor for `seconds`, starting no earlier than `from_s`. Returns the end time. */
 static double use_processor(struct engine *engine, int worker, double from_s, double seconds)
 {
@@ -218,7 +241,7 @@ static bool ends_unnoticed(const struct engine *engine, const struct action *sen
 {
     if (send->src.storage != STORAGE_INPUT)
         return false;
-    const size_t elements = range_elements(&send->op.src, engine->exchange->params.count, engine->shape->chunks);
+    const size_t elements = shape_elements(engine->shape, &send->op.src, engine->exchange->params.count);
     const size_t last = (elements - 1) / engine->exchange->params.segment;
     return send->segment < last && last < PROGRESSION_OUTSTANDING;
 }
@@ -237,8 +260,10 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
     const struct flight *flight = &engine->flight[send];
     struct sim_route route;
     route_of(engine, flight->channel, &route);
-    const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
-    const double occupies_s = hop_occupies_s(engine->exchange, route.hop, flight->action.segment, bytes);
+    const double bytes = wire_bytes_of(engine, &flight->action);
+    const double before = (double)flight->action.segment * exchange_message_bytes(engine->exchange, &flight->action.op,
+                                                                                  engine->exchange->params.segment);
+    const double occupies_s = hop_occupies_s(engine->exchange, route.hop, before, bytes);
     const double begin_s = later(from_s, engine->machine->free_s[route.hop[0].resource]);
     engine->machine->free_s[route.hop[0].resource] = begin_s + occupies_s;
     usage_log_hop(engine->request->usage, route.hop[0].resource, begin_s, occupies_s);
@@ -250,8 +275,9 @@ static enum status transfer(struct engine *engine, uint32_t send, uint32_t post,
                          .post = post,
                          .next = NONE,
                          .hop = 1,
-                         .segment = flight->action.segment,
                          .elements = flight->action.src.count,
+                         .bytes = bytes,
+                         .before = before,
                          .tail_s = occupies_s,
                          .earliest_s = flight->passed_s > 0 ? flight->passed_s + route.latency_s : 0};
     TRY(event_queue_push(&engine->events, begin_s + route.latency_s, flight->action.op.round, EVENT_HEAD, index));
@@ -271,7 +297,8 @@ static bool begins_message(const struct action *action)
 static double handling_s(const struct engine *engine, const struct action *action, double overhead_s)
 {
     const double bytes = bytes_of(engine, action->kind == ACTION_SEND ? &action->src : &action->dst);
-    return (begins_message(action) ? overhead_s : 0) + bytes * engine->exchange->encode_s_per_byte;
+    return (begins_message(action) ? overhead_s : 0) + bytes * engine->exchange->encode_s_per_byte +
+           paging_s(engine, action);
 }
 
 static enum status book_flow(struct engine *engine, uint32_t send, double from_s)
@@ -281,7 +308,7 @@ static enum status book_flow(struct engine *engine, uint32_t send, double from_s
     flight->passed_s = 0;
     if (!engine->machine->flows.are_limited || node_of[flight->worker] == node_of[flight->action.op.peer])
         return STATUS_OK;
-    const double bytes = exchange_wire_bytes(engine->exchange, flight->action.src.count);
+    const double bytes = wire_bytes_of(engine, &flight->action);
     return flows_book(&engine->machine->flows, flight->worker, flight->action.op.peer, bytes, from_s,
                       &flight->passed_s);
 }
@@ -313,7 +340,7 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     engine->flight[send].channel = channel;
     engine->flight[send].number = engine->worker[worker].sends++;
     engine->result->messages += action->first;
-    engine->result->bytes += (size_t)exchange_wire_bytes(engine->exchange, action->src.count);
+    engine->result->bytes += (size_t)wire_bytes_of(engine, action);
     const double busy_s = handling_s(engine, action, engine->platform->send_overhead_s);
     const double ready_s = busy_s > 0 ? use_processor(engine, worker, now_s, busy_s) : now_s;
     engine->flight[send].ready_s = ready_s;
@@ -385,7 +412,9 @@ static enum status start(struct engine *engine, int worker, const struct action 
     /* Reductions, copies and scalings cost the same per byte. */
     uint32_t index;
     TRY(flight_new(engine, action, worker, &index));
-    const double seconds = bytes_of(engine, &action->dst) * engine->exchange->reduce_s_per_byte;
+    const bool is_paging = action->op.kind == OP_SCALE && action->op.coding != 0;
+    const double seconds =
+        is_paging ? paging_s(engine, action) : bytes_of(engine, &action->dst) * engine->exchange->reduce_s_per_byte;
     return push(engine, use_processor(engine, worker, now_s, seconds), EVENT_COMPLETE, index);
 }
 
@@ -466,8 +495,7 @@ static enum status on_head(struct engine *engine, const struct event *event)
     struct sim_route route;
     route_of(engine, message->channel, &route);
     const struct hop *hop = &route.hop[message->hop++];
-    const double bytes = exchange_wire_bytes(engine->exchange, message->elements);
-    const double occupies_s = hop_occupies_s(engine->exchange, hop, message->segment, bytes);
+    const double occupies_s = hop_occupies_s(engine->exchange, hop, message->before, message->bytes);
     const double begin_s = later(event->time_s, engine->machine->free_s[hop->resource]);
     engine->machine->free_s[hop->resource] = begin_s + occupies_s;
     usage_log_hop(engine->request->usage, hop->resource, begin_s - route.latency_s, occupies_s);

@@ -304,6 +304,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
     CERTIFY(!(exchange->platform->fair && route.leaves_node) || port->channel == 0 || port->channel == channel);
     STEP(find_peer(sweep, worker, item->peer, &peer));
     STEP(past_open(sweep, rank, item, &past));
+    const double segment_bytes = exchange_wire_bytes(exchange, exchange->params.segment);
     item->transit = sweep->transits;
     peer->sent_s = later(peer->sent_s, worker->loaded_s);
     for (size_t k = 0, begin = item->offset, end = begin + item->elements; begin < end; k++) {
@@ -316,7 +317,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
         peer->sent_s = later(peer->sent_s, clear_s);
         CERTIFY(in_order(port, channel, peer->sent_s));
         const double bytes = exchange_wire_bytes(exchange, count), begin_s = later(peer->sent_s, port->free_s);
-        const double occupies_s = hop_occupies_s(exchange, route.hop, k, bytes);
+        const double occupies_s = hop_occupies_s(exchange, route.hop, (double)k * segment_bytes, bytes);
         port->free_s = begin_s + occupies_s;
         usage_log_hop(exchange->request->usage, route.hop[0].resource, begin_s, occupies_s);
         if (sweep->transits == sweep->transit_capacity)
@@ -498,6 +499,7 @@ enum status rounds_run(const struct exchange *exchange, struct sim_result *resul
 {
     const struct shape *shape = exchange->shape;
     CERTIFY(rounds_is_possible(exchange->request, shape) && exchange->encode_s_per_byte == 0);
+    CERTIFY(!wire_format_has_pages(exchange->wire));
     struct sweep sweep = {.exchange = exchange,
                           .period = fold_exchange(exchange),
                           .chunk_elements = exchange->params.count / shape->chunks,

@@ -22,7 +22,7 @@ struct exchange {
     size_t size;                    /* bytes of an element */
     const struct wire_format *wire; /* NULL if the elements are not encoded */
     double reduce_s_per_byte;       /* for a vector of this size */
-    double encode_s_per_byte;       /* 0 without a wire format */
+    double encode_s_per_byte;       /* 0 without a wire format, and for one with pages */
     double fanout_s_per_byte;       /* see sim_extra_cost() */
     double due_bytes;               /* an estimate of all messages, for progress reports */
     const double *start_s;          /* may be NULL */
@@ -64,15 +64,19 @@ static inline double exchange_wire_bytes(const struct exchange *exchange, size_t
                                   : (double)elements * (double)exchange->size;
 }
 
-/* Return how long segment number `segment` of a message, with `bytes` on the wire, occupies a hop. */
-static inline double hop_occupies_s(const struct exchange *exchange, const struct hop *hop, size_t segment,
-                                    double bytes)
+/* The same for the message of `op`, which a format with pages may leave as it is. */
+static inline double exchange_message_bytes(const struct exchange *exchange, const struct op *op, size_t elements)
+{
+    return wire_format_encodes(exchange->wire, op) ? exchange_wire_bytes(exchange, elements)
+                                                   : (double)elements * (double)exchange->size;
+}
+
+/* Return how long a segment of `bytes` on the wire occupies a hop. It follows `before` bytes of its message. */
+static inline double hop_occupies_s(const struct exchange *exchange, const struct hop *hop, double before, double bytes)
 {
     double seconds = bytes * hop->seconds_per_byte;
-    if (hop->pieces != NULL && hop->pieces->count > 0) {
-        const double before = (double)segment * exchange_wire_bytes(exchange, exchange->params.segment);
+    if (hop->pieces != NULL && hop->pieces->count > 0)
         seconds = pieces_seconds(hop->pieces, hop->seconds_per_byte, before, before + bytes);
-    }
     if (hop->interface)
         seconds += bytes * exchange->fanout_s_per_byte;
     return later(seconds, bytes * hop->least_s_per_byte);

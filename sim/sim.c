@@ -1,6 +1,7 @@
 /* sim.c - sets up one exchange, and chooses its engine. */
 #include "sim/sim.h"
 
+#include "algos/interpreter/paging.h"
 #include "base/clock.h"
 #include "sim/engine.h"
 #include "sim/platform/nccl_mpi.h"
@@ -107,6 +108,28 @@ static double library_overhead_s(const struct exchange *exchange, const struct s
                               exchange_wire_bytes(exchange, exchange->params.count), result->time_s - last_s);
 }
 
+/* *paged receives the schedule that replaces the exchange's, unless that is already adapted to the format's pages. */
+static enum status choose_encoding(struct exchange *exchange, struct shape **paged)
+{
+    const struct sim_request *request = exchange->request;
+    const size_t page = wire_format_page(request->wire);
+    const bool needs_adapting = page > 0 && exchange->shape->page != page;
+    const bool stays_f32 = needs_adapting && !paging_applies(page, exchange->layout, exchange->params.count);
+    if (!wire_format_changes(request->wire, DTYPE_F32) || stays_f32)
+        return STATUS_OK;
+    exchange->wire = request->wire;
+    if (sim_segment(request) > 0)
+        exchange->params.segment = wire_format_segment(exchange->wire, request->segment);
+    if (page == 0)
+        exchange->encode_s_per_byte = exchange->platform->encode_s_per_byte;
+    if (!needs_adapting)
+        return STATUS_OK;
+    TRY(wire_format_check(exchange->wire, DTYPE_F32, REDUCE_SUM, exchange->shape));
+    TRY(paging_create(exchange->shape, exchange->layout, page, paged));
+    exchange->shape = *paged;
+    return STATUS_OK;
+}
+
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                          const double *start_s, double *done_s, struct sim_result *result)
 {
@@ -114,6 +137,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     const struct platform *platform = request->platform;
     const bool beyond = platform_beyond_cache(platform, (double)count * (double)size);
     struct layout own = {0};
+    struct shape *paged = NULL;
     struct sim_work work;
     *result = (struct sim_result){0};
     if (size == 0)
@@ -132,7 +156,6 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
         .shape = shape,
         .params = params_of(request, count, size),
         .size = size,
-        .wire = wire_format_changes(request->wire, DTYPE_F32) ? request->wire : NULL,
         .reduce_s_per_byte = beyond ? platform->beyond.reduce_s_per_byte : platform->reduce_s_per_byte,
         .due_bytes = work.bytes,
         .start_s = start_s,
@@ -140,11 +163,9 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     };
     if (request->all_adapters)
         exchange.limits.adapter_s_per_byte = 0;
-    if (exchange.wire != NULL)
-        exchange.encode_s_per_byte = platform->encode_s_per_byte;
-    if (exchange.wire != NULL && sim_segment(request) > 0)
-        exchange.params.segment = wire_format_segment(exchange.wire, request->segment);
-    enum status status = sim_extra_cost(platform, shape, exchange.layout, &exchange.fanout_s_per_byte);
+    enum status status = choose_encoding(&exchange, &paged);
+    if (status >= 0)
+        status = sim_extra_cost(platform, shape, exchange.layout, &exchange.fanout_s_per_byte);
     if (status >= 0)
         status = run(&exchange, &work, result);
     if (status >= 0 && beyond)
@@ -152,6 +173,7 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     if (status >= 0 && platform->measured.charges)
         add_staging(&exchange, library_overhead_s(&exchange, result), result);
     result->wall_s = clock_seconds() - wall_s;
+    shape_destroy(paged);
     layout_release(&own);
     return status;
 }

@@ -10,6 +10,10 @@
  * because the formulas omit that messages to different nodes slow each other down. The constants were chosen by
  * simulating the bundled platforms.
  *
+ * With a wire format with pages, each hop of a partial sum between nodes adds a rounding error. A ring of n nodes has
+ * n hops in a row. So `auto` then ignores the formulas, and halves the vector between the nodes: by halving-doubling
+ * for a power of two, and otherwise by `circulant`, which sends as few bytes as a ring for any number of nodes.
+ *
  * On several sites, the candidates include hierarchies with fewer rounds between the sites.
  *
  * Without an option, the bandwidth between nodes is a guess. On a much slower network, a schedule that saves rounds by
@@ -292,8 +296,31 @@ static bool has_fast_ring(const struct shape_request *request)
     return is_near_pair && auto_has_default_node(request) && bytes_of(request) >= PAIR_RING_BYTES;
 }
 
+/* Take the first candidate that supports the layout. */
+static enum status choose_for_accuracy(const struct shape_request *request, struct choice *choice)
+{
+    static const char *const for_powers_of_two[] = {"rhd", "hierarchical:inter=rhd",
+                                                    "hierarchical:intra=binomial,inter=rhd", NULL};
+    static const char *const for_others[] = {"circulant", "hierarchical:inter=circulant",
+                                             "hierarchical:intra=binomial,inter=circulant", NULL};
+    static const char *const for_sites[] = {"hierarchical:intra=circulant,inter=circulant",
+                                            "hierarchical:intra=binomial,inter=circulant", NULL};
+    const struct layout *layout = request->layout;
+    const bool is_power_of_two = (layout->nodes & (layout->nodes - 1)) == 0;
+    const bool shares_nodes = layout->workers > layout->nodes;
+    const char *const *candidate = (is_power_of_two ? for_powers_of_two : for_others) + shares_nodes;
+    if (layout->sites > 0)
+        candidate = for_sites;
+    choice->reason = "for few roundings between nodes";
+    for (; *candidate != NULL && choice->shape == NULL; candidate++)
+        TRY(consider_spec(request, *candidate, &(double){0}, choice));
+    return STATUS_OK;
+}
+
 static enum status choose_without_times(const struct shape_request *request, struct choice *choice)
 {
+    if (request->rounds_between_nodes && request->layout->nodes > 1)
+        return choose_for_accuracy(request, choice);
     const bool is_current = auto_is_release(request, "current");
     if (is_current && has_fast_ring(request)) {
         choice->reason = "for its fast path between two workers";

@@ -99,7 +99,8 @@ struct progression {
     const struct shape *shape;
     int rank;
     struct progression_params params;
-    size_t leaf_elements, leaf_rest; /* quotient and remainder of count / chunks (rule 4) */
+    size_t leaf_grains, leaf_rest; /* quotient and remainder of grains / chunks (rule 4) */
+    size_t plane;                  /* elements from one scratch plane to the next: whole grains */
 
     uint32_t round; /* next round to load */
     uint32_t position;
@@ -158,7 +159,9 @@ static uint32_t written_leaves(const struct progression *p, const struct range *
 /* Like partition_offset(), but with a precomputed quotient and remainder. */
 static size_t leaf_offset(const struct progression *p, uint32_t leaf)
 {
-    return leaf * p->leaf_elements + (leaf < p->leaf_rest ? leaf : p->leaf_rest);
+    const size_t grains = leaf * p->leaf_grains + (leaf < p->leaf_rest ? leaf : p->leaf_rest);
+    const size_t offset = grains * shape_grain(p->shape);
+    return offset < p->params.count ? offset : p->params.count;
 }
 
 static struct span span_of(const struct progression *p, const struct range *range, enum storage vector_storage)
@@ -168,7 +171,7 @@ static struct span span_of(const struct progression *p, const struct range *rang
     const uint32_t leaf = range->chunk - plane * p->shape->chunks;
     const size_t begin = leaf_offset(p, leaf), end = leaf_offset(p, leaf + range->chunks);
     return (struct span){.storage = scratch ? STORAGE_SCRATCH : vector_storage,
-                         .offset = begin + plane * p->params.count,
+                         .offset = begin + plane * p->plane,
                          .count = end - begin};
 }
 
@@ -995,12 +998,14 @@ enum status progression_create(const struct shape *shape, int rank, const struct
     if (rank < 0 || rank >= shape->workers || params->segment == 0 || params->window == 0 ||
         params->window > PROGRESSION_WINDOW_MOST || params->lookahead == 0)
         return fail(STATUS_INTERNAL, "progression: rank, segment, window or lookahead out of range");
+    const size_t grains = shape_grains(shape, params->count);
     TRY(NEW(p, 1));
     *p = (struct progression){.shape = shape,
                               .rank = rank,
                               .params = *params,
-                              .leaf_elements = params->count / shape->chunks,
-                              .leaf_rest = params->count % shape->chunks,
+                              .leaf_grains = grains / shape->chunks,
+                              .leaf_rest = grains % shape->chunks,
+                              .plane = grains * shape_grain(shape),
                               .first = NONE,
                               .last = NONE,
                               .free = NONE};

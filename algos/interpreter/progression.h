@@ -39,7 +39,8 @@ struct progression_params {
 
 enum storage { STORAGE_INPUT, STORAGE_VECTOR, STORAGE_SCRATCH };
 
-/* A range of elements in the input, the output or scratch. The k-th scratch vector starts at k * params.count. */
+/* A range of elements in the input, the output or scratch. The k-th scratch vector starts at k * params.count,
+ * with that count rounded up to whole pages if the shape has any. */
 struct span {
     enum storage storage;
     size_t offset, count;

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "algos/plan/plan_wire.h"
+#include "algos/plan/spec_shape.h"
 
 /* ---- carriers ---- */
 
@@ -100,10 +101,11 @@ const struct carrier *plan_carrier(const struct method_plan *plan, const char *b
 enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count, struct shape **shape)
 {
     const struct carrier *carrier = plan_carrier(plan, exchange->by);
+    const struct shape_request request = {.layout = &plan->layout, .count = count};
     if (plan->gathering != NULL && plan->spares_weights)
         return mixing_spared_mean(plan->layout.workers, shape);
     if (carrier->mixing == NULL)
-        return spec_shape(&carrier->allreduce, &plan->layout, 0, count, shape);
+        return spec_shape_paged(&carrier->allreduce, &request, plan->page, shape);
     TRY(mixing_schedule(carrier->mixing, exchange->turn, shape));
     if (plan->method->accumulates_errors)
         mixing_round_weights(*shape);

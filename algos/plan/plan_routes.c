@@ -54,7 +54,7 @@ void plan_routes_update(const struct method_plan *plan, struct plan_routes *rout
 bool plan_route_has_residuals(const struct plan_route *route, const struct wire_format *wire)
 {
     const bool handles_errors = route->act.sent != NO_VECTOR || route->centred;
-    return !handles_errors && wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
+    return !handles_errors && wire_format_changes(wire, DTYPE_F32) && wire_format_has_feedback(wire);
 }
 
 uint64_t plan_route_key(const struct method_plan *plan, const struct plan_route *route, uint64_t step, size_t b,
@@ -65,7 +65,7 @@ uint64_t plan_route_key(const struct method_plan *plan, const struct plan_route 
         return key_of_step;
     ++*runs;
     /* The trainer saves the counts only with residuals. A plain collective's key has 32 bits. */
-    return route->centred ? (uint32_t)key_of_step : *runs;
+    return route->centred || plan->page > 0 ? (uint32_t)key_of_step : *runs;
 }
 
 bool plan_could_drift(const struct carrier *carrier, const struct shape *shape)

@@ -134,6 +134,7 @@ static enum status add_reference(struct method_plan *plan)
 
 enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire)
 {
+    plan->page = wire_format_page(wire);
     if (!wire_format_spares_weights(wire))
         return STATUS_OK;
     if (plan->gathering != NULL) {

@@ -1,6 +1,7 @@
 /* spec_shape.c - the schedule of a spec, for a method that of its main exchange. */
 #include "algos/plan/spec_shape.h"
 
+#include "algos/interpreter/paging.h"
 #include "algos/mixing/mixing.h"
 
 static const char *why_not_deterministic(const struct shape *shape)
@@ -95,6 +96,20 @@ enum status spec_shape_for(const struct spec *spec, const struct shape_request *
                 "%s is external: the library chooses its own algorithm, so chorale has no schedule for it. Within a "
                 "method, only chorale sim train and, except for gossip, chorale train accept it",
                 spec->external->name);
+}
+
+enum status spec_shape_paged(const struct spec *spec, const struct shape_request *request, size_t page,
+                             struct shape **shape)
+{
+    struct shape_request own = *request;
+    own.rounds_between_nodes = paging_applies(page, request->layout, request->count);
+    TRY(spec_shape_for(spec, &own, shape));
+    const bool is_gossip = ((*shape)->traits & TRAIT_MIXING) != 0; /* wire_format_check() refuses it. */
+    if (own.rounds_between_nodes && !is_gossip)
+        return paging_adapt(request->layout, page, shape);
+    if (page > 0)
+        (*shape)->page = 1;
+    return STATUS_OK;
 }
 
 enum status spec_shape(const struct spec *spec, const struct layout *layout, uint64_t step, size_t count,

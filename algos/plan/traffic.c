@@ -7,7 +7,7 @@
 
 #include "algos/plan/plan.h"
 
-size_t slice_elements(const struct shape *shape, size_t count, size_t size, size_t bound)
+static size_t bounded_slice(const struct shape *shape, size_t count, size_t size, size_t bound)
 {
     size_t planes = 0, all = 0;
     const bool fits = checked_multiply(shape->scratch, size, &planes) && checked_multiply(planes, count, &all);
@@ -18,16 +18,21 @@ size_t slice_elements(const struct shape *shape, size_t count, size_t size, size
     return slice < count ? slice : count;
 }
 
+size_t slice_elements(const struct shape *shape, size_t count, size_t size, size_t bound)
+{
+    return shape_grains(shape, bounded_slice(shape, count, size, bound)) * shape_grain(shape);
+}
+
 struct counter {
     struct sink sink;
     struct encoding encoding;
-    uint32_t chunks;
+    const struct shape *shape;
     size_t count, slice, bytes;
 };
 
 static size_t message_bytes(struct encoding encoding, size_t count)
 {
-    if (count == 0 || !wire_format_changes(encoding.wire, DTYPE_F32))
+    if (count == 0 || encoding.wire == NULL)
         return count * sizeof(float);
     const size_t each = encoding.segment > 0 ? wire_format_segment(encoding.wire, encoding.segment) : count;
     const size_t rest = count % each > 0 ? wire_format_bound(encoding.wire, count % each) : 0;
@@ -39,16 +44,19 @@ static enum status count_send(struct sink *sink, const struct op *op)
     struct counter *c = (struct counter *)sink;
     if (op->kind != OP_SEND)
         return STATUS_OK;
-    c->bytes += c->count / c->slice * message_bytes(c->encoding, range_elements(&op->src, c->slice, c->chunks));
-    c->bytes += message_bytes(c->encoding, range_elements(&op->src, c->count % c->slice, c->chunks));
+    const struct encoding encoding = wire_format_encodes(c->encoding.wire, op) ? c->encoding : (struct encoding){NULL};
+    c->bytes += c->count / c->slice * message_bytes(encoding, shape_elements(c->shape, &op->src, c->slice));
+    c->bytes += message_bytes(encoding, shape_elements(c->shape, &op->src, c->count % c->slice));
     return STATUS_OK;
 }
 
 enum status traffic_of_shape(const struct shape *shape, int rank, size_t count, struct encoding encoding, size_t *bytes)
 {
+    if (!wire_format_changes(encoding.wire, DTYPE_F32))
+        encoding.wire = NULL;
     struct counter counter = {.sink = {.op = count_send},
                               .encoding = encoding,
-                              .chunks = shape->chunks,
+                              .shape = shape,
                               .count = count,
                               .slice = slice_elements(shape, count, sizeof(float), SLICES_SCRATCH)};
     if (count > 0)
@@ -155,6 +163,11 @@ enum status traffic_check_method(const struct method_plan *plan, const struct wi
 {
     if (!wire_format_changes(wire, DTYPE_F32))
         return STATUS_OK;
+    if (plan->gathering != NULL && wire_format_has_pages(wire))
+        return fail(STATUS_REFUSED,
+                    "--wire=%s: a format with pages needs an allreduce of all workers, but %s has meetings of some: "
+                    "use --wire=f32, f16 or bf16",
+                    wire->codec->name, plan->method->name);
     if (plan->gathering != NULL && !wire_format_by_element(wire))
         return fail(
             STATUS_REFUSED,
@@ -164,7 +177,8 @@ enum status traffic_check_method(const struct method_plan *plan, const struct wi
         return fail(STATUS_REFUSED,
                     "--wire=%s: %s accumulates rounding errors, so its model would drift: use --wire=f32",
                     wire->codec->name, plan->method->name);
-    if (!plan->facts.sends_models || (wire->codec->traits & CODEC_COARSE) == 0)
+    const bool is_coarse = (wire->codec->traits & CODEC_COARSE) != 0 || wire_format_has_pages(wire);
+    if (!plan->facts.sends_models || !is_coarse)
         return STATUS_OK;
     return fail(STATUS_REFUSED,
                 "%s exchanges parameters, and the wire format %s is too lossy for them; use --wire=f16, bf16 or int8",
@@ -177,7 +191,7 @@ enum status traffic_check_exchange(const struct method_plan *plan, const struct 
     char reason[512];
     const enum status status = act->sent != NO_VECTOR ? wire_format_check_compressed(wire, shape)
                                                       : wire_format_check(wire, DTYPE_F32, REDUCE_SUM, shape);
-    if (status >= 0 || (shape->traits & (TRAIT_WHOLE_INPUTS | TRAIT_MIXING)) != 0 ||
+    if (status >= 0 || wire_format_has_pages(wire) || (shape->traits & (TRAIT_WHOLE_INPUTS | TRAIT_MIXING)) != 0 ||
         strcmp(plan->method->name, "synchronous") == 0)
         return status;
     (void)snprintf(reason, sizeof reason, "%s", status_message());

@@ -20,7 +20,8 @@ struct spec;
 #define SLICES_MOST 1024                  /* message tags have 10 bits for the slice number */
 
 /* Return a slice length, in elements, that keeps the scratch memory within `bound` bytes. If that would need more than
- * SLICES_MOST slices, the slices are made longer and the bound is exceeded. */
+ * SLICES_MOST slices, the slices are made longer and the bound is exceeded. A slice consists of whole pages, if the
+ * shape has any, so a single slice can be longer than the vector. */
 size_t slice_elements(const struct shape *shape, size_t count, size_t size, size_t bound);
 
 struct encoding {
@@ -28,7 +29,8 @@ struct encoding {
     size_t segment;                 /* bytes; 0 = messages are not split */
 };
 
-/* Count the bytes that `rank` sends in one collective on `count` floats, under the default scratch limit. */
+/* Count the bytes that `rank` sends in one collective on `count` floats, under the default scratch limit. With a
+ * format with pages, `shape` must come from spec_shape_paged(). */
 enum status traffic_of_shape(const struct shape *shape, int rank, size_t count, struct encoding encoding,
                              size_t *bytes) MUST_CHECK;
 

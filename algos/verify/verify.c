@@ -16,6 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/paging.h"
 #include "algos/interpreter/rounding.h"
 #include "algos/verify/verify_world.h"
 #include "base/rng.h"
@@ -660,4 +661,43 @@ done:
 enum status verify_shape(const struct shape *shape, struct verify_result *result)
 {
     return verify_shape_within(shape, VERIFY_BYTES, result);
+}
+
+static enum status verify_paged(const struct shape *shape, const struct layout *layout, struct verify_result *result)
+{
+    enum status status = STATUS_OK;
+    struct shape *paged = NULL;
+    struct scope scope = {.column = NULL};
+    struct trial trial = rounding;
+    trial.nodes = layout;
+    TRY(paging_create(shape, layout, 1, &paged));
+    TRY_TO(done, scope_create(paged, VERIFY_BYTES, &scope));
+    TRY_TO(done, run_trial(&(struct subject){.shape = paged, .whole = paged, .scope = &scope}, &trial, result));
+    result->ok = result->fault == FAULT_NONE;
+done:
+    free(scope.column);
+    shape_destroy(paged);
+    return status;
+}
+
+static enum status verify_on_growing_nodes(const struct shape *shape, struct verify_result *result)
+{
+    struct layout nodes = {.workers = shape->workers};
+    TRY(NEW(nodes.node_of, (size_t)shape->workers));
+    for (int rank = 0; rank < shape->workers; nodes.nodes++)
+        for (int k = 0; k <= nodes.nodes && rank < shape->workers; k++)
+            nodes.node_of[rank++] = nodes.nodes;
+    const enum status status = verify_paged(shape, &nodes, result);
+    layout_release(&nodes);
+    return status;
+}
+
+enum status verify_pages(const struct shape *shape, const struct layout *layout, struct verify_result *result)
+{
+    const bool is_allreduce = shape->algorithm->goal == GOAL_ALLREDUCE && (shape->traits & TRAIT_MIXING) == 0;
+    if (!result->ok || !result->equal_bits || !is_allreduce || shape->workers > VERIFY_EXACT_WORKERS)
+        return STATUS_OK;
+    if (layout->nodes > 1)
+        return verify_paged(shape, layout, result);
+    return shape->workers <= SMALL ? verify_on_growing_nodes(shape, result) : STATUS_OK;
 }

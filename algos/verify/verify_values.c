@@ -157,6 +157,49 @@ static void round_value(const struct world *w, struct value *value)
     value->rounded = true;
 }
 
+/* Simulate encoding in pages, and decoding. This changes every value, even one that has been decoded before. */
+static void encode_value(struct world *w, int worker, struct value *value, const struct op *op)
+{
+    if (value->rounded)
+        report(w, FAULT_ROUNDING, "worker %d chunk %u: a decoded value is encoded in pages again (round %u)", worker,
+               (unsigned)value->leaf, (unsigned)op->round);
+    value->hash = mix(value->hash ^ UINT64_C(0x7061676573));
+    value->rounded = true;
+}
+
+/* `value` is a copy of what the sender has. Turn it into what the receiver gets. */
+static void send_pages(struct world *w, const struct started *send, const struct op *receive, struct value *value)
+{
+    const struct op *op = &send->action.op;
+    const bool is_encoded = (op->coding & CODING_BYTES) != 0, forwards = (op->coding & CODING_KEEPS) != 0;
+    const bool leaves_node = w->trial->nodes->node_of[send->worker] != w->trial->nodes->node_of[op->peer];
+    const char *fault = NULL;
+    if (is_encoded != ((receive->coding & CODING_BYTES) != 0))
+        fault = "only one end of a message expects pages";
+    else if (forwards && !value->has_bytes)
+        fault = "it forwards pages that it has not kept";
+    else if (leaves_node && !is_encoded)
+        fault = "it sends f32 to another node in place of pages";
+    if (fault != NULL)
+        report(w, FAULT_ROUNDING, "worker %d chunk %u: %s (round %u)", send->worker, (unsigned)value->leaf, fault,
+               (unsigned)op->round);
+    if (is_encoded && !forwards)
+        encode_value(w, send->worker, value, op);
+    value->has_bytes = is_encoded && (receive->coding & CODING_KEEPS) != 0;
+}
+
+/* Apply a local op's coding to the value that it has written. */
+static void compute_pages(struct world *w, int worker, const struct op *op, struct value *value)
+{
+    const bool keeps = (op->coding & CODING_KEEPS) != 0;
+    if (op->kind == OP_SCALE && keeps) {
+        encode_value(w, worker, value, op);
+        value->has_bytes = true;
+    }
+    if (op->kind == OP_COPY && !keeps)
+        value->has_bytes = false;
+}
+
 static bool is_complete(const struct world *w, const struct value *value)
 {
     return value->count == (uint32_t)w->shape->workers && (w->scope->exact || value->sum == w->total);
@@ -337,7 +380,10 @@ enum status values_deliver(struct world *w, const struct started *send, const st
             reduces ? ref_of(w, &channel->arrived, k - columns.first) : ref_in(w, post->worker, to, k);
         w->sent_partial |= source.value->count > 1 && !source.value->final;
         copy(w, target, source, &post->action.op);
-        round_value(w, target.value);
+        if (w->trial->nodes != NULL)
+            send_pages(w, send, &post->action.op, target.value);
+        else
+            round_value(w, target.value);
     }
     return STATUS_OK;
 }
@@ -369,7 +415,9 @@ void values_compute(struct world *w, const struct started *started)
             copy(w, to, ref_in(w, worker, &a->src, source), &a->op);
         else
             copy(w, to, operand, &a->op); /* SCALE */
-        if (a->op.flags & OP_ROUND_SOURCE)
+        if (w->trial->nodes != NULL)
+            compute_pages(w, worker, &a->op, to.value);
+        else if (a->op.flags & OP_ROUND_SOURCE)
             round_value(w, to.value);
     }
 }

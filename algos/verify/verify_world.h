@@ -14,8 +14,9 @@ struct trial {
     enum part part;
     unsigned when; /* enum when */
     bool aliased;
-    bool lossy;       /* Simulate sending in a lossy format, such as f16. */
-    uint32_t segment; /* chunks per segment; NONE for unsegmented ops */
+    bool lossy;                 /* Simulate sending in a lossy format, such as f16. */
+    const struct layout *nodes; /* Simulate a format with pages between these nodes; may be NULL. */
+    uint32_t segment;           /* chunks per segment; NONE for unsegmented ops */
     uint32_t lookahead;
     enum completion_order order;
     uint64_t seed;
@@ -30,7 +31,8 @@ struct value {
     uint32_t count; /* number of contributions */
     bool known;     /* false if the chunk was never written, or a posted receive will overwrite it */
     bool final;
-    bool rounded; /* already rounded to the wire format */
+    bool rounded;   /* already rounded to the wire format */
+    bool has_bytes; /* The worker keeps the encoded pages of the value. */
 };
 
 /* Each value has an array of this union to track the contributing workers. An allreduce uses one bit per worker, and

@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/plan/spec_shape.h"
 #include "base/clock.h"
 #include "base/memory.h"
 #include "base/sort.h"
@@ -26,7 +27,7 @@ enum {
 static enum dtype sum_type(const struct bench_settings *settings)
 {
     enum dtype dtype = settings->dtype;
-    if (is_encoded(settings) && !has_feedback(settings))
+    if (is_encoded(settings) && !shares_scales(settings))
         (void)!dtype_parse(settings->wire->codec->name, &dtype);
     return dtype;
 }
@@ -411,15 +412,15 @@ static enum status make_shapes(struct subject *s)
                                     .element_bytes = dtype_size(s->settings->dtype),
                                     .no_shared_memory = comm_lacks_shared_memory(s->worker->comm)};
     for (; s->period < period; s->period++, request.step++)
-        TRY(spec_shape_for(spec, &request, &s->shape[s->period]));
+        TRY(spec_shape_paged(spec, &request, wire_format_page(s->settings->wire), &s->shape[s->period]));
     for (size_t k = 0; k < s->period; k++)
         TRY(wire_format_check(s->settings->wire, s->settings->dtype,
                               (s->shape[k]->traits & TRAIT_MIXING) != 0 ? REDUCE_SUM : s->settings->op, s->shape[k]));
-    if (has_feedback(s->settings) && s->settings->device != NULL)
+    if (is_encoded(s->settings) && wire_format_has_feedback(s->settings->wire) && s->settings->device != NULL)
         return fail(STATUS_REFUSED,
                     "the wire format %s works only on host memory: with --device=%s use --wire=f16 or bf16",
                     s->settings->wire_name, s->settings->device);
-    if (has_feedback(s->settings) && is_deterministic(spec))
+    if (shares_scales(s->settings) && is_deterministic(spec))
         return fail(STATUS_REFUSED,
                     "deterministic=1 is impossible with the wire format %s, whose rounding depends on an element's "
                     "position: leave --wire out",

@@ -103,7 +103,7 @@ static enum status check_part(struct subject *s, bool in_place, struct bench_hal
 
 static enum status check_half(struct subject *s, bool in_place, struct bench_half *half)
 {
-    if (spec_is_exact(s->spec) && has_feedback(s->settings))
+    if (spec_is_exact(s->spec) && shares_scales(s->settings))
         TRY(check_error_bound(s, in_place, half));
     else if (spec_is_exact(s->spec))
         TRY(check_results(s, in_place, half));
@@ -122,8 +122,8 @@ static enum status check_mean(struct subject *s, struct bench_row *row)
     TRY(subject_make_collectives(s));
     for (int h = 0; h < 2; h++)
         if (row->half[h].measured)
-            TRY(has_feedback(s->settings) ? check_error_bound(s, h == 1, &row->half[h])
-                                          : check_results(s, h == 1, &row->half[h]));
+            TRY(shares_scales(s->settings) ? check_error_bound(s, h == 1, &row->half[h])
+                                           : check_results(s, h == 1, &row->half[h]));
     return STATUS_OK;
 }
 

@@ -155,6 +155,21 @@ static void measure(const double table[TABLE], size_t count, double *norm, doubl
 
 #define F32_SLACK 1e-5 /* allowed relative error of f32 additions */
 
+/* Each input is rounded at most once, and so is the result of each addition. The sum of the inputs' norms bounds that
+ * of any partial sum. */
+static double bound_of_partial_sums(const struct bench_data *data, size_t count)
+{
+    double table[TABLE], norm, most, all_norms = 0, all_mosts = 0, bound = 0;
+    for (int r = 0; r < data->workers; r++) {
+        random_table(r, table);
+        measure(table, count, &norm, &most);
+        all_norms += norm;
+        all_mosts += most;
+        bound += wire_format_error(data->wire, count, norm, most) + F32_SLACK * norm;
+    }
+    return bound + (data->workers - 1) * wire_format_error(data->wire, count, all_norms, all_mosts);
+}
+
 void bench_distance(const struct bench_data *data, const void *vector, size_t count, double *distance, double *bound)
 {
     const double divisor = data->op == REDUCE_AVG ? data->workers : 1;
@@ -171,6 +186,8 @@ void bench_distance(const struct bench_data *data, const void *vector, size_t co
     }
     measure(exact, count, &norm, &most);
     *bound += wire_format_error(data->wire, count, norm + *bound, most + *bound);
+    if (wire_format_has_pages(data->wire))
+        *bound = bound_of_partial_sums(data, count) / divisor;
     for (size_t i = 0; i < count; i++) {
         const double off = (double)((const float *)vector)[i] - exact[i % TABLE];
         sum += off * off;

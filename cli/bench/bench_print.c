@@ -146,7 +146,8 @@ void bench_print_head(const struct bench_settings *settings, int workers, const 
         printf(", %s memory, input %s\n", settings->ordinary ? "ordinary" : "own",
                settings->writes_input ? "written" : "unchanged");
         if (wire_format_changes(settings->wire, settings->dtype))
-            printf("# on the wire: %s\n", settings->wire_name);
+            printf("# on the wire: %s%s\n", settings->wire_name,
+                   wire_format_has_pages(settings->wire) ? " between nodes, and f32 within a node" : "");
     }
 }
 

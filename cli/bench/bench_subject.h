@@ -38,8 +38,8 @@ static inline bool is_encoded(const struct bench_settings *settings)
     return wire_format_changes(settings->wire, settings->dtype);
 }
 
-/* True for formats with error feedback, which carry their encoding error over to the next call. */
-static inline bool has_feedback(const struct bench_settings *settings)
+/* True for formats in which an element's error depends on the other elements. Only a bound can check their results. */
+static inline bool shares_scales(const struct bench_settings *settings)
 {
     return is_encoded(settings) && !wire_format_by_element(settings->wire);
 }

@@ -98,9 +98,10 @@ static enum status compare_schedules(const struct method_plan *plan, const struc
 {
     struct method_plan *other;
     uint64_t ours = HASH_START, theirs = HASH_START;
-    *equal = same_numbers(plan->layout.node_of, layout->node_of, layout->workers) &&
-             same_numbers(plan->layout.site_of, layout->site_of, layout->workers);
-    if (*equal || spec_is_size_dependent(&plan->spec))
+    const bool has_same_nodes = same_numbers(plan->layout.node_of, layout->node_of, layout->workers);
+    const bool rounds_elsewhere = plan->page > 0 && !has_same_nodes;
+    *equal = has_same_nodes && same_numbers(plan->layout.site_of, layout->site_of, layout->workers);
+    if (*equal || rounds_elsewhere || spec_is_size_dependent(&plan->spec))
         return STATUS_OK;
     TRY(plan_hash(plan, 1, &ours));
     TRY(plan_create(&plan->spec, layout, plan->seed, &other));
@@ -124,9 +125,10 @@ enum status times_check_nodes(struct times *times, const struct method_plan *pla
         layout_describe_sites(&column->layout, &theirs);
         const enum status status =
             fail(STATUS_REFUSED,
-                 "--platform=%s: this --method can round differently on its nodes %s than on %s: use --nodes=%s, or "
+                 "--platform=%s: this %s can round differently on its nodes %s than on %s: use --nodes=%s, or "
                  "train for this platform alone",
-                 column->platform.name, text_string(&theirs), text_string(&ours), text_string(&ours));
+                 column->platform.name, plan->page > 0 ? "--wire" : "--method", text_string(&theirs),
+                 text_string(&ours), text_string(&ours));
         text_release(&ours);
         text_release(&theirs);
         return status;

@@ -56,7 +56,8 @@ static enum status read_settings(struct finished_run *run)
     TRY(wire_format_parse(wire, &run->wire));
     const char *sites = json_string_value(json_object_get(run->settings, "sites"));
     TRY(layout_parse(sites != NULL ? sites : nodes, request->workers, &run->layout));
-    return plan_create(&run->spec, &run->layout, request->seed, &run->plan);
+    TRY(plan_create(&run->spec, &run->layout, request->seed, &run->plan));
+    return wire_format_has_pages(&run->wire) ? plan_use_wire(run->plan, &run->wire) : STATUS_OK;
 }
 
 static enum status check_repeatable(const struct finished_run *run)

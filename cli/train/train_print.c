@@ -62,7 +62,7 @@ static void print_setup(const struct worker *worker)
 }
 
 /* Print the format in which gradients are sent, and its compression ratio for a message of --segment bytes. */
-static void print_wire(const struct wire_format *wire, const struct comm *comm)
+static void print_wire(const struct wire_format *wire, const struct layout *layout, const struct comm *comm)
 {
     struct text name = {0};
     if (!wire_format_changes(wire, DTYPE_F32)) {
@@ -70,8 +70,12 @@ static void print_wire(const struct wire_format *wire, const struct comm *comm)
         return;
     }
     wire_format_canonical(wire, &name);
-    printf(", wire %s (%.3g of the bytes of f32)", text_string(&name),
-           wire_format_ratio(wire, comm_segment(comm) / sizeof(float)));
+    if (wire_format_has_pages(wire) && layout->nodes == 1)
+        printf(", wire f32, because %s encodes only between nodes", text_string(&name));
+    else
+        printf(", wire %s%s (%.3g of the bytes of f32)", text_string(&name),
+               wire_format_has_pages(wire) ? " between nodes" : "",
+               wire_format_ratio(wire, comm_segment(comm) / sizeof(float)));
     text_release(&name);
 }
 
@@ -91,7 +95,7 @@ static void print_exchange(const struct train_settings *settings, const struct c
         printf(", overlap %s", overlap_name(settings->overlap));
     if (settings->platform == NULL && !settings->live)
         printf(", progress %s", comm_has_thread(comm) ? "in a separate thread" : "between layers");
-    print_wire(&settings->wire, comm);
+    print_wire(&settings->wire, settings->layout, comm);
     if (settings->bn == BN_SYNC)
         printf("; batch norms over all workers");
     printf("\n");
@@ -304,6 +308,9 @@ static void print_warnings(const json_t *summary)
                number(summary, "skipped_steps"), number(summary, "loss_scale_last"));
     if (infinite > 0 || nans > 0)
         printf("on the wire %.0f values became infinite and %.0f were NaN\n", infinite, nans);
+    if (json_is_number(json_object_get(summary, "wire_sum_error")))
+        printf("the wire format's squared error was %.3g %% of the squared sums\n",
+               100 * number(summary, "wire_sum_error"));
     if (number(data, "skipped_images") > 0)
         printf("skipped an image %.0f times because it could not be decoded; chorale data inspect lists the files\n",
                number(data, "skipped_images"));

@@ -155,6 +155,8 @@ static enum status open_times(struct simulated_run *run)
     settings->layout = times_layout(&run->times);
     settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &run->plan));
+    if (wire_format_has_pages(&settings->wire))
+        TRY(plan_use_wire(run->plan, &settings->wire));
     if (run->plan->gathering != NULL && run->times.columns > 1)
         return fail(STATUS_REFUSED,
                     "--platform=%s: the partners of this method depend on time: train once for each platform",

@@ -83,6 +83,7 @@ struct collective {
     unsigned in_flight;      /* see struct collective_request */
     bool held;               /* this run still waits for older collectives */
     struct wire_state *wire; /* compression state; NULL if messages are not compressed */
+    struct wire_pages pages; /* zeroed unless the format has pages */
     /* Execution state for out-of-place ([0]) and in-place ([1]) runs, each created on first use. */
     struct slices *slices[2];
     struct slices *running; /* NULL between runs */
@@ -143,6 +144,11 @@ static inline bool collective_is_near_pair(const struct collective *c)
 {
     return c->shape->workers == 2 && is_near(c->mail, c->team->ranks[1 - c->team->rank]) && !c->on_device &&
            c->wire == NULL;
+}
+
+static inline bool collective_has_pages(const struct collective *c)
+{
+    return c->pages.format != NULL;
 }
 
 static inline bool collective_has_exchanged(const struct collective *c)

@@ -56,9 +56,7 @@ static enum status count_peer(struct sink *sink, const struct op *op)
         return STATUS_OK;
     if (op->peer < 0 || op->peer >= c->shape->workers)
         return fail(STATUS_FORMAT, "bad-op: peer %d is out of range for %d workers", (int)op->peer, c->shape->workers);
-    const uint32_t leaf = range->chunk % c->shape->chunks;
-    const size_t elements = partition_offset(c->slice, c->shape->chunks, leaf + range->chunks) -
-                            partition_offset(c->slice, c->shape->chunks, leaf);
+    const size_t elements = shape_elements(c->shape, range, c->slice);
     bool *marks = op->kind == OP_SEND ? c->greets : c->awaits;
     size_t *total = op->kind == OP_SEND ? peers->sent : peers->received;
     marks[op->peer] = true;
@@ -150,14 +148,15 @@ static enum status check_request(const struct collective_request *request)
     return STATUS_OK;
 }
 
-/* For vectors in device memory, reject all compression formats except f16 and bf16. The others have no GPU kernels. */
+/* For vectors in device memory, reject the formats with error feedback. They have no GPU kernels, and the host
+ * encodes only formats with pages. */
 static enum status check_format(const struct collective *c)
 {
     if (c->on_device && c->wire != NULL && c->compressed)
         return fail(STATUS_REFUSED,
                     "%s: a device can't return its input as %s encodes it: use --wire=f32 or vectors in host memory",
                     c->name, wire_state_name(c->wire));
-    if (!c->on_device || c->wire == NULL || c->wire->half != DTYPE_F32)
+    if (!c->on_device || c->wire == NULL || c->wire->half != DTYPE_F32 || wire_format_has_pages(&c->wire->format))
         return STATUS_OK;
     return fail(STATUS_REFUSED,
                 "%s: the wire format %s can't be encoded on a device: use f16, bf16 or vectors in host memory", c->name,
@@ -207,6 +206,8 @@ enum status collective_create(const struct collective_request *request, struct c
         c->lent_bytes = planes;
     else if (planes > 0)
         TRY_TO(done, scratch_allocate(c, planes, &c->scratch));
+    if (c->wire != NULL && wire_format_has_pages(&c->wire->format))
+        TRY_TO(done, wire_state_open_pages(c->wire, request, planes / c->size, &c->pages));
     c->signature = call_signature(c);
     *out = c;
 done:

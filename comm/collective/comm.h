@@ -14,7 +14,7 @@
  *   comm.c                           progress loop and thread, deadlines, memory for vectors
  *   executor.c, executor_device.c    turn a schedule's operations into messages and kernels
  *   calls.c, device_link.c           running collectives and mismatch reports; device queues and buffers
- *   wire_state.c, slices.c, mail.c   compression; slicing of long vectors; send and receive queues
+ *   wire_*.c, slices.c, mail.c       compression; slicing of long vectors; send and receive queues
  *   transport.h, node.h, device.h    libfabric; shared memory; the GPU */
 #ifndef CHORALE_COMM_COMM_H
 #define CHORALE_COMM_COMM_H
@@ -136,7 +136,7 @@ struct collective_request {
     enum reduce_op op;
     const struct wire_format *wire; /* compression format, or NULL for none; collective_create() copies it */
     /* The vectors of all workers are in device memory. This needs a comm with a device (else STATUS_USAGE). Wire
-     * formats other than f16 and bf16 return STATUS_REFUSED. */
+     * formats with error feedback return STATUS_REFUSED. The host encodes those with pages. */
     bool on_device;
     /* With on_device: the device has finished writing the input before each start. A run then does not wait for the
      * compute queue, and any thread may start it. */
@@ -159,6 +159,9 @@ struct collective_request {
  * f16 and bf16 work with any schedule and op. REDUCE_AVG scales the inputs down first. REDUCE_SUM in f16 can
  * overflow on the wire; collective_traffic() counts such values.
  *
+ * Formats with pages need REDUCE_SUM or REDUCE_AVG, and an allreduce from spec_shape_paged(). They encode only what
+ * travels between nodes (algos/interpreter/paging.h), and keep no state.
+ *
  * top-k, random-k, sign and int8 need REDUCE_SUM or REDUCE_AVG, and a schedule that sends no partial sums
  * (TRAIT_WHOLE_INPUTS). They use error feedback. The collective keeps each element's encoding error as an f32
  * residual and adds it, times `decay`, before the next encoding. A worker keeps residuals only for values that it
@@ -171,7 +174,7 @@ struct collective_traffic {
     size_t bytes_sent, messages_sent;
     size_t control_messages; /* messages without vector data, such as clear-to-send and acknowledgements */
     uint64_t started_ns, finished_ns;
-    struct codec_statistics wire; /* compression losses, summed over all encodings; zero for device vectors */
+    struct codec_statistics wire; /* compression losses, summed over all encodings; zero if a device encodes */
 };
 
 enum status collective_create(const struct collective_request *request, struct collective **collective) MUST_CHECK;

@@ -14,7 +14,8 @@
  *
  * Two workers measure whether copies or direct reads are faster. Their ring allreduce copies through relay.c.
  *
- * With compression (wire_state.h), each segment is encoded into a bounce buffer and decoded on arrival.
+ * With compression (wire_state.h), each segment is encoded into a bounce buffer and decoded on arrival. A format
+ * with pages (wire_pages.h) encodes only some messages, and decodes those of a reduction while it adds them.
  *
  * All work runs in the thread that drives progress. Device vectors use the same messages (executor_device.c). */
 #include <stdlib.h>
@@ -271,6 +272,19 @@ static enum status chain_add(struct collective *c, struct chain *chain, const st
     return STATUS_OK;
 }
 
+static enum status add_pages(struct collective *c, struct chain *chain, const struct action *action, struct task *task)
+{
+    TRY(chain_close(c, chain));
+    TRY(mail_flush(c->mail));
+    TRY(wire_pages_add(&c->pages, action, task->data, (const void *)span_read(c, &action->operand),
+                       (void *)span_write(c, &action->dst)));
+    if (task->borrowed)
+        TRY(acknowledge(c, task));
+    task_give(c->mail, task);
+    slices_complete(c->running, action);
+    return STATUS_OK;
+}
+
 static enum status add_reduce(struct collective *c, struct chain *chain, const struct action *action)
 {
     const int peer = c->team->ranks[action->op.peer];
@@ -281,7 +295,19 @@ static enum status add_reduce(struct collective *c, struct chain *chain, const s
         TAILQ_REMOVE(&c->borrowed, task, entry);
     if (task->transient)
         transient_remove(c->calls, task);
+    if (is_paged(action) && !c->on_device)
+        return add_pages(c, chain, action, task);
     return chain_add(c, chain, action, task->data, task);
+}
+
+static enum status round_pages(struct collective *c, const struct action *action)
+{
+    if (c->on_device)
+        return device_fetch(c, action);
+    TRY(wire_pages_round(&c->pages, action, slices_position(c->running, action),
+                         (const void *)span_read(c, &action->operand), (void *)span_write(c, &action->dst)));
+    slices_complete(c->running, action);
+    return STATUS_OK;
 }
 
 static enum status do_local(struct collective *c, struct chain *chain, const struct action *action)
@@ -289,6 +315,10 @@ static enum status do_local(struct collective *c, struct chain *chain, const str
     if (action->op.kind == OP_REDUCE)
         return chain_add(c, chain, action, span_read(c, &action->src), NULL);
     TRY(chain_close(c, chain));
+    if (action->op.kind == OP_SCALE && action->op.coding != 0)
+        return round_pages(c, action);
+    if (action->op.kind == OP_COPY && action->op.coding != 0)
+        wire_pages_copy(&c->pages, action);
     if (keeps_error(c, action))
         TRY(keep_error(c, action));
     else if (c->on_device)
@@ -327,7 +357,8 @@ static enum status copy_to_bounce(struct mail *mail, struct task *task)
 
 static bool length_fits(const struct collective *c, const struct task *task, size_t bytes)
 {
-    return c->wire != NULL && !c->on_device ? bytes <= task->bytes : bytes == task->bytes;
+    const bool codec_checks = c->wire != NULL && !c->on_device && !collective_has_pages(c);
+    return codec_checks ? bytes <= task->bytes : bytes == task->bytes;
 }
 
 static enum status wrong_length(const struct collective *c, const struct task *task, size_t bytes)
@@ -336,10 +367,30 @@ static enum status wrong_length(const struct collective *c, const struct task *t
                 peer_name(c->mail, task->peer).text, task->bytes);
 }
 
+/* True if the host decodes a message as soon as it arrives. Pages for a reduction on the host wait like f32 data. */
+static bool decodes_at_once(const struct collective *c, const struct action *receive)
+{
+    if (is_paged(receive))
+        return c->on_device || receive->op.kind == OP_RECV;
+    return is_encoded(c, receive) && !c->on_device;
+}
+
+static enum status decode_pages(struct collective *c, struct task *task, const void *bytes, bool offered)
+{
+    if (c->on_device)
+        return device_decode(c, task, bytes, offered);
+    TRY(wire_pages_receive(&c->pages, &task->action, bytes, (void *)span_write(c, &task->action.dst)));
+    if (offered)
+        TRY(acknowledge(c, task));
+    return task_finish(c, task);
+}
+
 /* Decompress a segment into its destination or, for a reduction, into the task's buffer. If `offered` is set, `bytes`
  * points into the sender's memory, and the sender gets an acknowledgement. */
 static enum status decode(struct collective *c, struct task *task, const void *bytes, size_t length, bool offered)
 {
+    if (is_paged(&task->action))
+        return decode_pages(c, task, bytes, offered);
     const size_t count = task->action.dst.count;
     const bool reduces = task->action.op.kind == OP_RECV_REDUCE, moves = reduces && task->buffer != NULL;
     void *to = span_write(c, &task->action.dst);
@@ -366,9 +417,9 @@ static enum status deliver(struct collective *c, struct task *task, const void *
 {
     if (!length_fits(c, task, bytes))
         return wrong_length(c, task, bytes);
-    if (c->on_device)
+    if (device_carries(c, &task->action))
         return device_deliver(c, task, payload, bytes);
-    if (c->wire != NULL)
+    if (decodes_at_once(c, &task->action))
         return decode(c, task, payload, bytes, false);
     if (task->action.op.kind == OP_RECV) {
         copy_bytes(span_write(c, &task->action.dst), payload, bytes);
@@ -393,15 +444,15 @@ static enum status take_offer(struct collective *c, struct task *task, const voi
     if (!length_fits(c, task, (size_t)offer.bytes))
         return wrong_length(c, task, (size_t)offer.bytes);
     const enum status mapped = node_map(c->mail->node, task->peer, &offer.ref, (size_t)offer.bytes, &data);
-    if (mapped == STATUS_UNAVAILABLE && c->on_device)
+    if (mapped == STATUS_UNAVAILABLE && device_carries(c, &task->action))
         return device_refuse_offer(c, task);
     TRY(mapped);
-    if (c->on_device) {
+    if (device_carries(c, &task->action)) {
         const bool from_device = node_is_device(c->mail->node, task->peer, &offer.ref);
-        if (!from_device || c->wire != NULL || task->action.op.kind != OP_RECV_REDUCE)
+        if (!from_device || is_encoded(c, &task->action) || task->action.op.kind != OP_RECV_REDUCE)
             return device_take_offer(c, task, data, from_device);
     }
-    if (c->wire != NULL)
+    if (decodes_at_once(c, &task->action))
         return decode(c, task, data, (size_t)offer.bytes, true);
     task->data = data;
     if (task->action.op.kind != OP_RECV) { /* the reduction will read the sender's memory directly */
@@ -462,7 +513,7 @@ static enum status copy_crossed(struct collective *c)
         struct task *next = TAILQ_NEXT(task, entry);
         const unsigned char *dst = span_write(c, &task->action.dst);
         for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry)) {
-            if (!overlap(dst, task->bytes, sent->data, sent->bytes))
+            if (!overlap(dst, task->action.dst.count * c->size, sent->data, sent->bytes))
                 continue;
             TRY(copy_borrowed(c, task));
             break;
@@ -501,7 +552,10 @@ static enum status keep_early(struct collective *c, const struct wire_header *he
 static size_t encode_segment(const struct collective *c, const struct action *send, void *bytes)
 {
     const size_t offset = slices_position(c->running, send);
-    return wire_state_encode(c->wire, (const void *)span_read(c, &send->src), offset, send->src.count, bytes);
+    const float *values = (const void *)span_read(c, &send->src);
+    if (is_paged(send))
+        return wire_pages_send(&c->pages, send, offset, values, bytes);
+    return wire_state_encode(c->wire, values, offset, send->src.count, bytes);
 }
 
 /* Replace the task's data with an encoded copy. */
@@ -542,8 +596,9 @@ static void *find_copy(const struct collective *c, const struct task *task)
 {
     const struct span *src = &task->action.src;
     for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry))
-        if (sent->buffer != NULL && sent->writes == task->writes && sent->action.src.storage == src->storage &&
-            sent->action.src.offset == src->offset && sent->action.src.count == src->count)
+        if (sent->buffer != NULL && !is_paged(&sent->action) && sent->writes == task->writes &&
+            sent->action.src.storage == src->storage && sent->action.src.offset == src->offset &&
+            sent->action.src.count == src->count)
             return sent->buffer;
     return NULL;
 }
@@ -564,7 +619,7 @@ static enum status copy_segment(struct collective *c, struct task *task)
 static enum status offer_copy(struct collective *c, struct task *task)
 {
     struct arena_ref ref;
-    TRY(c->wire != NULL ? encode(c, task) : copy_segment(c, task));
+    TRY(is_encoded(c, &task->action) ? encode(c, task) : copy_segment(c, task));
     if (!node_locate(c->mail->node, task->data, task->bytes, &ref))
         return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
     slices_complete(c->running, &task->action);
@@ -591,7 +646,7 @@ static enum status offer_acknowledged(struct collective *c, struct task *task)
                     peer_name(c->mail, task->peer).text);
     const bool copied = task->buffer != NULL;
     offer_remove(c, task);
-    if (c->on_device) {
+    if (device_carries(c, &task->action)) {
         device_acknowledged(c, task);
         return STATUS_OK;
     }
@@ -605,16 +660,16 @@ static enum status offer_acknowledged(struct collective *c, struct task *task)
 
 static enum status granted(struct collective *c, struct task *task)
 {
-    if (task->kind == TASK_OFFER && c->on_device) {
+    if (task->kind == TASK_OFFER && device_carries(c, &task->action)) {
         TAILQ_REMOVE(&c->offers, task, entry);
         return device_refused(c, task);
     }
     if (task->kind != TASK_SEND)
         return fail(STATUS_FORMAT, "%s: duplicate clear-to-send message from rank %s", c->name,
                     peer_name(c->mail, task->peer).text);
-    if (c->on_device)
+    if (device_carries(c, &task->action))
         return device_granted(c, task);
-    if (c->wire != NULL)
+    if (is_encoded(c, &task->action))
         TRY(encode(c, task));
     return task_submit(c->mail, task);
 }
@@ -723,7 +778,7 @@ enum status new_task(struct collective *c, enum task_kind kind, const struct act
 static enum status start_offer(struct collective *c, struct task *task)
 {
     struct arena_ref ref;
-    if (c->wire == NULL && !c->copies && node_locate(c->mail->node, task->data, task->bytes, &ref))
+    if (!is_encoded(c, &task->action) && !c->copies && node_locate(c->mail->node, task->data, task->bytes, &ref))
         return send_offer(c, task, &ref);
     if (may_copy(c, task))
         return offer_copy(c, task);
@@ -743,15 +798,15 @@ enum status await_grant(struct collective *c, struct task *task)
     return granted(c, task);
 }
 
-static enum status start_send(struct collective *c, const struct action *action)
+enum status start_send(struct collective *c, const struct action *action)
 {
     struct task *task = NULL;
     const void *data = span_read(c, &action->src);
     const int peer = c->team->ranks[action->op.peer];
-    size_t bytes = most_bytes(c, action->src.count);
+    size_t bytes = most_bytes(c, action);
     c->traffic.messages_sent += action->first;
     if (is_eager(c, peer, bytes)) {
-        if (c->wire != NULL) {
+        if (is_encoded(c, action)) {
             bytes = encode_segment(c, action, c->wire->buffer);
             data = c->wire->buffer;
         }
@@ -760,7 +815,7 @@ static enum status start_send(struct collective *c, const struct action *action)
         slices_complete(c->running, action); /* mail_send_for() copied the data, so the source is free again */
         return STATUS_OK;
     }
-    if (c->wire == NULL)
+    if (!is_encoded(c, action))
         c->traffic.bytes_sent += bytes;
     const bool offers = is_near(c->mail, peer);
     TRY(new_task(c, offers ? TASK_OFFER : TASK_SEND, action, &task));
@@ -790,22 +845,22 @@ static enum status start_expecting(struct collective *c, struct task *task)
  * before, so it can hold the received data. This keeps bounce buffers out of the cache. */
 static bool receives_in_destination(const struct collective *c, const struct action *action)
 {
-    return c->wire == NULL && (action->op.kind == OP_RECV || action->operand.storage == STORAGE_INPUT);
+    return !is_encoded(c, action) && (action->op.kind == OP_RECV || action->operand.storage == STORAGE_INPUT);
 }
 
 static enum status start_post(struct collective *c, const struct action *action)
 {
     struct task *task = NULL;
-    const size_t bytes = most_bytes(c, action->dst.count);
+    const size_t bytes = most_bytes(c, action);
     const int peer = c->team->ranks[action->op.peer];
     const bool expect = is_near(c->mail, peer) || is_eager(c, peer, bytes);
     TRY(new_task(c, expect ? TASK_EXPECT : TASK_RECEIVE, action, &task));
     task->bytes = bytes;
-    if (c->on_device && expect && !is_eager(c, peer, bytes) && !c->link->shares)
+    if (device_carries(c, action) && expect && !is_eager(c, peer, bytes) && !c->link->shares)
         TRY(mail_grant(c->mail, task)); /* ask the neighbour to stage the segment in pinned memory */
     if (expect)
         return start_expecting(c, task);
-    if (c->on_device) {
+    if (device_carries(c, action)) {
         TRY(device_buffer_take(c->link, SHELF_STAGING, &task->staging));
         task->data = task->staging->memory;
     } else if (receives_in_destination(c, action)) {
@@ -827,7 +882,10 @@ static enum status start_action(struct collective *c, struct chain *chain, const
     TRY(chain_close(c, chain));
     if (action->kind != ACTION_SEND)
         return start_post(c, action);
-    return c->on_device ? device_start_send(c, action) : start_send(c, action);
+    if (device_carries(c, action))
+        return device_start_send(c, action);
+    const bool needs_device_values = c->on_device && (action->op.coding & CODING_KEEPS) == 0;
+    return needs_device_values ? device_fetch(c, action) : start_send(c, action);
 }
 
 /* Get the next operation to start. Returns STATUS_AGAIN while too many tasks are waiting for the device. */
@@ -1010,14 +1068,14 @@ enum status executor_task_done(struct calls *calls, struct task *task)
     if (task->kind == TASK_SEND ? task->transfer.bytes != task->bytes : !length_fits(c, task, task->transfer.bytes))
         return fail(STATUS_FORMAT, "%s: %zu bytes were transferred to or from rank %s, but %zu were expected", c->name,
                     task->transfer.bytes, peer_name(c->mail, task->peer).text, task->bytes);
-    if (c->on_device && task->kind == TASK_RECEIVE)
+    if (device_carries(c, &task->action) && task->kind == TASK_RECEIVE)
         return device_received(c, task);
-    if (c->on_device) { /* send_staged() has already marked this send as complete */
+    if (device_carries(c, &task->action)) { /* send_staged() has already marked this send as complete */
         c->owner.outgoing--;
         task_give(&calls->mail, task);
         return STATUS_OK;
     }
-    if (task->kind == TASK_RECEIVE && c->wire != NULL)
+    if (task->kind == TASK_RECEIVE && decodes_at_once(c, &task->action))
         return decode(c, task, task->buffer, task->transfer.bytes, false);
     if (task->kind == TASK_RECEIVE && task->action.op.kind == OP_RECV_REDUCE) {
         operand_arrived(c, task);

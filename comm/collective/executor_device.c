@@ -16,6 +16,8 @@
  * IPC. If IPC fails, at start-up or later, the receiver sends a grant. The sender then uses shared pinned memory
  * for this segment and all later ones to that peer.
  *
+ * The host encodes and decodes a wire format with pages in pinned memory, and executor.c carries those messages.
+ *
  * A collective begins when the compute queue reaches the event recorded at its start (the gate). The host polls that
  * event. A wait inside the shared queues would also stall older collectives. */
 #include <string.h>
@@ -30,11 +32,13 @@
 
 /* The step that a task performs after its device event has completed. */
 enum device_step {
-    STEP_RELEASE,    /* release the task's buffers */
-    STEP_EAGER,      /* send the staged segment as a small message */
-    STEP_SEND,       /* send the pinned copy, or only its address if the peer is on this node */
-    STEP_OFFER,      /* send the segment's device address to the peer */
-    STEP_ACKNOWLEDGE /* notify the sender that we have read its memory */
+    STEP_RELEASE,     /* release the task's buffers */
+    STEP_EAGER,       /* send the staged segment as a small message */
+    STEP_SEND,        /* send the pinned copy, or only its address if the peer is on this node */
+    STEP_OFFER,       /* send the segment's device address to the peer */
+    STEP_ACKNOWLEDGE, /* notify the sender that we have read its memory */
+    STEP_ENCODE,      /* encode the pinned copy in pages, and send them */
+    STEP_ROUND        /* round the pinned copy to pages and copy it back, or only measure it */
 };
 
 static const struct device_ops *ops_of(const struct collective *c)
@@ -52,6 +56,12 @@ static struct device_queue *queue(const struct collective *c, enum side side)
 static enum status copy(const struct collective *c, enum side side, void *to, const void *from, size_t bytes)
 {
     return ops_of(c)->copy(queue(c, side), to, from, bytes);
+}
+
+/* True if the device converts the messages to and from f16 or bf16. */
+static bool converts(const struct collective *c)
+{
+    return c->wire != NULL && !collective_has_pages(c);
 }
 
 /* ---- waiting for queues ---- */
@@ -201,7 +211,7 @@ static enum status stage_out(struct collective *c, struct task *task, enum shelf
     const void *from = task->data;
     TRY(device_buffer_take(c->link, shelf, &task->staging));
     TRY(order_copy_out(c));
-    if (c->wire != NULL) {
+    if (converts(c)) {
         from = c->link->half_buffer[SIDE_OUT];
         TRY(enqueue_encode(c, task, c->link->half_buffer[SIDE_OUT]));
     }
@@ -215,11 +225,11 @@ static enum status prepare_offer(struct collective *c, struct task *task)
 {
     struct arena_ref where;
     TRY(order_copy_out(c));
-    if (c->wire == NULL && node_locate(c->mail->node, task->data, task->bytes, &where))
+    if (!converts(c) && node_locate(c->mail->node, task->data, task->bytes, &where))
         return defer(c, SIDE_OUT, task, STEP_OFFER);
     /* A recycled buffer is safe to overwrite, because order_copy_out() waits for all kernels that could read it. */
     TRY(device_buffer_take(c->link, SHELF_SLOT, &task->slot));
-    if (c->wire != NULL)
+    if (converts(c))
         TRY(enqueue_encode(c, task, task->slot->memory));
     else
         TRY(copy(c, SIDE_OUT, task->slot->memory, task->data, task->bytes));
@@ -246,7 +256,7 @@ enum status device_start_send(struct collective *c, const struct action *action)
     struct task *task = NULL;
     TRY(new_task(c, TASK_SEND, action, &task));
     task->data = span_read(c, &action->src);
-    task->bytes = most_bytes(c, action->src.count); /* exact, because device formats have a fixed size */
+    task->bytes = most_bytes(c, action); /* exact, because device formats have a fixed size */
     c->traffic.messages_sent += action->first;
     c->traffic.bytes_sent += task->bytes;
     const bool eager = is_eager(c, task->peer, task->bytes);
@@ -299,7 +309,7 @@ enum source {
 static enum status enqueue_copy_in(struct collective *c, const struct task *task, void *to, const void *from,
                                    enum source source)
 {
-    if (c->wire == NULL)
+    if (!converts(c))
         return copy(c, SIDE_IN, to, from, task->bytes);
     if (source != SOURCE_DEVICE) {
         TRY(copy(c, SIDE_IN, c->link->half_buffer[SIDE_IN], from, task->bytes));
@@ -388,6 +398,47 @@ enum status device_copy_borrowed(struct collective *c, struct task *task)
     return device_mark_take(c->link, SIDE_IN, &task->mark);
 }
 
+/* ---- formats with pages ---- */
+
+enum status device_fetch(struct collective *c, const struct action *action)
+{
+    const bool sends = action->kind == ACTION_SEND;
+    const struct span *values = sends ? &action->src : &action->operand;
+    struct task *task = NULL;
+    TRY(task_take(c->mail, TASK_EXPECT, &task));
+    task->owner = &c->owner;
+    task->action = *action;
+    task->data = span_read(c, values);
+    task->bytes = values->count * c->size;
+    return stage_out(c, task, SHELF_STAGING, sends ? STEP_ENCODE : STEP_ROUND);
+}
+
+static enum status encode_fetched(struct collective *c, struct task *task)
+{
+    struct action send = task->action;
+    wire_pages_stage(&c->pages, &send, slices_position(c->running, &send), task->staging->memory);
+    task_give(c->mail, task);
+    return start_send(c, &send);
+}
+
+static enum status round_fetched(struct collective *c, struct task *task)
+{
+    float *values = task->staging->memory;
+    TRY(wire_pages_round(&c->pages, &task->action, slices_position(c->running, &task->action), values, values));
+    const bool has_changed = (task->action.op.coding & CODING_KEEPS) != 0;
+    return has_changed ? device_received(c, task) : task_finish(c, task);
+}
+
+enum status device_decode(struct collective *c, struct task *task, const void *bytes, bool offered)
+{
+    TRY(device_buffer_take(c->link, SHELF_STAGING, &task->staging));
+    TRY(wire_pages_receive(&c->pages, &task->action, bytes, task->staging->memory));
+    if (offered)
+        TRY(acknowledge(c, task));
+    task->bytes = task->action.dst.count * c->size;
+    return device_received(c, task);
+}
+
 /* ---- resuming deferred tasks ---- */
 
 static enum status send_staged(struct collective *c, struct task *task)
@@ -405,6 +456,10 @@ static enum status resume(struct task *task)
     if (task->step == STEP_OFFER)
         return offer(c, task);
     c->owner.outgoing--;
+    if (task->step == STEP_ENCODE)
+        return encode_fetched(c, task);
+    if (task->step == STEP_ROUND)
+        return round_fetched(c, task);
     if (task->step == STEP_EAGER) {
         TRY(mail_send_for(c->mail, &c->owner, task->peer, WIRE_EAGER, &task->action, task->staging->memory,
                           task->bytes));

@@ -35,10 +35,29 @@ static inline const unsigned char *span_read(const struct collective *c, const s
     return span->storage == STORAGE_INPUT ? c->input + span->offset * c->size : span_write(c, span);
 }
 
-/* Upper bound on a segment's wire size, known to both sender and receiver. */
-static inline size_t most_bytes(const struct collective *c, size_t count)
+/* True if the message of a send or receive travels in the wire format. */
+static inline bool is_encoded(const struct collective *c, const struct action *action)
 {
-    return c->wire != NULL ? wire_format_bound(&c->wire->format, count) : count * c->size;
+    return c->wire != NULL && wire_format_encodes(&c->wire->format, &action->op);
+}
+
+/* True if the message is encoded in pages. The host sends and receives it, even for a device vector. */
+static inline bool is_paged(const struct action *action)
+{
+    return (action->op.coding & CODING_BYTES) != 0;
+}
+
+/* True if executor_device.c sends or receives the message. */
+static inline bool device_carries(const struct collective *c, const struct action *action)
+{
+    return c->on_device && !is_paged(action);
+}
+
+/* Upper bound on a segment's wire size, known to both sender and receiver. */
+static inline size_t most_bytes(const struct collective *c, const struct action *action)
+{
+    const size_t count = action->kind == ACTION_SEND ? action->src.count : action->dst.count;
+    return is_encoded(c, action) ? wire_format_bound(&c->wire->format, count) : count * c->size;
 }
 
 static inline double divisor_of(const struct collective *c, const struct op *op)
@@ -62,6 +81,8 @@ static inline enum status task_finish(struct collective *c, struct task *task)
 /* --- executor.c --- */
 void table_add(struct collective *c, struct task *task);
 bool is_eager(const struct collective *c, int peer, size_t bytes);
+/* Send from host memory. For a device vector, the action must forward kept bytes. */
+enum status start_send(struct collective *c, const struct action *action) MUST_CHECK;
 /* Send the task's segment as soon as the receiver's grant (clear-to-send) has arrived. */
 enum status await_grant(struct collective *c, struct task *task) MUST_CHECK;
 enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref) MUST_CHECK;
@@ -81,6 +102,10 @@ enum status device_local(struct collective *c, const struct action *action) MUST
 /* Enqueue what wire_state_keep_error() computes on the host. The action is not completed. */
 enum status device_keep_error(struct collective *c, const struct action *action) MUST_CHECK;
 enum status device_start_send(struct collective *c, const struct action *action) MUST_CHECK;
+/* Fetch the values of a send that encodes pages, or of an OP_SCALE with a coding, for the host to encode. */
+enum status device_fetch(struct collective *c, const struct action *action) MUST_CHECK;
+/* Decode a message with pages into pinned memory, and pass the values to the device. */
+enum status device_decode(struct collective *c, struct task *task, const void *bytes, bool offered) MUST_CHECK;
 enum status device_granted(struct collective *c, struct task *task) MUST_CHECK;
 enum status device_deliver(struct collective *c, struct task *task, const void *payload, size_t bytes) MUST_CHECK;
 /* Copy a segment from the sender's memory. `data` is device memory if `from_device` is set, else pinned memory. */

@@ -109,13 +109,15 @@ void slices_complete(struct slices *s, const struct action *action)
     progression_complete(s->run[(action->slot & SECOND) != 0].running, &own);
 }
 
-size_t slices_position(const struct slices *s, const struct action *send)
+size_t slices_position(const struct slices *s, const struct action *action)
 {
-    if (send->src.storage != STORAGE_SCRATCH)
-        return send->src.offset;
-    const size_t begin = (size_t)(send->sequence >> WIRE_SLICE_SHIFT) * s->slice;
-    const size_t plane = s->params.count - begin < s->slice ? s->params.count - begin : s->slice;
-    return begin + send->src.offset % (s->shape->scratch * s->slice) % plane;
+    const struct span *span = action->kind == ACTION_SEND ? &action->src : &action->dst;
+    if (span->storage != STORAGE_SCRATCH)
+        return span->offset;
+    const size_t begin = (size_t)(action->sequence >> WIRE_SLICE_SHIFT) * s->slice;
+    const size_t count = s->params.count - begin < s->slice ? s->params.count - begin : s->slice;
+    const size_t plane = shape_grains(s->shape, count) * shape_grain(s->shape);
+    return begin + span->offset % (s->shape->scratch * s->slice) % plane;
 }
 
 bool slices_finished(const struct slices *s)

@@ -27,8 +27,8 @@ void slices_destroy(struct slices *slices); /* accepts NULL */
 void slices_restart(struct slices *slices);
 enum status slices_next(struct slices *slices, struct action *action) MUST_CHECK;
 void slices_complete(struct slices *slices, const struct action *action);
-/* Return the offset in the vector of the data that `send` sends, even if it is forwarded from scratch memory. */
-size_t slices_position(const struct slices *slices, const struct action *send);
+/* Return the offset in the vector of the data that an action sends or writes, even if it lies in scratch memory. */
+size_t slices_position(const struct slices *slices, const struct action *action);
 bool slices_finished(const struct slices *slices);
 void slices_describe(const struct slices *slices, size_t limit, struct text *text);
 

@@ -12,6 +12,34 @@
 #include "comm/kernels/combine.h"
 #include "comm/kernels/kernels.h"
 
+static enum status choose_shape(struct wire_state *state, const struct collective_request *request, int rank)
+{
+    const enum rounding kind = wire_format_by_element(&state->format) ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS;
+    if (!wire_format_has_pages(&state->format)) {
+        TRY(rounding_shape(request->shape, rank, kind, &state->rounded));
+        state->shape = state->rounded;
+        return STATUS_OK;
+    }
+    if (request->shape->page != wire_format_page(&state->format))
+        return fail(STATUS_INTERNAL, "%s: the schedule is not adapted to its pages", wire_state_name(state));
+    state->shape = request->shape;
+    return STATUS_OK;
+}
+
+static enum status choose_segment(struct wire_state *state, size_t bytes)
+{
+    state->segment = wire_format_segment(&state->format, bytes);
+    const size_t f32_bytes = state->segment * sizeof(float);
+    if (wire_format_has_pages(&state->format) && f32_bytes > bytes)
+        return fail(STATUS_REFUSED, "%s: a page of %zu bytes does not fit a segment of %zu: use a larger --segment",
+                    wire_state_name(state), f32_bytes, bytes);
+    if (wire_format_bound(&state->format, state->segment) > bytes)
+        return fail(STATUS_REFUSED,
+                    "%s: even one encoded element does not fit a segment of %zu bytes: use a larger --segment",
+                    wire_state_name(state), bytes);
+    return STATUS_OK;
+}
+
 enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
                               struct wire_state **out)
 {
@@ -21,6 +49,8 @@ enum status wire_state_create(const struct collective_request *request, int rank
     TRY(wire_format_check(format, request->dtype, request->op, request->shape));
     if (request->compressed)
         TRY(wire_format_check_compressed(format, request->shape));
+    if (wire_format_has_pages(format) && request->shape->page == 1)
+        return STATUS_OK;
     TRY(NEW(*out, 1));
     struct wire_state *state = *out;
     const bool by_element = wire_format_by_element(format);
@@ -29,16 +59,14 @@ enum status wire_state_create(const struct collective_request *request, int rank
         TRY(option_values_copy(&state->format.options, &format->options));
     wire_format_canonical(format, &state->name);
     TRY(text_check(&state->name));
-    TRY(rounding_shape(request->shape, rank, by_element ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS, &state->shape));
+    TRY(choose_shape(state, request, rank));
     state->half = DTYPE_F32;
     if (by_element)
         (void)!dtype_parse(format->codec->name, &state->half);
-    state->segment = wire_format_segment(format, segment);
-    if (wire_format_bound(format, state->segment) > segment)
-        return fail(STATUS_REFUSED,
-                    "%s: even one encoded element does not fit a segment of %zu bytes: use a larger --segment",
-                    wire_state_name(state), segment);
+    TRY(choose_segment(state, segment));
     TRY(NEW_IN(&state->region, state->buffer, segment));
+    if (wire_format_has_pages(format))
+        return STATUS_OK;
     TRY(NEW_IN(&state->region, state->values, state->segment));
     TRY(NEW_IN(&state->region, state->decoded, state->segment));
     state->spares = mixing_spares_weights(request->shape);
@@ -49,12 +77,22 @@ enum status wire_state_create(const struct collective_request *request, int rank
     return state->residual != NULL ? STATUS_OK : NEW_IN(&state->region, state->residual, request->count);
 }
 
+enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
+                                  struct wire_pages *pages)
+{
+    *pages = (struct wire_pages){.format = &state->format,
+                                 .statistics = &state->statistics,
+                                 .key = &state->key,
+                                 .divisor = request->op == REDUCE_AVG ? request->shape->workers : 1};
+    return wire_pages_allocate(pages, &state->region, request->count, scratch, request->on_device);
+}
+
 void wire_state_destroy(struct wire_state *state)
 {
     if (state == NULL)
         return;
     wire_format_release(&state->format);
-    shape_destroy(state->shape);
+    shape_destroy(state->rounded);
     text_release(&state->name);
     region_release(&state->region);
     free(state);

@@ -8,11 +8,13 @@
 
 #include "base/memory.h"
 #include "comm/collective/comm.h"
+#include "comm/collective/wire_pages.h"
 
 struct wire_state {
     struct wire_format format;
     struct text name;                   /* the format's name and options as text */
-    struct shape *shape;                /* the algorithm's schedule, with rounding operations inserted */
+    const struct shape *shape;          /* the schedule to run: `rounded`, or the request's for a format with pages */
+    struct shape *rounded;              /* the algorithm's schedule, with rounding operations inserted */
     size_t segment;                     /* elements per segment */
     enum dtype half;                    /* the 16-bit type for --wire=f16 or bf16; DTYPE_F32 for other formats */
     bool spares;                        /* the schedule leaves each error in the sender's vector */
@@ -32,6 +34,11 @@ enum status wire_state_create(const struct collective_request *request, int rank
                               struct wire_state **state) MUST_CHECK;
 void wire_state_destroy(struct wire_state *state);           /* accepts NULL */
 const char *wire_state_name(const struct wire_state *state); /* "" for NULL */
+/* Prepare one worker's state for a format with pages. `scratch` is the number of elements of its scratch memory. The
+ * store belongs to `state`. */
+enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
+                                  struct wire_pages *pages) MUST_CHECK;
+/* The remaining functions are for formats without pages. */
 /* Encode the segment that starts at element `offset` of the vector. Returns the encoded length in bytes. */
 size_t wire_state_encode(struct wire_state *state, const float *values, size_t offset, size_t count, void *bytes);
 /* Encode `from` and decode it into `to`, so that the sender holds the same values as its receivers. This implements

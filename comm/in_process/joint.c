@@ -17,12 +17,14 @@
 enum { WINDOW = 4, LOOKAHEAD = 4 }; /* These affect only the order of independent operations. */
 enum { SMALL_PART = 4 };            /* Less than this part of a full segment is cheaper to copy than to wait for. */
 
-/* A sent segment, as its receivers decode it. Sends of the same data share it, so a broadcast needs only one copy. */
+/* A sent segment, as its receivers decode it, or its bytes if it is encoded in pages. Sends of the same data share it,
+ * so a broadcast needs only one copy. */
 struct payload {
     LIST_ENTRY(payload) entry;
     struct span source;
     uint64_t writes; /* the sender's party.writes at the time of the copy */
     int readers;
+    bool is_paged;
     size_t bytes; /* on the wire */
     struct codec_statistics losses;
     float value[];
@@ -43,6 +45,7 @@ struct party {
     struct joint_member *member;
     struct slices *slices;
     float *vector, *scratch;
+    struct wire_pages pages;
     uint64_t writes;               /* counts the operations that changed `vector` or `scratch` */
     LIST_HEAD(, payload) payloads; /* sent and still unread, newest first */
     TAILQ_HEAD(, message) loans;   /* its sends that have lent their data, oldest first */
@@ -106,11 +109,23 @@ static enum status round_source(const struct joint *joint, struct party *party, 
     return STATUS_OK;
 }
 
+static enum status round_pages(const struct joint *joint, struct party *party, const struct action *action)
+{
+    float *values = place(party, &action->dst);
+    TRY(wire_pages_round(&party->pages, action, slices_position(party->slices, action), values, values));
+    take_losses(joint->wire, &party->member->wire);
+    return STATUS_OK;
+}
+
 static enum status run_local(const struct joint *joint, struct party *party, const struct action *action)
 {
     float *to = place(party, &action->dst);
+    if (action->op.kind == OP_COPY && action->op.coding != 0)
+        wire_pages_copy(&party->pages, action);
     if (action->op.kind == OP_REDUCE)
         reduce(joint, party, action, place(party, &action->src));
+    else if (action->op.kind == OP_SCALE && action->op.coding != 0)
+        TRY(round_pages(joint, party, action));
     else if ((action->op.flags & OP_ROUND_SOURCE) && joint->wire != NULL)
         TRY(round_source(joint, party, &action->dst));
     else if (keeps_error(joint, action))
@@ -128,11 +143,26 @@ static enum status run_local(const struct joint *joint, struct party *party, con
 
 /* ---- messages ---- */
 
-static struct payload *find_payload(const struct party *party, const struct span *span)
+static bool is_encoded(const struct joint *joint, const struct action *action)
+{
+    return joint->wire != NULL && wire_format_encodes(&joint->wire->format, &action->op);
+}
+
+static bool is_paged(const struct action *action)
+{
+    return (action->op.coding & CODING_BYTES) != 0;
+}
+
+static bool is_same_span(const struct span *a, const struct span *b)
+{
+    return a->storage == b->storage && a->offset == b->offset && a->count == b->count;
+}
+
+static struct payload *find_payload(const struct party *party, const struct action *send)
 {
     struct payload *at = LIST_FIRST(&party->payloads);
     for (; at != NULL && at->writes == party->writes; at = LIST_NEXT(at, entry))
-        if (at->source.offset == span->offset && at->source.storage == span->storage && at->source.count == span->count)
+        if (is_same_span(&at->source, &send->src) && at->is_paged == is_paged(send))
             return at;
     return NULL;
 }
@@ -142,17 +172,24 @@ static enum status make_payload(const struct joint *joint, struct party *party, 
 {
     struct wire_state *wire = joint->wire;
     const float *from = place(party, &send->src);
-    const size_t count = send->src.count, bytes = count * sizeof *from;
+    const size_t count = send->src.count, position = slices_position(party->slices, send);
+    const size_t bytes = is_paged(send) ? wire_format_bound(&wire->format, count) : count * sizeof *from;
     struct payload *payload = *out = malloc(sizeof *payload + bytes);
     if (payload == NULL)
         return fail(STATUS_NO_MEMORY, "out of memory: a message needs %zu bytes", bytes);
-    *payload = (struct payload){.source = send->src, .writes = party->writes, .bytes = bytes};
+    *payload =
+        (struct payload){.source = send->src, .writes = party->writes, .is_paged = is_paged(send), .bytes = bytes};
     LIST_INSERT_HEAD(&party->payloads, payload, entry);
-    if (wire == NULL) {
+    if (!is_encoded(joint, send)) {
         memcpy(payload->value, from, bytes);
         return STATUS_OK;
     }
-    payload->bytes = wire_state_encode(wire, from, slices_position(party->slices, send), count, wire->buffer);
+    if (is_paged(send)) {
+        (void)wire_pages_send(&party->pages, send, position, from, payload->value);
+        take_losses(wire, &payload->losses);
+        return STATUS_OK;
+    }
+    payload->bytes = wire_state_encode(wire, from, position, count, wire->buffer);
     take_losses(wire, &payload->losses);
     return wire_format_decode(&wire->format, wire->buffer, payload->bytes, payload->value, count);
 }
@@ -190,13 +227,29 @@ static void complete_send(struct party *sender, struct message *message, size_t 
 
 static enum status copy_message(const struct joint *joint, struct party *sender, struct message *message)
 {
-    struct payload *payload = find_payload(sender, &message->send.src);
+    struct payload *payload = find_payload(sender, &message->send);
     if (payload == NULL)
         TRY(make_payload(joint, sender, &message->send, &payload));
     payload->readers++;
     message->payload = payload;
     codec_statistics_add(&sender->member->wire, &payload->losses);
     complete_send(sender, message, payload->bytes);
+    return STATUS_OK;
+}
+
+static enum status store(const struct joint *joint, struct party *party, const struct action *action, const void *data)
+{
+    float *to = place(party, &action->dst);
+    const bool reduces = action->kind == ACTION_REDUCE;
+    if (is_paged(action))
+        return reduces ? wire_pages_add(&party->pages, action, data, to, to)
+                       : wire_pages_receive(&party->pages, action, data, to);
+    if (keeps_error(joint, action))
+        TRY(keep_error(joint, party, action));
+    if (reduces)
+        reduce(joint, party, action, data);
+    else
+        memcpy(to, data, action->dst.count * sizeof *to);
     return STATUS_OK;
 }
 
@@ -210,12 +263,7 @@ static enum status consume(const struct joint *joint, struct party *party, const
     struct payload *payload = message->payload;
     const float *value = payload != NULL ? payload->value : place(sender, &message->send.src);
     const size_t bytes = action->dst.count * sizeof *value;
-    if (keeps_error(joint, action))
-        TRY(keep_error(joint, party, action));
-    if (action->kind == ACTION_REDUCE)
-        reduce(joint, party, action, value);
-    else
-        memcpy(place(party, &action->dst), value, bytes);
+    TRY(store(joint, party, action, value));
     party->writes++;
     slices_complete(party->slices, action);
     if (payload == NULL) {
@@ -250,7 +298,7 @@ static enum status run_send(const struct joint *joint, struct party *party, cons
     message->send = *action;
     message->sent = true;
     TAILQ_INSERT_TAIL(&party->loans, message, loan);
-    if (joint->wire != NULL || action->src.count < joint->least_lent)
+    if (is_encoded(joint, action) || action->src.count < joint->least_lent)
         TRY(copy_message(joint, party, message));
     return message->posted ? deliver(joint, message) : STATUS_OK;
 }
@@ -329,7 +377,8 @@ static enum status prepare_input(const struct joint *joint, struct party *party,
     return STATUS_OK;
 }
 
-static enum status open_parties(struct joint *joint, const struct shape *shape, size_t segment)
+static enum status open_parties(struct joint *joint, const struct collective_request *collective,
+                                const struct shape *shape, size_t segment)
 {
     const struct joint_request *request = joint->request;
     const struct progression_params params = {
@@ -347,6 +396,8 @@ static enum status open_parties(struct joint *joint, const struct shape *shape, 
         party->vector = party->member->vector + request->offset;
         TRY(NEW_IN(&joint->memory, party->inbox, (size_t)joint->workers));
         TRY(NEW_IN(&joint->memory, party->scratch, scratch / sizeof(float)));
+        if (joint->wire != NULL && wire_format_has_pages(&joint->wire->format))
+            TRY(wire_state_open_pages(joint->wire, collective, scratch / sizeof(float), &party->pages));
         TRY(slices_create(shape, r, &params, slice, &party->slices));
         TRY(prepare_input(joint, party, slice));
     }
@@ -366,10 +417,10 @@ static enum status open_joint(struct joint *joint)
                                                   .residual = request->member[0].residual};
     TRY(wire_state_create(&collective, ROUNDING_ALL_RANKS, segment, &joint->wire));
     if (joint->wire == NULL)
-        return open_parties(joint, request->shape, segment / sizeof(float));
+        return open_parties(joint, &collective, request->shape, segment / sizeof(float));
     joint->wire->key = request->key;
     joint->scales = !joint->mixes && joint->wire->half != DTYPE_F32 && joint->workers > 1 && request->shape->rounds > 0;
-    return open_parties(joint, joint->wire->shape, joint->wire->segment);
+    return open_parties(joint, &collective, joint->wire->shape, joint->wire->segment);
 }
 
 static void close_party(struct party *party, int workers)

@@ -429,7 +429,8 @@ static void clear_slots(const chorale_method *method, struct real *real)
 static enum status copy_plan(const chorale_method *method, struct method_plan **copy)
 {
     TRY(plan_create(&method->plan->spec, &method->plan->layout, method->plan->seed, copy));
-    return plan_use_wire(*copy, method->plan->spares_weights ? &method->wire : NULL);
+    const bool uses_wire = method->plan->spares_weights || method->plan->page > 0;
+    return plan_use_wire(*copy, uses_wire ? &method->wire : NULL);
 }
 
 static enum status add_residuals(chorale_method *method, struct real *real)

@@ -4,8 +4,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/paging.h"
 #include "algos/mixing/mixing.h"
-#include "algos/spec.h"
+#include "algos/plan/spec_shape.h"
 #include "base/file.h"
 
 #define ENTRIES_MOST 128
@@ -66,6 +67,9 @@ bool runner_wire_applies(const struct runner *runner, const struct call *call)
     const bool adds = call->op == REDUCE_SUM || call->op == REDUCE_AVG;
     const bool fits_f32 = call->dtype == DTYPE_F32 || dtype_is_half(call->dtype);
     const bool compresses = wire_format_changes(&runner->wire, DTYPE_F32); /* "f32" stands for no compression. */
+    const size_t page = wire_format_page(&runner->wire);
+    if (page > 0)
+        return adds && fits_f32 && paging_applies(page, runner->layout, call->bytes / dtype_size(call->dtype));
     return adds && fits_f32 && compresses && wire_format_changes(&runner->wire, call->dtype);
 }
 
@@ -115,7 +119,7 @@ static enum status create_shape(const struct runner *runner, struct spec *spec, 
                                           .count = operand->count,
                                           .element_bytes = operand->element_bytes,
                                           .no_shared_memory = comm_lacks_shared_memory(runner->comm)};
-    return spec_shape_for(spec, &request, shape);
+    return spec_shape_paged(spec, &request, wire_format_page(operand->wire), shape);
 }
 
 /* A format with error feedback cannot encode partial sums. An f32 call is then refused. A 16-bit call, which is
@@ -125,7 +129,7 @@ static enum status plan_encoding(const struct runner *runner, struct spec *spec,
     const struct call *call = &entry->call;
     const struct operand encoded = {entry->operand.count, sizeof(float), DTYPE_F32, &runner->wire};
     TRY(create_shape(runner, spec, &encoded, &entry->shape));
-    const bool suits_schedule = wire_format_by_element(encoded.wire) || (entry->shape->traits & TRAIT_WHOLE_INPUTS);
+    const bool suits_schedule = !wire_format_has_feedback(encoded.wire) || (entry->shape->traits & TRAIT_WHOLE_INPUTS);
     if (suits_schedule || call->dtype == DTYPE_F32) {
         entry->operand = encoded;
         return wire_format_check(encoded.wire, encoded.dtype, call->op, entry->shape);
@@ -242,7 +246,7 @@ static enum status entry_fill(struct runner *runner, const struct call *call, st
     entry->call.spec = entry->spec;
     TRY(plan(runner, entry));
     const struct operand operand = entry->operand;
-    if (operand.wire != NULL && !wire_format_by_element(operand.wire) && call->residual == NULL)
+    if (operand.wire != NULL && wire_format_has_feedback(operand.wire) && call->residual == NULL)
         TRY(residuals_use(&runner->residuals, call, &entry->residual));
     const struct collective_request request = {.team = comm_world(runner->comm),
                                                .shape = entry->shape,

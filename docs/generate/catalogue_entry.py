@@ -59,6 +59,9 @@ def _properties(entry: Row) -> list[str]:
         properties.append("is lossless" if entry["lossless"] else "is lossy")
         if entry["closed_under_sum"]:
             properties.append("works with every allreduce algorithm")
+        elif entry["page"] > 0:
+            properties.append("works with every allreduce algorithm")
+            properties.append("encodes only messages between nodes")
         else:
             properties.append("needs an algorithm that never sends partial sums")
     return properties

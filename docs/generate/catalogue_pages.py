@@ -301,8 +301,10 @@ def _wire_formats(catalogue: Catalogue) -> str:
     formats = catalogue.lists["wire_formats"]
     rows = []
     for entry in formats:
-        # In this step, each of two workers sends its vector once.
-        step = catalogue.explain("synchronous:inner=one-shot", f"--wire={entry['name']}", workers=2)
+        # In this step, each of two nodes sends its vector once.
+        step = catalogue.explain(
+            "synchronous:inner=one-shot", f"--wire={entry['name']}", "--nodes=2x1", workers=2
+        )
         rows.append([link(entry["name"]), _in_vectors(step["step_bytes"]), summary(entry)])
     suitable = [entry for entry in catalogue.algorithms if "whole-inputs" in entry["traits"]]
     names = ", ".join(link(entry["name"], "algorithms.md") for entry in suitable)

@@ -590,19 +590,25 @@ static enum status restore_feedback(struct trainer *trainer, struct resumed *res
     return STATUS_OK;
 }
 
+static enum status header_amount(const struct resumed *resumed, const json_t *object, const char *key, double *amount)
+{
+    const json_t *value = json_object_get(object, key);
+    *amount = json_number_value(value);
+    return json_is_number(value) && *amount >= 0 ? STATUS_OK : resume_bad_header(resumed, key);
+}
+
 static enum status restore_counters(struct trainer *trainer, const struct resumed *resumed)
 {
     const json_t *sums = json_object_get(resumed->header, "sums");
-    const json_t *wait = json_object_get(sums, "wait_s"), *error = json_object_get(sums, "wire_error");
     struct codec_statistics *wire = &trainer->counters.wire;
     uint64_t skipped = 0;
-    if (!json_is_number(wait) || json_number_value(wait) < 0)
-        return resume_bad_header(resumed, "wait_s");
-    if (!json_is_number(error) || json_number_value(error) < 0)
-        return resume_bad_header(resumed, "wire_error");
+    double wait_s = 0;
+    TRY(header_amount(resumed, sums, "wait_s", &wait_s));
+    TRY(header_amount(resumed, sums, "wire_error", &wire->worst));
+    TRY(header_amount(resumed, sums, "wire_squared_error", &wire->sum.error));
+    TRY(header_amount(resumed, sums, "wire_squared_norm", &wire->sum.norm));
     if (trainer->order.origin.step < trainer->first) /* timings restart after --change-workers */
-        trainer->counters.wait_s = json_number_value(wait);
-    wire->worst = json_number_value(error);
+        trainer->counters.wait_s = wait_s;
     TRY(header_integer(resumed, sums, "skipped_images", MAX_COUNT, &skipped));
     trainer->counters.skipped = (size_t)skipped;
     TRY(header_integer(resumed, sums, "wire_infinite", MAX_COUNT, &wire->infinite));

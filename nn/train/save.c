@@ -143,7 +143,8 @@ static json_t *counters_json(const struct run_counters *counters)
     return JSON_EXTEND(json_object(), {"wait_s", json_number(counters->wait_s)},
                        {"skipped_images", json_count(counters->skipped)}, {"wire_infinite", json_count(wire->infinite)},
                        {"wire_nan", json_count(wire->nan)}, {"wire_flushed", json_count(wire->flushed)},
-                       {"wire_error", json_number(wire->worst)});
+                       {"wire_error", json_number(wire->worst)}, {"wire_squared_error", json_number(wire->sum.error)},
+                       {"wire_squared_norm", json_number(wire->sum.norm)});
 }
 
 static json_t *normalisation_json(const struct trainer *trainer)

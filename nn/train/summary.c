@@ -157,7 +157,8 @@ static json_t *add_exchange(json_t *object, const struct trainer *trainer, const
         {"segment", json_count(comm_segment(comm))}, {"window", json_count(comm_window(comm))},
         {"progress", json_string(comm_has_thread(comm) ? "thread" : "between-layers")},
         {"wire_infinite", json_count(wire->infinite)}, {"wire_nan", json_count(wire->nan)},
-        {"wire_flushed", json_count(wire->flushed)}, {"wire_error", json_number(wire->worst)});
+        {"wire_flushed", json_count(wire->flushed)}, {"wire_error", json_number(wire->worst)},
+        {"wire_sum_error", json_number(codec_sum_error(wire))});
 }
 
 static size_t device_memory_bytes(const struct trainer *trainer)

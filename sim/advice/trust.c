@@ -143,7 +143,8 @@ struct trust trust_of_training(const struct sim_train_request *request, const st
 {
     const struct sim_request *network = &request->network;
     size_t bytes = result->bucket_bytes;
-    if (wire_format_changes(network->wire, DTYPE_F32))
+    const bool stays_f32 = wire_format_has_pages(network->wire) && network->layout->nodes == 1;
+    if (wire_format_changes(network->wire, DTYPE_F32) && !stays_f32)
         bytes = wire_format_bound(network->wire, result->bucket_bytes / sizeof(float));
     return trust_of(network->platform, result->library, network->layout, bytes);
 }

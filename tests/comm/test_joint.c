@@ -127,6 +127,8 @@ static void compare_formats(struct trial *trial, const char *name, struct shape 
     const struct codec *const *codecs = codec_catalogue(&count);
     for (size_t k = 0; k < 2 * count; k++) {
         struct wire_format wire;
+        if (codecs[k / 2]->page > 0) /* test_pages.c compares these. */
+            continue;
         EXPECT_OK(wire_format_parse(codecs[k / 2]->name, &wire));
         trial->request = (struct collective_request){.shape = shape,
                                                      .name = name,

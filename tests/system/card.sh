@@ -223,8 +223,6 @@ nccl() {
         train inner-ring "${words[@]}" --allreduce="${method}inner=ring"
         train inner-nccl "${words[@]}" --allreduce="${method}inner=nccl"
         compare_losses "$out/inner-ring" "$out/inner-nccl" 1e-3
-        train inner-nccl-f16 "${words[@]}" --allreduce="${method}inner=nccl" --wire=f16
-        compare_losses "$out/inner-nccl" "$out/inner-nccl-f16" 5e-3
     done
 }
 

@@ -310,6 +310,15 @@ done:
     return status;
 }
 
+/* Up to version 6, no wire format measured the error of the sums. A final model has no counters. */
+static enum status upgrade_counters(json_t *sums)
+{
+    if (!json_is_object(sums))
+        return STATUS_OK;
+    TRY(set(sums, "wire_squared_error", json_real(0)));
+    return set(sums, "wire_squared_norm", json_real(0));
+}
+
 enum status checkpoint_upgrade(struct checkpoint *checkpoint)
 {
     json_t *header = checkpoint_edit_header(checkpoint);
@@ -321,6 +330,7 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint)
         TRY(upgrade_version_2(checkpoint));
     if (json_object_get(header, "rank") != NULL) /* a worker's file has neither metrics nor options */
         return STATUS_OK;
+    TRY(upgrade_counters(json_object_get(header, "sums")));
     if (version >= 4) { /* Its header has "first_version" already. */
         json_t *options = json_object_get(header, "options");
         return json_is_object(options) ? upgrade_spec(checkpoint, options) : invalid(checkpoint, "options");

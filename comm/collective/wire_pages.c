@@ -1,0 +1,143 @@
+/* wire_pages.c - see wire_pages.h. */
+#include "comm/collective/wire_pages.h"
+
+#include <math.h>
+#include <string.h>
+
+#include "comm/kernels/kernels.h"
+
+/* Errors are measured in one of so many blocks. A block is a page, but has at least SAMPLE_LEAST values. */
+enum { SAMPLE_EVERY = 16, SAMPLE_LEAST = 1024 };
+
+static size_t smaller(size_t a, size_t b)
+{
+    return a < b ? a : b;
+}
+
+static size_t bytes_of(const struct wire_pages *pages, size_t count)
+{
+    return wire_format_bound(pages->format, count);
+}
+
+enum status wire_pages_allocate(struct wire_pages *pages, struct region *memory, size_t count, size_t scratch,
+                                bool with_input)
+{
+    if (with_input)
+        TRY(NEW_IN(memory, pages->kept[STORAGE_INPUT], bytes_of(pages, count)));
+    TRY(NEW_IN(memory, pages->kept[STORAGE_VECTOR], bytes_of(pages, count)));
+    return NEW_IN(memory, pages->kept[STORAGE_SCRATCH], bytes_of(pages, scratch));
+}
+
+static unsigned char *kept_at(const struct wire_pages *pages, const struct span *span)
+{
+    return pages->kept[span->storage] + bytes_of(pages, span->offset);
+}
+
+/* ---- measuring ---- */
+
+/* Add the error of up to CODEC_PAGE_MOST values, and their norm if they are complete. `bytes` is NULL if the values are
+ * not encoded. */
+static void measure_sample(const struct wire_pages *pages, uint8_t coding, const float *values, size_t count,
+                           const unsigned char *bytes)
+{
+    float decoded[CODEC_PAGE_MOST];
+    if (bytes != NULL && wire_format_decode(pages->format, bytes, bytes_of(pages, count), decoded, count) < 0)
+        return; /* The receiver reports it. */
+    const struct codec_squares squares = codec_squares_of(values, bytes != NULL ? decoded : values, count);
+    struct codec_statistics *statistics = pages->statistics;
+    const bool is_complete = (coding & CODING_COMPLETE) != 0;
+    statistics->sum.error += is_complete ? squares.error : squares.error / (pages->divisor * pages->divisor);
+    statistics->sum.norm += is_complete ? squares.norm : 0;
+    if (squares.norm > 0)
+        statistics->worst = fmax(statistics->worst, sqrt(squares.error / squares.norm));
+}
+
+/* The blocks follow from their position in the vector, so all hops of a sum are measured at the same elements. */
+static void measure(const struct wire_pages *pages, uint8_t coding, size_t position, const float *values, size_t count,
+                    const unsigned char *bytes)
+{
+    const size_t page = pages->format->codec->page, block = page > SAMPLE_LEAST ? page : SAMPLE_LEAST;
+    if ((coding & CODING_MEASURES) == 0)
+        return;
+    for (size_t at = 0, length = 0; at < count; at += length) {
+        length = smaller(block - (position + at) % block, count - at);
+        if (((position + at) / block + *pages->key) % SAMPLE_EVERY == 0)
+            measure_sample(pages, coding, values + at, length, bytes != NULL ? bytes + bytes_of(pages, at) : NULL);
+    }
+}
+
+static size_t encode(const struct wire_pages *pages, uint8_t coding, size_t position, const float *values, size_t count,
+                     unsigned char *bytes)
+{
+    const size_t length = wire_format_encode(pages->format, 0, values, count, bytes);
+    measure(pages, coding, position, values, count, bytes);
+    return length;
+}
+
+/* ---- ops ---- */
+
+size_t wire_pages_send(const struct wire_pages *pages, const struct action *send, size_t position, const float *values,
+                       void *bytes)
+{
+    if ((send->op.coding & CODING_KEEPS) == 0)
+        return encode(pages, send->op.coding, position, values, send->src.count, bytes);
+    const size_t length = bytes_of(pages, send->src.count);
+    memcpy(bytes, kept_at(pages, &send->src), length);
+    return length;
+}
+
+void wire_pages_stage(const struct wire_pages *pages, struct action *send, size_t position, const float *values)
+{
+    (void)encode(pages, send->op.coding, position, values, send->src.count, kept_at(pages, &send->src));
+    send->op.coding = CODING_BYTES | CODING_KEEPS;
+}
+
+enum status wire_pages_receive(const struct wire_pages *pages, const struct action *receive, const void *bytes,
+                               float *values)
+{
+    const size_t length = bytes_of(pages, receive->dst.count);
+    TRY(wire_format_decode(pages->format, bytes, length, values, receive->dst.count));
+    if ((receive->op.coding & CODING_KEEPS) != 0)
+        memcpy(kept_at(pages, &receive->dst), bytes, length);
+    return STATUS_OK;
+}
+
+/* The division is part of the reduction kernel, which reads each decoded block from the cache. */
+static enum status complete_mean(const struct wire_pages *pages, const unsigned char *bytes, const float *addends,
+                                 float *sums, size_t count)
+{
+    float decoded[CODEC_PAGE_MOST];
+    for (size_t at = 0; at < count; at += CODEC_PAGE_MOST) {
+        const size_t block = smaller(CODEC_PAGE_MOST, count - at);
+        TRY(wire_format_decode(pages->format, bytes + bytes_of(pages, at), bytes_of(pages, block), decoded, block));
+        kernel_reduce(DTYPE_F32, REDUCE_AVG, sums + at, addends + at, decoded, block, pages->divisor);
+    }
+    return STATUS_OK;
+}
+
+enum status wire_pages_add(const struct wire_pages *pages, const struct action *reduce, const void *bytes,
+                           const float *addends, float *sums)
+{
+    const size_t count = reduce->dst.count;
+    if ((reduce->op.flags & OP_FINAL) != 0 && pages->divisor != 1)
+        return complete_mean(pages, bytes, addends, sums, count);
+    return wire_format_decode_add(pages->format, bytes, bytes_of(pages, count), addends, sums, count);
+}
+
+enum status wire_pages_round(const struct wire_pages *pages, const struct action *round, size_t position,
+                             const float *from, float *to)
+{
+    const size_t count = round->dst.count;
+    if ((round->op.coding & CODING_KEEPS) == 0) {
+        measure(pages, round->op.coding, position, from, count, NULL);
+        return STATUS_OK;
+    }
+    unsigned char *bytes = kept_at(pages, &round->dst);
+    const size_t length = encode(pages, round->op.coding, position, from, count, bytes);
+    return wire_format_decode(pages->format, bytes, length, to, count);
+}
+
+void wire_pages_copy(const struct wire_pages *pages, const struct action *copy)
+{
+    memmove(kept_at(pages, &copy->dst), kept_at(pages, &copy->src), bytes_of(pages, copy->dst.count));
+}
