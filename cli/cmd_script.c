@@ -15,10 +15,10 @@
 enum { PATH_BYTES = 4096, SCRIPT_BYTES = PATH_BYTES + 64, START_WORDS = 5 };
 
 /* bash runs this with python.sh as $0, and _start.py and the command's words after that. */
-static char launch[] =
-    "[[ -z $CHORALE_WHEEL_PYTHON ]] || export PYTHON=${PYTHON:-$CHORALE_WHEEL_PYTHON}; "
-    "python=${PYTHON:-$(\"$BASH\" \"$0\" matplotlib)}; type \"$python\" &>/dev/null && exec \"$python\" \"$@\"; "
-    "echo \"chorale: $python: not found: set PYTHON to a Python 3 with matplotlib\" >&2; exit 1";
+static char launch[] = "[[ -z $CHORALE_WHEEL_PYTHON ]] || export PYTHON=${PYTHON:-$CHORALE_WHEEL_PYTHON}; "
+                       "python=${PYTHON:-$(source \"$0\" --wrappers-last matplotlib)}; "
+                       "type \"$python\" &>/dev/null && exec \"$python\" \"$@\"; "
+                       "echo \"chorale: $python: not found: set PYTHON to a Python 3 with matplotlib\" >&2; exit 1";
 
 /* The paths of an installation start at the program's folder, and those of the checkout at experiments/. */
 static const struct {
@@ -53,7 +53,7 @@ static enum status run_script(int argc, char **argv)
     char *const start[START_WORDS] = {bash, option, launch, finder, script};
     TRY(find_scripts(finder, script));
     program_path(program);
-    if (setenv("CHORALE_PROGRAM", program, 1) != 0 || setenv("PYTHONDONTWRITEBYTECODE", "1", 1) != 0)
+    if (setenv("CHORALE_PROGRAM", program, 1) != 0)
         return fail(STATUS_NO_MEMORY, "out of memory for the environment");
     TRY(NEW(words, START_WORDS + (size_t)argc + 1));
     memcpy(words, start, sizeof start);

@@ -1,7 +1,7 @@
 /* cmd_script.h - the commands that are written in Python. The command NAME is the module chorale.NAME.
  *
- * The variable PYTHON names the interpreter. The default is that of the wheel, or the first python3 on PATH that has
- * matplotlib, or else the first one. The module finds this program in CHORALE_PROGRAM. */
+ * The variable PYTHON names the interpreter. The default is that of the wheel, or a python3 on PATH that has
+ * matplotlib, as experiments/python.sh chooses it. The module finds this program in CHORALE_PROGRAM. */
 #ifndef CHORALE_CLI_CMD_SCRIPT_H
 #define CHORALE_CLI_CMD_SCRIPT_H
 

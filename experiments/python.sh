@@ -1,17 +1,32 @@
 #!/usr/bin/env bash
 # python.sh - prints the Python interpreter that has all of these modules.
 #
-#   experiments/python.sh [MODULE...]
+#   experiments/python.sh [--wrappers-last] [MODULE...]
 #
 # That is $PYTHON if it is set, otherwise the first such python3 on PATH. An environment of pyenv or conda can hide the
 # interpreter that has the system's packages. If none has the modules, it prints the first choice and exits with 1.
+# --wrappers-last tries scripts such as pyenv's shims after all others, because a shim starts about 40 programs.
 set -uo pipefail
 [ "${1-}" != --help ] || exec sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
+
+wrappers_last=false
+if [[ ${1-} == --wrappers-last ]]; then
+    wrappers_last=true
+    shift
+fi
 
 if [[ -n ${PYTHON-} ]]; then
     candidates=("$PYTHON")
 else
-    mapfile -t candidates < <(type -ap python3)
+    candidates=() wrappers=()
+    while IFS= read -r path; do
+        if $wrappers_last && IFS= read -rn2 start <"$path" && [[ $start == '#!' ]]; then
+            wrappers+=("$path")
+        else
+            candidates+=("$path")
+        fi
+    done < <(type -ap python3)
+    candidates+=(${wrappers[@]+"${wrappers[@]}"})
 fi
 for candidate in ${candidates[@]+"${candidates[@]}"}; do
     "$candidate" -c 'import importlib.util, sys

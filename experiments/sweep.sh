@@ -8,7 +8,6 @@ program=$root/build/release/chorale
 python=${PYTHON:-python3}
 results=--results=$root/results
 sweep=("$python" "$root/python/chorale/_start.py" sweep "$results") # This needs no program yet.
-export PYTHONDONTWRITEBYTECODE=1
 
 setup=true
 for argument in "$@"; do

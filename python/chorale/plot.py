@@ -11,20 +11,19 @@ from chorale._common import outputs
 from chorale._common.errors import FAILED, Failure
 from chorale.lab.options import FILE, FLAG, REAL, Command, Option, Values, choice
 from chorale.plots import (
-    bandwidth_figure,
     bench_figure,
     canvas,
     curves,
     efficiency,
     panels,
     report,
-    scaling,
+    sweep_figures,
     timeline_figure,
     training_figure,
 )
 from chorale.plots.page import COLUMN_INCHES, PAGE_INCHES
 from chorale.plots.wording import Wording
-from chorale.results import bandwidths, bench, networks, runs, timelines
+from chorale.results import bench, networks, runs, timelines
 from chorale.results.inputs import CURE, Inputs, recognise
 from chorale.results.training import traces, trainings
 
@@ -192,13 +191,12 @@ DRAWERS = {
 def write_report(table: str, details: Any, out: str) -> None:
     rows = networks.rows_of(table)
     found = networks.group(rows)
-    overview = None
-    if any(network.has_curves for network in found):
-        overview = canvas.rendered(scaling.draw(canvas.import_pyplot(), found), ".png")
-    by_bandwidth = None
-    if bandwidths.series_of(found):
-        by_bandwidth = canvas.rendered(bandwidth_figure.draw(canvas.import_pyplot(), found), ".png")
-    report.write(rows, table, canvas.rendered(details, ".png"), out, overview, by_bandwidth)
+    overviews = {
+        figure.description: sweep_figures.overview(figure, found)
+        for figure in sweep_figures.OVERVIEWS
+        if figure.applies(found)
+    }
+    report.write(rows, table, canvas.rendered(details, ".png"), out, overviews)
 
 
 def plot(options: Values) -> None:

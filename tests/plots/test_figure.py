@@ -44,13 +44,12 @@ class Figure(Folder):
                     )
 
     def test_the_format_follows_the_name(self):
-        self.write(row())
         for ending, magic in ((".svg", b"<?xml"), (".png", b"\x89PNG"), (".PDF", b"%PDF")):
             picture = os.path.join(self.folder, f"x{ending}")
-            efficiency.write_file(self.path, picture)
+            canvas.save(efficiency.figure(self.pyplot, [row()], {}), picture)
             self.assertTrue(pathlib.Path(picture).read_bytes().startswith(magic))
         with self.assertRaisesRegex(Failure, ".pdf, .svg, .png"):
-            efficiency.write_file(self.path, "x.docx")
+            canvas.save(None, "x.docx")
 
     def test_splits_each_step_and_shows_its_prediction(self):
         link = {"mode": "emulated", "link": "2Gbit/s", "workers": 8}

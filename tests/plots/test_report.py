@@ -9,7 +9,8 @@ import shutil
 import sys
 import unittest
 
-from chorale.plots import efficiency, report
+from chorale.plots import report, sweep_figures
+from chorale.results import networks
 from tests.plots.support import AWKWARD, Folder, failed, row
 from tests.running import run_command
 
@@ -94,10 +95,10 @@ class Report(Folder):
             for count in (2, 4, 8, 16, 32, 64, 128)
         ]
         self.write(*table, row(mode="simulated", platform=AWKWARD))
-        if picture:
-            efficiency.write_file(self.path, os.path.join(self.folder, "efficiency.png"))
+        rows = networks.rows_of(self.path)
+        png = sweep_figures.details(self.path, networks.group(rows)) if picture else None
         result = pathlib.Path(self.folder, "report.html")
-        report.write_file(self.path, str(result))
+        report.write(rows, self.path, png, str(result), {})
         return result
 
     def test_leads_with_the_conclusion_and_escapes_text(self):

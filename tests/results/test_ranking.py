@@ -257,7 +257,7 @@ class Ranking(Folder):
 
     def test_prints_on_an_ascii_terminal(self):
         self.write(row("环\x1b[2J"))
-        code = "import sys; from chorale.sweep.report import outputs; outputs._rank(sys.argv[1])"
+        code = "import sys, chorale.sweep.report.outputs as o; o.Outputs(sys.argv[1]).rank()"
         command = [sys.executable, "-c", code, self.folder]
         done = run_command(command, env={**os.environ, "PYTHONIOENCODING": "ascii"})
         self.assertIn("50+-1", done.stdout)

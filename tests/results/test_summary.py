@@ -156,7 +156,9 @@ class Figures(Folder):
             self.assertLessEqual({2**power for power in range(wanted)}, set(axes.get_xticks()))
 
     def test_the_report_opens_with_the_picture_and_the_conclusion(self):
-        visible, _, folded = report.page(curves(), self.path, b"a", b"b").partition("<details>")
+        visible, _, folded = report.page(curves(), self.path, b"a", {"scaling": b"b"}).partition(
+            "<details>"
+        )
         self.assertRegex(visible, "<img (?s:.*)Conclusion(?s:.*)Fastest exact")
         self.assertNotIn("<table", visible)
         self.assertIn("<table", folded)

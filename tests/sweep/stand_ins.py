@@ -202,8 +202,8 @@ def world():
             mock.patch.object(origin, "default_data", lambda: origin.GENERATED),
             mock.patch.object(origin.Program, "__init__", copy_no_program),
             mock.patch.object(turns.Watch, "taken", lambda _self: (0.0, 0.0)),
-            mock.patch.object(outputs, "draw_figures", lambda _settings: {}),
-            mock.patch.object(outputs, "write_all", lambda _settings: True),
+            mock.patch.object(outputs, "draw_figures", lambda _folder: None),
+            mock.patch.object(outputs, "write_all", lambda _folder: True),
         ):
             stack.enter_context(patch)
         yield found

@@ -5,7 +5,8 @@ import shlex
 import shutil
 
 from chorale.results import networks, runs
-from chorale.sweep.command_line import platform_links, values
+from chorale.sweep.command_line import values
+from chorale.sweep.grid.platform_links import Links
 from tests.running import ROOT, run_chorale
 from tests.sweep.sweep_case import SweepCase
 
@@ -63,7 +64,7 @@ class Answers(SweepCase):
             ("wan-1g", "ring"),
             ("slow-node", "ring"),
         ):
-            (self.folder / "slow.txt").write_text(platform_links.scaled_text(name, 3))
+            (self.folder / "slow.txt").write_text(Links(name).scaled_text(3))
             line = f"sim allreduce {spec} -n24 --bytes=8M --reduce-on=gpu --platform="
             slow, usual = (self.query(line + each)["time_us"] for each in ("slow.txt", name))
             self.assertAlmostEqual(slow / usual, 3, delta=0.1, msg=name)

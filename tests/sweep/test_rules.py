@@ -142,7 +142,7 @@ class Origin(unittest.TestCase):
         note = b"\x04\0\0\0\x14\0\0\0\x03\0\0\0GNU\0" + build
         built = self.write("build/chorale", b"ELF" + note + code + b"\0" + commit + b"\0rest")
         environment = mock.patch.dict(os.environ, {"CHORALE_MODULES": ""})
-        with mock.patch.object(origin, "BUILT", built), environment:
+        with mock.patch.object(origin, "BUILT", built), environment, mock.patch.object(origin, "libraries", return_value=[]):
             return origin.Program(os.path.join(self.folder, "copy"))
 
     def test_a_build_during_a_sweep_changes_nothing(self):

@@ -143,9 +143,3 @@ def draw(
     error_note = networks.STEP_ERROR if any(cell.simulated for cell in cells) else ""
     notes = [note for note in (error_note, scaling.marks_note(networks.cells_of(shown))) if note]
     return page.finish(page.footnotes(top, notes), [])
-
-
-def write_file(table: str, picture: str) -> None:
-    found = networks.group(networks.rows_of(table))
-    canvas.check_format(picture)
-    canvas.save(draw(canvas.import_pyplot(), found), picture)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import importlib.util
 import io
 import itertools
@@ -10,9 +9,7 @@ import logging
 import math
 import os
 import re
-import shutil
 import sys
-import tempfile
 import warnings
 from typing import Any, Callable, Dict, Iterable, Sequence
 
@@ -29,6 +26,7 @@ QUIET = "#5c6570"  # axes and notes
 GRID = "#e4e7eb"
 FORMATS = (".pdf", ".svg", ".png")
 DPI = 220
+OLDEST_MATPLOTLIB = (3, 5)
 
 # Each curve has its own marker, and neighbours differ in their dashes, so they are distinct in
 # grey. The lengths of the three lists have no common factor, so a style repeats very late.
@@ -98,6 +96,11 @@ def _restart_with_matplotlib() -> None:
         os.execv(python, [python, *sys.argv])
 
 
+def _cure() -> str:
+    install = f"{sys.executable} -m pip install --upgrade matplotlib"
+    return f"run `{install}`, or set PYTHON to an interpreter that has it"
+
+
 def import_pyplot() -> Any:
     """Import matplotlib so that it needs neither a display nor a home folder. Raises Failure.
 
@@ -107,19 +110,18 @@ def import_pyplot() -> Any:
     """
     if importlib.util.find_spec("matplotlib") is None:
         _restart_with_matplotlib()
-    if "MPLCONFIGDIR" not in os.environ:
-        os.environ["MPLCONFIGDIR"] = tempfile.mkdtemp(prefix="chorale-mpl-")
-        atexit.register(shutil.rmtree, os.environ["MPLCONFIGDIR"], ignore_errors=True)
+    # This keeps the list of fonts between commands, and the user's matplotlibrc out of the figures.
+    # Matplotlib takes a temporary folder if it cannot write here. It would warn of that.
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    os.environ.setdefault("MPLCONFIGDIR", os.path.join(cache, "chorale", "matplotlib"))
+    logging.getLogger("matplotlib").setLevel(logging.ERROR)
     try:
         import matplotlib
     except ImportError as error:
-        raise Failure(
-            f"{error}: run `{sys.executable} -m pip install matplotlib`, "
-            "or set PYTHON to an interpreter that has it"
-        ) from None
+        raise Failure(f"{error}: {_cure()}") from None
+    if fonts.version_of_matplotlib() < OLDEST_MATPLOTLIB:
+        raise Failure(f"matplotlib {matplotlib.__version__} is too old: {_cure()}")
     matplotlib.use("Agg")
-    # The font manager warns if its cache takes long to build.
-    logging.getLogger("matplotlib.font_manager").setLevel(logging.ERROR)
     from matplotlib import pyplot
 
     pyplot.rcParams.update(RC_PARAMS)

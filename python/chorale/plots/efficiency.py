@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import functools
 import math
-import os
+import sys
 from typing import Any, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale.plots import canvas, scaling, step_bars
 from chorale.results import networks, published, runs
-from chorale.plots.canvas import INK, QUIET, import_pyplot, save
+from chorale.plots.canvas import INK, QUIET
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import COLUMN_INCHES, MARGIN, PAGE_INCHES, Page, Tile
 from chorale.results.cells import Cell, Row
@@ -191,9 +191,3 @@ def draw(pyplot: Any, found: list[Network], origins: list[dict[str, Any]], width
 
 def figure(pyplot: Any, rows: list[Row], origin: dict[str, Any], folder: str = ".") -> Any:
     return draw(pyplot, networks.group(rows, folder), [origin])
-
-
-def write_file(table: str, picture: str) -> None:
-    rows = networks.rows_of(table)
-    canvas.check_format(picture)
-    save(figure(import_pyplot(), rows, runs.provenance(table), os.path.dirname(os.path.abspath(table))), picture)

@@ -5,6 +5,7 @@ These functions import matplotlib, so canvas.import_pyplot() must have set it up
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 from typing import Any
@@ -27,6 +28,8 @@ CUTS = (
     r".",  # anywhere
 )
 PLACEHOLDER_FONTS = re.compile("Last ?Resort|Emoji")  # These have symbols in place of letters.
+# From this version on, matplotlib takes each character from the first family that has it.
+FIRST_THAT_MIXES_FONTS = (3, 6)
 
 # ---- widths ----
 
@@ -89,14 +92,26 @@ def wrapped(text: str, inches: float, size: float = SMALL, weight: str = "normal
 
 
 @functools.lru_cache(maxsize=None)
+def _installed_fonts() -> list[Any]:
+    """Matplotlib's stored list lacks the fonts that the user has installed since."""
+    from matplotlib import font_manager
+
+    known = {font.fname for font in font_manager.fontManager.ttflist}
+    for path in set(font_manager.findSystemFonts()) - known:
+        with contextlib.suppress(OSError, RuntimeError):  # The file is damaged, or has bitmaps.
+            font_manager.fontManager.addfont(path)
+    return list(font_manager.fontManager.ttflist)
+
+
+@functools.lru_cache(maxsize=None)
 def fallback(character: str) -> str:
     """Return the family of an installed font that has the character, or an empty string."""
-    from matplotlib import font_manager, ft2font
+    from matplotlib import ft2font
 
     def cjk_first(font: Any) -> tuple[bool, str, str]:
         return "CJK" not in font.name, font.name, font.fname
 
-    for font in sorted(font_manager.fontManager.ttflist, key=cjk_first):
+    for font in sorted(_installed_fonts(), key=cjk_first):
         if font.style != "normal" or PLACEHOLDER_FONTS.search(font.name):
             continue
         try:
@@ -113,19 +128,18 @@ def _foreign_characters(text: str) -> list[str]:
     return [character for character in characters if not _has_glyph(_face("normal"), character)]
 
 
-def _can_mix_fonts() -> bool:
-    """True if matplotlib takes each character of a text from the first family that has it."""
+def version_of_matplotlib() -> tuple[int, int]:
     import matplotlib
 
     major, minor, *_ = matplotlib.__version__.split(".")
-    return (int(major), int(minor)) >= (3, 6)
+    return int(major), int(minor)
 
 
 def keep_literal(drawing: Any) -> list[str]:
     """Turn off math in all texts, and add fallback fonts. Return the characters that none has."""
     from matplotlib.text import Text
 
-    own_families = [FONT] if _can_mix_fonts() else []
+    own_families = [FONT] if version_of_matplotlib() >= FIRST_THAT_MIXES_FONTS else []
     lost = set()
     for text in drawing.findobj(Text):
         text.set_parse_math(False)

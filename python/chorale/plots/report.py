@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import base64
 import math
-import os
 import pathlib
 from html import escape
-from typing import Callable, Iterable, NamedTuple, Sequence
+from typing import Callable, Iterable, Mapping, NamedTuple, Sequence
 
 from chorale._common import outputs
 from chorale.results.text import caveats, ranking
@@ -182,16 +181,16 @@ def origin(rows: list[Row], path: str) -> str:
     return "<dl>" + "".join(f"<dt>{name}</dt><dd>{escape(str(text))}</dd>" for name, text in facts if text) + "</dl>"
 
 
-def page(rows: list[Row], path: str, png: bytes | None, scaling: bytes | None = None, bandwidth: bytes | None = None) -> str:
+def page(rows: list[Row], path: str, png: bytes | None, overviews: Mapping[str, bytes] | None = None) -> str:
+    """`png` is the figure of the step times. `overviews` has further figures by their descriptions."""
     own = [row for row in rows if not Cell(row).is_copy]  # The sweep's progress counts only these.
     count = {status: sum(row["status"] == status for row in own) for status in runs.STATES}
     summary = f"{len(own)} cells: {count['ok']} with results, {count['refused']} refused, {count['failed']} failed; "
     summary += f"{sum(bool(row['doubt']) for row in own)} uncertain."
     if len(own) < len(rows):
         summary += f" Further rows that repeat the times of these cells: {len(rows) - len(own)}."
-    overview = picture(bandwidth, "Parallel efficiency by bandwidth") if bandwidth else ""
-    overview += picture(scaling, "Parallel efficiency by worker count") if scaling else ""
-    step_times = f"<details><summary>Step times</summary>{picture(png)}</details>" if scaling or bandwidth else ""
+    overview = "".join(picture(data, description) for description, data in (overviews or {}).items())
+    step_times = f"<details><summary>Step times</summary>{picture(png)}</details>" if overviews else ""
     found = networks.group(rows)
     style, script = ((HERE / name).read_text(encoding="utf-8") for name in ("report.css", "report.js"))
     return f"""<!DOCTYPE html>
@@ -219,12 +218,5 @@ schedule's fails. Cores used, CPU wait and other load are in CPU seconds per sec
 """
 
 
-def write(rows: list[Row], path: str, png: bytes | None, result: str, scaling: bytes | None = None, bandwidth: bytes | None = None) -> None:
-    outputs.write(result, outputs.stamped(page(rows, path, png, scaling, bandwidth).encode("utf-8", "replace")))
-
-
-def write_file(path: str, result: str) -> None:
-    rows = networks.current_rows(path)
-    files = [pathlib.Path(os.path.abspath(path)).with_name(f"{name}.png") for name in ("efficiency", "scaling", "by-bandwidth")]
-    figure, scaling, bandwidth = (file.read_bytes() if file.exists() else None for file in files)
-    write(rows, path, figure, result, scaling, bandwidth)
+def write(rows: list[Row], path: str, png: bytes | None, result: str, overviews: Mapping[str, bytes]) -> None:
+    outputs.write(result, outputs.stamped(page(rows, path, png, overviews).encode("utf-8", "replace")))

@@ -277,9 +277,3 @@ def draw(
     tiles = [functools.partial(draw_network, page, network, styles, limits) for network in found]
     top = page.tiles(top, tiles)
     return page.finish(page.footnotes(top, notes_of(found, cells)), [])
-
-
-def write_file(table: str, picture: str) -> None:
-    found = networks.group(networks.rows_of(table))
-    canvas.check_format(picture)
-    canvas.save(draw(canvas.import_pyplot(), found), picture)

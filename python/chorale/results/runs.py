@@ -148,7 +148,7 @@ def parse(data: bytes) -> Table:
     if "table_version" not in names and "defaults" not in names:
         released.migrate(rows, 3 if "launcher" in names else 2 if {"program", "doubt"}.intersection(names) else 1)
     elif "defaults" not in names:
-        released.migrate_names([row for row in rows if row["table_version"] not in ("4", "5", "6", "7", "8")], 3)
+        released.migrate_names([row for row in rows if not number(row["table_version"]) >= 4], 3)
     for row in rows:
         version = number(row["table_version"])  # The user may have removed that column.
         if version < 5 or math.isnan(version) and "library_network" not in names:

@@ -18,7 +18,7 @@ from chorale.lab.options import Values, platform_notes
 from chorale.results import released, runs
 from chorale.results.text.ranking import printable
 
-from .command_line import modes, platform_links
+from .command_line import modes
 from .command_line.options import check_choices, parse, whole_command
 from .grid import entries, origin, plan, resolve, unused
 from .grid.cells import Cell, Row
@@ -65,12 +65,17 @@ def _opened(folder: str, is_dry_run: bool) -> Iterator[tuple[Any, str]]:
             shutil.rmtree(os.path.join(folder, origin.COPY), ignore_errors=True)
 
 
-def _note_assumptions(platforms: Sequence[str]) -> None:
+def _note_assumptions(settings: Settings) -> None:
     """Say once what the simulations assume, because their own messages stay hidden."""
-    notes = [text for source in platforms for text in platform_notes(source)]
-    rates = [source for source in platforms if not os.path.isfile(source)]
-    for text in [*notes, *map(platform_links.note_on_rate, rates[:1])]:
-        log(text)
+    rates = []
+    for platform, links in zip(settings.platforms, settings.links):
+        if not os.path.isfile(platform.source):
+            rates.append(links)
+        elif links.has_comments:
+            for text in platform_notes(platform.source):
+                log(text)
+    if rates:
+        log(rates[0].note_on_rate())
 
 
 def _sweep(options: Values, argv: Sequence[str]) -> int:
@@ -81,7 +86,6 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     if job and job.defaults != runs.RELEASE:
         raise Failure("another release has submitted this job: run the sweep again")
     resolve.choose_measured_link(options)
-    _note_assumptions(options["platforms"])
     rivals = entries.of_options(options)
     starts_workers = any(mode.starts_workers for mode in modes.of_options(options))
     cluster = Cluster(options) if starts_workers and options["launcher"] != "local" else None
@@ -94,6 +98,7 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     # Wrong usage has been rejected by now, so it leaves no folder behind.
     with _opened(folder, options["dry-run"]) as (table, writable):
         settings = Settings(options, rivals, threads, writable, hosts, cluster)
+        _note_assumptions(settings)
         work = Work(settings, table)
         if job:
             return in_job.run_job(work, job_plan.cells_of(job), job)
@@ -138,10 +143,7 @@ def _run_cells(
 
     def show_figures() -> None:
         record()
-        made = [name for name, exists in outputs.draw_figures(work.settings).items() if exists]
-        if made:
-            folder = os.path.relpath(work.settings.folder)
-            log(f"the figures so far are in {folder}: {', '.join(made)}")
+        outputs.draw_figures(work.settings.folder)
 
     try:
         if batch:
@@ -180,7 +182,7 @@ def _report(work: Work, planned: Sequence[Cell], batch: Batch | None, argv: Sequ
         for text in unused.warnings_of_cluster(settings.options, results):
             log(text)
     provenance.write(work, planned, argv)
-    return outputs.write_all(settings) and not failed_by_reason
+    return outputs.write_all(settings.folder) and not failed_by_reason
 
 
 def _recompute(options: Values) -> int:

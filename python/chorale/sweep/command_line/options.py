@@ -163,7 +163,7 @@ def checked_by_train(name: str, text: str) -> str:
 def check_choices(options: Values) -> None:
     """Give the values that `chorale train` defines their usual spellings, or exit."""
     for name, setting in SETTINGS.items():
-        if setting.checked_by_train and options[name] is not None:
+        if setting.checked_by_train and options[name] not in (None, setting.default):
             try:
                 options[name] = checked_by_train(name, options[name])
             except ValueError as error:

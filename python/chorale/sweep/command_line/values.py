@@ -8,11 +8,11 @@ import re
 
 from chorale import _places
 from chorale._common.emulated import BITS_PER_GIGABYTE, Link, link_name
-from chorale.lab.options import choice, plain
+from chorale.lab.options import COUNTS, choice, plain
 
 from .modes import BY_NAME, NO_LINK
 
-# The folder that holds plots/: the checkout, or PREFIX/share/chorale.
+# The checkout, or PREFIX/share/chorale.
 ROOT = str(_places.EXPERIMENTS if _places.INSTALLED else _places.ROOT)
 MOST_WORKERS = 16384
 MOST_CONNECTIONS = 16
@@ -29,7 +29,7 @@ SIZE_UNITS = {"G": 1 << 30, "M": 1 << 20, "K": 1 << 10}
 
 def counts(text: str) -> list[int]:
     """Read "1,2,8", "1..4" or "1..128:x2" into a sorted list without duplicates."""
-    found = sorted(set(map(int, plain("counts", text))))
+    found = sorted(set(COUNTS(text)))
     if not found or not 1 <= found[0] <= found[-1] <= MOST_WORKERS:
         raise ValueError(f"use worker counts from 1 to {MOST_WORKERS}")
     return found

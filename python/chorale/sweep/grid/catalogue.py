@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import sys
-from typing import Collection
+from typing import Any, Collection
+
+from chorale._places import PROGRAM
 
 from ..running import check, run_query
 
 
-def kinds(program: str) -> dict[str, str]:
+@functools.lru_cache(maxsize=None)
+def listing() -> Any:
+    """Return the JSON of `chorale list`."""
+    return json.loads(check(run_query([PROGRAM, "list", "--json"])))
+
+
+def kinds() -> dict[str, str]:
     """Map the name of each algorithm to `schedule`, `method` or `external`."""
-    output = check(run_query([program, "list", "--json"]))
-    return {entry["name"]: entry["kind"] for entry in json.loads(output)["algorithms"]}
+    return {entry["name"]: entry["kind"] for entry in listing()["algorithms"]}
 
 
 def _spellings(program: str, text: str, how: str) -> list[str]:
@@ -32,5 +40,7 @@ def canonical(program: str, text: str) -> list[str]:
 
 def identities(program: str, specs: Collection[str]) -> dict[str, str]:
     """Map each spec that names files to itself with a checksum of these, after a `#`."""
+    if not any("=" in spec for spec in specs):  # Only an option can name a file.
+        return {}
     found = zip(specs, _spellings(program, " ".join(specs), "identity"))
     return {spec: identity for spec, identity in found if "#" in identity}

@@ -62,7 +62,10 @@ def _canonical(lists: Sequence[_Typed]) -> list[Entry]:
     spellings = []
     for typed in lists:
         plain = catalogue.canonical(origin.BUILT, typed.specs)
-        marked = catalogue.canonical(origin.BUILT, forms.keep_inner(typed.specs))
+        with_marks = forms.keep_inner(typed.specs)
+        marked = (
+            plain if with_marks == typed.specs else catalogue.canonical(origin.BUILT, with_marks)
+        )
         spellings += [(spec, mark, typed.own) for spec, mark in zip(plain, marked)]
     free = {spec for spec, mark, _ in spellings if spec == mark}
     found = []

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import re
+import threading
 from typing import Any, Sequence
 
 from chorale._common import schedules
 from chorale._common import spec as specs
 from chorale._common.errors import Failure, Refused
+from chorale.results.cells import MEETINGS
 
 from .. import running
+from . import catalogue
 
 # This matches inner=NAME and inner=[SPEC] in a list of specs as the user typed it, with any case
 # and spacing. A value with brackets inside its brackets is never the default, and is skipped.
@@ -36,10 +39,11 @@ class Forms:
 
     def __init__(self, program: str, open_specs: Sequence[str] = ()) -> None:
         self.program = program
-        self.answers: dict[tuple[str, ...], Any] = {}
+        self.catalogue = catalogue.listing()
+        self.answers: dict[tuple[str, ...], Any] = {("list",): self.catalogue}
+        self._locks: dict[tuple[str, ...], threading.Lock] = {}  # so that no two threads ask alike
         # The stderr of each query, also of one that has failed.
         self.messages: dict[tuple[str, ...], str] = {}
-        self.catalogue = self.query(["list"])
         self.entries = {entry["name"]: entry for entry in self.catalogue["algorithms"]}
         self.open_specs = {
             spec for spec in open_specs if schedules.open_allreduce(self.catalogue, spec)
@@ -48,10 +52,11 @@ class Forms:
     def query(self, words: list[str]) -> Any:
         """Return the JSON of `chorale WORDS --json`, and remember it. Raises Refused or Failure."""
         key = tuple(words)
-        if key not in self.answers:
-            done = running.run_query([self.program, *words, "--json"])
-            self.messages[key] = done.stderr
-            self.answers[key] = json.loads(running.check(done))
+        with self._locks.setdefault(key, threading.Lock()):
+            if key not in self.answers:
+                done = running.run_query([self.program, *words, "--json"])
+                self.messages[key] = done.stderr
+                self.answers[key] = json.loads(running.check(done))
         return self.answers[key]
 
     def best(self, spec: str, options: Sequence[str]) -> str:
@@ -82,18 +87,20 @@ class Forms:
             return False  # The cell's own run reports the cause.
         return bool(explained.get("asynchronous"))
 
-    def gossip(self, spec: str, layout: Sequence[str]) -> dict[str, str]:
-        """Return the columns `gossip_over` and `gossip_exact`, if the method has a gossip graph.
+    def partners(self, spec: str, layout: Sequence[str]) -> dict[str, str]:
+        """Return the columns `gossip_over` and `gossip_exact`, if the method has partners.
 
         `layout` holds -n, and --nodes or --platform.
         """
-        name, _ = specs.parse(spec)
-        if name not in self.entries or "mixing" not in self.entries[name]["traits"]:
-            return {}
         try:
             (explained,) = self.query(["explain", f"--allreduce={spec}", *layout])["rows"]
         except Failure:
             return {}  # The cell has run, and its row is worth keeping without these columns.
+        if explained.get("asynchronous"):
+            return {"gossip_over": MEETINGS}
+        name, _ = specs.parse(spec)
+        if name not in self.entries or "mixing" not in self.entries[name]["traits"]:
+            return {}
         for exchange in explained["exchanges"]:
             if "over" in exchange:  # Only an exchange along a graph has this field.
                 is_exact = exchange["exact_after"] == 1

@@ -10,7 +10,6 @@ import zlib
 from chorale._common.errors import Failure
 from chorale._common.program import check, run
 from chorale._places import PROGRAM
-from chorale.lab.options import names_table, plain
 from ..command_line.values import ROOT, stem
 
 BUILT = PROGRAM
@@ -37,8 +36,8 @@ def fingerprint(path):
 
 
 def libraries(program):
-    """The shared libraries that a program is linked with."""
-    listed = run(["ldd", program])
+    """The shared libraries that a program is linked with. With this variable, the loader lists them and runs nothing."""
+    listed = run([program], environment={**os.environ, "LD_TRACE_LOADED_OBJECTS": "1"})
     return re.findall(r"(/\S+) \(0x", listed.stdout)
 
 
@@ -64,16 +63,15 @@ class Program:
         self.hash = self._hash([self.path], libraries(self.path) if local else [])
         self.modules_hash = self._hash(sorted(glob.glob(os.path.join(glob.escape(folder), "*.so"))), [])
 
-    def keep(self, name, path):
+    def keep(self, name, path, links):
         """Copy a platform into the folder `name`, so that later edits do not affect the sweep. Return the copy's path."""
         folder = os.path.join(os.path.dirname(self.path), name)
         os.makedirs(folder)
-        if os.path.isfile(path) and not names_table(path):
+        if os.path.isfile(path) and not links.names_table:
             return shutil.copy(path, folder)
         copy = os.path.join(folder, stem(path).replace("/", "p") + ".txt")
         with open(copy, "w", encoding="utf-8") as file:
-            lines = [line for line in plain("network", path) if not line.startswith("#")]
-            file.write("\n".join([*lines, ""]))
+            file.write(links.text())
         return copy
 
     def keep_profile(self, name, data):
@@ -90,7 +88,7 @@ class Program:
         for path in ours:
             total.update(hashlib.sha256(BUILD_ID.sub(rb"\1", COMMIT.sub(b"\0", read(path)))).digest())
         for path in others:
-            total.update(hashlib.sha256(read(path)).digest())
+            total.update(zlib.crc32(read(path)).to_bytes(4, "big"))  # SHA-256 takes 0.1 s for oneDNN alone.
         return total.hexdigest()[:12]
 
 
@@ -101,9 +99,9 @@ def commit_of(commit):
         command = ["git", "-c", "safe.directory=*", "-C", ROOT, *words]
         return check(run(command)).encode()
 
+    if not os.path.exists(os.path.join(ROOT, ".git")):
+        return commit
     try:
-        if os.path.realpath(git("rev-parse", "--show-toplevel").decode().strip()) != os.path.realpath(ROOT):
-            return commit  # The sources lie inside an unrelated git repository.
         changes = git("diff", commit, "--", *SOURCES)
         for path in git("ls-files", "--others", "--exclude-standard", "-z", "--", *SOURCES).split(b"\0")[:-1]:
             changes += path + b"\0" + read(os.path.join(ROOT.encode(), path))

@@ -68,7 +68,7 @@ def _check_memory(options: Options, counts: Counts) -> None:
 
 def _choose_overlap(options: Options, specs: Collection[str]) -> None:
     """On a cluster, no algorithm overlaps unless all do by default."""
-    kinds = catalogue.kinds(origin.BUILT)
+    kinds = catalogue.kinds()
     blocking = [
         spec for spec in specs if kinds.get(spec) == "external" and spec != OVERLAPPING_LIBRARY
     ]

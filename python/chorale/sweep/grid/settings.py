@@ -18,6 +18,7 @@ from ..running import Local
 from . import catalogue, connections, dataset, forms, origin, platforms
 from .cells import BASELINE_SPEC, Cell
 from .entries import Entry
+from .platform_links import Links
 
 Hosts = Union[emulated.Namespaces, emulated.Loopback]
 
@@ -63,12 +64,13 @@ class Settings:
         self.default_connections = connections.AUTO if cluster else "1"
 
         self.program = origin.Program(os.path.join(folder, origin.COPY), local=cluster is None)
-        self.kinds = catalogue.kinds(self.program.path)
+        self.kinds = catalogue.kinds()
         self.identities = catalogue.identities(self.program.path, self.specs)
         free_specs = [entry.spec for entry in entries if entry.may_choose]
         self.forms = forms.Forms(self.program.path, free_specs)
 
         self.platforms = platforms.of_options(options)
+        self.links = [Links(platform.source) for platform in self.platforms]
         self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]
         self.profile = self._copy_profile()
         # This is the identity of the data set.
@@ -76,7 +78,7 @@ class Settings:
 
     def _copy_platform(self, index: int) -> Copy:
         folder = f"platform-{index + 1}" if index else "platform"
-        return _copy_at(self.program.keep(folder, self.platforms[index].source))
+        return _copy_at(self.program.keep(folder, self.platforms[index].source, self.links[index]))
 
     def _copy_profile(self) -> Copy:
         if model_size.is_given(self.options):
@@ -135,6 +137,15 @@ class Settings:
     def issues_messages(self, cell: Cell) -> bool:
         """True if chorale's own code sends the cell's gradients."""
         return cell.spec != BASELINE_SPEC and not self.uses_library(cell)
+
+    def needs_ends(self, cell: Cell) -> bool:
+        """True if the cell is also simulated at both ends of its platform's error.
+
+        Only the rivals at the largest worker count, which decide the places, need that.
+        """
+        if cell.mode.starts_workers or cell.spec == BASELINE_SPEC or cell.workers == 1:
+            return False
+        return bool(cell.workers == max(self.options["gpus"] or cell.mode.default_counts))
 
     # ---- where a cell runs ----
 

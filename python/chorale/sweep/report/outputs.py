@@ -1,19 +1,19 @@
-"""Turns a sweep's runs.csv into its figures, its report, its full ranking and its summary.
-
-`settings` is always a Settings.
-"""
+"""Turns a sweep's runs.csv into its figures, its report, its full ranking and its summary."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import sys
-from typing import Any, Callable
+from typing import Callable
 
 from chorale._common import outputs
-from chorale._common.errors import Failure
-from chorale.plots import bandwidth_figure, efficiency, report, scaling
-from chorale.results import bandwidths, networks, pending, runs
+from chorale._common.errors import Failure, Interrupted
+from chorale.plots import report, sweep_figures
+from chorale.plots.sweep_figures import DETAILS, OVERVIEWS
+from chorale.results import networks, pending, runs
+from chorale.results.cells import Row
 from chorale.results.text import ranking, summary
 
 from ..running import log
@@ -21,10 +21,8 @@ from ..store import rows
 
 TABLE = "runs.csv"
 RANKING = "ranking.txt"
-SCALING = "scaling.png"
-BANDWIDTH = "by-bandwidth.png"
-EFFICIENCY = "efficiency.png"
 REPORT = "report.html"
+FIGURES = (*(figure.file for figure in OVERVIEWS), DETAILS)
 # A sweep writes these too. It only adds to the folder `inputs`, and never deletes from it.
 JSON_FILES = ("provenance.json", "commands.json", "connections.json", "data.json")
 OTHER_NAMES = (*JSON_FILES, "progress.log", "cells", "jobs")
@@ -36,71 +34,88 @@ def check_folder(folder: str) -> None:
     data, _ = rows.read(table)
     is_of_sweep = bool(data.strip()) or "keys" in runs.provenance(table)
     if not is_of_sweep:
-        names = (RANKING, SCALING, BANDWIDTH, EFFICIENCY, REPORT, *OTHER_NAMES)
-        outputs.check_folder(folder, names, "a sweep")
+        outputs.check_folder(folder, (RANKING, *FIGURES, REPORT, *OTHER_NAMES), "a sweep")
 
 
-def _make(settings: Any, name: str, write_file: Callable[[str, str], None]) -> bool:
-    """Make one file of the folder from the table. Report a failure, and return False for it."""
-    path = os.path.join(settings.folder, name)
+class Outputs:
+    """The files that follow from the present rows of a folder. Raises Failure if it has none."""
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+        self._table = os.path.join(folder, TABLE)
+        self._rows: list[Row] = networks.rows_of(self._table)
+        self._found = networks.group(self._rows, folder)
+        self._figures: dict[str, bytes] = {}  # by the file's name
+        self.made: list[str] = []
+        self.has_failed = False
+
+    def _make(self, name: str, write: Callable[[str], None]) -> None:
+        """No fault in a figure may stop a sweep, which may still have hours to run."""
+        path = os.path.join(self._folder, name)
+        try:
+            write(path)
+        except Interrupted:
+            raise
+        except Exception as error:
+            self.has_failed = True
+            log(f"{name} could not be made, but {self._table} is intact: {error}")
+        else:
+            self.made.append(name)
+
+    def _write_figure(self, draw: Callable[[], bytes], path: str) -> None:
+        png = draw()
+        outputs.write(path, outputs.stamped(png))
+        self._figures[os.path.basename(path)] = png
+
+    def draw_figures(self) -> None:
+        for name in FIGURES:  # One of an earlier sweep may not apply to this one.
+            outputs.make_room(os.path.join(self._folder, name))
+        drawers = {
+            figure.file: functools.partial(sweep_figures.overview, figure, self._found)
+            for figure in OVERVIEWS
+            if figure.applies(self._found)
+        }
+        drawers[DETAILS] = functools.partial(sweep_figures.details, self._table, self._found)
+        for name, draw in drawers.items():
+            self._make(name, functools.partial(self._write_figure, draw))
+
+    def _write_report(self, path: str) -> None:
+        drawn = [figure for figure in OVERVIEWS if figure.file in self._figures]
+        overviews = {figure.description: self._figures[figure.file] for figure in drawn}
+        report.write(self._rows, self._table, self._figures.get(DETAILS), path, overviews)
+
+    def rank(self) -> None:
+        """Write the full ranking, and print the summary."""
+        awaited = pending.of_table(self._table, self._rows)
+        full_text = ranking.text(self._found, awaited).encode("utf-8", "replace")
+        self._make(RANKING, lambda path: outputs.write(path, full_text))
+        encoding = sys.stdout.encoding or "utf-8"
+        text = ranking.encodable(summary.text(self._found, awaited), encoding)
+        # A reader that has gone, such as head, does not fail the sweep.
+        with contextlib.suppress(OSError), open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
+            stdout.write(text.encode(encoding))
+
+    def write_all(self) -> None:
+        self.draw_figures()
+        self._make(REPORT, self._write_report)
+        self.rank()
+
+
+def draw_figures(folder: str) -> None:
+    """Draw the rows so far, of which there must be some."""
+    files = Outputs(folder)
+    files.draw_figures()
+    if files.made:
+        log(f"the figures so far are in {os.path.relpath(folder)}: {', '.join(files.made)}")
+
+
+def write_all(folder: str) -> bool:
+    """Write all files, print the summary, and return True if nothing is missing."""
     try:
-        outputs.make_room(path)
-        write_file(os.path.join(settings.folder, TABLE), path)
-    except (Failure, OSError) as error:
-        log(f"{name}: {error}")
-        return False
-    return True
-
-
-def _networks(folder: str) -> list[networks.Network]:
-    try:
-        return networks.group(networks.rows_of(os.path.join(folder, TABLE)))
-    except Failure:  # efficiency.py reports a table that it cannot read.
-        return []
-
-
-def draw_figures(settings: Any) -> dict[str, bool]:
-    """Return for each figure's file whether it was made."""
-    found = _networks(settings.folder)
-    figures = {}
-    if any(network.has_curves for network in found):
-        figures[SCALING] = scaling.write_file
-    if bandwidths.series_of(found):
-        figures[BANDWIDTH] = bandwidth_figure.write_file
-    figures[EFFICIENCY] = efficiency.write_file
-    for outdated in {SCALING, BANDWIDTH} - figures.keys():
-        outputs.make_room(os.path.join(settings.folder, outdated))  # of an earlier sweep
-    return {name: _make(settings, name, write_file) for name, write_file in figures.items()}
-
-
-def _rank(folder: str) -> bool:
-    """Print the summary, and write the full ranking. Return False if the table is unusable."""
-    table = os.path.join(folder, TABLE)
-    try:
-        stored = networks.rows_of(table)
+        files = Outputs(folder)
     except Failure as error:
         log(str(error))
         return False
-    found = networks.group(stored)
-    awaited = pending.of_table(table, stored)
-    full_text = ranking.text(found, awaited)
-    outputs.write(os.path.join(folder, RANKING), full_text.encode("utf-8", "replace"))
-    encoding = sys.stdout.encoding or "utf-8"
-    text = ranking.encodable(summary.text(found, awaited), encoding)
-    # A reader that has gone, such as head, does not fail the sweep.
-    with contextlib.suppress(OSError), open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
-        stdout.write(text.encode(encoding))
-    return True
-
-
-def write_all(settings: Any) -> bool:
-    """Write all files, print the summary, and return True if nothing is missing."""
-    made = draw_figures(settings)
-    made[REPORT] = _make(settings, REPORT, report.write_file)  # It embeds the figures.
-    made[RANKING] = _rank(settings.folder)
-    for name, exists in made.items():
-        if not exists:
-            log(f"{name} could not be made; {os.path.join(settings.folder, TABLE)} is intact")
-    names = [TABLE, *(name for name, exists in made.items() if exists)]
-    log(f"results in {os.path.relpath(settings.folder)}: {', '.join(names)}")
-    return all(made.values())
+    files.write_all()
+    log(f"results in {os.path.relpath(folder)}: {', '.join([TABLE, *files.made])}")
+    return not files.has_failed

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from chorale._common import outputs
 from chorale._common.errors import Failure
 
-from ..command_line import platform_links, values
+from ..command_line import values
 from ..grid import commands
 from ..grid.cells import BASELINE_SPEC, Cell
 from ..grid.settings import Settings
@@ -26,14 +26,6 @@ class Ends(NamedTuple):
     failure: str = ""  # why the simulator gave no step times
 
 
-def applies(settings: Settings, cell: Cell) -> bool:
-    """Only the rivals at the largest worker count, which decide the places, need the ends."""
-    if cell.mode.starts_workers or cell.spec == BASELINE_SPEC or cell.workers == 1:
-        return False
-    counts = settings.options["gpus"] or cell.mode.default_counts
-    return cell.workers == max(counts)
-
-
 def _error_of(settings: Settings, cell: Cell) -> float:
     return float(settings.forms.query(commands.sim_words(settings, cell))["trust"]["error"])
 
@@ -43,7 +35,7 @@ def _step_ms(settings: Settings, cell: Cell, factor: float) -> float:
     original = settings.platform_files[cell.platform].path
     scaled = f"{original}.times-{factor:.6g}"
     if not os.path.exists(scaled):  # Two threads may both write it, because that is atomic.
-        outputs.replace(scaled, platform_links.scaled_text(original, factor).encode())
+        outputs.replace(scaled, settings.links[cell.platform].scaled_text(factor).encode())
     changes = {"platform": scaled}
     if settings.options["intra-rate"]:
         changes["intra-rate"] = values.in_gigabytes(settings.options["intra-rate"] / factor)
@@ -52,7 +44,7 @@ def _step_ms(settings: Settings, cell: Cell, factor: float) -> float:
 
 def ends_of(settings: Settings, cell: Cell) -> Ends:
     """The error is that of chorale's schedules on the cell's nodes, unless its own is larger."""
-    if not applies(settings, cell):
+    if not settings.needs_ends(cell):
         return Ends()
     error = _error_of(settings, cell)
     try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from typing import Any, NamedTuple
 
-from ..command_line import platform_links
 from ..grid import commands
 from ..grid.cells import Cell
 from ..grid.settings import Settings
@@ -56,7 +55,7 @@ def _intra_rate(settings: Settings, cell: Cell) -> str:
     options = commands.sim_options(settings, cell)
     if "intra-rate" in options:
         return options["intra-rate"]
-    return platform_links.link(options["platform"], "intra")["bandwidth"]
+    return settings.links[cell.platform].link("intra")["bandwidth"]
 
 
 def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> Fields:

@@ -8,7 +8,6 @@ from typing import Any, Callable, Dict, Mapping
 from chorale._common.errors import Failure, Refused
 from chorale._common.text import plural
 from chorale.results import released, runs
-from chorale.results.cells import MEETINGS
 
 from ..command_line.values import stem
 from ..grid import catalogue, commands
@@ -92,10 +91,7 @@ def _form_fields(settings: Settings, cell: Cell) -> Fields:
     if cell.workers == 1 or settings.kind(cell) != "method":
         return {}
     spec = commands.full_spec(settings, cell)
-    if settings.forms.meets(cell.spec, cell.workers):
-        partners = {"gossip_over": MEETINGS}
-    else:
-        partners = settings.forms.gossip(spec, commands.layout_words(settings, cell))
+    partners = settings.forms.partners(spec, commands.layout_words(settings, cell))
     return {"schedule": settings.forms.schedule(spec), **partners}
 
 

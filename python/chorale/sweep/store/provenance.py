@@ -17,6 +17,12 @@ from . import cell_rows
 from .work import Work
 
 
+def _system() -> str:
+    """Like platform.platform(), which starts a program."""
+    library = "".join(platform.libc_ver())
+    return f"{platform.system()}-{platform.release()}-{platform.machine()}-with-{library}"
+
+
 def write(work: Work, planned: Sequence[Cell], argv: Sequence[str]) -> None:
     settings = work.settings
     found = {cell: work.row(cell) for cell in planned}
@@ -30,7 +36,7 @@ def write(work: Work, planned: Sequence[Cell], argv: Sequence[str]) -> None:
         "launcher": settings.cluster.name if settings.cluster else "local",
         "processor": " + ".join(sorted({row["processor"] for row in remote})) or settings.processor,
         "cores": settings.cores or None,
-        "system": platform.platform(),
+        "system": _system(),
         "threads": int(remote[0]["threads"]) if remote else settings.threads,
         "platform": settings.platform_files[0].fingerprint,
         "profile": settings.profile.fingerprint,

@@ -14,7 +14,6 @@ from ..grid.cells import Cell, Row
 from ..grid.describe import key_of
 from ..grid.settings import Settings
 from ..machines.cluster import UNKNOWN
-from ..run import network_error
 from . import cell_rows
 
 UNKNOWN_PART = re.compile(rf"(?<= )(?P<name>\w+)={UNKNOWN}(?= |$)")
@@ -90,7 +89,7 @@ class Work:
         if row["status"] != "ok" or row["network_error"]:
             return False
         is_of_this_build = row["key"] == key_of(self.settings, cell)
-        return is_of_this_build and network_error.applies(self.settings, cell)
+        return is_of_this_build and self.settings.needs_ends(cell)
 
     def missing(self, planned: Sequence[Cell]) -> list[Cell]:
         """Decide which of these cells get copies, and return those that have to run."""
