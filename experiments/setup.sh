@@ -263,5 +263,7 @@ fi
 if $build; then
     note "building $folder"
     logged "building $folder" with_progress cmake --build "$folder" --parallel "$(nproc)" ${targets[@]+--target "${targets[@]}"} 8>&2
+    # As pip does. Where Python may not store bytecode, each command would compile the package again.
+    "$(experiments/python.sh --wrappers-last matplotlib)" -m compileall -q python/chorale &>/dev/null || true
 fi
 note "ready after $SECONDS s"

@@ -12,7 +12,19 @@ from pathlib import Path
 
 TESTS = Path(__file__).resolve().parent
 # In these folders, the beginning of a name selects all suites that have it.
-FOLDERS = ("base", "algos", "comm", "nn", "sim", "cli", "lab", "sweep", "package", "experiments")
+FOLDERS = (
+    "base",
+    "algos",
+    "comm",
+    "nn",
+    "sim",
+    "cli",
+    "lab",
+    "study",
+    "sweep",
+    "package",
+    "experiments",
+)
 CASE = re.compile(r"^(?:Test\(\w+,\s+|    def (?=test))(\w+)", re.MULTILINE)
 MOST_LISTED = 40
 

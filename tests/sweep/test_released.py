@@ -136,7 +136,7 @@ class Released(unittest.TestCase):
         )
         self.assertEqual(
             [{name: row[name] for name in old[0]} for row in new],
-            [{**row, "table_version": "8"} for row in old],
+            [{**row, "table_version": str(runs.VERSION)} for row in old],
         )
         self.assertEqual({row["defaults"] for row in new}, {"0.3.0"})
 
@@ -144,7 +144,7 @@ class Released(unittest.TestCase):
         for release, count, width in ("0.4.0", 6, 68), ("0.5.0", 8, 68), ("0.6.0", 6, 69):
             old, new = raw(stored(release)), runs.load(stored(release))
             self.assertEqual((len(old), list(old[0])), (count, runs.COLUMNS[:width]))
-            added = {"table_version": "8", **dict.fromkeys(runs.COLUMNS[width:], "")}
+            added = {"table_version": str(runs.VERSION), **dict.fromkeys(runs.COLUMNS[width:], "")}
             for row in old:
                 resolved = row["allreduce"] if row["workers"] != "1" else ""
                 row.update(added, resolved_method=resolved)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import importlib.util
 import io
 import itertools
@@ -11,7 +13,7 @@ import os
 import re
 import sys
 import warnings
-from typing import Any, Callable, Dict, Iterable, Sequence
+from typing import Any, Callable, Dict, Iterable, Iterator, Sequence
 
 from chorale._common import outputs, program
 from chorale._common.errors import Failure
@@ -96,6 +98,18 @@ def _restart_with_matplotlib() -> None:
         os.execv(python, [python, *sys.argv])
 
 
+@contextlib.contextmanager
+def _without_garbage_collection() -> Iterator[None]:
+    """A large import makes no garbage, but spends a fifth of its time on looking for some."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 def _cure() -> str:
     install = f"{sys.executable} -m pip install --upgrade matplotlib"
     return f"run `{install}`, or set PYTHON to an interpreter that has it"
@@ -122,7 +136,8 @@ def import_pyplot() -> Any:
     if fonts.version_of_matplotlib() < OLDEST_MATPLOTLIB:
         raise Failure(f"matplotlib {matplotlib.__version__} is too old: {_cure()}")
     matplotlib.use("Agg")
-    from matplotlib import pyplot
+    with _without_garbage_collection():
+        from matplotlib import pyplot
 
     pyplot.rcParams.update(RC_PARAMS)
     return pyplot
