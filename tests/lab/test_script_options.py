@@ -167,8 +167,9 @@ class Scripts(unittest.TestCase):
     def test_help_is_like_that_of_the_program(self):
         theirs = json.loads(output(PROGRAM, "train", "--help=json"))
         for module in ("chorale.sweep", "chorale.study", "chorale.plot"):
-            ours = json.loads(output(sys.executable, "-Bm", module, "--help=json"))
-            text = output(sys.executable, "-Bm", module, "--help=all")
+            command = [sys.executable, "-Bm", module]
+            ours = json.loads(run_command([*command, "--help=json"]).stdout)
+            text = run_command([*command, "--help=all"]).stdout
             self.assertEqual(list(ours), list(theirs))
             self.assertLessEqual(max(map(len, text.splitlines())), 100)
             for option in ours["options"]:
@@ -197,8 +198,7 @@ class Scripts(unittest.TestCase):
                 (top / root / data).mkdir(parents=True)
                 (top / root / package / "probe.py").write_text(probe)
                 start = top / root / package / "_start.py"
-                with mock.patch.dict(os.environ, CHORALE_PROGRAM=""):
-                    found = output(sys.executable, "-B", start, "probe", cwd=top)
+                found = output(sys.executable, "-B", start, "probe", cwd=top)
                 self.assertEqual(
                     found,
                     f"{top / root / package} {top / root / data} {top / root / program}/chorale\n",
@@ -229,4 +229,4 @@ class Scripts(unittest.TestCase):
             f"import sys; from chorale.plots import {modules}; "
             "print(*map(sys.modules.get, ['matplotlib', 'torch']))"
         )
-        self.assertEqual(output(sys.executable, "-Bc", probe), "None None\n")
+        self.assertEqual(run_command([sys.executable, "-Bc", probe]).stdout, "None None\n")

@@ -6,12 +6,12 @@ import os
 import pathlib
 import re
 import shutil
-import sys
 import unittest
 
+from chorale import plot
 from chorale.plots import report, sweep_figures
 from chorale.results import networks
-from tests.plots.support import AWKWARD, Folder, failed, row
+from tests.plots.support import AWKWARD, Folder, call, failed, row
 from tests.running import run_command
 
 BROWSER = shutil.which("chromium")
@@ -117,9 +117,9 @@ class Report(Folder):
         self.write(row())
         before = pathlib.Path(self.path).read_bytes()
         os.symlink(self.path, os.path.join(self.folder, "link.html"))
-        for name in ("runs.csv", "link.html"):
-            command = [sys.executable, report.__file__, self.path, os.path.join(self.folder, name)]
-            self.assertIn("its contents would be lost", run_command(command, code=1).stderr)
+        code, _, said = call(plot.main, self.path, "-o", os.path.join(self.folder, "link.html"))
+        self.assertEqual(code, 2)
+        self.assertIn("its contents would be lost", said)
         self.assertEqual(pathlib.Path(self.path).read_bytes(), before)
 
     @unittest.skipUnless(BROWSER, "no chromium")

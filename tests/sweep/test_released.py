@@ -185,7 +185,7 @@ class Released(unittest.TestCase):
             workers = raw(f"{out}/runs.csv")[-1]["workers"]
             words = ["sweep", "double-buffered", "--modes=simulated", "-n", workers, f"--out={out}"]
             run_chorale([*words, "--keep"])
-            old = {("double-buffered:predict=none", "none")}
+            old = {(f"double-buffered:predict={rule}", rule) for rule in ("none", "local")}
             self.assertEqual(set(resolved()), {*old, ("double-buffered", "local")})
 
     def test_the_commands_and_inputs_of_0_8_0_are_recomputed_with_todays_defaults(self):
@@ -257,7 +257,7 @@ class Released(unittest.TestCase):
         self.assertEqual({name: new[name] for name in old}, {**old, "closed": True})
 
     def test_specs_are_upgraded_as_the_program_does(self):
-        source = origin.read(os.path.join(ROOT, "algos", "compat", "spec_upgrade.c")).decode()
+        source = origin.read(os.path.join(ROOT, "algos", "spec_upgrade.c")).decode()
         table = re.findall(r'\{SPEC_OF_(\w+), "(.*?)", "(.*?)", "(.*?)"\}', source)
         layouts = {"E98D41F": 1, "81D4C50": 2, "0_3_0": 3, "0_5_0": 4}
         self.assertEqual(
