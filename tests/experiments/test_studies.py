@@ -1,5 +1,6 @@
 """Runs the training studies at a tiny size, and checks their tables against their runs."""
 
+import collections
 import csv
 import math
 import pathlib
@@ -33,20 +34,23 @@ class Methods(unittest.TestCase):
             [sys.executable, "-B", script, *words, f"--program={PROGRAM}", f"--out={FOLDER}"]
         )
 
-    def test_methods_repeats_the_best_trial(self):
+    def test_methods_repeats_the_best_trial_of_two_seeds(self):
         table = (FOLDER / "table.md").read_text()
         for data in "equal data", "Dirichlet 0.1":
             *trials, run = [row for row in rows_of("runs.csv") if row["data"] == data]
-            top = max(float(row["averaged"]) for row in trials)
+            scores = collections.defaultdict(list)
+            for row in trials:
+                scores[float(row["lr"]), row["momentum"]].append(float(row["averaged"]))
+            finalists = {key: sum(both) / 2 for key, both in scores.items() if len(both) == 2}
+            top = max(finalists.values())
             best = min(
-                (row for row in trials if float(row["averaged"]) >= 0.995 * top),
-                key=lambda row: (float(row["lr"]), -float(row["averaged"])),
+                (key for key, score in finalists.items() if score >= 0.995 * top),
+                key=lambda key: (key[0], -finalists[key]),
             )
-            self.assertGreaterEqual(len(trials), 5)
-            self.assertEqual((run["lr"], run["momentum"]), (best["lr"], best["momentum"]))
-            self.assertEqual(
-                ({row["seed"] for row in trials}, run["seed"]), ({str(TUNING_SEED)}, "1")
-            )
+            self.assertGreaterEqual(len(scores), 5)
+            self.assertEqual((float(run["lr"]), run["momentum"]), best)
+            self.assertEqual(run["seed"], "1")
+            self.assertGreaterEqual(min(int(row["seed"]) for row in trials), TUNING_SEED)
             self.assertEqual(
                 float(run["megabytes"]),
                 4 * 19866 * 4 / 1e6,
