@@ -32,9 +32,9 @@ template <typename Half> struct half_number {
     }
 };
 
-template <> struct number<f16> : half_number<f16> {
+template <> struct number<wire_f16> : half_number<wire_f16> {
 };
-template <> struct number<bf16> : half_number<bf16> {
+template <> struct number<wire_bf16> : half_number<wire_bf16> {
 };
 
 struct sum {
@@ -179,7 +179,7 @@ template <typename F> int with_dtype(enum dtype dtype, F f)
     case DTYPE_I64:
         return f(int64_t());
     default:
-        return with_storage(dtype, f);
+        return with_wire(dtype, f);
     }
 }
 
@@ -272,7 +272,7 @@ int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, d
 {
     if (dtype == DTYPE_F64)
         return scale_range(stream, static_cast<double *>(dst), static_cast<const double *>(a), weight, count);
-    return with_storage(dtype, [=](auto element) {
+    return with_wire(dtype, [=](auto element) {
         typedef decltype(element) T;
         return scale_range(stream, static_cast<T *>(dst), static_cast<const T *>(a), weight, count);
     });

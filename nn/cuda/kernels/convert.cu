@@ -32,8 +32,8 @@ template <typename To, typename From> int cast_range(cuda_stream stream, To *to,
 
 int cuda_cast(cuda_stream stream, enum dtype to_type, void *to, enum dtype from_type, const void *from, size_t count)
 {
-    return with_storage(to_type, [=](auto to_element) {
-        return with_storage(from_type, [=](auto from_element) {
+    return with_wire(to_type, [=](auto to_element) {
+        return with_wire(from_type, [=](auto from_element) {
             typedef decltype(to_element) To;
             typedef decltype(from_element) From;
             return cast_range(stream, static_cast<To *>(to), static_cast<const From *>(from), count);

@@ -16,6 +16,7 @@
 #ifdef CHORALE_CUDA_SHIM
 #include "cuda_shim.h"
 #else
+#include <cuda_bf16.h>
 #include <cuda_runtime.h>
 
 template <typename... P, typename... A>
@@ -72,6 +73,7 @@ __device__ static inline size_t thread_count()
 
 /* ---- storage types ---- */
 
+/* Activations and working copies use the GPU's conversions, which turn every NaN into the same one. */
 struct f16 {
     uint16_t bits;
 };
@@ -79,13 +81,33 @@ struct bf16 {
     uint16_t bits;
 };
 
+/* Messages keep the sign and payload of a NaN, as on the host. That takes several times as many instructions. */
+struct wire_f16 {
+    uint16_t bits;
+};
+struct wire_bf16 {
+    uint16_t bits;
+};
+
 __device__ static inline float widen(float v)
 {
     return v;
 }
-__device__ static inline float widen(f16 v)
+__device__ static inline float widen(wire_f16 v)
 {
     return element_from_f16(v.bits);
+}
+__device__ static inline float widen(wire_bf16 v)
+{
+    return element_from_bf16(v.bits);
+}
+__device__ static inline float widen(f16 v)
+{
+#ifdef __CUDA_ARCH__
+    return __half2float(__ushort_as_half(v.bits));
+#else
+    return element_from_f16(v.bits);
+#endif
 }
 __device__ static inline float widen(bf16 v)
 {
@@ -96,13 +118,29 @@ __device__ static inline void narrow(float from, float *to)
 {
     *to = from;
 }
-__device__ static inline void narrow(float from, f16 *to)
+__device__ static inline void narrow(float from, wire_f16 *to)
 {
     to->bits = element_to_f16(from);
 }
-__device__ static inline void narrow(float from, bf16 *to)
+__device__ static inline void narrow(float from, wire_bf16 *to)
 {
     to->bits = element_to_bf16(from);
+}
+__device__ static inline void narrow(float from, f16 *to)
+{
+#ifdef __CUDA_ARCH__
+    to->bits = __half_as_ushort(__float2half_rn(from));
+#else
+    to->bits = element_to_f16(from);
+#endif
+}
+__device__ static inline void narrow(float from, bf16 *to)
+{
+#ifdef __CUDA_ARCH__
+    to->bits = __bfloat16_as_ushort(__float2bfloat16_rn(from));
+#else
+    to->bits = element_to_bf16(from);
+#endif
 }
 
 /* Round v to the precision of T. */
@@ -113,19 +151,30 @@ template <typename T> __device__ static inline float rounded(float v)
     return widen(stored);
 }
 
-/* Call f(T()), where T is the C++ type of `storage`. */
-template <typename F> static int with_storage(enum dtype storage, F f)
+template <typename F16, typename Bf16, typename F> static int with_float(enum dtype type, F f)
 {
-    switch (storage) {
+    switch (type) {
     case DTYPE_F32:
         return f(float());
     case DTYPE_F16:
-        return f(f16());
+        return f(F16());
     case DTYPE_BF16:
-        return f(bf16());
+        return f(Bf16());
     default:
         return CUDA_BAD_ARGUMENT;
     }
+}
+
+/* Call f(T()), where T is the C++ type of activations in `storage`. */
+template <typename F> static int with_storage(enum dtype storage, F f)
+{
+    return with_float<f16, bf16>(storage, f);
+}
+
+/* Call f(T()), where T is the C++ type of messages in `type`. */
+template <typename F> static int with_wire(enum dtype type, F f)
+{
+    return with_float<wire_f16, wire_bf16>(type, f);
 }
 
 /* Call f(T(), W), where T is the C++ type of `storage` and W is the number of channels per thread. W is 8 if `channels`

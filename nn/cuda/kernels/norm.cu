@@ -2,7 +2,8 @@
  *
  * Sums over rows have two stages. The first splits channels and rows over about 500 blocks, to fill the GPU for any
  * shape. A thread handles W adjacent channels in a strided subset of the rows. W is 8 if the channel count is a
- * multiple of 8, else 1. The second stage adds the blocks' partial sums in f64.
+ * multiple of 8, else 1. The second stage adds the blocks' partial sums. It does so in f32, because most GPUs are 32 to
+ * 64 times slower in f64. A value passes through at most 21 additions there, so little accuracy is lost.
  *
  * The kernels that write y and dx treat the tensor as a flat array. With W = 8, each thread stays with the same
  * channels and keeps their coefficients in registers.
@@ -117,55 +118,100 @@ __global__ void __launch_bounds__(THREADS)
 }
 
 /* Return the sum over threadIdx.y to every thread. `shared` must hold one element per thread of the block. */
-__device__ double lanes_sum(double value, double *shared)
+__device__ float lanes_sum(float value, float *shared)
 {
     const unsigned slot = threadIdx.y * blockDim.x + threadIdx.x;
     shared[slot] = value;
     add_lanes<1>(shared + slot);
-    const double sum = shared[threadIdx.x];
+    const float sum = shared[threadIdx.x];
     __syncthreads();
     return sum;
 }
 
+__device__ float inverse_deviation(float variance, float epsilon)
+{
+    return 1 / sqrtf(variance + epsilon);
+}
+
+/* Update a running statistic. In this form, the rounding of 1 - momentum cannot bias it. */
+__device__ void move_towards(float *running, float value, float momentum)
+{
+    *running = fmaf(momentum, value - *running, *running);
+}
+
 struct statistics_finish {
     float *partial;
-    size_t rows, channels, per;
+    size_t channels;
     unsigned parts;
-    double epsilon, momentum;
+    float row_share, part_share, last_share; /* fractions of all rows: in one row, a full part and the last part */
+    float unbias;                            /* turns the batch's variance into the unbiased one */
+    float epsilon, momentum;
     float *mean, *inverse, *running_mean, *running_variance;
+
+    __device__ float share(unsigned part) const
+    {
+        return part + 1 < parts ? part_share : last_share;
+    }
 };
 
+/* The parts' means are taken relative to the first one. Rounding errors are then proportional to the standard deviation,
+ * however large the mean is. All terms of the variance are positive, so none cancels another. */
 __global__ void __launch_bounds__(FULL_WARP *FINISH_LANES) statistics_finish_kernel(struct statistics_finish in)
 {
-    DYNAMIC_SHARED(double, shared);
+    DYNAMIC_SHARED(float, shared);
     const size_t channel = (size_t)blockIdx.x * blockDim.x + threadIdx.x;
     const bool inside = channel < in.channels;
-    const double rows = (double)in.rows;
+    const float origin = inside ? *partial_at(in.partial, 0, 0, in.channels, channel) : 0;
 
-    double sum = 0;
+    float offset = 0;
     for (unsigned part = threadIdx.y; inside && part < in.parts; part += blockDim.y)
-        sum +=
-            (double)part_rows(in.rows, in.per, part) * (double)*partial_at(in.partial, part, 0, in.channels, channel);
-    const double mean = lanes_sum(sum, shared) / rows;
+        offset = fmaf(in.share(part), *partial_at(in.partial, part, 0, in.channels, channel) - origin, offset);
+    offset = lanes_sum(offset, shared);
 
-    double squares = 0;
+    float variance = 0;
     for (unsigned part = threadIdx.y; inside && part < in.parts; part += blockDim.y) {
-        const double apart = (double)*partial_at(in.partial, part, 0, in.channels, channel) - mean;
-        squares += (double)*partial_at(in.partial, part, 1, in.channels, channel) +
-                   (double)part_rows(in.rows, in.per, part) * apart * apart;
+        const float apart = *partial_at(in.partial, part, 0, in.channels, channel) - origin - offset;
+        const float within = in.row_share * *partial_at(in.partial, part, 1, in.channels, channel);
+        variance += fmaf(in.share(part) * apart, apart, within);
     }
-    const double variance = lanes_sum(squares, shared) / rows;
+    variance = lanes_sum(variance, shared);
 
     if (!inside || threadIdx.y != 0)
         return;
-    in.mean[channel] = (float)mean;
-    in.inverse[channel] = (float)(1 / sqrt(variance + in.epsilon));
+    const float mean = origin + offset;
+    in.mean[channel] = mean;
+    in.inverse[channel] = inverse_deviation(variance, in.epsilon);
     if (in.running_mean) {
-        const double unbiased = in.rows > 1 ? variance * rows / (rows - 1) : variance, keep = 1 - in.momentum;
-        float *const running_mean = in.running_mean + channel, *const running_variance = in.running_variance + channel;
-        *running_mean = (float)(keep * (double)*running_mean + in.momentum * mean);
-        *running_variance = (float)(keep * (double)*running_variance + in.momentum * unbiased);
+        move_towards(in.running_mean + channel, mean, in.momentum);
+        move_towards(in.running_variance + channel, variance * in.unbias, in.momentum);
     }
+}
+
+float fraction(size_t some, size_t all)
+{
+    return (float)((double)some / (double)all);
+}
+
+int finish_statistics(cuda_stream stream, const struct cuda_norm *norm, const struct cuda_norm_forward *forward,
+                      const struct parts &parts)
+{
+    const size_t rows = norm->rows;
+    struct statistics_finish finish;
+    finish.partial = static_cast<float *>(norm->workspace);
+    finish.channels = norm->channels;
+    finish.parts = parts.count;
+    finish.row_share = fraction(1, rows);
+    finish.part_share = fraction(parts.per, rows);
+    finish.last_share = fraction(rows - (parts.count - 1) * parts.per, rows);
+    finish.unbias = rows > 1 ? fraction(rows, rows - 1) : 1;
+    finish.epsilon = (float)norm->epsilon;
+    finish.momentum = (float)forward->momentum;
+    finish.mean = norm->mean;
+    finish.inverse = norm->inverse;
+    finish.running_mean = forward->running_mean;
+    finish.running_variance = forward->running_variance;
+    return launch(statistics_finish_kernel, dim3((unsigned)ceil_div(norm->channels, (size_t)FULL_WARP)),
+                  dim3(FULL_WARP, FINISH_LANES), FULL_WARP * FINISH_LANES * sizeof(float), stream, finish);
 }
 
 /* ---- result ---- */
@@ -184,11 +230,11 @@ __device__ uint8_t mask_of(const float *y, int n)
 struct coefficients {
     /* Training passes `inverse` (1 / standard deviation). Evaluation passes `variance` instead. */
     const float *mean, *inverse, *variance, *gamma, *beta;
-    double epsilon;
+    float epsilon;
 
     __device__ float scale(size_t c) const
     {
-        const float inverse_of = variance ? (float)(1 / sqrt((double)variance[c] + epsilon)) : inverse[c];
+        const float inverse_of = variance ? inverse_deviation(variance[c], epsilon) : inverse[c];
         return inverse_of * gamma[c];
     }
 };
@@ -287,19 +333,7 @@ int forward_stages(cuda_stream stream, const struct cuda_norm *norm, const struc
     LAUNCHED(launch(statistics_kernel<T, W>, dim3(groups_of(norm->channels), parts.count),
                     dim3(shape.across, shape.lanes), THREADS * W * sizeof(struct element_moments), stream,
                     static_cast<const T *>(norm->x), norm->rows, norm->channels, parts.per, partial));
-    const struct statistics_finish finish = {partial,
-                                             norm->rows,
-                                             norm->channels,
-                                             parts.per,
-                                             parts.count,
-                                             norm->epsilon,
-                                             forward->momentum,
-                                             norm->mean,
-                                             norm->inverse,
-                                             forward->running_mean,
-                                             forward->running_variance};
-    LAUNCHED(launch(statistics_finish_kernel, dim3((unsigned)ceil_div(norm->channels, (size_t)FULL_WARP)),
-                    dim3(FULL_WARP, FINISH_LANES), FULL_WARP * FINISH_LANES * sizeof(double), stream, finish));
+    LAUNCHED(finish_statistics(stream, norm, forward, parts));
     const struct coefficients in = {norm->mean, norm->inverse, NULL, norm->gamma, norm->beta, 0};
     return result<T>(stream, norm, forward, in);
 }
@@ -418,7 +452,8 @@ template <typename T, int W> __global__ void __launch_bounds__(THREADS) sums_ker
  *        = a * g - b * (x - mean) - c */
 struct sums_finish {
     float *partial;
-    size_t rows, channels;
+    float row_share; /* 1 / rows */
+    size_t channels;
     unsigned parts;
     const float *inverse, *gamma;
     float *b, *c, *dgamma, *dbeta;
@@ -427,25 +462,25 @@ struct sums_finish {
 
 __global__ void __launch_bounds__(FULL_WARP *FINISH_LANES) sums_finish_kernel(struct sums_finish in)
 {
-    DYNAMIC_SHARED(double, shared);
+    DYNAMIC_SHARED(float, shared);
     const size_t channel = (size_t)blockIdx.x * blockDim.x + threadIdx.x;
     const bool inside = channel < in.channels;
-    double sum = 0, product = 0;
+    float sum = 0, product = 0;
     for (unsigned part = threadIdx.y; inside && part < in.parts; part += blockDim.y) {
-        sum += (double)*partial_at(in.partial, part, 0, in.channels, channel);
-        product += (double)*partial_at(in.partial, part, 1, in.channels, channel);
+        sum += *partial_at(in.partial, part, 0, in.channels, channel);
+        product += *partial_at(in.partial, part, 1, in.channels, channel);
     }
     sum = lanes_sum(sum, shared);
     product = lanes_sum(product, shared);
 
     if (!inside || threadIdx.y != 0)
         return;
-    const double inverse = (double)in.inverse[channel], gain = (double)in.gamma[channel] * inverse;
-    const double rows = (double)in.rows, scale = (double)in.scale;
-    in.b[channel] = (float)(gain * inverse * inverse * product / rows);
-    in.c[channel] = (float)(gain * sum / rows);
-    in.dgamma[channel] = (float)(scale * product * inverse);
-    in.dbeta[channel] = (float)(scale * sum);
+    const float inverse = in.inverse[channel], gain = in.gamma[channel] * inverse;
+    const float normalised = product * inverse; /* This comes first, because inverse^3 could underflow. */
+    in.b[channel] = gain * inverse * (normalised * in.row_share);
+    in.c[channel] = gain * (sum * in.row_share);
+    in.dgamma[channel] = in.scale * normalised;
+    in.dbeta[channel] = in.scale * sum;
 }
 
 /* The third stage writes dx. */
@@ -510,11 +545,11 @@ int backward_stages(cuda_stream stream, const struct cuda_norm *norm, const stru
     };
     LAUNCHED(launch(sums_kernel<T, W>, dim3(groups_of(channels), parts.count), dim3(shape.across, shape.lanes),
                     THREADS * W * 2 * sizeof(float), stream, sums));
-    const struct sums_finish finish = {partial,        norm->rows, channels, parts.count,      norm->inverse,
-                                       norm->gamma,    b,          c,        backward->dgamma, backward->dbeta,
-                                       backward->scale};
+    const struct sums_finish finish = {
+        partial, fraction(1, norm->rows), channels,        parts.count,    norm->inverse, norm->gamma, b,
+        c,       backward->dgamma,        backward->dbeta, backward->scale};
     LAUNCHED(launch(sums_finish_kernel, dim3((unsigned)ceil_div(channels, (size_t)FULL_WARP)),
-                    dim3(FULL_WARP, FINISH_LANES), FULL_WARP * FINISH_LANES * sizeof(double), stream, finish));
+                    dim3(FULL_WARP, FINISH_LANES), FULL_WARP * FINISH_LANES * sizeof(float), stream, finish));
     if (dz) { /* sums_kernel has already stored the masked output gradient in `dz`. */
         in.dy = dz;
         in.more = NULL;
@@ -559,7 +594,7 @@ int cuda_norm_infer(cuda_stream stream, const struct cuda_norm *norm, const stru
     if (norm->rows == 0)
         return 0;
     const struct coefficients in = {forward->running_mean, NULL,       forward->running_variance,
-                                    norm->gamma,           norm->beta, norm->epsilon};
+                                    norm->gamma,           norm->beta, (float)norm->epsilon};
     return with_storage(norm->storage,
                         [=](auto element) { return result<decltype(element)>(stream, norm, forward, in); });
 }

@@ -1,4 +1,5 @@
 /* Batch norm, additions and ReLU against plain C in double precision. */
+#include <float.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -193,16 +194,18 @@ static void check_channel_backward(const struct test *test, const float *y, size
 {
     const double mean = (double)test->norm.mean[c], inverse = (double)test->norm.inverse[c], n = (double)test->rows;
     const double gain = (double)test->norm.gamma[c] * inverse, epsilon = storage_epsilon(test->storage);
-    double sum = 0, product = 0, size = 0;
+    double sum = 0, product = 0, size = 0, product_size = 0;
     for (size_t i = c; i < test->count; i += test->channels) {
         const double g = gradient_of(test, y, i);
         sum += g;
         product += g * ((double)test->x[i] - mean);
         size += fabs(g);
+        product_size += fabs(g * ((double)test->x[i] - mean));
     }
-    expect_near((double)test->backward.dgamma[c], product * inverse / (double)loss_scale, 1e-6,
-                1e-6 * (1 + size * inverse), "dgamma", c);
-    expect_near((double)test->backward.dbeta[c], sum / (double)loss_scale, 1e-6, 1e-6 * (1 + size), "dbeta", c);
+    expect_near((double)test->backward.dgamma[c], product * inverse / (double)loss_scale, 0,
+                1e-6 * product_size * inverse / (double)loss_scale, "dgamma", c);
+    expect_near((double)test->backward.dbeta[c], sum / (double)loss_scale, 0, 1e-6 * size / (double)loss_scale, "dbeta",
+                c);
     for (size_t i = c; i < test->count; i += test->channels) {
         const double g = gradient_of(test, y, i), apart = (double)test->x[i] - mean;
         const double dx = gain * (g - sum / n - apart * inverse * inverse * product / n);
@@ -299,6 +302,49 @@ Test(kernels_norm, stays_accurate_when_the_mean_is_large)
         struct test test;
         set_up(&test, &tall[s], DTYPE_F32, 0, 600);
         check_forward(&test, 1e-4);
+        tear_down(&test);
+    }
+}
+
+/* A channel's values are center + spread * [-1, 1). `drift` is added over the rows, and `outlier` to the first 2000. */
+struct distribution {
+    float center, spread, drift, outlier;
+};
+
+static void redraw(struct test *test, const struct distribution *of)
+{
+    for (size_t i = 0; i < test->count; i++) {
+        const size_t row = i / test->channels;
+        const float shift = of->drift * (float)row / (float)test->rows + (row < 2000 ? of->outlier : 0);
+        test->x[i] = of->center + (shift + of->spread * number(1, i));
+    }
+    test->norm.x = device_f32(test->x, test->count);
+}
+
+/* The mean must be right to its last bit or two. In the first stage, each thread rounds its running mean, which limits
+ * the variance's accuracy in proportion to mean / deviation. */
+static void check_statistics(const struct test *test)
+{
+    for (size_t c = 0; c < test->channels; c++) {
+        const double mean = mean_of(test, c), variance = variance_of(test, c, mean), deviation = sqrt(variance);
+        const double tolerance = (double)FLT_EPSILON * (2 + fabs(mean) / deviation / 50);
+        expect_near((double)test->norm.mean[c], mean, (double)FLT_EPSILON, 1e-6 * deviation, "mean", c);
+        expect_near((double)test->norm.inverse[c], 1 / sqrt(variance + 1e-5), tolerance, 0, "inverse", c);
+    }
+}
+
+/* The rows are those of ResNet-50's first batch norm at batch 32, which makes several partial sums for each lane. */
+Test(kernels_norm, adds_many_partial_sums_accurately)
+{
+    static const struct distribution cases[] = {
+        {0.5F, 1, 0, 0}, {1000, 0.1F, 0, 0}, {-3e4F, 2, 10, 0}, {0, 1, 0, 1000}, {1e16F, 1e17F, 0, 0}};
+    for (size_t k = 0; k < COUNT_OF(cases); k++) {
+        struct test test;
+        set_up(&test, &(struct shape){32 * 112 * 112, 1}, DTYPE_F32, 0, 0);
+        redraw(&test, &cases[k]);
+        DONE(cuda_norm_forward(NULL, &test.norm, &test.forward));
+        check_statistics(&test);
+        check_backward(&test);
         tear_down(&test);
     }
 }

@@ -41,6 +41,11 @@ double ptx_from_f64(reg bits)
     return value;
 }
 
+reg ptx_to_bf16(float value)
+{
+    return isnan(value) ? INT16_MAX : bf16_from_f32(value);
+}
+
 reg ptx_to_f16(float value)
 {
     return isnan(value) ? INT16_MAX : f16_from_f32(value);

@@ -45,6 +45,7 @@ void *ptx_shared(const struct ptx_thread *thread, uint32_t offset, size_t bytes)
 float ptx_from_f16(reg bits);
 float ptx_from_f32(reg bits);
 double ptx_from_f64(reg bits);
+reg ptx_to_bf16(float value);
 reg ptx_to_f16(float value);
 reg ptx_to_f32(float value);
 reg ptx_to_f64(double value);

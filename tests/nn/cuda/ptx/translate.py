@@ -62,7 +62,7 @@ EXPRESSIONS = {
     r"abs\.f64": "{bits[0]} & INT64_MAX",
     r"neg\.f32": "{bits[0]} ^ 0x80000000",
     rf"cvt\.{INT}\.{INT}|cvt\.rn\.{FLOAT}\.{INT}": "{0}",
-    r"cvt\.(?:f64\.f32|f32\.f16|rn\.f32\.f64|rn\.f16\.f32)": "{0}",
+    r"cvt\.(?:f64\.f32|f32\.f16|rn\.f32\.f64|rn\.b?f16\.f32)": "{0}",
     r"cvt\.rmi\.f32\.f32": "floorf({0})",
     r"cvt\.rpi\.f32\.f32": "ceilf({0})",
     r"cvt\.rzi\.s32\.f32": "ptx_truncate({0})",
@@ -142,7 +142,8 @@ class Kernel:
         raise UnknownError(f"operand {operand}")
 
     def assign(self, register: str, kind: str, value: str) -> str:
-        value = f"ptx_to_{kind}({value})" if kind[0] == "f" else typed(f"({value})", kind)
+        is_float = kind[0] == "f" or kind == "bf16"
+        value = f"ptx_to_{kind}({value})" if is_float else typed(f"({value})", kind)
         return f"{self.bits(register)} = {value};"
 
     def address(self, operand: str, space: str, size: int) -> str:
