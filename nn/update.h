@@ -45,7 +45,7 @@ static inline float gradient_scale_of(const struct optimizer_settings *settings)
     return settings->summands > 1 ? 1 / (float)settings->summands : 1;
 }
 
-/* One optimizer step on a range of whole tensors. The pointers are the starts of four different arenas. */
+/* One optimizer step on a range of whole tensors. The pointers are the starts of different arenas. */
 struct update {
     double rate;
     uint64_t number; /* counts the updates of this range, from 1 */
@@ -53,6 +53,8 @@ struct update {
     const float *gradient;
     float *parameters;
     float *momentum, *squares; /* both start at 0; only adamw uses `squares` */
+    /* NULL, or the only arena that is written: it gets the bits that `parameters` would get. Not for adamw. */
+    float *predicted;
 };
 
 enum { COMBINATION_TERMS = 4 };

@@ -416,6 +416,7 @@ static int launch_update(struct backend *backend, const struct optimizer_setting
     const struct cuda_update with = {.gradients = update->gradient,
                                      .parameters = update->parameters,
                                      .momentum = update->momentum,
+                                     .predicted = update->predicted,
                                      .gradient_scale = gradient_scale_of(settings),
                                      .rate = (float)update->rate,
                                      .momentum_factor = (float)settings->momentum,

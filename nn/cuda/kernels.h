@@ -205,6 +205,7 @@ int cuda_unpack_gradient(cuda_stream stream, enum dtype type, const void *from, 
 struct cuda_update {
     const float *gradients;
     float *parameters, *momentum; /* `momentum` is the optimizer's velocity buffer */
+    float *predicted;             /* NULL, or receives the new parameters, and nothing else changes; not for AdamW */
     float gradient_scale;         /* g is this times an element of `gradients`; 1 changes no bit */
     float rate, momentum_factor;
     float weight_decay, norm_decay, bias_decay;

@@ -51,7 +51,7 @@ static void rig_close(struct rig *rig)
 static enum status update_part(struct rig *rig, double rate, size_t offset, size_t count, const float *g, float *w,
                                bool *finite)
 {
-    const struct update update = {rate, rig->number, offset, count, g, w, rig->momentum, rig->squares};
+    const struct update update = {rate, rig->number, offset, count, g, w, rig->momentum, rig->squares, NULL};
     return optimizer_update(rig->optimizer, &update, finite);
 }
 
@@ -259,17 +259,17 @@ Test(rules, a_prediction_has_the_bits_of_an_update_and_changes_no_input)
         float w[ALL], g[ALL], predicted[ALL];
         bool finite = true;
         struct rig rig = rig_open(&model, &by);
-        const struct update update = {0.1, 1, 0, ALL, g, w, rig.momentum, NULL};
+        const struct update update = {0.1, 1, 0, ALL, g, w, rig.momentum, NULL, predicted};
         make(w, 0.5);
         for (int step = 0; step < 3; step++) {
             make(g, step);
-            EXPECT_OK(optimizer_predict(rig.optimizer, &update, predicted, &finite));
+            EXPECT_OK(optimizer_update(rig.optimizer, &update, &finite));
             cr_expect(finite_step(&rig, 0.1, g, w)); /* It would differ if the prediction had changed an input. */
             cr_expect_arr_eq(predicted, w, sizeof w, "case %d, step %d", k, step);
         }
         cr_expect(finite);
         g[FIRST + 1] = NAN;
-        EXPECT_OK(optimizer_predict(rig.optimizer, &update, predicted, &finite));
+        EXPECT_OK(optimizer_update(rig.optimizer, &update, &finite));
         cr_expect_not(finite);
         rig_close(&rig);
     }

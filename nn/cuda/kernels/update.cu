@@ -161,8 +161,9 @@ template <enum update_rule RULE> struct update_step {
             else
                 element_sgd(g[k], &w[k], &u[k], in.rate, in.momentum_factor, decay);
         }
-        store(in.parameters + e, count, w);
-        store(in.momentum + e, count, u);
+        store((in.predicted ? in.predicted : in.parameters) + e, count, w);
+        if (!in.predicted)
+            store(in.momentum + e, count, u);
         if constexpr (RULE == UPDATE_ADAMW)
             store(squares + e, count, v);
         if (!finite && in.not_finite)
@@ -217,7 +218,8 @@ __global__ void rates_kernel(struct cuda_arena arena, struct cuda_update in, str
 
 bool bad_update(const struct cuda_update *update)
 {
-    return !aligned_16(update->gradients) || !aligned_16(update->parameters) || !aligned_16(update->momentum);
+    return !aligned_16(update->gradients) || !aligned_16(update->parameters) || !aligned_16(update->momentum) ||
+           !aligned_16(update->predicted);
 }
 
 /* ---- weighted sums ---- */
@@ -300,7 +302,7 @@ int cuda_sgd(cuda_stream stream, const struct cuda_arena *arena, const struct cu
 int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
                const struct adamw_factors *factors, float *squares)
 {
-    if (bad_update(update) || !aligned_16(squares))
+    if (bad_update(update) || !aligned_16(squares) || update->predicted)
         return CUDA_BAD_ARGUMENT;
     return each_of_tensors(stream, arena, update_step<UPDATE_ADAMW>{arena->tensor, *update, NULL, *factors, squares});
 }

@@ -33,6 +33,19 @@ struct acts {
 
 /* ---- tasks ---- */
 
+/* Leave out an update whose gradient was discarded. The prediction is then a copy of the weights. */
+static enum status skip_update(struct acts *acts, const struct update *update)
+{
+    const struct combination copy = {.offset = update->offset,
+                                     .count = update->count,
+                                     .to = update->predicted,
+                                     .terms = 1,
+                                     .factor = {1},
+                                     .from = {update->parameters}};
+    acts_state(acts)->updates--; /* Adam's bias correction counts only the updates that ran. */
+    return update->predicted != NULL ? optimizer_combine(acts->request.optimizer, &copy, NULL) : STATUS_OK;
+}
+
 static enum status run_update(struct acts *acts, const struct act_task *task, bool *finite)
 {
     const struct bucket range =
@@ -44,18 +57,15 @@ static enum status run_update(struct acts *acts, const struct act_task *task, bo
                                   .gradient = acts->arena[task->from[0]],
                                   .parameters = acts->arena[task->direct ? task->origin : task->to],
                                   .momentum = acts->arena[task->momentum],
-                                  .squares = acts->arena[task->squares]};
+                                  .squares = acts->arena[task->squares],
+                                  .predicted = task->direct ? acts->arena[task->to] : NULL};
     const struct acts_screen *screen = &acts->request.screen;
     const uint64_t origin = acts->written_in[task->from[0]];
     acts->report.late_gradient = origin < task->when.step;
     if (acts->screens_mean)
         TRY(screen->inspect(screen->context, origin, acts->arena[task->from[0]], true));
-    if (screen->inspect != NULL && screen->discarded(screen->context, origin)) {
-        acts_state(acts)->updates--; /* Adam's bias correction counts only the updates that ran. */
-        return STATUS_OK;
-    }
-    if (task->direct)
-        return optimizer_predict(acts->request.optimizer, &update, acts->arena[task->to], finite);
+    if (screen->inspect != NULL && screen->discarded(screen->context, origin))
+        return skip_update(acts, &update);
     return optimizer_update(acts->request.optimizer, &update, finite);
 }
 
@@ -439,8 +449,7 @@ static enum status set_up(struct acts *acts)
             TRY(provide(acts, arena));
     if (adds_gradients(request))
         TRY(arena_create(&request->space, acts->count, &acts->earlier));
-    /* A screen may discard an update, which must then leave a copy of the weights as the prediction. */
-    const bool direct_predictions = request->optimizer != NULL && optimizer_can_predict(request->optimizer) && !screens;
+    const bool direct_predictions = request->optimizer != NULL && optimizer_can_predict(request->optimizer);
     /* Starting an exchange can copy a bucket. A GPU does that beside its pass, so a replayed pass must not wait. */
     const struct agenda_request agenda = {.plan = request->plan,
                                           .rank = comm_rank(request->space.comm),

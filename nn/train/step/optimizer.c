@@ -88,7 +88,7 @@ bool optimizer_takes_parts(const struct optimizer *optimizer)
 
 bool optimizer_can_predict(const struct optimizer *optimizer)
 {
-    return optimizer->on.ops == NULL && !optimizer_needs_squares(&optimizer->settings);
+    return !optimizer_needs_squares(&optimizer->settings);
 }
 
 /* ---- loops on the host ---- */
@@ -130,7 +130,6 @@ static bool run_slices(const struct optimizer *optimizer, slice_fn *run, const v
 struct coefficients {
     enum update_rule rule;
     const struct update *update;
-    float *predicted; /* NULL, or the only arena that is written */
     float scale, rate, momentum, decay;
     struct adamw_factors adamw;
 };
@@ -177,7 +176,7 @@ SPECIALISED int update_piece(enum update_rule rule, const struct coefficients *w
 SPECIALISED int predict_piece(enum update_rule rule, const struct coefficients *with, size_t begin, size_t end)
 {
     const float *g = with->update->gradient, *u = with->update->momentum, *w = with->update->parameters;
-    float *predicted = with->predicted;
+    float *predicted = with->update->predicted;
     int bad = 0;
 #pragma omp simd reduction(| : bad)
     for (size_t i = begin; i < end; i++) {
@@ -194,7 +193,7 @@ SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *wi
 {
     enum { LINE = 16, PIECE = 4 * LINE, AHEAD = 4 * PIECE };
     int bad = 0;
-    if (with->predicted != NULL)
+    if (with->update->predicted != NULL)
         return predict_piece(rule, with, begin, end) == 0;
     for (; begin + AHEAD + PIECE <= end; begin += PIECE) {
         for (size_t k = 0; k < PIECE; k += LINE) {
@@ -285,12 +284,11 @@ static struct run intersect(const struct run *run, size_t offset, size_t count)
 }
 
 /* Returns false if a gradient is not finite. */
-static bool update_on_host(const struct optimizer *optimizer, const struct update *update, float *predicted)
+static bool update_on_host(const struct optimizer *optimizer, const struct update *update)
 {
     const struct optimizer_settings *settings = &optimizer->settings;
     struct coefficients with = {.rule = settings->rule,
                                 .update = update,
-                                .predicted = predicted,
                                 .scale = gradient_scale(optimizer, update->gradient),
                                 .momentum = (float)settings->momentum};
     bool finite = true;
@@ -307,32 +305,18 @@ static bool update_on_host(const struct optimizer *optimizer, const struct updat
     return finite;
 }
 
-static enum status check_range(const struct optimizer *optimizer, const struct update *update)
+enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite)
 {
     if (update->count < optimizer->parameters && !optimizer_takes_parts(optimizer))
         return fail(STATUS_INTERNAL,
                     "optimizer: a partial update is impossible, because this optimizer needs the whole gradient");
-    return STATUS_OK;
-}
-
-enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite)
-{
-    TRY(check_range(optimizer, update));
+    if (update->predicted != NULL && !optimizer_can_predict(optimizer))
+        return fail(STATUS_INTERNAL, "optimizer: a direct prediction needs sgd, nesterov or lars");
     if (optimizer_needs_squares(&optimizer->settings) && (update->squares == NULL || update->number == 0))
         return fail(STATUS_INTERNAL, "optimizer: adamw needs a vector of squares and the number of the update");
     if (optimizer->on.ops != NULL)
         return optimizer->on.ops->update(optimizer->on.backend, &optimizer->settings, update);
-    if (!update_on_host(optimizer, update, NULL))
-        optimizer->finite = *finite = false;
-    return STATUS_OK;
-}
-
-enum status optimizer_predict(struct optimizer *optimizer, const struct update *update, float *predicted, bool *finite)
-{
-    TRY(check_range(optimizer, update));
-    if (!optimizer_can_predict(optimizer))
-        return fail(STATUS_INTERNAL, "optimizer: a direct prediction needs host memory, and sgd, nesterov or lars");
-    if (!update_on_host(optimizer, update, predicted))
+    if (!update_on_host(optimizer, update))
         optimizer->finite = *finite = false;
     return STATUS_OK;
 }

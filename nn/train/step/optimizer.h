@@ -31,16 +31,12 @@ void optimizer_destroy(struct optimizer *optimizer); /* accepts NULL */
 bool optimizer_needs_squares(const struct optimizer_settings *settings);
 /* Return true if an update may cover less than the whole model. Only gradient clipping forbids this. */
 bool optimizer_takes_parts(const struct optimizer *optimizer);
-/* Return true if optimizer_predict() works, which is in host memory and for every rule but adamw. */
+/* Return true if an update may set `predicted`, which every rule but adamw allows. */
 bool optimizer_can_predict(const struct optimizer *optimizer);
 
 /* Update a range. Updating all ranges, in any order, is bitwise equal to one update of the whole model.
  * A non-finite gradient clears *finite and leaves the parameters unusable. */
 enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite) MUST_CHECK;
-/* Write to the arena `predicted` the parameters that optimizer_update() would compute, bit for bit, and change no vector
- * of `update`. Returns STATUS_INTERNAL unless optimizer_can_predict() is true. */
-enum status optimizer_predict(struct optimizer *optimizer, const struct update *update, float *predicted,
-                              bool *finite) MUST_CHECK;
 /* Compute a weighted sum. A non-finite result clears *finite. If `finite` is NULL, such a result is never reported. */
 enum status optimizer_combine(struct optimizer *optimizer, const struct combination *sum, bool *finite) MUST_CHECK;
 /* Wait for enqueued work, and clear *finite if any gradient or sum so far was not finite. */

@@ -719,7 +719,7 @@ static void expect_bits_of_the_optimizer(const struct optimizer_settings *settin
         float *gradient = random_floats(model->parameters, 2 + k);
         OK(rig.ops->to_native(rig.backend, gradient, rig.gradients));
         rig_update(&rig, settings, usual_rate);
-        const struct update update = {usual_rate, k + 1, 0, model->parameters, gradient, parameters, momentum, squares};
+        const struct update update = {usual_rate, k + 1, 0, model->parameters, gradient, parameters, momentum, squares, NULL};
         OK(optimizer_update(optimizer, &update, &finite));
         free(gradient);
     }

@@ -121,6 +121,32 @@ Test(kernels_update, packs_working_copies)
     }
 }
 
+/* Activations share these conversions. The values are ties between two numbers of each type, their neighbours, and the
+ * ends of the ranges. */
+Test(kernels_update, working_copies_are_rounded_to_nearest_even)
+{
+    static const float special[] = {0x1.01p0F,     0x1.03p0F,   0x1.010002p0F, 0x1.002p0F,  0x1.006p0F,
+                                    0x1.002002p0F, 0x1p-25F,    0x1.8p-24F,    0x1.8p-133F, 65519,
+                                    65520,         0x1.ffp127F, INFINITY,      -0.0F,       NAN};
+    EACH_STORAGE(storage)
+    {
+        const size_t count = 2 * COUNT_OF(special);
+        struct cuda_tensor *tensor = device(sizeof *tensor);
+        float *values = device(count * sizeof *values);
+        void *copy = device(count * dtype_size(*storage));
+        *tensor = (struct cuda_tensor){.count = count, .channels = 1, .padded = 1};
+        for (size_t i = 0; i < count; i++)
+            values[i] = i % 2 == 0 ? special[i / 2] : -special[i / 2];
+        DONE(cuda_pack(NULL, &(struct cuda_arena){.tensor = tensor, .tensors = 1, .end = count}, values, *storage,
+                       copy));
+        for (size_t i = 0; i < count; i++) {
+            const float got = storage_at(*storage, copy, i), want = storage_round(*storage, values[i]);
+            cr_assert(isnan(want) ? isnan(got) : got == want && !signbit(got) == !signbit(want), "value %zu", i);
+        }
+        devices_release();
+    }
+}
+
 static struct update update_host(struct pair *pair, struct optimizer *optimizer, int step)
 {
     const struct update update = {.rate = (double)pair->update.rate,
@@ -186,6 +212,40 @@ Test(kernels_update, adamw_has_the_bits_of_the_optimizer)
 {
     expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F, 1);
     expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F, 3);
+}
+
+static int update_by(enum update_rule rule, struct pair *pair, float *predicted)
+{
+    const int tensors = pair->table.arena.tensors;
+    const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
+                                   .rates = device((size_t)tensors * sizeof(float)),
+                                   .workspace = device(cuda_lars_workspace(tensors))};
+    pair->update.nesterov = rule == UPDATE_NESTEROV;
+    pair->update.predicted = predicted;
+    if (rule == UPDATE_LARS)
+        return cuda_lars(NULL, &pair->table.arena, &pair->update, &lars);
+    return cuda_sgd(NULL, &pair->table.arena, &pair->update);
+}
+
+Test(kernels_update, a_prediction_has_the_bits_of_an_update_and_changes_no_input)
+{
+    for (enum update_rule rule = UPDATE_SGD; rule <= UPDATE_LARS; rule++) {
+        struct pair pair;
+        pair_open(&pair);
+        const size_t count = pair.model->parameters, bytes = count * sizeof(float);
+        float *predicted = device(bytes);
+        memcpy(pair.update.momentum, pair.gradients, bytes);
+        DONE(update_by(rule, &pair, predicted));
+        cr_assert_eq(memcmp(pair.update.parameters, pair.parameters, bytes), 0);
+        cr_assert_eq(memcmp(pair.update.momentum, pair.gradients, bytes), 0);
+        DONE(update_by(rule, &pair, NULL));
+        cr_assert_eq(memcmp(predicted, pair.update.parameters, bytes), 0, "rule %d", (int)rule);
+        cr_assert_neq(memcmp(predicted, pair.parameters, bytes), 0);
+        REFUSED(update_by(rule, &pair, predicted + 1));
+        pair.update.predicted = predicted;
+        REFUSED(cuda_adamw(NULL, &pair.table.arena, &pair.update, &(struct adamw_factors){0}, device(bytes)));
+        pair_close(&pair);
+    }
 }
 
 /* The sum overwrites its last term. Element `bad` of its first term is infinite. */

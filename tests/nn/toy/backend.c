@@ -215,9 +215,15 @@ static void update_tensor(const struct update_work *of, size_t offset, size_t co
             element_adamw(g[i], &w[i], &u[i], &v[i], rate, &by, decay);
         return;
     }
-    for (size_t i = 0; i < count; i++)
-        (of->settings.rule == UPDATE_NESTEROV ? element_nesterov : element_sgd)(g[i], &w[i], &u[i], rate, momentum,
-                                                                                decay);
+    float *to = update->predicted != NULL ? floats(update->predicted + offset, count) : w;
+    for (size_t i = 0; i < count; i++) {
+        float weight = w[i], velocity = u[i];
+        (of->settings.rule == UPDATE_NESTEROV ? element_nesterov : element_sgd)(g[i], &weight, &velocity, rate,
+                                                                                momentum, decay);
+        to[i] = weight;
+        if (update->predicted == NULL)
+            u[i] = velocity;
+    }
 }
 
 static void run_update(struct mock_kernel *work)
