@@ -125,8 +125,9 @@ struct moved {
 /* Unsupported functions are NULL. On a device, any call may return an error from earlier asynchronous work. */
 struct backend_ops {
     const char *name;
-    bool stored;  /* the backend reads batch->stored and resizes, normalises and flips the images itself */
-    bool partial; /* step() accepts batches of 0 to request->batch images, and batch->divisor */
+    bool stored;   /* the backend reads batch->stored and resizes, normalises and flips the images itself */
+    bool partial;  /* step() accepts batches of 0 to request->batch images, and batch->divisor */
+    bool captures; /* the backend captures graphs in slow steps: from the third, in each that has new arenas */
 
     enum status (*open)(const struct backend_request *request, struct backend **backend);
     void (*close)(struct backend *backend); /* accepts NULL; waits for pending device work */
@@ -151,6 +152,9 @@ struct backend_ops {
      * `watch` may be NULL. On the host, time spent in its callback is included in `forward_s` or `backward_s`. */
     enum status (*step)(struct backend *backend, const float *parameters, float *state, const struct batch *batch,
                         float *gradients, const struct gradient_watch *watch);
+    /* Start copying the batch of the next step() to the device, without waiting. That step() must get the same batch,
+     * and reports what is wrong with it. The batch must stay valid until that step's collect(), or until close(). */
+    enum status (*upload)(struct backend *backend, const struct batch *batch);
     /* Wait for the oldest uncollected step and return its result. STATUS_INTERNAL: no step is pending. */
     enum status (*collect)(struct backend *backend, struct step_result *result);
 

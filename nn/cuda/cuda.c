@@ -1,6 +1,7 @@
 /* cuda.c - the `cuda` backend: training steps, the update, evaluation and layer profiles.
  *
- * Steps alternate between two slots. A slot has input buffers, timing events and pinned memory for the result.
+ * Steps alternate between two slots. A slot has timing events and pinned memory for the result. The input buffers have
+ * a third slot, so that the next batch can arrive while two steps are in flight.
  * A step enqueues this on the compute stream, with events in brackets:
  *
  *     wait for input, [begin] convert input, forward and loss, [middle] backward, copy result, [end]
@@ -61,6 +62,7 @@ struct backend {
 
     struct slot slot[CUDA_SLOTS];
     uint64_t enqueued, collected; /* step counters */
+    const struct batch *uploaded; /* the next step's batch, if its upload has begun */
     struct cuda_pass latest;      /* buffers of the latest step, for profile() */
     uint32_t *not_finite;         /* device flag, set when an update or sum finds an infinite or NaN value */
     uint32_t *overflow;           /* device flag of is_finite() */
@@ -322,6 +324,12 @@ static void next_forward_part(struct launch *launch, const struct gradient_watch
     launch->end = cuda_net_nodes(net);
 }
 
+/* Return the input slot of the step that is enqueued next, or of a later one. */
+static int input_slot(const struct backend *backend, unsigned later)
+{
+    return (int)((backend->enqueued + later) % CUDA_INPUT_SLOTS);
+}
+
 static enum status enqueue_forward_parts(struct launch *launch, const struct batch *batch, int number,
                                          const struct gradient_watch *watch)
 {
@@ -335,7 +343,7 @@ static enum status enqueue_forward_parts(struct launch *launch, const struct bat
         TRY(provide_events(&backend->region, slot, slot->parts));
         TRY(record(backend, slot->begin[slot->parts]));
         if (slot->parts == 0)
-            TRY(cuda_input_convert(backend->input, number, batch, &input));
+            TRY(cuda_input_convert(backend->input, input_slot(backend, 0), batch, &input));
         TRY(launch_graph(launch, FORWARD));
         TRY(record(backend, slot->middle[slot->parts]));
     }
@@ -347,7 +355,10 @@ static enum status enqueue_step(struct launch *launch, const struct batch *batch
 {
     struct backend *backend = launch->backend;
     struct slot *slot = &backend->slot[number];
-    TRY(cuda_input_copy(backend->input, number, batch));
+    if (backend->uploaded != batch)
+        TRY(cuda_input_copy(backend->input, input_slot(backend, 0), batch));
+    backend->uploaded = NULL;
+    TRY(cuda_input_await(backend->input, input_slot(backend, 0)));
     TRY(enqueue_forward_parts(launch, batch, number, watch));
     /* Workers must agree on the flag, and only between the passes have they all enqueued the same updates. */
     TRY(copy_out(backend, &slot->report->not_finite, backend->not_finite, sizeof slot->report->not_finite));
@@ -364,6 +375,8 @@ static enum status cuda_step(struct backend *backend, const float *parameters, f
     if (batch->count != backend->batch)
         return fail(STATUS_INTERNAL, "step: the batch has %d images, but the backend was opened for %d", batch->count,
                     backend->batch);
+    if (backend->uploaded != NULL && backend->uploaded != batch)
+        return fail(STATUS_INTERNAL, "step: another batch has been uploaded");
     TRY(cuda_input_check(backend->input, batch));
     TRY(cuda_device_use(backend->device));
     struct launch launch = {.backend = backend,
@@ -374,6 +387,18 @@ static enum status cuda_step(struct backend *backend, const float *parameters, f
     TRY(status);
     backend->latest = launch.pass;
     backend->enqueued++;
+    return STATUS_OK;
+}
+
+static enum status cuda_upload(struct backend *backend, const struct batch *batch)
+{
+    if (backend->uploaded != NULL)
+        return fail(STATUS_INTERNAL, "upload: no step has used the previous batch");
+    if (cuda_input_check(backend->input, batch) < 0) /* The steps before it, and their checkpoints, must not fail. */
+        return STATUS_OK;
+    TRY(cuda_device_use(backend->device));
+    TRY(cuda_input_copy(backend->input, input_slot(backend, 0), batch));
+    backend->uploaded = batch;
     return STATUS_OK;
 }
 
@@ -517,8 +542,10 @@ static enum status cuda_evaluate(struct backend *backend, const float *parameter
     const struct cuda_net_input to = cuda_net_input(backend->net);
     const struct cuda_pass pass = {.parameters = parameters, .state = (float *)(uintptr_t)state}; /* only read */
     struct report *report = backend->read_back;
-    TRY(cuda_input_copy(backend->input, 0, batch));
-    TRY(cuda_input_convert(backend->input, 0, batch, &to));
+    const int slot = input_slot(backend, 1); /* The next step's own slot may be in use. */
+    TRY(cuda_input_copy(backend->input, slot, batch));
+    TRY(cuda_input_await(backend->input, slot));
+    TRY(cuda_input_convert(backend->input, slot, batch, &to));
     TRY(cuda_net_evaluate(backend->net, &pass, batch->count));
     TRY(copy_and_wait(backend, &report->loss, cuda_net_loss(backend->net), sizeof report->loss));
     *sum = (struct evaluation){.loss_sum = report->loss.sum, .top1 = report->loss.top1, .top5 = report->loss.top5};
@@ -632,11 +659,13 @@ static void cuda_moved(struct backend *backend, struct moved *moved)
 const struct backend_ops backend_cuda = {
     .name = "cuda",
     .stored = true,
+    .captures = true,
     .open = cuda_open,
     .close = cuda_close,
     .to_native = cuda_to_native,
     .to_canonical = cuda_to_canonical,
     .step = cuda_step,
+    .upload = cuda_upload,
     .collect = cuda_collect,
     .update = cuda_update_parameters,
     .combine = cuda_combine_vectors,

@@ -14,7 +14,7 @@ enum { ENTRIES_MOST = 2 * CUDA_PARTS_MOST * 24, WARM_UP = 2 };
 
 struct entry {
     struct cuda_graph_key key;
-    int runs;
+    int warm_ups;          /* runs without a graph */
     cudaGraphExec_t graph; /* NULL: not captured yet */
 };
 
@@ -55,10 +55,14 @@ void cuda_graphs_destroy(struct cuda_graphs *graphs)
     free(graphs);
 }
 
+static bool same_kernels(const struct cuda_graph_key *a, const struct cuda_graph_key *b)
+{
+    return a->number == b->number && a->begin == b->begin && a->end == b->end;
+}
+
 static bool same(const struct cuda_graph_key *a, const struct cuda_graph_key *b)
 {
-    return a->number == b->number && a->begin == b->begin && a->end == b->end &&
-           memcmp(a->address, b->address, sizeof a->address) == 0;
+    return same_kernels(a, b) && memcmp(a->address, b->address, sizeof a->address) == 0;
 }
 
 static struct entry *find(struct cuda_graphs *graphs, const struct cuda_graph_key *key)
@@ -72,6 +76,16 @@ static struct entry *find(struct cuda_graphs *graphs, const struct cuda_graph_ke
     struct entry *entry = &graphs->entry[graphs->entries++];
     *entry = (struct entry){.key = *key};
     return entry;
+}
+
+static bool is_warm(const struct cuda_graphs *graphs, const struct cuda_graph_key *key)
+{
+    int runs = 0;
+    for (int k = 0; k < graphs->entries; k++) {
+        if (same_kernels(&graphs->entry[k].key, key))
+            runs += graphs->entry[k].warm_ups;
+    }
+    return runs >= WARM_UP;
 }
 
 /* Capture in thread-local mode, so that other threads can allocate GPU memory during the capture. */
@@ -101,15 +115,16 @@ enum status cuda_graphs_launch(struct cuda_graphs *graphs, const struct cuda_gra
     struct entry *entry = graphs->capture ? find(graphs, key) : NULL;
     if (entry == NULL)
         return enqueue(argument);
-    if (entry->graph == NULL && entry->runs++ >= WARM_UP && capture(graphs, entry, enqueue, argument) < 0) {
+    if (entry->graph == NULL && is_warm(graphs, key) && capture(graphs, entry, enqueue, argument) < 0) {
         graphs->capture = false;
         snprintf(graphs->reason, sizeof graphs->reason, "%s", status_message());
         dnn_warn(graphs->dnn, "no CUDA graphs, so kernels are launched one by one, which is slower: %s",
                  graphs->reason);
     }
-    if (entry->graph == NULL)
-        return enqueue(argument);
-    return cuda_check(cudaGraphLaunch(entry->graph, graphs->stream), "launching a graph");
+    if (entry->graph != NULL)
+        return cuda_check(cudaGraphLaunch(entry->graph, graphs->stream), "launching a graph");
+    entry->warm_ups++;
+    return enqueue(argument);
 }
 
 void cuda_graphs_describe(const struct cuda_graphs *graphs, struct text *text)

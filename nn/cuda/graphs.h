@@ -1,8 +1,8 @@
 /* graphs.h - a cache of CUDA graphs. Launching a graph costs the host one call instead of hundreds.
  *
- * A kernel sequence first runs twice without a graph, so that cuDNN and cuBLAS can load their kernels. The third run is
- * captured as a graph. If a capture fails, all later work is launched directly. A warning and cuda_graphs_describe()
- * report the reason.
+ * A kernel sequence first runs twice without a graph, so that cuDNN and cuBLAS can load their kernels. From then on, its
+ * first run with each set of addresses is captured as a graph. If a capture fails, all later work is launched directly.
+ * A warning and cuda_graphs_describe() report the reason.
  */
 #ifndef CHORALE_NN_CUDA_GRAPHS_H
 #define CHORALE_NN_CUDA_GRAPHS_H

@@ -21,7 +21,7 @@ struct cuda_input {
     struct device *device;
     const struct device_ops *ops;
     struct device_queue *queue; /* for host-to-device copies */
-    struct slot slot[CUDA_SLOTS];
+    struct slot slot[CUDA_INPUT_SLOTS];
 };
 
 enum status cuda_input_create(const struct model *model, int batch, struct cuda_region *region,
@@ -31,7 +31,7 @@ enum status cuda_input_create(const struct model *model, int batch, struct cuda_
     TRY(NEW_IN(&region->host, *input, 1));
     **input =
         (struct cuda_input){.model = model, .batch = batch, .region = region, .device = device, .ops = device->ops};
-    for (int k = 0; k < CUDA_SLOTS; k++) {
+    for (int k = 0; k < CUDA_INPUT_SLOTS; k++) {
         struct slot *slot = &(*input)->slot[k];
         TRY(DEVICE_ALLOC(region, slot->labels, (size_t)batch * sizeof(int32_t)));
         TRY(DEVICE_ALLOC(region, slot->crops, (size_t)batch * sizeof(struct cuda_crop)));
@@ -45,7 +45,9 @@ void cuda_input_destroy(struct cuda_input *input)
 {
     if (input == NULL)
         return;
-    for (int k = 0; k < CUDA_SLOTS; k++)
+    if (input->queue != NULL) /* No step has waited for a batch that was uploaded ahead. */
+        (void)cudaStreamSynchronize(input->ops->native(input->queue));
+    for (int k = 0; k < CUDA_INPUT_SLOTS; k++)
         input->ops->event_destroy(input->slot[k].copied);
     input->ops->queue_destroy(input->queue);
 }
@@ -130,8 +132,12 @@ enum status cuda_input_copy(struct cuda_input *input, int slot, const struct bat
     TRY(input->ops->copy(input->queue, to->labels, batch->labels, count * sizeof *batch->labels));
     if (batch->stored != NULL)
         TRY(copy_boxes(input, to, batch));
-    TRY(input->ops->record(input->queue, to->copied));
-    return input->ops->order(input->ops->compute(input->device), to->copied);
+    return input->ops->record(input->queue, to->copied);
+}
+
+enum status cuda_input_await(struct cuda_input *input, int slot)
+{
+    return input->ops->order(input->ops->compute(input->device), input->slot[slot].copied);
 }
 
 static enum status convert_canonical(const struct cuda_input *input, const struct slot *slot, int count,

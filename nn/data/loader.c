@@ -46,10 +46,11 @@ struct loader {
     struct thread *thread;      /* per-thread state; without threads, loader_next() uses thread[0] */
     int started;
     bool stops;
-    uint64_t begun; /* the batch from which threads claim images */
-    int next;       /* the next unclaimed image of batch `begun` */
-    uint64_t given; /* batches returned by loader_next() */
-    uint64_t done;  /* batches released by loader_done() */
+    uint64_t begun;     /* the batch from which threads claim images */
+    int next;           /* the next unclaimed image of batch `begun` */
+    uint64_t completed; /* batches that loader_next() or loader_peek() has returned */
+    uint64_t given;     /* batches returned by loader_next() */
+    uint64_t done;      /* batches released by loader_done() */
 };
 
 static size_t first_test_image(const struct loader_request *request, uint64_t b)
@@ -337,6 +338,35 @@ void loader_close(struct loader *loader)
     free(loader);
 }
 
+/* True if the threads have finished the batch that loader_next() returns next. The caller must hold the mutex. */
+static bool next_is_loaded(const struct loader *loader)
+{
+    const struct slot *slot = &loader->slot[loader->given % loader->slots];
+    return loader->begun > loader->given && slot->made >= slot->wanted;
+}
+
+/* Prepare that batch for the caller, unless loader_peek() has done so. */
+static const struct batch *complete_next(struct loader *loader)
+{
+    struct slot *slot = &loader->slot[loader->given % loader->slots];
+    if (loader->completed > loader->given)
+        return &slot->batch;
+    loader->completed = loader->given + 1;
+    drop_bad_images(loader, slot);
+    if (loader->repeats && slot->filled < slot->wanted)
+        slot->filled = slot->wanted;
+    slot->batch.divisor = divisor_of(&loader->request, loader->given);
+    return &slot->batch;
+}
+
+const struct batch *loader_peek(struct loader *loader)
+{
+    pthread_mutex_lock(&loader->mutex);
+    const bool is_ready = next_is_loaded(loader) && loader->slot[loader->given % loader->slots].status >= 0;
+    pthread_mutex_unlock(&loader->mutex);
+    return is_ready ? complete_next(loader) : NULL;
+}
+
 enum status loader_next(struct loader *loader, const struct batch **batch)
 {
     const uint64_t b = loader->given;
@@ -348,19 +378,14 @@ enum status loader_next(struct loader *loader, const struct batch **batch)
             keep_first_error(slot, make_image(loader, loader->thread[0].scratch, slot, b, i));
     } else {
         pthread_mutex_lock(&loader->mutex);
-        while (loader->begun <= b || slot->made < slot->wanted)
+        while (!next_is_loaded(loader))
             pthread_cond_wait(&loader->ready, &loader->mutex);
         pthread_mutex_unlock(&loader->mutex);
     }
+    if (slot->status >= 0)
+        *batch = complete_next(loader);
     loader->given++;
-    if (slot->status < 0)
-        return fail(slot->status, "%s", slot->message);
-    drop_bad_images(loader, slot);
-    if (loader->repeats && slot->filled < slot->wanted)
-        slot->filled = slot->wanted;
-    slot->batch.divisor = divisor_of(&loader->request, b);
-    *batch = &slot->batch;
-    return STATUS_OK;
+    return slot->status < 0 ? fail(slot->status, "%s", slot->message) : STATUS_OK;
 }
 
 void loader_done(struct loader *loader)

@@ -46,6 +46,9 @@ void loader_close(struct loader *loader);
 /* Wait for the next batch. It is valid until loader_done() releases it. Only one thread may call this function, at most
  * request->batches times. */
 enum status loader_next(struct loader *loader, const struct batch **batch) MUST_CHECK;
+/* Return the batch that loader_next() will return, if the threads have loaded it without an error. Otherwise
+ * return NULL. Never waits. Only the thread that calls loader_next() may call this function. */
+const struct batch *loader_peek(struct loader *loader);
 /* Release the oldest batch that the caller holds. */
 void loader_done(struct loader *loader);
 

@@ -127,12 +127,29 @@ static enum status open_exchanges(struct trainer *trainer)
     return text_check(&trainer->decided);
 }
 
+/* Return the number of initial steps in which a GPU may capture graphs. It begins in the third step, and needs one graph
+ * for each arena that the parameters or the gradient pass through. A method moves them in each step, or among three
+ * arenas from period to period. */
+static uint64_t capturing_steps(const struct method_plan *plan)
+{
+    const uint64_t by_steps = 2 + (uint64_t)agenda_arenas(plan), by_periods = 3 * plan->cycle.period;
+    return plan->cycle.start + (by_steps > by_periods ? by_steps : by_periods) + 1;
+}
+
+static uint64_t default_timing_skip(const struct trainer *trainer, uint64_t steps)
+{
+    if (!trainer->settings->backend->captures)
+        return steps > 4 ? 2 : steps > 1;
+    const uint64_t capturing = capturing_steps(trainer->plan), half = (steps + 1) / 2;
+    return capturing < half ? capturing : half;
+}
+
 /* Return the first step to time. Skip a few slow steps after the start, or after resuming with --change-workers. */
 static uint64_t first_timed_step(const struct trainer *trainer)
 {
     const uint64_t origin = trainer->order.origin.step < trainer->steps ? trainer->order.origin.step : 0;
     const uint64_t steps = trainer->steps - origin;
-    uint64_t skip = steps > 4 ? 2 : steps > 1;
+    uint64_t skip = default_timing_skip(trainer, steps);
     if (option_given(trainer->settings->options, "timing-skip"))
         skip = trainer->settings->timing_skip;
     return origin + (skip < steps ? skip : steps - 1);

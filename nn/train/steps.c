@@ -5,6 +5,7 @@
  *       run_pass()                           once for each of the --accumulate batches
  *         backend->step()                    computes, and calls gradient_watch.ready after each layer
  *           acts.c between_layers()          starts exchanges, and runs the updates and sums of finished buckets
+ *         backend->upload()                  on a GPU, starts copying the next batch
  *         collect()                          gets the loss and the compute time from the backend
  *       exchanges_wait()                     exchange.c; the remaining buckets are processed as they arrive
  *     measure_step(), record()               metrics.c
@@ -429,6 +430,15 @@ static void inject_straggler(const struct trainer *trainer, uint64_t step)
                                1e-9);
 }
 
+/* Let a GPU receive the next batch during this pass, because the host may next wait for this pass's exchange. A batch
+ * that is not loaded yet is left to its own step, so that the exchange does not wait for images. */
+static enum status upload_next(const struct trainer *trainer)
+{
+    const struct backend_ops *ops = trainer->settings->backend;
+    const struct batch *next = ops->upload != NULL ? loader_peek(trainer->stepper->loader) : NULL;
+    return next != NULL ? ops->upload(trainer->backend, next) : STATUS_OK;
+}
+
 static enum status run_pass(void *context, uint64_t step, const float *parameters, float *gradient,
                             const struct gradient_watch *watch)
 {
@@ -436,6 +446,7 @@ static enum status run_pass(void *context, uint64_t step, const float *parameter
     const struct stepper *stepper = trainer->stepper;
     TRY(collect(trainer, 1)); /* a GPU has room for two batches */
     TRY(forward_backward(trainer, step, parameters, gradient, watch));
+    TRY(upload_next(trainer));
     if (trainer->space.device == NULL) /* without a GPU, backend->step() is synchronous */
         TRY(collect(trainer, 0));
     if ((stepper->fetched + stepper->pending) % trainer->settings->accumulate == 0)

@@ -83,7 +83,7 @@ class OnADevice(InFolder):
         return [statistics.mean(map(int, column)) for column in zip(*found)]
 
     def per_step(self, words):
-        """A graph is captured at its third run, and a worker's start counts in both runs."""
+        """Graphs are captured in the third step, and a worker's start counts in both runs."""
         early, late = self.counts(words, 4), self.counts(words, 6)
         return [(after - before) / 2 for before, after in zip(early, late)]
 
@@ -94,6 +94,24 @@ class OnADevice(InFolder):
         (usual, _), (former, _) = self.per_step(ring), self.per_step(f"{ring} {FORMER}")
         print(f"calls per step: {usual:.0f}, and {former:.0f} with {FORMER}")
         self.assertLessEqual(usual, former / 3)
+
+    def test_no_graph_is_captured_in_a_timed_step(self):
+        """These methods move their vectors through 1, 2, 5 and, once per period, 3 arenas."""
+        self.use(FAKE, CHORALE_FAKE="gpus=3 idle report-captures", CHORALE_CUDA_IPC="0")
+        for method, steps in (
+            ("ring", 5),
+            ("double-buffered", 8),
+            ("gradient-tracking", 30),
+            ("noloco:period=5", 40),
+        ):
+            with self.subTest(method):
+                words = f"-n 3 --method={method} --steps={steps} --device=cuda --deterministic"
+                done = self.run_chorale(f"{SMALL} {words} --json")
+                self.assertEqual(done.returncode, 0, done.stderr)
+                captures = re.findall(r"last graph capture was in step (\d+)", done.stderr)
+                summary = json.loads(done.stdout)
+                self.assertLess(max(map(int, captures)), summary["timing_skip"])
+                self.assertGreaterEqual(summary["steps_timed"], steps // 2)
 
     def test_gossip_never_synchronises_the_stream(self):
         self.use(FAKE, CHORALE_FAKE="gpus=3 idle=100 report-calls")

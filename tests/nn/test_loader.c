@@ -244,6 +244,28 @@ Test(loader, gives_the_same_batches_in_order_with_any_number_of_threads)
     close_data(data);
 }
 
+Test(loader, a_peek_shows_the_next_batch_and_does_not_take_it)
+{
+    struct data *data = open_data();
+    for (int t = 0; t < THREAD_COUNTS; t++) {
+        struct loader *loader = open_loader(data, thread_counts[t]);
+        for (uint64_t step = 0; step < STEPS; step++) {
+            const struct batch *peeked = loader_peek(loader);
+            for (; peeked == NULL && thread_counts[t] > 0; peeked = loader_peek(loader))
+                clock_sleep_ns(100000);
+            if (peeked != NULL)
+                expect_step(data, peeked, step);
+            const struct batch *batch = next(loader);
+            cr_expect_eq(peeked, thread_counts[t] > 0 ? batch : NULL);
+            expect_step(data, batch, step);
+            loader_done(loader);
+        }
+        cr_expect_null(loader_peek(loader));
+        loader_close(loader);
+    }
+    close_data(data);
+}
+
 Test(loader, synthetic_batches_are_equal_for_any_threads_and_first_step)
 {
     struct data *data = NULL;

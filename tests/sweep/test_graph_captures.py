@@ -67,4 +67,4 @@ class Captures(unittest.TestCase):
         self.check("gossip", 9)
 
     def test_diloco_which_reads_one_vector_once_per_round(self):
-        self.assertEqual(self.check("diloco", 3), 3 * 30)  # A graph is captured at its third run.
+        self.assertEqual(self.check("diloco", 3), 30)  # The first step that reads it.

@@ -25,8 +25,9 @@ defects() {
 statistics-barrier@kernels/norm.cu@/^    statistics_kernel(/,/^}/{/^    __syncthreads();/d}@norm
 row-too-many@kernels/norm.cu@s/^    for (; inside && row < end; row += lanes)/    for (; inside \&\& row <= end; row += lanes)/@norm
 part-too-short@kernels/norm.cu@s/return left < per ? left : per;/return left < per ? left : per - (per > 4);/@norm
-biased-variance@kernels/norm.cu@s/variance \* rows \/ (rows - 1)/variance/@norm
+biased-variance@kernels/norm.cu@s/variance \* in.unbias/variance/@norm
 addend-forgotten@kernels/norm.cu@s/v\[k\] += z\[k\];/v[k] += z[k] * (k != 5);/@norm
+last-part-too-heavy@kernels/norm.cu@s/part + 1 < parts ? part_share : last_share/part < parts ? part_share : last_share/@norm
 second-gradient-lost@kernels/norm.cu@s/g\[k\] += more\[k\];/g[k] += k < 7 ? more[k] : 0;/@norm
 mask-bit-shifted@kernels/norm.cu@/ mask_of(const/,/^}/s/<< k;/<< (k ^ 1);/@norm
 mask-beyond-the-end@kernels/norm.cu@s/(k < n \&\& element_open/(element_open/@norm
@@ -38,15 +39,17 @@ tie-for-the-label@kernels/loss.cu@s/k < label)/k > label)/@loss
 copy-not-padded@kernels/update.cu@s/within \/ tensor.channels \* tensor.padded/within/@update
 entry-too-far@kernels/update.cu@s/e + count <= tensor.offset + tensor.count/e <= tensor.offset + tensor.count/@update
 squares-not-stored@kernels/update.cu@s/store(squares + e, count, v);/{}/@update
+prediction-stores-momentum@kernels/update.cu@s/if (!in.predicted)/if (true)/@update
 last-term-lost@kernels/update.cu@s/t = 1; t < COMBINATION_TERMS;/t = 1; t < 3;/@update
 not-rounded-between@kernels/collective.cu@s/result.element\[k\] = last ? finish(v) : as::put(v);/result.element[k] = finish(v);/@collective
 zeros-alike@kernels/collective.cu@s/less = signbit(a);/less = true;/@collective
 flip-one-further@kernels/images.cu@s/out_width - 1 - x/out_width - 2 - x/@images
-no-wait-for-copies@input.c@s/return input->ops->order(input->ops->compute(input->device), to->copied);/return STATUS_OK;/@host@bits_do_not
+no-wait-for-copies@input.c@s/return input->ops->order(input->ops->compute(input->device), input->slot\[slot\].copied);/return STATUS_OK;/@host@bits_do_not
 result-before-step@cuda.c@s/TRY(cuda_check(cudaEventSynchronize(slot->end), "waiting for a step"));//@host@gradients_match
 zeroed-in-the-compute-queue@device.c@s/= cuda_of(device)->zeroing.stream;/= cuda_of(device)->compute.stream;/@host@allocates_while
 wait-one-part-late@cuda.c@s/watch->need(watch->context, launch->to)/watch->need(watch->context, launch->from)/@host@parameters_are_asked
 slots-shared@cuda.c@s/(int)(backend->enqueued % CUDA_SLOTS)/0/@host@allows_at_most
+evaluation-in-next-slot@cuda.c@s/input_slot(backend, 1)/input_slot(backend, 0)/@host@uploading
 padding-forgotten@net.c@s/\.padding = layer->padding,/.padding = layer->kernel > 3 ? layer->padding : layer->padding * (layer->stride == 1),/@host@gradients_match
 workspace-short@net.c@/^static enum status allocate/,/^}/s/net->workspace_bytes/& \/ 2/@host@gradients_match
 norm-workspace-forgotten@net.c@s/bytes = cuda_norm_workspace/bytes = 0 * cuda_norm_workspace/@host@f16_and_bf16

@@ -398,6 +398,59 @@ Test(cuda, keeps_separate_graphs_per_gradient_arena)
     model_destroy(model);
 }
 
+enum { UPLOADED_STEPS = 5, IMAGE_ELEMENTS = 3 * 16 * 16 };
+
+/* Train on different images with two steps in flight, and evaluate after the third step. `ahead` uploads each batch
+ * before the two steps that precede it are collected, and leaves one upload to close(). */
+static void losses_of_steps(bool ahead, double loss[UPLOADED_STEPS])
+{
+    struct model *model = small_resnet(16);
+    const struct backend_request request = request_of(2, PRECISION_F32);
+    struct rig rig = rig_open(model, &request, true);
+    struct batch batch[UPLOADED_STEPS + 1];
+    struct step_result result;
+    struct evaluation sum;
+    void *memory = NULL;
+    rig_fill(&rig, 2);
+    OK(rig.device->ops->host_alloc(rig.device, sizeof(float[UPLOADED_STEPS + 1][2 * IMAGE_ELEMENTS]), &memory));
+    float(*images)[2 * IMAGE_ELEMENTS] = memory;
+    for (int k = 0; k <= UPLOADED_STEPS; k++) {
+        for (int i = 0; i < 2 * IMAGE_ELEMENTS; i++)
+            images[k][i] = rig.images[(i + 7 * k) % (2 * IMAGE_ELEMENTS)];
+        batch[k] = rig_batch(&rig, 2);
+        batch[k].canonical = images[k];
+    }
+    for (int k = 0, collected = 0; k < UPLOADED_STEPS; k++) {
+        OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch[k], rig.gradients, NULL));
+        if (ahead)
+            OK(rig.ops->upload(rig.backend, &batch[k + 1]));
+        const bool pauses = k == 2 || k + 1 == UPLOADED_STEPS;
+        for (; collected < k + pauses; collected++) {
+            OK(rig.ops->collect(rig.backend, &result));
+            loss[collected] = result.loss;
+        }
+        if (k == 2)
+            OK(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch[0], &sum));
+    }
+    if (ahead)
+        cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, batch, rig.gradients, NULL),
+                     STATUS_INTERNAL);
+    rig.ops->close(rig.backend);
+    rig.backend = NULL;
+    rig.device->ops->host_free(rig.device, memory);
+    rig_close(&rig);
+    model_destroy(model);
+}
+
+Test(cuda, uploading_the_next_batch_changes_no_loss)
+{
+    double usual_loss[UPLOADED_STEPS], loss[UPLOADED_STEPS];
+    losses_of_steps(false, usual_loss);
+    losses_of_steps(true, loss);
+    cr_expect_arr_eq(loss, usual_loss, sizeof loss);
+    cr_expect_neq(loss[0], loss[3]);
+}
+
 Test(cuda, a_batch_may_be_written_over_once_it_is_collected)
 {
     struct model *model = small_resnet(16);
@@ -719,7 +772,8 @@ static void expect_bits_of_the_optimizer(const struct optimizer_settings *settin
         float *gradient = random_floats(model->parameters, 2 + k);
         OK(rig.ops->to_native(rig.backend, gradient, rig.gradients));
         rig_update(&rig, settings, usual_rate);
-        const struct update update = {usual_rate, k + 1, 0, model->parameters, gradient, parameters, momentum, squares, NULL};
+        const struct update update = {usual_rate, k + 1,   0,   model->parameters, gradient, parameters,
+                                      momentum,   squares, NULL};
         OK(optimizer_update(optimizer, &update, &finite));
         free(gradient);
     }
@@ -903,6 +957,7 @@ Test(cuda, labels_and_boxes_are_checked)
     rig_fill(&rig, 1);
     struct batch batch = rig_batch(&rig, 2);
     rig.labels[1] = 10;
+    OK(rig.ops->upload(rig.backend, &batch)); /* Only the batch's own step may fail. */
     cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL), STATUS_FORMAT);
     rig.labels[1] = 9;
     batch.count = 1;
@@ -1031,7 +1086,7 @@ Test(cuda, captures_on_a_gpu_while_another_thread_allocates)
     model_destroy(model);
 }
 
-/* After two steps, training must block only on events. */
+/* After three steps, training must block only on events. */
 Test(cuda, no_step_waits_for_more_than_its_result)
 {
     struct model *model = small_resnet(16);
@@ -1040,8 +1095,8 @@ Test(cuda, no_step_waits_for_more_than_its_result)
     struct rig rig = rig_open(model, &request, true);
     rig_fill(&rig, 3);
     fake_control()->configure("");
-    for (int k = 0; k < 5; k++) {
-        if (k == 2) {
+    for (int k = 0; k < 6; k++) {
+        if (k == 3) {
             cr_expect_gt(fake_control()->stalls(), 0, "each slot allocates at its first step");
             fake_control()->configure("");
         }

@@ -18,7 +18,7 @@ from .cells import Cell
 from .settings import Settings
 
 LEAST_ROUNDS = 3  # A periodic method's interval comes from its rounds.
-# A GPU captures a graph at its third use, and the step after an exchange has a graph of its own.
+# A GPU captures a graph for each buffer of the weights, which can take three rounds to recur.
 CAPTURE_ROUNDS = 3
 # The steps of an asynchronous method differ by chance, and a straggler is in only some of them.
 MEETING_STEPS = 32
