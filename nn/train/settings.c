@@ -268,7 +268,7 @@ static const struct setting table[] = {
     ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
         "write each worker's timeline to this folder, which no other run may have used; view them at ui.perfetto.dev"),
     ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
-        "initial steps to exclude from the timings (default 2, fewer in very short runs)"),
+        "initial steps to exclude from the timings (default 2; more on GPUs, fewer in very short runs)"),
 
     ROW("threads", FIELD(threads), SUMMARY, "device", INT(NULL, 1, 4096),
         "compute threads per worker (default OMP_NUM_THREADS, otherwise the cores per worker)"),
