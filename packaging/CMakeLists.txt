@@ -13,18 +13,21 @@ set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME program)
 # The program looks for its modules in its own folder and for its data in ../../share/chorale, so the prefix can be moved.
 set(program_targets chorale chorale_device_cuda chorale_external_mpich chorale_external_nccl chorale_external_openmpi
     chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric chorale_delay_line chorale_connection_rate)
+# On a host without a GPU, the sweep builds everything except these modules.
+set(cuda_modules chorale_device_cuda chorale_external_nccl)
 foreach(target ${program_targets})
-    if(TARGET ${target} AND target STREQUAL "chorale_device_cuda")
-        # On a host without a GPU, the sweep builds everything except this module.
+    if(TARGET ${target} AND target IN_LIST cuda_modules)
         install(TARGETS ${target} DESTINATION ${prefix}lib/chorale OPTIONAL)
-        install(CODE [[
-            if(NOT EXISTS "$<TARGET_FILE:chorale_device_cuda>")
-                message(WARNING "The CUDA module is not built. For --device=cuda, run experiments/setup.sh and install again.")
-            endif()]])
     elseif(TARGET ${target})
         install(TARGETS ${target} DESTINATION ${prefix}lib/chorale)
     endif()
 endforeach()
+if(TARGET chorale_device_cuda)
+    install(CODE [[
+        if(NOT EXISTS "$<TARGET_FILE:chorale_device_cuda>")
+            message(WARNING "The CUDA module is not built. For --device=cuda, run experiments/setup.sh and install again.")
+        endif()]])
+endif()
 set(data ${prefix}share/chorale)
 set(experiments ${CMAKE_SOURCE_DIR}/experiments)
 install(DIRECTORY ${experiments}/platforms ${experiments}/profiles ${experiments}/recipes DESTINATION ${data})

@@ -6,9 +6,9 @@ source "$(dirname "$0")/../base/scratch.sh"
 # An empty entry in a run path would load libraries from the working folder.
 test -z "$(readelf -d "$build/chorale" "$build"/*.so | sed -En '/R(UN)?PATH.*(\[:|::|:\])/p')"
 
-# A build that has left the CUDA module out is installed with a warning. Other tests need the module, so it is not removed.
+# A build that has left the modules for CUDA and NCCL out is installed with a warning. Other tests need them, so they stay.
 if [[ -f $build/chorale-device-cuda.so ]]; then
-    sed 's/chorale-device-cuda[.]so/never-built.so/g' "$build/packaging/cmake_install.cmake" >partial.cmake
+    sed -E 's/chorale-(device-cuda|external-nccl)[.]so/never-built.so/g' "$build/packaging/cmake_install.cmake" >partial.cmake
     cmake -DCMAKE_INSTALL_PREFIX="$scratch/partial" -P partial.cmake >/dev/null 2>warnings
     grep -q 'CUDA module' warnings
     partial/bin/chorale --version
