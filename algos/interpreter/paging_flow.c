@@ -237,7 +237,7 @@ static void name_values(struct flow *flow)
 /* Link each producer to the first one of its value, which a hash table with open addressing finds. */
 static enum status find_twins(struct flow *flow)
 {
-    const size_t size = 2 * flow->steps;
+    const size_t size = 2 * flow->steps + 1;
     uint32_t *table; /* step numbers plus 1 */
     TRY(NEW_IN(&flow->memory, table, size));
     for (uint32_t index = 0; index < flow->steps; index++) {

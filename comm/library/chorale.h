@@ -128,6 +128,9 @@ typedef struct {
      * own type, leave that buffer as it is. For any other format, the library reduces an f32 copy of a 16-bit buffer,
      * and rounds the result to the buffer's type.
      *
+     * A format with pages, such as "quantized:bits=4", compresses only messages between nodes, and only for vectors
+     * of at least 1024 elements.
+     *
      * A format with error feedback remembers what it left out of one call, and adds that to the next call for the
      * same buffer. The library recognises a buffer by its input address and the call's other arguments, so reuse
      * your buffers, or call chorale_allreduce_with_residual(). */
@@ -236,7 +239,8 @@ int chorale_check(chorale_group *group, chorale_collective collective, const cha
  * `{sizeof(chorale_traffic)}`.
  *
  * The last three fields count what the wire format did to the values that this worker encoded, which include partial
- * sums. A value counts once for each encoding that has such an effect. Since 0.6.0. */
+ * sums. A value counts once for each encoding that has such an effect. Formats with pages are not counted.
+ * Since 0.6.0. */
 typedef struct {
     size_t size; /* the size of this struct */
     /* The payload after compression, without headers. Data that a peer reads from shared memory counts as sent. */

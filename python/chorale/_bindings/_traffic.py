@@ -12,9 +12,11 @@ from typing import NamedTuple
 
 import chorale
 
+from .._common import spec as specs
 from . import _library
 
 _NAME_BYTES = 8192  # The name of a schedule can hold the paths of its files.
+_LONG = 1 << 20  # Every format compresses a vector with so many elements.
 
 
 class Traffic(NamedTuple):
@@ -78,8 +80,21 @@ def resolve(
 
 
 def format_name(group: chorale.Group) -> str:
-    """Return the canonical name of the group's wire format, without its options."""
+    """Return the canonical name of the group's wire format, without its options.
+
+    For a format with pages, this is "f32".
+    """
     return resolve(group, "one-shot", 1, _library.F32).wire.partition(":")[0]
+
+
+def has_pages(group: chorale.Group, wire: str) -> bool:
+    """`wire` is the group's format. Only a format with pages leaves a single float as it is."""
+    return group.size > 1 and format_name(group) == "f32" != specs.parse(wire)[0]
+
+
+def stays_within_node(group: chorale.Group, wire: str) -> bool:
+    """Return whether the group's format compresses nothing, because all workers share a node."""
+    return has_pages(group, wire) and resolve(group, "ring", _LONG, _library.F32).wire == "f32"
 
 
 def has_error_feedback(group: chorale.Group) -> bool:

@@ -17,7 +17,9 @@ from .specs import methods
 MOST_STEPS = 2**31 - 1
 WIRE = "wire"  # The values of this key of --tune are names, and not numbers.
 # These items after wire=NAME in --tune are further formats, and not keys.
-WIRE_NAME = re.compile(r"(b?f16|f32|int8|top-k|random-k|sign)(:.*)?|\[.*\]", re.IGNORECASE)
+WIRE_NAME = re.compile(
+    r"(b?f16|f32|int8|top-k|random-k|sign|mxfp4|quantized)(:.*)?|\[.*\]", re.IGNORECASE
+)
 
 
 def _items(text: str) -> list[str]:
