@@ -34,15 +34,18 @@ enum notice_kind {
     NOTICE_APPLY,   /* the sender is no member yet */
     NOTICE_PRESENT, /* the sender is a member */
     NOTICE_INVITE,
-    NOTICE_DROP, /* the job continues without the receiver */
-    NOTICE_END,  /* the job cannot continue, and the sender prints the reason */
+    NOTICE_DROP,       /* the job continues without the receiver */
+    NOTICE_END,        /* the job cannot continue, and the sender prints the reason */
+    NOTICE_CALL,       /* like NOTICE_PRESENT, to a process that the sender takes for a member */
+    NOTICE_NOT_JOINED, /* the answer to that, from a process that is no member yet */
 };
 
 struct notice {
     struct contact from;
     uint64_t life, ticket; /* the receiver's, as far as the sender knows them */
     int32_t kind, workers;
-    int32_t generation, rank, size, port; /* NOTICE_INVITE */
+    int32_t generation;       /* the new one in an invitation; the caller's in a call and in its answer */
+    int32_t rank, size, port; /* NOTICE_INVITE */
     unsigned char mac[AUTH_MAC_BYTES];
 };
 
@@ -150,12 +153,30 @@ static bool answer_joiners(struct membership *membership)
 static void handle_application(struct membership *membership, const struct contact *from)
 {
     struct worker_state *state = &membership->state[from->worker];
-    if (from->life == state->member.life && state->presence != ABSENT)
+    if (from->life == state->member.life && state->presence != ABSENT && state->presence != DEAD)
         return;
     state->joiner = *from;
     state->applies = true;
     if (from->worker == 0 && is_expected(state)) /* the new process holds the port, so the old one has ended */
         state->presence = DEAD;
+}
+
+/* If a leader dies while it sends the list of members, a joiner can be on the list without knowing it. */
+static void deny_membership(const struct membership *membership, const struct notice *call)
+{
+    const bool is_about_to_join = membership->invited;
+    if (membership->generation < 0 && call->life == membership->self.life && !is_about_to_join)
+        (void)post(membership, &call->from, (struct notice){.kind = NOTICE_NOT_JOINED, .generation = call->generation});
+}
+
+static void handle_denial(struct membership *membership, const struct notice *denial)
+{
+    struct worker_state *state = &membership->state[denial->from.worker];
+    if (denial->generation != membership->generation || denial->from.life != state->member.life)
+        return;
+    state->presence = DEAD;
+    state->joiner = denial->from;
+    state->applies = true;
 }
 
 static void handle(struct membership *membership, const struct notice *notice)
@@ -172,7 +193,11 @@ static void handle(struct membership *membership, const struct notice *notice)
     }
     if (notice->kind == NOTICE_APPLY)
         handle_application(membership, &notice->from);
-    if (notice->kind == NOTICE_PRESENT && membership->generation < 0) {
+    if (notice->kind == NOTICE_CALL)
+        deny_membership(membership, notice);
+    if (notice->kind == NOTICE_NOT_JOINED)
+        handle_denial(membership, notice);
+    if ((notice->kind == NOTICE_PRESENT || notice->kind == NOTICE_CALL) && membership->generation < 0) {
         membership->unanswered = 0;
         if (membership->self.worker == 0) {
             (void)post_kind(membership, &notice->from, NOTICE_APPLY);
@@ -258,7 +283,8 @@ static void call_member(const struct membership *membership, struct worker_state
     if (!is_expected(state))
         return;
     state->quiet += waited;
-    if (post_kind(membership, &state->member, NOTICE_PRESENT) == ECONNREFUSED)
+    const struct notice call = {.kind = NOTICE_CALL, .generation = membership->generation};
+    if (post(membership, &state->member, call) == ECONNREFUSED)
         state->presence = DEAD;
     else if (state->quiet > patience)
         state->presence = SILENT;

@@ -15,6 +15,7 @@
  * unless a firewall makes living members look dead. nn/train/tolerance.h covers that case.
  *
  * A new process applies to worker 0. While worker 0 is missing, the leader looks for it at the job's address.
+ * A new process that has missed the end of its joining says so when a member calls it, and counts as new again.
  *
  * Sites use comm/election instead, because none of them is special, and any link between them can fail.
  */

@@ -96,6 +96,34 @@ Test(membership, an_joiner_keeps_waiting_while_worker_0_waits_too)
     close_memberships(memberships, 3);
 }
 
+/* The leader has died after it sent the list of members to worker 2, and before it sent it to the joiner. */
+static void regroup_with_a_joiner_on_the_list(int joiner)
+{
+    struct membership *memberships[3];
+    open_memberships(memberships, 3);
+    struct membership *survivor = memberships[2];
+    survivor->generation = 1;
+    survivor->options.tolerate = 1;
+    for (int w = 0; w < 3; w++)
+        survivor->state[w] =
+            (struct worker_state){.member = memberships[w]->self, .presence = w < 2 ? AWAITED : PRESENT};
+    survivor->state[1 - joiner].presence = DEAD;
+    cr_assert_not(call_members(survivor, 0));
+    deliver(memberships[joiner]);
+    while (survivor->state[joiner].presence != DEAD)
+        deliver(survivor);
+    cr_expect(call_members(survivor, 0), "the survivor leads without a wait");
+    cr_expect_eq(count_successors(survivor), 2);
+    EXPECT_OK(check_quorum(survivor));
+    close_memberships(memberships, 3);
+}
+
+Test(membership, a_joiner_that_has_missed_the_list_of_members_joins_again)
+{
+    regroup_with_a_joiner_on_the_list(0);
+    regroup_with_a_joiner_on_the_list(1);
+}
+
 /* ---- the result of an all-gather ---- */
 
 enum { WORKERS = 3, MARK_BYTES = 16 };
