@@ -1,8 +1,11 @@
 /* rice_decode.c - decodes a Rice-coded page, and adds it to a vector (see rice.h). The bytes are not trusted. */
+#include <stdlib.h>
+
 #include "algos/codecs/rice_layout.h"
 
 /* Steps between these levels give only normal numbers. The encoder's steps stay between them. */
 enum { LEAST_STEP = RICE_LEVEL_OF_ONE - 94 * RICE_OCTAVE, MOST_STEP = RICE_LEVEL_OF_ONE + 94 * RICE_OCTAVE };
+enum { MOST_OFFSET = 125 * RICE_OCTAVE };
 enum { MOST_DIGITS = 8 }; /* of a change of rank, after the leading one */
 enum { LONGEST_HEADERS = (RICE_HEADER_BITS + RICE_BLOCKS * (2 + 2 * MOST_DIGITS + 1)) / 8 + RICE_SLACK };
 
@@ -22,13 +25,22 @@ RICE_INLINE uint64_t peek(const unsigned char *bytes, size_t at)
     return rice_load(bytes + at / 8) >> at % 8;
 }
 
+RICE_INLINE void adjust_offsets(struct rice_plan *plan, const unsigned char *bytes)
+{
+    const int field = (int)(peek(bytes, 1 + RICE_STEP_BITS) % (1U << RICE_ADJUSTED_BITS));
+    const int adjusted = field < RICE_BLOCKS ? field : field - (1 << RICE_ADJUSTED_BITS);
+    const int change = adjusted < 0 ? -RICE_ADJUSTMENT : RICE_ADJUSTMENT;
+    for (int b = 0; b < RICE_BLOCKS; b++)
+        plan->offsets[b] += b < abs(adjusted) ? change : 0;
+}
+
 /* Reads at most LONGEST_HEADERS bytes, whatever the length is. Meanwhile it prefetches the floats at `ahead`. */
 RICE_INLINE bool read_headers(struct page *restrict page, const unsigned char *restrict bytes, size_t length,
                               const float *ahead)
 {
     struct rice_plan *plan = &page->plan;
     const bool sparse = peek(bytes, RICE_HEADER_BITS - 1) & 1;
-    page->seed = (uint16_t)peek(bytes, 1 + RICE_STEP_BITS);
+    page->seed = (uint16_t)peek(bytes, RICE_SEED_AT);
     plan->least_rank = rice_least_rank(page->blocks, length);
     int rank = rice_first_rank(plan);
     size_t at = RICE_HEADER_BITS;
@@ -57,6 +69,7 @@ RICE_INLINE bool read_headers(struct page *restrict page, const unsigned char *r
         plan->ranks[b] = rank;
     }
     rice_complete_plan(plan);
+    adjust_offsets(plan, bytes);
     page->low_bits = (at + 7) / 8;
     page->unary = page->low_bits + (size_t)plan->low_bytes;
     return page->unary <= length;
@@ -67,7 +80,7 @@ RICE_INLINE bool has_valid_steps(const struct page *page)
     int invalid = 0;
     for (size_t b = 0; b < RICE_BLOCKS; b++) {
         const int step = page->step + page->plan.offsets[b];
-        invalid += (step < LEAST_STEP) | (step > MOST_STEP);
+        invalid += (step < LEAST_STEP) | (step > MOST_STEP) | (abs(page->plan.offsets[b]) > MOST_OFFSET);
     }
     return invalid == 0;
 }
@@ -137,7 +150,7 @@ RICE_INLINE void write_values(const struct page *restrict page, const unsigned c
             noise.row += RICE_ROWS * noise.next;
             continue;
         }
-        const float step = rice_value(page->step + page->plan.offsets[b]);
+        const float step = rice_block_step(&page->plan, b, page->step);
         const float noise_unit = page->plan.kinds[b] == RICE_DENSE ? RICE_NOISE_UNIT : 0;
         rice_bits low = read_low_bits(low_bits, k), high = read_high_bits(ends);
         for (int r = 0; r < RICE_ROWS; r++, at += RICE_LANES, low >>= k, high >>= 8) {

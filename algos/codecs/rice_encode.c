@@ -1,15 +1,17 @@
 /* rice_encode.c - measures a page, finds the finest step whose code fits, and writes the code (see rice.h). */
 #include <math.h>
-#include <stdlib.h>
 
 #include "algos/codecs/rice_layout.h"
 
+/* GCC would unroll such a short loop completely, and then fail to vectorize it. */
+#define VECTOR_LOOP _Pragma("GCC unroll 2")
 #define BITS_OF_POWER(exponent) ((127 + (exponent)) << 23)
 
 struct rows {
     rice_floats values[RICE_ROWS]; /* negated at random */
     rice_floats dithers[RICE_ROWS];
     rice_bits symbols[RICE_ROWS];
+    rice_bits unary_zeros; /* of each column */
 };
 
 struct page {
@@ -20,6 +22,7 @@ struct page {
     int zeros[RICE_BLOCKS];
     float energy; /* the sum of squares */
     struct rice_plan plan;
+    int step, adjusted;
 };
 
 RICE_INLINE rice_floats magnitudes_of(rice_floats values)
@@ -92,29 +95,46 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
 
 /* A block suits rank r best if its level is r octaves and RANK_ZERO above the step's. It keeps the rank of the block
  * before it up to RANK_REACH from there, because a change of rank costs bits too. */
-enum { RANK_ZERO = -86, RANK_REACH = 86, COST_AT_ONE = 356 };
+enum { RANK_ZERO = -86, RANK_REACH = 86, COST_AT_ONE = 342 };
 
-/* Predicts the bits of the page from the levels alone. A value whose level is the step's costs COST_AT_ONE / 128 bits,
- * with its share of the headers. Each octave adds a bit, or half a bit below that level. */
-RICE_INLINE int predict_bits(const struct page *page, int step)
+enum { TRIALS = 16 };
+/* The steps whose cost is predicted, in levels below the step at which all blocks have the least rank. */
+static const int16_t trials[TRIALS] = {0, 32, 64, 96, 128, 160, 208, 256, 320, 400, 512, 640, 832, 1088, 1472, 2048};
+
+/* Predicts the bits per value of each trial, summed over the blocks, in units of 1/128. A value whose level is the
+ * step's costs COST_AT_ONE, with its share of the headers. Each octave adds a bit, or half a bit for small values. */
+RICE_INLINE void predict_costs(const struct page *page, int coarsest, uint16_t costs[TRIALS])
 {
-    const int least = page->plan.least_rank * RICE_OCTAVE + RANK_ZERO, most = RICE_MOST_K * RICE_OCTAVE + RANK_ZERO;
-    int sum = 0;
-    for (size_t b = 0; b < RICE_BLOCKS; b++) {
-        const int above = rice_clamp(page->levels[b] - step, least, most);
-        const int low = (above - RICE_OCTAVE / 2) >> 1;
-        sum += page->levels[b] == 0 ? 0 : COST_AT_ONE + (above > low ? above : low);
+    const int16_t least = (int16_t)(page->plan.least_rank * RICE_OCTAVE + RANK_ZERO);
+    const int16_t most = (int16_t)(RICE_MOST_K * RICE_OCTAVE + RANK_ZERO);
+    memset(costs, 0, TRIALS * sizeof *costs);
+    for (size_t b = 0; b < page->blocks; b++) {
+        const int16_t level = (int16_t)(page->levels[b] - coarsest);
+        const uint16_t is_full = page->levels[b] > 0 ? UINT16_MAX : 0;
+        VECTOR_LOOP
+        for (int t = 0; t < TRIALS; t++) {
+            int16_t above = (int16_t)(level + trials[t]);
+            above = above > least ? above : least;
+            above = above < most ? above : most;
+            const int16_t low = (int16_t)((above >> 1) - RICE_OCTAVE / 4);
+            costs[t] = (uint16_t)(costs[t] + ((COST_AT_ONE + (above > low ? above : low)) & is_full));
+        }
     }
-    return RICE_HEADER_BITS + sum / (RICE_OCTAVE / RICE_BLOCK);
 }
 
-/* Returns the finest step that is predicted to fit, by bisection. At the coarsest, all blocks have the least rank. */
-RICE_INLINE int predict_step(const struct page *page, int top_level, int budget)
+/* Returns the finest step that is predicted to fit into `length` bytes, interpolated between two trials. */
+RICE_INLINE int predict_step(const struct page *page, int coarsest, size_t length)
 {
-    int step = top_level - page->plan.least_rank * RICE_OCTAVE - RANK_ZERO;
-    for (int stride = 8 * RICE_OCTAVE; stride > 2; stride /= 2)
-        step -= predict_bits(page, step - stride) <= budget ? stride : 0;
-    return step;
+    const int budget = (8 * (int)length - RICE_HEADER_BITS) * (RICE_OCTAVE / RICE_BLOCK);
+    uint16_t costs[TRIALS];
+    predict_costs(page, coarsest, costs);
+    int fitting = 0;
+    for (int t = 0; t < TRIALS; t++)
+        fitting += costs[t] <= budget;
+    if (fitting == 0 || fitting == TRIALS)
+        return coarsest - (fitting == 0 ? 0 : trials[TRIALS - 1]);
+    const int t = fitting - 1;
+    return coarsest - trials[t] - (trials[t + 1] - trials[t]) * (budget - costs[t]) / (costs[t + 1] - costs[t]);
 }
 
 RICE_INLINE void make_plan(struct page *page, int step)
@@ -122,21 +142,21 @@ RICE_INLINE void make_plan(struct page *page, int step)
     struct rice_plan *plan = &page->plan;
     for (size_t b = 0; b < RICE_BLOCKS; b++)
         plan->kinds[b] = page->zeros[b] == RICE_BLOCK ? RICE_EMPTY : page->zeros[b] > 0 ? RICE_HAS_ZEROS : RICE_DENSE;
-    int rank = rice_first_rank(plan);
+    int rank_level = rice_first_rank(plan) * RICE_OCTAVE;
     for (size_t b = 0; b < RICE_BLOCKS; b++) {
         const int above = page->levels[b] - step - RANK_ZERO;
-        const int nearest = (above + RICE_OCTAVE / 2) >> RICE_OCTAVE_BITS;
-        const bool is_near = abs(above - rank * RICE_OCTAVE) <= RANK_REACH;
-        rank = (is_near | (page->levels[b] == 0)) ? rank : nearest;
-        plan->ranks[b] = rank;
+        const int nearest = (above + RICE_OCTAVE / 2) & -RICE_OCTAVE;
+        const unsigned range = page->levels[b] == 0 ? UINT32_MAX : 2U * (unsigned)RANK_REACH;
+        rank_level = (unsigned)(above + RANK_REACH - rank_level) <= range ? rank_level : nearest;
+        plan->ranks[b] = rank_level >> RICE_OCTAVE_BITS;
     }
     rice_complete_plan(plan);
 }
 
 /* ---- rounding ---- */
 
-/* Sets the symbols, and returns the zeros of their unary parts in each column. */
-RICE_INLINE rice_bits round_block(struct rows *rows, float factor, int k, bool has_zeros)
+/* The caller passes `has_zeros` as a constant, so that each case gets its own loop. */
+RICE_INLINE void round_rows(struct rows *rows, float factor, int k, bool has_zeros)
 {
     const float rounder = 0x1.8p23F; /* adding it leaves the nearest integer in the low bits */
     rice_bits sum = {0};
@@ -150,49 +170,103 @@ RICE_INLINE rice_bits round_block(struct rows *rows, float factor, int k, bool h
         rows->symbols[r] = (rice_bits)RICE_FOLD(multiples);
         sum += rows->symbols[r] >> k;
     }
-    return sum;
+    rows->unary_zeros = sum;
 }
 
-/* Sets the symbols of the blocks that are not empty. Returns the zeros of their unary parts. */
-RICE_INLINE int round_page(struct page *page, int step)
+/* Sets a block's symbols, and returns the zeros of their unary parts in each column. */
+RICE_INLINE rice_bits round_block(struct page *page, size_t b)
 {
-    const float page_factor = 1 / rice_value(step);
+    const float factor = 1 / rice_block_step(&page->plan, b, page->step);
+    if (page->plan.kinds[b] == RICE_DENSE)
+        round_rows(&page->rows[b], factor, page->plan.ks[b], false);
+    else if (page->plan.kinds[b] == RICE_HAS_ZEROS)
+        round_rows(&page->rows[b], factor, page->plan.ks[b], true);
+    else
+        page->rows[b].unary_zeros = (rice_bits){0};
+    return page->rows[b].unary_zeros;
+}
+
+RICE_INLINE int round_page(struct page *page)
+{
     rice_bits sum = {0};
-    for (size_t b = 0; b < page->blocks; b++) {
-        const float factor = page_factor * rice_value(RICE_LEVEL_OF_ONE - page->plan.offsets[b]);
-        if (page->plan.kinds[b] == RICE_DENSE)
-            sum += round_block(&page->rows[b], factor, page->plan.ks[b], false);
-        else if (page->plan.kinds[b] == RICE_HAS_ZEROS)
-            sum += round_block(&page->rows[b], factor, page->plan.ks[b], true);
-    }
+    for (size_t b = 0; b < page->blocks; b++)
+        sum += round_block(page, b);
     return (int)ADD_LANES(sum);
 }
 
-/* Rounds the page with a step near `guess` that leaves few of `room` zeros unused. Returns 0 if no step fits. */
-RICE_INLINE int fit_step(struct page *page, int guess, int room)
+/* The header can count 31 adjusted blocks. */
+RICE_INLINE bool can_adjust(const struct page *page, size_t b)
 {
-    const int full_blocks = page->plan.full_blocks;
-    const int finest = guess - RICE_OCTAVE / 2, coarsest = guess + 4 * RICE_OCTAVE;
-    const int bits_per_octave = full_blocks * (page->plan.least_rank < 0 ? 24 : RICE_BLOCK);
-    const int margin = full_blocks / 4;
-    for (int step = guess, attempt = 0; step <= coarsest; attempt++) {
-        const int unused = room - round_page(page, step);
-        if (unused >= 0 && (attempt > 0 || unused <= 3 * margin))
-            return step;
-        const int change = (margin - unused) * RICE_OCTAVE / bits_per_octave;
-        step += unused < 0 ? change + 1 + attempt * attempt : change;
-        step = step < finest ? finest : step;
+    return b < page->blocks && b + 1 < RICE_BLOCKS;
+}
+
+/* Changes one block's step, and returns the bits that this saves. */
+RICE_INLINE int adjust_block(struct page *page, size_t b, int change)
+{
+    const rice_bits before = page->rows[b].unary_zeros;
+    page->plan.offsets[b] += change;
+    const rice_bits saved = before - round_block(page, b);
+    return (int)ADD_LANES(saved);
+}
+
+/* Makes the steps of the first blocks finer while `unused` bits remain. */
+RICE_INLINE void use_up(struct page *page, int unused)
+{
+    enum { USUAL_COST = 7 };
+    size_t b = 0;
+    for (; can_adjust(page, b) && unused >= USUAL_COST; b++) {
+        unused += adjust_block(page, b, -RICE_ADJUSTMENT);
+        if (unused < 0) {
+            adjust_block(page, b, RICE_ADJUSTMENT);
+            break;
+        }
     }
-    return 0;
+    page->adjusted = -(int)b;
+}
+
+/* Makes the steps of the first blocks coarser until they have saved the `missing` bits. Returns false, and restores
+ * the steps, if they cannot. */
+RICE_INLINE bool save_bits(struct page *page, int missing)
+{
+    size_t b = 0;
+    for (; can_adjust(page, b) && missing > 0; b++)
+        missing -= adjust_block(page, b, RICE_ADJUSTMENT);
+    page->adjusted = (int)b;
+    while (missing > 0 && b > 0)
+        page->plan.offsets[--b] -= RICE_ADJUSTMENT;
+    return missing <= 0;
+}
+
+/* Rounds the page so that its unary parts have just under `room` zeros. Usually the predicted step is close, and it is
+ * enough to round a few blocks again. Returns false if no step fits. */
+RICE_INLINE bool fit_step(struct page *page, int room)
+{
+    const int finest = page->step - RICE_OCTAVE / 2, coarsest = page->step + 4 * RICE_OCTAVE;
+    const int bits_per_octave = page->plan.full_blocks * (page->plan.least_rank < 0 ? 24 : RICE_BLOCK);
+    const int close = bits_per_octave / 5;
+    for (int attempt = 0;; attempt++) {
+        const int unused = room - round_page(page);
+        if (unused >= 0 && (unused <= close || attempt > 0)) {
+            use_up(page, unused);
+            return true;
+        }
+        if (unused < 0 && -unused <= close && save_bits(page, -unused))
+            return true;
+        if (page->step == coarsest)
+            return false;
+        const int change = -unused * RICE_OCTAVE / bits_per_octave + (unused < 0 ? 1 + attempt * attempt : 0);
+        page->step = rice_clamp(page->step + change, finest, coarsest);
+    }
 }
 
 /* Each rounding adds its error to the energy of a partial sum, which would grow exponentially along a ring. Returns
  * the decoder's step, which shrinks the page if its energy would grow by more than 1/64. That is rare from 4 bits on. */
-RICE_INLINE int limit_growth(const struct page *page, int step)
+RICE_INLINE int limit_growth(const struct page *page)
 {
+    const int step = page->step;
     double errors[RICE_BLOCKS]; /* 12 times their expected value */
     for (size_t b = 0; b < RICE_BLOCKS; b++) {
-        const double size = rice_value(step + page->plan.offsets[b]);
+        const double size = rice_block_step(&page->plan, b, step);
         errors[b] = size * size * (RICE_BLOCK - page->zeros[b]);
     }
     for (size_t b = 0; b < RICE_LANES; b++)
@@ -222,7 +296,7 @@ RICE_INLINE void put(struct writer *writer, uint64_t bits, unsigned count)
     writer->used = used % 8;
 }
 
-/* Writes the header, with a step of 0, and the blocks' kinds and ranks. Returns their bytes. */
+/* Writes the header, from its seed on, and the blocks' kinds and ranks. Returns their bytes. */
 RICE_INLINE size_t write_headers(const struct page *page, unsigned char *bytes)
 {
     struct writer writer = {.next = bytes};
@@ -230,7 +304,7 @@ RICE_INLINE size_t write_headers(const struct page *page, unsigned char *bytes)
     for (size_t b = 0; b < page->blocks; b++)
         zeros += page->zeros[b];
     const bool sparse = zeros > 0;
-    put(&writer, 0, 1 + RICE_STEP_BITS);
+    put(&writer, 0, RICE_SEED_AT);
     put(&writer, page->seed, RICE_SEED_BITS);
     put(&writer, sparse, 1);
     for (size_t b = 0; b < page->blocks; b++) {
@@ -306,6 +380,22 @@ RICE_INLINE void write_symbols(const struct page *restrict page, unsigned char *
     memcpy(bytes, unary, (size_t)(end - bytes));
 }
 
+/* Chooses the ranks and writes the headers. Sets their bytes, and returns the room for the zeros of the unary parts.
+ * The prediction assumes short headers, so the ranks are lowered if long ones leave too little room. */
+RICE_INLINE int begin_page(struct page *page, int top_level, unsigned char *bytes, size_t length, size_t *headers)
+{
+    enum { LEAST_ROOM = 12 }; /* bits for each block */
+    const struct rice_plan *plan = &page->plan;
+    const int coarsest = top_level - plan->least_rank * RICE_OCTAVE - RANK_ZERO;
+    for (page->step = predict_step(page, coarsest, length);; page->step += RICE_OCTAVE / 2) {
+        make_plan(page, page->step);
+        *headers = write_headers(page, bytes);
+        const int room = 8 * ((int)length - (int)*headers - plan->low_bytes) - RICE_BLOCK * plan->full_blocks;
+        if (room >= LEAST_ROOM * plan->full_blocks || page->step >= coarsest)
+            return room;
+    }
+}
+
 /* Writes the page into a buffer of RICE_MOST_BYTES + RICE_SLACK bytes. Returns false if it must be all zeros. */
 RICE_INLINE bool write_page(struct page *page, unsigned char *bytes, size_t length)
 {
@@ -315,15 +405,12 @@ RICE_INLINE bool write_page(struct page *page, unsigned char *bytes, size_t leng
     if (top_level == 0)
         return false;
     page->plan.least_rank = rice_least_rank(page->blocks, length);
-    const int guess = predict_step(page, top_level, 8 * (int)length);
-    make_plan(page, guess);
-    const size_t headers = write_headers(page, bytes);
-    const int unary_bytes = (int)length - (int)headers - page->plan.low_bytes;
-    const int step = fit_step(page, guess, 8 * unary_bytes - RICE_BLOCK * page->plan.full_blocks);
-    if (step == 0)
+    size_t headers = 0;
+    if (!fit_step(page, begin_page(page, top_level, bytes, length, &headers)))
         return false;
     write_symbols(page, bytes + headers, length - headers);
-    rice_store(bytes, rice_load(bytes) | (uint64_t)limit_growth(page, step) << 1);
+    const uint64_t adjusted = (unsigned)page->adjusted % (1U << RICE_ADJUSTED_BITS);
+    rice_store(bytes, rice_load(bytes) | (uint64_t)limit_growth(page) << 1 | adjusted << (1 + RICE_STEP_BITS));
     return true;
 }
 

@@ -1,6 +1,6 @@
 /* rice_layout.h - the bytes of a Rice-coded page, and what its encoder and decoder share. Bits are written lowest first.
  *
- *   header      0 (1 bit), the page's step (15 bits), the dither's seed (16 bits), `sparse` (1 bit)
+ *   header      0 (1 bit), the page's step (15 bits), `adjusted` (6 bits, signed), the seed (16 bits), `sparse` (1 bit)
  *   each block  if `sparse`, its kind (1 or 2 bits); unless it is empty, the change of its rank (Elias gamma code)
  *               zeros up to the next byte
  *   each block  the low k bits of its 32 symbols
@@ -15,7 +15,9 @@
  *
  * A block's rank is about the binary logarithm of its mean magnitude in steps, and is normally its Rice parameter k. A
  * block below the least rank or above RICE_MOST_K is coded at that limit, and its step differs from the page's by a
- * power of two. So a small tensor beside a large one gets a finer step. */
+ * power of two. So a small tensor beside a large one gets a finer step.
+ *
+ * To fill the page, the step of its first |adjusted| blocks is multiplied by 5/4, or by 7/8 if `adjusted` is negative. */
 #ifndef CHORALE_ALGOS_CODECS_RICE_LAYOUT_H
 #define CHORALE_ALGOS_CODECS_RICE_LAYOUT_H
 
@@ -44,7 +46,8 @@ typedef uint8_t rice_bytes __attribute__((vector_size(4 * RICE_LANES)));
 #define RICE_SIGN 0x80000000U
 
 enum { RICE_BLOCKS = RICE_PAGE / RICE_BLOCK, RICE_MOST_K = 8 };
-enum { RICE_STEP_BITS = 15, RICE_SEED_BITS = 16, RICE_HEADER_BITS = 1 + RICE_STEP_BITS + RICE_SEED_BITS + 1 };
+enum { RICE_STEP_BITS = 15, RICE_ADJUSTED_BITS = 6, RICE_SEED_BITS = 16 };
+enum { RICE_SEED_AT = 1 + RICE_STEP_BITS + RICE_ADJUSTED_BITS, RICE_HEADER_BITS = RICE_SEED_AT + RICE_SEED_BITS + 1 };
 enum { RICE_SLACK = 64 }; /* bytes after a buffer's end, so that whole words can be read and written */
 
 enum rice_kind {
@@ -55,6 +58,8 @@ enum rice_kind {
 
 /* Steps and magnitudes are levels: the upper 16 bits of a positive f32, which are roughly its logarithm. */
 enum { RICE_OCTAVE_BITS = 7, RICE_OCTAVE = 1 << RICE_OCTAVE_BITS, RICE_LEVEL_OF_ONE = 127 * RICE_OCTAVE };
+
+enum { RICE_ADJUSTMENT = RICE_OCTAVE / 4 };
 
 RICE_INLINE int rice_level(float value)
 {
@@ -86,7 +91,7 @@ struct rice_plan {
     int ranks[RICE_BLOCKS]; /* an empty block repeats the rank before it */
     /* These follow from the ranks: */
     int ks[RICE_BLOCKS];      /* the number of low bits of each symbol */
-    int offsets[RICE_BLOCKS]; /* the level of the block's step, minus that of the page's step */
+    int offsets[RICE_BLOCKS]; /* the block's step is the page's times the value of RICE_LEVEL_OF_ONE + this */
     int full_blocks;          /* those that are not empty */
     int low_bytes;
 };
@@ -110,6 +115,11 @@ RICE_INLINE void rice_complete_plan(struct rice_plan *plan)
     }
     plan->full_blocks = full_blocks;
     plan->low_bytes = sum * (RICE_BLOCK / 8);
+}
+
+RICE_INLINE float rice_block_step(const struct rice_plan *plan, size_t block, int page_step)
+{
+    return rice_value(page_step) * rice_value(RICE_LEVEL_OF_ONE + plan->offsets[block]);
 }
 
 /* 0, -1, 1, -2, 2, ... become 0, 1, 2, 3, 4, ... For numbers and for vectors. */
