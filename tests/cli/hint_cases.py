@@ -138,6 +138,14 @@ EXCHANGES = [
     (f"{SIM} --nodes=2x2 --method=gossip | --wire=int8", r"or (--wire=f16) or"),
     (f"{SIM} --method=sparta:inner=pairwise | --wire=top-k", r"or (--wire=random-k)"),
     (f"{SIM} --method=ad-psgd | --wire=int8", r"use (--wire=f32), f16"),
+    (f"{SIM} --method=ad-psgd | --wire=mxfp4", r"of some: use (--wire=f32), f16"),
+    (f"{SIM} --method=sparta | --wire=mxfp4", r"gradients: omit (--wire)", REMOVE),
+    (f"{BENCH} --method=gossip | --wire=mxfp4", r"gossip averages .* use (--wire=f16), bf16"),
+    (
+        f"{TRAIN} --nodes=2x1 --wire=quantized | --segment=1K",
+        r"a page of .* a larger (--segment)",
+        "{kept} {}=4K",
+    ),
     (f"{SIM} --method=d2 | --wire=f16", r"drift: use (--wire=f32)"),
     (
         f"{SIM} --method=gossip | --wire=sign",

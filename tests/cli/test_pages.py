@@ -1,0 +1,109 @@
+"""Tests the wire formats with pages in chorale train, sim, bench and verify."""
+
+import json
+import os
+from pathlib import Path
+
+from tests.cli.trainings import InFolder, images_of, write_idx
+from tests.running import BUILD
+
+TRAIN = (
+    "train --model=lenet --data=data --image-size=16 --batch=2 --threads=1 --eval=never "
+    "--augment=none --lr=0.01 --lr-schedule=constant --bucket=64K --steps=4"
+)
+SIMULATED = "--platform=ethernet-1g --profile=p100-fp32"
+RESNET = (
+    "sim train --platform=ethernet-1g --nodes=32x4 --profile=p100-fp32 --batch=32 "
+    "--method=auto --overlap=forward --bucket=4M"
+)
+SIM = "sim train --platform=ethernet-1g --parameters=1M --pass=0.1s"
+
+
+class Training(InFolder):
+    def setUp(self):
+        super().setUp()
+        labels = [0, 1, 2, 3] * 12
+        for part in "train", "t10k":
+            write_idx("data", part, images_of(labels, side=16), labels)
+
+    def on_mock_gpu(self, words):
+        environment = {**os.environ, "CHORALE_MODULES": str(BUILD / "toy")}
+        done = self.run_chorale(f"{words} --device=cuda --json", env=environment)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return json.loads(done.stdout)
+
+    def expect_equal_runs(self, options):
+        run = f"{TRAIN} {options}"
+        real = self.result(f"{run} --checkpoint=2 --out=real")
+        self.assertEqual(len(set(real["parameter_hash"])), 1)
+        self.assertTrue(0 < real["wire_sum_error"] < 0.2, real["wire_sum_error"])
+        others = {
+            "simulated": self.result(f"{run} {SIMULATED}"),
+            "resumed": self.result(f"{run} --resume=real/checkpoint-000000002 --out=resumed"),
+            "on a mock GPU": self.on_mock_gpu(run),
+        }
+        for name, other in others.items():
+            with self.subTest(name):
+                self.assertEqual(other["parameter_hash"], real["parameter_hash"])
+                self.assertEqual(other["bytes_sent"], real["bytes_sent"])
+                self.assertAlmostEqual(other["wire_sum_error"], real["wire_sum_error"], delta=1e-9)
+
+    def test_forward_overlap_has_the_same_bits_everywhere(self):
+        self.expect_equal_runs("--nodes=2+1 --method=ring --overlap=forward --wire=quantized")
+
+    def test_double_buffering_has_the_same_bits_everywhere(self):
+        self.expect_equal_runs("--nodes=3+2 --method=double-buffered:inner=rd --wire=mxfp4")
+
+    def test_diloco_has_the_same_bits_everywhere(self):
+        self.expect_equal_runs(
+            "--nodes=1+3+2 --method=diloco:period=2,inner=auto --wire=quantized:bits=3.5"
+        )
+
+    def test_one_node_sends_f32_and_says_so(self):
+        run = f"{TRAIN} -n 3 --method=ring"
+        done = self.run_chorale(f"{run} --wire=quantized --out=paged")
+        self.assertIn("wire f32, because quantized encodes only between nodes", done.stdout)
+        paged, plain = json.loads(Path("paged/summary.json").read_text()), self.result(run)
+        self.assertEqual(paged["parameter_hash"], plain["parameter_hash"])
+        self.assertEqual(paged["bytes_sent"], plain["bytes_sent"])
+        self.assertIsNone(paged["wire_sum_error"])
+
+    def test_times_for_other_nodes_need_another_training(self):
+        self.result(f"{TRAIN} --nodes=2+1 --method=ring --wire=quantized {SIMULATED} --out=run")
+        added = "train --add-times=run --platform=ethernet-10g --profile=p100-fp32"
+        self.refused(f"{added} --nodes=1+2", "--wire can round differently", "--nodes=2+1")
+
+
+class Simulation(InFolder):
+    def test_three_bits_keep_128_gpus_busy_on_gigabit_ethernet(self):
+        self.assertGreaterEqual(self.result(f"{RESNET} --wire=quantized:bits=3")["efficiency"], 0.9)
+
+    def test_bytes_between_nodes_are_nominal(self):
+        ring = f"{SIM} --nodes=5x1 --method=ring"
+        plain = self.result(ring)["bytes_sent_per_step"]
+        for wire, bits in ("quantized:bits=2.5", 2.5), ("quantized", 4), ("mxfp4", 4.25):
+            sent = self.result(f"{ring} --wire={wire}")["bytes_sent_per_step"]
+            self.assertAlmostEqual(sent / plain * 32 / bits, 1, delta=0.02, msg=wire)
+
+    def test_methods_that_send_weights_are_refused_with_the_cause(self):
+        causes = {
+            "gossip": "exchanges parameters",
+            "local": "exchanges parameters",
+            "choco": "only for sums of gradients",
+            "async-diloco": "needs an allreduce of all workers",
+        }
+        for method, cause in causes.items():
+            self.refused(f"{SIM} --nodes=2x2 --method={method} --wire=mxfp4 --json", cause)
+
+
+class Collectives(InFolder):
+    def test_bench_checks_the_results(self):
+        bench = "bench --nodes=2+1 --sizes=4,64K --iters=1 -w 0 --check --transport=tcp"
+        rows = self.result(f"{bench} --method=ring,rd,auto --wire=quantized:bits=8")["rows"]
+        self.assertEqual(len(rows), 12)
+        for row in rows:
+            self.assertEqual((row["wrong"], row["equal_bits"]), (0, True), row)
+
+    def test_every_algorithm_is_proved_on_unequal_nodes(self):
+        done = self.run_chorale("verify --method=all --nodes=3+1+2")
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
