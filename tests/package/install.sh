@@ -33,6 +33,9 @@ if "$python" -c 'import matplotlib' 2>/dev/null; then
     test -s results/tiny/efficiency.png
     chorale plot results/tiny/runs.csv -o figure.pdf >/dev/null
     shows '^%PDF' head -c 4 figure.pdf
+    cp moved/share/chorale/platforms/{installed,ideal}.txt # A study probes on this platform.
+    shows gossip chorale study --method=gossip -n 3 --platform=installed --profile=installed --steps=2 --seeds=1 --tune=none \
+        --no-controls -- --model=cnn --data=synthetic --image-size=8 --batch=2 --eval-images=16
 fi
 shows 'ring' "$root/tests/package/batch_job.sh" chorale --platform=installed --profile=installed
 shows ring cat results/tiny/ranking.txt

@@ -30,4 +30,7 @@ mv site/chorale/share/chorale/platforms/{ideal,installed}.txt
 shows ring chorale sweep --name=tiny --modes=simulated --allreduce=ring --gpus=4 --platform=installed
 test -s results/tiny/report.html
 shows wrote chorale plot results/tiny
+cp site/chorale/share/chorale/platforms/{installed,ideal}.txt # A study probes on this platform.
+shows gossip chorale study --method=gossip -n 3 --platform=installed --profile=p100-fp32 --steps=2 --seeds=1 --tune=none \
+    --no-controls -- --model=cnn --data=synthetic --image-size=8 --batch=2 --eval-images=16
 shows ring "$root/tests/package/batch_job.sh" chorale --platform=installed
