@@ -104,8 +104,7 @@ class Reader(Folder):
         forms = {
             "BOM": plain.encode("utf-8-sig"),
             "UTF-16 with tabs": text_of(delimiter="\t", lineterminator="\r\n").encode("utf-16"),
-            "UTF-16 without BOM": plain.encode("utf-16-be"),
-            "Windows-1252": plain.encode("cp1252"),
+            "UTF-16, big-endian": f"\ufeff{plain}".encode("utf-16-be"),
             "CR": text_of(lineterminator="\r"),
             "no final newline": plain[:-1],
             "all quoted": text_of(quoting=csv.QUOTE_ALL),
@@ -153,6 +152,10 @@ class Reader(Folder):
             "line 5: 2 fields, but the header has 80": text_of() + "a,b\n",
             "the column workers is missing": text_of().replace("workers", "gpus", 1),
             "two columns are named mode": text_of().replace("device", "Mode", 1),
+            "line 2: workers is '1.000': it can mean": bare.replace(";2;", ";1.000;"),
+            "line 2 is not in UTF-8": text_of().encode("cp1252"),
+            "pass a runs.csv in UTF-8": text_of([row(doubt="")]).encode("utf-16-be"),
+            "line 2: a quotation mark is not closed": text_of().replace('key=b"', "key=b", 1),
             "no header": "a,b\n1,2\n",
             "a workbook": b"PK\x03\x04\x14\0",
         }
@@ -290,7 +293,6 @@ class Table(Folder):
         head, first, second, third, _ = text_of().split("\n")
         damaged = [
             first[:-30],
-            first[: first.index('"') + 5],
             first.replace("1234.5", "#DIV/0!"),
             second,
         ]
@@ -304,6 +306,14 @@ class Table(Folder):
                     said, f"^[^\n]*1 line is set aside in runs-original-{count}.csv[^\n]*\n$"
                 )
                 self.assertEqual(self.read(f"runs-original-{count}.csv"), data)
+
+    def test_a_row_that_a_crash_has_cut_off_is_set_aside(self):
+        whole = text_of().encode()
+        for end in whole.rindex(b"key=b"), whole.rindex("±".encode()) + 1:
+            self.write(whole[:end])
+            table, said = self.open()
+            self.assertEqual(list(table.by_key), ["a", "b"])
+            self.assertIn("1 line is set aside", said)
 
     def test_the_users_columns_survive(self):
         table = [{**entry, "My note": "two\nlines, here", "twice": "=J2*2"} for entry in GOOD]

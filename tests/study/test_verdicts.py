@@ -3,6 +3,7 @@
 import random
 import unittest
 
+from chorale._common import student
 from chorale.study import paired, report, verdicts
 from chorale.study.markup import literal
 
@@ -76,7 +77,7 @@ class Intervals(unittest.TestCase):
             (0.002, 4, 7.173),
             (0.05, 100, 1.984),
         ):
-            self.assertAlmostEqual(paired.critical_t(risk, freedom), expected, delta=0.001)
+            self.assertAlmostEqual(student.critical_t(risk, freedom), expected, delta=0.001)
 
     def test_equal_methods_rarely_get_a_lead(self):
         for seeds, methods, controls in (3, "ab", ""), (6, "abc", "x"), (12, "abcde", "xy"):

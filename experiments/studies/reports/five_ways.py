@@ -10,6 +10,7 @@ import math
 from statistics import fmean, stdev
 from typing import Any, NamedTuple
 
+from chorale._common.student import critical_t
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import curves
 from chorale.results.training.traces import Point, Trace
@@ -139,7 +140,7 @@ def _percents(runs: Rows) -> list[float]:
 def _margin(values: list[float]) -> float:
     """Return half the width of the 95 % confidence interval of the mean."""
     error = stdev(values) / math.sqrt(len(values))
-    return paired.critical_t(paired.RISK, len(values) - 1) * error
+    return critical_t(paired.RISK, len(values) - 1) * error
 
 
 def _accuracy_cell(runs: Rows) -> str:

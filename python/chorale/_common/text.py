@@ -1,10 +1,20 @@
-"""Counts, durations and placeholders as they appear in messages and commands."""
+"""The text of files, and counts, durations and placeholders in messages and commands."""
 
+import codecs
 import re
 
 # A study's {key} or {key/N}. A dollar sign before the brace excludes it, so that Hydra and shells
 # keep their ${name}.
 PLACEHOLDER = re.compile(r"(?<!\$)\{(?P<key>[A-Za-z][\w-]*)(?:/(?P<divisor>[1-9]\d*))?\}")
+
+
+def decode(data: bytes, errors: str = "strict") -> str:
+    """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark.
+
+    `errors` is as for bytes.decode(). A last character that has been cut off is left out.
+    """
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return codecs.getincrementaldecoder("utf-16" if is_utf16 else "utf-8-sig")(errors).decode(data)
 
 
 def plural(count: int, noun: str) -> str:

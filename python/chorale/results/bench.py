@@ -33,7 +33,7 @@ SETTINGS = (
 UNNAMED_SETTINGS = ("mode", "file", "calls", "dtype", "op", "device")
 IN_PLACE = "in place"
 OUT_OF_PLACE = "out of place"
-HEAD_BYTES = 1 << 16  # Only so much of a file is searched for JSON that follows other text.
+HEAD_CHARACTERS = 1 << 16  # Only so much of a file is searched for JSON that follows other text.
 
 
 class Point(NamedTuple):
@@ -90,10 +90,10 @@ def _csv_records(data: bytes) -> list[Record]:
 
 def _records(data: bytes) -> list[Record]:
     """Return the rows of a JSON or CSV file as text. Raises ValueError or Failure."""
-    text = "\n".join(spreadsheet.lines_of(data)).lstrip()
+    text = spreadsheet.text_of(data).lstrip()
     if text.startswith("{"):
         return _json_records(text)
-    if any(line.rstrip() == "{" for line in spreadsheet.lines_of(data[:HEAD_BYTES])):
+    if any(line.rstrip() == "{" for line in text[:HEAD_CHARACTERS].splitlines()):
         raise ValueError("line 1 is not part of the JSON below it")
     return _csv_records(data)
 

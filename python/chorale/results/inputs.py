@@ -9,6 +9,7 @@ import os
 from typing import NamedTuple, Sequence
 
 from chorale._common.errors import Failure
+from chorale._common.text import decode
 from chorale.results import spreadsheet
 
 CURE = (
@@ -57,8 +58,7 @@ def _head_of(path: str) -> str:
     """Return the start of a file, spelt like a column's name."""
     with open(path, "rb") as file:
         head = file.read(HEAD_BYTES)
-    # In UTF-16, the names are ASCII with zero bytes.
-    return spreadsheet.column_name(head.replace(b"\0", b"").decode("latin-1"))
+    return spreadsheet.column_name(decode(head, errors="replace"))
 
 
 def _recognise_file(path: str) -> Input:

@@ -1,37 +1,26 @@
 """Reads a CSV file as spreadsheets save it, and writes text that spreadsheets do not evaluate.
 
-The reader accepts UTF-8, UTF-16 and Windows-1252, any line ends, and commas, semicolons, tabs or
-bars as separators. It skips empty rows and the title lines above the header. It knows nothing
-about the meaning of columns.
+The reader accepts commas, semicolons, tabs or bars as separators. It skips empty rows and the title
+lines above the header. It knows nothing about the meaning of columns.
 """
 
 from __future__ import annotations
 
-import codecs
 import csv
 import io
 import re
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Collection, Iterable, NamedTuple
+from typing import Collection, Iterable, Iterator
 
 from chorale._common.errors import Failure
+from chorale._common.text import decode
 
 MOST_BYTES = 64 << 20  # about 70,000 rows of a sweep
 MOST_TITLE_LINES = 50
-MOST_HEADER_CHARACTERS = 1 << 16
-MOST_LINES_PER_ROW = 50  # A quoted field may hold line breaks.
 FEWEST_KNOWN_COLUMNS = 2  # A line with fewer is no header.
 SEPARATORS = ",;\t|"
-# The mark of UTF-32 comes first, because it starts with that of UTF-16.
-BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 WORKBOOK_SIGNATURES = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx and .ods, and .xls
-DOS_END_OF_FILE = "\x1a"
 FORMULA = re.compile(r"'*[=+\-@]")
 
 
@@ -50,16 +39,6 @@ class Sheet:
     separator: str
 
 
-class _Split(NamedTuple):
-    fields: list[str] | None  # None if the quotes do not pair up
-    line_count: int
-
-
-class _HeaderPlace(NamedTuple):
-    line_index: int
-    separator: str
-
-
 # ---- text ----
 
 
@@ -75,35 +54,15 @@ def read(path: str) -> bytes:
     return data
 
 
-def _wide_encoding(data: bytes) -> str | None:
-    """Return the name of the encoding if it is UTF-16 or UTF-32."""
-    for mark, encoding in BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            return encoding
-    # Without a mark, UTF-16 shows in the header's ASCII letters: every second byte is zero.
-    if data[:16].count(0) == 8:
-        return "utf-16-be" if data[0] == 0 else "utf-16-le"
-    return None
-
-
-def _decoded(raw_line: bytes) -> str:
+def text_of(data: bytes) -> str:
+    """Return the text of a file. Raises Failure."""
+    if data.startswith(WORKBOOK_SIGNATURES):
+        raise Failure("a workbook or an archive, not text: save the table as CSV")
     try:
-        text = raw_line.decode("utf-8")
-    except UnicodeDecodeError:
-        text = raw_line.decode("cp1252", errors="replace")
-    # The csv module refuses zero bytes.
-    return text.lstrip("\ufeff").replace("\0", "\ufffd")
-
-
-def lines_of(data: bytes) -> list[str]:
-    """Decode the lines one by one, so that a damaged line cannot change how the others are read."""
-    encoding = _wide_encoding(data)
-    if encoding:
-        data = data.decode(encoding, errors="replace").encode("utf-8")
-    lines = [_decoded(raw_line) for raw_line in data.splitlines()]
-    if lines and lines[-1] == DOS_END_OF_FILE:
-        lines.pop()
-    return lines
+        return decode(data)
+    except UnicodeDecodeError as error:
+        line_number = error.object.count(b"\n", 0, error.start) + 1
+        raise Failure(f"line {line_number} is not in UTF-8: save the file as CSV UTF-8") from None
 
 
 # ---- rows ----
@@ -114,66 +73,53 @@ def column_name(text: str) -> str:
     return re.sub(r"[\s_-]+", "_", text.strip().lower())
 
 
-def _split_first_row(lines: Iterable[str], separator: str) -> _Split:
-    terminated = (text.rstrip(" ") + "\n" for text in lines)
-    reader = csv.reader(terminated, delimiter=separator, skipinitialspace=True, strict=True)
-    try:
-        fields = next(reader)
-    except csv.Error:
-        return _Split(None, 1)
-    return _Split([field.strip() for field in fields], reader.line_num)
+def _records(lines: list[str], separator: str) -> Iterator[Record]:
+    """Yield the rows of these lines. Raises Failure if a wrong quote would swallow other rows."""
+    reader = csv.reader(lines, delimiter=separator, skipinitialspace=True, strict=True)
+    while reader.line_num < len(lines):
+        first_line = reader.line_num + 1
+        try:
+            yield Record(first_line, [field.strip() for field in next(reader)])
+        except csv.Error:
+            if reader.line_num > first_line:
+                raise Failure(
+                    f"line {first_line}: a quotation mark is not closed: correct that line"
+                ) from None
+            yield Record(first_line, None)
 
 
-def _fields_of_line(text: str, separator: str) -> list[str]:
-    return _split_first_row([text], separator).fields or []
+def _known_count(text: str, separator: str, known: Collection[str]) -> int:
+    (record,) = _records([text], separator)
+    return len(set(map(column_name, record.fields or ())).intersection(known))
 
 
-def _find_header(lines: list[str], known: Collection[str]) -> _HeaderPlace:
-    """Find the first line and separator that give the most `known` column names."""
-    best = None
-    count_to_beat = FEWEST_KNOWN_COLUMNS - 1
-    for index, text in enumerate(lines[:MOST_TITLE_LINES]):
-        for separator in SEPARATORS:
-            fields = _fields_of_line(text[:MOST_HEADER_CHARACTERS], separator)
-            count = len({column_name(field) for field in fields}.intersection(known))
-            if count > count_to_beat:
-                best = _HeaderPlace(index, separator)
-                count_to_beat = count
-    if best is None:
+def _find_header(lines: list[str], known: Collection[str]) -> tuple[int, str]:
+    """Return the index of the first line, and the separator, that give the most `known` names."""
+    counts = {
+        (index, separator): _known_count(text, separator, known)
+        for index, text in enumerate(lines[:MOST_TITLE_LINES])
+        for separator in SEPARATORS
+    }
+    if max(counts.values(), default=0) < FEWEST_KNOWN_COLUMNS:
         raise Failure(
             "no header with the columns of a sweep, separated by commas, semicolons or tabs: "
-            "pass a runs.csv"
+            "pass a runs.csv in UTF-8"
         )
-    return best
-
-
-def _row_at(lines: list[str], index: int, separator: str, column_count: int) -> _Split:
-    """Split the row that starts at this line."""
-    if not lines[index]:
-        return _Split([], 1)
-    row = _split_first_row(lines[index : index + MOST_LINES_PER_ROW], separator)
-    if row.line_count > 1 and len(row.fields or ()) != column_count:
-        return _Split(None, 1)  # An unclosed quote must not swallow the following rows.
-    return row
+    return max(counts, key=counts.__getitem__)
 
 
 def parse(data: bytes, known: Collection[str]) -> Sheet:
     """Split a file into rows. The header is the line with the most `known` column names."""
-    if data.startswith(WORKBOOK_SIGNATURES):
-        raise Failure("a workbook or an archive, not text: save the table as CSV")
-    lines = lines_of(data)
+    lines = [text.rstrip(" \n") + "\n" for text in io.StringIO(text_of(data), newline=None)]
     header_index, separator = _find_header(lines, known)
-    header = _fields_of_line(lines[header_index], separator)
-    records = []
-    index = header_index + 1
-    while index < len(lines):
-        fields, line_count = _row_at(lines, index, separator, len(header))
-        is_empty = fields is not None and not any(fields)
-        repeats_header = fields == header
-        if not is_empty and not repeats_header:
-            records.append(Record(index + 1, fields))
-        index += line_count
-    return Sheet(header, records, separator)
+    lines[:header_index] = ["\n"] * header_index  # The rows keep their line numbers.
+    first, *rows = (
+        record
+        for record in _records(lines, separator)
+        if record.fields is None or any(record.fields)
+    )
+    header = first.fields or []
+    return Sheet(header, [row for row in rows if row.fields != header], separator)
 
 
 # ---- numbers ----
@@ -246,16 +192,11 @@ def real(text: str, mark: str) -> str:
 
 
 def whole(text: str, mark: str) -> str:
-    """Return a whole number without separators and decimals. Other text is returned as it is."""
-    marks_to_try = ",." if mark == "," else ".,"
-    for tried_mark in marks_to_try:
-        spelling = plain(text, tried_mark)
-        if spelling is None:
-            continue
-        number = Decimal(spelling)
-        if number == int(number):
-            return str(int(number))
-    return text
+    """Like real(), but a whole number gets no decimals, and text that is no number is kept."""
+    if plain(text, ".") is None and plain(text, ",") is None:
+        return text
+    number = Decimal(real(text, mark))
+    return str(int(number)) if number == int(number) else text
 
 
 # ---- writing ----

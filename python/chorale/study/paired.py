@@ -6,13 +6,13 @@ normal. With Bonferroni's correction, all intervals of a set hold together with 
 
 from __future__ import annotations
 
-import functools
 import math
 import statistics
 from typing import NamedTuple, Sequence
 
+from chorale._common.student import critical_t
+
 RISK = 0.05  # that any interval of a set misses its true value
-BISECTIONS = 60
 POWER = 0.8  # the chance with which seeds_to_decide() wants to find a true lead
 MOST_SEEDS = 100  # that it considers
 
@@ -24,33 +24,6 @@ class Lead(NamedTuple):
     @property
     def is_certain(self) -> bool:
         return self.interval is not None and self.interval[0] > 0
-
-
-def _share_within(angle: float, freedom: int) -> float:
-    """Return P(|T| < sqrt(freedom) tan(angle)), by Abramowitz and Stegun, 26.7.3 and 26.7.4."""
-    is_odd = freedom % 2 == 1
-    term = math.cos(angle) if is_odd else 1.0
-    series = 0.0
-    for power in range(freedom % 2, freedom - 1, 2):
-        series += term
-        term *= math.cos(angle) ** 2 * (power + 1) / (power + 2)
-    if is_odd:
-        return 2 / math.pi * (angle + math.sin(angle) * series)
-    return math.sin(angle) * series
-
-
-@functools.lru_cache(maxsize=None)
-def critical_t(risk: float, freedom: int) -> float:
-    """Return the value that |T| exceeds with this probability, for so many degrees of freedom."""
-    low = 0.0
-    high = math.pi / 2
-    for _ in range(BISECTIONS):
-        middle = (low + high) / 2
-        if _share_within(middle, freedom) < 1 - risk:
-            low = middle
-        else:
-            high = middle
-    return math.sqrt(freedom) * math.tan(high)
 
 
 def seeds_to_decide(differences: Sequence[float], comparisons: int) -> int | None:

@@ -11,6 +11,7 @@ from typing import Any, Sequence
 
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale._common.spec import without_brackets
+from chorale._common.text import decode
 from chorale.lab.options import plain
 from chorale.results.training.scored_models import AVERAGE, OWN
 
@@ -78,7 +79,7 @@ def _options_in(words: Sequence[str]) -> KeyValues:
 def _recipe_text(recipe: str) -> str:
     """Return a recipe's text. A bad recipe has none here, because the first probe reports it."""
     try:
-        return pathlib.Path(plain("recipe", recipe)[0]).read_text(encoding="utf-8-sig")
+        return decode(pathlib.Path(plain("recipe", recipe)[0]).read_bytes(), errors="replace")
     except (ValueError, OSError):
         return ""
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import codecs
 import collections
 import os
 import re
 
 from chorale._common.errors import Failure
+from chorale._common.text import decode
 
 MOST_MIB = 4
 MOST_BYTES = MOST_MIB << 20
@@ -70,7 +70,7 @@ def read(path: str) -> dict[str, int]:
 
 
 def _read_text(path: str) -> str:
-    """Return the text of a file in UTF-8, or in UTF-16 as Windows writes it. Raises Failure."""
+    """Return the text of a file. Raises Failure."""
     try:
         with open(path, "rb") as file:
             data = file.read(MOST_BYTES + 1)
@@ -78,8 +78,7 @@ def _read_text(path: str) -> str:
         raise Failure(f"{path}: {error.strerror}: {CURE_FOR_FILE}") from None
     if len(data) > MOST_BYTES:
         raise Failure(f"{path}: larger than {MOST_MIB} MiB: {CURE_FOR_FILE}")
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
+    return decode(data, errors="replace")  # No host has such a character, but a comment may.
 
 
 def _normalize(line: str) -> str:
