@@ -110,7 +110,7 @@ OPTIONS = [
     ),
     Option("bare", None, "leave out the title and the footnotes, and print them instead", FLAG),
 ]
-COMMAND = Command("chorale plot", USAGE, OPTIONS, words=True, prefixes=True)
+COMMAND = Command("chorale plot", USAGE, OPTIONS, words=True)
 
 
 def parse(arguments: list[str]) -> Values:

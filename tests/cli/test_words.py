@@ -12,7 +12,7 @@ from unittest import mock
 
 from tests.running import run_chorale
 
-SYNONYMS = [("method", "allreduce"), ("pass", "step"), ("bytes", "sizes"), ("workers", "gpus")]
+SYNONYMS = [("method", "allreduce"), ("bytes", "sizes"), ("workers", "gpus")]
 TINY = "--model=lenet --image-size=16 --data=synthetic --batch=2"
 
 
@@ -179,13 +179,6 @@ class Words(unittest.TestCase):
         self.assertCountEqual([path.name for path in self.folder.iterdir()], ["data", "mine"])
         self.assertTrue((self.folder / "mine/data.json").exists())
 
-    def test_in_a_study_step_keeps_its_released_meaning(self):
-        study = "study -n 2 --gpus=2 --method=ring --profile=p100-fp32 --dry-run --no-controls"
-        self.assertRegex(self.chorale(f"{study} --step=7 -- {TINY}").stdout, r"\| +7 \|")
-        self.assertIn(
-            "--pass is", self.chorale(f"{study} --steps=7 --step 5ms -- {TINY}", 2).stderr
-        )
-
     def test_each_mistake_gets_its_hint(self):
         for command, hint in (
             ("sim train --model=resnet50", "--profile"),
@@ -213,10 +206,11 @@ class Words(unittest.TestCase):
             ("sim --batch-size=64", "--profile=a100-amp; unknown option --batch-size"),
             ("sim step --method=rong", "--profile=a100-amp; unknown algorithm rong"),
             ("train train.py", "chorale.launch"),
-            ("study --dataset=a", "--data: put that after --"),
+            ("study --step=7", "use --steps for the number of steps, or --pass"),
+            ("sweep --step=7", "use --steps for the number of steps, or --pass"),
             ("calibrate osu.log --ranks=8", "-n and --node-workers"),
             ("bench all_gather", "is read as --method: all_gather is not an allreduce"),
-            ("study --algo=ring", "did you mean --method?"),
+            ("study --methd=ring", "did you mean --method?"),
             ("sweep --nodes=2", "--gpus-per-node"),
             ("plan --pass=soon", "--pass=soon"),
             ("simulate train -n 2 --platform=ideal", "did you mean sim?; the model is missing"),
@@ -278,7 +272,7 @@ class Words(unittest.TestCase):
             f"{train} --out-dir=c",
             f"{train} --out=a --nodes=2x1 -n 1",
             f"{train} --out=b --batch-size=2 --learning-rate=0.1 --bucket-size=25M",
-            "sweep --algo=ring --np=2 --nodes=2x1 --modes=simulated --dry-run",
+            "sweep --methd=ring --wokers=2 --nodes=2x1 --modes=simulated --dry-run",
         ):
             with self.subTest(command):
                 self.chorale(self.cured(command))

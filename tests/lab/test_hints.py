@@ -7,7 +7,6 @@ import ast
 import json
 import os
 import re
-import shlex
 
 from tests.running import PROGRAM, ROOT, run_chorale, run_command
 from tests.study.study_tools import WithStudies
@@ -100,31 +99,6 @@ class Hints(WithStudies):
                 for key in keys:
                     for option in self.proposed(rejected, key):
                         self.succeeds(self.sweep("--dry-run", *kept.split(), option))
-
-    def test_a_corrected_command_can_be_pasted(self):
-        sweep = self.sweep("--dry-run", "--batch-size", "8", "--out=a 'b'; c")
-        study = self.study(self.TIMED, "--steps=3", "--algo=gossip")
-        for rejected, expected in (sweep, "--batch"), (study, "--method=gossip"):
-            self.assertEqual(rejected.returncode, 2)
-            program, *words = shlex.split(rejected.stderr.partition("; corrected command: ")[2])
-            self.assertEqual(program, "chorale")
-            self.assertIn(expected, words)
-            done = run_chorale(words, code=None, cwd=self.folder)
-            self.succeeds(done)
-        self.assertIn("--out=a 'b'; c", shlex.split(sweep.stderr))
-
-    def test_no_command_is_proposed_that_would_be_rejected(self):
-        for words in ["--batch-size=many"], ["--batch-size=8", "--zzz"]:
-            rejected = self.sweep("--dry-run", *words)
-            self.assertIn("did you mean --batch?", rejected.stderr)
-            self.assertNotIn("corrected command", rejected.stderr)
-
-    def test_the_script_proposes_itself(self):
-        command = [ROOT / "experiments/sweep.sh", "--no-setup", "--batch-size=8"]
-        rejected = run_command(command, code=None)
-        self.assertRegex(
-            rejected.stderr, r"; corrected command: experiments/sweep.sh --no-setup --batch=8$"
-        )
 
     def test_a_cluster_proposes_no_emulated_link(self):
         rejected = self.sweep("--dry-run", CLUSTER, "--link=1Gbit/s")

@@ -95,28 +95,35 @@ class Parser(unittest.TestCase):
         )
         self.assertIs(COMMAND.parse([]).record, False)
 
-    def test_words_and_prefixes(self):
-        values = Command("try", "", TABLE, words=True, prefixes=True).parse(
-            "a --work=8 b -- --record".split()
-        )
-        self.assertEqual(
-            (values.words, values.workers, values.record), (["a", "b", "--record"], [8], False)
-        )
+    def test_words_stand_anywhere_and_options_end_at_two_dashes(self):
+        words = ["a", "-n8", "b", "--rate", "0.5", "-", "--", "--Record", "--", "-h"]
+        values = Command("try", "", TABLE, words=True).parse(words)
+        self.assertEqual(values.words, ["a", "b", "-", "--Record", "--", "-h"])
+        self.assertEqual((values.workers, values.rate, values.record), ([8], 0.5, False))
 
-    def test_an_abbreviation_keeps_meaning_the_older_option(self):
-        table = [*TABLE, Option("wire", None, "a later option", since=(0, 8))]
-        command = Command("try", "", table, prefixes=True)
-        self.assertEqual(command.key_of("--w"), ("workers", None))
-        self.assertEqual(command.key_of("--wi"), ("wire", None))
+    def test_a_value_may_look_like_an_option(self):
+        for words, spec in (
+            (["--spec=--Rate=a_B"], "--Rate=a_B"),
+            (["--spec", "ring --Rate=1"], "ring --Rate=1"),
+            (["--spec", "-5"], "-5"),
+            (["--spec=a", "--spec=", "--spec=b"], "b"),
+        ):
+            self.assertEqual(COMMAND.parse(words).spec, spec)
+
+    def test_one_command_line_leaves_nothing_for_the_next(self):
+        COMMAND.parse(["--record", "--spec=a"])
+        self.assertEqual(COMMAND.parse([]).given, {})
 
     def test_bad_input_gets_one_line(self):
         for words, cause in (
             ("--wrokers=2", "did you mean --workers?"),
             ("-workers=2", "did you mean --workers?"),
             ("--work=2", "unknown"),
-            ("file", "unknown"),
-            ("--record=1", "no value"),
+            ("file", "unexpected word"),
+            ("--record=1", "--record"),
             ("--rate", "missing"),
+            ("--rate=--", "--rate"),
+            ("--x --y=1", "--x: unknown option: leave it out (--help lists the options); --y"),
             ("--rate --record", "missing"),
             ("--timing-skip=0", "1 to 2000"),
             ("--order=x", "near, far"),
@@ -135,15 +142,6 @@ class Parser(unittest.TestCase):
             self.assertEqual(COMMAND.parse(["-n", "1,8", "--rate=0.5"]).workers, [1, 8])
             self.assertIsNone(COMMAND.parse(["--sizes=1K"], lenient=True).sizes)
             self.assertIn("run experiments/setup.sh", ended(COMMAND, "--sizes=1K")[0])
-
-    def test_an_old_program_is_known_by_its_exit_code(self):
-        with tempfile.TemporaryDirectory() as folder:
-            old = Path(folder, "chorale")
-            old.write_text("#!/bin/sh\necho 'chorale: any words' >&2\nexit 2\n")
-            old.chmod(0o755)
-            with mock.patch.object(options, "PROGRAM", str(old)):
-                self.assertIn("run experiments/setup.sh", ended(COMMAND, "--sizes=1K")[0])
-        self.assertRaisesRegex(ValueError, "not a size", options.plain, "size", "unknown command")
 
     def test_a_converters_own_failure_is_not_taken_for_a_missing_program(self):
         def fail(_text):

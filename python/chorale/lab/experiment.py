@@ -335,15 +335,9 @@ class Experiment:
             f"{synopsis}\n{description}",
             [*self.options, *added],
             words=bool(self.arguments),
-            prefixes=True,
             advise=self._advice,
             missing=self._missing,
-            whole_command=self._whole_command,
         )
-
-    def _whole_command(self, arguments: list[str]) -> list[str]:
-        """Return the words that start this script with these arguments."""
-        return [sys.argv[0], *arguments]
 
     def _advice(self, _key: str) -> str | None:
         """Return the fix for an unknown option, if the script knows one."""

@@ -4,23 +4,18 @@ Your script gets the same option syntax and --help layout as chorale's own comma
 the same units and ranges, such as 25MB or 1K..1M.
 """
 
-# Users' own experiments import this module, so its public names and keywords must keep working.
-
 from __future__ import annotations
 
-import contextlib
-import copy
+import argparse
 import difflib
-import io
-import itertools
+import functools
 import json
 import os
 import re
-import shlex
 import sys
 import textwrap
 from dataclasses import dataclass
-from typing import Any, Callable, Dict, Iterator, NamedTuple, NoReturn, Sequence
+from typing import Any, Callable, Dict, NamedTuple, NoReturn, Sequence
 
 from chorale._common import inputs, program
 from chorale._common.errors import WRONG_USAGE, Failure
@@ -35,22 +30,8 @@ COLUMNS = 100
 PLACEHOLDERS = {"int": "N", "real": "NUMBER", "string": "TEXT"}  # for a value in the help
 
 # Each key of a pair stands for the other, unless a script has both. base/option.c has these too.
-_PAIRS = [("allreduce", "method"), ("step", "pass"), ("bytes", "sizes"), ("workers", "gpus")]
+_PAIRS = [("allreduce", "method"), ("bytes", "sizes"), ("workers", "gpus")]
 _SYNONYMS = {**dict(_PAIRS), **{second: first for first, second in _PAIRS}}
-
-# Maps other tools' option names to chorale's, so that the error for --np can suggest --workers.
-FOREIGN = {
-    **dict.fromkeys(["algo", "algorithm", "algorithms"], "allreduce"),
-    **dict.fromkeys(["np", "ranks", "world-size", "nproc-per-node"], "workers"),
-    **dict.fromkeys(["network", "bandwidth"], "platform"),
-    **dict.fromkeys(["time", "duration"], "budget"),
-    "dataset": "data",
-    "arch": "model",
-    "batch-size": "batch",
-    "learning-rate": "lr",
-}
-
-NotBuilt = Failure  # Release 0.4.0 has this name for the exception of plain().
 
 # ---- values ----
 
@@ -88,34 +69,23 @@ def platform_notes(platform: str) -> list[str]:
     return [re.sub(r"^chorale: ", "", line) for line in done.stderr.splitlines()]
 
 
-def _program_can_parse() -> bool:
-    """False if the program is missing, or too old to have the command `parse`."""
-    try:
-        return program.run([PROGRAM, "parse", "--help=json"]).returncode == 0
-    except OSError:
-        return False
-
-
-def _not_built() -> Failure:
-    path = os.path.relpath(PROGRAM)
-    return Failure(f"{path} is missing or out of date: run experiments/setup.sh")
+class _MissingProgram(Failure):
+    pass
 
 
 def plain(kind: str, *text: str) -> list[str]:
     """Run `chorale parse KIND TEXT`, and return the lines that it prints.
 
     `chorale parse` converts a value with a unit or a range, such as 25MB, to plain numbers. This
-    function raises ValueError for invalid text, and Failure if the chorale program is missing or
-    too old.
+    function raises ValueError for invalid text, and Failure if the chorale program is missing.
     """
     try:
         done = program.run([PROGRAM, "parse", kind, *text])
     except OSError:
-        raise _not_built() from None
+        path = os.path.relpath(PROGRAM)
+        raise _MissingProgram(f"{path} is missing: run experiments/setup.sh") from None
     if done.returncode == 0:
         return done.stdout.splitlines()
-    if not _program_can_parse():  # Bad text and an unknown command have the same exit code.
-        raise _not_built()
     raise ValueError(program.cause(done))
 
 
@@ -206,9 +176,6 @@ class Option(NamedTuple):
     same_as: str | None = None  # if this option is an alias, the name of the original
     repeats: bool = False  # The texts of several uses are joined. Otherwise the last use counts.
     joiner: str = " "
-    # The release that added the option to an existing script, such as (0, 6). An abbreviation keeps
-    # standing for an older option.
-    since: tuple[int, ...] = ()
 
     def described(self) -> dict[str, Any]:
         """Return the option's description as --help=json prints it."""
@@ -275,21 +242,56 @@ def _key_in(word: str) -> str:
     return word.partition("=")[0].lstrip("-").lower().replace("_", "-")
 
 
+def _is_option(word: str) -> bool:
+    return word.startswith("-") and word != "-"
+
+
+def _with_key(key: str, text: str) -> tuple[str, str]:
+    return key, text
+
+
+class _Parser(argparse.ArgumentParser):
+    """Collects the (key, text) of all typed options in `typed`. A missing text is None."""
+
+    def __init__(self) -> None:
+        super().__init__(add_help=False, allow_abbrev=False)
+        self.set_defaults(typed=[])
+
+    def add(self, option: Option, synonym: str | None) -> None:
+        flags = [f"--{name}" for name in (option.key, synonym) if name]
+        if option.letter:
+            flags.append(f"-{option.letter}")
+        if option.type is FLAG:  # FLAG converts any text to True, and the empty default to False.
+            self.add_argument(
+                *flags, dest="typed", action="append_const", const=(option.key, "yes")
+            )
+            return
+        self.add_argument(
+            *flags,
+            dest="typed",
+            action="append",
+            nargs="?",
+            const=(option.key, None),
+            type=functools.partial(_with_key, option.key),
+        )
+
+    def error(self, message: str) -> NoReturn:
+        raise argparse.ArgumentError(None, message)
+
+
 class Command:
-    """The command-line parser of one script.
+    """The command line of one script, which is parsed by argparse.
 
     `name` is the prefix of error messages, and `usage` is the text at the top of --help. If `words`
-    is true, the script accepts positional arguments. If `prefixes` is true, the user may abbreviate
-    an option to a unique prefix, as in argparse. If `bare_methods` is true, `script ring` is short
-    for `script --method=ring`.
+    is true, the script accepts positional arguments. If `bare_methods` is true, `script ring` is
+    short for `script --method=ring`.
 
-    Three optional callbacks extend the error message for an unknown option:
+    Two optional callbacks extend the error message for an unknown option:
 
-    advise         gets the unknown option's name, and returns a suggestion or None
-    missing        a function that checks for required options; it gets the names of the valid
-                   options that the user gave, and returns an error message for each required option
-                   that is absent
-    whole_command  prepends the script's name to a list of arguments, to show a corrected command
+    advise   gets the unknown option's name, and returns a suggestion or None
+    missing  a function that checks for required options; it gets the names of the valid options
+             that the user gave, and returns an error message for each required option that is
+             absent
     """
 
     def __init__(
@@ -298,21 +300,22 @@ class Command:
         usage: str,
         options: Sequence[Option],
         words: bool = False,
-        prefixes: bool = False,
+        *,
         advise: Callable[[str], str | None] | None = None,
         missing: Callable[[set[str]], list[str]] | None = None,
         bare_methods: bool = False,
-        whole_command: Callable[[list[str]], list[str]] | None = None,
     ) -> None:
-        self.whole_command = whole_command
         self.bare_methods = bare_methods
         self.advise = advise
         self.missing = missing
         self.name = name
         self.usage = usage.strip("\n") + "\n"
         self.takes_words = words
-        self.prefixes = prefixes
         self.options = {option.key: option for option in options}
+        self._names = [*self.options, "help", *filter(None, map(self._synonym, self.options))]
+        self._parser = _Parser()
+        for option in self.options.values():
+            self._parser.add(option, self._synonym(option.key))
 
     def _synonym(self, key: str) -> str | None:
         """Return the other key by which the user can name this option."""
@@ -356,153 +359,69 @@ class Command:
             self.refuse(f"--help={topic}: unknown group: use {topics}")
         return [topic]
 
-    def key_of(self, word: str) -> tuple[str, str | None]:
-        """Return the key and the value in --key, --key=value, -k, -k=value or -kvalue.
-
-        The value is None if the word has none.
-        """
-        return self._find(word) or self.refuse(self._unknown(word))
-
-    def _find(self, word: str) -> tuple[str, str | None] | None:
-        head, equals, text = word.partition("=")
-        value = text if equals else None
-        key = _key_in(word)
-        keys = [*self.options, "help"]
-
-        letters = self._keys_by_letter()
-        if head in letters:
-            return letters[head], value
-        # A long key with a single dash, such as -name, is not the letter -n with the value "ame".
-        if word[:2] in letters and key not in keys:
-            return letters[word[:2]], word[2:]
-
-        if head.startswith("--"):
-            if key in keys:
-                return key, value
-            completions = self._oldest([other for other in keys if other.startswith(key)])
-            if self.prefixes and len(completions) == 1:
-                return completions[0], value
-            if _SYNONYMS.get(key) in keys:
-                return _SYNONYMS[key], value
-        return None
-
-    def _oldest(self, keys: list[str]) -> list[str]:
-        added = {key: self.options[key].since if key in self.options else () for key in keys}
-        return [key for key in keys if added[key] == min(added.values())]
-
-    def _unknown(self, word: str) -> str:
-        head = word.partition("=")[0]
-        return f"{head}: unknown option: {self._cure(_key_in(word))}"
-
     def _cure(self, key: str) -> str:
         advice = self.advise(key) if self.advise else None
         if advice:
             return advice
-        if key in ("nodes", "nnodes") and "gpus-per-node" in self.options:
-            return "leave it out, because -n and --gpus-per-node give the nodes"
-        meant = self._meant(key)
-        return f"did you mean --{meant}?" if meant else "leave it out (--help lists the options)"
-
-    def _meant(self, key: str) -> str | None:
-        """Return the option that an unknown key most likely stands for."""
-        if FOREIGN.get(key) in self.options:
-            return _shown(FOREIGN[key])
-        keys = [*self.options, "help", *filter(None, map(self._synonym, self.options))]
+        if key == "step" and "pass" in self.options:  # In chorale sim, it stands for --pass.
+            return "use --steps for the number of steps, or --pass for the time of one"
         # Another first letter makes another word, as in nodes and modes.
-        alike = [other for other in keys if other[:1] == key[:1]]
+        alike = [name for name in self._names if name[:1] == key[:1]]
         similar = difflib.get_close_matches(key, alike, n=1, cutoff=0.65)
-        return similar[0] if similar else None
+        if similar:
+            return f"did you mean --{similar[0]}?"
+        return "leave it out (--help lists the options)"
 
-    def _accepts(self, arguments: Sequence[str]) -> bool:
-        quiet = copy.copy(self)
-        quiet.whole_command = None
-        with contextlib.redirect_stdout(io.StringIO()), contextlib.redirect_stderr(io.StringIO()):
-            try:
-                quiet.parse(arguments, lenient=True)
-            except (SystemExit, Failure):
-                return False
-        return True
-
-    def _corrected(self, unknown: Sequence[str], arguments: Sequence[str]) -> str | None:
-        """Return the command with each unknown option replaced, if the parser accepts that."""
-        if self.whole_command is None:
-            return None
-        own = list(itertools.takewhile(lambda word: word != "--", arguments))
-        words = list(arguments)
-        for index, word in enumerate(own):
-            if word not in unknown:
-                continue
-            meant = self._meant(_key_in(word))
-            has_other_advice = self.advise is not None and self.advise(_key_in(word))
-            if meant is None or has_other_advice:
-                return None
-            _, equals, value = word.partition("=")
-            words[index] = f"--{meant}{equals}{value}"
-        command = shlex.join(self.whole_command(words))
-        return command if command.isprintable() and self._accepts(words) else None
-
-    def _refuse_unknown(self, first: str, arguments: Sequence[str]) -> NoReturn:
+    def _refuse_unknown(self, unknown: Sequence[str], known_keys: set[str]) -> NoReturn:
         """Name all unknown and missing options at once, so that the next try can succeed."""
-        unknown = [first]
-        known = set()
-        for word in itertools.takewhile(lambda word: word != "--", arguments):
-            found = self._find(word)
-            if found:
-                known.add(found[0])
-            elif word.startswith("--") and word not in unknown:
-                unknown.append(word)
-        lacking = self.missing(known) if self.missing else []
-        faults = [*map(self._unknown, unknown), *lacking]
-        corrected = None if lacking else self._corrected(unknown, arguments)
-        if corrected:
-            faults.append(f"corrected command: {corrected}")
+        faults = [
+            f"{word.partition('=')[0]}: unknown option: {self._cure(_key_in(word))}"
+            for word in dict.fromkeys(unknown)
+        ]
+        if self.missing:
+            faults += self.missing(known_keys)
         self.refuse("; ".join(faults))
 
-    def _keys_by_letter(self) -> dict[str, str]:
-        keys = {"-h": "help"}
-        for option in self.options.values():
-            if option.letter:
-                keys[f"-{option.letter}"] = option.key
-        return keys
+    def _respelt(self, word: str) -> str:
+        """Return --batch-size=8 for --Batch_Size=8. Other words stay as they are."""
+        key = _key_in(word)
+        is_letter = len(key) == 1 and not word.startswith("--")
+        if is_letter or not _is_option(word) or key not in self._names:
+            return word
+        if not word.startswith("--"):  # argparse would read -out=a as -o with the value ut=a.
+            self.refuse(f"-{key}: unknown option: did you mean --{key}?")
+        _, equals, text = word.partition("=")
+        return f"--{key}{equals}{text}"
 
-    def pairs(self, arguments: Sequence[str]) -> Iterator[tuple[str | None, str]]:
-        """Yield (name, text) for each option, and (None, word) for each positional argument.
+    def _print_help_if_asked(self, words: Sequence[str]) -> None:
+        for word in words:
+            flag, _, topic = word.partition("=")
+            if flag in ("-h", "--help"):
+                # This is a single write, because a reader such as `head` may close the pipe.
+                sys.stdout.write(self.help(topic) + "\n")
+                sys.exit(0)
+
+    def split(self, arguments: Sequence[str]) -> tuple[list[tuple[str, str]], list[str]]:
+        """Return the (key, text) of each option in the typed order, and the positional arguments.
 
         If the arguments include --help, this method prints the help and exits.
         """
-        rest = list(arguments)
-        while rest:
-            word = rest.pop(0)
-            is_option = word.startswith("-") and word != "-"
-            if self.takes_words and word == "--":
-                for other in rest:
-                    yield None, other
-                return
-            if (self.takes_words or self.bare_methods) and not is_option:
-                yield None, word
-            elif self._find(word) is None:
-                self._refuse_unknown(word, arguments)
-            else:
-                yield self._read_option(word, rest)
-
-    def _read_option(self, word: str, rest: list[str]) -> tuple[str, str]:
-        """Return an option's key and text. If the text is the next word, remove it from `rest`."""
-        key, text = self.key_of(word)
-        if key == "help":
-            # This is a single write, because a reader such as `head` may close the pipe.
-            sys.stdout.write(self.help(text or "") + "\n")
-            sys.exit(0)
-        if self.options[key].type is FLAG:
-            if text is not None:
-                self.refuse(f"--{key} takes no value")
-            return key, "yes"  # FLAG converts any text to True, and the empty default to False.
-        if text is None:
-            if not rest or rest[0].startswith("--"):
+        end = arguments.index("--") if "--" in arguments else len(arguments)
+        own = [self._respelt(word) for word in arguments[:end]]
+        self._print_help_if_asked(own)
+        try:
+            found, others = self._parser.parse_known_args(own)
+        except argparse.ArgumentError as error:
+            self.refuse(f"{error}: see --help")
+        if unknown := list(filter(_is_option, others)):
+            self._refuse_unknown(unknown, {key for key, _ in found.typed})
+        for key, text in found.typed:
+            if text is None:
                 self.refuse(f"--{_shown(key)}: its value is missing: --{_shown(key)}=...")
-            text = rest.pop(0)
-        # As a prefix, --step means --steps. With a unit of time, it can only mean --pass.
-        is_time = word.partition("=")[0] == "--step" and text.endswith("s")
-        return "pass" if is_time and "pass" in self.options else key, text
+        words = [*others, *arguments[end + 1 :]]
+        if words and not (self.takes_words or self.bare_methods):
+            self.refuse(f'unexpected word "{words[0]}": options must begin with --')
+        return found.typed, words
 
     def parse(self, arguments: Sequence[str], lenient: bool = False) -> Values:
         """Parse the arguments and return the options' values, or print an error and exit.
@@ -513,17 +432,13 @@ class Command:
         """
         values = Values()
         values.given = {}
-        values.words = []
+        typed, values.words = self.split(arguments)
         texts: dict[str, str] = {}  # Unlike `given`, this resolves an option's other names.
-        for typed_key, text in self.pairs(arguments):
-            if typed_key is None:
-                values.words.append(text)
-                continue
+        for typed_key, text in typed:
             option = self.options[self.options[typed_key].same_as or typed_key]
-            if option.repeats and text and texts.get(option.key):  # An empty value clears a list.
-                text = texts[option.key] + option.joiner + text
-            texts[option.key] = text
-            values.given[typed_key] = text
+            is_added = option.repeats and text and texts.get(option.key)  # "" clears a list.
+            texts[option.key] = texts[option.key] + option.joiner + text if is_added else text
+            values.given[typed_key] = texts[option.key]
 
         if self.bare_methods and values.words:
             if "allreduce" in texts:
@@ -547,9 +462,7 @@ class Command:
         except ValueError as error:
             in_one_line = ",".join(str(text).splitlines())
             self.refuse(f"--{_shown(option.key)}={in_one_line}: {error}")
-        except Failure as failure:
-            if _program_can_parse():
-                raise  # The converter has a reason of its own.
+        except _MissingProgram as failure:
             if lenient:
                 return None
             sys.exit(f"{self.name}: {failure}")

@@ -19,7 +19,7 @@ from typing import Iterable
 
 from chorale._common.errors import Failure
 from chorale.lab.experiment import digest
-from chorale.lab.options import FOREIGN, Option, Values, plain, platform_notes
+from chorale.lab.options import Option, Values, plain, platform_notes
 from chorale.lab.tables import Row, Rows, markdown
 from chorale.study import grid
 from chorale.study.run import Study
@@ -62,9 +62,6 @@ class Command(Study):
         """Return the package, after which the log of a study is named."""
         return pathlib.Path(__file__).resolve().parent
 
-    def _whole_command(self, arguments: list[str]) -> list[str]:
-        return ["chorale", "study", *arguments]
-
     def _advice(self, key: str) -> str | None:
         if key in SET_BY_STUDY:
             return f"use {SET_BY_STUDY[key]}"
@@ -75,9 +72,6 @@ class Command(Study):
         keys_of_train = {option["key"] for option in described["options"]}
         if key in keys_of_train:
             return "it is an option of chorale train: put it after --"
-        own_keys = {option.key for option in self.options}
-        if FOREIGN.get(key) in keys_of_train - own_keys:
-            return f"chorale train calls it --{FOREIGN[key]}: put that after --"
         return None
 
     def _missing(self, keys: set[str]) -> list[str]:

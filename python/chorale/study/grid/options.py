@@ -144,7 +144,6 @@ _OPTIONS = [
         None,
         "compare every method only with this one, named as in --method or --entry; "
         "fewer comparisons need fewer seeds (default: compare all pairs)",
-        since=(0, 6),
     ),
     Option("workers", "8", "number of simulated workers, or a list", COUNTS, letter="n"),
     _repeated(
@@ -196,14 +195,12 @@ _OPTIONS = [
         None,
         "let a PyTorch script evaluate each worker's own model instead of the average of all",
         FLAG,
-        since=(0, 9),
     ),
     Option(
         "shared-model",
         None,
         "let a PyTorch script save and evaluate the shared model of a method such as DiLoCo",
         FLAG,
-        since=(0, 6),
     ),
     Option(
         "tune-by",
@@ -216,7 +213,7 @@ _OPTIONS = [
         None,
         "placeholders of a script whose values do not change the time of a step, such as dropout",
         lambda text: [_key_of(item) for item in _items(text)],
-    )._replace(since=(0, 9)),
+    ),
     Option(
         "profile",
         None,
@@ -238,7 +235,6 @@ _OPTIONS = [
         "speed at which the simulator assumes that gradients are summed: the speed in the "
         "platform file, or a GPU's (default: gpu if you give --pass or a GPU's profile)",
         choice("platform", "gpu"),
-        since=(0, 6),
     ),
     Option("jobs", None, "maximum parallel runs (default: use all cores)", whole(1, 4096)),
     Option("dry-run", None, "only print each method's steps and the study's duration", FLAG),

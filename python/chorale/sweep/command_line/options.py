@@ -15,6 +15,7 @@ from .setting_table import GROUPS, SETTINGS
 SCRIPT_RESULTS = os.path.join(values.ROOT, "results")
 CLUSTER_DEFAULTS = {"modes": "measured"}
 GPU_CLUSTER_DEFAULTS = {"image-size": "224", "batch": "32"}  # as in ChainerMN's experiment
+ADVICE = {"nodes": "leave it out, because -n and --gpus-per-node give the nodes"}
 
 USAGE = """usage: chorale sweep [[--method=]SPECS] [options]
        experiments/sweep.sh [options]    builds chorale first, and writes into the checkout
@@ -49,7 +50,7 @@ COMMAND = Command(
     USAGE,
     [setting.option(group) for group in GROUPS for setting in GROUPS[group]],
     bare_methods=True,
-    whole_command=whole_command,
+    advise=ADVICE.get,
 )
 usage_error = COMMAND.refuse
 
@@ -132,7 +133,8 @@ def parse(argv: Sequence[str]) -> Values:
     platforms  all platforms, of which `platform` is the first
     """
     # --check-options may run before the program is built. Some values are then None.
-    only_checks = "check-options" in dict(COMMAND.pairs(argv))
+    pairs, _ = COMMAND.split(argv)
+    only_checks = "check-options" in dict(pairs)
     options = COMMAND.parse(argv, lenient=only_checks)
     given = options.given
     for name in given:

@@ -14,7 +14,6 @@ from . import catalogue, forms, origin
 from .cells import OwnOptions
 
 EXAMPLE = "--entry='ring --bucket=4M'"
-# Unlike the sweep's own parser, this proposes no corrected command, which would lack the rest.
 ENTRY = Command("sweep: --entry", COMMAND.usage, list(COMMAND.options.values()), words=True)
 
 
@@ -47,14 +46,14 @@ def _own_text(name: str, typed: str) -> str:
 def _read(line: str) -> _Typed:
     """Read one value of --entry. Exits after wrong usage."""
     try:
-        pairs = list(ENTRY.pairs(shlex.split(line)))
-        if not pairs or pairs[0][0] is not None:
+        words = shlex.split(line)
+        pairs, specs = ENTRY.split(words)
+        if not specs or words[0].startswith("-"):
             raise ValueError(f"begin with an algorithm, as in {EXAMPLE}")
-        own = {name: _own_text(name, text) for name, text in pairs if name}
+        own = {name: _own_text(name, text) for name, text in pairs}
     except ValueError as error:
         usage_error(f"--entry={shlex.quote(line)}: {error}")
-    specs = " ".join(word for name, word in pairs if name is None)
-    return _Typed(specs, tuple(sorted(own.items())))
+    return _Typed(" ".join(specs), tuple(sorted(own.items())))
 
 
 def _canonical(lists: Sequence[_Typed]) -> list[Entry]:
