@@ -9,6 +9,7 @@ simulated workers instead, use `python3 -m chorale.simulate`.
 
 import argparse
 import functools
+import math
 import os
 import sys
 from typing import Callable, Optional, Sequence
@@ -33,6 +34,10 @@ _SITE_OPTIONS = (
 )
 _NEEDED_BY_SITES = ("site", "peers", "steps")
 _REFUSED_BY_SITES = ("meetings", "carrier", "offload")
+
+
+def _factor(text: str) -> float:
+    return math.inf if text.lower() == "inf" else _command.number(text)
 
 
 def _parser() -> _command.Parser:
@@ -119,7 +124,7 @@ def _add_site_options(parser: _command.Parser) -> None:
     )
     parser.add_argument(
         "--update-limit",
-        type=_command.number,
+        type=_factor,
         metavar="FACTOR",
         help="with --sites: discard this site's round if its update is this many times as large as "
         "those of most other sites and all its own earlier ones; `inf` keeps every round "

@@ -1,4 +1,4 @@
-"""The spellings of --pass and --memory in chorale.simulate. Release 0.4.0 accepted all of these."""
+"""The spellings of --pass and --memory in chorale.simulate."""
 
 import argparse
 import itertools
@@ -6,15 +6,8 @@ import unittest
 
 from chorale._simulate import _units
 
-NUMBERS = {
-    "15": 15,
-    "015": 15,
-    "1.5": 1.5,
-    "15.": 15,
-    "\N{ARABIC-INDIC DIGIT ONE}\N{FULLWIDTH DIGIT FIVE}": 15,
-}
-# Only a time had these forms.
-FLOATS = {".5": 0.5, "+2": 2, "1_000": 1000, "1e3": 1000, "25E-1": 2.5, "1e0_1": 10}
+NUMBERS = {"15": 15, "015": 15, "1.5": 1.5, "15.": 15}
+FLOATS = {".5": 0.5, "+2": 2, "1_000": 1000, "1e3": 1000, "25E-1": 2.5}
 
 UNITS_PER_SECOND = {
     "": 1,
@@ -32,8 +25,8 @@ BYTES_PER_UNIT = {"k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
 
 
 def spellings(number, unit):
-    """Yield the value in each letter case, with and without blanks."""
-    for cased in (unit, unit.upper(), unit.title()):
+    """Yield the value with its ASCII letters in each case, with and without blanks."""
+    for cased in (unit, unit.encode().upper().decode(), unit.encode().title().decode()):
         yield number + cased
         yield f" {number} {cased}\N{NO-BREAK SPACE}\n"
 

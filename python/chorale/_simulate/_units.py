@@ -5,8 +5,6 @@ libchorale parses the units, because this package can be installed without the p
 
 import argparse
 import ctypes
-import re
-import unicodedata
 from typing import List
 
 import chorale
@@ -14,17 +12,9 @@ import chorale
 from .._bindings import _library
 
 
-def _in_plain_characters(text: str) -> str:
-    """These options accept all digits, blanks and capitals of Unicode, as Python's float() does."""
-    text = re.sub(r"\s", " ", text.casefold())
-    text = re.sub(r"\d", lambda digit: str(unicodedata.decimal(digit[0])), text)
-    return re.sub(r"(?<=\d)_(?=\d)", "", text)  # The library accepts no "_" in an exponent.
-
-
 def _positive(text: str, unit: int, expected: str) -> float:
     value = ctypes.c_double()
-    plain = _in_plain_characters(text).encode(errors="replace")
-    code = _library.load().chorale_parse(plain, unit, value)
+    code = _library.load().chorale_parse(text.encode(errors="replace"), unit, value)
     if code == _library.USAGE:  # The text is ambiguous, and the library names both meanings.
         raise argparse.ArgumentTypeError(str(chorale._error(code)))
     if code < 0 or value.value == 0:

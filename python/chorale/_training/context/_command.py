@@ -12,7 +12,7 @@ import sys
 import textwrap
 from pathlib import Path
 from types import ModuleType
-from typing import Any, NoReturn, Sequence
+from typing import NoReturn, Sequence
 
 from ... import Error
 from ..._bindings import _library, _turns
@@ -25,9 +25,7 @@ _HELP_COLUMNS = 100
 
 
 def number(text: str) -> float:
-    """Read an option's value as Python does, or else as docs/values.md describes."""
-    with contextlib.suppress(ValueError):
-        return float(text)
+    """Read an option's value as docs/values.md describes."""
     value = ctypes.c_double()
     library = _library.load()
     if library.chorale_parse(text.encode(errors="replace"), _library.NUMBER, value) < 0:
@@ -96,13 +94,17 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         raise Error(f"{message}: see --help")
 
-    def _parse_optional(self, arg_string: str) -> Any:
-        """Accept any spelling of an option's name. The script's own arguments stay as they are."""
-        name, equals, value = arg_string.partition("=")
-        flags = {_plain(flag): flag for flag in self._option_string_actions if flag[:2] == "--"}
-        if name.startswith("--"):
-            name = flags.get(_plain(name), name)
-        return super()._parse_optional(name + equals + value)
+    def _respelt(self, words: Sequence[str]) -> list[str]:
+        """Return the words with the usual spelling of each option's name."""
+        flags = [flag for action in self._actions for flag in action.option_strings]
+        usual = {_plain(flag): flag for flag in flags if flag.startswith("--")}
+        respelt = []
+        for word in words:
+            name, equals, value = word.partition("=")
+            if name.startswith("--"):
+                name = usual.get(_plain(name), name)
+            respelt.append(name + equals + value)
+        return respelt
 
     def add_shared_options(self) -> None:
         """Add the options that both launchers have. Call this once, after the launcher's own."""
@@ -169,7 +171,10 @@ class Parser(argparse.ArgumentParser):
     def parse(self, argv: Sequence[str] | None) -> argparse.Namespace:
         """Raise Error for wrong options, and OSError if libchorale is missing."""
         self.epilog = _catalogue_help(self._kinds)
-        options = self.parse_args(argv)
+        words = list(sys.argv[1:] if argv is None else argv)
+        options = self.parse_args(self._respelt(words))
+        # The script gets its arguments as they were typed.
+        options.command = words[len(words) - len(options.command) :]
         if options.command[:1] == ["--"]:
             del options.command[0]
         if not options.command:
