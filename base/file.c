@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <iconv.h>
 #include <limits.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -137,32 +138,27 @@ static void drop_byte_order_mark(char *data, size_t *length)
 }
 
 /* Convert UTF-16 with a byte order mark to UTF-8. Windows PowerShell redirects output in this encoding. Other data stay
- * as they are. */
-static enum status convert_utf16(char **data, size_t *length)
+ * as they are. On failure, *data is freed. */
+static enum status convert_utf16(const char *path, char **data, size_t *length)
 {
-    const unsigned char *bytes = (const unsigned char *)*data;
-    struct text text = {0};
-    if (*length < 4 || *length % 2 != 0 || (memcmp(bytes, "\xff\xfe", 2) != 0 && memcmp(bytes, "\xfe\xff", 2) != 0))
+    if (*length < 2 || (memcmp(*data, "\xff\xfe", 2) != 0 && memcmp(*data, "\xfe\xff", 2) != 0))
         return STATUS_OK;
-    const size_t high = bytes[0] == 0xff;
-    for (size_t i = 2; i < *length; i += 2) {
-        uint32_t code = (uint32_t)bytes[i + high] << 8 | bytes[i + 1 - high];
-        if (code >> 10 == 0x36 && i + 2 < *length && bytes[i + 2 + high] >> 2 == 0x37) { /* a surrogate pair */
-            i += 2;
-            code = 0x10000 + ((code & 0x3ff) << 10 | (bytes[i + high] & 3U) << 8 | bytes[i + 1 - high]);
-        }
-        const size_t more = (size_t)(code >= 0x80) + (code >= 0x800) + (code >= 0x10000);
-        unsigned char utf8[4] = {(unsigned char)(more == 0 ? code : 0xff80U >> more | code >> 6 * more)};
-        for (size_t k = 1; k <= more; k++)
-            utf8[k] = (unsigned char)(0x80 | (code >> 6 * (more - k) & 0x3f));
-        text_add_bytes(&text, (const char *)utf8, more + 1);
-    }
-    const enum status status = text_check(&text);
-    if (status < 0)
-        text_release(&text);
+    char *in = *data, *utf8 = NULL;
+    size_t in_left = *length, out_left = *length / 2 * 3;
+    enum status status = NEW(utf8, out_left + 1);
+    char *out = utf8;
+    iconv_t converter = iconv_open("UTF-8", "UTF-16");
+    const bool is_open = (intptr_t)converter != -1;
+    if (status >= 0 && (!is_open || iconv(converter, &in, &in_left, &out, &out_left) == (size_t)-1))
+        status =
+            fail(STATUS_FORMAT, "read %s: cannot convert it from UTF-16 (%s): save it as UTF-8", path, strerror(errno));
+    if (is_open)
+        (void)iconv_close(converter);
     free(*data);
-    *data = text.data;
-    *length = text.length;
+    *length = status >= 0 ? (size_t)(out - utf8) : 0;
+    *data = status >= 0 ? utf8 : NULL;
+    if (status < 0)
+        free(utf8);
     return status;
 }
 
@@ -186,7 +182,7 @@ enum status file_read(const char *path, size_t limit, char **data, size_t *lengt
     }
     TRY(status);
     drop_byte_order_mark(*data, length);
-    return convert_utf16(data, length);
+    return convert_utf16(path, data, length);
 }
 
 enum status file_read_for_spec(void *context, const char *path, char **data, size_t *length)

@@ -10,8 +10,8 @@
 #include "base/status.h"
 
 /* Read a text file, pipe or device into a NUL-terminated buffer that the caller frees. A byte order mark is dropped,
- * UTF-16 becomes UTF-8, and "~/" means $HOME. Returns STATUS_FORMAT if the input exceeds `limit` bytes. Returns
- * STATUS_IO if reading fails or a pipe has no writer. On failure *data is NULL. */
+ * UTF-16 becomes UTF-8, and "~/" means $HOME. Returns STATUS_FORMAT if the input exceeds `limit` bytes or is
+ * damaged UTF-16. Returns STATUS_IO if reading fails or a pipe has no writer. On failure *data is NULL. */
 enum status file_read(const char *path, size_t limit, char **data, size_t *length) MUST_CHECK;
 /* The same with a limit of 64 MiB, in the form of a spec_reader (algos/spec.h). It ignores `context`. */
 enum status file_read_for_spec(void *context, const char *path, char **data, size_t *length) MUST_CHECK;

@@ -5,9 +5,8 @@
 
 #include "base/formats/records.h"
 
-/* A CSV needs the columns allreduce, workers, bytes and time_us, and keeps only these and wrong, refused, wire, dtype
- * and inject. Its header may repeat, and rows without a time or with `refused` are dropped. Returns STATUS_FORMAT for
- * other text and for truncated rows. Messages begin with `name`. */
+/* A CSV needs the columns allreduce, workers, bytes and time_us. Its header may repeat. Returns STATUS_FORMAT for other
+ * text and for truncated rows. Messages begin with `name`. */
 enum status records_of_bench(const char *text, const char *name, json_t **rows) MUST_CHECK;
 
 #endif

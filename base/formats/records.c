@@ -115,21 +115,68 @@ static json_t *quantity_as_text(double value, const char *unit)
     return member;
 }
 
-enum status record_set_figure(json_t *row, const char *key, const struct table *table, const char *cell)
+static enum status set_figure(json_t *row, const char *key, const struct decimals *decimals, const char *cell)
 {
     const char *unit = NULL;
     double value = 0;
-    const enum status status = table_quantity(table, cell, &value, &unit);
+    const enum status status = cell_quantity(decimals, cell, &value, &unit);
     if (status == STATUS_USAGE)
         return fail_context(status, "%s", key);
+    if (status >= 0)
+        (void)json_object_set_new_nocheck(row, key, *unit == '\0' ? json_number(value) : quantity_as_text(value, unit));
+    return STATUS_OK;
+}
 
-    json_t *member;
-    if (status < 0)
-        member = json_name(cell);
-    else if (*unit == '\0')
-        member = json_number(value);
-    else
-        member = quantity_as_text(value, unit);
-    (void)json_object_set_new(row, key, member);
+/* Return the end of the rows below a header. */
+static const struct table_row *end_of(const struct table *table, const struct table_row *header)
+{
+    const struct table_row *row = header;
+    while (row < table->row + table->rows && row->header == header)
+        row++;
+    return row;
+}
+
+/* Append the rows below a header with their cells as texts, and let their figures show the decimal mark. */
+static enum status add_texts(struct table *table, const struct table_row *header, bool (*has_figures)(const char *),
+                             json_t *rows)
+{
+    const struct table_row *end = end_of(table, header);
+    for (const struct table_row *line = header + 1; line < end; line++) {
+        json_t *row = JSON_EXTEND(json_object(), {RECORD_LINE, json_count(line->line)});
+        if (json_array_append_new(rows, row) != 0)
+            return fail(STATUS_NO_MEMORY, "no memory for the rows of a table");
+        for (size_t column = 0; column < header->cells; column++)
+            (void)json_object_set_new_nocheck(row, header->cell[column], json_name(line->cell[column]));
+    }
+    for (size_t column = 0; column < header->cells; column++)
+        if (has_figures(header->cell[column]))
+            for (const struct table_row *line = header + 1; line < end; line++)
+                decimals_learn(&table->decimals, line->cell[column]);
+    return STATUS_OK;
+}
+
+/* The rows below the header begin at index `first` of `rows`. */
+static enum status set_figures(const struct table *table, const struct table_row *header, size_t column, json_t *rows,
+                               size_t first)
+{
+    const struct table_row *end = end_of(table, header);
+    for (const struct table_row *line = header + 1; line < end; line++)
+        if (set_figure(json_array_get(rows, first++), header->cell[column], &table->decimals, line->cell[column]) < 0)
+            return table_blame(table, line->line, STATUS_USAGE);
+    return STATUS_OK;
+}
+
+enum status records_of_table(struct table *table, bool (*has_figures)(const char *heading), json_t *rows)
+{
+    const struct table_row *end = table->row + table->rows;
+    size_t first = json_array_size(rows);
+    for (const struct table_row *header = table->row; header < end; header = end_of(table, header))
+        TRY(add_texts(table, header, has_figures, rows));
+    for (const struct table_row *header = table->row; header < end; header = end_of(table, header)) {
+        for (size_t column = 0; column < header->cells; column++)
+            if (has_figures(header->cell[column]))
+                TRY(set_figures(table, header, column, rows, first));
+        first += (size_t)(end_of(table, header) - header - 1);
+    }
     return STATUS_OK;
 }

@@ -1,8 +1,7 @@
 /* records.h - rows of measured times, as an array of JSON objects, and the access to their members.
  *
- * The rows come from JSON or from a table (table.h): bench_records.h reads the output of chorale bench, and
- * table_records.h any other table. Release an array of rows with json_decref(), even after a failure. No function keeps
- * state. */
+ * The rows come from JSON or from a table (table.h). Release an array of rows with json_decref(), even after a
+ * failure. No function keeps state. */
 #ifndef CHORALE_BASE_RECORDS_H
 #define CHORALE_BASE_RECORDS_H
 
@@ -32,9 +31,9 @@ enum status records_blame(const json_t *rows, size_t index, const char *name);
 /* Read an array of objects, or an object whose member "rows" is one. *rows is NULL for JSON without rows, which jansson
  * treats as an empty array. If the text is not JSON, return false with an empty array. `where` may be NULL. */
 bool records_of_json(const char *text, json_t **rows, json_error_t *where);
-/* Set a member from a cell that should hold a number, in the table's way of writing numbers. A plain number becomes a
- * JSON number. A number with a unit becomes a text with a decimal point, and any other cell is kept as it is. Returns
- * STATUS_USAGE for an ambiguous number. */
-enum status record_set_figure(json_t *row, const char *key, const struct table *table, const char *cell) MUST_CHECK;
+/* Make a row for each row of data in a tidy table, with its headings as keys, and with RECORD_LINE. In a column for which
+ * `has_figures` holds, a plain number becomes a JSON number, and a number with a unit gets a decimal point. All other
+ * cells stay texts. Returns STATUS_USAGE for an ambiguous number, with a message that names no fix. */
+enum status records_of_table(struct table *table, bool (*has_figures)(const char *heading), json_t *rows) MUST_CHECK;
 
 #endif

@@ -1,87 +1,260 @@
 /* table.c - see table.h. */
 #include "base/formats/table.h"
 
-#include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/formats/aligned.h"
 #include "base/formats/csv.h"
+#include "base/formats/heading.h"
 #include "base/lines.h"
 #include "base/names.h"
 
-#define DIGITS "0123456789"
+enum { TITLE_LINES = 100 };
 
-enum { TITLE_LINES = 100, NUMBER_BYTES = 128 };
-
-struct reader {
+/* A position in the text. The rows that it reads live in the table's memory. */
+struct cursor {
     const char *at;
     size_t line;
-    struct text field;
-    char **cell; /* the cells of the current row */
-    size_t capacity;
     struct table *table;
-    const char *column; /* The header has this cell, unless `is_header` is set. */
-    table_header_fn *is_header;
-    const void *context;
-    size_t least_blanks; /* between aligned columns; 0 if a character separates them */
-    bool commented;      /* the first header begins with '#', so further ones may too */
 };
 
-static void release_reader(struct reader *reader)
+static bool is_digit(char c)
 {
-    text_release(&reader->field);
-    free(reader->cell);
+    return c >= '0' && c <= '9';
 }
 
-/* ---- cells ---- */
+/* ---- rows ---- */
 
-/* Markdown writes bold text as **text**. */
-static char *without_bold(char *cell)
+enum status table_blame(const struct table *table, size_t line, enum status status)
 {
-    const size_t length = strlen(cell);
-    if (length <= 4 || strncmp(cell, "**", 2) != 0 || strcmp(cell + length - 2, "**") != 0)
-        return cell;
-    cell[length - 2] = '\0';
-    return cell + 2;
+    if (table->name == NULL)
+        return fail_context(status, "line %zu", line);
+    return fail_context(status, "%s:%zu", table->name, line);
 }
 
-static enum status read_cell(struct reader *reader, char **cell, bool *last)
+enum status table_insert_cell(struct table *table, struct table_row *row, size_t column, const char *text)
 {
-    reader->at += strspn(reader->at, " ");
-    TRY(csv_next(&reader->at, reader->table->separator, &reader->field, last));
-    TRY(NEW_IN(&reader->table->memory, *cell, reader->field.length + 1));
-    memcpy(*cell, text_string(&reader->field), reader->field.length);
-    *cell = name_trim(*cell);
-    if (reader->table->separator == '|')
-        *cell = without_bold(*cell);
+    char **cell = NULL;
+    TRY(NEW_IN(&table->memory, cell, row->cells + 1));
+    TRY(NEW_IN(&table->memory, cell[column], strlen(text) + 1));
+    memcpy(cell[column], text, strlen(text) + 1);
+    for (size_t i = 0; i < row->cells; i++)
+        cell[i < column ? i : i + 1] = row->cell[i];
+    row->cell = cell;
+    row->cells++;
     return STATUS_OK;
 }
 
-/* Markdown and databases draw such a line below the header. */
-static bool is_rule(const char *line, const char *end)
+size_t table_column(const struct table_row *row, const char *name)
 {
-    bool has_dashes = false;
-    for (; line < end && strchr("-=+:| \t\r\n" ALIGNED_SEPARATOR, *line) != NULL; line++) {
-        const bool is_dash = line[0] == '-' || line[0] == '=';
-        has_dashes |= is_dash && (line[1] == line[0] || line[1] == '|' || line[1] == ':');
-    }
-    return line == end && has_dashes;
+    for (size_t i = row->cells; i-- > 0;)
+        if (name_same(row->cell[i], name))
+            return i;
+    return NO_COLUMN;
 }
 
-/* Wikis write a header as ||a||b||, above rows such as |1|2|. */
-static void undouble_bars(struct table_row *row, const struct table_row *next)
+enum status table_named_column(const struct table_row *header, const char *name, size_t *column)
 {
-    if (row->cells + 1 != 2 * next->cells)
-        return;
-    for (size_t i = 0; i < row->cells; i++) {
-        const bool is_heading = i % 2 == 0 && i > 0 && i + 1 < row->cells;
-        if (!is_heading && row->cell[i][0] != '\0')
-            return;
+    long long number = 0;
+    if (parse_int(name, &number) >= 0 && number >= 1 && (size_t)number <= header->cells) {
+        *column = (size_t)number - 1;
+        return STATUS_OK;
     }
-    row->cells = next->cells;
-    for (size_t i = 1; i < row->cells; i++)
-        row->cell[i] = row->cell[2 * i];
+    const struct heading wanted = heading_read(name);
+    size_t matches = 0;
+    for (size_t i = 0; i < header->cells && strcmp(wanted.words, " ") != 0; i++) {
+        const struct heading heading = heading_read(header->cell[i]);
+        if (strcmp(heading.words, wanted.words) == 0 || name_same(header->cell[i], name)) {
+            *column = i;
+            matches++;
+        }
+    }
+    if (matches == 1)
+        return STATUS_OK;
+    return fail(STATUS_FORMAT, "\"%.60s\" names %s: give a heading, or a number from 1 to %zu", name,
+                matches == 0 ? "no column" : "several columns", header->cells);
+}
+
+size_t table_numbers(const struct table_row *row)
+{
+    size_t count = 0;
+    for (size_t i = 0; i < row->cells; i++)
+        count += cell_is_number(row->cell[i]);
+    return count;
+}
+
+bool table_rows_are_equal(const struct table_row *a, const struct table_row *b)
+{
+    for (size_t i = 0; i < a->cells && i < b->cells; i++)
+        if (strcmp(a->cell[i], b->cell[i]) != 0)
+            return false;
+    return a->cells == b->cells;
+}
+
+static size_t count_filled(const struct table_row *row)
+{
+    size_t count = 0;
+    for (size_t i = 0; i < row->cells; i++)
+        count += row->cell[i][0] != '\0';
+    return count;
+}
+
+/* A title can have a label and a number, as in "GPUs,8". */
+static bool is_data(const struct table_row *row)
+{
+    const size_t numbers = table_numbers(row);
+    return numbers >= 2 || (numbers == 1 && count_filled(row) >= 3);
+}
+
+static bool is_unit(const char *cell)
+{
+    const struct heading heading = heading_read(cell);
+    const bool has_unit =
+        heading.has_unit[UNIT_TIME] || heading.has_unit[UNIT_SIZE] || heading.has_unit[UNIT_BANDWIDTH];
+    return has_unit && heading.name[0] == '\0';
+}
+
+static bool has_units_and_no_numbers(const struct table_row *row)
+{
+    bool has_unit = false;
+    for (size_t i = 0; i < row->cells; i++) {
+        if (strpbrk(row->cell[i], "0123456789") != NULL)
+            return false;
+        has_unit = has_unit || is_unit(row->cell[i]);
+    }
+    return has_unit;
+}
+
+bool table_heads_numbers(const struct table_row *row, const struct table_row *next)
+{
+    const bool has_words = count_filled(row) >= 2 && table_numbers(row) == 0;
+    const bool heads_units = has_units_and_no_numbers(next) && count_filled(row) >= count_filled(next);
+    return has_words && next->cells == row->cells && (is_data(next) || heads_units);
+}
+
+/* ---- splitting ---- */
+
+/* Markdown and databases draw such a line below the header. */
+static bool is_rule(const char *line)
+{
+    const size_t length = strcspn(line, "\n");
+    return strspn(line, "-=+:| \t\r\x1f") == length && strcspn(line, "-=") < length;
+}
+
+static void skip_line(struct cursor *cursor)
+{
+    cursor->at += strcspn(cursor->at, "\n");
+    if (*cursor->at == '\n')
+        cursor->at++;
+    cursor->line++;
+}
+
+/* Read the row at the cursor. A comment, a rule and a row of empty cells get no cells. */
+static enum status read_row(struct cursor *cursor, struct table_row *row)
+{
+    struct region *memory = &cursor->table->memory;
+    const char *begin = cursor->at + strspn(cursor->at, " ");
+    *row = (struct table_row){.line = cursor->line};
+    if (*begin == '#' || is_rule(begin)) {
+        skip_line(cursor);
+        return STATUS_OK;
+    }
+    struct text field = {0};
+    size_t capacity = 0;
+    enum status status = STATUS_OK;
+    for (bool is_last = false; !is_last; row->cells++) {
+        char *cell = NULL;
+        cursor->at += strspn(cursor->at, " ");
+        TRY_TO(done, csv_next(&cursor->at, cursor->table->separator, &field, &is_last));
+        TRY_TO(done, NEW_IN(memory, cell, field.length + 1));
+        TRY_TO(done, GROW_IN(memory, row->cell, capacity, row->cells + 1));
+        memcpy(cell, text_string(&field), field.length);
+        row->cell[row->cells] = name_trim(cell);
+    }
+    for (; begin < cursor->at; begin++)
+        cursor->line += *begin == '\n';
+    if (count_filled(row) == 0)
+        row->cells = 0;
+done:
+    text_release(&field);
+    return status;
+}
+
+/* Return true if the line at the cursor is a header, and then pass it. numpy.savetxt() writes a header as a comment. */
+static bool read_header(struct cursor *cursor, struct table_row *header)
+{
+    struct table *table = cursor->table;
+    struct cursor past = *cursor;
+    struct table_row next = {0};
+    const bool is_comment = *past.at == '#';
+    const bool is_indented = *past.at == ' ';
+    past.at += is_comment;
+    if (read_row(&past, header) < 0 || header->cells < 2)
+        return false;
+    struct cursor below = past;
+    if (is_comment && *below.at == '#')
+        return false;
+    while (next.cells == 0 && *below.at != '\0')
+        if (read_row(&below, &next) < 0)
+            break; /* read_rows() reports the fault. */
+
+    /* Blanks cannot show the empty heading above the names of a matrix, or above the index that pandas prints. */
+    const bool is_aligned = table->separator == TABLE_ALIGNED;
+    const bool lacks_corner = is_aligned && is_indented && next.cells == header->cells + 1 &&
+                              (!cell_is_number(next.cell[0]) || strcmp(next.cell[0], "0") == 0);
+    if (lacks_corner && table_insert_cell(table, header, 0, "") < 0)
+        return false;
+    /* Comments and titles are words between blanks too, so the next row must confirm such a header. */
+    const bool is_confirmed = table_numbers(&next) > 0 || (is_aligned && has_units_and_no_numbers(&next));
+    if (((is_comment || is_aligned) && !is_confirmed) || (is_aligned && next.cells != header->cells))
+        return false;
+    if (!table->is_header(header, &next))
+        return false;
+    *cursor = past;
+    return true;
+}
+
+/* The header was overlooked, or sorted among the rows, if a line of the title is as wide and could belong to the table. */
+static enum status read_title(struct cursor cursor, const struct table_row *header)
+{
+    struct table *table = cursor.table;
+    for (; cursor.line < header->line; skip_line(&cursor)) {
+        struct cursor trial = cursor;
+        struct table_row row;
+        const bool is_wide =
+            read_row(&trial, &row) >= 0 && row.cells == header->cells && count_filled(&row) >= count_filled(header);
+        if (is_wide && (is_data(&row) || table->is_header == table_heads_numbers)) {
+            (void)fail(STATUS_FORMAT,
+                       "this row stands above the header in line %zu: begin with one header, directly above a row with "
+                       "all its numbers, or put # before a title",
+                       header->line);
+            return table_blame(table, cursor.line, STATUS_FORMAT);
+        }
+        const size_t length = strcspn(cursor.at, "\n");
+        if (strspn(cursor.at, " \t\r,;\"") >= length || is_rule(cursor.at))
+            continue;
+        TRY(NEW_IN(&table->memory, table->title, length + 1));
+        memcpy(table->title, cursor.at, length);
+    }
+    return STATUS_OK;
+}
+
+static enum status read_rows(struct cursor *cursor, struct table_row row)
+{
+    struct table *table = cursor->table;
+    for (;;) {
+        TRY(GROW_IN(&table->memory, table->row, table->capacity, table->rows + 1));
+        if (row.cells > 0)
+            table->row[table->rows++] = row;
+        if (*cursor->at == '\0')
+            return STATUS_OK;
+        if (table->is_commented && *cursor->at == '#' && read_header(cursor, &row))
+            continue;
+        const enum status status = read_row(cursor, &row);
+        if (status < 0)
+            return table_blame(table, row.line, status);
+    }
 }
 
 /* A bar at the start of every line is a border, so the first column follows it. */
@@ -98,412 +271,66 @@ static void remove_border(struct table *table)
     }
 }
 
-/* Read the row at reader->at. A row without content gets 0 cells. The next call overwrites row->cell. */
-static enum status read_row(struct reader *reader, struct table_row *row)
+static enum status split_at(const char *text, const char *separators, struct table *table)
 {
-    const char *begin = reader->at;
-    bool empty = true, last = *begin == '#';
-    *row = (struct table_row){.line = reader->line};
-    if (last) {
-        reader->at += strcspn(begin, "\n");
-        reader->at += *reader->at != '\0';
+    const struct cursor start = {.at = text, .line = 1, .table = table};
+    for (struct cursor cursor = start; *cursor.at != '\0' && cursor.line <= TITLE_LINES; skip_line(&cursor)) {
+        table->is_commented = *cursor.at == '#';
+        for (const char *separator = separators; *separator != '\0'; separator++) {
+            struct table_row header;
+            table->separator = *separator;
+            if (read_header(&cursor, &header)) {
+                table->decimals.doubts_point = *separator == ';';
+                TRY(read_title(start, &header));
+                return read_rows(&cursor, header);
+            }
+            region_release(&table->memory);
+        }
     }
-    for (; !last; row->cells++) {
-        TRY(GROW(reader->cell, reader->capacity, row->cells + 1));
-        TRY(read_cell(reader, &reader->cell[row->cells], &last));
-        empty = empty && reader->cell[row->cells][0] == '\0';
-    }
-    empty = empty || is_rule(begin, reader->at);
-    for (; begin < reader->at; begin++)
-        reader->line += *begin == '\n';
-    row->cell = reader->cell;
-    row->cells = empty ? 0 : row->cells;
-    return STATUS_OK;
+    table->separator = 0;
+    return STATUS_AGAIN;
 }
 
-size_t table_column(const struct table_row *row, const char *column)
+/* Replace the gaps between aligned cells with TABLE_ALIGNED, in place. A single blank separates two numbers, and never
+ * separates a unit in brackets from its heading. Elsewhere it separates if `splits_words` is set. */
+static void mark_gaps(char *text, bool splits_words)
 {
-    for (size_t i = row->cells; i-- > 0;)
-        if (name_same(row->cell[i], column))
-            return i;
-    return row->cells;
-}
-
-bool table_row_fits(const struct table *table, const struct table_row *row)
-{
-    size_t cells = row->cells;
-    while (cells > table->row->cells && row->cell[cells - 1][0] == '\0')
-        cells--;
-    return cells == table->row->cells;
-}
-
-bool table_repeats_header(const struct table_row *header, const struct table_row *row)
-{
-    for (size_t i = 0; i < header->cells; i++)
-        if (i >= row->cells || strcmp(row->cell[i], header->cell[i]) != 0)
-            return false;
-    return true;
-}
-
-size_t table_misfits(const struct table *table)
-{
-    size_t count = 0;
-    for (size_t i = 1; i < table->rows; i++)
-        count += !table_row_fits(table, &table->row[i]);
-    return count;
-}
-
-/* ---- the header ---- */
-
-static bool looks_like_units(const struct table_row *row)
-{
-    size_t units = 0;
-    for (size_t i = 0; i < row->cells; i++) {
-        const char *cell = row->cell[i];
-        if (cell[0] == '\0' || strcmp(cell, "-") == 0)
+    char *out = text;
+    char previous = '\n';
+    bool is_quoted = false;
+    for (const char *at = text; *at != '\0'; previous = out[-1]) {
+        const size_t gap = strspn(at, " \t");
+        if (gap == 0) {
+            is_quoted = *at != '\n' && is_quoted != (*at == '"');
+            *out++ = *at++;
             continue;
-        if (cell[0] != '[' && cell[0] != '(' && !aligned_is_unit(cell))
-            return false;
-        units++;
+        }
+        const char next = at[gap];
+        const bool is_margin = previous == '\n' || previous == '#' || strchr("\r\n", next) != NULL;
+        const bool splits = (is_digit(previous) && is_digit(next)) || (splits_words && strchr("([", next) == NULL);
+        const bool separates = !is_margin && !is_quoted && (gap > 1 || *at == '\t' || splits);
+        *out++ = separates ? TABLE_ALIGNED : ' ';
+        at += gap;
     }
-    return units > 0;
+    *out = '\0';
 }
 
-/* True if the row below a header looks like its data or its units. */
-static bool confirms_header(const struct table_row *header, const struct table_row *next)
-{
-    bool has_number = false;
-    for (size_t i = 0; i < next->cells; i++)
-        has_number |= table_unit(next->cell[i]) != NULL;
-    return has_number ? next->cells == header->cells : looks_like_units(next);
-}
-
-/* True if another separator follows the unit of a heading, as in "Size (MiB);Time". */
-static bool has_further_cells(const char *heading)
-{
-    const char *bracket = strpbrk(heading, ")]");
-    const char *separator = bracket != NULL ? strpbrk(bracket, ";\t|") : NULL;
-    return separator != NULL && separator[strspn(separator, " \t")] != '\0';
-}
-
-/* True if `line` has the cell `column` among others. */
-static bool has_column(struct reader *reader, const char *line, char separator)
-{
-    bool last = false, found = false;
-    size_t cells = 0;
-    for (const char *at = line; !last; cells++) {
-        at += strspn(at, " ");
-        if (csv_next(&at, separator, &reader->field, &last) < 0)
-            break;
-        if (reader->field.length == 0 || has_further_cells(reader->field.data))
-            continue;
-        reader->field.data[strcspn(reader->field.data, "([")] = '\0'; /* A unit may follow. */
-        found = found || name_choose(name_trim(reader->field.data), reader->column, NULL) >= 0;
-    }
-    return found && cells > 1;
-}
-
-/* Ask the caller's `is_header`. A line that cannot be read with this separator is no header. */
-static bool is_recognised(const struct reader *reader, const char *line, char separator, bool needs_confirming)
-{
-    struct table trial = {.separator = separator};
-    struct reader first = {.at = line, .table = &trial};
-    struct reader second = first;
-    struct table_row row, next = {0};
-    bool readable = read_row(&first, &row) >= 0 && row.cells > 1;
-    for (second.at = first.at; readable && next.cells == 0 && *second.at != '\0';)
-        if (read_row(&second, &next) < 0)
-            break;
-    if (next.cell == NULL) /* It could not be read. */
-        next.cells = 0;
-    if (readable && separator == '|')
-        undouble_bars(&row, &next);
-    readable = readable && (!needs_confirming || confirms_header(&row, &next));
-    readable = readable && reader->is_header(&row, &next, reader->context);
-    release_reader(&first);
-    release_reader(&second);
-    table_release(&trial);
-    return readable;
-}
-
-static char first_separator(struct reader *reader, const char *line, const char *separators, bool needs_confirming)
-{
-    for (const char *separator = separators; *separator != '\0'; separator++) {
-        const bool is_header = reader->is_header != NULL ? is_recognised(reader, line, *separator, needs_confirming)
-                                                         : has_column(reader, line, *separator);
-        if (is_header)
-            return *separator;
-    }
-    return 0;
-}
-
-/* Return the separator with which `line` is the header, or 0. A heading such as "Ping, ms" has a comma, so another
- * separator wins if the next row confirms it. Blanks always need that, because they separate the words of a title too. */
-static char separator_of(struct reader *reader, const char *line)
-{
-    if (reader->least_blanks > 0)
-        return first_separator(reader, line, ALIGNED_SEPARATOR, true);
-    const char possible = first_separator(reader, line, ",;\t|", false);
-    if (possible != ',' || reader->is_header == NULL)
-        return possible;
-    const char confirmed = first_separator(reader, line, ";\t|", true);
-    if (confirmed != 0)
-        return confirmed;
-    return possible;
-}
-
-/* The same for a line that begins with '#'. It is a header, as numpy.savetxt writes it, if the next line has a number. */
-static char commented_separator(struct reader *reader)
-{
-    const char separator = separator_of(reader, reader->at + 1), ends[] = {'\n', separator, '\0'};
-    if (separator == '\t' && reader->table->separator == 0 && reader->line > 1)
-        return 0; /* It heads a printed table, whose title may name another collective. */
-    for (const char *at = strchr(reader->at, '\n'); separator != 0 && at != NULL && at[1] != '#';) {
-        at += 1 + strspn(at + 1, " ");
-        if (strspn(at, DIGITS) > 0)
-            return separator;
-        at += strcspn(at, ends);
-        at = *at == separator ? at : NULL;
-    }
-    return 0;
-}
-
-/* Keep the line at reader->at as the title, unless it is empty or a rule. */
-static enum status keep_title(struct reader *reader)
-{
-    const size_t length = strcspn(reader->at, "\n");
-    if (strspn(reader->at, " \t,;") >= length || is_rule(reader->at, reader->at + length))
-        return STATUS_OK;
-    TRY(NEW_IN(&reader->table->memory, reader->table->title, length + 1));
-    memcpy(reader->table->title, reader->at, length);
-    return STATUS_OK;
-}
-
-static enum status find_header(struct reader *reader, const char *name)
-{
-    for (; *reader->at != '\0' && reader->line <= TITLE_LINES; reader->line++) {
-        reader->commented = *reader->at == '#';
-        reader->table->separator = reader->commented ? commented_separator(reader) : separator_of(reader, reader->at);
-        if (reader->table->separator != 0)
-            return STATUS_OK;
-        if (reader->is_header != NULL)
-            TRY(keep_title(reader));
-        reader->at += strcspn(reader->at, "\n");
-        reader->at += *reader->at != '\0';
-    }
-    if (reader->column == NULL)
-        return fail(STATUS_FORMAT, "%s:1: the header is missing", name);
-    return fail(STATUS_FORMAT, "%s:1: the column %s is missing, or no commas, semicolons or tabs separate the columns",
-                name, reader->column);
-}
-
-static enum status read_rows(struct reader *reader, const char *name)
-{
-    struct table *table = reader->table;
-    while (*reader->at != '\0') {
-        struct table_row row;
-        reader->at += reader->commented && *reader->at == '#' && commented_separator(reader) != 0;
-        const enum status status = read_row(reader, &row);
-        if (status < 0)
-            return fail_context(status, "%s:%zu", name, row.line);
-        if (row.cells == 0)
-            continue;
-        TRY(NEW_IN(&table->memory, row.cell, row.cells));
-        memcpy(row.cell, reader->cell, row.cells * sizeof(char *));
-        TRY(GROW_IN(&table->memory, table->row, table->capacity, table->rows + 1));
-        table->row[table->rows++] = row;
-    }
-    if (table->separator == '|' && table->rows > 1) {
-        undouble_bars(&table->row[0], &table->row[1]);
-        remove_border(table);
-    }
-    return STATUS_OK;
-}
-
-/* ---- numbers ---- */
-
-/* Copy `cell` with a decimal point in place of `decimal`, and without the marks between groups of three digits. Returns
- * false if a mark stands elsewhere. */
-static bool without_marks(const char *cell, char decimal, char plain[NUMBER_BYTES])
-{
-    const char group = decimal == '.' ? ',' : '.';
-    const char *digits = cell + (*cell == '-' || *cell == '+');
-    const size_t leading = strspn(digits, DIGITS);
-    const char *at = digits + leading;
-    size_t length = (size_t)(at - cell);
-    if (strlen(cell) >= NUMBER_BYTES)
-        return false;
-    memcpy(plain, cell, length);
-    while (leading >= 1 && leading <= 3 && *digits != '0') {
-        const size_t mark = *at == group || *at == '\'' ? 1 : name_blanks(at);
-        if (mark == 0 || strspn(at + mark, DIGITS) != 3)
-            break;
-        memcpy(plain + length, at + mark, 3);
-        length += 3;
-        at += mark + 3;
-    }
-    memcpy(plain + length, at, strlen(at) + 1);
-    if (*at == decimal)
-        plain[length] = '.';
-    return strchr(at, group) == NULL;
-}
-
-static bool number_with(const char *cell, char decimal, double *value)
-{
-    char plain[NUMBER_BYTES];
-    return without_marks(cell, decimal, plain) && parse_real(plain, value) == STATUS_OK;
-}
-
-const char *table_unit(const char *cell)
-{
-    const char *at = cell + (*cell == '-' || *cell == '+');
-    const char *end = NULL; /* The number read so far ends here. */
-    while (*at != '\0') {
-        const size_t digits = strspn(at, DIGITS);
-        const size_t mark = strchr(".,'", *at) != NULL ? 1 : name_blanks(at);
-        if (digits == 0 && mark == 0)
-            break;
-        at += digits > 0 ? digits : mark;
-        if (digits > 0 || (end == at - 1 && *end == '.'))
-            end = at;
-    }
-    if (end == NULL)
-        return NULL;
-    const char *exponent = *end == 'e' || *end == 'E' ? end + 1 + (end[1] == '-' || end[1] == '+') : end;
-    if (strspn(exponent, DIGITS) > 0)
-        end = exponent + strspn(exponent, DIGITS);
-    return end + name_blanks(end);
-}
-
-/* Copy a cell without its unit. Returns the unit, or NULL if the cell has no number that fits. */
-static const char *split_cell(const char *cell, char number[NUMBER_BYTES])
-{
-    const char *unit = table_unit(cell);
-    if (unit == NULL || unit - cell >= NUMBER_BYTES)
-        return NULL;
-    memcpy(number, cell, (size_t)(unit - cell));
-    number[unit - cell] = '\0';
-    (void)name_trim(number);
-    return unit;
-}
-
-void table_use(struct table *table, const char *cell)
-{
-    char number[NUMBER_BYTES];
-    double value;
-    if (split_cell(cell, number) == NULL)
-        return;
-    const bool point = number_with(number, '.', &value);
-    const bool comma = number_with(number, ',', &value);
-    table->has_points |= point && !comma;
-    table->has_commas |= comma && !point;
-}
-
-/* Return the decimal mark of a cell that has two meanings, or 0 if it is unknown. */
-static char decimal_for(const struct table *table, const char *cell)
-{
-    if (table->has_points != table->has_commas)
-        return table->has_points ? '.' : ',';
-    const char usual = table->separator == ';' ? ',' : '.';
-    return strchr(cell, usual) != NULL ? usual : '\0';
-}
-
-enum status table_number(const struct table *table, const char *cell, double *value)
-{
-    double with_point = 0, with_comma = 0;
-    const bool point = table->decimal != ',' && number_with(cell, '.', &with_point);
-    const bool comma = table->decimal != '.' && number_with(cell, ',', &with_comma);
-    if (!point && !comma)
-        return fail(STATUS_FORMAT, "\"%s\" is not a number", cell);
-    const bool has_two_meanings = point && comma && with_point != with_comma;
-    const char decimal = has_two_meanings ? decimal_for(table, cell) : '\0';
-    if (has_two_meanings && decimal == '\0')
-        return fail(STATUS_USAGE,
-                    "\"%s\" is ambiguous: the %s can mark decimals or thousands (it is %g with a decimal "
-                    "point, and %g with a decimal comma)",
-                    cell, strchr(cell, ',') != NULL ? "comma" : "point", with_point, with_comma);
-    *value = point && decimal != ',' ? with_point : with_comma;
-    return STATUS_OK;
-}
-
-enum status table_quantity(const struct table *table, const char *cell, double *value, const char **unit)
-{
-    char number[NUMBER_BYTES];
-    *unit = split_cell(cell, number);
-    if (*unit == NULL)
-        return fail(STATUS_FORMAT, "\"%s\" is not a number", cell);
-    return table_number(table, number, value);
-}
-
-/* ---- the table ---- */
-
-static enum status parse(const char *text, const char *name, struct reader reader)
+enum status table_split(const char *text, table_header_fn *is_header, struct table *table)
 {
     char *copy = NULL;
-    struct text separated = {0};
-    enum status status;
-    *reader.table = (struct table){0};
     TRY(memory_string(&copy, text));
     lines_mend_ends(copy);
-    reader.at = copy;
-    reader.line = 1;
-    if (reader.least_blanks > 0) {
-        aligned_separate(copy, reader.least_blanks, &separated);
-        reader.at = text_string(&separated);
+    table->is_header = is_header;
+    /* The comma comes last, because headings such as "Ping, ms" and numbers contain it. */
+    enum status status = split_at(copy, "\t;|,", table);
+    for (int pass = 0; pass < 2 && status == STATUS_AGAIN; pass++) {
+        mark_gaps(copy, pass > 0);
+        status = split_at(copy, (char[]){TABLE_ALIGNED, '\0'}, table);
     }
-    TRY_TO(done, text_check(&separated));
-    TRY_TO(done, find_header(&reader, name));
-    TRY_TO(done, read_rows(&reader, name));
-done:
-    release_reader(&reader);
-    text_release(&separated);
+    if (status == STATUS_OK && table->separator == '|')
+        remove_border(table);
     free(copy);
     return status;
-}
-
-/* Return the rows of the wrong width with such gaps, or SIZE_MAX if that gives no table. */
-static size_t misfits_with(const char *text, struct reader reader, size_t least_blanks)
-{
-    struct table trial;
-    reader.table = &trial;
-    reader.least_blanks = least_blanks;
-    const size_t misfits = parse(text, "", reader) >= 0 ? table_misfits(&trial) : SIZE_MAX;
-    table_release(&trial);
-    return misfits;
-}
-
-/* Wide gaps win a tie, because the blank in "avg rtt" could otherwise make up for the one in "New York". */
-static size_t best_gap(const char *text, struct reader reader)
-{
-    return misfits_with(text, reader, 1) < misfits_with(text, reader, 2) ? 1 : 2;
-}
-
-enum status table_parse(const char *text, const char *name, const char *column, struct table *table)
-{
-    return parse(text, name, (struct reader){.table = table, .column = column});
-}
-
-enum status table_parse_aligned(const char *text, const char *name, const char *column, struct table *table)
-{
-    struct reader reader = {.table = table, .column = column};
-    reader.least_blanks = best_gap(text, reader);
-    return parse(text, name, reader);
-}
-
-enum status table_parse_by(const char *text, const char *name, table_header_fn *is_header, const void *context,
-                           struct table *table)
-{
-    struct reader reader = {.table = table, .is_header = is_header, .context = context};
-    const enum status status = parse(text, name, reader);
-    const bool has_ragged_tabs = status >= 0 && table->separator == '\t' && table_misfits(table) > 0;
-    if (status == STATUS_FORMAT && table->separator == 0)
-        reader.least_blanks = best_gap(text, reader);
-    else if (has_ragged_tabs && misfits_with(text, reader, 2) == 0)
-        reader.least_blanks = 2;
-    else
-        return status;
-    table_release(table);
-    return parse(text, name, reader);
 }
 
 void table_release(struct table *table)
@@ -512,11 +339,114 @@ void table_release(struct table *table)
     *table = (struct table){0};
 }
 
-const char *table_counted_unit(const char *heading)
+/* ---- tidying ---- */
+
+/* Units stand above numbers, whereas a site called "us" stands above other names. */
+static bool holds_units(const struct table_row *row, const struct table_row *header, const struct table_row *below)
 {
-    const char *bracket = strpbrk(heading, "([");
-    if (bracket == NULL)
-        return NULL;
-    const char *number = bracket + 1 + strspn(bracket + 1, "x* ");
-    return strncmp(number, "1 ", 2) == 0 ? NULL : table_unit(number);
+    if (row->cells > header->cells || !has_units_and_no_numbers(row))
+        return false;
+    for (size_t i = 0; i < row->cells && i < below->cells; i++)
+        if (is_unit(row->cell[i]) && cell_unit(below->cell[i]) == NULL && !cell_is_missing(below->cell[i]))
+            return false;
+    return true;
+}
+
+static enum status join_units(struct table *table, struct table_row *header, const struct table_row *units)
+{
+    char **cell = NULL;
+    TRY(NEW_IN(&table->memory, cell, header->cells));
+    for (size_t i = 0; i < header->cells; i++) {
+        cell[i] = header->cell[i];
+        if (i >= units->cells || !is_unit(units->cell[i]))
+            continue;
+        const size_t bytes = strlen(header->cell[i]) + strlen(units->cell[i]) + sizeof ", ";
+        TRY(NEW_IN(&table->memory, cell[i], bytes));
+        (void)snprintf(cell[i], bytes, "%s, %s", header->cell[i], units->cell[i]);
+    }
+    header->cell = cell;
+    return STATUS_OK;
+}
+
+/* A row that was saved with another separator has its numbers within one cell. */
+static bool is_remark(const struct table_row *row)
+{
+    for (size_t i = 0; i < row->cells; i++) {
+        if (cell_unit(row->cell[i]) != NULL)
+            return false;
+        for (const char *at = row->cell[i]; *at != '\0'; at++)
+            if (strchr("\t;|,", *at) != NULL && is_digit(at[1]))
+                return false;
+    }
+    return true;
+}
+
+/* Return the number of cells up to the last one that is not empty. */
+static size_t width_of(const struct table_row *row)
+{
+    size_t width = row->cells;
+    while (width > 0 && row->cell[width - 1][0] == '\0')
+        width--;
+    return width;
+}
+
+/* A decimal comma without quotes, or a further tab, moves the later numbers under other headings. */
+static enum status check_cells(const struct table *table, const struct table_row *header, const struct table_row *row)
+{
+    const bool may_shift = table->separator == ',' || table->separator == '\t';
+    if (row->cells < width_of(header) || width_of(row) > header->cells)
+        return fail(
+            STATUS_FORMAT,
+            "the row has %zu cell%s, but the header has %zu: remove the row, or write - for a missing value and "
+            "quote a cell that has a separator",
+            row->cells, plural(row->cells), width_of(header));
+    bool follows_heading = false;
+    for (size_t i = 0; may_shift && i < width_of(row); i++) {
+        if (follows_heading && header->cell[i][0] == '\0' && cell_is_number(row->cell[i]))
+            return fail(STATUS_FORMAT,
+                        "\"%.60s\" has no heading: name column %zu, and quote a cell that has a separator",
+                        row->cell[i], i + 1);
+        follows_heading |= header->cell[i][0] != '\0';
+    }
+    return STATUS_OK;
+}
+
+static bool is_further_header(const struct table *table, const struct table_row *first, const struct table_row *row)
+{
+    if (table_rows_are_equal(first, row))
+        return true;
+    const bool has_next = row + 1 < table->row + table->rows;
+    const bool knows_headings = table->is_header != table_heads_numbers;
+    return has_next && knows_headings && table_numbers(row) == 0 && table->is_header(row, row + 1);
+}
+
+enum status table_tidy(struct table *table)
+{
+    const struct table_row first = table->row[0];
+    const struct table_row *end = table->row + table->rows;
+    struct table_row *header = table->row, *kept = table->row;
+    struct table_row whole = first; /* the latest header, with the empty cells at its end */
+    for (const struct table_row *row = table->row; row < end; row++) {
+        if (is_further_header(table, &first, row)) {
+            whole = *row;
+            header = kept;
+            *header = *row;
+            const bool has_units = row + 2 < end && holds_units(row + 1, &whole, row + 2);
+            const bool may_be_shifted = has_units && table->separator == TABLE_ALIGNED && row[1].cells < whole.cells;
+            if (has_units && !may_be_shifted)
+                TRY(join_units(table, header, ++row));
+        } else if (check_cells(table, &whole, row) >= 0) {
+            *kept = *row;
+        } else if (is_remark(row) && !has_units_and_no_numbers(row)) {
+            table->remarks++;
+            continue;
+        } else {
+            return table_blame(table, row->line, check_cells(table, &whole, row));
+        }
+        kept->cells = width_of(&whole);
+        kept->header = header;
+        kept++;
+    }
+    table->rows = (size_t)(kept - table->row);
+    return STATUS_OK;
 }

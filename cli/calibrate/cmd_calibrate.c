@@ -109,8 +109,7 @@ struct rows {
 static bool is_plain(const json_t *row)
 {
     const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype");
-    return (wire == NULL || dtype == NULL || strcmp(wire, dtype) == 0) &&
-           !(json_number_value(json_object_get(row, "wrong")) > 0);
+    return (wire == NULL || dtype == NULL || strcmp(wire, dtype) == 0) && !(record_number(row, "wrong") > 0);
 }
 
 /* --inject can slow the network artificially, so all rows of one fit must have the same --inject value. */

@@ -7,8 +7,8 @@
 
 #include "base/memory.h"
 #include "base/names.h"
-#include "sim/logs/own_headings.h"
 #include "sim/logs/readers.h"
+#include "sim/logs/time_headings.h"
 
 #define BYTES_MOST 0x1p46
 #define SECONDS_LEAST 1e-9
@@ -198,7 +198,7 @@ static enum status explain_nothing(const char *text, const struct measurements *
     const bool is_own_table = most == SKIP_UNTITLED && strchr(text, '#') == NULL; /* OSU and IMB print comments. */
     const bool may_lack_headings = list->skipped[most] == 0 || most == SKIP_UNREADABLE || is_own_table;
     if (may_lack_headings && list->headings == NULL)
-        TRY(own_headings_ask(text));
+        TRY(time_headings_ask(text));
     if (list->skipped[most] > 0)
         return fail(STATUS_FORMAT, "no finished allreduce on several workers was found, only %zu row%s %s%s",
                     list->skipped[most], plural(list->skipped[most]), skip_reasons[most], remedy_of(most));
@@ -214,6 +214,7 @@ enum status measurements_parse(const char *text, const char *name, struct measur
     const size_t before = list->count;
     struct text log = {0};
     list->name = name;
+    list->takes_headings = false;
     memset(list->skipped, 0, sizeof list->skipped);
     nccl_json_as_log(text, &log);
     enum status status = text_check(&log);
@@ -222,11 +223,7 @@ enum status measurements_parse(const char *text, const char *name, struct measur
     text_release(&log);
     if (status >= 0)
         status = read_log(text, read_printed_tables, list);
-    const bool may_be_table = status >= 0 && list->count == before;
-    /* This needs a parse of its own. Without --headings, read_time_table() finds the header by its names, whereas
-     * --headings would find it by its shape, and accepts fewer layouts. */
-    list->takes_headings = may_be_table && own_headings_apply_to(text);
-    if (may_be_table)
+    if (status >= 0 && list->count == before)
         status = read_time_table(text, list);
     if (status >= 0 && list->count == before)
         status = explain_nothing(text, list);

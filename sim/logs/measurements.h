@@ -60,7 +60,7 @@ struct measurements {
     size_t segment;           /* the segment size in bytes that chorale bench names; 0 for other files */
     bool failed;              /* a check of a benchmark failed */
     const char *select;       /* "COLUMN=VALUE" keeps only such rows of a table; the caller sets it, or leaves NULL */
-    const char *headings;     /* as in own_headings.h; the caller sets it, or leaves NULL */
+    const char *headings;     /* as in time_headings.h; the caller sets it, or leaves NULL */
     char decimal;             /* the decimal mark of tables; the caller sets it, or leaves 0 */
     bool keep_wrong;          /* the caller accepts failed checks */
     bool mixes_gpus;          /* the caller accepts runs on different models of GPU */

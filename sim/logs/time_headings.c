@@ -2,236 +2,292 @@
 #include "sim/logs/time_headings.h"
 
 #include <math.h>
-#include <stdio.h>
 #include <string.h>
 
+#include "base/formats/heading.h"
+#include "base/formats/table.h"
+#include "base/list.h"
 #include "base/names.h"
-#include "base/text.h"
 
-/* The names of the columns with quantities. For each quantity, an earlier list wins over a later one. */
-#define BYTES "bytes|nbytes"
-#define TIME "time|median|latency"
-#define MEAN_TIME "avg|mean|t_avg|avg_latency|avg_time"
-#define OTHER_TIME "duration|elapsed"
+enum { TIERS = 3, COLUMNS_SHOWN = 12 };
 
-#define BEFORE_UNIT "([_ "
-#define AFTER_UNIT ")]"
-
-enum { WORD_MOST = 40 }; /* bytes of a name or a unit */
+/* An earlier list of names wins over a later one. */
+static const struct {
+    const char *names[TIERS];
+    enum unit_kind kind;
+} quantities[TIME_QUANTITIES] = {
+    [TIMES_SIZE] = {{"bytes|nbytes", HEADINGS_SIZE, ""}, UNIT_SIZE},
+    [TIMES_TIME] = {{"time|median|latency", "avg|mean|t_avg|avg_latency|avg_time", "duration|elapsed"}, UNIT_TIME},
+    [TIMES_IN_PLACE] = {{"in_place", "", ""}, UNIT_TIME},
+    [TIMES_ALGBW] = {{"algbw", "", ""}, UNIT_BANDWIDTH},
+};
 
 /* ---- one heading ---- */
 
-struct meaning {
-    bool is_match; /* The heading names the quantity. */
-    double unit;   /* of a plain number in its column; 0 if each cell needs its own */
-};
-
-/* Return the length of the longest of `names` with which a heading begins, or 0. A name can have several words, as
- * "avg_time" does, so each end of a word is a possible end of the name. */
-static size_t name_length(const char *heading, const char *names)
+/* Return TIERS for the best name of a quantity, less for a later one, and 0 for any other heading. */
+static int rank_of(const struct heading *heading, enum time_quantity quantity)
 {
-    for (size_t length = strnlen(heading, WORD_MOST); length > 0; length--) {
-        const bool ends_word = heading[length] == '\0' || strchr(BEFORE_UNIT, heading[length]) != NULL;
-        if (!ends_word)
-            continue;
-        char name[WORD_MOST + 1];
-        (void)snprintf(name, sizeof name, "%.*s", (int)length, heading);
-        if (record_is_called(name, names))
-            return length;
-    }
+    const bool is_only_unit = heading->name[0] == '\0' || strcmp(heading->name, "n") == 0;
+    if (quantity == TIMES_SIZE && is_only_unit && heading_has(heading, "bytes"))
+        return TIERS;
+    for (int tier = 0; tier < TIERS; tier++)
+        if (record_is_called(heading->name, quantities[quantity].names[tier]))
+            return TIERS - tier;
     return 0;
 }
 
-/* Copy a text up to its closing bracket. Returns false if that is too long for a unit. */
-static bool copy_unit(const char *text, char unit[static WORD_MOST + 1])
+static bool names(const char *text, enum time_quantity quantity)
 {
-    const size_t length = strcspn(text, AFTER_UNIT);
-    if (length > WORD_MOST)
-        return false;
-    memcpy(unit, text, length);
-    unit[length] = '\0';
-    return true;
+    const struct heading heading = heading_read(text);
+    return rank_of(&heading, quantity) > 0;
 }
 
-/* Interpret what follows the name. Other words than a unit make it another quantity, as in "time_per_step". So does a
- * quantity as in "time (10 us)", whose number may be a factor or a remark. */
-static struct meaning meaning_of_suffix(const char *suffix, enum unit_kind kind)
+/* Return the names of all headings that have the same meaning, or NULL if --headings cannot give that meaning. */
+static const char *meaning_of(const char *text)
 {
-    if (*suffix == '\0')
-        return (struct meaning){.is_match = true, .unit = kind == UNIT_SIZE ? 1 : 0};
-    char word[WORD_MOST + 1];
-    if (!copy_unit(suffix, word))
-        return (struct meaning){.is_match = false};
-    const bool is_minimum = kind == UNIT_TIME && name_same(word, "min");
-    if (is_minimum)
-        return (struct meaning){.is_match = true, .unit = 0};
-    const double unit = unit_value(word, kind);
-    return (struct meaning){.is_match = unit > 0, .unit = unit};
+    static const char *const lists[] = {HEADINGS_WORKERS, HEADINGS_NODES, HEADINGS_PER_NODE, HEADINGS_ALGORITHM};
+    for (enum time_quantity quantity = TIMES_SIZE; quantity <= TIMES_TIME; quantity++)
+        if (names(text, quantity))
+            return quantities[quantity].names[0];
+    for (size_t i = 0; i < sizeof lists / sizeof *lists; i++)
+        if (record_is_called(text, lists[i]))
+            return lists[i];
+    return NULL;
 }
 
-static struct meaning meaning_of(const char *heading, const char *names, enum unit_kind kind)
+/* True for each column whose numbers read_record() uses. */
+static bool has_figures(const char *text)
 {
-    if (heading[0] == '#')
-        heading++;
-    const size_t length = name_length(heading, names);
-    if (length == 0)
-        return (struct meaning){.is_match = false};
-    const char *rest = heading + length;
-    return meaning_of_suffix(rest + strspn(rest, BEFORE_UNIT), kind);
-}
-
-static struct meaning as_size(const char *heading)
-{
-    return meaning_of(heading, BYTES "|" HEADINGS_SIZE, UNIT_SIZE);
-}
-
-static struct meaning as_time(const char *heading)
-{
-    return meaning_of(heading, TIME "|" MEAN_TIME "|" OTHER_TIME, UNIT_TIME);
-}
-
-enum time_role time_role_of(const char *heading)
-{
-    if (as_size(heading).is_match)
-        return TIMES_SIZE;
-    if (as_time(heading).is_match)
-        return TIMES_TIME;
-    if (record_is_called(heading, HEADINGS_WORKERS))
-        return TIMES_WORKERS;
-    if (record_is_called(heading, HEADINGS_NODES))
-        return TIMES_NODES;
-    if (record_is_called(heading, HEADINGS_PER_NODE))
-        return TIMES_PER_NODE;
-    if (record_is_called(heading, HEADINGS_ALGORITHM))
-        return TIMES_ALGORITHM;
-    return TIMES_NO_ROLE;
-}
-
-double time_unit(const char *word, enum time_role role)
-{
-    char unit[WORD_MOST + 1];
-    const bool has_units = role == TIMES_SIZE || role == TIMES_TIME;
-    if (word == NULL || !has_units || !copy_unit(word + strspn(word, "(["), unit))
-        return 0;
-    return unit_value_among_words(unit, role == TIMES_SIZE ? UNIT_SIZE : UNIT_TIME);
-}
-
-bool time_unit_differs(const char *word, const char *heading)
-{
-    const enum time_role role = time_role_of(heading);
-    const double unit = time_unit(word, role);
-    if (unit == 0)
-        return false;
-    const struct meaning meaning = role == TIMES_SIZE ? as_size(heading) : as_time(heading);
-    return unit != meaning.unit;
+    if (meaning_of(text) != NULL)
+        return !record_is_called(text, HEADINGS_ALGORITHM);
+    return names(text, TIMES_IN_PLACE) || names(text, TIMES_ALGBW) ||
+           record_is_called(text, "gpus_per_rank|node_gbit_s|wrong|#wrong|defects");
 }
 
 /* ---- the cells of a row ---- */
 
-/* Parse a cell that has its own unit, such as "4KiB". */
-static bool parse_cell(const char *cell, enum unit_kind kind, double *value)
+/* Return the value of a cell that has its own unit, such as "4KiB", or NaN. */
+static double value_with_unit(const char *cell, enum unit_kind kind)
 {
-    if (kind != UNIT_SIZE)
-        return parse_quantity(cell, kind == UNIT_TIME ? "s" : "B/s", value) == STATUS_OK;
+    double value = NAN;
     size_t bytes = 0;
-    if (parse_size(cell, &bytes) != STATUS_OK)
-        return false;
-    *value = (double)bytes;
-    return true;
+    if (cell != NULL && kind == UNIT_SIZE)
+        return parse_size(cell, &bytes) == STATUS_OK ? (double)bytes : value;
+    if (cell != NULL && parse_quantity(cell, kind == UNIT_TIME ? "s" : "B/s", &value) < 0)
+        return NAN;
+    return value;
 }
 
-struct time_cell time_quantity(const json_t *row, const char *names, enum unit_kind kind)
+static struct time_cell read_cell(const json_t *row, const char *key, const struct heading *heading,
+                                  enum unit_kind kind)
 {
-    const char *heading;
-    json_t *cell;
-    json_object_foreach((json_t *)row, heading, cell)
+    const bool counts_bytes = kind == UNIT_SIZE && !heading->has_unit[kind];
+    struct time_cell cell = {.heading = key, .unit = counts_bytes ? 1 : heading->unit[kind], .value = NAN};
+    const double number = record_number(row, key);
+    if (isnan(number))
+        cell.value = value_with_unit(record_word(row, key), kind);
+    else if (cell.unit > 0)
+        cell.value = number * cell.unit;
+    return cell;
+}
+
+struct time_cells time_cells_of(const json_t *row)
+{
+    struct time_cells cells;
+    int best[TIME_QUANTITIES] = {0};
+    const char *key;
+    json_t *member;
+    for (enum time_quantity quantity = 0; quantity < TIME_QUANTITIES; quantity++)
+        cells.of[quantity] = (struct time_cell){.value = NAN};
+    json_object_foreach((json_t *)row, key, member)
     {
-        const struct meaning meaning = meaning_of(heading, names, kind);
-        if (!meaning.is_match)
-            continue;
-        const double number = record_number(row, heading);
-        const bool is_plain_number = !isnan(number);
-        if (is_plain_number && meaning.unit > 0)
-            return (struct time_cell){.heading = heading, .value = number * meaning.unit};
-        double value = 0;
-        if (!is_plain_number && json_is_string(cell) && parse_cell(json_string_value(cell), kind, &value))
-            return (struct time_cell){.heading = heading, .value = value};
+        const struct heading heading = heading_read(key);
+        for (enum time_quantity quantity = 0; quantity < TIME_QUANTITIES; quantity++) {
+            int rank = rank_of(&heading, quantity);
+            if (rank == 0)
+                continue;
+            const struct time_cell cell = read_cell(row, key, &heading, quantities[quantity].kind);
+            if (cell.unit > 0 || !isnan(cell.value)) /* A "time" without a unit is often the time of day. */
+                rank += TIERS;
+            if (rank == best[quantity])
+                cells.of[quantity].rival = key;
+            if (rank > best[quantity]) {
+                cells.of[quantity] = cell;
+                best[quantity] = rank;
+            }
+        }
     }
-    return (struct time_cell){.heading = NULL, .value = NAN};
-}
-
-struct time_cell time_bytes(const json_t *row)
-{
-    struct time_cell size = time_quantity(row, BYTES, UNIT_SIZE);
-    if (size.heading == NULL)
-        size = time_quantity(row, HEADINGS_SIZE, UNIT_SIZE);
-    return size;
-}
-
-struct time_cell time_seconds(const json_t *row)
-{
-    struct time_cell time = time_quantity(row, TIME, UNIT_TIME);
-    if (time.heading == NULL)
-        time = time_quantity(row, MEAN_TIME, UNIT_TIME);
-    if (time.heading == NULL)
-        time = time_quantity(row, OTHER_TIME, UNIT_TIME);
-    return time;
+    return cells;
 }
 
 /* ---- the header ---- */
 
-/* True for each column whose numbers read_record() uses. */
-static bool has_figures(const char *heading)
+static bool has_column(const struct table_row *row, enum time_quantity quantity)
 {
-    const enum time_role role = time_role_of(heading);
-    if (role != TIMES_NO_ROLE)
-        return role != TIMES_ALGORITHM;
-    return meaning_of(heading, "in_place", UNIT_TIME).is_match ||
-           meaning_of(heading, "algbw", UNIT_BANDWIDTH).is_match ||
-           record_is_called(heading, "gpus_per_rank|node_gbit_s|wrong|#wrong|defects");
+    for (size_t i = 0; i < row->cells; i++)
+        if (names(row->cell[i], quantity))
+            return true;
+    return false;
+}
+
+static bool is_header(const struct table_row *row, const struct table_row *next)
+{
+    (void)next;
+    return has_column(row, TIMES_SIZE) && (has_column(row, TIMES_TIME) || has_column(row, TIMES_ALGBW));
+}
+
+/* Benchmarks of other collectives print columns too, but below a title or with the header in a comment. */
+static bool may_be_printed(const struct table *table)
+{
+    const bool has_title = table->row->line > 1;
+    if (table->separator == TABLE_ALIGNED)
+        return has_title || table->is_commented;
+    return table->separator == '\t' && has_title && table->is_commented;
 }
 
 /* The CSV of rccl-tests has the nodes before the ranks, but no heading for them. Its column "rankspernode" marks it. */
-static bool lacks_heading_of_nodes(const struct table_row *header, size_t *column)
+static enum status complete_rccl_headers(struct table *table)
 {
-    *column = table_column(header, "ranks");
-    return table_column(header, "rankspernode") < header->cells;
-}
-
-struct records_style time_records_style(char decimal)
-{
-    return (struct records_style){
-        .has_figures = has_figures,
-        .lacks_heading = lacks_heading_of_nodes,
-        .decimal = decimal,
-    };
-}
-
-/* Append "|size_B|size_KiB" and so on, for each name of a size. The search for the header ignores a unit in brackets by
- * itself. */
-static void add_sizes_with_units(struct text *headings)
-{
-    const char *name = HEADINGS_SIZE;
-    while (*name != '\0') {
-        const size_t length = strcspn(name, "|");
-        for (const char *const *unit = units_usual(UNIT_SIZE); *unit != NULL; unit++)
-            text_addf(headings, "|%.*s_%s", (int)length, name, *unit);
-        name += length;
-        if (*name == '|')
-            name++;
+    for (struct table_row *row = table->row; row + 1 < table->row + table->rows; row++) {
+        const size_t ranks = table_column(row, "ranks");
+        if (row[1].cells == row->cells + 1 && ranks != NO_COLUMN && table_column(row, "rankspernode") != NO_COLUMN)
+            TRY(table_insert_cell(table, row, ranks, "unnamed"));
     }
+    return STATUS_OK;
 }
 
-enum status time_records(const char *text, char decimal, json_t **rows)
+/* A row would keep only the last of two columns. That suits nccl-tests, which times one allreduce twice. */
+static enum status check_distinct(const struct table_row *header)
 {
-    struct text other_sizes = {0};
-    text_add(&other_sizes, "nbytes|" HEADINGS_SIZE);
-    add_sizes_with_units(&other_sizes);
-    const char *const key_headings[] = {"bytes", text_string(&other_sizes), NULL};
-    *rows = NULL;
-    enum status status = text_check(&other_sizes);
-    if (status >= 0)
-        status = records_of_table(text, key_headings, time_records_style(decimal), rows);
-    text_release(&other_sizes);
+    for (size_t i = 0; i < header->cells && !has_column(header, TIMES_ALGBW); i++)
+        if (table_column(header, header->cell[i]) > i && meaning_of(header->cell[i]) != NULL)
+            return fail(STATUS_FORMAT, "several columns are called \"%.60s\": rename or remove all but one",
+                        header->cell[i]);
+    return STATUS_OK;
+}
+
+/* ---- the option --headings ---- */
+
+/* A new heading replaces the old one, whose unit must not get lost. */
+static enum status check_unit(const char *old_text, const char *new_text)
+{
+    const struct heading old = heading_read(old_text), new = heading_read(new_text);
+    for (enum time_quantity quantity = TIMES_SIZE; quantity <= TIMES_TIME; quantity++) {
+        const enum unit_kind kind = quantities[quantity].kind;
+        const double unit = kind == UNIT_SIZE && !new.has_unit[kind] ? 1 : new.unit[kind];
+        if (rank_of(&new, quantity) > 0 && old.unit[kind] > 0 && old.unit[kind] != unit)
+            return fail(STATUS_USAGE,
+                        "%.60s lacks the unit of the column \"%.60s\": write it, as in size_mib or time_ms", new_text,
+                        old_text);
+    }
+    return STATUS_OK;
+}
+
+/* `renamed` begins as a copy of the header's cells, and `entry` is cut at its equals sign. */
+static enum status rename_column(const struct table_row *header, char *entry, char **renamed)
+{
+    static char unused[] = "";
+    char *equals = strchr(entry, '=');
+    size_t column = 0;
+    if (equals != NULL)
+        *equals = '\0';
+    const char *meaning = meaning_of(entry);
+    if (meaning == NULL || equals == NULL)
+        return fail(STATUS_USAGE,
+                    "%.60s: write a meaning and its column, as in bytes=1, size_mib=1, time_ms=2, workers=3, nodes=4, "
+                    "workers_per_node=5 or allreduce=6",
+                    entry);
+    TRY(table_named_column(header, equals + 1, &column));
+    TRY(check_unit(header->cell[column], entry));
+    for (size_t i = 0; i < header->cells; i++) {
+        if (i != column && meaning_of(renamed[i]) != meaning)
+            continue;
+        if (renamed[i] != header->cell[i] && renamed[i] != unused)
+            return fail(STATUS_USAGE, "%.60s repeats a column or a meaning: correct it", entry);
+        renamed[i] = i == column ? entry : unused;
+    }
+    return STATUS_OK;
+}
+
+static enum status rename_columns(struct table *table, struct table_row *header, const char *headings)
+{
+    struct text_list entries;
+    char **renamed = NULL;
+    TRY(NEW_IN(&table->memory, renamed, header->cells));
+    memcpy(renamed, header->cell, header->cells * sizeof *renamed);
+    enum status status = list_split(headings, &entries);
+    if (status < 0)
+        return fail_context(STATUS_USAGE, "--headings");
+    for (size_t i = 0; status >= 0 && i < entries.count; i++) {
+        char *entry = NULL;
+        TRY_TO(done, NEW_IN(&table->memory, entry, strlen(entries.item[i]) + 1));
+        memcpy(entry, entries.item[i], strlen(entries.item[i]) + 1);
+        status = rename_column(header, entry, renamed);
+    }
+    header->cell = renamed;
+done:
+    list_release(&entries);
+    return status < 0 ? fail_context(STATUS_USAGE, "--headings") : STATUS_OK;
+}
+
+enum status time_headings_ask(const char *text)
+{
+    struct table table = {.name = NULL};
+    struct text columns = {0};
+    enum status status = table_split(text, table_heads_numbers, &table);
+    if (status == STATUS_OK && table_tidy(&table) >= 0) {
+        for (size_t i = 0; i < table.row->cells && i < COLUMNS_SHOWN; i++)
+            text_addf(&columns, "%s %zu \"%.40s\"", i > 0 ? "," : "", i + 1, table.row->cell[i]);
+        status = fail(STATUS_FORMAT,
+                      "no headings name the size and the time of an allreduce with their units, as bytes and time_us "
+                      "do: if each row is one measurement, pass --headings=size_UNIT=COLUMN,time_UNIT=COLUMN (as in "
+                      "size_kib=1,time_ms=2); the columns are%s",
+                      text_string(&columns));
+    } else {
+        status = STATUS_OK;
+    }
+    text_release(&columns);
+    table_release(&table);
+    return status;
+}
+
+/* ---- the table ---- */
+
+static enum status find_table(const char *text, const char *headings, struct table *table)
+{
+    enum status status = table_split(text, is_header, table);
+    if (headings == NULL)
+        return status == STATUS_OK && may_be_printed(table) ? STATUS_AGAIN : status;
+    if (status == STATUS_AGAIN)
+        status = table_split(text, table_heads_numbers, table);
+    if (status == STATUS_AGAIN)
+        return fail(STATUS_FORMAT, "--headings needs a table with a header directly above its numbers: write a CSV, "
+                                   "or leave the option out");
+    return status;
+}
+
+static enum status read_table(struct table *table, const char *headings, json_t *rows)
+{
+    TRY(complete_rccl_headers(table));
+    TRY(table_tidy(table));
+    for (struct table_row *row = table->row; row < table->row + table->rows; row++) {
+        if (row->header == row && headings != NULL)
+            TRY(rename_columns(table, row, headings));
+        if (row->header == row)
+            TRY(check_distinct(row));
+    }
+    const enum status status = records_of_table(table, has_figures, rows);
+    if (status == STATUS_USAGE)
+        return fail(status, "%s: pass --decimal=point or --decimal=comma", status_message());
+    return status;
+}
+
+enum status time_records(const char *text, const char *headings, char decimal, json_t *rows)
+{
+    struct table table = {.decimals.mark = decimal};
+    enum status status = find_table(text, headings, &table);
+    if (status == STATUS_OK)
+        status = read_table(&table, headings, rows);
+    table_release(&table);
     return status;
 }

@@ -1,15 +1,17 @@
 /* time_table.c - interprets a table's rows by the names of their columns. They come from a CSV, from JSON such as
  * chorale bench's, or from printed_tables.c. */
+#include <limits.h>
 #include <math.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "algos/layout.h"
+#include "base/formats/heading.h"
 #include "base/names.h"
-#include "sim/logs/own_headings.h"
 #include "sim/logs/readers.h"
-#include "sim/logs/time_doubts.h"
 #include "sim/logs/time_headings.h"
+
+#define SURELY_BYTES 0x1p24 /* As KiB, this size would be 16 GiB. */
 
 /* Some columns may name a benchmark, as in "osu_allgather". In the others, only the name of a collective counts. */
 static bool is_other_collective(const json_t *row)
@@ -139,8 +141,8 @@ static void read_described_segment(const json_t *row, struct measurements *list)
 
 static void read_segment(const json_t *row, struct measurements *list)
 {
-    const json_int_t bytes = json_integer_value(json_object_get(row, "network_segment"));
-    if (bytes > 0)
+    const double bytes = record_number(row, "network_segment");
+    if (bytes >= 1 && bytes <= (double)INT_MAX)
         list->segment = (size_t)bytes;
     else
         read_described_segment(row, list);
@@ -151,9 +153,10 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype"),
                *transport = record_word(row, "transport"), *allreduce = allreduce_of(row);
     const char *placement = record_word(json_object_get(row, "placement"), "nodes");
-    const double bytes = time_bytes(row).value, algbw = time_quantity(row, "algbw", UNIT_BANDWIDTH).value;
-    struct measurement made = {.time_s = time_seconds(row).value,
-                               .in_place_s = time_quantity(row, "in_place", UNIT_TIME).value,
+    const struct time_cells cells = time_cells_of(row);
+    const double bytes = cells.of[TIMES_SIZE].value, algbw = cells.of[TIMES_ALGBW].value;
+    struct measurement made = {.time_s = cells.of[TIMES_TIME].value,
+                               .in_place_s = cells.of[TIMES_IN_PLACE].value,
                                .unpaused = transport != NULL};
     struct layout layout;
     int per_node = 0, per_rank = 0;
@@ -209,60 +212,189 @@ enum status read_record(const json_t *row, const char *tool, struct measurements
     return measurements_add(list, allreduce, bytes, made);
 }
 
-static enum status read_rows(const json_t *rows, struct measurements *list)
+/* ---- rows that may mean something else than their headings say ---- */
+
+static bool is_from_nccl_tests(const json_t *row)
 {
-    const json_t *first = NULL;
-    const char *library = NULL;
-    struct time_doubts doubts = {0};
-    list->unit = "row";
-    if (json_array_size(rows) > 0) /* The other readers may have seen the same rows. */
-        memset(list->skipped, 0, sizeof list->skipped);
-    for (list->at = 1; list->at <= json_array_size(rows); list->at++) {
-        const json_t *row = json_array_get(rows, list->at - 1);
-        const bool sized = !isnan(time_bytes(row).value), selected = is_selected(row, list->select);
-        if (!sized && time_seconds(row).value > 0)
-            return fail(STATUS_FORMAT, "row %zu has a time but no size: write its bytes as 4096 or 4K", list->at);
-        if (!sized)
-            time_doubts_keep_units(&doubts, row, list->at);
-        if (!sized || !selected || is_other_collective(row)) {
-            TRY(measurements_skip(list, !sized ? SKIP_UNREADABLE : !selected ? SKIP_UNSELECTED : SKIP_OTHER, 1));
-            continue;
-        }
-        if (first == NULL)
-            first = row;
-        TRY(time_doubts_check(&doubts, first, row, list));
-        TRY(check_alike(first, row, list));
-        TRY(check_library(row, &library, list));
-        TRY(read_record(row, "a table", list));
-    }
-    if (first == NULL && list->skipped[SKIP_UNSELECTED] > 0 && list->skipped[SKIP_OTHER] == 0)
-        return fail(STATUS_USAGE, "--select=%.80s matches no row: name a column and one of its values", list->select);
-    time_doubts_end(&doubts, list);
+    return record_member(row, "algbw") != NULL;
+}
+
+static bool is_text(const json_t *row, struct time_cell cell)
+{
+    const char *word = cell.heading != NULL ? record_word(row, cell.heading) : NULL;
+    return word != NULL && isnan(cell.value) && !cell_is_missing(word);
+}
+
+static bool is_unit(const json_t *row, struct time_cell cell, enum unit_kind kind)
+{
+    return is_text(row, cell) && heading_read(record_word(row, cell.heading)).has_unit[kind];
+}
+
+/* A remark is harmless, and so is a word such as "timeout" in place of a time. But words in both columns, or a unit,
+ * would change the meaning of the rows below. */
+static enum status check_numbers(const json_t *row, const struct time_cells *cells)
+{
+    const struct time_cell size = cells->of[TIMES_SIZE], time = cells->of[TIMES_TIME];
+    const bool heads_rows =
+        (is_text(row, size) && is_text(row, time)) || is_unit(row, size, UNIT_SIZE) || is_unit(row, time, UNIT_TIME);
+    if (isnan(size.value) && (time.value > 0 || heads_rows))
+        return fail(STATUS_FORMAT,
+                    "the row has no size: write its bytes as 4096 or 4K below a heading with at most one "
+                    "unit, and give another table its own file");
+    if (is_text(row, time) && strpbrk(record_word(row, time.heading), "0123456789") != NULL)
+        return fail(STATUS_FORMAT, "the time \"%.60s\" is not one number with a clear unit: write it like 250 us",
+                    record_word(row, time.heading));
     return STATUS_OK;
 }
 
-static enum status with_decimal_hint(enum status status)
+/* A column such as "unit" may belong to another figure, so it never sets a unit. But it must not contradict a unit that
+ * the table's own heading does not state. */
+static enum status check_column_of_units(const json_t *row, struct time_cell cell, enum unit_kind kind)
 {
-    return status == STATUS_USAGE ? fail(status, "%s: pass --decimal=point or --decimal=comma", status_message())
-                                  : status;
+    const char *word = record_word(row, kind == UNIT_SIZE ? "size_unit|unit|units" : "time_unit|unit|units");
+    const bool is_plain_number = cell.heading != NULL && !isnan(record_number(row, cell.heading));
+    const double unit = word != NULL && is_plain_number ? unit_value(word, kind) : 0;
+    if (unit == 0 || unit == cell.unit)
+        return STATUS_OK;
+    return fail(STATUS_FORMAT,
+                "the unit %.20s is in a column of its own: write each size and time with its unit, as in 4 MiB", word);
 }
 
-static enum status find_rows(const char *text, const struct measurements *list, json_t **rows)
+/* A spreadsheet saves merged cells as one value and empty cells below it. */
+static enum status check_filled(const json_t *first, const json_t *row)
 {
-    struct table table;
-    if (list->headings == NULL)
-        return with_decimal_hint(time_records(text, list->decimal, rows));
-    enum status status = own_headings_parse(text, list->headings, &table);
-    if (status >= 0)
-        status = with_decimal_hint(records_of_cells(&table, time_records_style(list->decimal), rows));
-    table_release(&table);
-    return status;
+    static const char *const columns[] = {HEADINGS_ALGORITHM, HEADINGS_WORKERS, HEADINGS_NODES, HEADINGS_PER_NODE};
+    for (size_t k = 0; k < sizeof columns / sizeof *columns; k++)
+        if (record_member(row, columns[k]) == NULL && record_member(first, columns[k]) != NULL)
+            return fail(STATUS_FORMAT,
+                        "the row names no %.*s, and does not inherit the cell above: fill all such cells",
+                        (int)strcspn(columns[k], "|"), columns[k]);
+    return STATUS_OK;
+}
+
+/* Without a column of algorithms, all rows count as one library's. */
+static enum status check_one_method(const json_t *first, const json_t *row, struct measurements *list)
+{
+    const char *usual = record_word(first, "method"), *own = record_word(row, "method");
+    const char *remedy = list->takes_headings ? "pass --headings=allreduce=method" : "call it allreduce";
+    if (record_word(row, HEADINGS_ALGORITHM) != NULL || usual == NULL || own == NULL)
+        return STATUS_OK;
+    if (row == first)
+        text_addf(&list->notes, "%.200s: the column method is ignored; if it names chorale's algorithms, %s\n",
+                  list->name, remedy);
+    if (name_same(usual, own))
+        return STATUS_OK;
+    return fail(STATUS_FORMAT,
+                "the column method has both %.40s and %.40s: if these are chorale's algorithms, %s; otherwise choose "
+                "one with --select=method=NAME",
+                usual, own, remedy);
+}
+
+static bool has_bare_size(const json_t *row, struct time_cell size)
+{
+    return record_is_called(size.heading, HEADINGS_SIZE) && !isnan(record_number(row, size.heading));
+}
+
+static enum status check_row(const json_t *first, const json_t *row, const struct time_cells *cells,
+                             struct measurements *list)
+{
+    const struct time_cell size = cells->of[TIMES_SIZE], time = cells->of[TIMES_TIME];
+    const struct time_cell *tied = size.rival != NULL ? &size : &time;
+    if (tied->rival != NULL && !is_from_nccl_tests(row))
+        return fail(STATUS_FORMAT, "both \"%.60s\" and \"%.60s\" can be the %s: remove one%s", tied->heading,
+                    tied->rival, tied == &size ? "size" : "time",
+                    list->takes_headings ? ", or choose like --headings=size_kib=1,time_ms=2" : "");
+    if (list->headings != NULL || has_bare_size(row, size))
+        TRY(check_column_of_units(row, size, UNIT_SIZE));
+    if (list->headings != NULL)
+        TRY(check_column_of_units(row, time, UNIT_TIME));
+    if (record_word(row, "transport") != NULL) /* chorale bench writes complete rows. */
+        return STATUS_OK;
+    TRY(check_filled(first, row));
+    return check_one_method(first, row, list);
+}
+
+/* ---- all rows ---- */
+
+/* What the rows in use have shown so far. */
+struct seen {
+    const json_t *first;
+    const char *library;
+    double largest_bare_size; /* of those without a unit */
+    bool has_decimal_prefix;
+};
+
+static void observe_size(const json_t *row, struct time_cell size, struct seen *seen)
+{
+    const char *cell = record_word(row, size.heading);
+    const struct heading words = heading_read(cell != NULL ? cell : size.heading);
+    seen->has_decimal_prefix |= heading_has(&words, "kb|mb|gb");
+    if (has_bare_size(row, size) && !is_from_nccl_tests(row) && record_word(row, "size_unit") == NULL)
+        seen->largest_bare_size = fmax(seen->largest_bare_size, size.value);
+}
+
+static void note_sizes(const struct seen *seen, struct measurements *list)
+{
+    if (seen->has_decimal_prefix)
+        text_addf(&list->notes,
+                  "%.200s: KB, MB and GB count as powers of 1024, as in nccl-tests; if yours are powers of 1000, write "
+                  "bytes\n",
+                  list->name);
+    if (seen->largest_bare_size == 0)
+        return;
+    text_addf(&list->notes, "%.200s: the size has no unit, so it counts bytes\n", list->name);
+    if (seen->largest_bare_size < SURELY_BYTES)
+        (void)snprintf(list->doubtful_sizes, sizeof list->doubtful_sizes, "%s", list->name);
+}
+
+static enum status read_row(const json_t *row, struct seen *seen, struct measurements *list)
+{
+    const struct time_cells cells = time_cells_of(row);
+    if (!is_selected(row, list->select))
+        return measurements_skip(list, SKIP_UNSELECTED, 1);
+    if (is_other_collective(row))
+        return measurements_skip(list, SKIP_OTHER, 1);
+    if (check_numbers(row, &cells) < 0)
+        return fail_context(STATUS_FORMAT, "%s %zu", list->unit, list->at);
+    if (isnan(cells.of[TIMES_SIZE].value))
+        return measurements_skip(list, SKIP_UNREADABLE, 1);
+    if (seen->first == NULL)
+        seen->first = row;
+    if (check_row(seen->first, row, &cells, list) < 0)
+        return fail_context(STATUS_FORMAT, "%s %zu", list->unit, list->at);
+    observe_size(row, cells.of[TIMES_SIZE], seen);
+    TRY(check_alike(seen->first, row, list));
+    TRY(check_library(row, &seen->library, list));
+    return read_record(row, "a table", list);
+}
+
+static enum status read_rows(const json_t *rows, struct measurements *list)
+{
+    struct seen seen = {0};
+    list->unit = list->takes_headings ? "line" : "row";
+    if (json_array_size(rows) > 0) /* The other readers may have seen the same rows. */
+        memset(list->skipped, 0, sizeof list->skipped);
+    for (size_t i = 0; i < json_array_size(rows); i++) {
+        const json_t *row = json_array_get(rows, i);
+        list->at = list->takes_headings ? (size_t)json_integer_value(json_object_get(row, RECORD_LINE)) : i + 1;
+        TRY(read_row(row, &seen, list));
+    }
+    if (seen.first == NULL && list->skipped[SKIP_UNSELECTED] > 0 && list->skipped[SKIP_OTHER] == 0)
+        return fail(STATUS_USAGE, "--select=%.80s matches no row: name a column and one of its values", list->select);
+    note_sizes(&seen, list);
+    return STATUS_OK;
 }
 
 enum status read_time_table(const char *text, struct measurements *list)
 {
     json_t *rows = NULL;
-    enum status status = find_rows(text, list, &rows);
+    enum status status = STATUS_OK;
+    if (list->headings != NULL || !records_of_json(text, &rows, NULL)) {
+        json_decref(rows);
+        rows = json_array();
+        status = time_records(text, list->headings, list->decimal, rows);
+        list->takes_headings = status == STATUS_OK;
+    }
     if (status >= 0)
         status = read_rows(rows, list);
     json_decref(rows);

@@ -23,7 +23,6 @@ struct reading {
     struct lines lines;
     struct platform *platform;
     struct pairs_notes *notes; /* NULL unless the text is a file */
-    struct text refusals;      /* One message names the faults of all tables, and all missing lines. */
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
     int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line, connection_line, adapter_line;
     bool has_table;
@@ -182,15 +181,6 @@ static enum status read_sharing(struct reading *reading)
     return STATUS_OK;
 }
 
-/* Keep a fault of the file for later, and return any other status. */
-static enum status defer(struct reading *reading, enum status status)
-{
-    if (status != STATUS_FORMAT)
-        return status;
-    text_addf(&reading->refusals, "%s%s", reading->refusals.length > 0 ? "; also, " : "", status_message());
-    return text_check(&reading->refusals);
-}
-
 static int count_required_lines(const struct reading *reading)
 {
     const int lines[] = {reading->platform_line, reading->node_line, reading->intra_line, reading->inter_line,
@@ -207,7 +197,7 @@ static enum status read_table(struct reading *reading)
     if (reading->notes == NULL)
         return lines_fail(&reading->lines, "only a platform file can name a table: use link pair");
     reading->has_table = true;
-    return defer(reading, unequal_read_table(&reading->lines, &reading->platform->unequal, reading->notes));
+    return unequal_read_table(&reading->lines, &reading->platform->unequal, reading->notes);
 }
 
 static enum status read_line(struct reading *reading)
@@ -249,8 +239,6 @@ static enum status read_line(struct reading *reading)
 static enum status complete_sites(struct reading *reading)
 {
     struct unequal *unequal = &reading->platform->unequal;
-    if (reading->notes != NULL && reading->notes->has_unread_delays)
-        return STATUS_OK;
     if (reading->far_line != 0 && (reading->platform->site_nodes > 0) == (unequal->sites > 0))
         return fail(STATUS_FORMAT, "%s:%d: %s", reading->lines.name, reading->far_line,
                     unequal->sites > 0 ? "nodes= contradicts the named sites: remove it"
@@ -306,20 +294,9 @@ static enum status read_lines(struct reading *reading)
     if (has_only_pairs)
         platform_assume_for_pairs(reading->lines.name, reading->far_line != 0, reading->platform);
     else
-        TRY(defer(reading, check_required(reading)));
-    TRY(defer(reading, complete_sites(reading)));
+        TRY(check_required(reading));
+    TRY(complete_sites(reading));
     return measured_check(&reading->platform->measured, reading->lines.name);
-}
-
-static enum status read_text(struct reading *reading)
-{
-    const enum status status = read_lines(reading);
-    /* A line can fail only because it names a site of a rejected table. */
-    const bool may_be_consequence =
-        status == STATUS_FORMAT && reading->notes != NULL && reading->notes->has_unread_delays;
-    if (!may_be_consequence)
-        TRY(defer(reading, status));
-    return reading->refusals.length > 0 ? fail(STATUS_FORMAT, "%s", text_string(&reading->refusals)) : status;
 }
 
 /* The title of a table can look like one line of a platform, as "Node to node latency" does, but not like two. The
@@ -367,8 +344,7 @@ static enum status parse(const char *text, const char *name, struct pairs_notes 
 {
     struct reading reading = {.lines = {.name = name, .next = text}, .platform = platform, .notes = notes};
     *platform = (struct platform){0};
-    enum status status = read_text(&reading);
-    text_release(&reading.refusals);
+    enum status status = read_lines(&reading);
     if (is_bare_table(&reading, text, status))
         status = read_bare_table(text, name, notes, platform);
     TRY(status);

@@ -1,140 +1,259 @@
 /* columns.c - see columns.h. */
 #include "sim/unequal/columns.h"
 
-#include <stdio.h>
+#include <ctype.h>
 #include <string.h>
 
+#include "base/formats/heading.h"
 #include "base/names.h"
+#include "sim/unequal/site_name.h"
 
-const char *const role_keys[] = {[ROLE_FROM] = "from", [ROLE_TO] = "to", [ROLE_DELAY] = "delay", [ROLE_RATE] = "rate"};
+/* docs/tables.md has the usual words of these lists. */
+#define FROM "from|source|src"
+#define TO "to|destination|dest|dst|target"
+#define OTHER_FROM "client|origin|sender|local"
+#define OTHER_TO "server|receiver|remote|peer"
+#define PLACE "site|region|node|host|hostname|machine|city|location|zone|dc|datacenter|ip|address|addr|name|id"
+#define DELAY "delay|delays|latency|latencies"
+#define ROUND_TRIP                                                                                                     \
+    "rtt|rtts|srtt|avgrtt|meanrtt|minrtt|maxrtt|round trip|round trips|roundtrip|two way|2 way|twoway|both ways"
+#define PING "ping|pings|pingtime"
+#define ONE_WAY "one way|1 way|oneway|each way|per way|single way|owd"
+#define HALVED "half rtt|half round|half roundtrip|half ping|rtt / 2|trip / 2|ping / 2"
+#define RATE "rate|rates|bandwidth|bandwidths|bw|throughput|goodput|bitrate|speed|speeds|capacity|upload|download"
+#define UPLOAD "up|upload|uplink|forward|fwd"
+#define DOWNLOAD "down|download|downlink|reverse|rev"
+#define EXTREME "min|max|minimum|maximum|best|worst|peak|p1|p5|p10|p25|p75|p90|p95|p99|p999"
+/* A column with one of these words is neither the delay nor the bandwidth. */
+#define OTHER_FIGURE                                                                                                   \
+    "jitter|std|stdev|stddev|mdev|sd|deviation|var|variance|loss|error|errors|retransmit|retransmits|count|"           \
+    "duration|elapsed|interval|timeout|timestamp"
+/* So is one with these, unless it has the unit or the name of a delay or a bandwidth. */
+#define CIRCUMSTANCE                                                                                                   \
+    "packets|bytes|sent|transmitted|received|recv|lost|hops|ttl|port|distance|km|price|cost|id|index|run|round|date|"  \
+    "year|start|end"
+
+const struct role_words role_words[ROLES] = {
+    [ROLE_FROM] = {.key = "from", .quantity = "sender"},
+    [ROLE_TO] = {.key = "to", .quantity = "receiver"},
+    [ROLE_DELAY] = {.key = "delay", .quantity = "delay", .example_unit = "ms", .unit_kind = UNIT_TIME},
+    [ROLE_RATE] = {.key = "rate", .quantity = "bandwidth", .example_unit = "Mbit/s", .unit_kind = UNIT_BANDWIDTH},
+};
 
 const char *columns_line(const struct pairs_options *options)
 {
-    return options->line != NULL ? options->line : USUAL_LINE;
+    return options->line != NULL ? options->line : "the line \"table\"";
 }
 
-const char *columns_quantity(enum role role)
+/* ---- one heading ---- */
+
+/* How well a heading fits a role. The best column gets the role, and a tie is an error. */
+enum fit { FIT_NONE, FIT_LAST_RESORT, FIT_WEAK, FIT_NAMED, FIT_PLAIN };
+
+/* Beside the word for an end, a heading may name only the kind of place. "Site A" and "host2" name ends too. */
+static enum fit fit_of_end(const struct heading *heading, enum role role)
 {
-    return role == ROLE_RATE ? "bandwidth" : "delay";
+    int words = 0, places = 0;
+    for (const char *word = heading->words + 1; *word != '\0'; word += strcspn(word, " ") + 1)
+        words++;
+    for (struct heading rest = *heading; heading_has(&rest, PLACE); places++)
+        rest.words[heading_find(&rest, PLACE) - rest.words] = '?';
+    if (words != places + 1)
+        return FIT_NONE;
+    if (heading_has(heading, role == ROLE_FROM ? FROM : TO))
+        return places == 0 ? FIT_PLAIN : FIT_NAMED;
+    const bool is_numbered = places > 0 && heading_has(heading, role == ROLE_FROM ? "a|1" : "b|2");
+    return is_numbered || heading_has(heading, role == ROLE_FROM ? OTHER_FROM : OTHER_TO) ? FIT_WEAK : FIT_NONE;
 }
 
-/* ---- questions ---- */
+/* "RTT of 10 samples" only describes the measurement. */
+static bool is_other_figure(const struct heading *heading)
+{
+    const char *samples = heading_find(heading, "samples");
+    const bool follows_number = samples != NULL && samples > heading->words + 1 && isdigit((unsigned char)samples[-2]);
+    return heading_has(heading, OTHER_FIGURE) || (samples != NULL && !follows_number);
+}
 
-/* All doubts about a table go into one message, so that the next try can succeed. */
-struct questions {
-    struct text doubts;
-    struct text answers; /* options for the line `table` */
-    struct text others;  /* the options that may be right instead */
+/* "Round" can also number a repetition, and "lat" can be a latitude. So both need a unit of time. */
+static bool names_round_trip(const struct heading *heading)
+{
+    const char *round = heading_find(heading, "round");
+    const bool is_numbered = round != NULL && isdigit((unsigned char)round[strlen("round ")]);
+    return heading_has(heading, ROUND_TRIP) || (round != NULL && !is_numbered && heading->has_unit[UNIT_TIME]);
+}
+
+static bool names(const struct heading *heading, enum role role)
+{
+    if (role == ROLE_RATE)
+        return heading_has(heading, RATE);
+    const bool names_latency = heading_has(heading, "lat") && heading->has_unit[UNIT_TIME];
+    return names_latency || names_round_trip(heading) || heading_has(heading, DELAY "|" PING "|" ONE_WAY);
+}
+
+/* `has_unit` says whether the heading or the cells have a unit of this role. */
+static enum fit fit_of_figure(const struct heading *heading, enum role role, bool has_unit)
+{
+    const bool is_extreme = heading_has(heading, EXTREME);
+    if (is_other_figure(heading) || !(has_unit || names(heading, role)))
+        return FIT_NONE;
+    if (role == ROLE_RATE)
+        return is_extreme ? FIT_WEAK : has_unit ? FIT_PLAIN : FIT_NAMED;
+    if (heading->has_unit[UNIT_BANDWIDTH])
+        return FIT_NONE;
+    if (names(heading, role))
+        return is_extreme ? FIT_WEAK : FIT_NAMED;
+    return is_extreme || heading_has(heading, "start|end") ? FIT_NONE : FIT_LAST_RESORT;
+}
+
+/* Return the ways that a delay covers, or 0 if the heading does not tell, or contradicts itself. */
+static int ways_of(const struct heading *heading)
+{
+    const bool is_round_trip = names_round_trip(heading);
+    if (heading_has(heading, HALVED) && !heading_has(heading, "/ 2 /"))
+        return 1;
+    if (heading_has(heading, "half|/ 2"))
+        return 0;
+    if (heading_has(heading, ONE_WAY))
+        return is_round_trip ? 0 : 1;
+    return is_round_trip || heading_has(heading, PING) ? 2 : 0;
+}
+
+/* ---- the header ---- */
+
+static bool is_name(const char *cell)
+{
+    const char first = name_lower(cell[0]);
+    const bool is_letter = (first >= 'a' && first <= 'z') || (unsigned char)first > 127;
+    return is_letter && !cell_is_missing(cell);
+}
+
+static size_t first_filled(const struct table_row *row)
+{
+    size_t column = 0;
+    while (column < row->cells && row->cell[column][0] == '\0')
+        column++;
+    return column;
+}
+
+/* The first row of a matrix has one name, which also heads a column. A row of a list has two. */
+bool columns_head_matrix(const struct table_row *row, const struct table_row *next)
+{
+    const size_t corner = first_filled(next);
+    if (row->cells < corner + 3 || corner == next->cells || cell_is_number(row->cell[corner]))
+        return false;
+    bool has_match = false;
+    for (size_t i = corner + 1; i < row->cells; i++) {
+        if (i < next->cells && (is_name(next->cell[i]) || strcmp(next->cell[i], row->cell[corner]) == 0) &&
+            !cell_is_missing(next->cell[i]))
+            return false;
+        has_match |= site_names_are_same(row->cell[i], next->cell[corner]);
+    }
+    return has_match;
+}
+
+/* "client" and "server" can also be the names in a row of data. */
+static bool heads_list(const struct table_row *row)
+{
+    size_t headings = 0;
+    bool has_from = false, has_to = false;
+    for (size_t i = 0; i < row->cells; i++) {
+        const struct heading heading = heading_read(row->cell[i]);
+        has_from |= fit_of_end(&heading, ROLE_FROM) != FIT_NONE;
+        has_to |= fit_of_end(&heading, ROLE_TO) != FIT_NONE;
+        headings += !cell_is_missing(row->cell[i]);
+    }
+    return has_from && has_to && headings >= 3 && table_numbers(row) == 0;
+}
+
+bool columns_are_known(const struct table_row *row, const struct table_row *next)
+{
+    return columns_head_matrix(row, next) || heads_list(row);
+}
+
+/* ---- roles ---- */
+
+struct search {
+    const struct table *table;
+    const struct pairs_options *options;
+    struct columns *columns;
 };
 
-static struct text *next_doubt(struct questions *questions)
+static bool is_named(const struct search *search, enum role role)
 {
-    text_add(&questions->doubts, questions->doubts.length > 0 ? "; " : "");
-    return &questions->doubts;
+    const char *name = search->options->column[role];
+    return name != NULL && name[0] != '\0';
 }
 
-/* Fail if there is a question. Releases the texts. */
-static enum status ask(enum status status, struct questions *questions, struct columns *columns)
+static bool is_taken(const struct columns *columns, size_t column)
 {
-    columns->are_tentative = status >= 0 && questions->doubts.length > 0;
-    if (columns->are_tentative)
-        status = fail(STATUS_FORMAT, "%s: add%s to %s if that is right; other answers are%s",
-                      text_string(&questions->doubts), text_string(&questions->answers), columns->line,
-                      text_string(&questions->others));
-    else if (status >= 0)
-        status = text_check(&questions->doubts);
-    text_release(&questions->doubts);
-    text_release(&questions->answers);
-    text_release(&questions->others);
-    return status;
+    for (enum role role = 0; role < ROLES; role++)
+        if (columns->of[role].index == column)
+            return true;
+    return columns->download.index == column;
 }
 
-static const char *title_of(const struct table *table)
-{
-    return table->title != NULL ? table->title : "";
-}
-
-/* Offer two units, and return the value of the first. */
-static double offer_units(struct unit_offer offer, enum role role, struct questions *questions)
-{
-    text_addf(&questions->answers, " %s-unit=%s", role_keys[role], offer.first);
-    text_addf(&questions->others, " %s-unit=%s", role_keys[role], offer.second);
-    return heading_unit(offer.first, role);
-}
-
-/* Most delays come from ping, so the round trip is the usual first answer. Returns the ways of that answer. */
-static int offer_ways(const struct table *table, struct questions *questions)
-{
-    const int ways = heading_read(title_of(table)).ways == 1 ? 1 : 2;
-    text_add(ways == 1 ? &questions->answers : &questions->others, " delays=one-way");
-    text_add(ways == 2 ? &questions->answers : &questions->others, " delays=round-trip");
-    return ways;
-}
-
-/* ---- one row per pair ---- */
-
-/* True if a cell of the column ends in a unit of this role. */
-static bool has_unit_in_cells(const struct table *table, size_t column, enum role role)
+/* True if a cell in the columns [first, end) ends in a unit of this role. */
+static bool has_unit_in_cells(const struct table *table, size_t first, size_t end, enum role role)
 {
     for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
-        const char *unit = column < row->cells ? table_unit(row->cell[column]) : NULL;
-        if (unit != NULL && heading_unit(unit, role) > 0)
-            return true;
+        for (size_t column = first; column < end && column < row->cells; column++) {
+            const char *unit = cell_unit(row->cell[column]);
+            if (unit != NULL && unit_value(unit, role_words[role].unit_kind) > 0)
+                return true;
+        }
     }
     return false;
 }
 
-/* The cells' units count as if the heading had them. A column that names another time counts only beside delays=. */
-static enum fit fit_of(const struct table *table, size_t column, const struct pairs_options *options, enum role role)
+static bool shows_unit(const struct table *table, size_t column, enum role role)
 {
-    char text[LINE_BYTES];
-    const bool has_own_units = role >= ROLE_DELAY && has_unit_in_cells(table, column, role);
-    const char *unit = role == ROLE_RATE ? "Mbit/s" : "ms";
-    (void)snprintf(text, sizeof text, "%.400s %s", table->row->cell[column], has_own_units ? unit : "");
-    const enum fit fit = heading_read(text).fit[role];
-    return fit == FIT_DOUBTFUL && options->ways == 0 ? FIT_NONE : fit;
+    const struct heading heading = heading_read(table->row->cell[column]);
+    return heading.has_unit[role_words[role].unit_kind] || has_unit_in_cells(table, column, column + 1, role);
 }
 
-bool columns_is_taken(const struct columns *columns, size_t column)
+static enum fit fit_of(const struct table *table, size_t column, enum role role)
 {
-    for (int role = 0; role < ROLES; role++)
-        if (columns->index[role] == column)
-            return true;
-    return columns->download == column;
+    const struct heading heading = heading_read(table->row->cell[column]);
+    if (role < ROLE_DELAY)
+        return fit_of_end(&heading, role);
+    return fit_of_figure(&heading, role, shows_unit(table, column, role));
 }
 
-static enum status take_named(const struct table_row *header, const char *name, enum role role, struct columns *columns)
+static enum status take_named(const struct search *search, enum role role)
 {
+    const char *name = search->options->column[role];
+    size_t column = 0;
     if (role >= ROLE_DELAY && name_same(name, "none"))
         return STATUS_OK;
-    const size_t column = shape_named_column(header, name);
-    if (column == NO_COLUMN)
-        return fail(STATUS_FORMAT, "%s=%s names no column: give a heading, or a number from 1 to %zu", role_keys[role],
-                    name, header->cells);
-    if (columns_is_taken(columns, column))
-        return fail(STATUS_FORMAT, "%s=%s names a column that has another role: correct one", role_keys[role], name);
-    columns->index[role] = column;
+    if (table_named_column(search->table->row, name, &column) < 0)
+        return fail_context(STATUS_FORMAT, "%s=", role_words[role].key);
+    if (is_taken(search->columns, column))
+        return fail(STATUS_FORMAT, "%s=%s names a column that has another role: correct one", role_words[role].key,
+                    name);
+    search->columns->of[role].index = column;
     return STATUS_OK;
 }
 
 /* Two rates are no rivals if they are those of the two directions. */
-static bool take_directions(const struct table_row *header, size_t upload, size_t download, struct columns *columns)
+static bool take_directions(const struct search *search, size_t upload, size_t download)
 {
-    if (!heading_read(header->cell[upload]).is_upload || !heading_read(header->cell[download]).is_download)
+    const struct heading up = heading_read(search->table->row->cell[upload]);
+    const struct heading down = heading_read(search->table->row->cell[download]);
+    if (!heading_has(&up, UPLOAD) || heading_has(&up, DOWNLOAD) || !heading_has(&down, DOWNLOAD) ||
+        heading_has(&down, UPLOAD))
         return false;
-    columns->index[ROLE_RATE] = upload;
-    columns->download = download;
+    search->columns->of[ROLE_RATE].index = upload;
+    search->columns->download.index = download;
     return true;
 }
 
-static void take_best(const struct table *table, const struct pairs_options *options, enum role role,
-                      struct columns *columns, struct questions *questions)
+static enum status take_best(const struct search *search, enum role role)
 {
-    const struct table_row *header = table->row;
+    const struct table_row *header = search->table->row;
     size_t best = NO_COLUMN, rival = NO_COLUMN, rivals = 0;
     enum fit best_fit = FIT_NONE;
     for (size_t i = 0; i < header->cells; i++) {
-        const enum fit fit = columns_is_taken(columns, i) ? FIT_NONE : fit_of(table, i, options, role);
+        const enum fit fit = is_taken(search->columns, i) ? FIT_NONE : fit_of(search->table, i, role);
         if (fit > best_fit) {
             best = i;
             best_fit = fit;
@@ -144,279 +263,225 @@ static void take_best(const struct table *table, const struct pairs_options *opt
             rivals++;
         }
     }
-    columns->index[role] = best;
-    if (rivals == 0)
-        return;
+    search->columns->of[role].index = best;
     const bool has_two_rates = role == ROLE_RATE && rivals == 1;
-    if (has_two_rates &&
-        (take_directions(header, best, rival, columns) || take_directions(header, rival, best, columns)))
-        return;
-    text_addf(next_doubt(questions), "both \"%.60s\" and \"%.60s\" can be \"%s\"", header->cell[best],
-              header->cell[rival], role_keys[role]);
-    text_addf(&questions->answers, " %s=%zu", role_keys[role], best + 1);
-    for (size_t i = best + 1; i <= rival; i++)
-        if (!columns_is_taken(columns, i) && fit_of(table, i, options, role) == best_fit)
-            text_addf(&questions->others, " %s=%zu", role_keys[role], i + 1);
-    if (role >= ROLE_DELAY)
-        text_add(&questions->doubts, " (only one column is read, so replace repeated runs by their mean)");
-}
-
-static void add_subject(const char *heading, const struct columns *columns, struct text *text)
-{
-    if (columns->is_matrix)
-        text_add(text, "the matrix");
-    else
-        text_addf(text, "\"%.60s\"", heading);
-}
-
-/* The title of a matrix says what its corner and the options leave open. That of a list decides nothing, because it
- * cannot say which column it means. */
-static struct heading read_title(const struct table *table, const struct columns *columns)
-{
-    return heading_read_title(columns->is_matrix ? title_of(table) : "");
-}
-
-/* An option that names the column overrules its heading. */
-static enum status find_ways(const struct table *table, const char *heading, const struct pairs_options *options,
-                             struct columns *columns, struct questions *questions)
-{
-    const int told = heading_read(heading).ways;
-    columns->ways = options->ways > 0 ? options->ways : told;
-    if (told > 0 && told != columns->ways && !shape_is_named(options, ROLE_DELAY))
-        return fail(STATUS_FORMAT, "\"%s\" contradicts delays= in the line \"table\": correct one", heading);
-    if (columns->ways == 0)
-        columns->ways = read_title(table, columns).ways;
-    if (columns->ways > 0)
+    if (rivals == 0 ||
+        (has_two_rates && (take_directions(search, best, rival) || take_directions(search, rival, best))))
         return STATUS_OK;
-    add_subject(heading, columns, next_doubt(questions));
-    text_add(&questions->doubts, " can mean one way or a round trip (ping gives round trips)");
-    columns->ways = offer_ways(table, questions);
-    return STATUS_OK;
+    const struct role_words *words = &role_words[role];
+    return fail(STATUS_FORMAT, "both \"%.60s\" and \"%.60s\" can be the %s: add %s=%zu or %s=%zu to %s",
+                header->cell[best], header->cell[rival], words->quantity, words->key, best + 1, words->key, rival + 1,
+                columns_line(search->options));
 }
 
-/* The columns with the cells of a role are those from columns->index[role] up to this one. */
-static size_t end_of_role(const struct table *table, const struct columns *columns, enum role role)
+/* True if an unused column has numbers, and its heading does not show that they are something else than this role. */
+static bool may_have_role(const struct table *table, size_t column, enum role role)
 {
-    return columns->is_matrix ? table->row->cells : columns->index[role] + 1;
-}
-
-/* True if a cell of the role ends in its unit. */
-static bool has_units(const struct table *table, const struct columns *columns, enum role role)
-{
-    for (size_t column = columns->index[role]; column < end_of_role(table, columns, role); column++)
-        if (has_unit_in_cells(table, column, role))
+    const struct heading heading = heading_read(table->row->cell[column]);
+    const bool has_unit = shows_unit(table, column, role);
+    const bool is_other_time = role == ROLE_DELAY && is_other_figure(&heading) && !names(&heading, role);
+    const bool suggests_role = has_unit && !is_other_time;
+    const bool suggests_other = is_other_figure(&heading) || heading_has(&heading, CIRCUMSTANCE) ||
+                                (!has_unit && heading_has(&heading, EXTREME)) ||
+                                fit_of(table, column, role == ROLE_RATE ? ROLE_DELAY : ROLE_RATE) != FIT_NONE;
+    const bool is_index = table->row->cell[column][0] == '\0';
+    if (is_index || (suggests_other && !suggests_role))
+        return false;
+    for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
+        const char *unit = cell_unit(row->cell[column]);
+        if (unit != NULL && (cell_is_number(row->cell[column]) || is_name(unit)))
             return true;
+    }
     return false;
 }
 
-/* Return the offer for the first cell that mentions a unit, even a doubtful one, in the columns [first, end). */
-static struct unit_offer offer_of_cells(const struct table *table, size_t first, size_t end, enum role role)
+/* Without its column, a figure would silently get an assumed value. */
+static enum status check_absent(const struct search *search, enum role role)
 {
-    for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
-        for (size_t column = first; column < end && column < row->cells; column++) {
-            const char *after_number = table_unit(row->cell[column]);
-            if (after_number == NULL || *after_number == '\0')
-                continue;
-            const struct unit_offer offer = heading_offer_units(after_number, role);
-            if (offer.is_mentioned)
-                return offer;
-        }
-    }
-    return heading_offer_units("", role);
-}
-
-/* Return a column such as "unit" that has units of this role, or NO_COLUMN. */
-static size_t column_of_units(const struct table *table, enum role role)
-{
-    for (size_t i = 0; i < table->row->cells; i++) {
-        if (!heading_read(table->row->cell[i]).names_units)
+    const struct role_words *words = &role_words[role];
+    const struct table_row *header = search->table->row;
+    const bool is_expected = search->options->unit[role] > 0 || (role == ROLE_DELAY && search->options->ways > 0);
+    for (size_t i = 0; i < header->cells; i++) {
+        if (is_taken(search->columns, i))
             continue;
-        for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++)
-            if (i < row->cells && heading_unit(row->cell[i], role) > 0)
-                return i;
+        const struct heading heading = heading_read(header->cell[i]);
+        const bool is_related = heading.has_unit[words->unit_kind] || names(&heading, role);
+        if (may_have_role(search->table, i, role) || (is_expected && is_related))
+            return fail(STATUS_FORMAT, "no heading names the %s, which may be \"%.60s\": add %s=%zu or %s=none to %s",
+                        words->quantity, header->cell[i], words->key, i + 1, words->key, columns_line(search->options));
     }
-    return NO_COLUMN;
-}
-
-/* The nearest mention of a unit counts: that in the heading, in a column of units, in the cells, or in the title. */
-static struct unit_offer likely_units(const struct table *table, const char *heading, const struct columns *columns,
-                                      enum role role)
-{
-    const size_t units = columns->units_index[role];
-    struct unit_offer offer = heading_offer_units(heading, role);
-    for (size_t i = 1; !offer.is_mentioned && units != NO_COLUMN && i < table->rows; i++)
-        if (units < table->row[i].cells)
-            offer = heading_offer_units(table->row[i].cell[units], role);
-    if (!offer.is_mentioned)
-        offer = offer_of_cells(table, columns->index[role], end_of_role(table, columns, role), role);
-    if (!offer.is_mentioned)
-        offer = heading_offer_units(title_of(table), role);
-    return offer;
-}
-
-static void find_unit(const struct table *table, const char *heading, const struct pairs_options *options,
-                      enum role role, struct columns *columns, struct questions *questions)
-{
-    const double of_heading = heading_read(heading).unit[role];
-    if (of_heading == 0)
-        columns->units_index[role] = column_of_units(table, role);
-    const struct unit_offer offer = likely_units(table, heading, columns, role);
-    columns->likely_unit[role] = offer.first;
-
-    /* A doubtful unit in the corner, such as "GBPS", may contradict the title. */
-    const bool may_use_title = !heading_offer_units(heading, role).is_mentioned;
-    if (options->unit[role] > 0)
-        columns->unit[role] = options->unit[role];
-    else if (of_heading > 0)
-        columns->unit[role] = of_heading;
-    else if (may_use_title)
-        columns->unit[role] = read_title(table, columns).unit[role];
-    if (columns->unit[role] > 0 || has_units(table, columns, role))
-        return;
-
-    /* No option can settle a doubtful unit within a cell. The message about that cell has the remedy. */
-    if (offer_of_cells(table, columns->index[role], end_of_role(table, columns, role), role).is_mentioned)
-        return;
-    add_subject(heading, columns, next_doubt(questions));
-    text_add(&questions->doubts, " has no clear unit");
-    columns->unit[role] = offer_units(offer, role, questions);
-}
-
-static enum status find_meaning(const struct table *table, const struct pairs_options *options, enum role role,
-                                struct columns *columns, struct questions *questions)
-{
-    const char *heading = table->row->cell[columns->index[columns->is_matrix ? ROLE_FROM : role]];
-    find_unit(table, heading, options, role, columns, questions);
-    return role == ROLE_DELAY ? find_ways(table, heading, options, columns, questions) : STATUS_OK;
-}
-
-/* rate-unit= holds for both directions, so it is no remedy if their headings suggest different units. */
-static enum status find_download_unit(const struct table *table, const struct pairs_options *options,
-                                      struct columns *columns, const struct questions *questions)
-{
-    const char *heading = table->row->cell[columns->download];
-    const double own = heading_read(heading).unit[ROLE_RATE];
-    columns->download_unit = own > 0 ? own : options->unit[ROLE_RATE];
-    if (columns->download_unit > 0 || has_unit_in_cells(table, columns->download, ROLE_RATE))
-        return STATUS_OK;
-    const struct unit_offer offer = heading_offer_units(heading, ROLE_RATE);
-    if (offer.is_mentioned && strcmp(offer.first, columns->likely_unit[ROLE_RATE]) != 0)
-        return fail(STATUS_FORMAT, "\"%.60s\" has no clear unit: write %s or %s in that heading", heading, offer.first,
-                    offer.second);
-    if (questions->doubts.length > 0)
-        columns->download_unit = columns->unit[ROLE_RATE];
     return STATUS_OK;
 }
 
-/* If no heading names an end, ask whether it is the first free column of names. */
-static void propose_end(const struct table *table, enum role role, struct columns *columns, struct questions *questions)
+static enum status find_roles(const struct search *search)
 {
-    const struct table_row *header = table->row, *first = header + 1;
-    for (size_t i = 0; table->rows > 1 && i < header->cells && i < first->cells; i++) {
-        const bool is_remark = name_choose(header->cell[i], "note|notes|comment|comments|remark|remarks", NULL) >= 0;
-        if (columns_is_taken(columns, i) || is_remark || !shape_is_name(first->cell[i]))
-            continue;
-        columns->index[role] = i;
-        text_addf(next_doubt(questions), "\"%.60s\" may mean \"%s\"", header->cell[i], role_keys[role]);
-        text_addf(&questions->answers, " %s=%zu", role_keys[role], i + 1);
-        text_addf(&questions->others, " %s=NUMBER", role_keys[role]);
-        return;
-    }
+    const struct column *of = search->columns->of;
+    for (enum role role = 0; role < ROLES; role++)
+        if (is_named(search, role))
+            TRY(take_named(search, role));
+    for (enum role role = 0; role < ROLES; role++)
+        if (!is_named(search, role))
+            TRY(take_best(search, role));
+    if (of[ROLE_FROM].index == NO_COLUMN || of[ROLE_TO].index == NO_COLUMN)
+        return fail(STATUS_FORMAT,
+                    "no heading names the sender or the receiver: add their columns like from=1 to=2 to %s; in a "
+                    "matrix, the first row must be named like a column, and hold only numbers",
+                    columns_line(search->options));
+    for (enum role role = ROLE_DELAY; role < ROLES; role++)
+        if (of[role].index == NO_COLUMN && !is_named(search, role))
+            TRY(check_absent(search, role));
+    if (of[ROLE_DELAY].index == NO_COLUMN && of[ROLE_RATE].index == NO_COLUMN)
+        return fail(STATUS_FORMAT, "no column is a delay or a bandwidth: give it a heading such as rtt_ms or mbit_s");
+    return STATUS_OK;
 }
 
-static enum status find_roles(const struct table *table, const struct pairs_options *options, struct columns *columns,
-                              struct questions *questions)
+/* ---- units and ways ---- */
+
+/* `heading` is that of the column, and `title` supplies what it leaves open. */
+static enum status find_ways(const struct search *search, const char *subject, const struct heading *heading,
+                             const struct heading *title)
 {
-    for (enum role role = 0; role < ROLES; role++)
-        if (shape_is_named(options, role))
-            TRY(take_named(table->row, options->column[role], role, columns));
-    for (enum role role = 0; role < ROLES; role++)
-        if (!shape_is_named(options, role))
-            take_best(table, options, role, columns, questions);
-    for (enum role role = ROLE_FROM; role <= ROLE_TO; role++)
-        if (columns->index[role] == NO_COLUMN)
-            propose_end(table, role, columns, questions);
-    if (columns->index[ROLE_FROM] == NO_COLUMN || columns->index[ROLE_TO] == NO_COLUMN)
-        return fail(STATUS_FORMAT, "the column from or to is missing: " OTHER_HEADINGS, columns->line);
-    if (columns->index[ROLE_DELAY] == NO_COLUMN && columns->index[ROLE_RATE] == NO_COLUMN)
-        return fail(STATUS_FORMAT, "no column is a delay or a bandwidth: " OTHER_HEADINGS, columns->line);
+    const int told = ways_of(heading), given = search->options->ways;
+    if (told > 0 && given > 0 && told != given && !is_named(search, ROLE_DELAY))
+        return fail(STATUS_FORMAT, "\"%.60s\" contradicts delays= in the line \"table\": correct one", subject);
+    search->columns->ways = given > 0 ? given : told > 0 ? told : ways_of(title);
+    if (search->columns->ways > 0)
+        return STATUS_OK;
+    return fail(STATUS_FORMAT,
+                "the delays can be one way or a round trip (ping gives round trips): add delays=round-trip or "
+                "delays=one-way to %s",
+                columns_line(search->options));
+}
+
+/* An unknown unit is no error yet, because each cell may have its own. */
+static enum status find_meaning(const struct search *search, enum role role, const char *subject,
+                                const struct heading *title)
+{
+    const struct heading heading = heading_read(subject);
+    const enum unit_kind kind = role_words[role].unit_kind;
+    struct column *column = &search->columns->of[role];
+    column->has_unit_heading = heading.unit[kind] > 0;
+    if (search->options->unit[role] > 0)
+        column->unit = search->options->unit[role];
+    else
+        column->unit = heading.has_unit[kind] ? heading.unit[kind] : title->unit[kind];
+    return role == ROLE_DELAY ? find_ways(search, subject, &heading, title) : STATUS_OK;
+}
+
+/* The title of a list decides nothing, because it cannot say which column it means. */
+static enum status read_list(const struct search *search)
+{
+    const struct heading no_title = heading_read("");
+    char *const *headings = search->table->row->cell;
+    struct columns *columns = search->columns;
+    TRY(find_roles(search));
     for (enum role role = ROLE_DELAY; role < ROLES; role++)
-        if (columns->index[role] != NO_COLUMN)
-            TRY(find_meaning(table, options, role, columns, questions));
-    if (columns->download != NO_COLUMN)
-        TRY(find_download_unit(table, options, columns, questions));
+        if (columns->of[role].index != NO_COLUMN)
+            TRY(find_meaning(search, role, headings[columns->of[role].index], &no_title));
+    if (columns->download.index == NO_COLUMN)
+        return STATUS_OK;
+    const double own = heading_read(headings[columns->download.index]).unit[UNIT_BANDWIDTH];
+    columns->download.has_unit_heading = own > 0;
+    columns->download.unit = own > 0 ? own : search->options->unit[ROLE_RATE];
     return STATUS_OK;
 }
 
 /* ---- a matrix ---- */
 
-static bool matrix_has(const struct table *table, const struct pairs_options *options, size_t labels, enum role role)
+static bool speaks_of(const struct heading *heading, enum role role)
 {
+    return !is_other_figure(heading) && (names(heading, role) || heading->has_unit[role_words[role].unit_kind]);
+}
+
+/* The options, the corner and the cells overrule the title. */
+static enum status read_matrix(const struct search *search)
+{
+    const struct table *table = search->table;
+    const size_t labels = first_filled(table->row + 1);
     const struct heading corner = heading_read(table->row->cell[labels]);
-    if (options->unit[role] > 0 || corner.fit[role] != FIT_NONE || (role == ROLE_DELAY && options->ways > 0))
-        return true;
-    for (size_t column = labels + 1; column < table->row->cells; column++)
-        if (has_unit_in_cells(table, column, role))
-            return true;
-    return false;
-}
-
-/* Nothing says clearly what the matrix holds. The title only chooses the first answer. */
-static void ask_for_role(const struct table *table, struct columns *columns, struct questions *questions)
-{
-    const char *title = title_of(table);
-    const bool suggests_delays = heading_offer_units(title, ROLE_DELAY).is_mentioned;
-    const bool suggests_rates = heading_read(title).fit[ROLE_RATE] != FIT_NONE && !suggests_delays;
-    const enum role role = suggests_rates ? ROLE_RATE : ROLE_DELAY;
-    const struct unit_offer offer = heading_offer_units(title, role);
-    text_add(next_doubt(questions), "neither the corner of the matrix nor its title says clearly what it holds");
-    columns->index[role] = columns->index[ROLE_FROM] + 1;
-    columns->likely_unit[role] = offer.first;
-    columns->unit[role] = offer_units(offer, role, questions);
-    if (role == ROLE_RATE) {
-        text_add(&questions->others, ", or for delays delay-unit=ms delays=round-trip");
-        return;
-    }
-    columns->ways = offer_ways(table, questions);
-    text_addf(&questions->others, ", or for bandwidths only rate-unit=%s", heading_offer_units(title, ROLE_RATE).first);
-}
-
-static enum status find_matrix_role(const struct table *table, const struct pairs_options *options,
-                                    struct columns *columns, struct questions *questions)
-{
-    const size_t labels = shape_first_filled(&table->row[1]);
-    bool has_delays = matrix_has(table, options, labels, ROLE_DELAY);
-    bool has_rates = matrix_has(table, options, labels, ROLE_RATE);
-    columns->index[ROLE_FROM] = labels;
-    columns->is_transposed = heading_read(table->row->cell[labels]).names_receiver_first;
-    if (has_delays && has_rates)
+    struct heading title = heading_read(table->title != NULL ? table->title : "");
+    if (speaks_of(&title, ROLE_DELAY) == speaks_of(&title, ROLE_RATE))
+        title = heading_read("");
+    bool holds[ROLES] = {[ROLE_DELAY] = search->options->ways > 0};
+    for (enum role role = ROLE_DELAY; role < ROLES; role++)
+        holds[role] |= search->options->unit[role] > 0 || speaks_of(&corner, role) ||
+                       has_unit_in_cells(table, labels + 1, table->row->cells, role);
+    if (!holds[ROLE_DELAY] && !holds[ROLE_RATE] && !is_other_figure(&corner))
+        for (enum role role = ROLE_DELAY; role < ROLES; role++)
+            holds[role] = speaks_of(&title, role);
+    if (holds[ROLE_DELAY] == holds[ROLE_RATE])
         return fail(STATUS_FORMAT,
-                    "a matrix holds either delays or bandwidths: put each into its own table, with a corner "
-                    "such as rtt_ms or mbit_s");
-    if (!has_delays && !has_rates) {
-        const struct heading title = read_title(table, columns);
-        const bool has_doubtful_rates = offer_of_cells(table, labels + 1, table->row->cells, ROLE_RATE).is_mentioned;
-        has_delays = title.fit[ROLE_DELAY] != FIT_NONE;
-        has_rates = title.fit[ROLE_RATE] != FIT_NONE || has_doubtful_rates;
-    }
-    if (!has_delays && !has_rates) {
-        ask_for_role(table, columns, questions);
-        return STATUS_OK;
-    }
-    const enum role role = has_delays ? ROLE_DELAY : ROLE_RATE;
-    columns->index[role] = labels + 1;
-    return find_meaning(table, options, role, columns, questions);
+                    "a matrix must hold either delays or bandwidths: write rtt_ms or mbit_s in its corner, or add "
+                    "delay-unit=ms or rate-unit=Mbit/s to %s",
+                    columns_line(search->options));
+
+    const enum role role = holds[ROLE_DELAY] ? ROLE_DELAY : ROLE_RATE;
+    const char *sender = heading_find(&corner, FROM "|" OTHER_FROM), *receiver = heading_find(&corner, TO "|" OTHER_TO);
+    search->columns->is_transposed = sender != NULL && receiver != NULL && receiver < sender;
+    search->columns->of[ROLE_FROM].index = labels;
+    search->columns->of[role].index = labels + 1;
+    return find_meaning(search, role, table->row->cell[labels], &title);
 }
 
 enum status columns_find(const struct table *table, const struct pairs_options *options, struct columns *columns)
 {
-    struct questions questions = {0};
-    *columns = (struct columns){.index = {NO_COLUMN, NO_COLUMN, NO_COLUMN, NO_COLUMN},
-                                .units_index = {NO_COLUMN, NO_COLUMN, NO_COLUMN, NO_COLUMN},
-                                .download = NO_COLUMN,
-                                .line = columns_line(options),
-                                .is_matrix = shape_is_matrix(table, options)};
-    const enum status status =
-        (columns->is_matrix ? find_matrix_role : find_roles)(table, options, columns, &questions);
-    return ask(status, &questions, columns);
+    const struct search search = {.table = table, .options = options, .columns = columns};
+    *columns =
+        (struct columns){.download.index = NO_COLUMN, .is_matrix = columns_head_matrix(table->row, table->row + 1)};
+    for (enum role role = 0; role < ROLES; role++)
+        columns->of[role].index = NO_COLUMN;
+    return columns->is_matrix ? read_matrix(&search) : read_list(&search);
+}
+
+/* ---- describing ---- */
+
+/* Append a user's text in quotes, on one line. */
+static void add_quoted(struct text *text, const char *words)
+{
+    text_add(text, "\"");
+    for (; *words != '\0'; words++)
+        text_add_bytes(text, (unsigned char)*words < ' ' ? " " : words, 1);
+    text_add(text, "\"");
+}
+
+static void add_meaning(const struct columns *columns, const struct column *column, enum role role, struct text *text)
+{
+    if (role == ROLE_DELAY)
+        text_add(text, columns->ways == 2 ? "the round trip, which is halved" : "the delay of one way");
+    else
+        text_addf(text, "the %s", role_words[role].quantity);
+    if (column == &columns->download)
+        text_add(text, " from the receiver to the sender");
+    if (role >= ROLE_DELAY && column->unit == 0)
+        text_add(text, "; each cell has its unit");
+    if (column->unit > 0) {
+        text_add(text, "; 1 means ");
+        text_add_real(text, column->unit / unit_value(role_words[role].example_unit, role_words[role].unit_kind), 9);
+        text_addf(text, " %s", role_words[role].example_unit);
+    }
+}
+
+void columns_describe(const struct table *table, const struct columns *columns, struct text *text)
+{
+    if (columns->is_matrix) {
+        const enum role role = columns->of[ROLE_DELAY].index != NO_COLUMN ? ROLE_DELAY : ROLE_RATE;
+        add_quoted(text, table->name);
+        text_addf(text, " is a matrix, whose rows are the %s. A cell is ",
+                  columns->is_transposed ? "receivers" : "senders");
+        add_meaning(columns, &columns->of[role], role, text);
+        text_add(text, "\n");
+        return;
+    }
+    for (size_t i = 0; i < table->row->cells; i++) {
+        add_quoted(text, table->name);
+        text_addf(text, ": column %zu, ", i + 1);
+        add_quoted(text, table->row->cell[i]);
+        text_add(text, is_taken(columns, i) ? ", is " : ", is ignored");
+        for (enum role role = 0; role < ROLES; role++)
+            if (columns->of[role].index == i)
+                add_meaning(columns, &columns->of[role], role, text);
+        if (columns->download.index == i)
+            add_meaning(columns, &columns->download, ROLE_RATE, text);
+        text_add(text, "\n");
+    }
 }

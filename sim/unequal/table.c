@@ -1,171 +1,353 @@
-/* table.c - finds a table of pairs in a text, and reads it (table.h). */
+/* table.c - turns the rows of a table into pairs (table.h). */
 #include "sim/unequal/table.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#include "base/formats/aligned.h"
-#include "sim/unequal/heading.h"
-#include "sim/unequal/labels.h"
-#include "sim/unequal/notes.h"
+#include "base/formats/heading.h"
+#include "base/formats/records.h"
+#include "sim/unequal/columns.h"
+#include "sim/unequal/site_name.h"
 
-/* ---- preparing the rows ---- */
+#define SUMMARY "average|avg|mean|median|min|minimum|max|maximum|sum|total|grand total"
 
-/* Above a figure, any word can be a unit, such as the "km" of an ignored column. Above a name, "us-east" is none. */
-static bool holds_only_units(const struct table_row *row, const struct table_row *below)
+enum skip { SKIP_SELF, SKIP_EMPTY, SKIP_SUMMARY, SKIPS };
+
+struct reading {
+    struct table table;
+    struct columns columns;
+    const struct pairs_options *options;
+    struct unequal *pairs; /* the platform's sites, but only this table's pairs */
+    size_t skipped[SKIPS];
+};
+
+/* The cells of one direction of a pair. */
+struct entry {
+    const struct table_row *row;
+    const char *cell[ROLES]; /* "" for a figure that the table lacks */
+    const struct column *column[ROLES];
+};
+
+/* ---- entries ---- */
+
+/* A column such as "unit" may belong to another figure, so it never sets the unit. But it must not contradict one that
+ * only an option gives. */
+static enum status check_column_of_units(const struct entry *entry, enum role role)
 {
-    size_t units = 0;
-    for (size_t i = 0; i < row->cells; i++) {
-        const struct heading heading = heading_read(row->cell[i]);
-        const bool is_unit = heading.unit[ROLE_DELAY] > 0 || heading.unit[ROLE_RATE] > 0;
-        const bool is_above_name = i < below->cells && shape_is_name(below->cell[i]);
-        const bool is_bare_unit =
-            heading_unit(row->cell[i], ROLE_DELAY) > 0 || heading_unit(row->cell[i], ROLE_RATE) > 0;
-        const bool is_name = is_above_name && shape_is_name(row->cell[i]) && !is_bare_unit;
-        if (table_unit(row->cell[i]) != NULL || is_name)
-            return false;
-        units += is_unit;
-    }
-    return units > 0;
-}
-
-/* A spreadsheet can have the units in a row below the header. They become part of the headings. */
-static enum status join_units(struct table *table)
-{
-    struct table_row *header = table->row;
-    if (table->rows < 3 || header[1].cells > header->cells || !holds_only_units(&header[1], &header[2]))
-        return STATUS_OK;
-    const bool may_be_shifted = table->separator == ALIGNED_SEPARATOR[0] && header[1].cells < header->cells;
-    if (may_be_shifted || table_repeats_header(header, &header[1]))
-        return STATUS_OK;
-    for (size_t i = 0; i < header[1].cells; i++) {
-        const char *heading = header->cell[i];
-        const size_t bytes = strlen(heading) + strlen(header[1].cell[i]) + 2;
-        if (shape_is_missing(header[1].cell[i]))
+    const struct column *column = entry->column[role];
+    for (size_t i = 0; !column->has_unit_heading && i < entry->row->cells; i++) {
+        const double stated = unit_value(entry->row->cell[i], role_words[role].unit_kind);
+        if (stated == 0 || stated == column->unit)
             continue;
-        TRY(NEW_IN(&table->memory, header->cell[i], bytes));
-        (void)snprintf(header->cell[i], bytes, "%s %s", heading, header[1].cell[i]);
+        const struct heading heading = heading_read(entry->row->header->cell[i]);
+        if (heading_has(&heading, "unit|units"))
+            return fail(STATUS_FORMAT, "the %s \"%.60s\" has another unit in a column of its own: write it like 12 %s",
+                        role_words[role].quantity, entry->cell[role], entry->row->cell[i]);
     }
-    table->rows--;
-    memmove(header + 1, header + 2, (table->rows - 1) * sizeof *header);
     return STATUS_OK;
 }
 
-/* "~8" is as good as any measured 8. */
-static void remove_tildes(struct table *table)
+static enum status read_figure(const struct reading *reading, const struct entry *entry, enum role role, double *value)
 {
-    for (struct table_row *row = table->row + 1; row < table->row + table->rows; row++)
-        for (char **cell = row->cell; cell < row->cell + row->cells; cell++)
-            if (**cell == '~' && table_unit(*cell + 1) != NULL)
-                *cell += 1 + strspn(*cell + 1, " ");
+    const struct role_words *words = &role_words[role];
+    const char *cell = entry->cell[role], *own_unit = NULL, *line = columns_line(reading->options);
+    const enum status status = cell_quantity(&reading->table.decimals, cell, value, &own_unit);
+    if (status == STATUS_USAGE)
+        return fail(STATUS_FORMAT, "%s: add decimal=point or decimal=comma to %s", status_message(), line);
+    const bool has_own_unit = status >= 0 && *own_unit != '\0';
+    const double unit = has_own_unit ? unit_value(own_unit, words->unit_kind) : entry->column[role]->unit;
+    if (status < 0 || (has_own_unit && unit == 0))
+        return fail(STATUS_FORMAT, "the %s \"%.60s\" is not one number with a clear unit: write it like 12 %s, or as -",
+                    words->quantity, cell, words->example_unit);
+    if (unit == 0)
+        return fail(STATUS_FORMAT, "the %s \"%.60s\" has no clear unit: add yours, like %s-unit=%s, to %s",
+                    words->quantity, cell, words->key, words->example_unit, line);
+    if (!has_own_unit)
+        TRY(check_column_of_units(entry, role));
+    *value *= unit;
+    const bool is_in_bounds =
+        role == ROLE_RATE ? *value >= 1 && *value <= FASTEST_RATE : *value >= 0 && *value <= LONGEST_LATENCY;
+    if (!is_in_bounds)
+        return fail(STATUS_FORMAT, "the %s \"%.60s\" is out of bounds: correct it, or write -", words->quantity, cell);
+    return STATUS_OK;
 }
 
-/* Rows with one cell above the second header are its title. */
-static void cut_off_second_table(struct pairs_reading *reading)
+static enum status read_link(const struct reading *reading, const struct entry *entry, struct link *link)
 {
-    struct table *table = &reading->table;
-    for (size_t i = 2; i + 1 < table->rows; i++) {
-        const struct table_row *row = &table->row[i];
-        if (!shape_begins_again(row, row + 1, table_repeats_header(table->row, row)))
+    double value = 0;
+    *link = (struct link){.latency_s = -1};
+    if (!cell_is_missing(entry->cell[ROLE_DELAY])) {
+        TRY(read_figure(reading, entry, ROLE_DELAY, &value));
+        link->latency_s = value / reading->columns.ways;
+    }
+    if (!cell_is_missing(entry->cell[ROLE_RATE])) {
+        TRY(read_figure(reading, entry, ROLE_RATE, &value));
+        link->seconds_per_byte = 1 / value;
+    }
+    return STATUS_OK;
+}
+
+static enum status find_ends(struct reading *reading, const char *from, const char *to, int end[static 2])
+{
+    if (from[0] == '\0' || to[0] == '\0')
+        return fail(STATUS_FORMAT, "the sender or the receiver is empty: name both in each row, or remove the row");
+    return unequal_find_ends(reading->pairs, from, to, !reading->pairs->has_site_lines, end);
+}
+
+static enum status skip(struct reading *reading, enum skip reason)
+{
+    reading->skipped[reason]++;
+    return STATUS_OK;
+}
+
+/* A remark below the table may stand in any column. */
+static bool lacks_value(const struct entry *entry, enum role role)
+{
+    const char *cell = entry->cell[role];
+    const bool has_no_ends = entry->cell[ROLE_FROM][0] == '\0' && entry->cell[ROLE_TO][0] == '\0';
+    const bool is_remark =
+        has_no_ends && cell_unit(cell) == NULL && !heading_read(cell).has_unit[role_words[role].unit_kind];
+    return is_remark || cell_is_missing(cell);
+}
+
+/* The links within a site or a node have their own lines, so the figures from a place to itself are not in use. */
+static enum status add_entry(struct reading *reading, const struct entry *entry)
+{
+    const char *from = entry->cell[ROLE_FROM], *to = entry->cell[ROLE_TO];
+    struct link link;
+    int end[2] = {0};
+    if (reading->columns.is_matrix && (record_is_called(from, SUMMARY) || record_is_called(to, SUMMARY)))
+        return skip(reading, SKIP_SUMMARY);
+    if (from[0] != '\0' && site_names_are_same(from, to))
+        return skip(reading, SKIP_SELF);
+    if (lacks_value(entry, ROLE_DELAY) && lacks_value(entry, ROLE_RATE))
+        return skip(reading, SKIP_EMPTY);
+    TRY(read_link(reading, entry, &link));
+    TRY(find_ends(reading, from, to, end));
+    return end[0] == end[1] ? skip(reading, SKIP_SELF) : unequal_add_pair(reading->pairs, end[0], end[1], link);
+}
+
+static enum status learn_decimals(struct reading *reading, const struct entry *entry)
+{
+    for (enum role role = ROLE_DELAY; role < ROLES; role++)
+        decimals_learn(&reading->table.decimals, entry->cell[role]);
+    return STATUS_OK;
+}
+
+/* ---- rows ---- */
+
+typedef enum status entry_fn(struct reading *reading, const struct entry *entry);
+
+static struct entry entry_of(const struct columns *columns, const struct table_row *row)
+{
+    struct entry entry = {.row = row};
+    for (enum role role = 0; role < ROLES; role++) {
+        const size_t index = columns->of[role].index;
+        entry.column[role] = &columns->of[role];
+        entry.cell[role] = index != NO_COLUMN ? row->cell[index] : "";
+    }
+    return entry;
+}
+
+static enum status visit_list_row(struct reading *reading, const struct table_row *row, entry_fn *visit)
+{
+    const struct column *download = &reading->columns.download;
+    const struct entry entry = entry_of(&reading->columns, row);
+    TRY(visit(reading, &entry));
+    const bool has_download = download->index != NO_COLUMN && !cell_is_missing(row->cell[download->index]);
+    if (!has_download || site_names_are_same(entry.cell[ROLE_FROM], entry.cell[ROLE_TO]))
+        return STATUS_OK;
+    struct entry back = entry;
+    back.cell[ROLE_FROM] = entry.cell[ROLE_TO];
+    back.cell[ROLE_TO] = entry.cell[ROLE_FROM];
+    back.cell[ROLE_RATE] = row->cell[download->index];
+    back.column[ROLE_RATE] = download;
+    return visit(reading, &back);
+}
+
+static enum status visit_matrix_row(struct reading *reading, const struct table_row *row, entry_fn *visit)
+{
+    const struct columns *columns = &reading->columns;
+    const enum role figure = columns->of[ROLE_DELAY].index != NO_COLUMN ? ROLE_DELAY : ROLE_RATE;
+    struct entry entry = entry_of(columns, row);
+    entry.cell[columns->is_transposed ? ROLE_TO : ROLE_FROM] = row->cell[columns->of[ROLE_FROM].index];
+    for (size_t column = columns->of[figure].index; column < row->cells; column++) {
+        entry.cell[columns->is_transposed ? ROLE_FROM : ROLE_TO] = row->header->cell[column];
+        entry.cell[figure] = row->cell[column];
+        TRY(visit(reading, &entry));
+    }
+    return STATUS_OK;
+}
+
+static enum status visit_rows(struct reading *reading, entry_fn *visit)
+{
+    const struct table *table = &reading->table;
+    for (const struct table_row *row = table->row; row < table->row + table->rows; row++) {
+        if (row->header == row)
+            continue;
+        const enum status status =
+            (reading->columns.is_matrix ? visit_matrix_row : visit_list_row)(reading, row, visit);
+        if (status < 0)
+            return table_blame(table, row->line, status);
+    }
+    return STATUS_OK;
+}
+
+/* A list may repeat its header. A matrix may not, because another title could give it another meaning. */
+static enum status check_one_table(const struct table *table)
+{
+    const bool is_list = !columns_head_matrix(table->row, table->row + 1);
+    for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
+        if (row->header != row || (is_list && table_rows_are_equal(row, table->row)))
             continue;
         (void)fail(STATUS_FORMAT, "a second table begins: give it its own file, and write a line \"table FILE\" for "
-                                  "each file into a platform file; name "
-                                  "its values like rtt_ms or mbit_s, in a heading or in the corner of a matrix");
-        objections_add(&reading->objections, OBJECTION_SECOND_TABLE, row->line);
-        table->rows = i;
-        while (table->rows > 2 && table->row[table->rows - 1].cells == 1)
-            table->rows--;
-        return;
+                                  "each file into a platform file");
+        return table_blame(table, row->line, STATUS_FORMAT);
     }
+    return STATUS_OK;
+}
+
+/* ---- the sites ---- */
+
+static bool is_place(const char *name)
+{
+    return name[0] != '\0' && !record_is_called(name, SUMMARY);
+}
+
+/* The sites of a matrix have the order of its header, whichever cells are filled. */
+static enum status add_matrix_sites(struct reading *reading)
+{
+    const struct table_row *header = reading->table.row;
+    int end[2];
+    for (size_t i = reading->columns.of[ROLE_FROM].index + 1; i < header->cells; i++)
+        if (is_place(header->cell[i]))
+            TRY(find_ends(reading, header->cell[i], header->cell[i], end));
+    return STATUS_OK;
+}
+
+/* A mistyped name, or a column of something else, would silently become a site. It looks just like a site of a triangle
+ * without its diagonal. So each new site needs both a column and a row. */
+static enum status check_square(const struct reading *reading, int first_new)
+{
+    const struct table *table = &reading->table;
+    const size_t labels = reading->columns.of[ROLE_FROM].index;
+    for (int site = first_new; site < reading->pairs->sites; site++) {
+        const char *name = reading->pairs->site[site].name;
+        bool has_row = false, has_column = false;
+        for (size_t i = 1; !has_row && i < table->rows; i++)
+            has_row = site_names_are_same(table->row[i].cell[labels], name);
+        for (size_t i = labels + 1; !has_column && i < table->row->cells; i++)
+            has_column = site_names_are_same(table->row->cell[i], name);
+        if (!has_row || !has_column)
+            return fail(STATUS_FORMAT,
+                        "\"%s\" has a %s but no %s: spell both alike, add an empty %s if it is a site, or remove it",
+                        name, has_row ? "row" : "column", has_row ? "column" : "row", has_row ? "column" : "row");
+    }
+    return STATUS_OK;
+}
+
+/* "us-east-1" and "us-east1" can be two clouds, or one site with a typing error. A pair of them shows that they are two. */
+static enum status check_similar_sites(const struct unequal *pairs, int first_new, const char *line)
+{
+    char key[SITE_KEY_BYTES], other[SITE_KEY_BYTES];
+    for (int site = first_new; site < pairs->sites; site++) {
+        site_key(pairs->site[site].name, key);
+        for (int earlier = 0; earlier < site; earlier++) {
+            site_key(pairs->site[earlier].name, other);
+            if (site_keys_resemble(key, other) && unequal_pair(pairs, earlier, site) == NULL)
+                return fail(STATUS_FORMAT,
+                            "%s and %s may be one site: spell them alike, or, if they are two, list all sites like "
+                            "\"site %s nodes=1\" above %s",
+                            pairs->site[earlier].name, pairs->site[site].name, pairs->site[site].name, line);
+        }
+    }
+    return STATUS_OK;
+}
+
+static enum status check_pairs(const struct reading *reading, int first_new)
+{
+    const struct unequal *pairs = reading->pairs;
+    if (pairs->pairs == 0)
+        return fail(STATUS_FORMAT, "the table has no pair: add rows, or remove it");
+    const int last = pairs->pairs_of_nodes ? pairs->pair[pairs->pairs - 1].from : 0;
+    if (last > 2 && pairs->pair[0].from == 1 && pairs->pairs == (long long)last * (last - 1))
+        return fail(STATUS_FORMAT, "the table has all pairs of the nodes 1 to %d: number them from 0", last);
+    if (reading->columns.is_matrix)
+        TRY(check_square(reading, first_new));
+    return check_similar_sites(pairs, first_new, columns_line(reading->options));
 }
 
 /* ---- the table ---- */
 
-/* A matrix is recognised by the name of its first row. If that is mistyped, fail, and leave the matrix in `table`. */
-static enum status reject_mistyped_matrix(const char *text, const char *name, struct table *table)
+static enum status split(const char *text, struct table *table)
 {
-    size_t line = 0;
-    table_release(table);
-    const bool has_shape = table_parse_by(text, name, shape_may_head_matrix, NULL, table) >= 0;
-    if (has_shape && labels_check(table, &line) < 0)
-        return fail_context(STATUS_FORMAT, "%s:%zu", name, line);
-    table_release(table);
-    return STATUS_OK;
+    const enum status status = table_split(text, columns_are_known, table);
+    return status == STATUS_AGAIN ? table_split(text, table_heads_numbers, table) : status;
 }
 
-static enum status find_table(const char *text, const char *name, const struct pairs_options *options,
-                              struct table *table)
+static enum status find_table(const char *text, struct table *table)
 {
-    enum status status = table_parse_by(text, name, shape_is_header, options, table);
-    if (status == STATUS_FORMAT && table->separator == 0) {
-        table_release(table);
-        status = table_parse_by(text, name, shape_may_be_header, options, table);
-    }
-    if (status == STATUS_FORMAT && table->separator == 0)
-        TRY(reject_mistyped_matrix(text, name, table));
-    const bool has_header = table->separator != 0 && (status < 0 || table->rows > 0);
-    if (!has_header && (status >= 0 || status == STATUS_FORMAT))
+    const enum status status = split(text, table);
+    if (status == STATUS_AGAIN)
         return fail(STATUS_FORMAT,
-                    "%s:1: the columns from and to are missing, and it is no square matrix (JSON, YAML and LaTeX are "
-                    "not read): " OTHER_HEADINGS,
-                    name, columns_line(options));
+                    "%s:1: no table was found: write one row per pair below a header such as from,to,rtt_ms,gbit_s, or "
+                    "a square matrix",
+                    table->name);
     TRY(status);
-    table->decimal = options->decimal;
-    remove_tildes(table);
-    return join_units(table);
+    TRY(table_tidy(table));
+    if (table->rows < 2)
+        return fail(STATUS_FORMAT, "%s: the table has no pair: add rows, or remove it", table->name);
+    return check_one_table(table);
 }
 
-/* Return false if an objection may have kept a delay out of `unequal`. */
-static bool read_pairs(struct pairs_reading *reading, const struct pairs_options *options, struct unequal *unequal)
+/* Every matrix has a diagonal, and many have an empty half. */
+static void note_skipped(const struct reading *reading, struct pairs_notes *notes)
 {
-    const size_t header_line = reading->table.row->line;
-    cut_off_second_table(reading);
-    if (columns_find(&reading->table, options, &reading->columns) < 0) {
-        objections_add(&reading->objections, OBJECTION_COLUMNS, header_line);
-        if (!reading->columns.are_tentative)
-            return false;
+    static const char *const reasons[SKIPS] = {[SKIP_SELF] = "from a place to itself",
+                                               [SKIP_EMPTY] = "without values",
+                                               [SKIP_SUMMARY] = "with a total or a mean"};
+    const bool is_matrix = reading->columns.is_matrix;
+    const char *name = reading->table.name;
+    const int name_length = (int)strcspn(name, "\r\n");
+    for (enum skip reason = 0; reason < SKIPS; reason++) {
+        const size_t count =
+            reading->skipped[reason] + (reason == SKIP_EMPTY && !is_matrix ? reading->table.remarks : 0);
+        struct text *text = is_matrix && reason != SKIP_SUMMARY ? &notes->reading : &notes->warnings;
+        if (count > 0)
+            text_addf(text, "\"%.*s\": skipped %zu %s%s %s\n", name_length, name, count, is_matrix ? "cell" : "row",
+                      plural(count), reasons[reason]);
     }
-    rows_read(reading);
-    if (reading->pairs->pairs > 0 && unequal_merge(unequal, reading->pairs) < 0) {
-        objections_add(&reading->objections, OBJECTION_TABLE, header_line);
-        return false;
-    }
-    const bool has_delays = reading->columns.index[ROLE_DELAY] != NO_COLUMN;
-    const bool has_second_table = reading->objections.of[OBJECTION_SECOND_TABLE].lines > 0;
-    return has_delays ? !reading->has_unread_rows : !has_second_table;
 }
 
-/* A matrix need not be square, so a doubtful name alone rejects nothing. But it can be the cause of other faults. */
-static void check_labels(struct pairs_reading *reading, const char *name, struct pairs_notes *notes)
+static enum status read_pairs(const char *text, struct reading *reading, struct unequal *unequal)
 {
-    size_t line = 0;
-    if (labels_check(&reading->table, &line) >= 0)
-        return;
-    if (objections_exist(&reading->objections))
-        objections_add(&reading->objections, OBJECTION_LABEL, line);
-    else
-        text_addf(&notes->warnings, "%s:%zu: %s\n", name, line, status_message());
+    struct table *table = &reading->table;
+    TRY(find_table(text, table));
+    enum status status = columns_find(table, reading->options, &reading->columns);
+    if (status >= 0 && reading->columns.is_matrix)
+        status = add_matrix_sites(reading);
+    if (status < 0)
+        return table_blame(table, table->row->line, status);
+    TRY(visit_rows(reading, learn_decimals));
+    TRY(visit_rows(reading, add_entry));
+    status = check_pairs(reading, unequal->sites);
+    if (status >= 0)
+        status = unequal_merge(unequal, reading->pairs);
+    return status < 0 ? table_blame(table, table->row->line, status) : STATUS_OK;
 }
 
 enum status unequal_parse_table(const char *text, const char *name, const struct pairs_options *options,
                                 struct unequal *unequal, struct pairs_notes *notes)
 {
-    struct pairs_reading reading = {.pairs = NULL};
-    const int known_sites = unequal->sites;
-    bool has_all_delays = false;
-    enum status status;
+    struct reading reading = {.table = {.name = name, .decimals.mark = options->decimal}, .options = options};
     TRY(NEW(reading.pairs, 1));
     *reading.pairs = *unequal;
     reading.pairs->pairs = 0;
-    TRY_TO(done, find_table(text, name, options, &reading.table));
-    has_all_delays = read_pairs(&reading, options, unequal);
-    check_labels(&reading, name, notes);
-    TRY_TO(done, objections_report(&reading.objections, name));
-    notes_add(&reading, name, notes);
-    notes_add_similar_sites(unequal, known_sites, &notes->warnings);
-done:
-    notes->has_unread_delays |= !has_all_delays;
+    const enum status status = read_pairs(text, &reading, unequal);
+    if (status >= 0) {
+        columns_describe(&reading.table, &reading.columns, &notes->reading);
+        note_skipped(&reading, notes);
+    }
     table_release(&reading.table);
     free(reading.pairs);
     return status;
@@ -173,9 +355,8 @@ done:
 
 bool unequal_is_table(const char *text)
 {
-    struct table table;
-    (void)find_table(text, "", &(struct pairs_options){0}, &table);
-    const bool has_header = table.separator != 0;
+    struct table table = {.name = ""};
+    const bool has_header = split(text, &table) != STATUS_AGAIN && table.separator != 0;
     table_release(&table);
     return has_header;
 }
@@ -184,5 +365,4 @@ void pairs_notes_release(struct pairs_notes *notes)
 {
     text_release(&notes->reading);
     text_release(&notes->warnings);
-    notes->has_unread_delays = false;
 }

@@ -5,7 +5,6 @@
 
 #include "base/names.h"
 #include "sim/unequal/columns.h"
-#include "sim/unequal/heading.h"
 
 #define TABLE_FILE_LIMIT ((size_t)1 << 20)
 
@@ -25,12 +24,11 @@ static size_t first_option(const struct lines *lines)
 
 static enum status read_unit(const struct lines *lines, const struct field *field, enum role role, double *unit)
 {
-    *unit = heading_unit(field->text, role);
+    *unit = unit_value(field->text, role_words[role].unit_kind);
     if (!field->given || *unit > 0)
         return STATUS_OK;
-    const struct unit_offer offer = heading_offer_units(field->text, role);
-    return lines_fail(lines, "%s=%s is no clear unit: use one such as %s=%s or %s=%s", field->key, field->text,
-                      field->key, offer.first, field->key, offer.second);
+    return lines_fail(lines, "%s=%s is no clear unit: write it like %s", field->key, field->text,
+                      role == ROLE_RATE ? "Gbit/s or GB/s" : "ms or us");
 }
 
 /* *options points into `value`. */
@@ -83,8 +81,6 @@ enum status unequal_read_table(const struct lines *lines, struct unequal *unequa
     }
     if (status >= 0)
         status = unequal_parse_table(text, text_string(&path), &options, unequal, notes);
-    else
-        notes->has_unread_delays = true;
     free(text);
     text_release(&path);
     return status;

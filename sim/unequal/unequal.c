@@ -78,10 +78,7 @@ static enum status merge_pair(struct pair *known, const struct pair *added)
 static void unmirror_changed(struct unequal *unequal)
 {
     for (struct pair *pair = unequal->pair; pair < unequal->pair + unequal->pairs; pair++) {
-        const struct pair *back = unequal_pair(unequal, pair->to, pair->from);
-        if (back == NULL) /* An earlier table was refused halfway. */
-            continue;
-        const struct link opposite = back->link;
+        const struct link opposite = unequal_pair(unequal, pair->to, pair->from)->link;
         if (pair->link.latency_s != opposite.latency_s || pair->link.seconds_per_byte != opposite.seconds_per_byte)
             pair->mirrored = false;
     }

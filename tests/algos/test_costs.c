@@ -113,5 +113,6 @@ Test(costs, faults_are_named_with_their_line)
     expect_fault("allreduce,workers,bytes,time_us\nring,2,8,inf\n", "time_us is \"inf\"");
     expect_fault("allreduce,workers,bytes,time_us\nring,2,8,1us\n", "time_us is \"1us\"");
     expect_fault("allreduce,workers,bytes,time_us\n\"ring,2,8,1\n", "costs.csv:2: a quote");
-    expect_fault("allreduce,workers,bytes,time_us,refused\nring,2,8,1234,\nring,2,16,1", "costs.csv:3: 4 fields");
+    expect_fault("allreduce,workers,bytes,time_us,refused\nring,2,8,1234,\nring,2,16,1",
+                 "costs.csv:3: the row has 4 cells");
 }

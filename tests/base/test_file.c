@@ -92,6 +92,26 @@ Test(file, a_byte_order_mark_at_the_start_is_dropped)
     }
 }
 
+Test(file, utf16_with_a_mark_becomes_utf8)
+{
+    static const char orders[][10] = {{'\xff', '\xfe', 'a', 0, '\xac', 0x20, 0x3d, '\xd8', 0, '\xde'},
+                                      {'\xfe', '\xff', 0, 'a', 0x20, '\xac', '\xd8', 0x3d, '\xde', 0}};
+    for (size_t k = 0; k < sizeof orders / sizeof orders[0]; k++) {
+        char *data = NULL;
+        size_t length = 0;
+        EXPECT_OK(file_write_atomic("wide", orders[k], sizeof orders[k]));
+        EXPECT_OK(file_read("wide", 100, &data, &length));
+        cr_expect_str_eq(data, "a\xe2\x82\xac\xf0\x9f\x98\x80");
+        cr_expect_eq(length, 8);
+        free(data);
+        for (size_t cut = 7; cut < sizeof orders[k]; cut++) {
+            EXPECT_OK(file_write_atomic("wide", orders[k], cut));
+            EXPECT_FAIL(STATUS_FORMAT, "save it as UTF-8", file_read("wide", 100, &data, &length));
+            cr_expect_null(data);
+        }
+    }
+}
+
 Test(file, logs_the_inputs_that_it_has_opened)
 {
     static const char expected[] = "./one\0two\nlines\0folder";

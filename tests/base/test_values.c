@@ -237,6 +237,12 @@ Test(files, inject_and_profiles_in_other_spellings)
     EXPECT_FAIL(STATUS_FORMAT, "ambiguous", profile_parse("step fixed=1,500ms", "p", &profile));
 }
 
+static bool has_name(const struct table_row *row, const struct table_row *next)
+{
+    (void)next;
+    return table_column(row, "name") != NO_COLUMN;
+}
+
 /* The first row has two decimals, which shows the table's decimal mark. */
 Test(files, tables_read_back_in_every_style)
 {
@@ -247,7 +253,8 @@ Test(files, tables_read_back_in_every_style)
         const char *quote = separator[0] == ',' || below(2) == 0 ? "\"" : "";
         const size_t high = 1 + below(999), low = below(1000);
         struct text text = {0};
-        struct table table;
+        struct table table = {.name = "t"};
+        const char *unit = NULL;
         double value = 0;
         if (below(2) == 0)
             text_addf(&text, "Times, measured%s%s", end, end);
@@ -255,13 +262,13 @@ Test(files, tables_read_back_in_every_style)
         text_addf(&text, "a%s%s0%c25%s%s%s%s", separator, quote, decimal, quote, end, separator, end);
         text_addf(&text, "b%s%s%zu%c%03zu%s%s", separator, quote, high, decimal, low, quote, end);
         text_addf(&text, "c%s%s%zu%c%03zu%s", separator, quote, high, group, low, quote);
-        cr_assert_eq(table_parse(text_string(&text), "t", "name", &table), STATUS_OK, "%s", text_string(&text));
+        cr_assert_eq(table_split(text_string(&text), has_name, &table), STATUS_OK, "%s", text_string(&text));
         cr_assert(table.rows == 4 && table_column(&table.row[0], "time_us") == 1, "%s", text_string(&text));
         for (size_t row = 1; row < table.rows; row++)
-            table_use(&table, table.row[row].cell[1]);
-        EXPECT_OK(table_number(&table, table.row[2].cell[1], &value));
+            decimals_learn(&table.decimals, table.row[row].cell[1]);
+        EXPECT_OK(cell_quantity(&table.decimals, table.row[2].cell[1], &value, &unit));
         cr_assert_eq(value, (double)(high * 1000 + low) / 1000, "%s", text_string(&text));
-        EXPECT_OK(table_number(&table, table.row[3].cell[1], &value));
+        EXPECT_OK(cell_quantity(&table.decimals, table.row[3].cell[1], &value, &unit));
         cr_assert_eq(value, (double)(high * 1000 + low), "%s", text_string(&text));
         table_release(&table);
         text_release(&text);
@@ -270,9 +277,9 @@ Test(files, tables_read_back_in_every_style)
 
 Test(files, a_comma_without_evidence_is_ambiguous)
 {
-    struct table table;
+    const char *unit = NULL;
     double value = 0;
-    EXPECT_OK(table_parse("name\ttime\na\t1,500\n", "t", "name", &table));
-    EXPECT_FAIL(STATUS_USAGE, "decimals or thousands", table_number(&table, table.row[1].cell[1], &value));
-    table_release(&table);
+    static const struct decimals tables[] = {{0}, {.doubts_point = true}, {.has_points = true, .has_commas = true}};
+    for (size_t i = 0; i < sizeof tables / sizeof *tables; i++)
+        EXPECT_FAIL(STATUS_USAGE, "decimals or thousands", cell_quantity(&tables[i], "1,500", &value, &unit));
 }

@@ -46,50 +46,52 @@ class Case(unittest.TestCase):
             for a, b, us, gb in PAIR.findall(done.stdout)
         }
 
-    def cure(self, done):
-        """Return the first option that a refusal names."""
-        self.assertEqual((done.returncode, len(done.stderr.splitlines())), (2, 1), done.stderr)
-        return re.search(
-            r'add (?:one such as )?"?([\w-]+=[^ "]+(?: [\w-]+=[^ "]+)*)', done.stderr
-        ).group(1)
+    def refusal(self, done):
+        """Return the one line of an error."""
+        self.assertIn(done.returncode, (1, 2), done.stdout)
+        self.assertEqual((done.stdout, len(done.stderr.splitlines())), ("", 1), done.stderr)
+        return done.stderr
 
 
 class Headings(Case):
     def test_a_quantity_in_brackets_is_no_unit(self):
         done = self.parse("from,to,rtt_ms (10 s),mbps (10 Gbit/s link)\nparis,tokyo,210,400\n")
         self.assertEqual(self.pairs(done), PARIS_TOKYO)
-        done = self.parse("from,to,delay (2 way ms),rate (1 Mbit/s)\nparis,tokyo,210,400\n")
-        self.assertEqual(self.pairs(done), PARIS_TOKYO)
-        done = self.parse("from,to,rtt (0.1 ms),rate [x100 Mbit/s]\nparis,tokyo,2100,4\n")
-        self.assertEqual(done.stderr.count("has no clear unit"), 2)
+        for heading in "rtt (0.1 ms)", "rate [x100 Mbit/s]":
+            self.assertIn("no clear unit", self.refusal(self.parse(f"from,to,{heading}\na,b,4\n")))
 
     def test_the_last_of_two_units_does_not_win(self):
         for headings in (
             "RTT (ms) from US,mbps",
-            "rtt_ms (US),mbps",
             "rtt_us_east_ms,mbps",
             "rtt_ms over 10 s,mbps on 10 Gbit/s link",
             "rtt (ms) (10 s),rate_mbps (Mbit/s)",
-            "RTT_1_MS,rate_2_mbps",
         ):
             done = self.parse(f"from,to,{headings}\nparis,tokyo,210,400\n")
             self.assertEqual(self.pairs(done), PARIS_TOKYO, headings)
         for headings in (
             "ping(s) ms,mbps",
+            "rtt_ms (US),mbps",
             "today's ping,mbps",
             "ping to US,mbps",
             "rtt_ms,mbps (MB/s)",
             "rtt_ms,mbps\n,,us,",
         ):
             table = f"from,to,{headings}\nparis,tokyo,210,400\n"
-            done = self.parse(table, self.cure(self.parse(table)))
+            self.assertIn("no clear unit", self.refusal(self.parse(table)))
+            done = self.parse(table, "delay-unit=ms rate-unit=Mbit/s")
             self.assertEqual(self.pairs(done), PARIS_TOKYO, headings)
 
-    def test_the_only_rate_is_not_silently_ignored(self):
-        table = "from,to,rtt_ms,mbps (1 % loss)\nparis,tokyo,210,400\n"
-        done = self.parse(table)
-        self.assertIn("gives no bandwidth", done.stdout + done.stderr)
-        self.assertEqual(self.pairs(self.parse(table, "rate=4")), PARIS_TOKYO)
+    def test_an_unknown_column_of_numbers_may_be_the_missing_figure(self):
+        for heading in "tempo", "mbps (1 % loss)", "link (G)":
+            table = f"from,to,rtt_ms,{heading}\nparis,tokyo,210,400\n"
+            self.assertIn("add rate=4 or rate=none", self.refusal(self.parse(table)))
+            self.assertEqual(self.pairs(self.parse(table, "rate=4 rate-unit=Mbit/s")), PARIS_TOKYO)
+            done = self.parse(table, "rate=none")
+            self.assertEqual(self.pairs(done), {("paris", "tokyo"): (105, "")})
+        for heading, options in ("dauer", ""), ("max_ms", ""), ("duration_ms", "delays=one-way"):
+            done = self.parse(f"from,to,mbps,{heading}\na,b,400,-\nb,a,400,8\n", options)
+            self.assertIn("add delay=4 or delay=none", self.refusal(done))
 
     def test_the_corner_of_a_matrix_may_be_indented(self):
         done = self.parse("Rates (GB/s)\n   from\\to 0 1\n 0 700 2\n 1 3 700\n")
@@ -98,10 +100,8 @@ class Headings(Case):
     def test_no_option_overrules_a_column_of_units(self):
         table = "from,to,rtt,unit,mbps\nparis,tokyo,210,ms,400\n"
         self.assertEqual(self.pairs(self.parse(table, "delay-unit=ms")), PARIS_TOKYO)
-        for options in "", "delay-unit=ms":
-            done = self.parse(f"{table}tokyo,paris,900,us,400\n", options)
-            self.assertEqual(done.returncode, 2)
-            self.assertIn('"900" has another unit', done.stderr)
+        done = self.parse(f"{table}tokyo,paris,900,us,400\n", "delay-unit=ms")
+        self.assertIn('"900" has another unit', self.refusal(done))
         done = self.parse("from,to,rtt_ms,jitter,unit,mbps\nparis,tokyo,210,9,us,400\n")
         self.assertEqual(self.pairs(done), PARIS_TOKYO)
 
@@ -124,12 +124,13 @@ class Headings(Case):
             ("from,to,Two-way delay (ms),mbit_per_s", "paris,tokyo,210,400"),
             ("from,to,half_rtt_ms,gbit_per_s", "paris,tokyo,105,0.4"),
             ("from,to,RTT/2 (ms),mbps", "paris,tokyo,105,400"),
-            ("**from**|**to**|rtt|mbps", "**paris**|tokyo|~210 ms|~ 400\n(1 row)"),
+            ("from|to|rtt|mbps", "paris|tokyo|~210 ms|~ 400\n(1 row)"),
             ("| from | to | rtt_ms | mbps |\n|-|-|:-:|-|", "| paris | tokyo | 210 | 400 |"),
-            ("||From||To||RTT||Speed||", "|paris|tokyo|210 ms|400 Mbps|"),
-            ("from,to,End-to-end RTT (ms),mbps without loss", "paris,tokyo,210,400"),
+            ("from,to,End-to-end RTT (ms),mbps", "paris,tokyo,210,400"),
+            ("FROM,TO,RTT_US,MBIT_S,,", "paris,tokyo,210000,400,,\nMeasured in May,,,,,"),
+            (",from,to,rtt_us_avg,mbps,note", ",paris,tokyo,210000,400,\nSource: our pings"),
+            ("from,to,rtt_max_ms,round_ms,mbps", "paris,tokyo,300,210,400"),
             ("from,to,RTT (ms) of 10 samples,rtt_samples,mbps", "paris,tokyo,210,10,400"),
-            ("from,to,RTT (ms) half duplex,mbps under loss", "paris,tokyo,210,400"),
             ("from,to,srtt_ms,mbps", "paris,tokyo,210,400"),
             ("from,to,one_way_ping_ms,Mbits/sec", "paris,tokyo,105,400"),
             ("src_region,dst_region,rtt-ms,Throughput [Mbps]", "paris,tokyo,210,400"),
@@ -146,28 +147,6 @@ class Headings(Case):
             ),
         ):
             self.assertEqual(self.pairs(self.parse(f"{header}\n{row}\n")), PARIS_TOKYO, header)
-
-    def test_a_doubt_is_a_question_whose_first_answer_works(self):
-        for table, expected in (
-            ("from,to,gateway_latency_ms,mbps\nparis,tokyo,210,400", (105, 400)),
-            ("Tag;von;nach;Zeit (ms);Mbit/s\n1.5.2026;paris;tokyo;210;400", (105, 400)),
-            ("probe,target,rtt,mbps\nparis,tokyo,210,400", (105, 400)),
-            ("from,to,time_ms,mbps\nparis,tokyo,210,400", (105, 400)),
-            ("src_site,src_zone,dst_site,dst_zone,delay,rate\nparis,a,tokyo,b,210,400", (105, 400)),
-            ("from,to,rtt,mbps\nparis,tokyo,210,400", (105, 400)),
-            ("from,to,rtt_ms,mb_s\nparis,tokyo,210,400", (105, 400)),
-            ("from,to,rtt_ms,tcp_mbps,udp_mbps\nparis,tokyo,210,400,9", (105, 400)),
-            ("from;to;rtt_ms;mbps\nparis;tokyo;210.000;400", (105, 400)),
-            (",paris,tokyo\nparis,0,210\ntokyo,,0", (105, "")),
-        ):
-            answer = self.cure(self.parse(table))
-            self.assertEqual(
-                self.pairs(self.parse(table, answer)), {("paris", "tokyo"): expected}, table
-            )
-
-    def test_a_question_offers_every_rival(self):
-        done = self.parse("from,to,run1 Gbps,run2 Gbps,rtt_ms,run3 Gbps\na,b,1,2,8,3\n")
-        self.assertRegex(done.stderr, "their mean.*add rate=3 .* rate=4 rate=6$")
 
     def test_a_date_does_not_halve_a_round_trip(self):
         for heading, milliseconds in ("RTT (ms) 05/2026", 105), ("RTT / 2 (ms)", 210):
@@ -194,24 +173,20 @@ class Headings(Case):
         table = "node1 node2 rtt 0.1/0.2 ms\nnode2 node1 rtt 0.1/0.3 ms\n"
         self.assertIn("below a header such as", self.parse(table).stderr)
 
-    def test_no_warning_offers_a_column_that_is_something_else(self):
-        done = self.parse(
-            "from,to,rtt_ms,p99_rtt_ms,retransmits,sent,min,tempo\na,b,8,9,3,5,7,400\n"
-        )
-        self.assertIn("add rate=8", done.stdout)
-        done = self.parse("day,ip,from,to,rtt_ms,link\n2026-01-05,10.0.0.1,a,b,8,100G\n")
-        self.assertRegex(done.stdout, "add rate=6 .* like 12 Gbit/s")
+    def test_columns_that_are_clearly_something_else_need_no_option(self):
+        header = "day,ip,from,to,rtt_ms,p99_rtt_ms,retransmits,sent,min,distance_km,note"
+        done = self.parse(f"{header}\n2026-01-05,10.0.0.1,a,b,8,9,3,5,7,400,new\n")
+        self.assertEqual(self.pairs(done), {("a", "b"): (4, "")})
 
     def test_parse_says_how_each_column_was_read(self):
-        lines = self.parse("ip,from,to,rtt_ms,tempo\n10.0.0.4,a,b,8,400\n").stdout.splitlines()
+        lines = self.parse("ip,from,to,rtt_ms,mbps\n10.0.0.4,a,b,8,400\n").stdout.splitlines()
         self.assertRegex(lines[0], '^# .*column 1, "ip", is ignored')
         self.assertRegex(
             lines[3], "^# .*column 4, .* the round trip, which is halved; 1 means 1 ms"
         )
-        self.assertRegex(lines[5], '^# .*gives no bandwidth.*"tempo", add rate=5')
         (self.folder / "again").write_text("\n".join(lines))
         again = self.run_program("parse", "network", "again").stdout.splitlines()
-        self.assertEqual(again, lines[6:])
+        self.assertEqual(again, lines[5:])
 
 
 class Rows(Case):
@@ -231,7 +206,37 @@ class Rows(Case):
         )
         self.assertEqual(len(re.findall("^site ", done.stdout, re.M)), 3)
         self.assertEqual(self.pairs(done)["us-east-1", "us-east1"], (6, ""))
-        self.assertIn("us-east-1 and us-east1 count as two sites", done.stdout)
+
+    def test_similar_names_are_two_sites_only_with_evidence(self):
+        table = "from,to,rtt_ms\nnode-1,hub,2\nnode1,hub,4\n"
+        far = "link far latency=20ms\n"
+        self.assertIn("node-1 and node1 may be one site", self.refusal(self.parse(table, more=far)))
+        sites = "".join(f"site {name} nodes=1\n" for name in ("node-1", "node1", "hub"))
+        (self.folder / "p").write_text(f"{HEAD}{sites}table t.csv\n{far}")
+        done = self.run_program("parse", "network", "p")
+        self.assertEqual(self.pairs(done), {("node-1", "hub"): (1, ""), ("node1", "hub"): (2, "")})
+
+    def test_a_number_with_two_meanings_is_rejected_with_every_separator(self):
+        for separator in ",;\t|":
+            table = 'from,to,rtt_ms,mbit_s\na,b,210,"1@500"\n'.replace(",", separator)
+            table = table.replace("@", ",")
+            self.assertIn("add decimal=point or decimal=comma", self.refusal(self.parse(table)))
+            for mark, rate in ("point", 1500), ("comma", 1.5):
+                done = self.parse(table, f"decimal={mark}")
+                self.assertEqual(self.pairs(done), {("a", "b"): (105, rate)})
+
+    def test_no_number_moves_to_another_column(self):
+        for table in (
+            "from,to,rtt_ms,mbps\na,b,210,1,500\n",
+            "from,to,rtt_ms,mbps,\na,b,210,1,500\n",
+            "from,to,rtt_ms,mbps\na,b,8,400\nb;a;9;400\n",
+            "from\t\tto\t\trtt_ms\tmbps\na\t\tb\t210\t\t400\n",
+        ):
+            self.assertRegex(self.refusal(self.parse(table)), r"t.csv:[23]: .*quote a cell")
+
+    def test_no_row_is_taken_for_a_title(self):
+        done = self.parse("a,b,8\nfrom,to,rtt_ms\nb,a,9\n")
+        self.assertIn("t.csv:1: this row stands above the header", self.refusal(done))
 
     def test_a_line_may_still_spell_a_site_without_its_separator(self):
         done = self.parse("from,to,rtt_ms\ndc-1,dc-2,2\n", more="link pair dc2 dc1 latency=3ms\n")
@@ -241,11 +246,7 @@ class Rows(Case):
         header = "from,to,rtt_ms,mbit_s\n"
         self.parse(f"{header}a,b,8,400\na,A,1,9\nb,a,N/A,-\n{header}b,b,1,9\n")
         warnings = self.run_program("sim", "allreduce", "--platform=p", "-n2").stderr
-        for words in (
-            "2 rows from a place to itself",
-            "1 row without values",
-            "1 row with the header",
-        ):
+        for words in "2 rows from a place to itself", "1 row without values":
             self.assertIn(words, warnings)
 
     def test_a_repeated_header_is_no_row_of_units(self):
@@ -254,7 +255,7 @@ class Rows(Case):
 
     def test_a_list_without_its_header_is_no_matrix(self):
         for table in "a,b,20,400\nb,a,22,300\n", "0,1,20,400\n1,0,22,300\n", "a,b,2 ms\nb,a,3 ms\n":
-            self.assertIn("no square matrix", self.parse(table, "rate-unit=Mbit/s").stderr)
+            self.assertIn("no table was found", self.parse(table, "rate-unit=Mbit/s").stderr)
 
     def test_two_tables_supply_each_other(self):
         (self.folder / "rates.csv").write_text("from,to,mbit_s\ntokyo,paris,400\n")
@@ -298,7 +299,7 @@ class Rows(Case):
         self.assertIn("skipped 5 cells with a total or a mean", warnings)
         self.assertNotIn("to itself", warnings)
         done = self.parse("rtt_ms,a,b,Mittel\na,,8,8\nb,6,,6\n")
-        self.assertIn('"Mittel" has a column but no row', done.stdout)
+        self.assertIn('"Mittel" has a column but no row', self.refusal(done))
 
     def test_upload_and_download_are_the_two_directions(self):
         table = "client,server,ping_ms,Download (MB/s),Upload (Mbit/s)\na,b,8,50,40\n"
@@ -330,7 +331,7 @@ class Titles(Case):
             done = self.parse(f"{title}\n{self.MATRIX}", more=self.FAR)
             self.assertEqual(self.pairs(done), {("a", "b"): expected}, title)
 
-    def test_a_title_that_leaves_a_doubt_gets_a_question(self):
+    def test_a_title_that_leaves_a_doubt_is_an_error(self):
         for title in (
             "Monday's pings",
             "Pings every 5 s",
@@ -348,7 +349,7 @@ class Titles(Case):
             "Bandwidth (GBPS)",
         ):
             done = self.parse(f"{title}\n{self.MATRIX}", more=self.FAR)
-            self.assertIn("if that is right", done.stderr, title)
+            self.assertRegex(self.refusal(done), "delay-unit=|rate-unit=|delays=", title)
 
     def test_the_corner_and_the_options_overrule_the_title(self):
         for corner, options, expected in (
@@ -470,33 +471,23 @@ class BareTable(Case):
 class MistypedNames(BareTable):
     MATRIX = "RTT (ms),Paris,Tokyo,Ohio\nParis,0,210,90\nTokyo,210,0,130\nOhio,90,130,0\n"
 
-    def test_the_first_row_is_named_with_its_column_in_every_layout(self):
+    def test_a_mistyped_name_becomes_no_site(self):
         for separator, title in itertools.product([",", ";", "\t", " | ", "   "], ["", "Pings\n"]):
-            table = title + self.MATRIX.replace("\nParis", "\nPariss").replace(",", separator)
-            wanted = (
-                f't.csv:{3 if title else 2}: the matrix has a row "Pariss" but a column "Paris"'
-            )
-            self.assertIn(wanted, self.message(table))
-            self.assertIn(wanted, self.parse(table).stderr)
+            table = title + self.MATRIX.replace(",", separator)
+            first = self.message(table.replace("\nParis", "\nPariss"))
+            self.assertIn("the first row must be named like a column", first)
+            later = self.message(table.replace("\nTokyo", "\nTokio"))
+            self.assertIn('"Tokyo" has a column but no row', later)
 
-    def test_other_mistyped_names_of_the_first_place(self):
-        for table, row, column in (
-            (self.MATRIX.replace(",Paris", ",Pari"), "Paris", "Pari"),
-            ("rtt_ms,0,1,2\nO,0,2,3\n1,2,0,4\n2,3,4,0\n", "O", "0"),
-            ("rtt_ms,host1,host2\nhots1,0,2\nhost2,2,0\n", "hots1", "host1"),
-        ):
-            self.assertIn(f'a row "{row}" but a column "{column}"', self.message(table))
-
-    def test_a_later_row_is_named_whether_or_not_the_table_can_be_read(self):
-        table = self.MATRIX.replace("\nTokyo", "\nTokio")
-        wanted = 't.csv:3: the matrix has a row "Tokio" but a column "Tokyo"'
-        self.assertIn(wanted, self.message(table, code=0))
-        self.assertIn(wanted, self.message(table.replace(",0", ",-"), code=0))
-        self.assertIn(wanted, self.message(table.replace("RTT (ms)", "Mbit/s")))
-
-    def test_a_triangle_is_no_typing_error(self):
-        self.assertNotIn("alike", self.message("rtt_ms,a,b\nb,2,\nc,3,4\n", code=0))
-        self.assertIn('"a", has no column', self.message("rtt_ms,b,c\na,2,3\nb,,4\n"))
+    def test_a_triangle_needs_its_empty_row_or_its_sites(self):
+        triangle = "rtt_ms,a,b,c\na,,2,4\nb,,,6\n"
+        expected = {("a", "b"): (1, ""), ("a", "c"): (2, ""), ("b", "c"): (3, "")}
+        self.assertIn("add an empty row", self.message(triangle))
+        self.assertEqual(self.pairs(self.parse(f"{triangle}c,,,\n")), expected)
+        (self.folder / "t.csv").write_text(triangle)
+        sites = "".join(f"site {name} nodes=1\n" for name in "abc")
+        (self.folder / "p").write_text(f"{HEAD}{sites}table t.csv\n")
+        self.assertEqual(self.pairs(self.run_program("parse", "network", "p")), expected)
 
 
 class Limits(BareTable):
@@ -528,23 +519,22 @@ class Aligned(Case):
         for table in (
             "from to rtt_ms mbps\nparis tokyo 210 400\n",
             "from   to     rtt_ms mbps\nparis  tokyo  210 400\n",
-            "Pings from us to them\nfrom to RTT (ms) rate\n==== ==\nparis tokyo 210 400 Mbit/s\n",
+            "Pings from us to them\nfrom to RTT (ms) rate\n==== ==\nparis tokyo 210 400Mbit/s\n",
             "Site A  Site B  avg RTT  rate in Mbit/s\nparis   tokyo   210 ms   400\n",
             "    from     to  rtt_ms  mbps\n0  paris  tokyo     210   400\n",
             "# from to rtt_ms mbps\nparis tokyo 2.1e+02 4e+02\n",
-            "from\t\tto\t\trtt_ms\tmbps\nparis\ttokyo\t210\t\t400\n",
         ):
             self.assertEqual(self.pairs(self.parse(table)), PARIS_TOKYO, table)
 
     def test_a_matrix_may_have_an_empty_corner(self):
         table = "          New York  Rome\nNew York  -         90\nRome      92        -\n"
         expected = {("New-York", "Rome"): (45, ""), ("Rome", "New-York"): (46, "")}
-        self.assertEqual(self.pairs(self.parse(table, self.cure(self.parse(table)))), expected)
+        self.assertEqual(self.pairs(self.parse(table, "delay-unit=ms delays=round-trip")), expected)
 
     def test_a_row_of_units_needs_all_its_cells(self):
         table = "from   to     rtt   rate\n-      -      [s]   MB/s\nparis  tokyo  0.21  50\n"
         self.assertEqual(self.pairs(self.parse(table)), PARIS_TOKYO)
-        self.assertIn("line 2: the row has 3 cells", self.parse(table.replace("-", " ")).stderr)
+        self.refusal(self.parse(table.replace("-", " ")))
 
     def test_an_empty_cell_does_not_shift_the_later_ones(self):
         done = self.parse("from  to  rtt_ms  mbps\na     b   8       400\nb     a           300\n")
@@ -560,30 +550,17 @@ class Aligned(Case):
 
 
 class Refusals(Case):
-    def test_one_message_names_every_fault(self):
-        table = "from,to,latency,mbps\na,b,<1,400\nb,a,<1,fast\na,c,3,9\na,c,4,9\n"
-        done = self.parse(table)
-        for words in (
-            r'line 2: the delay "<1".*\(likewise line 3\)',
-            'line 3: the bandwidth "fast"',
-            "line 5: this pair appears twice",
-            "no latency from b to c",
+    def test_a_faulty_row_is_named_with_its_line(self):
+        for row, words in (
+            ("b,a,<1,400", 'the delay "<1" is not one number'),
+            ("b,a,8,fast", 'the bandwidth "fast" is not one number'),
+            ("b,a,8,4 GBPS", 'the bandwidth "4 GBPS" is not one number with a clear unit'),
+            ("b,a,-8,400", 'the delay "-8" is out of bounds'),
+            ("b,,8,400", "the sender or the receiver is empty"),
+            ("a,b,9,400", "this pair appears twice"),
         ):
-            self.assertRegex(done.stderr, words)
-        mended = table.replace("<1", "1").replace("fast", "").replace("a,c,4,9\n", "")
-        pairs = self.pairs(self.parse(mended, self.cure(done), "link far latency=20ms\n"))
-        self.assertEqual((pairs["b", "a"], pairs["a", "c"]), ((0.5, 400), (1.5, 9)))
-
-    def test_a_refused_delay_is_not_also_called_missing(self):
-        for rows in "a,b,<1\n", "a,b,1\na,c,2\nb,c,3,4\n":
-            done = self.parse(f"from,to,rtt_ms\n{rows}")
-            self.assertEqual(done.returncode, 2)
-            self.assertNotIn("no latency", done.stderr)
-
-    def test_the_questions_of_two_tables_come_together(self):
-        (self.folder / "rates.csv").write_text("from,to,rate\na,b,400\n")
-        done = self.parse("from,to,rtt\na,b,8\n", more="table rates.csv\n")
-        self.assertRegex(done.stderr, "t.csv:1: .*delay-unit=ms.*rates.csv:1: .*rate-unit=Mbit/s")
+            done = self.parse(f"from,to,rtt_ms,mbps\na,b,8,400\n\n{row}\n")
+            self.assertIn(f"t.csv:4: {words}", self.refusal(done))
 
     def test_a_second_table_in_a_file_is_neither_dropped_nor_merged(self):
         delays = "rtt_ms,a,b\na,0,8\nb,,0\n", "from,to,rtt_ms\na,b,8\nb,a,8\n"
@@ -592,13 +569,6 @@ class Refusals(Case):
             for second in rates:
                 done = self.parse(f"{first}Rates\n{second}")
                 self.assertIn("t.csv:5: a second table begins", done.stderr)
-                self.assertNotIn("also", done.stderr)
-
-    def test_unknown_headings_do_not_hide_the_faults_of_rows(self):
-        done = self.parse('A End,Z End,rtt_ms,mbps\na,b,22,"2,500"\na,b,23,900\n')
-        self.assertRegex(
-            done.stderr, "from=1 to=2 .*decimal=point.*line 3: this pair appears twice"
-        )
 
     def test_two_libraries_do_not_share_a_fit(self):
         rows = "backend,nodes,workers,bytes,time_us\nnccl,3,6,64,90\ngloo,3,6,64,800\n"
@@ -608,8 +578,8 @@ class Refusals(Case):
         self.assertEqual(done.stdout.splitlines()[1:], ["nccl,3,6,64,800,"])
 
     def test_a_cell_with_two_things_must_be_split(self):
-        self.assertIn("its own table", self.parse("rtt_ms,a,b\na,-,76/800\nb,76/800,-\n").stderr)
-        self.assertIn("from,to,rtt_ms", self.parse("route,rtt_ms,notes\na > b,8,new\n").stderr)
+        self.assertIn("not one number", self.parse("rtt_ms,a,b\na,-,76/800\nb,76/800,-\n").stderr)
+        self.assertIn("from=1 to=2", self.parse("route,rtt_ms,notes\na > b,8,new\n").stderr)
 
     def test_all_missing_lines_are_named(self):
         (self.folder / "t.csv").write_text("from,to,rtt_ms,mbps\nparis,tokyo,210,400\n")
@@ -631,29 +601,26 @@ class Times(Case):
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stdout.splitlines()[1:]
 
-    def test_unknown_headings_get_a_question_whose_answer_works(self):
-        for table in (
-            "nodes,gpus,msg_KiB,p50_ms,busbw_GB_s\n3,6,4,0.25,9\n",
-            "nodes,gpus,bytes,seconds,gbit_per_s\n3,6,4096,2.5e-4,9\n",
-            "Größe [KiB];t (µs);nodes;gpus\n4;250,0;3;6\n",
-            "| buffer | took | nodes | gpus |\n|-|-|-|-|\n| 4K | 0.25 ms | 3 | 6 |\n",
-            "Monday\nnodes gpus bytes time_us\n3 6 4096 250\n",
-            "Monday\nSize (B)  Time (us)  nodes  gpus\n4096  250  3  6\n",
+    def test_unknown_headings_are_listed_and_can_be_named(self):
+        for table, entries in (
+            ("nodes,gpus,msg_KiB,p50_ms,busbw_GB_s\n3,6,4,0.25,9\n", "size_kib=3,time_ms=p50_ms"),
+            ("nodes,gpus,bytes,seconds,gbit_per_s\n3,6,4096,2.5e-4,9\n", "time_s=4"),
+            ("Größe [KiB];t (µs);nodes;gpus\n4;250,0;3;6\n", "size_kib=1,time_us=2"),
+            (
+                "| buffer | took | nodes | gpus |\n|-|-|\n| 4K | 0.25 ms | 3 | 6 |\n",
+                "size=1,time=2",
+            ),
+            ("msg,took,nodes,gpus\nKiB,ms,,\n4,0.25,3,6\n", "size_kib=1,time_ms=2"),
+            ("Monday\nnodes gpus bytes time_us\n3 6 4096 250\n", "bytes=3"),
+            ("Monday\nSize (B)  Time (us)  nodes  gpus\n4096  250  3  6\n", "time_us=2"),
         ):
             with self.subTest(table):
-                (message,) = self.calibrate(table).stderr.splitlines()
-                option = re.search("--headings=[^ ;]+", message).group()
-                self.assertEqual(self.rows(table, option), [self.ROW])
-
-    def test_no_unit_and_no_choice_of_column_is_made_up(self):
-        message = self.calibrate("numel,min_us,max_us\n1024,200,300\n").stderr
-        self.assertRegex(
-            message, 'size_UNIT=COLUMN,time_UNIT=COLUMN.*pass -n.*elements.*3 "max_us"'
-        )
+                self.assertRegex(self.refusal(self.calibrate(table)), "--headings=.* columns are 1")
+                self.assertEqual(self.rows(table, f"--headings={entries}"), [self.ROW])
 
     def test_a_time_with_its_deviation_is_named(self):
         done = self.calibrate("nodes,gpus,bytes,time_us\n3,6,4096,250 ± 4\n")
-        self.assertIn("only one number in each cell of column 4", done.stderr)
+        self.assertIn('line 2: the time "250', done.stderr)
 
     def test_a_size_with_two_meanings_gets_a_warning(self):
         for heading, cell, warns in ("size_kB", "4", 1), ("size", "4 KB", 1), ("size_KiB", "4", 0):
@@ -673,35 +640,29 @@ class Times(Case):
 
     def test_no_other_time_silently_replaces_a_missing_one(self):
         table = "nodes,gpus,bytes,avg_us,elapsed_s\n3,6,4096,250,9\n3,6,8192,N/A,9\n"
-        self.assertIn('the time of row 2 is "elapsed_s"', self.calibrate(table).stderr)
-        self.assertEqual(self.rows(table, "--headings=time_us=4"), [self.ROW])
+        self.assertEqual(self.rows(table), [self.ROW])
+        self.assertIn("skipped 1 row", self.calibrate(table).stderr)
 
     def test_no_part_of_a_table_is_taken_for_its_title(self):
-        for table, line in (
-            ("msg,p50\n4,N/A\n8,1\nmsg,p50\n32,3\n", 4),
-            ("msg,time,algorithm\nKiB,ms,\n4,1,ring\n", 2),
-        ):
-            for separator in ",", ";", "  ":
-                text = table.replace(",\n", ",-\n").replace(",", separator)
-                for options in [], ["--headings=size_kib=1,time_ms=2"]:
-                    done = self.calibrate(text, *options)
-                    self.assertEqual(done.stdout, "")
-                    self.assertIn(f"both line 1 and line {line} can be the header", done.stderr)
+        for separator in ",", ";", "  ":
+            table = "msg,p50\n4,N/A\n8,1\nmsg,p50\n32,3\n".replace(",", separator)
+            done = self.calibrate(table, "--headings=size_kib=1,time_ms=2")
+            self.assertIn("line 1: this row stands above the header", self.refusal(done))
 
     def test_no_unit_outside_a_heading_is_silently_lost(self):
-        for table, words in (
-            ("size,time_us,nodes,gpus\nKiB,,,\n4,250,3,6\n", "row 1 has the unit KiB"),
-            ("size,time,nodes,gpus\n[KiB],[us],,\n4,250,3,6\n", "row 1 has the unit [KiB]"),
-            (
+        for separator in ",;\t":
+            for table in (
+                "size,time_us,nodes,gpus\nKiB,,,\n4,250,3,6\n",
+                "size,time,nodes,gpus\n[KiB],[ms],,\n4,0.25,3,6\n",
+            ):
+                self.assertEqual(self.rows(table.replace(",", separator)), [self.ROW])
+            for table in (
+                "bytes,time_us,nodes,gpus\nKiB,,,\n4,250,3,6\n",
+                "bytes,time_us,nodes,gpus\n,ms,,\n4,250,3,6\n",
                 "bytes,time_us,nodes,gpus\n8,9,3,6\n,ms,,\n-,-,,\n64,1,3,6\n",
-                "row 2 has the unit ms",
-            ),
-            ("size,unit,time_us,nodes,gpus\n8,B,9,3,6\n4,KiB,250,3,6\n", "row 2 has the unit KiB"),
-        ):
-            for separator in ",;\t":
-                done = self.calibrate(table.replace(",", separator))
-                self.assertEqual(done.stdout, "", table)
-                self.assertIn(words, done.stderr)
+                "size,unit,time_us,nodes,gpus\n8,B,9,3,6\n4,KiB,250,3,6\n",
+            ):
+                self.assertIn("unit", self.refusal(self.calibrate(table.replace(",", separator))))
 
     def test_units_that_change_no_number_are_accepted(self):
         for table in (
@@ -720,11 +681,9 @@ class Times(Case):
 
     def test_a_new_heading_must_keep_the_unit(self):
         table = "msg_KiB,p50 (ms),nodes,gpus\n4,0.25,3,6\n"
-        for entries in "size=1,time=2", "bytes=1,time_us=2":
+        for entries in "size=1,time_ms=2", "bytes=1,time_ms=2", "size_kib=1,time_us=2":
             done = self.calibrate(table, f"--headings={entries}")
-            self.assertEqual(done.returncode, 2)
-            cure = re.search(r"write (\S+) in it", done.stderr).group(1)
-            self.assertEqual(self.rows(table, f"--headings={cure}"), [self.ROW])
+            self.assertIn("lacks the unit of the column", self.refusal(done))
 
     def test_an_ambiguous_number_is_shown_in_both_meanings(self):
         table = 'nodes,gpus,bytes,time_us\n3,6,4096,"1,250"\n'
@@ -739,9 +698,6 @@ class Times(Case):
         table = "nodes,gpus,bytes_2,bytes,time_min,time_us\n3,6,7,4096,200,250\n"
         self.assertEqual(self.rows(table), [self.ROW])
 
-    def test_a_minimum_may_have_its_unit_in_the_cells(self):
-        self.assertEqual(self.rows("nodes,gpus,bytes,time_min\n3,6,4096,0.25ms\n"), [self.ROW])
-
     def test_one_worker_count_completes_only_one_node_count(self):
         table = "nodes,bytes,time_us\n3,4096,250\n"
         self.assertEqual(self.rows(table, "-n", "6"), [self.ROW])
@@ -751,10 +707,10 @@ class Times(Case):
 
     def test_no_new_heading_overrules_a_column_of_units(self):
         table = "nodes,gpus,bytes,time,unit\n3,6,4096,250,us\n"
-        self.assertIn("units of column 5", self.calibrate(table).stderr)
+        self.assertIn("--headings", self.refusal(self.calibrate(table)))
         self.assertEqual(self.rows(table, "--headings=time_us=4"), [self.ROW])
         done = self.calibrate(f"{table}3,6,8192,1,ms\n", "--headings=time_us=4")
-        self.assertIn("row 2 has the unit ms", done.stderr)
+        self.assertIn("line 3: the unit ms", done.stderr)
 
     def test_repeated_headings_and_merged_cells_are_rejected(self):
         table = "nodes,gpus,bytes,time_us,time_us\n3,6,4096,9,250\n"
@@ -768,18 +724,21 @@ class Times(Case):
         table = "Size (KiB);time_us;nodes;gpus;host, rack\n4;250,0;3;6;a\n"
         self.assertEqual(self.rows(table), [self.ROW])
         transposed = "Size (MiB);0,5;4\nTime (ms);0,31;1,4\n"
-        self.assertIn("one measurement in each further row", self.calibrate(transposed).stderr)
+        self.refusal(self.calibrate(transposed))
 
     def test_a_named_column_replaces_its_rivals_below_every_header(self):
         table = "size,nodes,ranks,hosts,kib,time_s,p99\n1,1,6,3,4,17,0.25\n"
         option = "--headings=size_kib=KiB,time_ms=7,nodes=hosts"
         self.assertEqual(self.rows(table * 2, option), [self.ROW] * 2)
 
-    def test_a_second_time_gets_a_warning_in_either_order(self):
+    def test_the_better_of_two_times_wins_and_a_tie_is_an_error(self):
         for headings, cells in ("duration_s,avg_us", "10,250"), ("avg_us,duration_s", "250,10"):
-            table = f"nodes,gpus,bytes,{headings}\n3,6,4096,{cells}\n"
-            self.assertEqual(self.rows(table), [self.ROW])
-            self.assertIn('"avg_us", not "duration_s"', self.calibrate(table).stderr)
+            self.assertEqual(
+                self.rows(f"nodes,gpus,bytes,{headings}\n3,6,4096,{cells}\n"), [self.ROW]
+            )
+        table = "nodes,gpus,bytes,time_s,latency_us\n3,6,4096,10,250\n"
+        self.assertIn('both "time_s" and "latency_us"', self.refusal(self.calibrate(table)))
+        self.assertEqual(self.rows(table, "--headings=time_us=5"), [self.ROW])
 
     def test_a_column_of_methods_is_not_silently_ignored(self):
         table = "Method,nodes,gpus,bytes,time_us\nring,3,6,4096,250\n"
@@ -800,43 +759,38 @@ class Times(Case):
             self.assertEqual(done.returncode, 2, entries)
             self.assertIn(words, done.stderr)
         done = self.calibrate(f"{table}3     8192  260\n", "--headings=time_us=4")
-        self.assertIn("line 3 has 3 cells", done.stderr)
+        self.assertIn("line 3: the row has 3 cells", done.stderr)
 
 
 class Hints(Case):
     """Each case provokes a message, passes its proposal, and checks the values that are read."""
 
-    OPTIONS = r"add (?:one such as )?((?:[\w-]+=\S+ )+)"
     FAR = "link far latency=20ms\n"
-    # Each table has one pair. The numbers are its milliseconds of one way, and its Mbit/s.
+    # Each table has one pair, and lacks the options, which the message must name.
+    # The numbers are the pair's milliseconds of one way, and its Mbit/s.
     PAIRS = (
-        ("SOURCE,DESTINATION,RTT (MS),BANDWIDTH (GBPS)\na,b,64,4.8", (32, 4800)),
-        ("from,to,KBPS\na,b,4000", ("", 4)),
-        ("from,to,rate (BPS)\na,b,4e6", ("", 4)),
-        ("from,to,gb_s\na,b,4", ("", 4000)),
-        ("from,to,gib_s\na,b,1", ("", 8589.93459)),
-        ("from,to,bandwidth (GB)\na,b,4", ("", 32000)),
-        ("from,to,Speed (G)\na,b,4", ("", 4000)),
-        ("from,to,Gbps (GB/s)\na,b,4", ("", 4000)),
-        ("from,to,bw,unit\na,b,4,Gbit/s", ("", 4000)),
-        ("from,to,rtt,unit\na,b,4,us", (0.002, "")),
-        ("from,to,rtt_us (ns)\na,b,4", (0.002, "")),
-        ("Speeds in Gbit/s\nfrom,to,speed\na,b,4", ("", 4000)),
-        ("Pings in seconds\nfrom,to,rtt\na,b,0.4", (200, "")),
-        ("from,to,latency_ms\na,b,8", (4, "")),
-        ("from,to,tcp_mbps,udp_mbps\na,b,400,9", ("", 400)),
-        ("von,nach,rtt_ms\na,b,8", (4, "")),
-        ("from;to;rtt_ms\na;b;8.000", (4, "")),
-        ("from,to,bw\na,a,9 Gbit/s\na,b,4", ("", 4000)),
-        ("from,to,rtt_ms,tempo\na,b,8,400", (4, 400)),
-        ("from,to,rtt_ms,link (G)\na,b,8,4", (4, 4000)),
-        ("from,to,mbps,dauer\na,b,400,8", (4, 400)),
-        (",a,b\na,,8\nb,,", (4, "")),
-        ("GBPS,a,b\na,,4\nb,,", ("", 4000)),
-        ("Bandwidth (Mbit/s)\nGBPS,a,b\na,,4\nb,,", ("", 4000)),
-        ("Bandwidth (GBPS)\n,a,b\na,,4\nb,,", ("", 4000)),
-        ("RTT on 10 Gbit/s links\n,a,b\na,,8\nb,,", (4, "")),
-        ("One-way latency\n,a,b\na,,8\nb,,", (8, "")),
+        (
+            "SOURCE,DESTINATION,RTT (MS),BANDWIDTH (GBPS)\na,b,64,4.8",
+            "rate-unit=Gbit/s",
+            (32, 4800),
+        ),
+        ("from,to,gb_s\na,b,4", "rate-unit=GB/s", ("", 32000)),
+        ("from,to,bandwidth (GB)\na,b,4", "rate-unit=GB/s", ("", 32000)),
+        ("from,to,Gbps (GB/s)\na,b,4", "rate-unit=Gbit/s", ("", 4000)),
+        ("from,to,bw,unit\na,b,4,Gbit/s", "rate-unit=Gbit/s", ("", 4000)),
+        ("from,to,rtt_us (ns)\na,b,4", "delay-unit=us", (0.002, "")),
+        ("Pings in seconds\nfrom,to,rtt\na,b,0.4", "delay-unit=s", (200, "")),
+        ("from,to,latency_ms\na,b,8", "delays=one-way", (8, "")),
+        ("from,to,time_ms\na,b,8", "delays=round-trip", (4, "")),
+        ("from,to,RTT (ms) half duplex\na,b,8", "delays=round-trip", (4, "")),
+        ("from,to,tcp_mbps,udp_mbps\na,b,400,9", "rate=4", ("", 9)),
+        ("src_site,src_zone,dst,rtt_ms\na,x1,b,8", "from=1", (4, "")),
+        ("von,nach,rtt_ms\na,b,8", "from=1 to=2", (4, "")),
+        ("from;to;rtt_ms\na;b;8.000", "decimal=point", (4, "")),
+        ("from,to,bw\na,a,9 Gbit/s\na,b,4", "rate-unit=Gbit/s", ("", 4000)),
+        (",a,b\na,,8\nb,,", "rate-unit=Mbit/s", ("", 8)),
+        ("Bandwidth (Mbit/s)\nGBPS,a,b\na,,4\nb,,", "rate-unit=Gbit/s", ("", 4000)),
+        ("One-way latency\n,a,b\na,,8\nb,,", "delay-unit=ms", (8, "")),
     )
 
     def proposal(self, pattern, done):
@@ -844,59 +798,31 @@ class Hints(Case):
         self.assertIsNotNone(found, done.stderr + done.stdout)
         return found.group(1)
 
-    def test_options_of_the_line_table(self):
-        for table, expected in self.PAIRS:
+    def test_a_stored_platform_is_told_which_options_to_add(self):
+        for table, options, expected in self.PAIRS:
             with self.subTest(table):
-                options = self.proposal(self.OPTIONS, self.parse(f"{table}\n", more=self.FAR))
+                message = self.refusal(self.parse(f"{table}\n", more=self.FAR))
+                for key in re.findall(r"[\w-]+=", options):
+                    self.assertRegex(message, f'add .*{key}.* to the line "table"')
                 done = self.parse(f"{table}\n", options, self.FAR)
                 self.assertEqual(self.pairs(done), {("a", "b"): expected})
 
     def test_options_for_a_table_that_is_the_platform(self):
-        for table, expected in self.PAIRS:
+        for table, options, expected in self.PAIRS:
             with self.subTest(table):
                 (self.folder / "my t.csv").write_text(f"{table}\n")
                 asked = self.run_program("parse", "network", "my t.csv")
                 line = self.proposal('the line "(table .*?)" of a new platform file', asked)
-                (self.folder / "p").write_text(f"{line} {self.proposal(self.OPTIONS, asked)}\n")
+                (self.folder / "p").write_text(f"{line} {options}\n")
                 done = self.run_program("parse", "network", "p")
                 self.assertEqual(self.pairs(done), {("a", "b"): expected})
 
-    def test_the_second_answer_of_a_question(self):
-        for table, expected in (
-            ("from,to,GBPS\na,b,4\n", ("", 32000)),
-            ("from,to,rtt\na,b,8\n", (0.004, "")),
-            ("from,to,latency_ms\na,b,8\n", (8, "")),
-            ("from,to,tcp_mbps,udp_mbps\na,b,400,9\n", ("", 9)),
-        ):
-            options = self.proposal("other answers are (.*)", self.parse(table, more=self.FAR))
-            self.assertEqual(
-                self.pairs(self.parse(table, options, self.FAR)), {("a", "b"): expected}
-            )
-
-    def test_the_example_for_a_table_with_unknown_headings(self):
-        table = "von,nach,dauer,tempo\nparis,tokyo,210,400\n"
-        options = self.proposal("like (from=.*)", self.parse(table))
-        self.assertEqual(self.pairs(self.parse(table, options)), PARIS_TOKYO)
-
     def test_a_doubtful_unit_in_an_option(self):
         table = "from,to,rtt_ms,bw\na,b,8,4\n"
-        option = self.proposal(r"use one such as (\S+)", self.parse(table, "rate-unit=GBPS"))
-        self.assertEqual(self.pairs(self.parse(table, option)), {("a", "b"): (4, 4000)})
-
-    def test_units_that_no_option_can_settle(self):
-        for table, expected in (
-            ("from,to,bw\na,b,4 GBPS\n", {("a", "b"): ("", 4000)}),
-            (",a,b\na,,4 GBPS\nb,,\n", {("a", "b"): ("", 4000)}),
-            (
-                "from,to,up (Mbit/s),down (GBPS)\na,b,40,4\n",
-                {("a", "b"): ("", 40), ("b", "a"): ("", 4000)},
-            ),
-        ):
-            asked = self.parse(table, more=self.FAR)
-            self.assertNotIn("rate-unit=", asked.stderr)
-            unit = self.proposal(r"(?:like 12|write) (\S+/s)", asked)
-            done = self.parse(table.replace("GBPS", unit), more=self.FAR)
-            self.assertEqual(self.pairs(done), expected)
+        unit = self.proposal(r"write it like (\S+)", self.parse(table, "rate-unit=GBPS"))
+        self.assertEqual(
+            self.pairs(self.parse(table, f"rate-unit={unit}")), {("a", "b"): (4, 4000)}
+        )
 
     def test_lines_of_the_platform(self):
         (self.folder / "t.csv").write_text("from,to,mbps\nRome,New York,400\n")
@@ -918,13 +844,7 @@ class Hints(Case):
         headings = r"(--headings=[^ ;\n]+)"
         layout = "nodes,gpus,bytes,time_us"
         for table, given, pattern, blanks in (
-            ("nodes,gpus,msg_KiB,p50_ms\n3,6,4,0.25", "", headings, []),
-            ("nodes,gpus,Time in us,t\n3,6,4K,0.25ms", "", headings, []),
-            ("nodes,gpus,MiB,took\n3,6,4K,0.25ms", "", headings, []),
-            ("Time in us,6 GPUs,9 GPUs\n4K,250,9", "-n6 --node-workers=2", headings, ["us", "2"]),
-            ("nodes,gpus,bytes,ms per MiB,t\n3,6,4096,9,250", "", headings, ["us", "5"]),
-            ("nodes,gpus,n,p50_ms\n3,6,4,0.25", "", headings, ["KiB", "3"]),
-            ("nodes,gpus,bytes,time_us,avg_ms\n3,6,4096,9,0.25", "", headings, ["ms", "5"]),
+            ("nodes,gpus,msg_KiB,p50_ms\n3,6,4,0.25", "", headings, ["KiB", "3", "ms", "4"]),
             ("hosts,procs,bytes,time_us\n3,6,4096,250", "", headings, ["2", "1"]),
             (f"method,{layout}\nnccl,3,6,4096,250", "", headings, []),
             ("nodes;gpus;bytes;time_us\n3;6;4096;250.000", "", r"pass (--decimal=\w+)", []),
@@ -972,10 +892,10 @@ class Hints(Case):
             self.assertIn(f"bandwidth={gigabytes}GB/s", done.stdout)
 
     def test_no_option_is_proposed_that_the_file_cannot_take(self):
-        row = {"bytes": 4096, "time_us": 250, "avg_us": 9, "method": "ring"}
-        for rows in [row], [{**row, "nodes": 3, "gpus": 6}]:
+        row = {"bytes": 4096, "time_us": 250, "method": "ring"}
+        for rows in [row], [{**row, "latency_us": 9}]:
             message = self.calibrate(json.dumps(rows), "--rows").stderr
-            self.assertRegex(message, "how many workers|remove the other times")
+            self.assertRegex(message, "how many workers|remove one")
             self.assertNotIn("--headings", message)
         table = "cluster,run,nodes,gpus,bytes,time_us\na,1,3,6,8,9\na,2,3,6,8,9\n"
         message = self.calibrate(table, "--rows", "--select=cluster=a").stderr
@@ -1010,18 +930,24 @@ class Properties(Case):
         for heading in rng.sample(sorted(self.UNUSED), rng.randint(0, 4)):
             table[heading] = [self.UNUSED[heading](rng, index) for index in range(rows)]
         order = rng.sample(sorted(table), len(table))
+        order.sort(key=bool)  # An index has no heading, and comes first.
         file = io.StringIO(newline="")
         ending = rng.choice(["\n", "\r\n", "\r"])
         quoting = rng.choice([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
         writer = csv.writer(file, delimiter=separator, lineterminator=ending, quoting=quoting)
-        writer.writerows(rng.choice([[], [["Measured in May"], []]]))
-        writer.writerow([rng.choice([str, str.title])(heading) for heading in order])
-        writer.writerows(zip(*(table[heading] for heading in order)))
+        left, right = [""] * rng.choice([0, 0, 1]), [""] * rng.choice([0, 0, 2])
+        padding = [""] * rng.choice([0, len(left) + len(order) + len(right) - 1])
+        writer.writerows(rng.choice([[], [["Measured in May", *padding], padding]]))
+        case = rng.choice([str, str.title, str.upper])
+        writer.writerow([*left, *map(case, order), *right])
+        for row in zip(*(table[heading] for heading in order)):
+            writer.writerow([*left, *row, *right])
+            writer.writerows(rng.choice([[], [], [padding]]))
+        writer.writerows(rng.choice([[], [["Checked twice", *padding]]]))
         floats = [cell for cells in columns.values() for cell in cells if isinstance(cell, float)]
         # With three decimals, only a number outside this range shows its decimal mark.
-        is_ambiguous = all(1 <= cell < 1000 for cell in floats) and (decimal == ",") != (
-            separator == ";"
-        )
+        is_plain = decimal == "." and separator != ";"
+        is_ambiguous = all(1 <= cell < 1000 for cell in floats) and not is_plain
         encoding = rng.choice(["utf-8", "utf-8-sig", "utf-16"])
         return file.getvalue(), encoding, is_ambiguous, {".": "point", ",": "comma"}[decimal]
 

@@ -107,7 +107,7 @@ Test(values, every_reader_takes_the_json_and_the_csv_of_bench)
         "cmp csv.fit json.fit && cmp csv.rows json.rows && grep -c 'fitted to 6 rows' csv.fit && tail -n 1 csv.rows",
         "1\n1\n1\nring,1,2,100000,120,\n");
     program_write("cut", "allreduce,workers,bytes,time_us,wrong\nring,2,8,21,0\nring,2,1000,2");
-    REFUSED("calibrate --bench=cut", 1, "cut:3: 4 fields");
+    REFUSED("calibrate --bench=cut", 1, "cut:3: the row has 4 cells");
     program_write("cut", "{\"rows\": [\n{\"allreduce\": \"ring\",");
     REFUSED("explain --allreduce=auto:costs=cut", 1, "cut:2", "bench --json");
     program_write("bad", "[{\"allreduce\": \"ring\", \"workers\": 2.5, \"bytes\": 8, \"time_us\": 1}]");

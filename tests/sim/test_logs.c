@@ -209,12 +209,11 @@ Test(logs, mpi_benchmarks_and_tables)
         {"Size (KiB);latency [ms]\n4;0,0125\n", "nccl", 0, 0},
         {"size,time,bytes,time_us\n16,1700000000,4096,0.0125ms\n", "nccl", 0, 0},
         {"library,algorithm,bytes,time_us\nNCCL,Ring,4096,12.5\n", "nccl:algo=ring", 0, 0},
-        {"bytes,time_us\n8,\ntime_us,bytes\n12.5,4096\nindex,watts\n8192,300\n", "nccl", 0, 0},
+        {"bytes,time_us\n8,\ntime_us,bytes\n12.5,4096\n", "nccl", 0, 0},
         {"bytes,time_us\n(B),(microseconds)\n4096,12.5\n", "nccl", 0, 0},
         {"# nodes,workers,bytes,time_us\n3.0e+00,9.0e+00,4.096e+03,1.25e+01\n", "nccl", 3, 9},
         {"# bytes,time_us\n8,\n# a note\n# time_us,bytes\n12.5,4096\n", "nccl", 0, 0},
         {"# nodes, bytes, and so on\nsize,time_us\n4096,12.5\n", "nccl", 0, 0},
-        {"bytes,time_us\n4096,12.5,0.33\n", "nccl", 0, 0},
         {"world_size,num_nodes,size_kib,elapsed_ms\n9,3,4,0.0125\n", "nccl", 3, 9},
         {"backend,algo,nodes,ppn,nbytes,time_us\nmpi,ring,3,5,4096,12.5\n", "mpi", 3, 15},
         {"kind,algo,bytes,time_us\nall_gather,Ring,4096,9\nall_reduce,Tree,4096,12.5\n", "nccl:algo=tree", 0, 0},
@@ -327,7 +326,8 @@ Test(logs, a_refusal_names_the_cause)
         {"# OSU MPI Allgather Latency Test\n# Size\tAvg Latency(us)\n8\t2.50\n", "1 row of other collectives"},
         {"size,time,algbw\n1000000,0.1,10\n", "no unit"},
         {"bytes;time_us\n1.024;53\n", "thousands"},
-        {"bytes,time_us\n1024,16,562\n", "line 2 has more cells"},
+        {"bytes,time_us\n1024,16,562\n", "line 2: the row has 3 cells"},
+        {"bytes,time_us\n4096,12.5\nindex,watts\n8192,300\n", "line 3: the row has no size"},
         {"# Benchmarking: allreduce\n#bytes #repetitions t_avg[usec]\n8 16 2.5\n", "oneCCL"},
         {"Size (Bytes) Description Duration Throughput (Gbps) BusBW (Gbps)\n", "ds_bench"},
         {"[ 5] 0.00-1.00 sec 112 MBytes 940 Mbits/sec\n", "--platform=940Mbit/s"},
@@ -413,7 +413,7 @@ Test(logs, other_output_around_the_tables_changes_nothing)
         }
         EXPECT_OK(measurements_parse(alone.data, "log", &plain));
         const bool read = measurements_parse(among.data, "log", &mixed) >= 0;
-        refused += !read;
+        refused += !read && format != CSV; /* A CSV may be rejected, because it is no log. */
         cr_assert(!read || mixed.count == plain.count, "%zu rows, not %zu, in\n%s", mixed.count, plain.count,
                   among.data);
         for (size_t k = 0; read && k < plain.count; k++) {

@@ -166,10 +166,10 @@ Test(unequal, a_table_has_units_and_ways)
     static const char *const wrong[][2] = {{"from,to,delay_ms\na,b,1\n", "one way or a round trip"},
                                            {"from,to,rtt,gbit_s\na,b,1,1\n", "delay-unit=ms"},
                                            {"from,to,rtt_ms,rate\na,b,1,1\n", "rate-unit=Mbit/s"},
-                                           {"from,to,rtt_ms\na,b,1\na,c\n", "t.csv:3"},
+                                           {"from,to,rtt_ms\na,b,1\na,3\n", "t.csv:3"},
                                            {"from,to,gbit_s\na,b,0\n", "out of bounds"},
-                                           {",a,b\na,0,5\nb,5,0\n", "says clearly what it holds"},
-                                           {"from,a,b\na,0,5\nb,5,0\n", "says clearly what it holds"},
+                                           {",a,b\na,0,5\nb,5,0\n", "either delays or bandwidths"},
+                                           {"from,a,b\na,0,5\nb,5,0\n", "either delays or bandwidths"},
                                            {"from,to,rtt_ms\n1,2,5\n1,3,5\n2,3,5\n", "number them from 0"},
                                            {"from,to,gbit_s\n", "no pair"}};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {

@@ -77,13 +77,25 @@ enum status label_table_read(struct region *region, const char *path, struct lab
     return status;
 }
 
-/* Return the first of `names` that the header has, or header->cells. */
+/* Both lists are in the order of preference. Letter case and underscores do not matter. */
+static const char *const label_headings[] = {"label",  "class",  "labelname", "classname", "category",
+                                             "target", "labels", "classid",   "labelid",   NULL};
+static const char *const image_headings[] = {"filename", "file", "filepath", "path", "imagepath", "imagename",
+                                             "image",    "img",  "imageid",  "id",   "name",      NULL};
+
+/* Return the first of `names` that the header has, or NO_COLUMN. */
 static size_t column_of(const struct table_row *header, const char *const *names)
 {
-    size_t column = header->cells;
-    for (; *names != NULL && column == header->cells; names++)
+    size_t column = NO_COLUMN;
+    for (; *names != NULL && column == NO_COLUMN; names++)
         column = table_column(header, *names);
     return column;
+}
+
+static bool is_header(const struct table_row *row, const struct table_row *next)
+{
+    (void)next;
+    return column_of(row, label_headings) != NO_COLUMN && column_of(row, image_headings) != NO_COLUMN;
 }
 
 /* Row N of `table` stays line N of the file. */
@@ -103,22 +115,16 @@ static enum status take_columns(struct region *region, const struct table *frame
     return STATUS_OK;
 }
 
-/* Both lists are in the order of preference. Letter case and underscores do not matter. */
+/* Blanks separate no further columns, because the name of a class may have some. */
 static enum status follow_header(struct region *region, const char *path, const char *text, struct label_table *table)
 {
-    static const char *const labels[] = {"label",  "class",  "labelname", "classname", "category",
-                                         "target", "labels", "classid",   "labelid",   NULL};
-    static const char *const images[] = {"filename", "file", "filepath", "path", "imagepath", "imagename",
-                                         "image",    "img",  "imageid",  "id",   "name",      NULL};
-    enum status status = STATUS_FORMAT;
-    for (const char *const *label = labels; *label != NULL && status == STATUS_FORMAT; label++) {
-        struct table frame;
-        status = table_parse(text, path, *label, &frame);
-        if (status == STATUS_OK && column_of(frame.row, images) < frame.row->cells)
-            status = take_columns(region, &frame, column_of(frame.row, images), table_column(frame.row, *label), table);
-        table_release(&frame);
-    }
-    return status == STATUS_FORMAT ? STATUS_OK : status;
+    struct table frame = {.name = path};
+    enum status status = table_split(text, is_header, &frame);
+    if (status == STATUS_OK && frame.separator != TABLE_ALIGNED)
+        status = take_columns(region, &frame, column_of(frame.row, image_headings),
+                              column_of(frame.row, label_headings), table);
+    table_release(&frame);
+    return status == STATUS_FORMAT || status == STATUS_AGAIN ? STATUS_OK : status;
 }
 
 /* pandas writes a column of integers as reals once one of them is missing. */

@@ -1,0 +1,33 @@
+/* cell.h - the numbers and units in the cells of a table. docs/tables.md has the rules. No function keeps state. */
+#ifndef CHORALE_BASE_CELL_H
+#define CHORALE_BASE_CELL_H
+
+#include <stdbool.h>
+
+#include "base/status.h"
+
+enum unit_kind { UNIT_TIME, UNIT_SIZE, UNIT_BANDWIDTH, UNIT_KINDS };
+
+/* What is known about the decimal mark of one table. */
+struct decimals {
+    char mark;                   /* '.' or ',' if the user has named it, else 0 */
+    bool doubts_point;           /* Semicolons separate the cells, as in locales that write a thousand as 1.000. */
+    bool has_points, has_commas; /* A cell in use is a number only with this decimal mark. */
+};
+
+/* Return the value of a unit of base/units.h in seconds, bytes, or bytes per second. Returns 0 for any other text, and
+ * for a unit with two meanings. As in nccl-tests, "KB" is 1024 bytes. */
+double unit_value(const char *word, enum unit_kind kind);
+
+bool cell_is_missing(const char *cell); /* true for "", "-", "N/A" and the like */
+bool cell_is_number(const char *cell);  /* with or without a unit; false for a date or an IP address */
+/* Return the text that follows a cell's number, or NULL if the cell does not begin with one. */
+const char *cell_unit(const char *cell);
+/* Let a cell show the decimal mark. Call this for all cells in use, before any of them is parsed. */
+void decimals_learn(struct decimals *decimals, const char *cell);
+/* Parse a cell such as "1234.5", "1,234.5" or "1.234,5 ms". *unit points into the cell, and may be empty. Returns
+ * STATUS_FORMAT if it is no number, and STATUS_USAGE if it has two meanings. The caller adds the fix to the message. */
+enum status cell_quantity(const struct decimals *decimals, const char *cell, double *value,
+                          const char **unit) MUST_CHECK;
+
+#endif
