@@ -52,6 +52,9 @@ class DiLoCo(Method):
         if step % self.period != 0:
             return None
         outer_gradient = state["anchor"] - self.peers.mean("weights", own)
+        precision = state.pop("frozen_precision", None)
+        if precision and (outer_gradient.abs() <= precision * state["anchor"].abs()).all():
+            state["velocity"].zero_()  # Unlike the paper, chorale lets a frozen parameter rest.
         state["velocity"] = self.MOMENTUM * state["velocity"] + outer_gradient
         direction = outer_gradient + self.MOMENTUM * state["velocity"]
         state["anchor"] = state["anchor"] - self.RATE * direction

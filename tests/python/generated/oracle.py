@@ -148,6 +148,8 @@ class Worker:
             self.method.period = 1  # Between sites, a short last round has an outer step too.
         for p in parameters:
             self.steps[p] = step
+            if self.case.route != "sites" and not p.requires_grad:
+                self.states[p]["frozen_precision"] = torch.finfo(p.dtype).eps
             weights = self.method.weights(p.detach().float(), self.states[p], step)
             if weights is not None:
                 _set_weights(p, weights, optimizer)

@@ -54,6 +54,7 @@ _MOMENTS = {
     MOMENTUM: _Moment("momentum", ("momentum_buffer", "exp_avg")),
     SQUARES: _Moment("squares", ("exp_avg_sq", "square_avg")),
 }
+_OUTER_MOMENTUM = OWN + 1  # It follows the shared model in diloco.c and in slowmo.c.
 _NEGATIVE_ZERO_BITS = -(1 << 31)  # the float32 -0.0, read as an int32
 _WIRES_OF_FULL_RANGE = ("f32", "bf16")  # Any other can round a small gradient to -0.0.
 
@@ -336,6 +337,8 @@ class Vectors:
 
     def combine(self, act: Act, swaps: bool) -> None:
         """Compute the act's weighted sum. It may begin a swap only if can_swap() allows that."""
+        if not self._facts.asynchronous:
+            self._stop_momentum_of_frozen(act)
         # These views must be taken before a swap, which gives their tensors other meanings.
         terms = [self.read(vector, act) for vector in act.reads]
         if _is_copy(act):
@@ -354,6 +357,24 @@ class Vectors:
                     model_piece = sources[act.reads.index(PARAMETERS)]
                     model_piece.copy_(target)
                 target.copy_(total)
+
+    def _stop_momentum_of_frozen(self, act: Act) -> None:
+        """Keep an outer step from moving a frozen parameter that no worker has changed.
+
+        Its outer gradient is then zero on all workers, so they agree without a message. A 16-bit
+        parameter still differs from the shared model by its rounding.
+        """
+        parameters = self._covered(self._replica.trained, act)
+        is_outer_step = self._facts.shared_vector == OWN and _OUTER_MOMENTUM in act.reads
+        if not is_outer_step or all(parameter.requires_grad for parameter in parameters):
+            return
+        shared, momentum = self.read(OWN, act), self.parts(_OUTER_MOMENTUM, act)
+        for gradient in set(act.reads) - {OWN, _OUTER_MOMENTUM}:
+            changes = self.read(gradient, act)
+            for parameter, value, change, part in zip(parameters, shared, changes, momentum):
+                if not parameter.requires_grad:
+                    rounding = torch.finfo(parameter.dtype).eps * value.to(change.device).abs()
+                    part.mul_((change.abs() > rounding).any())
 
     def can_swap(self, act: Act, later: list[Act]) -> bool:
         """Return whether the act begins an outer step, which the `later` acts complete."""
