@@ -254,6 +254,23 @@ class WithoutFaults(Case):
                 result = self.common_result(job.run())
                 self.assertLess(result.loss, loss_of(new_model(), -1).item() / 2)
 
+    def test_changes_that_vanish_in_f16_stop_the_sites(self):
+        def script(place):
+            model = nn.Linear(5, 1)
+            nn.init.zeros_(model.weight)
+            nn.init.zeros_(model.bias)
+            optimizer = torch.optim.SGD(model.parameters(), lr=1e-9)
+            for step in range(24):
+                optimizer.zero_grad()
+                loss_of(model, place.site, step).backward()
+                optimizer.step()
+
+        with Sites(2, script, DILOCO, 24, "--wire=f16", "--wait-timeout=5s") as job:
+            job.start(0)
+            job.start(1)
+            job.end_of(1, code=1)
+            self.assertRegex(job.output(1), "f16 flushes whole rounds.*--allow=wire-range")
+
     def test_equal_batches_stop_the_sites(self):
         script = functools.partial(train, steps=12, same_data=True)
         with Sites(2, script, LOCAL, 12, "--wait-timeout=5s") as job:

@@ -24,7 +24,7 @@ from .._common.faults import Rule
 
 # Finalizers with a higher priority run first, and _bindings/_exit.py closes the groups at 100.
 _BEFORE_GROUPS_CLOSE = 110
-_LEAST_F16 = 2.0**-20  # f16 has at most 4 bits for smaller values.
+LEAST_F16 = 2.0**-20  # f16 has at most 4 bits for smaller values.
 _NARROWED_TYPES = (torch.float32, torch.bfloat16)
 _LOST_IN_A_ROW = 4
 _MOST_INSPECTIONS = 16  # of a vector that has only zeros
@@ -88,7 +88,7 @@ class WireReport:
             return
         self._inspections[length] += 1
         largest = float(vector.abs().max()) if vector.dtype in _NARROWED_TYPES else math.inf
-        if not largest < _LEAST_F16:
+        if not largest < LEAST_F16:
             self._inspections[length] = _MOST_INSPECTIONS
         elif largest > 0:
             self._losses[length] += 1
@@ -102,7 +102,7 @@ class WireReport:
         if self._has_lost_vector:
             self._has_lost_vector = False
             self._stop(
-                f"flushes whole vectors to zero, with values below {_LEAST_F16:.0e}: "
+                f"flushes whole vectors to zero, with values below {LEAST_F16:.0e}: "
                 "scale the loss up, or use bf16"
             )
         overflows = self.totals().infinite

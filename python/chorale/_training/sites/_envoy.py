@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, Sequence
 
 import torch
 
+from ..._backend._wire_report import LEAST_F16
 from ..._bindings._sites import Handle, Round
 from ..checkpoints._checkpoint import Entry
 from ..context._console import say
@@ -20,6 +21,7 @@ from ._rates import NO_CHECKSUM, Point, Reference
 # The site's other ranks hear from rank 0 this often, so that their collectives do not time out.
 _WAIT_S = 5.0
 _NEW_ROUNDS = 8  # Only a site that has heard of no more stops for a difference from another.
+_RANGE_ROUNDS = 4  # A model that moves less only later may have converged.
 _NOTE = struct.Struct(f"<IIIfH{DIGEST_BYTES}sIdi")
 
 
@@ -145,6 +147,7 @@ class Envoy:
         self._living: list[int] | None = None  # None before the first round
         self._told_wait = ""
         self._rounds = 0
+        self._largest_change = 0.0  # of a weight in one round, as far as f16 needs to know
         say(
             f"site {sites.number} of {sites.count} trains {model.count:,} parameters with "
             f"{settings.method}, and sends {settings.chosen_wire() or 'f32'} over TCP"
@@ -167,7 +170,21 @@ class Envoy:
         return {"owner": self._owner, "values": values}
 
     def end_round(self) -> None:
+        """The library itself stops at an overflow of f16, but not if all changes vanish in it."""
+        is_f16 = self._context.settings.chosen_wire() == "f16" and self._sites.count > 1
+        checks_range = is_f16 and self._rounds <= _RANGE_ROUNDS
+        start = self._flat[: self._model.count].clone() if checks_range else None
         self._model.write_to(self._flat)
+        if start is None:
+            return
+        change = float(start.sub_(self._flat[: len(start)]).abs_().max())
+        self._largest_change = max(self._largest_change, change)
+        if self._rounds == _RANGE_ROUNDS and 0 < self._largest_change < LEAST_F16:
+            self._context.findings.stop(
+                Rule.IN_RANGE,
+                f"the wire format f16 flushes whole rounds to zero, whose changes are below "
+                f"{LEAST_F16:.0e}: use bf16",
+            )
 
     def await_round(self, own: Note) -> News | None:
         """Put the next round's model into rank 0's tensors. Return None after a few seconds."""
