@@ -9,7 +9,8 @@ line that names it. Importing this module does not import torch.
 
 Besides patching, the package looks into the running script in four ways:
 
-- It inspects the call stack where torch offers no hook.
+- It inspects the call stack where torch offers no hook, and searches the variables of the running
+  functions for moving averages of the model.
 - It reads the tensors of modules that the script trains, calls, saves, loads or evaluates, and of
   no others.
 - It searches Python's objects for schedulers, for residuals that were loaded early, and for a name
@@ -55,6 +56,7 @@ _BACKEND = "With the backend `chorale`, from torch 2.14 on"
 _DDP = "torch.nn.parallel:DistributedDataParallel"
 _DCP = "torch.distributed.checkpoint"
 _FSDP = "torch.distributed.fsdp"
+_WITHOUT_EVAL = "find an evaluation that does not call `eval()`"
 
 PATCHES = (
     Patch(_DDP, ("__init__", "__setstate__"), "find each DDP model and each copy", _IMPORT),
@@ -135,6 +137,8 @@ PATCHES = (
         _DIFFERING,
     ),
     Patch("torch", ("save",), "save the common model", _DIFFERING),
+    Patch("torch:set_grad_enabled", ("__init__", "__exit__"), _WITHOUT_EVAL, _DIFFERING),
+    Patch("torch:inference_mode", ("__enter__", "__exit__"), _WITHOUT_EVAL, _DIFFERING),
     Patch(f"{_DCP}.utils:_DistWrapper", ("reduce_scatter",), "store one replica", _DIFFERING),
     Patch(
         f"{_DCP}._async_process_executor:_ProcessBasedAsyncCheckpointExecutor",

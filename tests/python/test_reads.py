@@ -73,6 +73,17 @@ def by_eval_without_train(model):
     return seen
 
 
+def by_no_grad(model, mode=torch.no_grad):
+    """In training mode, the pass would change the statistics, as it does under DDP."""
+    with mode():
+        model[2](torch.ones(1, 5))
+        return live(model)
+
+
+def by_inference_mode(model):
+    return by_no_grad(model, torch.inference_mode)
+
+
 def by_state_dict(model):
     return floats(model.state_dict().values())
 
@@ -82,6 +93,7 @@ def by_copy(model):
 
 
 READS = by_state_dict, by_copy, by_eval, by_pickle, by_backup, by_eval_without_train
+READS += by_no_grad, by_inference_mode
 
 
 def reads_at_random(rank, size, seed):
@@ -294,9 +306,7 @@ class MovingAverages(unittest.TestCase):
 
     def test_an_ema_that_can_only_follow_one_worker_is_refused_early(self):
         work = functools.partial(keeps_average, kind=ByParameters, ranks=[0])
-        self.assertIn(
-            "after step 2, rank 0 updates a copy", launched(3, work, DILOCO, code=1).output
-        )
+        self.assertIn("step 3: rank 0 updates a copy", launched(3, work, DILOCO, code=1).output)
 
     def test_an_ema_on_all_workers_sends_the_model_only_in_its_first_steps(self):
         def work(rank, size, kind):
@@ -343,6 +353,26 @@ class Resumes(unittest.TestCase):
         for before, (resumed, evaluated) in results:
             self.assertEqual(resumed, before)
             assert_close(evaluated, means_of(results), 1e-6)
+
+    def test_a_checkpoint_from_before_the_first_step_starts_the_method_anew(self):
+        def work(rank, size, wraps):
+            model, optimizer = start()
+            optimizer = chorale.torch.Method(model, optimizer) if wraps else optimizer
+            states = copy.deepcopy([model.state_dict(), optimizer.state_dict()])
+            ends = []
+            for _ in range(2):
+                model.load_state_dict(states[0])
+                optimizer.load_state_dict(copy.deepcopy(states[1]))
+                for number in range(13):
+                    step(model, optimizer, rank, number)
+                ends.append(live(model))
+            return ends
+
+        for wraps in False, True:
+            run = launched(3, functools.partial(work, wraps=wraps), DILOCO)
+            for first, second in run.results:
+                self.assertEqual(second, first)
+            self.assertEqual(warnings(run.output), [])
 
     def test_a_method_that_needs_all_states_stops_unless_only_the_model_is_loaded(self):
         method = "gradient-tracking:graph=ring"

@@ -52,11 +52,11 @@ def work(rank, size, how="unfreeze", wraps=False, folder=None, stop=None):
     return values(inner)
 
 
-def run(spec, wraps=False, code=0, **choices):
+def run(spec, wraps=False, *options, code=0, **choices):
     script = functools.partial(work, wraps=wraps, **choices)
     if wraps:
         return Job(3, script, CHORALE_METHOD=spec)
-    return launched(3, script, spec, f"--steps={STEPS}", code=code)
+    return launched(3, script, spec, f"--steps={STEPS}", *options, code=code)
 
 
 class Unfreezing(unittest.TestCase):
@@ -88,10 +88,33 @@ class Unfreezing(unittest.TestCase):
                     whole, resumed = (run(DILOCO, wraps, folder=folder, stop=stop) for _ in "12")
                     self.assertEqual(resumed.results, whole.results)
 
-    def test_a_method_whose_state_cannot_grow_starts_anew_and_says_so(self):
-        job = run("diloco:period=2,fragments=2", wraps=True)
+    def test_a_method_whose_state_cannot_grow_starts_anew_only_if_that_is_allowed(self):
+        spec, cause = "diloco:period=2,fragments=2", "after step 4, by 0.weight, 0.bias: .* anew"
+        self.assertRegex(run(spec, code=1).output, f"{cause}.*--allow=lost-state")
+        job = run(spec, False, "--allow=lost-state")
         self.assertEqual(job.results, job.results[:1] * 3)
-        self.assertRegex(job.output, "after step 4, by 0.weight, 0.bias: .* starts anew")
+        self.assertRegex(job.output, cause)
+
+    def test_a_frozen_layer_rests_once_its_last_progress_is_averaged(self):
+        def freezes(rank, size):
+            init("gloo")
+            model = DDP(network(), find_unused_parameters=True)
+            optimizer = torch.optim.SGD(model.parameters(), 0.05)
+            history = []
+            for step in range(20):
+                model.module[0].requires_grad_(step < THAW)
+                optimizer.zero_grad(set_to_none=True)
+                loss_of(model, step, rank).backward()
+                optimizer.step()
+                history.append((values(model.module[0]), values(model.module[2])))
+            return history[11:]
+
+        for spec in DILOCO, f"{DILOCO},late=1,keep=0,fragments=2", "slowmo:period=3":
+            with self.subTest(spec):
+                histories = launched(3, freezes, spec).results
+                frozen = [layer for history in histories for layer, _ in history]
+                self.assertEqual(frozen, frozen[:1] * len(frozen))
+                self.assertNotEqual(histories[0][0][1], histories[0][-1][1])
 
     def test_synchronous_ddp_leaves_them_out_and_is_stopped(self):
         self.assertIn(

@@ -17,6 +17,7 @@ class Rule(enum.Enum):
     OWN_BATCHES = "equal-batches"  # Each worker learns from other data.
     FINITE = "not-finite"  # The weights are numbers.
     KEEPS_RESIDUALS = "lost-residuals"  # Error feedback finds what it has held back.
+    KEEPS_STATE = "lost-state"  # The method keeps its state, such as an outer momentum.
     IN_RANGE = "wire-range"  # The wire format can represent the vectors.
 
     def is_allowed(self) -> bool:

@@ -56,7 +56,7 @@ def _trainings_of(model: torch.nn.Module) -> List[Training]:
         reshard(model)  # FSDP2 shows other parameters while it holds gathered weights.
     own = [each for each in running if any(map(each.replica.has, model.parameters()))]
     is_trained = any(each.replica.has(p) for each in trainings for p in model.parameters())
-    is_average = [each.outputs.give_copies(model) for each in running]
+    is_average = [each.outputs.lend_to(model) for each in running]
     if running and not is_trained and not any(is_average):
         running[0].context.findings.warn_once(
             "untrained model",

@@ -162,14 +162,11 @@ class Method(torch.optim.Optimizer):
         if _dcp.only_initialises(self.optimizer):
             return self.optimizer.step()
         has_other_parameters = self._take_in_new_parameters()
-        if closure is None:
-            loss = None
-            self._training.step()
-        elif _accepts_closure(self.optimizer):
+        if closure is not None and _accepts_closure(self.optimizer):
             loss = self._training.step(call=self.optimizer.step, closure=closure)
         else:
             with torch.enable_grad():
-                loss = closure()
+                loss = None if closure is None else closure()
             self._training.step()
         if has_other_parameters:
             _optimizer_steps.check_update_beside_methods(self.optimizer)
@@ -268,14 +265,14 @@ def _start_training(
     """Return a training that is ready for its first step. This is collective."""
     training = WrappedTraining(session.context, session.trainings, replica, choices)
     if choices.spec is None:
-        training.start_alone(every)
+        training.average.plan_evaluations(every)
         return training
     training.check_method_fits(choices.spec)
     _install.for_method(session, choices.spec)
-    if _wrapped.has_shards(replica):
+    if replica.has_shards:
         _install.for_fsdp(session, choices.spec)
     running = list(session.trainings.unfinished)
-    training.call_before_next_step(lambda: training.warn_if_it_restarts(running))
+    training.call_before_next_step(lambda: training.check_for_restart(running))
     training.start_together(entry, every, session.wrappers.ids_in_training())
     _first_pass.watch(session, training)
     return training

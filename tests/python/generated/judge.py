@@ -24,7 +24,9 @@ WRONG_SUMMARY = "wrong summary"
 PASSING = (RIGHT, WARNED, REJECTED, WAITS)
 VERDICTS = (*PASSING, SILENT, HANG, CRASH, FALSE_WARNING, FALSE_STOP, WRONG_SUMMARY)
 
-_ALL_FAULTS = "unexchanged,undone-exchange,unequal-rates,unequal-weights,idle-change,equal-batches"
+_ALL_FAULTS = (
+    "unexchanged,undone-exchange,unequal-rates,unequal-weights,idle-change,equal-batches,lost-state"
+)
 IDLE_S = 10
 _IDLE_UNTIL_REPORT_S = 45  # chorale reports a wait after 30 s.
 _ORACLE_IDLE_S = 120

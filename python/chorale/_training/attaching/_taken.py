@@ -54,13 +54,8 @@ class TakenTraining(Training):
         engine = self.engine
         is_new = optimizer not in self._optimizers
         self._optimizers.add(optimizer)
-        if (
-            is_new
-            and engine
-            and engine.group
-            and engine.remembers_weights()
-            and not engine.asynchronous
-        ):
+        has_state = engine and engine.group and engine.remembers_weights()
+        if is_new and engine and has_state and not engine.asynchronous:
             with self.context.record.waiting():
                 is_reset = engine.weight_watch.has_new_weights()
                 if all(_host.gather_one(self.group, is_reset)):

@@ -70,15 +70,10 @@ class Takeover:
 
     def note_load(self, optimizer: Optimizer, entry: Entry | None) -> None:
         """Resume the training, unless the DDP model is still to come. This is collective."""
-        # A state from before the first step has nothing to resume, and has lost nothing.
         is_initial = entry and entry["steps"] == 0
         running = self.existing_training(optimizer) if is_initial else None
-        if running and running.began and running.engine and running.engine.keeps_state:
-            self._context.warn(
-                f"after step {running.steps}, the optimizer loads a checkpoint from before the "
-                f"first step, so {self.spec} keeps its present state: to roll that back too, "
-                "save after a step"
-            )
+        if entry and running:
+            _resume.roll_back(running)
         if not is_initial and not self._context.is_synchronous(self.spec):
             self._loaded.waiting[optimizer] = entry
             self._resume_if_loaded(optimizer)

@@ -34,15 +34,11 @@ _SEED_STRIDE = 1000003
 _SEED_LIMIT = 1 << 62  # A seed travels as an int64, and must leave room for the strides.
 
 
-def has_shards(replica: Replica) -> bool:
-    return any(is_sharded(parameter) for parameter in replica.trained)
-
-
 def ranks_of_replicas(
     context: Context, replica: Replica, spec: str | None, evaluates: bool
 ) -> Ranks:
     """Return the workers between which the method runs. This is collective."""
-    if spec is not None and has_shards(replica):
+    if spec is not None and replica.has_shards:
         if evaluates:
             raise Error(
                 "Method: rank 0 cannot evaluate a sharded model alone: "
@@ -72,7 +68,7 @@ def _has_history(optimizer: torch.optim.Optimizer) -> bool:
 
 
 class WrappedTraining(Training):
-    """Call start_alone() or start_together() once, before the first step."""
+    """With a method, call start_together() once, before the first step."""
 
     def __init__(
         self, context: Context, trainings: Trainings[Training], replica: Replica, choices: Choices
@@ -107,10 +103,6 @@ class WrappedTraining(Training):
         return successor
 
     # ---- the common start ----
-
-    def start_alone(self, every: int) -> None:
-        """Start without a method. `every` is the number of steps between evaluations, or 0."""
-        self.average.plan_evaluations(every)
 
     def start_together(self, entry: Entry | None, every: int, in_training: set[int]) -> None:
         """Bring all workers to the same start, or resume from the entry. This is collective.
@@ -149,19 +141,19 @@ class WrappedTraining(Training):
                     "build the same model on all"
                 )
 
-    def warn_if_it_restarts(self, running: list[Training]) -> None:
+    def check_for_restart(self, running: list[Training]) -> None:
         """Call this in the first step, with the trainings that were `running` at the creation."""
         for other in running:
             names = [self.replica.name(p) for p in other.replica.trained if self.replica.has(p)]
             engine = other.engine
-            restart_matters = engine is not None and (
-                engine.keeps_state or engine.has_warmup or not engine.agrees
-            )
-            if names and restart_matters and other.spec == self.spec and self.steps == 0:
-                self.context.warn(
+            if not names or engine is None or other.spec != self.spec or self.steps > 0:
+                continue
+            if engine.keeps_state or engine.has_warmup or not engine.agrees:
+                text = (
                     f"after step {other.steps}, {listed(names)} get another optimizer with a new "
                     f"Method, so {self.spec} starts anew: call finish() on the old Method first"
                 )
+                self.report_restart(engine, text)
                 return
 
     def _broadcast_model(self, in_training: set[int]) -> None:

@@ -114,6 +114,21 @@ def _resume_without_vectors(training: Training, entry: Entry) -> None:
         training.continue_from(entry["steps"])
     elif entry["steps"] > 0:
         expect_loss(training)
+    else:
+        roll_back(training)
+
+
+def roll_back(training: Training) -> None:
+    """The optimizer has loaded a state from before its first step, so the method starts anew."""
+    engine = training.engine
+    if (
+        engine
+        and engine.group
+        and training.began
+        and not (training.finished or engine.asynchronous)
+    ):
+        training.close()
+        training.continue_from(0)
 
 
 def _writer_of(entry: Entry) -> int:

@@ -18,4 +18,5 @@ _buffers   keeps the buffers of synchronous workers equal
 _copies    lets an optimizer's master weights follow the exchanges
 _outputs   gives a save or an evaluation the common model
 _averages  recognises a moving average of the model for _outputs
+_output_watch  tells _outputs of the script's reads, with _tracing
 """

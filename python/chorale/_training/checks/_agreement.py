@@ -12,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
-import zlib
 from typing import Callable, Sequence
 
 import torch
@@ -23,8 +22,9 @@ from ..context._findings import Rule
 from ..context._ranks import Ranks
 from ..engines._engines import Engine
 from ..exchanging._roll_call import Range
-from ..model._fingerprint import Fingerprint
-from ..model._replica import Replica
+from ..model._probe import fingerprint
+from ..model._replica import Replica, digest
+from ..model._tensors import can_hash
 from ._rates import UNEQUAL_RATES, Rates
 
 _EARLY_STEPS = (1, 4, 16)  # counted in this process
@@ -48,14 +48,10 @@ def _is_in_backward() -> bool:
     return getattr(torch._C, "_current_graph_task_id", lambda: -1)() != -1
 
 
-def _checksum(values: Sequence) -> int:
-    return zlib.crc32(repr(values).encode())
-
-
 def _read(context: Context, replica: Replica, receiver: Callable[[int], None]) -> None:
-    fingerprint = Fingerprint(replica.trained)
-    if fingerprint.parameters:
-        context.readings.read(fingerprint.read(), lambda values: receiver(_checksum(values)))
+    parameters = [p for p in replica.trained if p.is_floating_point() and can_hash(p)]
+    if parameters:
+        context.readings.read(fingerprint(parameters), lambda values: receiver(digest(values)))
 
 
 class ReplicaAgreement:
@@ -90,7 +86,7 @@ class ReplicaAgreement:
 
     def _note(self, is_local: bool, reading: int) -> None:
         self._readings += 1
-        self._history = _checksum([self._history, reading])
+        self._history = digest([self._history, reading])
         self._has_moved_locally |= is_local and self._latest not in (None, reading)
         self._latest = reading
 
@@ -192,8 +188,8 @@ class RankAgreement:
         replica = self._replica
         # A script that shards its optimizer gives it other parameters on each rank.
         places = [index for index, p in enumerate(replica.model.parameters()) if replica.has(p)]
-        selection = _checksum([places, replica.sizes])
-        rates = _checksum(self._rates.numbers())
+        selection = digest([places, replica.sizes])
+        rates = digest(self._rates.numbers())
         cause = _IN_BACKWARD if _is_in_backward() else _NOT_AVERAGED
         judge = functools.partial(self._judge, step, is_last, cause)
 

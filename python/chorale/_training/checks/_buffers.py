@@ -14,7 +14,7 @@ from ..._bindings import _library
 from ..context import _host, _record
 from ..context._context import Context
 from ..engines._engines import Engine
-from ..model._replica import Replica, checksum
+from ..model._replica import Replica, checksum, saved_buffers
 
 
 class EqualBuffers:
@@ -53,8 +53,8 @@ class EqualBuffers:
             return []
         # No pass of the training reads the running statistics of a norm layer.
         norm_layer = _patches.private(torch.nn.modules.batchnorm, "_NormBase")
-        saved = self._replica.saved_buffers()
-        return [buffer for module, buffer in saved if not isinstance(module, norm_layer)]
+        modules = self._replica.model.modules()
+        return saved_buffers(each for each in modules if not isinstance(each, norm_layer))
 
     def _compare(self, engine: Engine, buffers: list[Tensor]) -> None:
         assert engine.group

@@ -18,7 +18,6 @@ import collections
 import contextlib
 import sys
 import traceback
-import zlib
 from typing import Any, Iterator, NamedTuple
 
 import torch
@@ -29,7 +28,7 @@ import chorale
 
 from ..context import _host
 from ..context._context import Context
-from ..model._replica import Replica, flatten, optimized
+from ..model._replica import Replica, digest, flatten, optimized
 from ..model._sharded import local
 from ..model._tensors import SAMPLE_SIZE, leaves, sample
 
@@ -130,11 +129,6 @@ def _could_be_copy(value: Any, parameter: Tensor) -> bool:
     )
 
 
-def _number_of(name: str) -> int:
-    """Workers compare names by this number, which is cheap to gather."""
-    return zlib.crc32(name.encode())
-
-
 class Copies:
     """The copies of the weights in one replica's optimizer."""
 
@@ -208,9 +202,9 @@ class Copies:
         """A worker whose shard has only zeros cannot recognise the master by itself."""
         # A worker without a master sends the empty name, which matches no set of tensors.
         own_name = min(self._master_names, default="")
-        numbers = _host.gather_one(group, _number_of(own_name))
+        numbers = _host.gather_one(group, digest(own_name))
         for name in self._find():
-            if _number_of(name) in numbers:
+            if digest(name) in numbers:
                 self._master_names.add(name)
 
     def _find(self) -> dict[str, list[_Copy]]:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import dataclasses
 import gc
 import weakref
-import zlib
 from typing import Callable, Sequence
 
 import torch.distributed as dist
@@ -24,7 +23,7 @@ from torch.optim import Optimizer
 
 from ..context._context import Context
 from ..context._findings import Rule, is_personal
-from ..model._replica import checksum, optimized
+from ..model._replica import checksum, digest, optimized
 from ..model._sharded import local
 from ..model._tensors import can_hash, checksum_on_device
 from ._rules import is_audit_due
@@ -100,7 +99,7 @@ class Coverage:
             judge([True])
         elif names:
             own = checksum(*filter(can_hash, (escaped[index] for index in escape.names)))
-            label = f"escaped/{zlib.crc32(repr(names).encode())}/{step}"
+            label = f"escaped/{digest(names)}/{step}"
             workers = self._context.world_size()
             self._context.board.compare(label, [own], workers, judge, is_last=False)
 

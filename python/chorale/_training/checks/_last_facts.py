@@ -18,7 +18,7 @@ import chorale
 
 from ... import _patches
 from ..context._context import Context
-from ..model._replica import checksum
+from ..model._replica import checksum, digest
 from ..model._tensors import can_hash
 
 
@@ -54,7 +54,7 @@ def _buffers_of(model: Module) -> dict[str, Tensor]:
 def compare_buffers(context: Context, group: chorale.Group, model: Module) -> None:
     buffers = _buffers_of(model)
     checksums = array.array("q", (checksum(b) if can_hash(b) else 0 for b in buffers.values()))
-    layout = zlib.crc32(repr(list(buffers)).encode())
+    layout = digest(list(buffers))
     differences = _differences(context, group, layout, checksums)
     if differences is not None:
         context.tally.note_buffers([name for name, differs in zip(buffers, differences) if differs])

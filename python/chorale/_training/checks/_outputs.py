@@ -6,16 +6,15 @@ Elements that the script has changed since that step stay as it left them.
 
 - state_dict() and deepcopy() return the common model in place of the worker's own weights.
 - eval() puts the common model into the module, until train() or the next pass of the training.
-- torch.save() puts it there for the duration of the call, and so does common_model().
+- torch.save() and common_model() put it there while they last, and so does an evaluation under
+  no_grad() alone (_output_watch.py).
 - A moving average of the model gets the mean of the workers' moving averages (_averages.py).
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
-import weakref
-from typing import Any, Callable, Iterable, Iterator, NamedTuple, Protocol
+from typing import Any, Callable, Iterable, Iterator, Mapping, NamedTuple, Protocol
 
 import torch
 from torch import Tensor
@@ -29,9 +28,12 @@ from ..engines._engines import Engine
 from ..engines._prediction import Prediction
 from ..exchanging._snapshots import Snapshot, Snapshots
 from ..model._inputs import may_be_compiling
-from ..model._replica import Replica, assign, host_copies
+from ..model._replica import Replica, assign, host_copies, statistics_of
 from ..model._sharded import local, reshard
-from ._averages import Copy, ModelCopies, mean_after_update
+from ..model._tensors import leaves
+from ._averages import Averages, share_of_update
+
+_STEPS_PER_WALK = 64  # So late may a snapshot notice the buffers of a layer that is new.
 
 
 class _Training(Protocol):
@@ -80,43 +82,40 @@ class _Swap(NamedTuple):
 class Outputs:
     """The saves and evaluations of one training."""
 
-    def __init__(self, context: Context, watch: OutputWatch, training: _Training) -> None:
+    def __init__(
+        self, context: Context, training: _Training, modules: Mapping[int, Module]
+    ) -> None:
+        """The script has copied, loaded or read the `modules`."""
         self._context = context
-        self._watch = watch
         self._training = training
-        self._pid = os.getpid()
         self.replica = training.replica
-        self.copies = ModelCopies(training.replica, watch.trained_ids)
-        self._seen_modules = 0  # of the watch's list
+        self._layers: list[Module] = []  # all of the model; a walk in each step would be slow
+        self._averages = Averages(training.replica, modules)
         self._snapshots: Snapshots | None = None  # only if the common model is their average
         self._spare: Snapshot | None = None  # during a step, that of the step before
         self._updaters: dict[Any, int] = {}  # the latest step after which each has read
-        self._followers_are_paired = False  # All workers had equally many at the latest read.
+        self._are_averages_paired = False  # All workers had equally many at the latest read.
         # An asynchronous training without a shared model sets this after each step of all workers.
         self.average: list[Tensor] = []
 
         self._evaluated: Module | None = None  # It holds the common model.
         self._swap: _Swap | None = None  # of the evaluated module
-        self._layers: list[Module] = []  # its modules with trained parameters
         self._awaits_score = False  # A pass with gradients would still belong to the evaluation.
         self._has_differentiated = False  # There has been such a pass.
         self._is_held = False  # The script is within common_model().
-        self._swapped_followers: dict[Copy, _Swap] = {}
+        self._lent: list[_Swap] = []  # These moving averages hold their means.
         self._handed_out: list[_Swap] = []  # Their `own` are the copies in a state_dict().
         self._forward_hook: Any = None
-        self._begin_interval(None, [])
-        watch.outputs.append(weakref.ref(self))
+        self._begin_interval(None)
 
-    def _begin_interval(self, snapshot: Snapshot | None, followers: list[Copy]) -> None:
+    def _begin_interval(self, snapshot: Snapshot | None) -> None:
         """Reset what holds from one step to the next."""
         self._snapshot = snapshot
-        self._followers = followers
         self._passes_at_step = self._context.tally.passes
         self._first_read: _Swap | None = None
         self._has_loaded = False
         self._has_undone_load = False
-        self._scored: str | None = None  # the kind of model that an evaluation has got
-        self.has_evaluated = False  # The script has called some eval().
+        self.scored: str | None = None  # the kind of model that an evaluation has got
         self.after_load: Callable[[], None] | None = None  # see await_weights()
 
     # ---- steps ----
@@ -159,49 +158,46 @@ class Outputs:
                 "common model: call model.train() after each evaluation"
             )
         self._give_back()
-        self._judge_new_followers()
-        self._followers = []
         self._spare, self._snapshot = self._snapshot, None  # A read within a step gets nothing.
         if self._snapshots is not None:
             self._snapshots.begin_step()
 
-    def end_step(self, engine: Engine) -> None:
-        """The first call is collective."""
+    def end_step(self, trained: Iterable[Tensor]) -> None:
+        """`trained` has the parameters of all trainings. The first call is collective."""
         self._give_back()
+        training = self._training
+        engine = training.engine
+        assert engine
+        if training.steps % _STEPS_PER_WALK == 0:
+            self._layers = []
         kind = self.kind()
         if kind == OWN or engine.over:
-            self._begin_interval(None, [])
+            self._begin_interval(None)
         elif kind == SHARED or engine.asynchronous:
-            snapshot = Snapshot([self._tensors()], self._training.offloads, self._spare)
-            self._begin_interval(snapshot, [])
+            self._begin_interval(Snapshot([self._tensors()], training.offloads, self._spare))
         else:
-            self._take_snapshot(engine)
+            if self._snapshots is None:
+                self._snapshots = Snapshots(self._context, training.ranks, training.offloads)
+            earlier = self._spare.models[0] if self._spare else []
+            self._averages.look_if_due(training.steps, earlier, trained)
+            models = [self._tensors(), *self._averages.followers()]
+            self._begin_interval(self._snapshots.take(models, engine.is_alive()))
+            if self._averages.follow_own_weights() and not self._are_averages_paired:
+                self._means()  # It stops the run early if the other workers have none.
         self._spare = None
-
-    def _take_snapshot(self, engine: Engine) -> None:
-        training = self._training
-        if self._snapshots is None:
-            self._snapshots = Snapshots(self._context, training.ranks, training.offloads)
-        for module in self._watch.modules_since(self._seen_modules):
-            self.copies.add(module)
-        self._seen_modules = self._watch.noted_modules
-        followers = self.copies.followers(training.steps)
-        models = [self._tensors(), *(copy.tensors() for copy in followers)]
-        self._begin_interval(self._snapshots.take(models, engine.is_alive()), followers)
 
     def end_training(self, script_goes_on: bool) -> None:
         """A script that goes on keeps the means of its moving averages."""
         self._check_not_held("finish")
         self._give_back()
-        if script_goes_on:
-            self._give_followers(self._followers)
-            self._swapped_followers.clear()
+        for tensors in self._averages.followers() if script_goes_on else ():
+            self._lend(tensors)
+        self._lent = []
 
     def leave(self) -> None:
         self._give_back()
         self._snapshot = None
         self._first_read = None
-        self._followers = []
         self.average = []
         if self._snapshots is not None:
             self._snapshots.end()
@@ -216,8 +212,7 @@ class Outputs:
 
     def models_can_differ(self) -> bool:
         engine = self._training.engine
-        can_differ = engine is not None and (not engine.exact or engine.prediction is not None)
-        return can_differ and self._pid == os.getpid()
+        return engine is not None and (not engine.exact or engine.prediction is not None)
 
     @property
     def _prediction(self) -> Prediction | None:
@@ -228,17 +223,18 @@ class Outputs:
         """Return the model to which a value belongs that the script logs at this moment."""
         training = self._training
         engine = training.engine
-        if self._scored:
-            return self._scored
+        if self.scored:
+            return self.scored
         if engine is None or training.finished or engine.over or training.steps == 0:
             return AVERAGE
         return AVERAGE if engine.agrees else OWN
 
     def _tensors(self) -> list[Tensor]:
-        return self.replica.values + self.replica.statistics()
+        self._layers = self._layers or list(self.replica.model.modules())
+        return self.replica.values + statistics_of(self._layers)
 
     def _means(self) -> list[list[Tensor]]:
-        """Return the common model of the latest step, and then the means of its followers."""
+        """Return the common model of the latest step, and then its moving averages."""
         snapshot = self._snapshot
         engine = self._training.engine
         if snapshot is None or engine is None:
@@ -247,7 +243,13 @@ class Outputs:
             return [engine.shared() or self.average]
         if not snapshot.means and self._snapshots is not None:
             self._snapshots.average()
-        self._followers_are_paired = len(snapshot.means) > 1
+        self._are_averages_paired = len(snapshot.means) > 1
+        if len(snapshot.means) < len(snapshot.models) and self._averages.follow_own_weights():
+            raise Error(
+                f"step {self._training.steps}: rank {self._context.rank()} updates a copy or "
+                "moving average from its own weights, but other ranks do not: "
+                "update it on all ranks, or from model.state_dict(), or pass --own-model"
+            )
         return snapshot.means
 
     def _read(self) -> _Swap | None:
@@ -271,10 +273,16 @@ class Outputs:
             swap.tensors.append(tensor)
             swap.own.append(own)
             swap.common.append(common)
-        self._first_read = self._first_read or swap
+        self._note_read(swap)
         if self.kind() == SHARED:
             self._context.tally.effects["--shared-model"] += 1
         return swap
+
+    def _note_read(self, swap: _Swap) -> None:
+        self._first_read = self._first_read or swap
+        if self._snapshots is not None:
+            self._averages.has_read_model = True
+            self._averages.note_known(swap.common)
 
     def saved_values(self) -> list[Tensor]:
         """Return the parameters that a save gets now, or none if those are the worker's own."""
@@ -285,11 +293,10 @@ class Outputs:
         return [part.to(value.dtype) for part, value in zip(values, self.replica.values)]
 
     def _give_back(self) -> None:
-        """Let the model and its followers have their own values."""
+        """Let the model and its moving averages have their own values."""
         self._write_through()
+        self.take_back_averages()
         self._end_evaluation()
-        while self._swapped_followers:
-            self._swapped_followers.popitem()[1].take_out()
         if self._forward_hook is not None:
             self._forward_hook.remove()
         self._forward_hook = None
@@ -301,86 +308,105 @@ class Outputs:
             self._forward_hook = register(self._before_forward)
 
     def _before_forward(self, module: Module, inputs: Any) -> None:
-        if may_be_compiling() or self._is_held or self._pid != os.getpid():
+        if may_be_compiling() or self._is_held:
             return
         if module is not self._evaluated and not any(map(self.replica.has, module.parameters())):
             return
         self._write_through()
         if not torch.is_grad_enabled():
             self._awaits_score = False
-        elif self._awaits_score and not any(layer.training for layer in self._layers):
+        elif self._awaits_score and not any(map(self._is_training_layer, self._layers)):
             self._has_differentiated = True
         else:
             self._give_back()
             if self.after_load is not None and not self._has_loaded:
                 self.after_load()  # The script may have copied the weights in by hand.
 
+    def _is_training_layer(self, layer: Module) -> bool:
+        return layer.training and any(map(self.replica.has, layer.parameters(recurse=False)))
+
     # ---- moving averages ----
 
-    def _give_followers(self, wanted: Iterable[Copy]) -> None:
-        """Put the workers' means into those of the copies that follow the model on all workers."""
-        for copy in wanted:
-            if copy not in self._followers or copy in self._swapped_followers or not copy.follows:
-                continue
-            means = self._means()
-            if len(means) == 1 or self._snapshot is None:
-                return
-            index = 1 + self._followers.index(copy)
-            tensors = copy.tensors()
-            swap = _Swap(tensors, host_copies(tensors), [])
-            models = self._snapshot.models
-            count = len(copy.parameters)
-            for part in slice(count), slice(count, len(tensors)):  # Statistics have their own rule.
-                own = models[0][part], models[index][part]
-                mean = means[0][part], means[index][part]
-                swap.common.extend(mean_after_update(swap.own[part], own, mean))
-            self._swapped_followers[copy] = swap.put_in()
-            self._watch_forward_passes()
+    def _find_average(self, tensors: list[Tensor]) -> tuple[int, list[float | None]] | None:
+        """Return the place in the snapshot of the moving average whose values the tensors have.
 
-    def _judge_new_followers(self) -> None:
-        """Stop early if a moving average can never be that of the common model."""
-        for copy in self._followers:
-            if copy.is_judged or not copy.has_changed():
-                continue
-            copy.is_judged = True
-            may_have_read_common = self._first_read is not None or self._has_loaded
-            if not may_have_read_common and len(self._means()) == 1:
-                raise Error(
-                    f"after step {self._training.steps}, rank {self._context.rank()} updates a "
-                    "copy or moving average from its own weights, but other ranks do not: "
-                    "update it on all ranks, or from model.state_dict(), or pass --own-model"
-                )
+        The two shares of an update since then are those of the parameters and of the statistics.
+        """
+        snapshot = self._snapshot
+        if snapshot is None or not tensors:
+            return None
+        models = [snapshot.models[0], *(snapshot.means[:1] if self._first_read else [])]
+        count = len(self.replica.trained)
+        for index, average in enumerate(snapshot.models[1:], 1):
+            shares = [
+                share_of_update(tensors[part], average[part], [each[part] for each in models])
+                for part in (slice(count), slice(count, None))
+            ]
+            if shares[0] is not None:
+                return index, shares
+        return None
+
+    def _lend(self, tensors: list[Tensor]) -> bool:
+        """Give a moving average the workers' mean. Return whether these tensors now have one."""
+        if any(_address(swap.tensors[0]) in map(_address, tensors[:1]) for swap in self._lent):
+            return True
+        found = self._find_average(tensors)
+        means = self._means() if found else []
+        if found is None or len(means) == 1:
+            return False
+        index, (share, share_of_statistics) = found
+        shares = [share] * len(self.replica.trained) + [share_of_statistics] * len(tensors)
+        # The update since the snapshot is repeated on the means. Any other change stays.
+        common = [m.lerp(x, s) for m, x, s in zip(means[index], means[0], shares) if s is not None]
+        # A script that evaluates its average may point the model's parameters at that memory.
+        memory = [tensor.data for tensor in tensors[: len(common)]]
+        self._averages.note_known(tensors)
+        self._averages.note_known(common)
+        self._lent.append(_Swap(memory, host_copies(memory), common).put_in())
+        self._watch_forward_passes()
+        return True
+
+    def lend_to(self, module: Module) -> bool:
+        """Like _lend(), for a module. The model itself can hold an average, to evaluate it."""
+        has_averages = self._snapshot is not None and len(self._snapshot.models) > 1
+        for each in [module, *module.children()] if has_averages else ():
+            if self._lend(self._averages.counterparts(each)):
+                self.scored = AVERAGE
+                return True
+        return False
+
+    def take_back_averages(self, but: int = 0) -> None:
+        """Give them their own values again, except for so many earlier ones."""
+        while len(self._lent) > but:
+            self._lent.pop().take_out()
 
     def is_on_all_workers(self, average: Module) -> bool:
         """Only then may a moving average follow the worker's own weights."""
-        copies = self.copies.within(average.parameters())
-        return self._followers_are_paired and any(copy.follows for copy in copies)
+        first = self._averages.counterparts(average)[:1] if self._are_averages_paired else []
+        return any(each is tensors[0] for tensors in self._averages.followers() for each in first)
 
-    def _updates_followers(self, updater: Any) -> bool:
+    def _updates_averages(self, updater: Any) -> bool:
         """Return whether this code reads in every step, for an average that all workers have."""
         if updater is None:
             return False
         steps = self._training.steps
         is_regular = self._updaters.get(updater, -2) >= steps - 1
         self._updaters[updater] = steps
-        return is_regular and self._followers_are_paired
+        return is_regular and self._are_averages_paired and self._evaluated is None
 
     # ---- saves and loads ----
 
-    def _followers_among(self, addresses: set[int | None]) -> list[Copy]:
-        return [c for c in self._followers if not addresses.isdisjoint(map(_address, c.parameters))]
-
-    def on_state_dict(self, state: dict[Any, Any], updater: Any) -> None:
+    def on_state_dict(self, module: Module, state: dict[Any, Any], updater: Any) -> None:
         """Replace the model's tensors in a result of state_dict(). Tied weights stay tied.
 
         `updater` identifies the calling code if that may be the update of a moving average.
         """
-        if self._updates_followers(updater):
+        if self._updates_averages(updater):
             return
+        self.lend_to(module)
         # With keep_vars=True, the script asks for the parameters themselves.
         found = {key: _address(v) for key, v in state.items() if not isinstance(v, Parameter)}
         addresses = set(found.values()) - {None}
-        self._give_followers(self._followers_among(addresses))
         if addresses.isdisjoint(map(_address, self._tensors())):
             return
         swap = self._read()
@@ -413,14 +439,15 @@ class Outputs:
 
     def on_copy(self, module: Module) -> None:
         """The script has copied some module. A copy of the whole model gets the common one."""
-        if self._snapshot is None:
-            return
-        self.copies.add(module)
-        for copy in self.copies.within(module.parameters()):
-            swap = self._read() if all(map(_equal, copy.parameters, self.replica.values)) else None
-            if swap is not None:
-                assign(copy.tensors(), swap.common)
-                copy.note_values()
+        swap = self._for_copy(self._averages.counterparts(module)) if self._snapshot else None
+        if swap is not None:
+            swap.put_in()
+
+    def _for_copy(self, tensors: list[Tensor]) -> _Swap | None:
+        """Return the common model for other tensors that have the model's present values."""
+        is_other = bool(tensors) and _address(tensors[0]) != _address(self.replica.trained[0])
+        swap = self._read() if is_other and all(map(_equal, tensors, self.replica.values)) else None
+        return swap and _Swap(tensors, host_copies(tensors), swap.common)
 
     def _write_through(self) -> None:
         """A script may change its model by writing to the tensors of state_dict()."""
@@ -430,21 +457,27 @@ class Outputs:
                     tensor.data.copy_(copy)
 
     @contextlib.contextmanager
-    def reading(self, tensors: Iterable[Any]) -> Iterator[None]:
-        """Surround a call that reads these tensors, of which some may be the model's own."""
+    def reading(self, value: Any) -> Iterator[None]:
+        """Surround a call that reads the tensors and modules in this value."""
+        lent = len(self._lent)
+        tensors: list[Any] = []
+        for part in leaves(value):
+            tensors += part.parameters() if isinstance(part, Module) else [part]
+            if isinstance(part, Module):
+                self.lend_to(part)
+        swaps = []
+        for _, copy in self._averages.within({0: value}) if self._snapshot else ():
+            swaps.append(None if self._lend(copy) else self._for_copy(copy))
         addresses = set(map(_address, tensors)) - {None}
-        self._give_followers(self._followers_among(addresses))
-        reads_model = not addresses.isdisjoint(map(_address, self.replica.values))
-        if reads_model and self._prediction:
-            self._prediction.suspend()
-        swap = self._read() if reads_model else None
-        if swap:
-            swap.put_in()
-        try:
+        if not addresses.isdisjoint(map(_address, self.replica.values)):
+            if self._prediction:
+                self._prediction.suspend()
+            swaps.append(self._read())
+        with contextlib.ExitStack() as stack:
+            stack.callback(self.take_back_averages, lent)
+            for swap in filter(None, swaps):
+                stack.callback(swap.put_in().take_out)
             yield
-        finally:
-            if swap:
-                swap.take_out()
 
     @contextlib.contextmanager
     def loading(self, module: Module) -> Iterator[None]:
@@ -454,7 +487,8 @@ class Outputs:
         if may_be_backup:
             self._read()
         yield
-        self.copies.note_load(module)
+        if self._snapshots and not loads_model:
+            self._averages.note_known(self._averages.counterparts(module))
         if not loads_model or self._is_held:
             return
         evaluated = self._evaluated
@@ -490,7 +524,6 @@ class Outputs:
         yield
         self._snapshot = Snapshot([self._tensors()], on_host=True, spare=None)
         self._snapshot.means = [common]
-        self._followers = []
 
     # ---- evaluations ----
 
@@ -508,11 +541,9 @@ class Outputs:
 
     def on_eval(self, module: Module) -> None:
         """The script is about to put a module into eval mode. It may be any module."""
-        self.has_evaluated = True
         if self._snapshot is not None:
             reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
-        if self.give_copies(module):
-            self._scored = AVERAGE
+        self.lend_to(module)
         if self._evaluated is not None or not self._is_whole_model(module):
             return
         if self._prediction:
@@ -520,15 +551,29 @@ class Outputs:
         # A model that is in eval mode already also trains in it.
         was_training = any(part.training for part in module.modules())
         self._begin_evaluation(module, self._read(), awaits_score=was_training)
-        if self._evaluated is not None:
-            engine = self._training.engine
-            self._scored = AVERAGE if engine and engine.agrees else self.kind()
 
-    def give_copies(self, module: Module) -> bool:
-        """Give the module's moving averages their means. Return whether it has any."""
-        copies = self.copies.within(module.parameters())
-        self._give_followers(copies)
-        return any(copy in self._swapped_followers for copy in copies)
+    def is_own(self, module: Module) -> bool:
+        """Return whether a pass of the module would now score one worker's weights."""
+        engine = self._training.engine
+        if self._snapshot is None or engine is None or self._evaluated is not None:
+            return False
+        if any(map(self.replica.has, module.parameters())):
+            return not engine.agrees
+        return not self._lent and bool(self._find_average(self._averages.counterparts(module)))
+
+    @contextlib.contextmanager
+    def evaluating(self, module: Module) -> Iterator[None]:
+        """Surround an evaluation that no eval() has announced."""
+        lent = len(self._lent)
+        self.lend_to(module)
+        begins = self._evaluated is None and any(map(self.replica.has, module.parameters()))
+        if begins and self._snapshot is not None:
+            reshard(self.replica.model)
+            self._begin_evaluation(self.replica.model, self._read(), awaits_score=False)
+        yield
+        if begins and not self._is_held:
+            self._end_evaluation()
+        self.take_back_averages(but=lent)
 
     def on_train(self, module: Module) -> None:
         """The script has put a module into training mode. It may be any module."""
@@ -542,8 +587,8 @@ class Outputs:
     def _begin_evaluation(self, module: Module, swap: _Swap | None, awaits_score: bool) -> None:
         if swap is None:
             return
-        has = self.replica.has
-        self._layers = [m for m in module.modules() if any(map(has, m.parameters(recurse=False)))]
+        engine = self._training.engine
+        self.scored = AVERAGE if engine and engine.agrees else self.kind()
         self._evaluated = module
         self._swap = swap.put_in()
         self._awaits_score = awaits_score
@@ -572,10 +617,9 @@ class Outputs:
         common = compute()
         tensors = self._tensors()[: len(common)]
         swap = _Swap(tensors, host_copies(tensors), common)
-        self._first_read = self._first_read or swap
+        self._note_read(swap)
         self._begin_evaluation(module, swap, awaits_score=False)
-        self._scored = kind
-        self.has_evaluated = True
+        self.scored = kind
         self._is_held = True
         try:
             yield
@@ -594,58 +638,3 @@ class Outputs:
             yield
         finally:
             interruption.take_out()
-
-
-class OutputWatch:
-    """The Outputs of all trainings of one session. patches/_modules.py reports to them."""
-
-    def __init__(self) -> None:
-        # All workers must read in one order, which is that of the creation. Each adds itself.
-        self.outputs: list[weakref.ref[Outputs]] = []
-        # The script has copied, loaded or evaluated these modules. The keys count such calls.
-        self._modules: weakref.WeakValueDictionary[int, Module] = weakref.WeakValueDictionary()
-        self._module_ids: weakref.WeakValueDictionary[int, Module] = weakref.WeakValueDictionary()
-        self.noted_modules = 0
-        # It has an element for each open unwatched(). Unlike a counter, a list is safe in threads.
-        self._pauses: list[None] = []
-
-    def _every(self) -> list[Outputs]:
-        found = [reference() for reference in self.outputs]
-        return [outputs for outputs in found if outputs is not None]
-
-    @contextlib.contextmanager
-    def unwatched(self) -> Iterator[None]:
-        """Hide saves and evaluations that are not the script's, such as those of submodules."""
-        self._pauses.append(None)
-        try:
-            yield
-        finally:
-            self._pauses.pop()
-
-    def watching(self) -> list[Outputs]:
-        """Return the Outputs that must hear of a save or an evaluation at this moment."""
-        if self._pauses:
-            return []
-        return [outputs for outputs in self._every() if outputs.models_can_differ()]
-
-    def has_evaluated(self) -> bool:
-        return any(outputs.has_evaluated for outputs in self._every())
-
-    def scored_model(self) -> str:
-        """With several optimizers, the one whose model is least common decides."""
-        models = {outputs.scored_model() for outputs in self._every()}
-        return next((model for model in (OWN, SHARED) if model in models), AVERAGE)
-
-    def note_use(self, module: Module) -> None:
-        if not self._pauses and id(module) not in self._module_ids:
-            self._module_ids[id(module)] = module
-            self._modules[self.noted_modules] = module
-            self.noted_modules += 1
-
-    def modules_since(self, count: int) -> list[Module]:
-        found = map(self._modules.get, range(count, self.noted_modules))
-        return [module for module in found if module is not None]
-
-    def trained_ids(self) -> set[int]:
-        """Return the id() of the parameters of all trainings."""
-        return {id(p) for outputs in self._every() for p in outputs.replica.trained}

@@ -53,12 +53,11 @@ class Rules:
         self._was_finite = True  # in the last sample
         self._exchanges = 0  # the tally's count before the present step
 
-    def compare_ranks(self, ranks: Ranks, number: int, are_replicas: bool) -> RankAgreement:
+    def compare_ranks(self, ranks: Ranks, number: int, are_replicas: bool) -> None:
         """Begin the comparisons that RankAgreement describes."""
         self.ranks = RankAgreement(
             self._context, self._replica, self._rates, ranks, number, are_replicas
         )
-        return self.ranks
 
     def check_layers(self, spec: str, replicas: Ranks) -> None:
         """Call this in the first step of a method that is not synchronous."""

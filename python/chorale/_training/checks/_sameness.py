@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import zlib
 from typing import Container
 
 import torch
@@ -13,7 +12,7 @@ import chorale
 from ..context import _host
 from ..context._context import Context
 from ..context._findings import Rule, is_personal
-from ..model._replica import Replica, checksum
+from ..model._replica import Replica, checksum, digest, saved_buffers
 from ..model._tensors import can_hash
 
 
@@ -24,7 +23,7 @@ def is_counter(tensor: Tensor) -> bool:
 
 def _tensors_of(replica: Replica) -> dict[str, Tensor]:
     """A buffer that is not saved is left out, because it may be a cache for the worker's data."""
-    saved = {id(buffer) for _, buffer in replica.saved_buffers() if not is_counter(buffer)}
+    saved = {id(each) for each in saved_buffers(replica.model.modules()) if not is_counter(each)}
     tensors: dict[str, Tensor] = dict(replica.model.named_parameters())
     named = set(map(id, tensors.values()))
     for index, parameter in enumerate(replica.trained):
@@ -45,7 +44,7 @@ def check(
         if id(tensor) not in left_out and can_hash(tensor)
         if id(tensor) not in ignored and not is_personal(name)
     }
-    counts, totals = _host.gather(group, len(checksums), zlib.crc32(repr(checksums).encode()))
+    counts, totals = _host.gather(group, len(checksums), digest(checksums))
     if not _host.differ(totals):
         return
     names = ["the number of tensors"]

@@ -30,10 +30,8 @@ _PROBED_TENSORS = 4
 _LEAST_ELEMENTS = 24  # Fewer could jump back by chance.
 _JUDGED_AT_ONCE = 16  # updates
 _NEARNESS = 0.5  # A jump ends this near to the old weights, relative to its length.
-_FACTOR_OVER_LAST = 2  # A jump is so many times as long as the update before it,
-_FACTOR_OVER_OLD = (
-    20  # or as an older update, since momentum alone can make an update grow tenfold.
-)
+_FACTOR_OVER_LAST = 2  # A jump is so many times as long as the update before it.
+_FACTOR_OVER_OLD = 20  # This holds for an older update: momentum alone can give a factor of 10.
 
 
 class Undoing:

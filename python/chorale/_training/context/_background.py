@@ -15,7 +15,7 @@ import os
 import queue
 import threading
 import time
-from typing import Any, Callable, Protocol
+from typing import Any, Callable
 
 import torch
 
@@ -36,11 +36,6 @@ class JobThread(threading.Thread):
 def is_inside() -> bool:
     """Return whether the caller runs in a JobThread."""
     return isinstance(threading.current_thread(), JobThread)
-
-
-class Background(Protocol):
-    def start(self, job: Job, writes_host: bool = False) -> End:
-        """Start a job. If it `writes_host` memory, its End also makes the host wait."""
 
 
 class Thread:
@@ -101,6 +96,7 @@ class Stream:
         self._last: Any = None  # the event after the latest job
 
     def start(self, job: Job, writes_host: bool = False) -> End:
+        """Start a job. If it `writes_host` memory, its End also makes the host wait."""
         self._stream.wait_stream(self._module.current_stream(self._device))
         with self._module.stream(self._stream), uncounted:
             job()
@@ -144,7 +140,7 @@ class Backgrounds:
             threads[group] = Thread()
         return threads[group]
 
-    def of(self, group: Any, device: torch.device) -> Background:
+    def of(self, group: Any, device: torch.device) -> Thread | Stream:
         """Return what runs the jobs of one of torch's process groups on this device."""
         if device.type == "cpu":
             return self.thread_of(group)

@@ -42,7 +42,6 @@ class Engine:
     exact = True  # All workers end each step with the same model.
     replicated = True  # Their updates are equal too.
     agrees = True  # All workers have the same model at this moment.
-    can_compare = True  # Otherwise `agrees` is False even if the models are equal.
     keeps_state = False  # The method has state besides the model and the optimizer's.
     update_is_local = False  # The present update applies a gradient that is the worker's own.
     ends_from_own_state = False  # finish() may compute the weights from the method's state.

@@ -12,7 +12,6 @@ import torch
 from torch import Tensor
 
 from ... import Error
-from ..._bindings import _library
 from ..context import _host, _record
 from ..context._context import Context
 from ..exchanging._peers import Peers
@@ -22,8 +21,6 @@ from ._engines import Engine, Handover
 from ._weight_watch import WeightWatch
 from ._worker import Worker
 from ._worker_exchanges import WorkerExchanges
-
-_AVERAGED_AT_ONCE = 1 << 23  # elements
 
 
 class Plugin(Engine):
@@ -57,7 +54,7 @@ class Plugin(Engine):
         self._worker = Worker(group.rank, group.size, context.record, replica, self._exchanges)
         self._record = context.record
         # A comparison would make a real worker wait for its GPU, and copy the model to the host.
-        self.can_compare = context.record.simulates or replica.device.type == "cpu"
+        self._can_compare = context.record.simulates or replica.device.type == "cpu"
         self._has_started = False
         self._has_compared = False
         self._loaded_model: Tensor | None = None
@@ -98,7 +95,7 @@ class Plugin(Engine):
         """A method such as PowerSGD keeps the models equal. After one difference, this stops."""
         assert self.group
         may_have_changed = self.agrees and is_due
-        if not self.can_compare or (self._has_compared and not may_have_changed):
+        if not self._can_compare or (self._has_compared and not may_have_changed):
             return
         self._has_compared = True
         with self._record.waiting(_record.IN_METHOD):
@@ -109,9 +106,7 @@ class Plugin(Engine):
         assert self.group
         flat = torch.empty(sum(self.replica.sizes), dtype=torch.float32, device="cpu")
         assign(unflatten(flat, self.replica.shapes), self.replica.values)
-        for piece in self._slices.own(flat).split(_AVERAGED_AT_ONCE):
-            exact = piece.double()  # No wire format changes this type.
-            piece.copy_(_host.allreduce(self.group, "ring", exact, _library.F64, "avg"))
+        _host.exact_mean(self.group, self._slices.own(flat))
         self._slices.then_spread(lambda: None, [flat])()
         return flat
 

@@ -26,7 +26,6 @@ from ..context._context import Context
 from ..model._inputs import may_be_compiling
 from ..model._probe import Probe
 from ..model._replica import Replica, assign
-from ..model._sharded import is_sharded
 from ._vectors import Vectors
 
 _COPIES_BEFORE_TRIAL = 2  # of the weights and of the momentum; one more copy follows the trial
@@ -38,7 +37,7 @@ _HAS_LIST_COPY = hasattr(torch, "_foreach_copy_")  # from torch 2.1 on, like a t
 def can_predict(replica: Replica) -> bool:
     """A subclass of SGD may have another formula."""
     is_sgd = type(replica.optimizer) is torch.optim.SGD
-    return is_sgd and not any(map(is_sharded, replica.trained))
+    return is_sgd and not replica.has_shards
 
 
 def _copy(targets: list[Tensor], sources: list[Tensor]) -> None:
@@ -77,7 +76,7 @@ class Prediction:
         self, context: Context, replica: Replica, vectors: Vectors, facts: Any, is_default: bool
     ) -> None:
         self._name = facts.method
-        if any(map(is_sharded, replica.trained)):
+        if replica.has_shards:
             raise Error(f"{self._name}: FSDP's weights cannot be predicted: remove predict=")
         self._replica = replica
         self._vectors = vectors

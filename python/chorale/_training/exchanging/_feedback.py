@@ -19,7 +19,6 @@ import collections
 import math
 import sys
 import weakref
-import zlib
 from typing import Callable, Iterable, NamedTuple
 
 import torch
@@ -36,7 +35,7 @@ from ..._bindings import _traffic
 from ..context import _host
 from ..context._background import End
 from ..context._claims import parameters_of
-from ..model._replica import assign
+from ..model._replica import assign, digest
 from ..model._tensors import checksum_on_device
 
 # Begins to sum a flat tensor in place. The further arguments are its residual and the call's seed.
@@ -172,7 +171,7 @@ class Feedback:
         residuals = [taken.get(key, Residual()) for key in self.parameters]
         places = [(each.bucket, each.position) for each in residuals]
         has_lost = any(each.values is None for each in taken.values())
-        losses, layouts = _host.gather(self._group, has_lost, zlib.crc32(repr(places).encode()))
+        losses, layouts = _host.gather(self._group, has_lost, digest(places))
         knows_buckets = not _host.differ(layouts) and any(each.calls for each in residuals)
         self._regroups = knows_buckets and self._rebuilds_buckets
         if self._regroups:

@@ -7,6 +7,10 @@ snapshots fill their budget of memory.
 A thread with a group of its own does the rest. In each round, the threads tell each other how far
 their workers are, and which average one of them wants. They average those snapshots together. The
 result depends only on the snapshots, and never on the timing of the rounds.
+
+A round takes processor time from the script, so a thread pauses until its worker waits, has used
+half of its budget, or has made a step that another wants. The pause is limited, because nothing
+can wake the thread when another worker begins to wait.
 """
 
 from __future__ import annotations
@@ -34,7 +38,8 @@ from ..model._replica import assign, flatten, unflatten
 _BUDGET_BYTES = 512 << 20
 _SIMULATED_BUDGET_BYTES = 16 << 20  # All simulated workers share one host.
 _LEAST_SNAPSHOTS = 2
-_LONGEST_PAUSE_S = 0.02  # between rounds; the pause is shorter if a worker has waited recently
+_SHORTEST_PAUSE_S = 0.005  # after a read, which the script may repeat in each step
+_LONGEST_PAUSE_S = 0.25
 _NEVER = sys.maxsize
 
 Model = list  # of tensors
@@ -85,7 +90,6 @@ class _Progress(NamedTuple):
     needed: int  # the oldest one whose average it may still want
     wanted: int
     last: int  # the final one, if it has ended
-    is_patient: int  # It does not wait for the rounds.
 
 
 class Snapshots:
@@ -98,7 +102,10 @@ class Snapshots:
             self._group = context.groups.separate(ranks)
         self._deadline_s = deadline_s()
         self._changed = threading.Condition()  # It guards all that follows.
-        self._own = _Progress(taken=0, needed=1, wanted=_NEVER, last=_NEVER, is_patient=True)
+        self._own = _Progress(taken=0, needed=1, wanted=_NEVER, last=_NEVER)
+        self._least = self._own  # in the latest round
+        self._is_urgent = False  # The next round must not wait for the pause.
+        self._is_waiting = False
         self._kept: dict[int, Snapshot] = {}
         self._spares: list[Snapshot] = []
         self._capacity = _LEAST_SNAPSHOTS
@@ -126,6 +133,10 @@ class Snapshots:
         with self._changed:
             self._kept[self._own.taken + 1] = snapshot
             self._own = self._own._replace(taken=self._own.taken + 1)
+            if 2 * len(self._kept) >= self._capacity:
+                self._is_urgent = True
+            if self._is_round_due():
+                self._changed.notify_all()
         return snapshot
 
     def average(self) -> None:
@@ -136,7 +147,8 @@ class Snapshots:
     def end(self) -> None:
         """This worker makes no further step. Its thread serves the others until they end too."""
         with self._changed:
-            self._own = self._own._replace(needed=_NEVER, last=self._own.taken, is_patient=False)
+            self._own = self._own._replace(needed=_NEVER, last=self._own.taken)
+            self._is_waiting = True
             self._changed.notify_all()
 
     def close(self) -> None:
@@ -147,12 +159,14 @@ class Snapshots:
 
     def _wait_until(self, is_done: Callable[[], bool], wanted: int = _NEVER) -> None:
         with self._record.waiting(IN_METHOD), self._changed:
-            self._own = self._own._replace(wanted=wanted, is_patient=False)
+            self._own = self._own._replace(wanted=wanted)
+            self._is_waiting = True
             self._changed.notify_all()
             try:
                 self._changed.wait_for(lambda: is_done() or self._failure, self._deadline_s)
             finally:
-                self._own = self._own._replace(wanted=_NEVER, is_patient=True)
+                self._own = self._own._replace(wanted=_NEVER)
+                self._is_waiting = False
             if not is_done():
                 raise self._failure or Timeout(
                     f"a worker has not reached this one's step within {self._deadline_s:g} s",
@@ -171,32 +185,36 @@ class Snapshots:
                 self._failure = error
                 self._changed.notify_all()
 
+    def _is_round_due(self) -> bool:
+        return self._is_urgent or self._is_waiting or self._own.taken >= self._least.wanted
+
     def _make_rounds(self) -> None:
-        earlier = None
-        hurried_at = float("-inf")
-        while earlier is None or earlier.needed != _NEVER:
+        read_at = time.monotonic()
+        while self._least.needed != _NEVER:
+            pause_s = min(_SHORTEST_PAUSE_S + time.monotonic() - read_at, _LONGEST_PAUSE_S)
             with self._changed:
-                self._changed.wait(min(_LONGEST_PAUSE_S, (time.monotonic() - hurried_at) / 4))
+                self._changed.wait_for(self._is_round_due, pause_s)
+                self._is_urgent = False
                 own = self._own
                 if own.wanted != _NEVER and self._kept[own.wanted].means:
                     own = own._replace(wanted=_NEVER)
             least = _Progress(*self._group.allreduce(array.array("q", own), op="min"))
             if least.wanted <= least.taken:
                 self._average(self._kept[least.wanted])
+                read_at = time.monotonic()
+                least = least._replace(wanted=_NEVER)
             elif least.last < least.wanted < _NEVER:
                 raise Mismatch(
                     "the script reads its model after a step that another worker never makes: "
                     "give all workers the same number of batches and steps",
                     "mismatch",
                 )
-            if not least.is_patient and least != earlier:
-                hurried_at = time.monotonic()
-            earlier = least
-            self._release(least.needed)
+            self._release(least)
 
-    def _release(self, needed: int) -> None:
+    def _release(self, least: _Progress) -> None:
         with self._changed:
-            for number in [number for number in self._kept if number < needed]:
+            self._least = least
+            for number in [number for number in self._kept if number < least.needed]:
                 self._kept[number].means = []
                 self._spares.append(self._kept.pop(number))
             self._changed.notify_all()

@@ -1,11 +1,23 @@
-"""Helps a forward hook to look at a model's inputs."""
+"""Helps a hook to look at the running script, and at a model's inputs."""
 
 from __future__ import annotations
 
-from typing import Any
+import inspect
+from types import FrameType
+from typing import Any, Callable, Iterator
 
 import torch
 from torch import Tensor
+
+
+def script_frames() -> Iterator[FrameType]:
+    """Yield the running functions that are neither chorale's nor torch's, the innermost first."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if package not in ("chorale", "torch", "runpy", "contextlib"):
+            yield frame
+        frame = frame.f_back
 
 
 def dense_tensors(value: Any) -> list[Tensor]:
@@ -16,6 +28,11 @@ def dense_tensors(value: Any) -> list[Tensor]:
         for part in value:
             found += dense_tensors(part)
     return found
+
+
+def never_traced(function: Callable) -> Callable:
+    """torch.compile cannot trace the library."""
+    return torch._disable_dynamo(function) if hasattr(torch, "_disable_dynamo") else function
 
 
 def may_be_compiling() -> bool:

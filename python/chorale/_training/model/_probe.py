@@ -12,6 +12,8 @@ from ._replica import flatten
 from ._sharded import local
 from ._tensors import SAMPLE_SIZE, sample_stride
 
+_INTEGER_OF_SIZE = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+
 
 def _sample_view(value: Tensor) -> Tensor:
     """Return a view of evenly spaced elements in the tensor's memory."""
@@ -53,3 +55,14 @@ class Probe:
             if element < 0:
                 return parameter
         raise IndexError(element)
+
+
+def fingerprint(parameters: Sequence[Tensor]) -> Tensor:
+    """Reduce floating-point tensors to a few integers, without a copy or a wait for a GPU.
+
+    The sum of a tensor's bits shows a change of any element, and a sample shows a permutation.
+    """
+    sample = Probe(parameters).read().view(torch.int32)
+    bits = [local(each).detach().view(_INTEGER_OF_SIZE[each.element_size()]) for each in parameters]
+    sums = [each.sum(dtype=each.dtype).to(sample.device) for each in bits]
+    return torch.cat([torch.stack(sums).int(), sample])

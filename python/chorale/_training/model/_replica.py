@@ -6,14 +6,13 @@ import io
 import random
 import sys
 import zlib
-from typing import Any, Callable, Container, Iterator, List, Optional, Sequence, Tuple
+from typing import Any, Callable, Container, Iterable, Iterator, List, Optional, Sequence, Tuple
 
 import torch
 from torch import Tensor
 
 from ... import Error
-from ..._patches import private
-from ._sharded import local
+from ._sharded import is_sharded, local
 
 _DTYPES = torch.float32, torch.bfloat16, torch.float16  # The vectors hold all their values.
 
@@ -65,8 +64,25 @@ def checksum(*tensors: Tensor) -> int:
     return value
 
 
+def digest(value: Any) -> int:
+    """Return a checksum of plain Python values, by which workers can compare them."""
+    return zlib.crc32(repr(value).encode())
+
+
 def optimized(optimizer: torch.optim.Optimizer) -> List[Tensor]:
     return [p for group in optimizer.param_groups for p in group["params"]]
+
+
+def saved_buffers(modules: Iterable[torch.nn.Module]) -> List[Tensor]:
+    """Return the buffers that belong to the state of these modules, without their children."""
+    found = {id(buffer): buffer for module in modules for name, buffer in module._buffers.items()
+             if buffer is not None and name not in module._non_persistent_buffers_set}
+    return list(found.values())
+
+
+def statistics_of(modules: Iterable[torch.nn.Module]) -> List[Tensor]:
+    """Return the buffers that the average model averages. Counters and caches stay as they are."""
+    return [buffer for buffer in saved_buffers(modules) if buffer.is_floating_point()]
 
 
 class Replica:
@@ -80,6 +96,7 @@ class Replica:
         self.model, self.optimizer, self.clip, self._shared = model, optimizer, clip, shared
         self._listed = self._trainable()
         self.trained = [p for p in dict.fromkeys([*model.parameters(), *optimized(optimizer)]) if id(p) in self._listed]
+        self.has_shards = any(map(is_sharded, self.trained))
         self.shapes = tuple(local(p).shape for p in self.trained)
         self.sizes = [shape.numel() for shape in self.shapes]
         self.rates = self._current_rates()  # Each parameter group had these rates in the last pass.
@@ -87,7 +104,7 @@ class Replica:
     @property
     def values(self) -> List[Tensor]:
         """This worker's part of each trained parameter."""
-        return [local(p) for p in self.trained]
+        return [local(p) for p in self.trained] if self.has_shards else list(self.trained)
 
     @property
     def device(self) -> torch.device:
@@ -121,25 +138,17 @@ class Replica:
                 raise Error(f"{spec}: {self.name(p)} is {p.dtype}: use float32, bfloat16 or float16 parameters")
 
     def signature(self) -> int:
-        return zlib.crc32(repr([self.shapes, [(t.shape, t.dtype) for t in self.untrained()]]).encode())
+        return digest([self.shapes, [(t.shape, t.dtype) for t in self.untrained()]])
 
     def untrained(self) -> List[Tensor]:
         return [local(t) for t in (*self.model.parameters(), *self.model.buffers()) if id(t) not in self._listed]
 
     def statistics(self) -> List[Tensor]:
-        """Return the buffers that the average model averages. Counters and caches stay as they are."""
-        return [buffer for _, buffer in self.saved_buffers() if buffer.is_floating_point()]
-
-    def saved_buffers(self) -> List[Tuple[torch.nn.Module, Tensor]]:
-        """Return the buffers of the model's state, each with its module."""
-        found = {id(buffer): (module, buffer) for module in self.model.modules()
-                 for name, buffer in private(module, "_buffers").items()
-                 if buffer is not None and name not in private(module, "_non_persistent_buffers_set")}
-        return list(found.values())
+        return statistics_of(self.model.modules())
 
     def check_step(self, allows_sparse: bool) -> None:
-        for p, shape in zip(self.trained, self.shapes):
-            if local(p).shape != shape:
+        for p, value, shape in zip(self.trained, self.values, self.shapes):
+            if value.shape != shape:
                 raise Error(f"step: {self.name(p)} has changed its shape: resize the model before the training begins")
             if p.grad is not None and p.grad.is_sparse and not allows_sparse:
                 raise Error(f"step: the gradient of {self.name(p)} is sparse: use sparse=False")

@@ -13,7 +13,6 @@ import os
 from ... import Error, _backend
 from .._session import Session
 from ..attaching._fsdp import can_separate_replicas
-from ..attaching._wrapped import has_shards
 from ..stepping._training import Training
 from . import (
     _collectives,
@@ -68,7 +67,7 @@ def for_fsdp(session: Session, spec: str) -> None:
 
 def _sharded_trainings(session: Session) -> list[Training]:
     trainings = session.wrappers.trainings()
-    return [each for each in trainings if has_shards(each.replica) and not each.finished]
+    return [each for each in trainings if each.replica.has_shards and not each.finished]
 
 
 def _separate_replicas(session: Session, spec: str) -> None:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import sys
-import traceback
+import threading
 from typing import Any, Callable
 
+import torch
 from torch.nn import Module
 from torch.optim.swa_utils import AveragedModel
 
 from ... import _patches
 from .. import _session
-from ..checks._outputs import OutputWatch
-from ..model._tensors import leaves
+from ..checks._output_watch import OutputWatch
+from ..model._inputs import may_be_compiling, never_traced, script_frames
 
 
 def _watch() -> OutputWatch:
@@ -22,10 +22,10 @@ def _watch() -> OutputWatch:
 
 
 def _updater() -> Any:
-    """Return the code of the script's calling function if its name suits an EMA's update."""
-    for frame, _ in traceback.walk_stack(sys._getframe()):
-        if not frame.f_globals.get("__name__", "").startswith(("chorale.", "torch.")):
-            return frame.f_code if "update" in frame.f_code.co_name else None
+    """Return the script's calling line if it may be the update of a moving average."""
+    for frame in script_frames():
+        may_update = "update" in frame.f_code.co_name or not torch.is_grad_enabled()
+        return (frame.f_code, frame.f_lineno) if may_update else None
     return None
 
 
@@ -35,17 +35,14 @@ def _state_dict(original: Callable, module: Module, *arguments: Any, **named: An
         state = original(module, *arguments, **named)
     for outputs in watch.watching():
         watch.note_use(module)
-        outputs.on_state_dict(state, _updater())
+        outputs.on_state_dict(module, state, _updater())
     return state
 
 
 def _save(original: Callable, obj: Any, *arguments: Any, **named: Any) -> Any:
-    tensors: list[Any] = []
-    for part in leaves(obj):
-        tensors += part.parameters() if isinstance(part, Module) else [part]
     with contextlib.ExitStack() as stack:
         for outputs in _watch().watching():
-            stack.enter_context(outputs.reading(tensors))
+            stack.enter_context(outputs.reading(obj))
         return original(obj, *arguments, **named)
 
 
@@ -70,6 +67,7 @@ def _train(original: Callable, module: Module, mode: bool = True) -> Module:
     watch = _watch()
     if not mode:
         watch.note_use(module)
+        watch.has_called_eval = True
         for outputs in watch.watching():
             outputs.on_eval(module)
     with watch.unwatched():
@@ -84,9 +82,26 @@ def _update_average(original: Callable, averaged: AveragedModel, model: Module) 
     _watch().note_use(averaged.module)
     with contextlib.ExitStack() as stack:
         for outputs in _watch().watching():
-            if not outputs.is_on_all_workers(averaged):
-                stack.enter_context(outputs.reading(model.parameters()))
+            if not outputs.is_on_all_workers(averaged.module):
+                stack.enter_context(outputs.reading(model))
         original(averaged, model)
+
+
+def _switch_gradients(original: Callable, *arguments: Any, **named: Any) -> Any:
+    """no_grad() calls set_grad_enabled() at both of its ends."""
+    were_enabled = torch.is_grad_enabled()
+    result = original(*arguments, **named)
+    session = _session.current()
+    is_script = (
+        not session.trainings.is_busy and threading.current_thread() is threading.main_thread()
+    )
+    if torch.is_grad_enabled() == were_enabled or not is_script or may_be_compiling():
+        return result
+    if not were_enabled:
+        _watch().end_block()
+    elif session.models_can_differ and not session.context.settings.reads_own_model():
+        _watch().begin_block()
+    return result
 
 
 @functools.lru_cache(maxsize=None)
@@ -98,3 +113,8 @@ def install() -> None:
     _patches.around("Module.__setstate__", _set_state)
     _patches.around("Module.train", _train)
     _patches.around("AveragedModel.update_parameters", _update_average)
+    switch = never_traced(_switch_gradients)
+    _patches.around("set_grad_enabled.__init__", switch)
+    _patches.around("set_grad_enabled.__exit__", switch)
+    _patches.around("inference_mode.__enter__", switch)
+    _patches.around("inference_mode.__exit__", switch)

@@ -10,12 +10,12 @@ import functools
 import sys
 from typing import Any, Callable
 
-import torch
 from torch.optim import Optimizer
 
 from ... import _patches
 from .. import _session
 from ..attaching._nesting import Nesting
+from ..model._inputs import never_traced
 from ..model._replica import optimized
 from ..model._sharded import is_sharded
 from ..stepping._update import Closure
@@ -66,11 +66,6 @@ def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: An
     return result
 
 
-def _never_traced(function: Callable) -> Callable:
-    """torch.compile cannot trace the library."""
-    return torch._disable_dynamo(function) if hasattr(torch, "_disable_dynamo") else function
-
-
 def _add(optimizer: Optimizer) -> None:
     takeover = _session.current().takeover
     if takeover is None:
@@ -79,7 +74,7 @@ def _add(optimizer: Optimizer) -> None:
     _optimizer_states.add_hooks(optimizer)
     # Each class of optimizers has its own step(), so a patch of the base class would not do.
     if not hasattr(type(optimizer).step, _PATCHED_MARK):
-        patched = _patches.around("Optimizer.step", _never_traced(_step), type(optimizer))
+        patched = _patches.around("Optimizer.step", never_traced(_step), type(optimizer))
         setattr(patched, _PATCHED_MARK, True)
 
 
@@ -127,7 +122,7 @@ def watch_without_launcher() -> None:
     """torch before 2.0 has no hook for the steps of all optimizers."""
     module = sys.modules[Optimizer.__module__]
     if hasattr(module, "register_optimizer_step_post_hook"):
-        module.register_optimizer_step_post_hook(_never_traced(_after_any_step))
+        module.register_optimizer_step_post_hook(never_traced(_after_any_step))
 
 
 def _after_any_step(optimizer: Optimizer, *_: Any) -> None:

@@ -22,7 +22,6 @@ class SiteEngine(Engine):
 
     exact = False
     replicated = False
-    can_compare = False
     has_shared_model = True
 
     def __init__(

@@ -7,23 +7,18 @@ followed by a byte for each of a few runs of them, which shows where a differenc
 from __future__ import annotations
 
 import math
-import zlib
 
 from torch import Tensor
 
 from ..checks._sameness import is_counter
 from ..context._findings import is_personal
-from ..model._replica import Replica, checksum
+from ..model._replica import Replica, checksum, digest, saved_buffers
 from ..model._tensors import can_hash
 from ._model import Model
 
 _TOTAL_BYTES = 4
 _RUNS = 10
 DIGEST_BYTES = _TOTAL_BYTES + _RUNS
-
-
-def _checksum_of(numbers: list[int]) -> int:
-    return zlib.crc32(repr(numbers).encode())
 
 
 class FixedTensors:
@@ -49,15 +44,15 @@ class FixedTensors:
 
     def read_again(self) -> None:
         """A buffer that is not saved keeps its first checksum, because it may be a cache."""
-        saved = {id(buffer) for _, buffer in self._replica.saved_buffers()}
+        saved = set(map(id, saved_buffers(self._replica.model.modules())))
         saved.update(map(id, self._replica.model.parameters()))
         for name, tensor in self._tensors().items():
             if id(tensor) in saved and name in self._checksums:
                 self._checksums[name] = checksum(tensor)
 
     def digest(self) -> bytes:
-        of_runs = [_checksum_of([self._checksums[name] for name in run]) for run in self._runs]
-        total = _checksum_of(of_runs).to_bytes(_TOTAL_BYTES, "little")
+        of_runs = [digest([self._checksums[name] for name in run]) for run in self._runs]
+        total = digest(of_runs).to_bytes(_TOTAL_BYTES, "little")
         return total + bytes(each & 0xFF for each in of_runs)
 
     def suspects(self, other: bytes) -> list[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import zlib
 from typing import Any, Iterator, Sequence
 
 import torch
@@ -15,7 +14,7 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 from ... import Error
 from ..context._collectives import uncounted
 from ..model._inputs import dense_tensors, may_be_compiling
-from ..model._replica import Replica, assign, checksum, flatten, unflatten
+from ..model._replica import Replica, assign, checksum, digest, flatten, unflatten
 
 _BROADCAST_ELEMENTS = 1 << 24  # A broadcast takes device memory for about so many floats.
 _ROUNDING_OF_WIRE = {"f16": 2.0**-11, "bf16": 2.0**-8}  # the largest relative error
@@ -54,7 +53,7 @@ class FirstPass:
     def inputs(self) -> int:
         """An input that never changes is no data, so it tells nothing."""
         is_telling = len(self._batches) == _COMPARED_BATCHES and len(set(self._batches)) > 1
-        return zlib.crc32(repr(self._batches).encode()) if is_telling else NO_INPUTS
+        return digest(self._batches) if is_telling else NO_INPUTS
 
 
 def _in_batches(tensors: Sequence[Tensor]) -> Iterator[list[Tensor]]:

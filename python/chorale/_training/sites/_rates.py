@@ -21,12 +21,11 @@ import collections
 import contextlib
 import copy
 import math
-import zlib
 from typing import AbstractSet, Any, Callable, Iterator, NamedTuple
 
 from torch.optim import Optimizer
 
-from ..model._replica import optimized
+from ..model._replica import digest, optimized
 from ._schedulers import NO_SCHEDULER, Schedule
 
 _LEAST_COUNTS_PER_STEP = 0.9  # A script may omit the scheduler's step after an overflow.
@@ -106,7 +105,7 @@ class _Update(NamedTuple):
 def _checksum(updates: list[_Update]) -> int:
     """The result is never NO_CHECKSUM."""
     rates = [float(rate or 0) for each in updates for rate in each.rates]
-    return 1 + zlib.crc32(repr(rates).encode()) % _CHECKSUMS
+    return 1 + digest(rates) % _CHECKSUMS
 
 
 class Rates:

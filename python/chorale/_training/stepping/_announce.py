@@ -16,7 +16,6 @@ from ..context._context import Context
 from ..context._record import BY_LIBRARY, BY_TORCH, Route
 from ..engines._engines import Engine
 from ..model._replica import Replica
-from ..model._sharded import is_sharded
 
 _BY_FSDP = Route(BY_TORCH, wire=None, schedule="FSDP2's own collectives")
 # These parts of a group's description are internal, or do not apply to a method's exchanges.
@@ -55,7 +54,6 @@ class Announcer:
         self._replica = replica
         self._number = number
         self._claims = context.claims.covering(replica.trained)
-        self._has_shards = any(is_sharded(parameter) for parameter in replica.trained)
         self._reported: list[Route] = []
         self._has_printed_banner = False
 
@@ -97,7 +95,7 @@ class Announcer:
         if not engine.is_plain:
             return engine.routes
         routes = [route for claim in self._claims for route in claim.routes]
-        if self._has_shards:
+        if self._replica.has_shards:
             routes.append(_BY_FSDP)
         return list(dict.fromkeys(routes))
 

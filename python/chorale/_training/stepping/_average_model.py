@@ -14,8 +14,7 @@ from typing import Any, Callable, Iterator
 import torch
 from torch import Tensor
 
-from ..._bindings import _library
-from ..checks._outputs import OutputWatch
+from ..checks._output_watch import OutputWatch
 from ..context import _console, _host
 from ..context._context import Context
 from ..context._ranks import Ranks
@@ -79,12 +78,9 @@ class AverageModel:
             if engine.exact or engine.asynchronous:
                 return self._compute(engine)
             # These are the bits that a save gets.
-            tensors = self._replica.values + self._replica.statistics()
-            flat = flatten(tensors, torch.float32)
-            group = self._context.group(self._ranks)
-            with self._context.tally.left_out(group):
-                _host.exact_mean(group, flat, engine.is_alive())
-            return unflatten(flat, [tensor.shape for tensor in tensors])
+            with self._context.tally.left_out(self._context.group(self._ranks)):
+                tensors = self._replica.values + self._replica.statistics()
+                return self._mean(tensors, torch.float32, engine)
 
     def become_final(self, engine: Engine, steps: int) -> None:
         """Evaluate the last average, and put it into the model.
@@ -110,24 +106,16 @@ class AverageModel:
         if engine.is_plain and not self._replica.statistics():
             return self._replica.values
         with self._context.tally.left_out(self._context.group(self._ranks)):
-            statistics = self._mean_statistics(engine)
+            statistics = self._mean(self._replica.statistics(), torch.float64, engine)
             if engine.is_plain:  # The models are equal, and a float32 copy could round them.
                 return self._replica.values + statistics
             return unflatten(engine.average(), self._replica.shapes) + statistics
 
-    def _mean_statistics(self, engine: Engine) -> list[Tensor]:
-        statistics = self._replica.statistics()
-        if not statistics:
-            return []
-        # The last element of the sum counts the workers that are alive.
-        one = torch.ones(1, dtype=torch.float64, device="cpu")
-        own = torch.cat([flatten(statistics, torch.float64), one])
-        if not engine.is_alive():
-            own.zero_()
-        group = self._context.group(self._ranks)
-        total = _host.allreduce(group, "ring", own, _library.F64, "sum")
-        mean = total[:-1] / total[-1]
-        return unflatten(mean, [buffer.shape for buffer in statistics])
+    def _mean(self, tensors: list[Tensor], dtype: torch.dtype, engine: Engine) -> list[Tensor]:
+        flat = flatten(tensors, dtype)
+        if tensors:
+            _host.exact_mean(self._context.group(self._ranks), flat, engine.is_alive())
+        return unflatten(flat, [tensor.shape for tensor in tensors])
 
     @contextlib.contextmanager
     def _without_ddps_broadcast(self) -> Iterator[None]:

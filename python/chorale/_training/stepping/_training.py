@@ -35,13 +35,12 @@ import chorale
 from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit, _turns
 from ..checks import _last_facts, _sameness
-from ..checks._agreement import RankAgreement
 from ..checks._buffers import EqualBuffers
 from ..checks._outputs import Outputs
 from ..checks._rules import Rules, is_audit_due
 from ..context import _host, _record
 from ..context._context import Context, allreduce_of
-from ..context._findings import listed
+from ..context._findings import Rule, listed
 from ..context._ranks import Ranks, spacing
 from ..context._settings import python_file
 from ..engines import _exchanges
@@ -98,7 +97,6 @@ class Training:
         self.engine: Engine | None = None
         self._peers: Peers | None = None  # those of the latest engine that exchanges
         self._announcer: Announcer | None = None  # It exists once a method has begun.
-        self._rank_agreement: RankAgreement | None = None  # So does this.
 
         self.steps = 0  # including those before a resume
         self.began = False  # It has begun a step in this process.
@@ -119,7 +117,8 @@ class Training:
         self.inherited_steps = 0  # those that the lane's earlier trainings have made
 
         watch = trainings.output_watch
-        self.outputs = Outputs(context, watch, self)
+        self.outputs = Outputs(context, self, watch.modules)
+        watch.add(self.outputs)
         self.average = AverageModel(
             context, watch, replica, self.ranks, choices.evaluate, trains_alone=not self.spec
         )
@@ -217,9 +216,17 @@ class Training:
         earlier.close()
         goes_on = handover is not None and self.open().take_over(handover)
         if old is not None and old.keeps_state and not goes_on:
-            self.context.warn(f"{change}: {self.spec} starts anew")
+            cure = "let DDP and the optimizer have all parameters from the start, and then freeze"
+            self.report_restart(old, f"{change}: {self.spec} starts anew: {cure}")
         elif old is not None and old.has_residuals:
             self.context.warn(f"{change}: the residuals of {old.wire} start at 0")
+
+    def report_restart(self, engine: Engine, text: str) -> None:
+        """The method starts anew. Without a state of its own, it loses only its phase."""
+        if engine.keeps_state:
+            self.context.findings.stop(Rule.KEEPS_STATE, text)
+        else:
+            self.context.warn(text)
 
     def _check_has_effect(self, engine: Engine) -> None:
         """One replica of several ranks exchanges nothing, but an outer step still changes it."""
@@ -268,9 +275,7 @@ class Training:
         context.tally.position = self.steps
         context.tally.has_several_replicas |= len(self.ranks) > 1
         context.collectives.note_step()
-        self._rank_agreement = self.rules.compare_ranks(
-            self._ranks_kept_equal(engine), self.number, engine.is_plain
-        )
+        self.rules.compare_ranks(self._ranks_kept_equal(engine), self.number, engine.is_plain)
         self.outputs.begin_training(engine)
         if not context.is_synchronous(spec):
             self.rules.check_layers(spec, self.ranks)
@@ -372,7 +377,7 @@ class Training:
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._take_final_average(engine)
                     self._note_idle_step(engine)
-                self.outputs.end_step(engine)
+                self._trainings.output_watch.end_step(self.outputs)
         self._count_step()
         self._trainings.note_step(self)
         if not engine.asynchronous:
@@ -380,7 +385,7 @@ class Training:
         return result
 
     def _count_step(self) -> None:
-        if self._rank_agreement is None:
+        if not self.spec:
             return
         self.context.tally.steps += 1
         self.context.tally.passes_before_steps.append(self.context.tally.passes)
@@ -429,10 +434,11 @@ class Training:
 
     def _start_anew(self) -> None:
         """Undo finish_with_another(), whose prediction of the last step was wrong."""
-        self.context.warn(
+        text = (
             f"an optimizer steps after another has reached --steps={self.context.settings.steps}: "
-            f"{self.spec} starts anew from the average model"
+            f"{self.spec} starts anew from the average model: step at regular intervals"
         )
+        self.report_restart(self.open(), text)
         self.close()
         # The simulator times the earlier steps under the old number.
         self.number = self._trainings.add(self, self.replica.optimizer)
@@ -493,6 +499,7 @@ class Training:
         """
         if self.finished:
             return
+        self._trainings.output_watch.judge_traces()
         self.outputs.end_training(script_goes_on=extensible)
         self.leave()
         if self.engine is None and not self.began:
@@ -540,8 +547,8 @@ class Training:
 
     def compare_ranks(self, follows_step: bool) -> None:
         """Offer the last weights to the ranks that DDP or FSDP2 keeps equal, without waiting."""
-        if self._rank_agreement is not None:
-            self._rank_agreement.end(self.steps if follows_step else None)
+        if self.rules.ranks is not None:
+            self.rules.ranks.end(self.steps if follows_step else None)
 
     def finish_with_another(self) -> None:
         """Finish because another optimizer has reached --steps. A further step starts anew."""

@@ -13,7 +13,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from ... import Error
 from ..checks._coverage import Coverage
-from ..checks._outputs import OutputWatch
+from ..checks._output_watch import OutputWatch
 from ..context._context import Context
 from ..engines._engines import Engine
 from ._idle_steps import IdleSteps

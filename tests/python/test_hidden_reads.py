@@ -1,0 +1,266 @@
+"""Reads that no call announces: evaluations without eval(), and moving averages in containers."""
+
+import copy
+import functools
+import io
+import unittest
+from unittest import mock
+
+import numpy
+import torch
+import torch.distributed as dist
+from torch.nn import functional
+from torch.nn.parallel import DistributedDataParallel as DDP
+
+import chorale.torch
+from chorale._training.exchanging._snapshots import Snapshots
+from tests.python.generated.messages import warnings
+from tests.python.launchers import launched
+from tests.python.test_average_model import HELD_OUT, network, step
+from tests.python.test_method import assert_close
+from tests.python.test_reads import DECAY, DILOCO, floats
+
+STEPS = 34
+
+
+def start():
+    dist.init_process_group("gloo")
+    model = DDP(network(normalizes=False))
+    return model, torch.optim.SGD(model.parameters(), lr=0.05, momentum=0.5)
+
+
+def error_of(model):
+    return functional.mse_loss(model(HELD_OUT), torch.ones(len(HELD_OUT), 1)).item()
+
+
+def error_at(weights):
+    model = network(normalizes=False)
+    torch.nn.utils.vector_to_parameters(torch.tensor(weights).float(), model.parameters())
+    return error_of(model)
+
+
+def counting_averages():
+    average = Snapshots._average
+    return mock.patch.object(Snapshots, "_average", autospec=True, side_effect=average)
+
+
+def evaluates(rank, size, before=(), after=(), ranks=(0,), mode=torch.no_grad):
+    """Return the own weights after each step, and the scores by the steps that preceded them."""
+    model, optimizer = start()
+    own, scores = [floats(model.parameters())], {}
+    for number in range(STEPS):
+        if number in before and rank in ranks:
+            with mode():
+                scores[number] = error_of(model)
+        step(model, optimizer, rank, number)
+        own.append(floats(model.parameters()))
+        if number + 1 in after and rank in ranks:
+            with mode():
+                scores[number + 1] = error_of(model.module)
+    return own, scores
+
+
+def teaches(rank, size, kind):
+    """Return the last weights, and how often the workers have averaged their models."""
+    model, optimizer = start()
+    teacher = copy.deepcopy(model.module).eval()
+    torch.manual_seed(rank)
+    inputs, targets = torch.randn(8, 4), torch.randn(8, 1)
+    with counting_averages() as calls:
+        for number in range(STEPS):
+            if kind == "late pseudo-labels" and number >= 5:
+                with torch.no_grad():
+                    targets = model(inputs).tanh()
+                    print("confidence", targets.mean())
+            if kind == "rollouts" and number % 7 == 0:
+                with torch.inference_mode():
+                    actions = [model(each).argmax().item() + model(each).item() for each in inputs]
+                targets = torch.tensor(actions).view(-1, 1) + 1
+            outputs = model(inputs + torch.randn(8, 4))
+            if kind == "mean teacher":
+                with torch.no_grad():
+                    targets = teacher(inputs) + rank
+            optimizer.zero_grad()
+            functional.mse_loss(outputs, targets).backward()
+            optimizer.step()
+            if kind == "mean teacher":
+                for old, new in zip(teacher.parameters(), model.parameters()):
+                    old.data.lerp_(new.data, 1 - DECAY)
+            if kind == "mean teacher" and rank == 0 and number == 14:
+                teacher.state_dict()
+    assert type(targets) is torch.Tensor
+    return floats(model.parameters()), calls.call_count
+
+
+class WithoutEval(unittest.TestCase):
+    def test_an_evaluation_scores_the_average_and_changes_no_training(self):
+        unread = [own for own, _ in launched(3, evaluates, DILOCO).results]
+        right = [error_at(weights) for weights in numpy.mean(unread, 0)]
+        for choices in (
+            dict(after=(3, 17, STEPS)),
+            dict(after=(1, 2, 25), ranks=range(3), mode=torch.inference_mode),
+            dict(before=(0, 7, 14), ranks=(1,), mode=lambda: torch.set_grad_enabled(False)),
+            dict(before=(0, 13), after=(STEPS,), ranks=range(3)),
+        ):
+            with self.subTest(choices):
+                run = launched(3, functools.partial(evaluates, **choices), DILOCO)
+                self.assertEqual([own for own, _ in run.results], unread)
+                scores = run.results[choices.get("ranks", [0])[0]][1]
+                self.assertEqual(len(scores), 3)
+                assert_close(list(scores.values()), [right[steps] for steps in scores], 1e-5)
+                self.assertEqual(warnings(run.output), [])
+
+    def test_a_score_of_the_own_model_stops_the_run(self):
+        run = launched(3, functools.partial(evaluates, before=(7,)), DILOCO, code=1)
+        self.assertRegex(run.output, r"test_hidden_reads.py:\d+: .* own model.* call eval\(\)")
+
+    def test_a_pass_that_belongs_to_a_step_keeps_the_own_model(self):
+        for kind, reads in ("late pseudo-labels", 0), ("rollouts", 0), ("mean teacher", 2):
+            with self.subTest(kind):
+                work = functools.partial(teaches, kind=kind)
+                own = launched(3, work, DILOCO, "--own-model").results
+                found = launched(3, work, DILOCO).results
+                self.assertEqual(found, [(weights, reads) for weights, _ in own])
+
+    @unittest.skipUnless(hasattr(torch, "compile"), "this torch cannot compile")
+    def test_a_compiled_model_is_evaluated_and_taught_without_compiling_in_each_step(self):
+        def work(rank, size):
+            model, optimizer = start()
+            graphs = []
+            compiled = torch.compile(model.module, backend=lambda g, _: graphs.append(g) or g)
+            loss_of = torch.compile(functional.mse_loss, backend="eager")
+            for number in range(7):
+                with torch.no_grad():
+                    targets = compiled(HELD_OUT) + rank
+                optimizer.zero_grad()
+                loss_of(compiled(HELD_OUT + number), targets).backward()
+                optimizer.step()
+            with torch.no_grad():
+                score = error_of(compiled)
+            with chorale.torch.common_model(model):
+                return score, error_of(model.module), len(graphs)
+
+        for score, right, graphs in launched(2, work, DILOCO).results:
+            self.assertAlmostEqual(score, right, places=6)
+            self.assertLessEqual(graphs, 4)
+
+
+class Shadow:
+    """The usual class for a moving average in a dictionary."""
+
+    def __init__(self, model):
+        self.tensors = {name: p.data.clone() for name, p in model.named_parameters()}
+
+    def update(self, model):
+        for name, p in model.named_parameters():
+            self.tensors[name] = DECAY * self.tensors[name] + (1 - DECAY) * p.data
+
+
+class InList:
+    def __init__(self, model):
+        self.tensors = [p.detach().clone() for p in model.parameters()]
+
+    def update(self, model):
+        self.tensors = [
+            e.lerp(p.detach(), 1 - DECAY) for e, p in zip(self.tensors, model.parameters())
+        ]
+
+
+class InState:
+    def __init__(self, model):
+        self.tensors = copy.deepcopy(model.state_dict())
+
+    def update(self, model):
+        for name, value in model.state_dict().items():
+            self.tensors[name].lerp_(value, 1 - DECAY)
+
+
+def listed(tensors):
+    return list(tensors.values() if isinstance(tensors, dict) else tensors)
+
+
+def by_saving(model, tensors):
+    file = io.BytesIO()
+    torch.save({"ema": tensors, "epoch": 1}, file)
+    file.seek(0)
+    return error_at(floats(listed(torch.load(file)["ema"])))
+
+
+def by_swapping(model, tensors):
+    backup = [p.data for p in model.parameters()]
+    for p, average in zip(model.parameters(), listed(tensors)):
+        p.data = average
+    with torch.no_grad():
+        score = error_of(model)
+    for p, own in zip(model.parameters(), backup):
+        p.data = own
+    return score
+
+
+def by_loading(model, tensors, into_model=False):
+    backup = copy.deepcopy(model.state_dict())
+    target = model if into_model else network(normalizes=False)
+    target.load_state_dict(dict(zip(backup, listed(tensors))))
+    score = error_of(target.eval())
+    model.train().load_state_dict(backup)
+    return score
+
+
+READERS = {
+    5: by_saving,
+    13: by_swapping,
+    22: by_loading,
+    27: functools.partial(by_loading, into_model=True),
+    STEPS: by_saving,
+}
+
+
+def keeps_average(rank, size, kind, ranks=range(3), readers=READERS):
+    model, optimizer = start()
+    average = kind(model.module)
+    own, scores = [floats(model.parameters())], {}
+    with counting_averages() as calls:
+        for number in range(1, STEPS + 1):
+            if rank == 0:  # These look like moving averages, but are none.
+                _before = [p.detach().clone() for p in model.parameters()]
+            step(model, optimizer, rank, number)
+            own.append(floats(model.parameters()))
+            if rank in ranks:
+                average.update(model.module)
+            if rank == 0 and number in readers:
+                scores[number] = readers[number](model.module, average.tensors)
+                _best = copy.deepcopy(model.state_dict())
+    return own, scores, calls.call_count
+
+
+class InContainers(unittest.TestCase):
+    def test_an_ema_is_that_of_the_average_model_and_changes_no_training(self):
+        plain = functools.partial(keeps_average, kind=Shadow, ranks=(), readers={})
+        unread = [own for own, _, _ in launched(3, plain, DILOCO).results]
+        right, *means = numpy.mean(unread, 0)
+        errors = {}
+        for number, mean in enumerate(means, 1):
+            right = DECAY * right + (1 - DECAY) * mean
+            errors[number] = error_at(right)
+        for kind in Shadow, InList, InState:
+            with self.subTest(kind):
+                results = launched(3, functools.partial(keeps_average, kind=kind), DILOCO).results
+                self.assertEqual([own for own, _, _ in results], unread)
+                _, scores, averages = results[0]
+                assert_close(list(scores.values()), [errors[each] for each in READERS], 1e-5)
+                self.assertLessEqual(averages, len(READERS) + 2)
+
+    def test_an_ema_of_one_workers_weights_is_refused_early(self):
+        work = functools.partial(keeps_average, kind=Shadow, ranks=[0])
+        self.assertIn("step 3: rank 0 updates a copy", launched(3, work, DILOCO, code=1).output)
+
+    def test_a_copy_of_the_parameters_is_saved_as_the_average(self):
+        def work(rank, size):
+            model, optimizer = start()
+            for number in range(3):
+                step(model, optimizer, rank, number)
+            copies = {name: p.detach().clone() for name, p in model.named_parameters()}
+            return floats(model.parameters()), by_saving(model, copies)
+
+        own, saved = zip(*launched(3, work, DILOCO).results)
+        assert_close(saved, [error_at(numpy.mean(own, 0))] * 3, 1e-5)
