@@ -21,6 +21,7 @@ from .._bindings import _traffic
 from .._bindings._traffic import Traffic
 from .._common import spec
 from .._common.faults import Rule
+from ._memory import print_once
 
 # Finalizers with a higher priority run first, and _bindings/_exit.py closes the groups at 100.
 _BEFORE_GROUPS_CLOSE = 110
@@ -54,6 +55,8 @@ class WireReport:
         self._has_overflowed = False
         self._has_lost_vector = False
         self._is_f16 = spec.parse(wire)[0] == "f16" and group.size > 1
+        if group.rank == 0 and _traffic.stays_within_node(group, wire):
+            print_once(f"{wire} encodes only between nodes, so the workers of this one send f32")
         # Both count for each length of a vector.
         self._inspections: collections.Counter[int] = collections.Counter()
         self._losses: collections.Counter[int] = collections.Counter()

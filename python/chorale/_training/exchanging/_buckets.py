@@ -137,6 +137,8 @@ class BucketHook:
         obstacle = f"{type_name(dtype)} gradients"
         if dtype == torch.float64:
             self._note_route(route, obstacle, _USE_COMMON_TYPES)
+        elif _traffic.has_pages(self._group, self._wire or "f32"):
+            self._add_route(route)  # Such a format leaves short buckets as they are, by design.
         else:  # For a 16-bit type, only the schedule can stand in the way of a format.
             obstacle += f" under {resolved.schedule}, which sends partial sums"
             self._note_route(route, obstacle, _USE_WHOLE_INPUTS)
@@ -155,11 +157,15 @@ class BucketHook:
             return None
         return _Program(steps, summed_type, _batches.sent_bytes(steps, summed_type))
 
+    def _add_route(self, route: Route) -> None:
+        if route not in self._claim.routes:
+            self._claim.routes.append(route)
+
     def _note_route(self, route: Route, obstacle: str, fix: str) -> None:
         """The two texts are for the warning, in case that the route lacks the chosen format."""
         if route in self._claim.routes:
             return
-        self._claim.routes.append(route)
+        self._add_route(route)
         chosen = specs.parse(self._wire or "f32")[0]
         used = specs.parse(route.wire or "")[0]
         if chosen not in ("f32", used) and self._group.size > 1 and fix not in self._advised:

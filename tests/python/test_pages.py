@@ -1,0 +1,81 @@
+"""Wire formats with pages under DDP, in methods and in chorale.simulate."""
+
+import os
+import unittest
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.nn.parallel import DistributedDataParallel as DDP
+
+from tests.python.launchers import launched, simulated
+from tests.python.support import Job
+
+WIDTH = 8192
+ONE_NODE = "quantized encodes only between nodes, so the workers of this one send f32"
+
+
+def input_of(rank):
+    return torch.randn(WIDTH, generator=torch.Generator().manual_seed(rank))
+
+
+def train(backend="gloo", nodes=None, width=WIDTH):
+    """Return a script whose worker r is on nodes[r], and whose result is its weights.
+
+    Each worker's gradient is its input, and two steps move the weights by minus the mean.
+    """
+
+    def work(rank, size):
+        if nodes:
+            os.environ["CHORALE_NODE"] = nodes[rank]
+        dist.init_process_group(backend)
+        layer = nn.Linear(width, 1, bias=False)
+        nn.init.zeros_(layer.weight)
+        model = DDP(layer)
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
+        for _ in range(2):
+            optimizer.zero_grad()
+            model(input_of(rank)[:width]).sum().backward()
+            optimizer.step()
+        return layer.weight.flatten().tolist()
+
+    return work
+
+
+class Pages(unittest.TestCase):
+    def error_of(self, results):
+        """Return the relative squared error of the weights, which must be equal on all workers."""
+        self.assertEqual(results, [results[0]] * len(results))
+        weights = torch.tensor(results[0])
+        exact = -sum(map(input_of, range(len(results))))[: len(weights)] / len(results)
+        return float((weights - exact).square().sum() / exact.square().sum())
+
+    def test_the_backend_compresses_between_nodes(self):
+        job = Job(3, train("chorale", "aab"), CHORALE_WIRE="quantized")
+        self.assertTrue(1e-4 < self.error_of(job.results) < 0.03)
+        self.assertNotIn(ONE_NODE, job.output)
+
+    def test_real_and_simulated_workers_get_the_same_bits(self):
+        for method in "auto", "diloco:period=1,rate=1,momentum=0":
+            real = launched(3, train(nodes="abc"), method, "--wire=quantized")
+            self.assertTrue(1e-4 < self.error_of(real.results) < 0.05, method)
+            run = simulated(3, train(), method, "--wire=quantized")
+            self.assertEqual(run.results, real.results, method)
+            sent = run.column("bytes_per_worker")
+            nominal = 2 * 2 / 3 * WIDTH * 4 / 8
+            self.assertAlmostEqual((sent[2] - sent[1]) / nominal, 1, delta=0.02, msg=method)
+            self.assertNotIn(ONE_NODE, real.output + run.output)
+
+    def test_one_node_sends_f32_and_says_so_once(self):
+        for run in (
+            launched(3, train(), "ring", "--wire=quantized"),
+            Job(3, train("chorale"), CHORALE_WIRE="quantized"),
+        ):
+            self.assertLess(self.error_of(run.results), 1e-12)
+            self.assertEqual(run.output.count(ONE_NODE), 1, run.output)
+            self.assertNotIn("does not apply", run.output)
+
+    def test_a_short_bucket_is_exact_without_a_warning(self):
+        run = launched(3, train(nodes="aab", width=1023), "ring", "--wire=mxfp4")
+        self.assertLess(self.error_of(run.results), 1e-12)
+        self.assertNotIn("does not apply", run.output)
