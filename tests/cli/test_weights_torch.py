@@ -72,6 +72,7 @@ class Torch(InFolder):
             ("resnet20", resnet20()),
             ("resnet18", torchvision.models.resnet18(num_classes=5)),
         ):
+            Path("m.safetensors").unlink(missing_ok=True)
             self.result(
                 f"train -n 3 --allreduce=gossip --model={name} --image-size=32 --data=set "
                 "--batch=4 --steps=4 "

@@ -325,4 +325,5 @@ class Optimizers(unittest.TestCase):
             dist.barrier()
             return found
 
-        assert_close(launched(4, work, "local:period=3").results, Job(4, work).results)
+        on_equal_batches = launched(4, work, "local:period=3", "--allow=equal-batches")
+        assert_close(on_equal_batches.results, Job(4, work).results)

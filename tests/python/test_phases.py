@@ -220,7 +220,12 @@ class MoreWorkers(unittest.TestCase):
 
         with tempfile.TemporaryDirectory() as folder:
             first, second = (
-                launched(size, functools.partial(work, folder=folder, resumes=resumes), DILOCO)
+                launched(
+                    size,
+                    functools.partial(work, folder=folder, resumes=resumes),
+                    DILOCO,
+                    "--allow=equal-batches",
+                )
                 for size, resumes in ((2, False), (5, True))
             )
         self.assertIn("keeps its shared model and outer momentum", second.output)
