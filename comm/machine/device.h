@@ -116,7 +116,7 @@ struct device {
     struct topology_pci pci;
 };
 
-#define DEVICE_MODULE_VERSION 7u
+#define DEVICE_MODULE_VERSION 8u
 #define DEVICE_MODULE_SYMBOL "chorale_device"
 
 struct device_request {
