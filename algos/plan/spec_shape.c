@@ -1,6 +1,8 @@
 /* spec_shape.c - the schedule of a spec, for a method that of its main exchange. */
 #include "algos/plan/spec_shape.h"
 
+#include <assert.h>
+
 #include "algos/interpreter/paging.h"
 #include "algos/mixing/mixing.h"
 
@@ -104,6 +106,7 @@ enum status spec_shape_paged(const struct spec *spec, const struct shape_request
     struct shape_request own = *request;
     own.rounds_between_nodes = paging_applies(page, request->layout, request->count);
     TRY(spec_shape_for(spec, &own, shape));
+    assert(*shape != NULL);
     const bool is_gossip = ((*shape)->traits & TRAIT_MIXING) != 0; /* wire_format_check() refuses it. */
     if (own.rounds_between_nodes && !is_gossip)
         return paging_adapt(request->layout, page, shape);
