@@ -92,7 +92,7 @@ class Inputs(WithStudies):
 
     def test_an_edit_during_the_study_stops_it(self):
         def cached(key, compute, _shelf):
-            folder = self.folder / f"cached-{key[0][0]}"
+            folder = self.folder / f"cached-{key[0][-1]}"
             folder.mkdir()
             return compute(folder), folder
 
