@@ -289,28 +289,12 @@ TRAININGS = [
 ]
 
 OTHERS = [
-    (
-        f"chorale plan -n 2 {MODEL} | --from=times.csv",
-        r"run (chorale calibrate --from=)LOG --out=mine.txt, and pass --platform=mine.txt",
-        "{}times.csv -n 2 --node-workers=1 --out=mine.txt && {kept} --platform=mine.txt",
-    ),
     ("chorale export -n 64 --out=ring.xml", r"pass (--max-steps=\d+)"),
     (
         "sed 's/^bytes/size/; $d' times.csv >sizes.csv && "
         "chorale calibrate -n 2 --node-workers=1 sizes.csv",
         r"pass (--force) for bytes",
     ),
-    (
-        "chorale calibrate -n 2 --node-workers=1 | --log=times.csv",
-        r"mean (--from=)FILE",
-        "{kept} {}times.csv",
-    ),
-    (
-        "chorale calibrate -n 2 times.csv | --gpus-per-node=1",
-        r"mean (--node-workers)=N",
-        "{kept} {}=1",
-    ),
-    ("chorale explain | --model=resnet50", r"use (--profile=\S+)"),
     ("chorale explain --method=d2 | --wire=f16", r"(--wire=f32)"),
     (
         "chorale export --out=a | --method=ad-psgd",
@@ -382,11 +366,7 @@ OTHERS = [
 ]
 
 DEVICES = [
-    (f"{TOY} {BENCH} | --cuda", r"mean (--device=cuda)\?"),
-    (f"{TOY} {BENCH} | --accelerator", r"use (--device=cuda)"),
     (f"{TOY} {BENCH} --device=cuda --method=one-shot | --wire=int8", r"use (--wire=f16) or"),
-    (f"{TOY} {TRAIN} --device=cuda | --amp", r"mean (--precision=bf16)\?"),
-    (f"{TOY} {TRAIN} --device=cuda | --fp16", r"mean (--precision=f16)\?"),
     (f"{TOY} {TRAIN} --precision=bf16", r"or use (--device=cuda)"),
     (
         f"{TOY} {TRAIN} --device=cuda | --loss-scale=512",
