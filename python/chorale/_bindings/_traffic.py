@@ -89,7 +89,8 @@ def format_name(group: chorale.Group) -> str:
 
 def has_pages(group: chorale.Group, wire: str) -> bool:
     """`wire` is the group's format. Only a format with pages leaves a single float as it is."""
-    return group.size > 1 and format_name(group) == "f32" != specs.parse(wire)[0]
+    is_lossy = specs.parse(wire)[0] != "f32"
+    return is_lossy and group.size > 1 and format_name(group) == "f32"
 
 
 def stays_within_node(group: chorale.Group, wire: str) -> bool:

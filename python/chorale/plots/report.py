@@ -145,7 +145,7 @@ steps. <code>chorale study</code> compares accuracies after equal times.</p>{dou
 def picture(png: bytes | None, description: str = "Step time and efficiency by algorithm") -> str:
     """Embed the plot, or return a note if it is missing."""
     if png is None:
-        return '<p class="note">There is no picture: python/chorale/chorale plot draws it.</p>'
+        return '<p class="note">There is no picture: chorale plot draws it.</p>'
     data = base64.b64encode(png).decode("ascii")
     return f'<img alt="{description}" src="data:image/png;base64,{data}">'
 
