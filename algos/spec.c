@@ -611,6 +611,7 @@ enum status spec_copy(const struct spec *from, struct spec *to)
 {
     enum status status;
     *to = named_like(from);
+    to->states_inner = from->states_inner;
     TRY_TO(failed, begin_options(to));
     TRY_TO(failed, inherit_options(from, to));
     TRY_TO(failed, copy_attachments(from->attachments, to));
@@ -665,14 +666,13 @@ enum status spec_resolve(struct spec *spec, bool can_predict)
     return STATUS_OK;
 }
 
-enum status spec_resolved_name(const char *name, struct text *text)
+enum status spec_use_pages(struct spec *spec, size_t page)
 {
-    struct spec resolved;
-    TRY(spec_parse(name, &resolved));
-    const enum status status = spec_resolve(&resolved, true);
-    spec_canonical(&resolved, text);
-    spec_release(&resolved);
-    return status < 0 ? status : text_check(text);
+    const bool has_allreduce = spec->kind == SPEC_METHOD && entry_of(spec->table, "inner") != NULL;
+    if (page == 0 || !has_allreduce || entry_of(spec->table, "graph") != NULL)
+        return STATUS_OK;
+    spec->states_inner = true;
+    return option_given(&spec->options, "inner") ? STATUS_OK : option_set(&spec->options, "inner", "auto");
 }
 
 /* ---- canonical spelling ---- */
@@ -681,7 +681,8 @@ enum status spec_resolved_name(const char *name, struct text *text)
 static bool is_non_default(const struct spec *spec, size_t i)
 {
     const char *text = spec->options.text[i], *standard = spec->options.table[i].default_text;
-    const bool has_fixed_default = standard != NULL && chosen_value(spec, i, true) == NULL;
+    const bool depends_on_wire = spec->states_inner && strcmp(spec->table[i].key, "inner") == 0;
+    const bool has_fixed_default = standard != NULL && !depends_on_wire && chosen_value(spec, i, true) == NULL;
     return text != NULL && (!has_fixed_default || strcmp(text, standard) != 0);
 }
 

@@ -35,6 +35,7 @@ struct spec {
     struct option *table;                  /* all options that this spec accepts */
     struct option_values options;          /* option values; a nested spec is stored as a string */
     const struct attachments *attachments; /* input files, including those of nested specs; NULL if none */
+    bool states_inner;                     /* the canonical spelling keeps inner=ring; see spec_use_pages() */
     struct region memory;
 };
 
@@ -71,8 +72,10 @@ enum status spec_copy(const struct spec *from, struct spec *to) MUST_CHECK;
 void spec_canonical(const struct spec *spec, struct text *text);
 /* Set a method's open options that are still unset, so that the spec states what runs. Other specs do not change. */
 enum status spec_resolve(struct spec *spec, bool can_predict) MUST_CHECK;
-/* Append the canonical spelling that the spec `name` has after spec_resolve() for the default optimizer, SGD. */
-enum status spec_resolved_name(const char *name, struct text *text) MUST_CHECK;
+/* Adapt a method to a wire format with `page` values per page, which is 0 for a format without pages. Under pages, a
+ * ring's error grows with the number of nodes, so `inner` defaults to auto, and the canonical spelling always states it.
+ * Only a method whose main exchange is `inner` changes. plan_use_wire() calls this for a plan's own spec. */
+enum status spec_use_pages(struct spec *spec, size_t page) MUST_CHECK;
 const char *spec_name(const struct spec *spec); /* the name alone */
 
 static inline bool spec_option_nests(const struct option *entry)

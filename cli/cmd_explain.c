@@ -186,6 +186,17 @@ static enum status read_specs(const struct option_values *options, struct spec *
     return spec_list_parse_collectives(option_text(options, "collective"), specs, count);
 }
 
+static enum status adapt_to_wire(const char *text, struct spec *specs, size_t count)
+{
+    struct wire_format wire;
+    TRY(wire_format_parse(text, &wire));
+    const size_t page = wire_format_page(&wire);
+    wire_format_release(&wire);
+    for (size_t i = 0; i < count; i++)
+        TRY(spec_use_pages(&specs[i], page));
+    return STATUS_OK;
+}
+
 /* A spec without a schedule gets no estimate; explain_spec() reports any error. */
 static void print_estimate(const struct spec *spec, const struct layout *layout, size_t count)
 {
@@ -286,6 +297,8 @@ static enum status explain(const struct option_values *options)
     struct tensors tensors = {0};
     TRY_TO(done, program_counts(option_text(options, "workers"), SIM_WORKERS_MOST, &counts, &count));
     TRY_TO(done, read_specs(options, &specs, &spec_count));
+    if (option_given(options, "wire"))
+        TRY_TO(done, adapt_to_wire(option_text(options, "wire"), specs, spec_count));
     TRY_TO(done, read_model(options, &tensors));
     if (option_given(options, "platform"))
         TRY_TO(done, program_platforms(option_text(options, "platform"), &platforms, &platform_count));

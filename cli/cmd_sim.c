@@ -764,6 +764,8 @@ static enum status sim_grid(struct run *run, const struct grid *grid)
     print_head(run);
     for (size_t s = 0; s < grid->spec_count; s++) {
         TRY(choose_wire(run, &grid->specs[s]));
+        if (!option_given(run->options, "choose")) /* The search must see that `inner` is open. */
+            TRY(spec_use_pages(&grid->specs[s], wire_format_page(&run->wire)));
         for (size_t i = 0; i < grid->count * grid->size_count; i++) {
             run->count = grid->sizes[i % grid->size_count] / 4;
             TRY(sim_one(run, &grid->specs[s], grid->counts[i / grid->size_count]));

@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "algos/plan/plan_routes.h"
+#include "algos/plan/spec_shape.h"
 
 /* f16 has no numbers between 0 and 6e-8, and a mean first divides by the worker count. With this factor on the
  * differences, 128 workers resolve 3e-8, and a difference of 255 still fits. */
@@ -132,9 +133,22 @@ static enum status add_reference(struct method_plan *plan)
     return STATUS_OK;
 }
 
+/* The main exchange gets the default algorithm of the formats with pages, unless the user has named one. */
+static enum status use_pages(struct method_plan *plan)
+{
+    struct spec *allreduce = &plan->carrier[0].allreduce;
+    const bool runs_algorithm = allreduce->algorithm != NULL && plan->gathering == NULL;
+    if (plan->page == 0 || !runs_algorithm)
+        return STATUS_OK;
+    TRY(spec_use_pages(&plan->spec, plan->page));
+    spec_release(allreduce);
+    return spec_main_exchange(&plan->spec, allreduce);
+}
+
 enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire)
 {
     plan->page = wire_format_page(wire);
+    TRY(use_pages(plan));
     if (!wire_format_spares_weights(wire))
         return STATUS_OK;
     if (plan->gathering != NULL) {

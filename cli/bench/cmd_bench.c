@@ -263,6 +263,8 @@ static enum status read_plan(struct plan *plan)
     if (counts != NULL)
         TRY(program_counts(counts, WORKERS_MOST, &plan->counts, &plan->count));
     TRY(read_settings(plan));
+    for (size_t i = 0; i < plan->spec_count; i++)
+        TRY(spec_use_pages(&plan->specs[i], wire_format_page(plan->settings.wire)));
     if (plan->settings.ordinary && strcmp(device, "cpu") != 0)
         return fail(STATUS_USAGE, "--memory=ordinary allocates host memory, so it cannot be used with --device=%s",
                     device);

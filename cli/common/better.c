@@ -12,7 +12,6 @@ static bool leaves_inner_open(const struct spec *spec)
            !option_given(&spec->options, "inner");
 }
 
-/* Where partial sums are rounded on each hop, accuracy decides, and the default is no rival. */
 enum status better_form(const struct advice_request *request, struct spec *spec, size_t *bucket)
 {
     struct advice_request wanted = *request;
@@ -21,16 +20,15 @@ enum status better_form(const struct advice_request *request, struct spec *spec,
         wanted.method = request->train.spec;
     else
         wanted.keeps |= KEEPS_SCHEDULE;
-    if (wanted.method != NULL && advice_rounds_between_nodes(request)) {
-        way.named = NULL;
-        way.outer = wanted.method;
-        strcpy(way.spec, ADVICE_FOR_PAGES);
-    }
     const unsigned all = KEEPS_SCHEDULE | KEEPS_BUCKET | KEEPS_OVERLAP;
     if (wanted.keeps != all && request->train.workers > 1)
         TRY(advice_improve(&wanted, &way));
     *bucket = way.bucket;
-    return candidate_spec(&way, spec);
+    TRY(candidate_spec(&way, spec));
+    const enum status status = spec_use_pages(spec, wire_format_page(request->train.network.wire));
+    if (status < 0)
+        spec_release(spec);
+    return status;
 }
 
 static enum status add_method(const struct spec *given, const struct candidate *way, struct text *text)

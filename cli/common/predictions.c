@@ -166,11 +166,18 @@ json_t *links_json(json_t *row, const struct platform *platform)
                        {"inter_rate", has_one_rate ? json_number(1 / platform->inter.seconds_per_byte) : json_null()});
 }
 
-static json_t *resolved_json(const char *spec)
+/* The simulator resolves open options for the default optimizer, SGD. */
+static json_t *resolved_json(const char *name, const struct wire_format *wire)
 {
-    struct text name = {0};
-    json_t *json = spec_resolved_name(spec, &name) >= 0 ? json_name(text_string(&name)) : NULL;
-    text_release(&name);
+    struct spec spec;
+    struct text resolved = {0};
+    if (spec_parse(name, &spec) < 0)
+        return NULL;
+    const bool is_resolved = spec_use_pages(&spec, wire_format_page(wire)) >= 0 && spec_resolve(&spec, true) >= 0;
+    spec_canonical(&spec, &resolved);
+    json_t *json = is_resolved && text_check(&resolved) >= 0 ? json_name(text_string(&resolved)) : NULL;
+    text_release(&resolved);
+    spec_release(&spec);
     return json;
 }
 
@@ -184,9 +191,10 @@ json_t *training_json(const struct sim_train_request *request, const char *name,
     json_t *row =
         prediction_json(&request->network, name, request->workers * shards, request->profile->parameters, &totals);
     return JSON_EXTEND(
-        row, {"resolved_method", resolved_json(name)}, {"step_ms", json_number(result->step_s * 1e3)},
-        {"compute_ms", json_number(result->compute_s * 1e3)}, {"exposed_ms", json_number(result->exposed_s * 1e3)},
-        {"images_per_s", json_number(result->images_per_s)}, {"efficiency", json_number(result->efficiency)},
+        row, {"resolved_method", resolved_json(name, request->network.wire)},
+        {"step_ms", json_number(result->step_s * 1e3)}, {"compute_ms", json_number(result->compute_s * 1e3)},
+        {"exposed_ms", json_number(result->exposed_s * 1e3)}, {"images_per_s", json_number(result->images_per_s)},
+        {"efficiency", json_number(result->efficiency)},
         {"slowest_steps_per_s", json_number(result->slowest_steps_per_s)},
         {"others_steps_per_s", json_number(result->others_steps_per_s)},
         {"run_s", request->steps > 0 ? json_number(result->run_s) : json_null()},

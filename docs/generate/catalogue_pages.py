@@ -125,7 +125,8 @@ exchanges.
 """
 METHOD_OPTIONS = """
 A method that averages over all workers has the option `inner`, which selects its
-[allreduce algorithm](algorithms.md), as in `diloco:inner=rhd`. A method that averages with
+[allreduce algorithm](algorithms.md), as in `diloco:inner=rhd`. With the wire formats
+`quantized` and `mxfp4`, its default is `auto`. A method that averages with
 neighbours has the option `graph`, which selects its [gossip graph](graphs.md). Some methods become
 asynchronous if you set one of these options to a [partner selection rule](partner-selection.md). A
 value that has options of its own needs brackets, as in `gossip:graph=[torus:rows=2]`.

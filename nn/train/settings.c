@@ -402,6 +402,7 @@ static enum status resolve_optimizer(const struct option_values *options, struct
 
 static enum status resolve_method(struct train_settings *settings)
 {
+    TRY(spec_use_pages(&settings->spec, wire_format_page(&settings->wire)));
     spec_canonical(&settings->spec, &settings->typed_method);
     TRY(text_check(&settings->typed_method));
     return spec_resolve(&settings->spec, !optimizer_needs_squares(&settings->optimizer));
@@ -638,9 +639,9 @@ enum status settings_parse(const struct option_values *options, struct train_set
     TRY(data_shard_parse(option_text(options, "shard"), &settings->shard, &settings->shard_alpha));
     TRY(resolve_eval(option_text(options, "eval"), settings));
     TRY(resolve_optimizer(options, settings));
-    TRY(resolve_method(settings));
     TRY(resolve_schedule(options, settings));
     TRY(resolve_exchange(options, settings));
+    TRY(resolve_method(settings));
     TRY(check_forward_overlap(settings));
     TRY(resolve_precision(options, settings));
     TRY(check_device(options, settings));

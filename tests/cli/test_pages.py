@@ -73,6 +73,33 @@ class Training(InFolder):
             "--nodes=1+3+2 --method=diloco:period=2,inner=auto --wire=quantized:bits=3.5"
         )
 
+    def test_a_method_uses_auto_unless_it_names_its_allreduce(self):
+        for method, wire in (
+            ("double-buffered:predict=none", "quantized"),
+            ("diloco:period=2", "mxfp4"),
+            ("slowmo:period=2", "quantized:bits=3"),
+        ):
+            run = f"{TRAIN} --nodes=5x1 {SIMULATED} --wire={wire} --method={method}"
+            plain, circulant, ring = (
+                self.result(run + inner)["parameter_hash"]
+                for inner in ("", ",inner=circulant", ",inner=ring")
+            )
+            self.assertEqual(plain, circulant, method)
+            self.assertNotEqual(plain, ring, method)
+
+    def test_a_resumed_run_keeps_its_allreduce(self):
+        run = f"{TRAIN} --nodes=5x1 {SIMULATED} --wire=quantized"
+        for typed, inner in ("db", "auto"), ("db:inner=ring", "ring"):
+            whole = self.result(f"{run} --method={typed} --checkpoint=2 --out={inner}")
+            resolved = f"double-buffered:inner={inner},predict=local"
+            self.assertEqual(whole["resolved_method"], resolved)
+            for number, method in enumerate(["", f"--method={typed}"]):
+                resume = f"--resume={inner}/checkpoint-000000002 --out={inner}{number}"
+                resumed = self.result(f"{run} {method} {resume}")
+                self.assertEqual(resumed["parameter_hash"], whole["parameter_hash"])
+        other = f"{run} --method=db --resume=ring/checkpoint-000000002 --out=other"
+        self.refused(other, "inner=ring")
+
     def test_the_statistics_of_batch_norms_are_averaged_exactly(self):
         """ResNet-20 has enough of them for pages. No message affects those of the first step."""
         words = TRAIN.replace("lenet", "resnet20").replace("--steps=4", "--steps=1")
@@ -129,6 +156,18 @@ class Simulation(InFolder):
         for wire, bits in ("quantized:bits=2.5", 2.5), ("quantized", 4), ("mxfp4", 4.25):
             sent = self.result(f"{ring} --wire={wire}")["bytes_sent_per_step"]
             self.assertAlmostEqual(sent / plain * 32 / bits, 1, delta=0.02, msg=wire)
+
+    def test_a_method_uses_auto_unless_it_names_its_allreduce(self):
+        methods = "db db:inner=rhd db:inner=ring".split()
+        options = " ".join(f"--method={method}" for method in methods)
+        sim = "sim train --platform=ethernet-1g --parameters=100k --pass=1us --nodes=8x1"
+        plain, halving, ring = self.result(f"{sim} {options} --wire=quantized")["rows"]
+        self.assertEqual(plain["step_ms"], halving["step_ms"])
+        self.assertGreater(ring["step_ms"], plain["step_ms"])
+        self.assertEqual(ring["allreduce"], "double-buffered:inner=ring")
+        self.assertEqual(ring["resolved_method"], "double-buffered:inner=ring,predict=local")
+        plain, _, ring = self.result(f"{sim} {options} --wire=f16")["rows"]
+        self.assertEqual(plain["step_ms"], ring["step_ms"])
 
     def test_methods_that_send_weights_are_refused_with_the_cause(self):
         causes = {

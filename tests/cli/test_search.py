@@ -147,7 +147,7 @@ class Choice(unittest.TestCase):
             return query(f"sim train --nodes=3x2 {SLOW} --choose=inner {words}")["allreduce"]
 
         self.assertEqual(chosen("db --wire=quantized"), "double-buffered:inner=auto")
-        self.assertEqual(chosen("db:inner=ring --wire=quantized"), "double-buffered")
+        self.assertEqual(chosen("db:inner=ring --wire=quantized"), "double-buffered:inner=ring")
         self.assertRegex(chosen("db --wire=int8"), "inner=(all-pairs|pairwise|naive)")
 
     def test_a_billion_parameters_on_512_gpus_need_few_events(self):

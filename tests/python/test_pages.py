@@ -1,6 +1,7 @@
 """Wire formats with pages under DDP, in methods and in chorale.simulate."""
 
 import os
+import tempfile
 import unittest
 
 import torch
@@ -65,6 +66,30 @@ class Pages(unittest.TestCase):
             nominal = 2 * 2 / 3 * WIDTH * 4 / 8
             self.assertAlmostEqual((sent[2] - sent[1]) / nominal, 1, delta=0.02, msg=method)
             self.assertNotIn(ONE_NODE, real.output + run.output)
+
+    def test_a_method_uses_auto_unless_it_names_its_allreduce(self):
+        def weights(method):
+            return simulated(4, train(), method, "--wire=quantized").results
+
+        for method in "synchronous:", "diloco:period=1,":
+            plain, halving, ring = (
+                weights(f"{method}{inner}".rstrip(":,"))
+                for inner in ("", "inner=rhd", "inner=ring")
+            )
+            self.assertEqual(plain, halving, method)
+            self.assertNotEqual(plain, ring, method)
+
+    def test_a_method_in_python_uses_auto_unless_it_names_its_allreduce(self):
+        with tempfile.NamedTemporaryFile("w", suffix=".py") as file:
+            file.write("def step(worker, by=''):\n")
+            file.write("    worker.parameters = worker.mean(worker.parameters, by or None)\n")
+            file.flush()
+            plain, halving, ring = (
+                simulated(4, train(), file.name + option, "--wire=quantized").results
+                for option in ("", ":by=rhd", ":by=ring")
+            )
+        self.assertEqual(plain, halving)
+        self.assertNotEqual(plain, ring)
 
     def test_one_node_sends_f32_and_says_so_once(self):
         for run in (

@@ -249,6 +249,12 @@ class Sweeps(unittest.TestCase):
         )
         both = specs("--allreduce=db:inner=ring db")
         self.assertEqual(both, ["double-buffered:inner=ring", "double-buffered:inner=hierarchical"])
+        for paged in (
+            ["--allreduce=db:inner=ring", "--wire=mxfp4"],
+            ["--entry=db:inner=ring --wire=quantized:bits=3"],
+        ):
+            self.assertEqual(specs(*paged), ["double-buffered:inner=ring"])
+        self.assertEqual(specs("--entry=db --wire=quantized"), ["double-buffered:inner=auto"])
 
     def test_asynchronous_methods_are_measured_beside_a_slow_worker(self):
         with open(os.path.join(self.folder, "quick.txt"), "w", encoding="ascii") as file:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from typing import Any, Sequence
 
@@ -26,15 +27,15 @@ from ._waits import WaitWatch
 _TRIAL_SIZES = [1] * 64  # the tensors of a model that serves only to check a spec
 
 
-def _facts_of(spec: str, workers: int) -> Any:
-    with _turns.Loop(None, _TRIAL_SIZES, method=spec, workers=workers) as loop:
+def _facts_of(spec: str, workers: int, wire: str | None = None) -> Any:
+    with _turns.Loop(None, _TRIAL_SIZES, method=spec, workers=workers, wire=wire) as loop:
         return loop.facts
 
 
-def allreduce_of(spec: str, workers: int) -> str | None:
+def allreduce_of(spec: str, workers: int, wire: str | None = None) -> str | None:
     """Return the schedule of plain synchronous training, or None for any other method.
 
-    An invalid spec raises Error.
+    The default schedule depends on the wire format. An invalid spec raises Error.
     """
     if python_file(spec):
         return None
@@ -46,9 +47,12 @@ def allreduce_of(spec: str, workers: int) -> str | None:
             facts = _facts_of(spec, 2)
         except Error:
             raise error from None
-    if facts.exact and facts.allreduce not in ("", "none"):
-        return facts.allreduce
-    return None
+    if not facts.exact or facts.allreduce in ("", "none"):
+        return None
+    if wire:
+        with contextlib.suppress(Error):  # The exchange reports a format that it cannot use.
+            facts = _facts_of(spec, facts.workers, wire)
+    return str(facts.allreduce)
 
 
 class Context:
@@ -70,7 +74,8 @@ class Context:
         self.tally = Tally()
         self.board = Board(number)
         self.wait_watch = WaitWatch(record, self.groups, self.board, self.tally)
-        self._allreduces: dict[str, str | None] = {}  # the results of allreduce_of()
+        # The results of allreduce_of(), by spec and wire format.
+        self._allreduces: dict[tuple[str, str | None], str | None] = {}
 
     def close(self) -> None:
         self.wait_watch.stop()
@@ -100,9 +105,10 @@ class Context:
         """Like the function of this name, for this job. Each step may ask, so this remembers."""
         if self.settings.sites:  # The method does not run between the ranks of this job.
             return None
-        if spec not in self._allreduces:
-            self._allreduces[spec] = allreduce_of(spec, self.world_size())
-        return self._allreduces[spec]
+        wire = self.settings.chosen_wire()
+        if (spec, wire) not in self._allreduces:
+            self._allreduces[spec, wire] = allreduce_of(spec, self.world_size(), wire)
+        return self._allreduces[spec, wire]
 
     def is_synchronous(self, spec: str) -> bool:
         """Return whether the method only averages the gradients, as DDP does."""

@@ -138,8 +138,8 @@ class Worker:
         """Return the mean of a tensor over all workers.
 
         The tensor is sent as float32, or compressed as --wire selects. `allreduce` names an
-        algorithm, such as "rhd". By default libchorale uses a ring, and the script's backend
-        (--carrier=torch) uses its own allreduce.
+        algorithm, such as "rhd". By default libchorale uses a ring, or "auto" for the wire formats
+        quantized and mxfp4. The script's backend (--carrier=torch) uses its own allreduce.
         """
         return self._exchanges.mean(tensor, allreduce, wait)
 

@@ -18,7 +18,7 @@ from ..._bindings import _library, _programs, _traffic
 from ..._common import spec as specs
 from ..context import _host, _record
 from ..context._background import End
-from ..context._context import Context
+from ..context._context import Context, allreduce_of
 from ..context._ranks import spacing
 from ..context._record import BACKENDS_ALLREDUCE, BY_LIBRARY, BY_TORCH, Route
 from ..exchanging import _usage
@@ -82,6 +82,7 @@ class WorkerExchanges:
         self._peers = peers
         self._slices = peers.slices
         self._wire = context.settings.chosen_wire() or "f32"
+        self._usual_allreduce = allreduce_of("synchronous", len(peers.ranks), self._wire) or "ring"
         self._group = context.groups.with_chosen_wire(peers.ranks)
         self._report = context.groups.wire_report(self._group, self._wire)
         self._routes = routes
@@ -104,7 +105,7 @@ class WorkerExchanges:
     def mean(self, tensor: Tensor, allreduce: str | None, waits: bool) -> Any:
         self._means += 1
         self.has_met_all = True
-        schedule = allreduce or "ring"
+        schedule = allreduce or self._usual_allreduce
         wire = specs.parse(self._wire)[0]
         backend = _backend_of_mean(self._peers, allreduce, wire)
         flat = self._flat_copy(tensor, torch.float32, backend)

@@ -23,6 +23,12 @@ def kinds() -> dict[str, str]:
     return {entry["name"]: entry["kind"] for entry in listing()["algorithms"]}
 
 
+def has_pages(wire: str) -> bool:
+    """True for a wire format under which a method's allreduce defaults to auto."""
+    name = wire.partition(":")[0]
+    return any(entry["name"] == name and entry["page"] > 0 for entry in listing()["wire_formats"])
+
+
 def _spellings(program: str, text: str, how: str) -> list[str]:
     """Return the lines of `chorale list --HOW=TEXT`. Exits if a spec is invalid."""
     done = run_query([program, "list", f"--{how}={text}"])

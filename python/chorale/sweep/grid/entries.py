@@ -58,8 +58,11 @@ def _read(line: str) -> _Typed:
     return _Typed(" ".join(specs), tuple(sorted(own.items())))
 
 
-def _canonical(lists: Sequence[_Typed]) -> list[Entry]:
-    """The canonical spelling omits inner=ring. That stays if a rival lets the sweep choose."""
+def _canonical(lists: Sequence[_Typed], shared_wire: str) -> list[Entry]:
+    """The canonical spelling omits inner=ring.
+
+    That stays if a rival lets the sweep choose, or if the wire format has another default.
+    """
     spellings = []
     for typed in lists:
         plain = catalogue.canonical(origin.BUILT, typed.specs)
@@ -71,7 +74,8 @@ def _canonical(lists: Sequence[_Typed]) -> list[Entry]:
     free = {spec for spec, mark, _ in spellings if spec == mark}
     found = []
     for spec, mark, own in spellings:
-        if spec != mark and spec in free:
+        has_pages = catalogue.has_pages(dict(own).get("wire", shared_wire))
+        if spec != mark and (spec in free or has_pages):
             schedule = forms.Forms(origin.BUILT).schedule(spec)
             spec = mark.replace(forms.NAMED_MARK, f"inner={schedule}")
         found.append(Entry(spec, own, spec in free))
@@ -106,4 +110,4 @@ def of_options(options: Mapping[str, Any]) -> list[Entry]:
         lists.append(_Typed(defaults.SPECS))
         with_options = map(_read, _default_entries(options))
         lists += [each for each in with_options if given.isdisjoint(dict(each.own))]
-    return _canonical(lists)
+    return _canonical(lists, options["wire"] or "")
