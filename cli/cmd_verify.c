@@ -122,23 +122,28 @@ static bool was_proved(const struct shape *shape, struct row *row)
     return false;
 }
 
-/* `layout` is NULL for gossip. */
+static enum status verify_new(const struct shape *shape, struct row *row, struct verify_result *result)
+{
+    TRY(verify_shape(shape, result));
+    if (result->ok && row->followed == row->chunks) { /* report the first partly verified schedule, if any */
+        row->chunks = shape->chunks;
+        row->followed = result->chunks;
+    }
+    row->exact &= result->exact;
+    row->equal_bits &= result->equal_bits;
+    row->same_order &= result->same_order;
+    row->whole_inputs &= result->whole_inputs;
+    return STATUS_OK;
+}
+
+/* `layout` is NULL for gossip. It decides which messages are pages, so each layout needs that proof again. */
 static enum status verify_one(const struct shape *shape, const struct layout *layout, struct row *row)
 {
-    struct verify_result result;
-    if (was_proved(shape, row))
-        return STATUS_OK;
-    TRY(verify_shape(shape, &result));
+    struct verify_result result = {.ok = true, .equal_bits = (shape->traits & TRAIT_EQUAL_BITS) != 0};
+    if (!was_proved(shape, row))
+        TRY(verify_new(shape, row, &result));
     if (layout != NULL)
         TRY(verify_pages(shape, layout, &result));
-    if (result.ok && row->followed == row->chunks) { /* report the first partly verified schedule, if any */
-        row->chunks = shape->chunks;
-        row->followed = result.chunks;
-    }
-    row->exact &= result.exact;
-    row->equal_bits &= result.equal_bits;
-    row->same_order &= result.same_order;
-    row->whole_inputs &= result.whole_inputs;
     row->ok = result.ok;
     if (!result.ok)
         (void)snprintf(row->reason, sizeof row->reason, "%s", result.reason);
