@@ -55,7 +55,7 @@ class Chainermn(Recordable):
 
     def prepare(self) -> None:
         if self.args.record:
-            canvas.import_pyplot()  # This may restart the script, so it comes before the work.
+            canvas.import_pyplot()  # Without matplotlib, fail before the work.
 
     def efficiencies(self, name: str, profile_text: str) -> dict[int, float]:
         """Simulate each published worker count. Return one worker's step time divided by its."""

@@ -294,7 +294,7 @@ class Clusters(Recordable):
     def prepare(self) -> None:
         if len(self.args.words) != 1:
             self.command.refuse("name one folder with published measurements: see --help")
-        canvas.import_pyplot()  # This may restart the script, so it comes before the work.
+        canvas.import_pyplot()  # Without matplotlib, fail before the work.
 
     def predict_parts(self, folder: pathlib.Path) -> Parts:
         sources = find_file(folder, "sources.csv")

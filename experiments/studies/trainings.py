@@ -268,7 +268,7 @@ class Trainings(Recordable):
 
     def prepare(self) -> None:
         if self.args.record:
-            canvas.import_pyplot()  # This may restart the script, so it comes before the work.
+            canvas.import_pyplot()  # Without matplotlib, fail before the work.
 
     def input_file(self, name: str, text: str) -> pathlib.Path:
         path = self.out / f"{name}.txt"

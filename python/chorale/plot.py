@@ -118,7 +118,7 @@ OPTIONS = [
         repeats=True,
         joiner="\n",
     ),
-    Option("bare", None, "leave out the title and the footnotes, and print them instead", FLAG),
+    Option("bare", None, "leave out titles and footnotes, and print them instead", FLAG),
 ]
 COMMAND = Command("chorale plot", USAGE, OPTIONS, words=True)
 
@@ -170,8 +170,14 @@ def draw_studies(paths: list[str], options: Values, wording: Wording) -> Any:
     return curves.figure(found, x, log, options.width, options.y_range or curves.ALL, wording)
 
 
-def draw_sweeps(paths: list[str], options: Values, wording: Wording) -> Any:
+def offered_by(paths: list[str], options: Values) -> list[networks.Network]:
+    """Only --curves selects the algorithms that a sweep has simulated for its report."""
     found = networks.of_sweeps(paths)
+    return found if options.curves else networks.featured(found, *map(runs.provenance, paths))
+
+
+def draw_sweeps(paths: list[str], options: Values, wording: Wording) -> Any:
+    found = offered_by(paths, options)
     choice = panels.choose(found, options.panel, options.curves or [])
     origins = [runs.provenance(path) for path in paths]
     return panels.draw(choice, origins, options.width, wording, scaling.styles_of(found))
@@ -211,7 +217,8 @@ def write_report(table: str, drawing: Any, out: str) -> None:
 
 def reworded(table: tables.Table, wording: Wording) -> tables.Table:
     labels, *others = table.columns
-    columns = [labels._replace(fields=list(map(wording.of, labels.fields))), *others]
+    names = scaling.names_of(networks.cells_of(table.networks), wording)
+    columns = [labels._replace(fields=[wording.of(names[each]) for each in labels.fields]), *others]
     columns = [column._replace(group=wording.of(column.group)) for column in columns]
     caption = export.caption_of(table)
     if wording.is_bare:
@@ -220,14 +227,16 @@ def reworded(table: tables.Table, wording: Wording) -> tables.Table:
 
 
 def table_text(paths: list[str], options: Values, wording: Wording) -> str:
-    choice = panels.choose(networks.of_sweeps(paths), options.panel, options.curves or [])
+    choice = panels.choose(offered_by(paths, options), options.panel, options.curves or [])
     if choice.kind:
         raise Failure(f"--panel={choice.kind} is a kind of figure: name only a network for a table")
     ending = canvas.ending_of(options.out)
     if ending == export.CSV_ENDING:
         return export.csv(choice.networks, wording.of)
-    found = tables.tables_of(choice.networks, decimals=1)
-    return "\n".join(export.WRITERS[ending](reworded(table, wording)) for table in found)
+    found = [reworded(table, wording) for table in tables.tables_of(choice.networks, decimals=1)]
+    if ending == export.LATEX_ENDING:
+        return "\n".join(export.latex(table, options.width) for table in found)
+    return "\n".join(map(export.markdown, found))
 
 
 def plot(options: Values) -> None:

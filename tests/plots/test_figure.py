@@ -26,9 +26,13 @@ def spans(collection):
     return [(points[:, 0].min(), points[:, 0].max()) for points in corners]
 
 
+def figure(pyplot, rows):
+    return efficiency.draw(pyplot, networks.group(rows), [{}])
+
+
 class Figure(Folder):
     def draw(self, *table):
-        return efficiency.figure(self.pyplot, table, {}, self.folder)
+        return figure(self.pyplot, table)
 
     def test_reports_an_invalid_table_in_one_line(self):
         self.write(row(), row(efficiency="inf"))
@@ -46,7 +50,7 @@ class Figure(Folder):
     def test_the_format_follows_the_name(self):
         for ending, magic in ((".svg", b"<?xml"), (".png", b"\x89PNG"), (".PDF", b"%PDF")):
             picture = os.path.join(self.folder, f"x{ending}")
-            canvas.save(efficiency.figure(self.pyplot, [row()], {}), picture)
+            canvas.save(figure(self.pyplot, [row()]), picture)
             self.assertTrue(pathlib.Path(picture).read_bytes().startswith(magic))
         with self.assertRaisesRegex(Failure, ".pdf, .svg, .png"):
             canvas.save(None, "x.docx")
@@ -204,9 +208,7 @@ class UsersText(Folder):
             return canvas.rendered(drawing, ".svg").decode()
 
     def test_dollars_are_no_math(self):
-        drawing = efficiency.figure(
-            self.pyplot, [row(AWKWARD, mode="simulated", platform="$2 to $3"), row()], {}
-        )
+        drawing = figure(self.pyplot, [row(AWKWARD, mode="simulated", platform="$2 to $3"), row()])
         svg = self.svg(drawing)
         self.assertRegex(svg, r"<text[^>]*>run_\$a_\$b&lt;b&gt;x")
         self.assertRegex(svg, r"<text[^>]*>Simulated, \$2 to \$3</text>")
@@ -223,14 +225,14 @@ class UsersText(Folder):
     def test_chinese_uses_a_fallback_font(self):
         if not fonts.fallback("集"):
             self.skipTest("no Chinese font")
-        drawing = efficiency.figure(self.pyplot, [row(mode="simulated", platform="集群")], {})
+        drawing = figure(self.pyplot, [row(mode="simulated", platform="集群")])
         self.assertEqual(fonts.keep_literal(drawing), [])
         with warnings.catch_warnings():
             warnings.filterwarnings("error", "Glyph")
             drawing.savefig(io.BytesIO(), format="raw", dpi=20)
 
     def test_names_a_missing_font_in_one_line(self):
-        drawing = efficiency.figure(self.pyplot, [row("集群")], {})
+        drawing = figure(self.pyplot, [row("集群")])
         with mock.patch.object(fonts, "fallback", return_value=""), contextlib.redirect_stderr(
             io.StringIO()
         ) as said:
@@ -244,14 +246,13 @@ class ChainerMN(Folder):
             "mode": "simulated",
             "platform": "fdr-4gpu",
             "model": "resnet50",
-            "program": "abc",
             **changes,
         }
-        table = [row(workers=4, **{name.rstrip("_"): value for name, value in fields.items()})]
+        table = [row(workers=4, **fields)]
         with mock.patch.dict(os.environ, CHORALE_PROGRAM=program), contextlib.redirect_stderr(
             io.StringIO()
         ) as said:
-            drawing = efficiency.figure(self.pyplot, table, {}, self.folder)
+            drawing = figure(self.pyplot, table)
         found = [
             [dict(zip(*line.get_data())) for line in labelled(drawing, name)]
             for name in ("published", "predicted")
@@ -277,9 +278,9 @@ class ChainerMN(Folder):
             {"batch": 64},
             {"wire": "f16"},
         ):
-            with mock.patch.object(published, "prediction", return_value={2: 0.9}):
-                drawing = efficiency.figure(
-                    self.pyplot, [row(workers=n, **{**same, **other}) for n in (4, 8, 16)], {}
+            with mock.patch.object(published, "simulate", return_value={2: 0.9}):
+                drawing = figure(
+                    self.pyplot, [row(workers=n, **{**same, **other}) for n in (4, 8, 16)]
                 )
             (stars,), (curve,) = labelled(drawing, "published"), labelled(drawing, "ring")
             self.assertEqual(stars.axes is curve.axes, not other)
@@ -296,7 +297,7 @@ class ChainerMN(Folder):
         )
 
     @needs_program
-    def test_the_prediction_is_simulated_and_stored(self):
+    def test_the_prediction_is_simulated(self):
         (points,), (predicted,), _, said = self.draw()
         command = (
             "sim train --allreduce=chainermn-hierarchical --overlap=none --batch=32 -n 16 "
@@ -313,11 +314,4 @@ class ChainerMN(Folder):
                 claim in manual, f"{claim}: run experiments/studies/chainermn.py --record"
             )
         self.assertLess(max(abs(points[n] / predicted[n] - 1) for n in points), 0.03)
-        with mock.patch.object(published, "simulate", side_effect=AssertionError):
-            self.assertEqual(self.draw()[1], [predicted])
-        self.assertEqual(self.draw("/missing", program_="another build")[1], [predicted])
-        with mock.patch.object(published, "simulate", return_value={2: 0.5}):
-            self.assertEqual(self.draw(program_="another build")[1], [{2: 50}])
-            pathlib.Path(self.folder, published.STORED).write_text("[]", encoding="utf-8")
-            self.assertEqual(self.draw()[1], [{2: 50}])
         self.assertEqual(said, "")

@@ -84,6 +84,14 @@ class Scaling(Folder):
         drawing = self.panel("ethernet", "--rename=halving-doubling=Rabenseifner")
         self.assertIn("ethernet-10g: ring 100 %, Rabenseifner 87 %", texts(drawing))
 
+    def test_a_bare_figure_keeps_only_the_names_that_tell_its_panels_apart(self):
+        alone, both = (texts(self.panel(name, "--bare")) for name in ("ethernet", "scaling"))
+        self.assertNotRegex(alone, "ethernet|87 %|per node")
+        self.assertRegex(both, "fdr-4gpu.*ethernet-10g")
+        self.assertNotRegex(both, "87 %|per node")
+        _, _, err = call(plot.main, self.path, "--bare", "-o", f"{self.folder}/bare.svg")
+        self.assertRegex(err, r"caption: ethernet-10g: ring 100\s%, halving-doubling 87\s%; 4 GPUs")
+
     def test_the_usual_options_have_plain_names(self):
         entry = {"entry_options": "overlap=forward wire=quantized", "wire": "quantized"}
         self.write(*(row("auto", workers=workers, **entry) for workers in (3, 5)))
@@ -189,8 +197,29 @@ class Export(Folder):
     def test_a_table_can_be_selected_and_reworded(self):
         words = "--panel=ethernet", "--curves=gossip", "--rename=gossip *=D-PSGD", "--bare"
         lines = self.exported("tex", *words).splitlines()
-        self.assertEqual(lines[0], r"\begin{tabular}{lrrr}")
-        self.assertEqual(lines[5:-2], [r"D-PSGD & 83.3 & 62.5 & 160 \\"])
+        self.assertEqual(lines[1], r"\begin{tabular}{lrrr}")
+        self.assertEqual(lines[6:-2], [r"D-PSGD & 83.3 & 62.5 & 160 \\"])
+
+    def test_a_table_for_one_column_is_no_wide_float_and_continues_below(self):
+        counts = range(3, 11)
+        self.write(*(row(workers=workers) for workers in counts))
+        page, column = self.exported("tex"), self.exported("tex", "--width=column")
+        self.assertEqual((page.count(r"\begin{table*}"), page.count(r"\begin{tabular}")), (1, 1))
+        self.assertEqual((column.count(r"\begin{table}"), column.count(r"\begin{tabular}")), (1, 5))
+        heads = " ".join(line for line in column.splitlines() if "by workers" in line)
+        self.assertEqual([int(word) for word in heads.split() if word.isdecimal()], list(counts))
+
+    def test_a_table_has_the_names_of_the_figure_and_both_can_be_renamed_by_the_sweeps(self):
+        self.write(*(row("recursive-halving-doubling", workers=workers) for workers in (3, 5)))
+        for name, words in (
+            ("halving-doubling", []),
+            ("Mine", ["--rename=halving-doubling=Mine"]),
+            ("Mine", ["--rename=recursive-halving-doubling=Mine"]),
+        ):
+            self.assertIn(f"\n{name} & ", self.exported("tex", *words))
+            with mock.patch.object(canvas, "save") as save:
+                call(plot.main, self.path, *words)
+            self.assertIn(name, [text.get_text() for text in save.call_args[0][0].texts])
 
     def test_the_users_text_stays_text(self):
         self.write(row(r"=a_$|\b{%}--c"))

@@ -93,7 +93,7 @@ class Summary(unittest.TestCase):
         own = {"entry_options": "overlap=forward", "schedule": "ring", "bucket_bytes": 8 << 20}
         (network,) = networks.group([row(bucket_bytes=25 << 20), row("synchronous", 125, **own)])
         self.assertEqual(network.forms, ["synchronous --overlap=forward: allreduce by ring."])
-        self.assertIn("25 MiB, buckets of 8 MiB for synchronous --", network.full_setup)
+        self.assertIn("25 MiB, buckets of 8 MiB with --overlap=forward", network.full_setup)
 
     def test_the_rows_of_an_earlier_release_are_named(self):
         def heading(*releases):

@@ -117,13 +117,21 @@ class Sentences(Folder):
         )
         self.assertEqual(
             said(row("ring", 200), row("rhd", 201), row("gossip", 300)),
-            ["All exact algorithms tie (50 %).", "Nothing with * is clearly faster."],
+            ["All exact algorithms tie (50 %).", "No row with * is clearly faster."],
         )
+
+    def test_an_option_gets_the_credit_if_all_the_best_algorithms_have_it(self):
+        forward = {"entry_options": "overlap=forward"}
+        rows = [simulated("a", 200, **forward), simulated("b", 201, **forward), simulated("a", 300)]
+        credit = "--overlap=forward with a or b (50 %), 1.50 times as fast as a without it."
+        self.assertEqual(said(*rows), [f"Fastest exact: {credit}"])
+        self.assertIn("b --overlap=forward and c tie", *said(*rows, simulated("c", 202)))
+        self.assertNotIn("without it", *said(*rows, simulated("c", 250, **forward)))
 
     def test_a_method_must_beat_the_best_exact_algorithm(self):
         for step in (199, 300):
             _, others = said(row("gossip", step), row("ring", 200), row("naive", 400))
-            self.assertEqual(others, "Nothing with * is clearly faster.")
+            self.assertEqual(others, "No row with * is clearly faster.")
 
     def test_no_winner_is_named_over_a_disturbed_rival(self):
         rows = row("naive", 500), row("ring", 200), row("gossip", 700, doubt="busy")
@@ -144,8 +152,8 @@ class Sentences(Folder):
 
     def test_real_runs_are_checked_against_the_simulated_order(self):
         for predicted, sentence in (
-            (400, "No lead contradicts the simulation."),
-            (195, "No lead contradicts the simulation."),
+            (400, "Nothing contradicts the simulated order."),
+            (195, "Nothing contradicts the simulated order."),
             (150, "Against the simulated order, ring beats naive."),
         ):
             rows = (

@@ -49,10 +49,25 @@ class Entries(Case):
         found = [(row["mode"], row["allreduce"], row["entry_options"]) for row in rows]
         forward, few_bits = ("hierarchical", "overlap=forward"), ("auto", "wire=quantized")
         simulated = [("simulated", *forward), ("simulated", *few_bits)]
+        simulated.append(("simulated", "ring", "overlap=forward"))
         self.assertEqual(found, [*simulated, *simulated, ("emulated", *forward)])
         self.assertNotIn("--bucket", " ".join(self.world.commands))
         self.sweep("-n3 --overlap=none")
         self.assertNotIn("forward", " ".join(self.world.commands))
+
+    def test_further_algorithms_are_only_for_the_report_until_they_are_named(self):
+        def featured():
+            found = networks.of_sweeps(["out/runs.csv"])
+            shown = networks.featured(found, runs.provenance("out/runs.csv"))
+            return {cell.spec for cell in networks.cells_of(shown)}
+
+        modes = [row["mode"] for row in self.sweep("")["rows"] if row["allreduce"] == "naive"]
+        self.assertEqual(modes, ["simulated"] * 12)
+        usual = featured()
+        self.assertEqual(len(usual), 8)
+        self.assertEqual(self.sweep("")["commands"], [])
+        self.sweep("naive --modes=simulated")
+        self.assertEqual(featured(), {*usual, "naive"})
 
     def test_a_batch_job_runs_each_entry_with_its_options(self):
         line = f"ring --entry='ring --wire=f16' -n2 {ON_CLUSTER}"

@@ -35,17 +35,19 @@ class Output(SweepCase):
         self.assertEqual([line for line in screen if "/7]" in line], [])
         self.assertTrue(any("Fastest exact" in line for line in screen))
 
-    def test_the_default_simulations_tell_the_choice_in_half_of_30_lines(self):
-        """The check on real sockets has ten lines, and the notes and messages have five."""
+    def test_the_default_simulations_tell_the_choice_in_16_of_30_lines(self):
+        """The check on real sockets has nine lines, and the notes and messages have five."""
         said = self.chorale("sweep --modes=simulated").stdout
         tables, _ = said.split("\n* changes")
-        self.assertLessEqual(len(tables.splitlines()), 15)
+        self.assertLessEqual(len(tables.splitlines()), 16)
         for name in "double-buffered", "gossip", "--wire=quantized:bits=4", "--overlap=forward":
             self.assertIn(name, tables)
         self.assertEqual([path.name for path in self.out.glob("*.png")], ["efficiency.png"])
         infiniband, ethernet = (count["exact"] for count in self.verdicts())
-        self.assertEqual(len(infiniband["best"]), 4)
-        self.assertEqual(ethernet["winner"], "hierarchical --overlap=forward")
+        self.assertEqual(len(infiniband["best"]), 5)
+        forward = ["hierarchical --overlap=forward", "ring --overlap=forward"]
+        self.assertEqual(ethernet["best"], forward)
+        self.assertIn("--overlap=forward with hierarchical or ring (", tables)
 
     def test_a_log_and_the_report_count_the_same_cells(self):
         done = self.chorale(SWEEP)

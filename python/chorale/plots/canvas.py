@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import importlib.util
 import io
 import itertools
 import logging
@@ -15,9 +14,8 @@ import sys
 import warnings
 from typing import Any, Callable, Dict, Iterable, Iterator, Sequence
 
-from chorale._common import outputs, program
+from chorale._common import outputs
 from chorale._common.errors import Failure
-from chorale._places import EXPERIMENTS
 from chorale.plots import fonts
 from chorale.results.networks import CHAINERMNS_BUFFERING, PICTURED
 
@@ -82,22 +80,6 @@ CHARACTER_SHARE = 0.03  # Short ones need this much for each character, and for 
 # ---- matplotlib ----
 
 
-def _restart_with_matplotlib() -> None:
-    """Run this script again if another Python on PATH has matplotlib.
-
-    pyenv or conda can hide the system's Python.
-    """
-    finder = EXPERIMENTS / "python.sh"
-    if not finder.is_file():
-        return
-    done = program.run([finder, "matplotlib"])
-    python = done.stdout.rstrip("\n")
-    found_another = done.returncode == 0 and python != sys.executable
-    runs_a_script = sys.modules["__main__"].__spec__ is None and os.path.isfile(sys.argv[0])
-    if found_another and runs_a_script:
-        os.execv(python, [python, *sys.argv])
-
-
 @contextlib.contextmanager
 def _without_garbage_collection() -> Iterator[None]:
     """A large import makes no garbage, but spends a fifth of its time on looking for some."""
@@ -119,11 +101,8 @@ def import_pyplot() -> Any:
     """Import matplotlib so that it needs neither a display nor a home folder. Raises Failure.
 
     This must precede any other import of matplotlib, which is why the modules of this package
-    import it inside their functions. If this Python lacks matplotlib, the whole script may start
-    again under another one, and repeat what it has done so far.
+    import it inside their functions.
     """
-    if importlib.util.find_spec("matplotlib") is None:
-        _restart_with_matplotlib()
     # This keeps the list of fonts between commands, and the user's matplotlibrc out of the figures.
     # Matplotlib takes a temporary folder if it cannot write here. It would warn of that.
     cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")

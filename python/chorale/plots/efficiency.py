@@ -16,7 +16,7 @@ from chorale.results import networks, published, runs
 from chorale.plots.canvas import INK, QUIET
 from chorale.plots.fonts import SMALL
 from chorale.plots.page import COLUMN_INCHES, MARGIN, PAGE_INCHES, Page, Tile
-from chorale.results.cells import Cell, Row
+from chorale.results.cells import Cell
 from chorale.results.networks import Network
 from chorale.plots.step_bars import Bar
 from chorale.plots.wording import Wording
@@ -72,11 +72,11 @@ def draw_curve(axes: Any, cells: list[Cell], style: dict[str, Any], aside: float
             axes.annotate(cell.mark, (x, y), xytext=(2.5, -7), textcoords="offset points", fontweight="bold")
 
 
-def references_of(network: Network) -> list[Reference]:
+def references_of() -> list[Reference]:
     """Return ChainerMN's points and the prediction for them."""
     found = [Reference(PUBLISHED, "ChainerMN, blog post of 2017 (read from its chart)", published.points())]
     try:
-        found.append(Reference(PREDICTED, "simulated with its settings, fitted on 8 GPUs", published.prediction(network)))
+        found.append(Reference(PREDICTED, "simulated with its settings, fitted on 8 GPUs", published.simulate()))
     except Failure as error:
         print(f"plot: the prediction for ChainerMN is left out: {error}", file=sys.stderr)
     return found
@@ -104,7 +104,7 @@ def draw_curves(page: Page, shown: list[Cell], specs: dict[str, canvas.Style], r
 def tiles_of(page: Page, network: Network, specs: dict[str, canvas.Style]) -> tuple[list[Tile], list[Bar]]:
     """Return a network's tiles, and their bars. Curves come with the bars of the largest worker count."""
     counts = list(network.rankings)
-    references = references_of(network) if published.shares_assumptions(network) else []
+    references = references_of() if published.shares_assumptions(network) else []
     curves = network.has_curves or bool(references)
     if len(counts) == 2 and not curves and page.wide:
         pair = [(list(bars_by_spec(network, count).values()), network.team(count)) for count in counts]
@@ -136,9 +136,9 @@ def draw_title(page: Page, network: Network, top: float) -> float:
     return page.paragraph(MARGIN, top, page.inner, settings, color=QUIET) + 0.03
 
 
-def draw_chainermn(page: Page, network: Network, top: float) -> float:
+def draw_chainermn(page: Page, top: float) -> float:
     """Draw ChainerMN's points in a panel of their own, because the sweep's curves have other assumptions."""
-    references = references_of(network)
+    references = references_of()
 
     def legend(left: float, top: float, width: float) -> float:
         top = page.keys(left, top + 0.14, width, [(one.style, one.name) for one in references])
@@ -183,11 +183,6 @@ def draw(pyplot: Any, found: list[Network], origins: list[dict[str, Any]], width
         top = page.tiles(draw_title(page, network, top), tiles) - 0.04
         for sentence in network.forms:
             top = page.paragraph(MARGIN, top, page.inner, sentence)
-    on_its_cluster = list(filter(published.applies, found))
-    if chainermn and on_its_cluster and not any(map(published.shares_assumptions, found)):
-        top = draw_chainermn(page, on_its_cluster[0], top)
+    if chainermn and any(map(published.applies, found)) and not any(map(published.shares_assumptions, found)):
+        top = draw_chainermn(page, top)
     return page.finish(top, notes(found, bars, origins))
-
-
-def figure(pyplot: Any, rows: list[Row], origin: dict[str, Any], folder: str = ".") -> Any:
-    return draw(pyplot, networks.group(rows, folder), [origin])

@@ -140,11 +140,10 @@ def draw(
     pyplot = canvas.import_pyplot()
     styles = styles or scaling.styles_of(choice.found)
     if choice.kind == CHAINERMN:
-        on_its_cluster = list(filter(published.applies, choice.networks))
-        if not on_its_cluster:
+        if not any(map(published.applies, choice.networks)):
             raise Failure("--panel=chainermn needs ResNet-50 on fdr-4gpu: sweep with the defaults")
         page = Page(pyplot, width, wording)
-        return page.finish(efficiency.draw_chainermn(page, on_its_cluster[0], MARGIN), [])
+        return page.finish(efficiency.draw_chainermn(page, MARGIN), [])
     is_default = not choice.kind and not choice.network
     panels, notes = _overview(choice.found) if is_default else (_panels_of(choice), [])
     if panels:

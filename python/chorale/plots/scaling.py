@@ -12,6 +12,7 @@ from chorale.plots import canvas
 from chorale.plots.canvas import QUIET, Style
 from chorale.plots.fonts import LEADING, NO_BREAK_SPACE, SMALL, wrapped
 from chorale.plots.page import MARGIN, Page
+from chorale.plots.wording import Wording
 from chorale.results import bandwidths, layouts, networks, verdict
 from chorale.results.bandwidths import Series
 from chorale.results.cells import MEETINGS, Cell, exchange_settings
@@ -32,6 +33,7 @@ PLAIN_NAMES = {
     r"^recursive-halving-doubling": "halving-doubling",
     r"^double-buffered:predict=none(?!\S)": "double buffering",
     r" --overlap=forward": " + forward overlap",
+    r"^--overlap=forward$": "forward overlap",
     r" --wire=quantized:bits=([\d.]+)(?!\S)": r" + \1-bit gradients",
     r"^auto \+ ": "",
 }
@@ -78,7 +80,8 @@ def _by_bandwidth(series: Series, network: Network, found: Sequence[Network]) ->
     if lead and lead.reach:
         has_others = lead is its_verdict.exact and any(cell.inexact for cell in series.cells)
         among = " the exact ones" if has_others else ""
-        finding = f"{lead.best[0].label} leads{among} {conclusion.span_of(lead.reach)}"
+        leader = lead.deciding_options or lead.best[0].label
+        finding = f"{leader} leads{among} {conclusion.span_of(lead.reach)}"
     band = None
     if len(series.networks) == 1:
         (stated,) = (point for point in series.points if point.network)
@@ -154,11 +157,24 @@ def _plain(label: str) -> str:
     return label
 
 
+def names_of(cells: Sequence[Cell], wording: Wording) -> dict[str, str]:
+    """Return the name that curves and tables have for each label. It says who gossips."""
+    names = {}
+    for cell in sorted(cells, key=lambda cell: cell.workers):
+        level = cell.row["gossip_over"]
+        between = "" if level in ("", MEETINGS) else f" between {level}"
+        name = cell.label.replace(cell.spec_with_defaults, cell.spec_with_defaults + between)
+        names[cell.label] = wording.either(cell.label, _plain(name))
+    return names
+
+
 def _title(page: Page, panel: Panel) -> str:
     """The algorithms in the finding take the names that the user has given their curves."""
-    labels = sorted({cell.label for cell in panel.network.cells}, key=len, reverse=True)
+    names = names_of(panel.network.cells, page.wording)
+    labels = sorted(names, key=len, reverse=True)
     any_label = rf"(?<!\S)(?:{'|'.join(map(re.escape, labels))})(?!\S)"
-    finding = re.sub(any_label, lambda label: page.wording.of(_plain(label[0])), panel.finding)
+    finding = re.sub(any_label, lambda label: page.wording.of(names[label[0]]), panel.finding)
+    finding = re.sub(r"^--\S+", lambda option: _plain(option[0]), finding)
     title = page.wording.with_suffix(panel.name, f": {finding}" if finding else "")
     return title.replace(" %", f"{NO_BREAK_SPACE}%")
 
@@ -184,11 +200,16 @@ def _draw_panel(
     def lines(text: str, *font: Any) -> int:
         return wrapped(text, width, *font).count("\n") + 1
 
-    page.paragraph(left, top, width, _title(page, panel), TITLE_POINTS, "bold")
-    title_lines = max(lines(_title(page, each), TITLE_POINTS, "bold") for each in panels)
-    top += title_lines * TITLE_POINTS * LEADING
-    page.paragraph(left, top, width, _facts(panel), color=QUIET)
-    top += max(lines(_facts(each)) for each in panels) * SMALL * LEADING
+    if page.wording.is_bare:
+        page.wording.omitted.append("; ".join(filter(None, [_title(page, panel), _facts(panel)])))
+        name = page.wording.of(panel.name) if len(panels) > 1 else ""
+        top = page.paragraph(left, top, width, name, TITLE_POINTS, "bold")
+    else:
+        page.paragraph(left, top, width, _title(page, panel), TITLE_POINTS, "bold")
+        title_lines = max(lines(_title(page, each), TITLE_POINTS, "bold") for each in panels)
+        top += title_lines * TITLE_POINTS * LEADING
+        page.paragraph(left, top, width, _facts(panel), color=QUIET)
+        top += max(lines(_facts(each)) for each in panels) * SMALL * LEADING
 
     y_label = "parallel efficiency" if page.wording.is_bare else ""  # Otherwise the title says it.
     axes, bottom = page.chart(left, top, width, "", panel.x_label, CHART_INCHES, y_label)
@@ -202,14 +223,6 @@ def _draw_panel(
     if panel.band:
         _draw_band(axes, *panel.band)
     return bottom
-
-
-def _key_of(cell: Cell) -> str:
-    """Return a curve's label, with the level of its gossip."""
-    level = cell.row["gossip_over"]
-    if level in ("", MEETINGS):
-        return cell.label
-    return cell.label.replace(cell.spec_with_defaults, f"{cell.spec_with_defaults} between {level}")
 
 
 def _subtitle(shown: Sequence[Network]) -> str:
@@ -256,7 +269,8 @@ def draw(
     last_cells = {cell.spec: cell for cell in by_workers}
     exact_first = sorted(last_cells.values(), key=_legend_position)
     own = _thinning(exact_first, styles)
-    keys = [(own[cell.spec], _plain(_key_of(cell))) for cell in exact_first]
+    names = names_of(by_workers, page.wording)
+    keys = [(own[cell.spec], names[cell.label]) for cell in exact_first]
     top = page.keys(MARGIN, top, page.inner, keys) + MARGIN
     tiles = [functools.partial(_draw_panel, page, panels, own, panel) for panel in panels]
     top = page.tiles(top, tiles)

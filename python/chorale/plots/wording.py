@@ -32,10 +32,13 @@ class Wording:
                     text = rule[len(name) + 1 :]
         return text
 
+    def either(self, alias: str, name: str) -> str:
+        """Return the argument of of() for a name that a rule may also call by an alias."""
+        return alias if any(rule.startswith(f"{alias}=") for rule in self._rules) else name
+
     def with_suffix(self, name: str, suffix: str) -> str:
         """Return the text for a title that a rule may name with or without its suffix."""
-        is_named_alone = any(rule.startswith(f"{name}=") for rule in self._rules)
-        return self.of(name if is_named_alone else name + suffix)
+        return self.of(self.either(name, name + suffix))
 
     def check_all_used(self) -> None:
         """Raise Failure if the finished figure has no name for one of the rules."""

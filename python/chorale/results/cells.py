@@ -20,7 +20,7 @@ MEETINGS = "meetings"  # the column gossip_over of an asynchronous method
 UNFITTED_ERROR = 0.5
 # The footnotes of tables and figures. "*" is part of Cell.label, and "?" is a Cell.mark.
 MARKS = {
-    "*": "changes what the model learns: compare accuracies with chorale study",
+    "*": "changes what the model learns, so it is not exact: compare accuracies with chorale study",
     "?": "uncertain: the column 'doubt' of runs.csv has the reason",
 }
 # A test compares these two with the catalogue, which a reader of results does not have.
@@ -242,7 +242,7 @@ def exchange_settings(cells: Iterable[Cell]) -> str:
     ]
     # An entry's name states its options, but not the bucket size that follows from them.
     for row in entries:
-        size = row["bucket_bytes"]
-        if size and size not in values("bucket_bytes") and "bucket=" not in row["entry_options"]:
-            phrases.append(f"{_bucket_phrase(size)} for {name_of(row)}")
+        size, own = row["bucket_bytes"], row["entry_options"]
+        if size and size not in values("bucket_bytes") and "bucket=" not in own:
+            phrases.append(f"{_bucket_phrase(size)} with --{' --'.join(own.split())}")
     return ", ".join(dict.fromkeys(phrase for phrase in phrases if phrase))

@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import os
 import re
-from typing import Collection, Hashable, Iterable, NamedTuple
+from typing import Any, Collection, Hashable, Iterable, NamedTuple
 
 from chorale._common.errors import Failure
 from chorale._common.text import plural
@@ -85,7 +85,6 @@ class Network:
     """
 
     mode: str  # "simulated", "emulated", "replayed" or "measured"
-    folder: str  # of runs.csv
     name: str = ""  # names the sweep if a figure has several, and is empty otherwise
     # The properties need at least one cell. Add none after reading `rankings`, which is cached.
     cells: list[Cell] = dataclasses.field(default_factory=list)  # one Cell for each row
@@ -409,14 +408,12 @@ def _name_earlier_files(found: list[Network], latest_keys: Collection[str]) -> N
         network.earlier_files = _listed(phrases.get(file, "") for file in sorted(own))
 
 
-def group(
-    rows: Iterable[Row], folder: str = ".", name: str = "", latest_keys: Collection[str] = ()
-) -> list[Network]:
+def group(rows: Iterable[Row], name: str = "", latest_keys: Collection[str] = ()) -> list[Network]:
     """Return the networks of one sweep's rows, in the ORDER of their modes."""
     found = []
     for cells in _comparable(rows):
         baselines.unify(cells)
-        found.append(Network(cells[0].row["mode"], folder, name, cells))
+        found.append(Network(cells[0].row["mode"], name, cells))
     _name_earlier_files(found, latest_keys)
     return sorted(found, key=lambda network: ORDER.index(network.mode))
 
@@ -466,9 +463,20 @@ def of_sweeps(tables: list[str]) -> list[Network]:
     elif len(set(names)) < len(names):
         names = tables
     networks = []
-    for table, folder, name in zip(tables, folders, names):
-        networks += group(rows_of(table), folder, name, runs.provenance(table).get("keys", ()))
+    for table, name in zip(tables, names):
+        networks += group(rows_of(table), name, runs.provenance(table).get("keys", ()))
     return networks
+
+
+def featured(networks: Iterable[Network], *origins: dict[str, Any]) -> list[Network]:
+    """Leave out the simulations that, by their provenance, sweeps have made only for the report."""
+    further = {spec for origin in origins for spec in origin.get("only_in_report", ())}
+    kept = []
+    for network in networks:
+        cells = [cell for cell in network.cells if not (cell.simulated and cell.spec in further)]
+        if cells:
+            kept.append(dataclasses.replace(network, cells=cells))
+    return kept
 
 
 def cells_of(networks: Iterable[Network]) -> list[Cell]:

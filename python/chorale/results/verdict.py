@@ -44,6 +44,14 @@ class Finding(NamedTuple):
     def has_exact(self) -> bool:
         return any(not cell.inexact for cell in self.best)
 
+    @property
+    def deciding_options(self) -> str:
+        """Such as "--overlap=forward", if several exact algorithms win with these options."""
+        options = {"" if cell.inexact else cell.spec.partition(" ")[2] for cell in self.best}
+        is_shared = len(self.best) > 1 and len(options) == 1
+        rival_lacks_them = bool(self.beaten) and not self.beaten[0].row["entry_options"]
+        return options.pop() if is_shared and rival_lacks_them else ""
+
 
 class Verdict(NamedTuple):
     network: Network

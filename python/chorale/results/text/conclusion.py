@@ -57,9 +57,13 @@ def _about_finding(title: str, finding: Finding) -> list[str]:
         return [f"{title} (undecided): {ahead}, but {names_of(finding.open)} could catch up."]
     tie = " tie" if len(finding.best) > 1 else ""
     sentence = f"{title}: {names_of(finding.best)}{tie} ({_figures(finding.best)})"
+    if options := finding.deciding_options:
+        algorithms = joined([cell.row["allreduce"] for cell in finding.best], "or")
+        sentence = f"{title}: {options} with {algorithms} ({_figures(finding.best)})"
     if finding.beaten:
         rival = finding.beaten[0]
         sentence += f", {rival.step / leader.step:.2f} times as fast as {rival.label}"
+        sentence += " without it" if options else ""
     reach = [_about_reach(finding.reach)] if finding.reach else []
     return [f"{sentence}.", *reach]
 
@@ -82,7 +86,7 @@ def _about_rivals(verdict: Verdict) -> list[str]:
         return found
     could_be_overtaken = any(cell.inexact for cell in overall.open)
     if overall.has_exact and not could_be_overtaken:
-        return [*found, "Nothing with * is clearly faster."]
+        return [*found, "No row with * is clearly faster."]
     return [*found, *_about_finding("Fastest of all", overall)]
 
 
@@ -93,7 +97,7 @@ def _about_prediction(verdict: Verdict) -> list[str]:
     surprises = [f"{cell.label} beats {rival.label}" for cell, rival in verdicts.surprises(verdict)]
     if surprises:
         return [f"Against the simulated order, {joined(surprises)}."]
-    return ["No lead contradicts the simulation."]
+    return ["Nothing contradicts the simulated order."]
 
 
 def sentences(verdict: Verdict) -> list[str]:
@@ -111,7 +115,9 @@ def headline(verdict: Verdict) -> str:
     overall = verdict.overall
     lead = overall if overall and overall.beaten and not overall.has_exact else verdict.lead
     if lead:
-        return ", ".join(f"{cell.label} {_figure(cell)}" for cell in (lead.best[0], lead.beaten[0]))
+        leader, rival = lead.best[0], lead.beaten[0]
+        name = lead.deciding_options or leader.label
+        return f"{name} {_figure(leader)}, {rival.label} {_figure(rival)}"
     points = 100 * verdicts.spread(verdict.network)
     return f"all within {plural(math.ceil(points), 'point')}" if points > 0 else ""
 
@@ -134,7 +140,11 @@ def _missing(pending: Sequence[Cell]) -> str:
 def paragraph(network: Network, found: Sequence[Network], pending: Sequence[Network] = ()) -> str:
     """Name the network with what it assumes, and conclude for its largest worker count."""
     verdict = verdicts.of_network(network, found, pending)
-    facts = [network.where or network.mode, network.team(verdict.workers), network.own_assumptions]
+    team = network.team(verdict.workers)
+    rate = network.rankings[verdict.workers][0].cell.number("node_gbit_per_s")
+    if rate > 0 and team.endswith("nodes"):
+        team += f" at {rate_text(rate)} Gbit/s"
+    facts = [network.where or network.mode, team, network.own_assumptions]
     heading = ", ".join(filter(None, facts))
     said = sentences(verdict)
     awaited = verdicts.awaited_by(network, pending)

@@ -8,7 +8,7 @@ from typing import Callable, Sequence
 
 from chorale.results import networks, spreadsheet
 from chorale.results.networks import Network
-from chorale.results.text.tables import Table
+from chorale.results.text.tables import Table, fits, parts_of
 
 LATEX_SPELLINGS = {
     **{character: f"\\{character}" for character in "#$%&_{}"},
@@ -22,7 +22,10 @@ LATEX_SPELLINGS = {
     "±": r"$\pm$",
 }
 LATEX_SPECIAL = re.compile(r"[#$%&_{}\\^~<>|±]|-(?=-)|^[\[*]")
+LATEX_CHARACTERS_PER_INCH = 19  # in \footnotesize
+WIDEST_COLUMN_INCHES = 4  # of a paper that has two
 MARKDOWN_SPECIAL = re.compile(r"[\\`*_\[\]<>|&~$#!]")
+ENDINGS = LATEX_ENDING, MARKDOWN_ENDING, CSV_ENDING = ".tex", ".md", ".csv"
 CSV_COLUMNS = ("network", "setup", "algorithm", "exact", "uncertain at")
 
 
@@ -38,9 +41,7 @@ def _latex_text(text: str) -> str:
     return LATEX_SPECIAL.sub(lambda found: LATEX_SPELLINGS[found[0]], " ".join(text.split()))
 
 
-def latex(table: Table) -> str:
-    """Return a tabular that needs no package, and with a caption a floating table around it."""
-
+def _tabular(table: Table) -> str:
     def line(fields: Sequence[str]) -> str:
         return " & ".join(fields) + r" \\"
 
@@ -56,9 +57,30 @@ def latex(table: Table) -> str:
         r"\hline",
         r"\end{tabular}",
     ]
+    return "\n".join(lines)
+
+
+def _stacked(table: Table, characters: float) -> list[Table]:
+    """Put the networks below each other, with their names above the algorithms."""
+    (_, (labels,)), *groups = table.groups
+    parts = []
+    for name, own in groups:
+        first = labels._replace(group=name, head=", by ".join([labels.group, labels.head]))
+        columns = [first, *(column._replace(group="") for column in own)]
+        parts += parts_of(table._replace(columns=columns), characters)
+    return parts
+
+
+def latex(table: Table, inches: float) -> str:
+    """Return tabulars of this width that need no package. A caption puts them into a float."""
+    characters = inches * LATEX_CHARACTERS_PER_INCH
+    parts = [table] if fits(table, characters) else _stacked(table, characters)
+    tabulars = "\\par\\medskip\n".join(map(_tabular, parts))
+    lines = [r"{\footnotesize\setlength{\tabcolsep}{3pt}", tabulars + r"\par}"]
     if table.caption:
+        kind = "table" if inches <= WIDEST_COLUMN_INCHES else "table*"
         caption = rf"\caption{{{_latex_text(table.caption)}}}"
-        lines = [r"\begin{table*}", r"\centering", caption, *lines, r"\end{table*}"]
+        lines = [rf"\begin{{{kind}}}", r"\centering", caption, *lines, rf"\end{{{kind}}}"]
     return "\n".join(lines) + "\n"
 
 
@@ -95,8 +117,3 @@ def csv(found: Sequence[Network], renamed: Callable[[str], str]) -> str:
             numbers = ["" if math.isnan(value) else f"{value:.4f}" for value in values]
             lines.append([*map(spreadsheet.protect, texts), *numbers])
     return "".join(map(spreadsheet.line, lines))
-
-
-WRITERS = {".tex": latex, ".md": markdown}  # Each takes a Table.
-CSV_ENDING = ".csv"
-ENDINGS = (*WRITERS, CSV_ENDING)

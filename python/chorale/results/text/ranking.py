@@ -16,14 +16,10 @@ RULE = (
 )
 
 
-def wrapped(words: str, indent: str = "") -> list[str]:
-    return textwrap.wrap(
-        words,
-        tables.WIDTH,
-        initial_indent=indent,
-        subsequent_indent=tables.GAP,
-        break_on_hyphens=False,
-    )
+def wrapped(words: str) -> list[str]:
+    glued = words.replace(" %", "\xa0%")  # No line begins with a number's unit.
+    lines = textwrap.wrap(glued, tables.WIDTH, subsequent_indent=tables.GAP, break_on_hyphens=False)
+    return [line.replace("\xa0%", " %") for line in lines]
 
 
 def printable(text: str) -> str:

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 from typing import Sequence
 
-from chorale.results.networks import STEP_NOTE, Network
+from chorale.results.networks import STEP_ERROR, Network, cells_of
+from chorale.results.places import CLEAR_LEAD
 from chorale.results.text import caveats, conclusion, tables
 from chorale.results.text.ranking import printable, wrapped
+
+FORWARD = "--overlap=forward"
+FORWARD_NOTE = f"{FORWARD} lets the allreduce continue in the next forward pass."
+TIE_NOTE = f"Steps within {100 * CLEAR_LEAD:g} % tie."
 
 
 def _text(lines: Sequence[str]) -> str:
     return printable("".join(f"{line}\n" for line in lines))
 
 
-def results(found: list[Network], pending: Sequence[Network] = ()) -> str:
+def results(found: list[Network], pending: Sequence[Network] = (), remark: str = "") -> str:
     """Networks that do not fit side by side show only their largest worker counts."""
     lines = []
     for table in tables.tables_of(found):
         if len(table.networks) > 1 and not tables.fits(table):
             table = tables.table_of(table.networks, table.caption, only_largest=True)
-        lines += wrapped(table.caption)
+        lines += wrapped(table.caption + remark)
         lines += tables.aligned(table)
         for network in table.networks:
             lines += wrapped(conclusion.paragraph(network, found, pending))
@@ -28,6 +33,8 @@ def results(found: list[Network], pending: Sequence[Network] = ()) -> str:
 
 def notes(found: list[Network], pending: Sequence[Network] = ()) -> str:
     said = [*conclusion.not_begun(found, pending), *caveats.sentences(found)]
+    has_forward = any(FORWARD in cell.spec for cell in cells_of(found))
+    said.append(f"{FORWARD_NOTE} {TIE_NOTE}" if has_forward else TIE_NOTE)
     if any(network.mode == "simulated" for network in found):
-        said.append(STEP_NOTE)
+        said.append(STEP_ERROR)
     return _text([line for sentence in said for line in wrapped(sentence)])

@@ -28,8 +28,9 @@ class Table(NamedTuple):
 
     @property
     def groups(self) -> list[tuple[str, list[Column]]]:
-        runs = itertools.groupby(self.columns, key=lambda column: column.group)
-        return [(group, list(columns)) for group, columns in runs]
+        labels, *others = self.columns
+        runs = itertools.groupby(others, key=lambda column: column.group)
+        return [(labels.group, [labels]), *((group, list(columns)) for group, columns in runs)]
 
     @property
     def lines(self) -> list[tuple[str, ...]]:
@@ -123,17 +124,22 @@ def _side_by_side(table: Table) -> list[str]:
     return [(GAP + GAP.join(parts)).rstrip() for parts in zip(first, *blocks)]
 
 
-def fits(table: Table) -> bool:
-    return max(map(len, _side_by_side(table))) <= WIDTH
+def fits(table: Table, characters: float = WIDTH) -> bool:
+    return max(map(len, _side_by_side(table))) <= characters
+
+
+def parts_of(table: Table, characters: float = WIDTH) -> list[Table]:
+    """Split the columns among tables of this width."""
+    labels, *columns = table.columns
+    parts: list[list[Column]] = []
+    for column in columns:
+        if parts and fits(table._replace(columns=[*parts[-1], column]), characters):
+            parts[-1].append(column)
+        else:
+            parts.append([labels, column])
+    return [table._replace(columns=part) for part in parts]
 
 
 def aligned(table: Table) -> list[str]:
     """Return the lines without the caption. Columns that do not fit continue below."""
-    labels, *columns = table.columns
-    parts: list[list[Column]] = []
-    for column in columns:
-        if parts and fits(table._replace(columns=[*parts[-1], column])):
-            parts[-1].append(column)
-        else:
-            parts.append([labels, column])
-    return [line for part in parts for line in _side_by_side(table._replace(columns=part))]
+    return [line for part in parts_of(table) for line in _side_by_side(part)]

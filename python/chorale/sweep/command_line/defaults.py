@@ -8,6 +8,12 @@ from typing import NamedTuple
 SPECS = "ring rhd hierarchical double-buffered:predict=none gossip"
 # These join the algorithms in every mode, unless the user sets one of their options for all.
 ENTRIES = ("hierarchical --overlap=forward", "auto --wire=quantized:bits=4")
+# Without a choice of algorithms, modes or sizes, a sweep then simulates these for its report.
+# They are spelt as in its rows.
+ONLY_IN_REPORT = (
+    *("recursive-doubling", "binomial", "naive"),
+    *("gossip:order=overlapped", "diloco:inner=auto,period=8", "none"),
+)
 # A cluster also runs ChainerMN's configuration: over NCCL if that is possible, and else without.
 CHAINERMN_OVER_NCCL = "double-buffered:predict=none,inner=nccl --wire=f16"
 CHAINERMN = "double-buffered:predict=none --wire=f16"

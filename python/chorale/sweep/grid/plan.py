@@ -8,7 +8,7 @@ from typing import Any, Dict, Iterator, List, Mapping, Sequence
 
 from chorale._common.machine import CORES
 
-from ..command_line import modes
+from ..command_line import defaults, modes
 from ..command_line.modes import Mode
 from ..command_line.setting_table import SETTINGS
 from ..machines.cluster import Cluster
@@ -19,6 +19,8 @@ from .settings import Settings
 
 Options = Mapping[str, Any]
 Counts = Dict[Mode, List[int]]  # the worker counts of each of a sweep's modes, in rising order
+# It shows whether a lead of the default entry with forward overlap is due to its algorithm.
+FORWARD_RING = Entry("ring", (("overlap", "forward"),))
 
 
 def _counts_on_this_host(options: Options, mode: Mode) -> list[int]:
@@ -43,11 +45,19 @@ def counts_of(options: Options, cluster: Cluster | None) -> Counts:
 
 def _entries_of(settings: Settings, mode: Mode) -> Sequence[Entry]:
     """To end within a minute, the default sweep checks only exact algorithms on real sockets."""
-    has_own_choice = settings.options["given"] & {"allreduce", "entry", "modes"}
-    if mode is not modes.EMULATED or has_own_choice:
+    given = settings.options["given"]
+    if mode is modes.SIMULATED and not given & {"allreduce", "entry", "overlap"}:
+        return [*settings.entries, FORWARD_RING]
+    if mode is not modes.EMULATED or given & {"allreduce", "entry", "modes"}:
         return settings.entries
     schedules = [each for each in settings.entries if settings.kinds.get(each.spec) == "schedule"]
     return [entry for entry in schedules if "wire" not in dict(entry.own)]
+
+
+def only_in_report(options: Options) -> Sequence[str]:
+    """Return the algorithms that are simulated last, and are not in the summary or the figure."""
+    has_own_choice = options["given"] & {"allreduce", "entry", "modes", "gpus", "parameters"}
+    return () if has_own_choice or "simulated" not in options["modes"] else defaults.ONLY_IN_REPORT
 
 
 def _cells_beside(
@@ -64,8 +74,9 @@ def _cells_beside(
             yield dataclasses.replace(place, spec=entry.spec, workers=count, own=own)
 
 
-def _cells_of_mode(settings: Settings, mode: Mode, counts: Sequence[int]) -> Iterator[Cell]:
-    entries = _entries_of(settings, mode)
+def _cells_of_mode(
+    settings: Settings, mode: Mode, entries: Sequence[Entry], counts: Sequence[int]
+) -> Iterator[Cell]:
     for link in mode.links(settings.options):
         baseline = Cell(mode, BASELINE_SPEC, 1, link)
         yield baseline
@@ -81,5 +92,10 @@ def _cells_of_mode(settings: Settings, mode: Mode, counts: Sequence[int]) -> Ite
 
 def cells_of(settings: Settings, counts: Counts) -> list[Cell]:
     """Each mode and link starts with its baseline, which the rising worker counts follow."""
-    cells = (cell for mode in counts for cell in _cells_of_mode(settings, mode, counts[mode]))
+    cells: list[Cell] = []
+    for mode, its_counts in counts.items():
+        cells += _cells_of_mode(settings, mode, _entries_of(settings, mode), its_counts)
+        if mode is modes.SIMULATED:
+            further = list(map(Entry, only_in_report(settings.options)))
+            cells += _cells_of_mode(settings, mode, further, its_counts)
     return list(dict.fromkeys(cells))

@@ -10,6 +10,7 @@ from typing import Callable
 
 from chorale._common import outputs
 from chorale._common.errors import Failure, Interrupted
+from chorale._common.text import plural
 from chorale.plots import panels, report
 from chorale.results import networks, pending, runs, verdict
 from chorale.results.text import ranking, summary
@@ -51,8 +52,10 @@ class Outputs:
         self._table = os.path.join(folder, TABLE)
         self._rows = networks.rows_of(self._table)
         self._notes = runs.provenance(self._table)
-        self._found = networks.group(self._rows, folder, latest_keys=self._notes.get("keys", ()))
+        self._found = networks.group(self._rows, latest_keys=self._notes.get("keys", ()))
         self._pending = pending.of_table(self._table, self._rows)
+        self._featured = networks.featured(self._found, self._notes)
+        self._featured_pending = networks.featured(self._pending, self._notes)
         self._figure: bytes | None = None
         self.made: list[str] = []
         self.has_failed = False
@@ -70,15 +73,13 @@ class Outputs:
         else:
             self.made.append(name)
 
-    def _png(self, kind: str = "") -> bytes:
-        return panels.png(panels.Choice(self._found, kind=kind), [self._notes])
-
     def _draw(self) -> bytes:
-        self._figure = self._png()
+        self._figure = panels.png(panels.Choice(self._featured), [self._notes])
         return outputs.stamped(self._figure)
 
     def _report(self) -> bytes:
-        steps_png = self._png(panels.STEPS) if self._figure else None
+        steps = panels.Choice(self._found, kind=panels.STEPS)
+        steps_png = panels.png(steps, [self._notes]) if self._figure else None
         return report.file_of(self._rows, self._table, self._figure, steps_png)
 
     def _ranking(self) -> bytes:
@@ -88,11 +89,13 @@ class Outputs:
         return (json.dumps(verdict.document(self._found, self._pending), indent=2) + "\n").encode()
 
     def print_results(self, are_simulated: bool) -> None:
-        found = [each for each in self._found if (each.mode == "simulated") == are_simulated]
-        _print(summary.results(found, self._pending))
+        found = [each for each in self._featured if (each.mode == "simulated") == are_simulated]
+        further = len(self._notes.get("only_in_report", ())) if are_simulated else 0
+        remark = f" ({REPORT} has {plural(further, 'more algorithm')})" if further else ""
+        _print(summary.results(found, self._featured_pending, remark))
 
     def print_notes(self) -> None:
-        _print(summary.notes(self._found, self._pending))
+        _print(summary.notes(self._featured, self._featured_pending))
 
     def write_figure(self) -> None:
         self._make(FIGURE, self._draw)

@@ -12,6 +12,7 @@ from chorale._common.text import duration
 from chorale.results.cells import name_of
 
 from ..command_line.modes import Mode
+from ..grid import plan
 from ..grid.cells import Cell, Row
 from ..running import log
 from ..store import cell_rows
@@ -67,13 +68,15 @@ class Runner:
     def run(self, after_simulations: Callable[[], None] = lambda: None) -> None:
         """A failed cell gets a row, but lost nodes and a slow path raise Failure.
 
-        after_simulations() is called if real runs follow them.
+        after_simulations() is called when the summary has its simulations, if other cells follow.
         """
         done = len(self._cells) - len(self._pending)
         left = self._clock.left(self._pending)
         log(f"{len(self._cells)} configurations, {done} done before, about {left} for the others")
         ahead = Simulator(self._settings, self._pending, simulation.simulate)
         simulated = [cell for cell in self._cells if not cell.mode.starts_workers]
+        further = plan.only_in_report(self._settings.options)
+        in_summary = [cell for cell in simulated if cell.spec not in further]
         with contextlib.ExitStack() as stack:
             stack.callback(ahead.cancel)
             progress = stack.enter_context(Progress())
@@ -82,11 +85,11 @@ class Runner:
                     progress.show(self._position(cell))
                     self._run_cell(cell, ahead)
                 self._work.share(cell)
-                if simulated and cell == simulated[-1]:
-                    other_bandwidths.add(self._work, simulated)
-                    if self._pending:
-                        progress.clear()
-                        after_simulations()
+                if cell in (*in_summary[-1:], *simulated[-1:]):
+                    other_bandwidths.add(self._work, simulated[: simulated.index(cell) + 1])
+                if cell in in_summary[-1:] and self._pending:
+                    progress.clear()
+                    after_simulations()
 
     def _position(self, cell: Cell) -> str:
         count = len(self._cells)

@@ -12,6 +12,7 @@ from chorale.results.pending import entry_of
 
 from .. import json_files
 from ..command_line.options import whole_command
+from ..grid import plan
 from ..grid.cells import Cell
 from . import cell_rows
 from .work import Work
@@ -28,6 +29,8 @@ def write(work: Work, planned: Sequence[Cell], argv: Sequence[str]) -> None:
     found = {cell: work.row(cell) for cell in planned}
     remote = [row for cell, row in found.items() if row and settings.on_cluster(cell)]
     pending = [cell for cell, row in found.items() if not row and cell.workers > 1]
+    earlier = runs.provenance(os.path.join(settings.folder, "runs.csv")).get("only_in_report", ())
+    only_in_report = {*earlier, *plan.only_in_report(settings.options)} - set(settings.specs)
     document = {
         "command": shlex.join(whole_command(argv)),
         "commit": settings.program.commit,
@@ -42,6 +45,7 @@ def write(work: Work, planned: Sequence[Cell], argv: Sequence[str]) -> None:
         "profile": settings.profile.fingerprint,
         "table_version": runs.VERSION,  # It says what the specs of the next fields mean.
         "keys": [row["key"] for row in found.values() if row],
+        "only_in_report": sorted(only_in_report),
         "written": cell_rows.now(),
         "pending": [entry_of(cell_rows.planned_row(settings, cell)) for cell in pending],
     }
