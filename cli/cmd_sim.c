@@ -715,6 +715,7 @@ static enum status note_better(struct run *run, const struct layout *layout)
     struct candidate best = advice_given(&request);
     const bool is_pytorch = request.train.as_library || run->model.profile.ddp || staging_of(run) == STAGING_VECTOR;
     request.forward = !is_pytorch;
+    request.clear_gain = BETTER_CLEAR_GAIN;
     best.result = run->hinted_result;
     best.simulated = true;
     if (best.result.step_s < BETTER_CLEAR_GAIN * best.result.compute_s)

@@ -22,6 +22,7 @@ struct advice_request {
     unsigned keeps;                 /* flags of enum keeps */
     const char *wire;               /* the value of --wire for all candidates */
     const struct spec *method;      /* if not NULL, the candidates are its `inner` allreduce */
+    double clear_gain;              /* If no step can be shorter by this factor, costly long shots are skipped. */
     bool forward;                   /* The workers can overlap the next forward pass. */
     /* The model runs in PyTorch, where a method exchanges after the backward pass. If nothing on the platform was
      * measured, `ring` stands for DDP's own allreduce. */

@@ -161,7 +161,9 @@ static bool is_quickly_promising(const struct search *search, const struct candi
         return true;
     if (pass == PASS_BUCKETS && !candidate_is_like(candidate, fastest))
         return false;
-    const bool has_slack = candidate->baseline || pass == PASS_BUCKETS;
+    const bool gains_little = fastest->result.step_s < search->request->clear_gain * fastest->result.compute_s;
+    const bool is_costly = worst_case_events(search->request, candidate) > EVENTS_COSTLY;
+    const bool has_slack = (candidate->baseline || pass == PASS_BUCKETS) && !(gains_little && is_costly);
     return candidate->estimate_s <= (has_slack ? HOPELESS : HOPELESS_QUICK) * fastest->estimate_s;
 }
 
