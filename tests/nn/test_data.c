@@ -1,6 +1,7 @@
 /* test_data.c - valid and damaged idx files, resizing, and the distribution of samples over workers. */
 #include "nn/data/data.h"
 
+#include <glob.h>
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -322,6 +323,55 @@ Test(files, plain_and_gzip_are_read)
     for (int i = 0; i < 12; i++)
         cr_expect_float_eq(pixels[i], normal(greys[i % 4]), 1e-6, "three equal channels, normalised");
     data_close(data);
+}
+
+static int32_t first_test_label(void)
+{
+    struct data *data = NULL;
+    float pixels[12];
+    int32_t label = -1;
+    EXPECT_OK(open_at(".", 2, &data));
+    cr_assert_not_null(data);
+    test_batch(data, 0, 1, 1, pixels, &label);
+    cr_expect_float_eq(pixels[2], normal(51), 1e-6);
+    data_close(data);
+    return label;
+}
+
+Test(files, runs_share_inflated_files_until_these_change)
+{
+    static const unsigned char swapped[] = {0, 0, 8, 1, 0, 0, 0, 2, 0, 1};
+    glob_t copies;
+    struct stat about;
+    write_all();
+    cr_assert_eq(setenv("CHORALE_INFLATED", "shared", 1), 0);
+    cr_expect_eq(first_test_label(), 1, "a missing folder does no harm");
+    EXPECT_OK(folder_create("shared"));
+    cr_expect_eq(first_test_label(), 1);
+
+    cr_assert_eq(glob("shared/*", 0, NULL, &copies), 0);
+    cr_assert_eq(copies.gl_pathc, 2, "plain files get no copy");
+    cr_assert_eq(stat(copies.gl_pathv[0], &about), 0);
+    write_file(copies.gl_pathv[about.st_size == sizeof labels ? 0 : 1], swapped, sizeof swapped);
+    globfree(&copies);
+    cr_assert_eq(setenv("CHORALE_INPUT_LOG", "log", 1), 0);
+    cr_expect_eq(first_test_label(), 0, "the copy is read");
+    cr_assert_eq(unsetenv("CHORALE_INPUT_LOG"), 0);
+
+    char *log = NULL;
+    size_t length = 0;
+    bool names_original = false;
+    EXPECT_OK(file_read("log", 1000, &log, &length));
+    for (const char *entry = log; entry < log + length; entry += strlen(entry) + 1) {
+        names_original |= strstr(entry, "t10k-labels-idx1-ubyte.gz") != NULL;
+        cr_expect_null(strstr(entry, "shared"));
+    }
+    cr_expect(names_original);
+    free(log);
+
+    write_gzip("new.gz", labels, sizeof labels);
+    cr_assert_eq(rename("new.gz", "t10k-labels-idx1-ubyte.gz"), 0);
+    cr_expect_eq(first_test_label(), 1, "another file gets another copy");
 }
 
 Test(files, images_are_resized_bilinearly_between_centres)

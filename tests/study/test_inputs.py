@@ -1,10 +1,12 @@
 """Tests that `chorale study` repeats a run if, and only if, one of its inputs has changed."""
 
+import gzip
 import json
 import os
 import random
 import shutil
 import types
+from unittest import mock
 
 from chorale._common.errors import Failure
 from chorale.lab.options import names_table
@@ -28,6 +30,26 @@ class Inputs(WithStudies):
     def row(self, *words, after=()):
         (row,) = self.study_json(*words, after=after)["rows"]
         return row
+
+    def test_gzipped_data_train_alike_and_leave_no_copy(self):
+        packed, temporary = self.folder / "packed", self.folder / "temporary"
+        packed.mkdir()
+        temporary.mkdir()
+        for file in (self.folder / "data").iterdir():
+            (packed / f"{file.name}.gz").write_bytes(gzip.compress(file.read_bytes()))
+        with mock.patch.dict(os.environ, TMPDIR=str(temporary)):
+            for data in "data", "packed":
+                self.study_json(
+                    *self.BUNDLED, "--seeds=2", f"--out=of-{data}", after=[f"--data={data}"]
+                )
+        plain, gzipped = (
+            [self.summary(row, out)["parameter_hash"] for row in self.rows(out)]
+            for out in ("of-data", "of-packed")
+        )
+        self.assertEqual((len(gzipped), gzipped), (2, plain))
+        self.assertEqual(list(temporary.glob("chorale-*")), [])
+        for inputs in self.folder.glob("of-packed/runs/*/inputs.json"):
+            self.assertIn("train-images-idx3-ubyte.gz", inputs.read_text())
 
     def test_a_platform_and_a_profile_in_the_home_folder(self):
         def steps(rate, pass_ms):

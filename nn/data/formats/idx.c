@@ -1,18 +1,18 @@
 /* idx.c - the MNIST format: grey images in {train,t10k}-{images-idx3,labels-idx1}-ubyte, optionally gzipped. */
 #include <assert.h>
-#include <stdlib.h>
 #include <string.h>
 
 #include "base/file.h"
 #include "nn/data/data.h"
 #include "nn/data/faults.h"
+#include "nn/data/formats/inflated.h"
 #include "nn/data/reader.h"
 
 enum { LARGEST_SIDE = 1024, IMAGES_HEADER = 16, LABELS_HEADER = 8 };
 #define LARGEST_FILE ((size_t)4 << 30)
 
 struct idx {
-    unsigned char *images[PARTS]; /* whole files, with their headers */
+    struct inflated images[PARTS]; /* whole files, with their headers */
     const char *images_path[PARTS];
     int height[PARTS], width[PARTS];
 };
@@ -51,24 +51,24 @@ static enum status find_file(const char *folder, const char *prefix, const char 
 }
 
 /* Read the whole file and check its magic number and length. */
-static enum status read_idx(const char *path, uint32_t magic, size_t header, unsigned char **file)
+static enum status read_idx(const char *path, uint32_t magic, size_t header, struct inflated *file)
 {
-    size_t length = 0;
     if (!file_exists(path))
         return fail(STATUS_IO, "data %s: no such file, and no .gz version of it", path);
     if (!file_is_plain(path))
         return damaged(path, "not a regular file");
-    enum status status = file_read_gzip(path, LARGEST_FILE, file, &length);
+    enum status status = inflated_read(path, LARGEST_FILE, file);
     if (status < 0)
         return fail(status, "data %s: %s", path, status_message());
+    const size_t length = file->length;
     if (length < header)
         return damaged(path, "shorter than the header of an idx file");
-    if (big_endian(*file) != magic)
+    if (big_endian(file->bytes) != magic)
         return damaged(path, header == IMAGES_HEADER ? "not an idx image file (its magic number is not 0x803)"
                                                      : "not an idx label file (its magic number is not 0x801)");
-    size_t promised = big_endian(*file + 4);
+    size_t promised = big_endian(file->bytes + 4);
     if (header == IMAGES_HEADER) {
-        size_t height = big_endian(*file + 8), width = big_endian(*file + 12);
+        size_t height = big_endian(file->bytes + 8), width = big_endian(file->bytes + 12);
         if (height < 1 || height > LARGEST_SIDE || width < 1 || width > LARGEST_SIDE)
             return damaged(path, "image width and height must be 1 to 1024 pixels");
         promised *= height * width;
@@ -85,19 +85,19 @@ static enum status read_idx(const char *path, uint32_t magic, size_t header, uns
 
 static enum status read_labels(struct data_set *set, enum part part, const char *path, size_t images)
 {
-    unsigned char *file = NULL;
+    struct inflated file = {.bytes = NULL};
     enum status status = STATUS_OK;
     TRY_TO(done, read_idx(path, 0x801, LABELS_HEADER, &file));
-    size_t count = big_endian(file + 4);
+    size_t count = big_endian(file.bytes + 4);
     if (count != images) {
         status = fail(STATUS_FORMAT, "data %s: the file has %zu labels for %zu images", path, count, images);
         goto done;
     }
     TRY_TO(done, set_labels(set, part, count));
     for (size_t i = 0; i < count; i++)
-        set->label[part][i] = file[LABELS_HEADER + i];
+        set->label[part][i] = file.bytes[LABELS_HEADER + i];
 done:
-    free(file);
+    inflated_release(&file);
     return status;
 }
 
@@ -109,9 +109,9 @@ static enum status read_part(const char *folder, struct data_set *set, enum part
     TRY(find_file(folder, prefix_of[part], "labels-idx1-ubyte", set, &labels));
     idx->images_path[part] = images;
     TRY(read_idx(images, 0x803, IMAGES_HEADER, &idx->images[part]));
-    idx->height[part] = (int)big_endian(idx->images[part] + 8);
-    idx->width[part] = (int)big_endian(idx->images[part] + 12);
-    return read_labels(set, part, labels, big_endian(idx->images[part] + 4));
+    idx->height[part] = (int)big_endian(idx->images[part].bytes + 8);
+    idx->width[part] = (int)big_endian(idx->images[part].bytes + 12);
+    return read_labels(set, part, labels, big_endian(idx->images[part].bytes + 4));
 }
 
 static enum status read_parts(const char *folder, struct data_set *set)
@@ -149,14 +149,14 @@ static void idx_close(struct data_set *set)
 {
     struct idx *idx = set->state;
     for (int part = 0; part < PARTS; part++)
-        free(idx->images[part]);
+        inflated_release(&idx->images[part]);
 }
 
 static enum status idx_pixels(const struct data_set *set, enum part part, size_t index, uint8_t *to)
 {
     const struct idx *idx = set->state;
     size_t bytes = (size_t)set->height * (size_t)set->width;
-    memcpy(to, idx->images[part] + IMAGES_HEADER + index * bytes, bytes);
+    memcpy(to, idx->images[part].bytes + IMAGES_HEADER + index * bytes, bytes);
     return STATUS_OK;
 }
 

@@ -13,8 +13,11 @@ import itertools
 import json
 import os
 import pathlib
+import shutil
 import subprocess
+import tempfile
 import time
+import weakref
 from typing import Any, Callable, NamedTuple, Sequence, Set, Tuple
 
 from chorale._common import inputs, program
@@ -92,6 +95,8 @@ class Store:
         self.study = study
         self._fingerprints: dict[str, str] = {}  # of each input when this process first met it
         self._simulations = Simulations()
+        self._inflated = tempfile.mkdtemp(prefix="chorale-inflated-")
+        weakref.finalize(self, shutil.rmtree, self._inflated, ignore_errors=True)
 
     @functools.cached_property
     def keys_of_train(self) -> set[str]:
@@ -99,14 +104,19 @@ class Store:
         described = json.loads(self.study.output(self.study.program, "train", "--help=json"))
         return {option["key"] for option in described["options"]}
 
-    def attempt(self, words: Sequence[str]) -> tuple[subprocess.CompletedProcess[str], set[str]]:
-        """Run a command. Return its end, and the paths that it has read."""
+    def attempt(
+        self, words: Sequence[str], inflated: str = ""
+    ) -> tuple[subprocess.CompletedProcess[str], set[str]]:
+        """Run a command. Return its end, and the paths that it has read.
+
+        Commands share their gzipped data files in the folder `inflated`.
+        """
         if list(words[1 : 1 + len(SUBCOMMAND)]) == SUBCOMMAND:
             run = functools.partial(self.study._attempt_by, self._simulations.run, words)
             return inputs.logged(run)
         # The variable would change a training's times, but neither its key nor its plan.
         attempt = functools.partial(self.study.attempt, *words, CHORALE_CONNECTIONS="")
-        return inputs.logged(lambda variables: attempt(**variables))
+        return inputs.logged(lambda variables: attempt(**variables, CHORALE_INFLATED=inflated))
 
     def _processor_s_of_commands(self) -> float:
         times = os.times()
@@ -168,6 +178,7 @@ class Store:
         self,
         invocation: Invocation,
         has_diverged: Callable[[pathlib.Path], bool],
+        inflated: str,
         folder: pathlib.Path,
     ) -> Computed:
         """Return the contents of result.json, and the inputs."""
@@ -176,7 +187,7 @@ class Store:
         named = inputs.named_files(invocation.arguments) if invocation.is_script else set()
         began_ns = time.time_ns()
         before_s = self._processor_s_of_commands()
-        done, paths = self.attempt(command)
+        done, paths = self.attempt(command, inflated)
         processor_s = self._processor_s_of_commands() - before_s
         output = folder / OUTPUT_FILE
         tables.write(output, done.stdout + done.stderr)
@@ -205,6 +216,8 @@ class Store:
         `has_diverged` gets the folder of a command that has failed. A divergence counts as a
         result.
         """
-        execute = functools.partial(self._execute, invocation, has_diverged)
+        # The difference between two probes is the time of their steps, so they must start alike.
+        inflated = "" if shelf == PROBES else self._inflated
+        execute = functools.partial(self._execute, invocation, has_diverged, inflated)
         result, folder = self.remember(invocation.key, execute, shelf)
         return Stored(folder, diverged=not result["ok"], processor_s=result["processor_s"])
