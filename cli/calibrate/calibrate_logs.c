@@ -322,3 +322,40 @@ enum status calibrate_platform(const struct measurements *list, const struct opt
                                     "chorale bench --allreduce=ring,rhd,rd --json");
     return put_faults_first(platform, report);
 }
+
+static void describe_curve(const struct library_curve *curve, struct text *text)
+{
+    text_addf(text, "  %s on %d workers, %d node%s: ", curve->library, curve->workers, curve->nodes,
+              plural((size_t)curve->nodes));
+    text_addf(text, "%d sizes up to %.0f MiB, %.1f us for the smallest, bus bandwidth %.1f GB/s\n", curve->points,
+              curve->bytes[curve->points - 1] / 0x1p20, curve->seconds[0] * 1e6, nccl_mpi_bandwidth(curve) * 1e-9);
+}
+
+static void describe_link(const char *where, const struct link *link, struct text *text)
+{
+    text_addf(text, "  link %s, for chorale's own algorithms: latency %.1f us, bandwidth %.1f GB/s\n", where,
+              link->latency_s * 1e6, 1e-9 / link->seconds_per_byte);
+}
+
+static void add_command(const char *words, int workers, const char *path, struct text *text)
+{
+    text_addf(text, "  chorale %s -n %d --profile=a100-amp --platform=", words, workers);
+    text_add_shell_word(text, path);
+    text_add(text, "\n");
+}
+
+void calibrate_describe(const struct platform *platform, const char *path, struct text *text)
+{
+    const struct measured *measured = &platform->measured;
+    char simulate[sizeof "sim train --allreduce=" + sizeof measured->curve->library];
+    (void)snprintf(simulate, sizeof simulate, "sim train --allreduce=%s", measured->curve->library);
+    text_addf(text, "\n%s now describes this cluster:\n", path);
+    for (int k = 0; k < measured->curves; k++)
+        describe_curve(&measured->curve[k], text);
+    if (platform->node_workers > 1)
+        describe_link("within a node", &platform->intra, text);
+    describe_link("between nodes", &platform->inter, text);
+    text_add(text, "Predict a training step, or find the fastest settings, with your own worker count and profile:\n");
+    add_command(simulate, measured->library.workers, path, text);
+    add_command("plan", measured->library.workers, path, text);
+}

@@ -16,5 +16,7 @@ void calibrate_rows(const struct measurements *list, struct text *text);
  * about the fit's errors and weaknesses to `report`. */
 enum status calibrate_platform(const struct measurements *list, const struct option_values *options,
                                struct platform *platform, struct text *report) MUST_CHECK;
+/* Append what a platform with a library's curves contains, and the commands that use it as the file `path`. */
+void calibrate_describe(const struct platform *platform, const char *path, struct text *text);
 
 #endif

@@ -324,7 +324,11 @@ static enum status write_fit(const struct option_values *options, const struct m
     for (const char *line = text_string(report); *line != '\0'; line += strcspn(line, "\n") + 1)
         text_addf(&text, "# %.*s\n", (int)strcspn(line, "\n"), line);
     TRY(write_platform(options, platform, &text));
-    return option_given(options, "out") ? program_print(report) : STATUS_OK;
+    if (!option_given(options, "out"))
+        return STATUS_OK;
+    if (platform->measured.curves > 0)
+        calibrate_describe(platform, option_text(options, "out"), report);
+    return program_print(report);
 }
 
 static enum status calibrate(const struct option_values *options, char **argv, char **rest, int *exit_code)

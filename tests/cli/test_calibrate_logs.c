@@ -89,6 +89,18 @@ static void expect_time(struct prediction made, struct run truth, double bytes, 
     cr_expect(unmeasured[0] == '\0' || !made.within);
 }
 
+Test(calibrate_logs, the_report_states_the_fit_and_commands_that_run)
+{
+    WRITE_RUNS("a.log", {RUN(5, 3, 30, 80)});
+    calibrate("a.log", "nccl on 15 workers, 5 nodes: 31 sizes up to 8192 MiB, 30.0 us for the smallest, bus bandwidth "
+                       "80.0 GB/s");
+    struct outcome outcome;
+    program_run("calibrate a.log --out='my cluster.txt' | sed -n 's/^  chorale /\"$CHORALE\" /p' | sh -e", &outcome);
+    cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
+    cr_expect(contains(outcome.out, "nccl"), "%s", outcome.out);
+    outcome_release(&outcome);
+}
+
 Test(calibrate_logs, runs_that_disagree_are_refused)
 {
     WRITE_RUNS("a.log", {RUN(5, 3, 30, 80)}, {RUN(5, 3, 30, 4)});

@@ -40,7 +40,7 @@ OTHER_PROGRAMS = re.compile(
 # The commands that can print a file's messages. Every command may print those of other files.
 PRINTERS = {
     "cli/bench/": "bench",
-    "cli/calibrate": "calibrate",
+    "cli/calibrate": "calibrate sim",  # It prints a simulation of the new platform.
     "cli/cmd_list.c": "list explain",  # It lists the values of other commands' options.
     "cli/doctor/": "doctor train",  # It says what a training needs.
     "cli/invent/": "invent",
