@@ -22,6 +22,14 @@ class Inputs(SweepCase):
             found = [row[name] for name in ("status", "model", "image_size", "compute_ms")]
             self.assertEqual(found, ["ok", "mynet", "224", "164"], encoding)
 
+    def test_an_edited_link_of_a_profile_gives_new_rows(self):
+        for rate in "2GB/s", "200GB/s":
+            (self.folder / "mine.txt").write_text(f"{PROFILE}intra bandwidth={rate}\n", "utf-8")
+            self.chorale(f"{RING} --profile=mine.txt --platform=ethernet-10g --gpus-per-node=3")
+        slow, fast = (row for row in self.rows() if row["workers"] == "3")
+        self.assertEqual((slow["intra_rate"], fast["intra_rate"]), ("2GB/s", "200GB/s"))
+        self.assertGreater(float(slow["step_ms"]), float(fast["step_ms"]))
+
     def test_a_huge_file_stops_the_sweep_before_any_cell(self):
         with open(self.folder / "weights.bin", "wb") as file:
             file.truncate(20 << 20)
