@@ -219,7 +219,7 @@ static enum status nested_canonical(const struct spec *outer, const struct optio
         value[length - 1] = '\0';
         value++;
     } else if (strchr(value, ':') != NULL) {
-        return fail(STATUS_USAGE, "%s=%s: a nested spec with options needs square brackets: %s=[%s]", key, value, key,
+        return fail(STATUS_USAGE, "%s=%s: a nested name with options needs square brackets: %s=[%s]", key, value, key,
                     value);
     }
     struct spec inner = {0};
@@ -399,7 +399,7 @@ static enum status find_name(const char *name, int depth, struct spec *spec)
     if (spec->method == NULL && spec->external == NULL)
         return unknown_name(name, depth == 0);
     if (depth > 0 && spec->kind == SPEC_METHOD)
-        return fail(STATUS_USAGE, "%s is a method: only an algorithm, such as ring, can be nested in another spec",
+        return fail(STATUS_USAGE, "%s is a method: only an algorithm, such as ring, can be nested in another name",
                     name);
     return STATUS_OK;
 }
@@ -469,7 +469,7 @@ static enum status parse_buffer(char *buffer, enum option_type type, int depth, 
         *colon = '\0';
     buffer = name_trim(buffer);
     if (buffer[0] == '\0' && type != COLLECTIVE_NAMES)
-        return fail(STATUS_USAGE, "an empty spec: name %s, such as ring",
+        return fail(STATUS_USAGE, "the name is empty: name %s, such as ring",
                     type == OPTION_GRAPH ? "a graph" : "an algorithm");
     enum status status = find_entry(buffer, type, depth, &base);
     const bool is_list =
@@ -478,7 +478,7 @@ static enum status parse_buffer(char *buffer, enum option_type type, int depth, 
         return fail(STATUS_USAGE,
                     "%s: name one algorithm or method, or compare several with chorale study or chorale sweep", buffer);
     if (status < 0 && strpbrk(buffer, ",=[]" BLANKS) != NULL)
-        return fail(STATUS_USAGE, "%s: use NAME or NAME:key=value,key=value, and put nested specs in [brackets]",
+        return fail(STATUS_USAGE, "%s: use NAME or NAME:key=value,key=value, and put nested names in [brackets]",
                     buffer);
     TRY(status);
     *spec = named_like(&base);
@@ -495,7 +495,7 @@ static enum status parse_at(const char *text, enum option_type type, int depth, 
 {
     *spec = (struct spec){0};
     if (depth > MAX_NESTING)
-        return fail(STATUS_USAGE, "specs are nested more than %d deep", MAX_NESTING);
+        return fail(STATUS_USAGE, "names are nested more than %d deep", MAX_NESTING);
     char *buffer = NULL;
     TRY(memory_string(&buffer, text));
     enum status status = parse_buffer(name_unquote(buffer), type, depth, spec);
@@ -870,7 +870,7 @@ static enum status list_parse(char *text, struct list *list)
         const size_t length = spec_length(c);
         const char end = c[length];
         if (length == 0)
-            return fail(STATUS_USAGE, "the list of algorithms has an empty entry: name an algorithm, such as ring");
+            return fail(STATUS_USAGE, "the list of algorithms has an empty name: name an algorithm, such as ring");
         c[length] = '\0';
         TRY(list_append_word(list, name_trim(c)));
         c += length + (end != '\0');

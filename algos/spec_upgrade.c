@@ -195,7 +195,7 @@ static enum status write_level(struct direction direction, struct level *level, 
     const enum spec_origin release = direction.release;
     const struct option *options = NULL;
     if (depth > MAX_DEPTH)
-        return fail(STATUS_USAGE, "specs are nested more than %d deep", MAX_DEPTH);
+        return fail(STATUS_USAGE, "names are nested more than %d deep", MAX_DEPTH);
     if (type == OPTION_SPEC) {
         TRY(expand_preset(release, level));
         options = resolve(level);

@@ -376,10 +376,10 @@ static enum status unknown_entry(const json_t *document, const char *name)
     text_add(&names, "platforms profiles models recipes");
     const char *nearest = suggest_name(name, &names);
     if (nearest != NULL)
-        fail(STATUS_USAGE, "no entry is called %s: did you mean %s? (see chorale list)", name, nearest);
+        fail(STATUS_USAGE, "nothing is called %s: did you mean %s? (see chorale list)", name, nearest);
     else
         fail(STATUS_USAGE,
-             "no entry is called %s: see chorale list algorithms, methods, graphs, wires, platforms, profiles, "
+             "nothing is called %s: see chorale list algorithms, methods, graphs, wires, platforms, profiles, "
              "models or recipes",
              name);
     text_release(&names);

@@ -461,9 +461,9 @@ static void print_checks(const struct totals *totals)
     printf("  %-10s %4zu proved           no deadlock, race or wrong sum in any exchange\n", "schedules",
            totals->checked);
     if (totals->gathers)
-        printf("%35s(meetings of all workers; -n 1..N covers the smaller ones)\n", "");
+        printf("%35s(exchanges among all workers; -n 1..N covers the smaller ones)\n", "");
     if (totals->sampled_turns > 0)
-        printf("%35s(only the first %llu turns: the graph never repeats)\n", "",
+        printf("%35s(only the first %llu exchanges: the graph never repeats)\n", "",
                (unsigned long long)totals->sampled_turns);
     for (int i = 0; i < CHECKS; i++) {
         const struct check check = check_at(i, totals->gathers);

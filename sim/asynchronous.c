@@ -89,7 +89,7 @@ enum status asynchronous_run(struct training *training, uint64_t steps, struct m
     TRY(meetings_create(training->plan, steps, list));
     if (steps > MOST_PASSES / training->workers)
         return fail(STATUS_REFUSED,
-                    "cannot list the meetings of %llu steps: the limit is %d iterations of all workers: use "
+                    "cannot list the events of %llu steps: the limit is %d iterations of all workers: use "
                     "--steps=%zu or fewer",
                     (unsigned long long)steps, MOST_PASSES, MOST_PASSES / training->workers);
     struct simulation simulation = {.training = training, .list = *list, .throughput = throughput};

@@ -133,7 +133,7 @@ static enum status test_progress(const struct method_plan *plan, const struct me
     }
     for (int rank = 0; rank < list->workers; rank++)
         if (!served[rank])
-            return fail(STATUS_INTERNAL, "worker %d gets no meeting until the last pass: serve early arrivals first",
+            return fail(STATUS_INTERNAL, "worker %d gets no partner until the last pass: serve early arrivals first",
                         rank);
     return STATUS_OK;
 }
@@ -207,7 +207,7 @@ static enum status test_sequence(const struct method_plan *plan, const struct me
         rounds = list->worker[rank].round > rounds ? list->worker[rank].round : rounds;
     /* Without a majority, the only worker that has a round can die. */
     if (toy.forked || (rounds != meetings && (majority || !has_deaths(list))))
-        return fail(STATUS_INTERNAL, "the outer state forks: each meeting needs a member of the previous one");
+        return fail(STATUS_INTERNAL, "the outer state forks: each exchange needs a member of the previous one");
     return STATUS_OK;
 }
 
@@ -242,7 +242,7 @@ const struct gathering_check gathering_checks[GATHERING_CHECKS] = {
     {"still", "without gradients, equal models do not change", test_still},
     {"mean", "without gradients or failures, different models keep their mean", test_mean},
     {"exact", "a quorum of all is bitwise identical to an allreduce", test_exact},
-    {"sequence", "the outer states of all meetings form one sequence", test_sequence},
+    {"sequence", "the outer states of all exchanges form one sequence", test_sequence},
     {"replay", "replaying the list in a random order is bitwise identical", test_replay},
 };
 

@@ -168,7 +168,7 @@ static void add_legend(const struct picture *picture, struct text *text)
 {
     const unsigned marks = picture->marks;
     text_add(text, "\nOps of each worker in each round. S>1[0+4] sends chunks 0 to 3 to worker 1, R<1[0+4] receives "
-                   "them,\nand RR<1[0+4] receives and reduces them. * marks the op that completes a sum.");
+                   "them,\nand RR<1[0+4] receives and reduces them. * marks the operation that completes a sum.");
     if ((picture->shape->traits & TRAIT_MIXING) != 0)
         text_add(text, " x0.5 is a weight.\nOnly the first step is shown.");
     if ((marks & ~(unsigned)MARK_ORDER) != 0)
@@ -176,7 +176,7 @@ static void add_legend(const struct picture *picture, struct text *text)
     if ((marks & MARK_LANE) != 0)
         text_add(text, "The prefix 1: means lane 1. ");
     if ((marks & MARK_JOINED) != 0)
-        text_add(text, "+ joins the next op to the same message. ");
+        text_add(text, "+ joins the next operation to the same message. ");
     if ((marks & MARK_LOCAL) != 0)
         text_add(text, "RED[0+1]>[2+1] adds chunk 0 to chunk 2, COPY copies. ");
     if ((marks & MARK_SCRATCH) != 0)

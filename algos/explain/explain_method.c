@@ -167,7 +167,7 @@ static enum status add_acts(const struct method_plan *plan, struct text *text)
     struct script script;
     uint64_t step = 0, begin[SHOWN_GROUPS + 1] = {0};
     text_add(text, "\nOperations of worker 0 at a learning rate of 0.1. ");
-    text_add(text, plan->gathering != NULL ? "Consecutive exchanges form one meeting.\n"
+    text_add(text, plan->gathering != NULL ? "Consecutive exchanges have the same partners.\n"
                                            : "The overlap assumes buckets and no clipping.\n");
     for (int group = 0; step < end && group < SHOWN_GROUPS; step = begin[++group])
         TRY(add_group(plan, begin, group, text));
@@ -248,7 +248,7 @@ static void add_gathering(const struct method_plan *plan, struct text *text)
 {
     const struct spec *spec = plan->gathering;
     text_addf(text, "partners     %s\n", spec->gathering->summary);
-    text_addf(text, "meetings     need %d of %d workers to arrive", plan->quorum, plan->layout.workers);
+    text_addf(text, "exchanges    need %d of %d workers to arrive", plan->quorum, plan->layout.workers);
     for (const struct option *option = spec->table; option->key != NULL; option++)
         text_addf(text, "%s %s=%s", option == spec->table ? ";" : ",", option->key,
                   option_text(&spec->options, option->key));

@@ -162,7 +162,7 @@ static enum status check_paths(const struct mixing *mixing, const struct unrolle
     }
     if (graph->cycle > graph->phases)
         return fail(STATUS_REFUSED,
-                    "the graph %s is periodic: the %s' models circulate every %llu turns and never agree: "
+                    "the graph %s is periodic: the %s' models circulate every %llu exchanges and never agree: "
                     "replace each matrix W with (W + I) / 2" OR_MEANS,
                     mixing->graph->name, mixing->instance.unit, (unsigned long long)graph->cycle);
     return STATUS_OK;

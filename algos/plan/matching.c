@@ -462,7 +462,7 @@ enum status matching_stuck(const struct matching *loop)
         if (!loop->list->worker[rank].alive && dead++ < NAMED_WORKERS)
             text_addf(&names, "%s%d", dead > 1 ? ", " : "", rank);
     if (dead == 0)
-        return fail(STATUS_INTERNAL, "the partner selection rule %s forms no meeting, although all workers wait",
+        return fail(STATUS_INTERNAL, "the partner selection rule %s starts no exchange, although all workers wait",
                     loop->plan->gathering->gathering->name);
     text_add_fixed(&time, matching_idle_s(loop), 1);
     fail(STATUS_REFUSED,

@@ -37,7 +37,7 @@ enum status meetings_script(const struct method_plan *plan, const struct meeting
         return STATUS_OK;
     TRY(plan_script(plan, entry->rank, (struct plan_step){entry->step, rate, entry->finishes, entry->round}, script));
     if (entry->first_act + entry->acts > script->acts)
-        return fail(STATUS_INTERNAL, "%s: step %llu has fewer acts than the list of meetings expects",
+        return fail(STATUS_INTERNAL, "%s: step %llu has fewer operations than the list of events expects",
                     plan->method->name, (unsigned long long)entry->step);
     memmove(script->act, script->act + entry->first_act, (size_t)entry->acts * sizeof script->act[0]);
     script->acts = entry->acts;
@@ -135,7 +135,7 @@ static enum status add_acts(struct meetings *list, const struct method_plan *pla
     struct script script;
     TRY(meetings_pending(list, plan, entry->rank, &script));
     if (entry->acts < 1 || entry->acts > leading(&script, false))
-        return fail(STATUS_USAGE, "worker %d performs %d act%s, but has %d before its next pass or meeting",
+        return fail(STATUS_USAGE, "worker %d performs %d operation%s, but has %d before its next pass or exchange",
                     entry->rank, entry->acts, plural((size_t)entry->acts), leading(&script, false));
     locate(list, entry->rank, entry);
     list->worker[entry->rank].act += entry->acts;
@@ -176,11 +176,11 @@ static enum status check_attendance(const struct meetings *list, const struct me
     for (int i = 0; i < entry->members; i++)
         arrived += !entry->member[i].visited;
     if (arrived < needed)
-        return fail(STATUS_USAGE, "the meeting needs %d worker%s, but %d came", needed, plural((size_t)needed),
+        return fail(STATUS_USAGE, "the exchange needs %d worker%s, but %d came", needed, plural((size_t)needed),
                     arrived);
     if ((gathering->style == GATHERS_ARRIVED && arrived < entry->members) ||
         (gathering->style == GATHERS_NEWEST && arrived > needed))
-        return fail(STATUS_USAGE, "%s forms no meeting in which %d of %d members are visited", gathering->name,
+        return fail(STATUS_USAGE, "%s starts no exchange in which %d of %d members are visited", gathering->name,
                     entry->members - arrived, entry->members);
     return STATUS_OK;
 }
@@ -193,7 +193,7 @@ static enum status attend(struct meetings *list, const struct method_plan *plan,
     TRY(meetings_pending(list, plan, rank, &own));
     own.acts = leading(&own, true);
     if (own.acts == 0)
-        return fail(STATUS_USAGE, "worker %d comes to a meeting, but its next act is not an exchange", rank);
+        return fail(STATUS_USAGE, "worker %d has partners, but its next operation is not an exchange", rank);
     for (int i = 0; i < own.acts; i++)
         own.act[i].turn = 0;
     if (agreed->acts == 0) {
@@ -233,7 +233,7 @@ static enum status add_meeting(struct meetings *list, const struct method_plan *
 static enum status check_time(const struct meetings *list, double time_s)
 {
     if (!isfinite(time_s) || time_s < list->latest_s)
-        return fail(STATUS_USAGE, "the time is infinite, or earlier than that of the previous entry");
+        return fail(STATUS_USAGE, "the time is infinite, or earlier than that of the previous event");
     return STATUS_OK;
 }
 
@@ -241,11 +241,11 @@ static enum status check_members(const struct meetings *list, const struct meeti
 {
     const bool joins = entry->kind == ENTRY_JOIN;
     if (entry->kind == ENTRY_MEETING ? entry->members < 1 : entry->members != 1 + joins)
-        return fail(STATUS_USAGE, "the entry cannot have %d members", entry->members);
+        return fail(STATUS_USAGE, "the event cannot have %d members", entry->members);
     if (joins && meetings_member(entry, entry->source) < 0)
         return fail(STATUS_USAGE, "the source of a join must be one of its members");
     if (list->finishing && (joins || (entry->kind == ENTRY_DEATH && !list->tolerant)))
-        return fail(STATUS_USAGE, "a worker dies or joins during the final acts");
+        return fail(STATUS_USAGE, "a worker dies or joins during the final operations");
     for (int i = 0; i < entry->members; i++) {
         const int rank = entry->member[i].rank;
         if (rank < 0 || rank >= list->workers)
@@ -376,14 +376,14 @@ enum status meetings_finish(struct meetings *list, const struct method_plan *pla
 {
     struct script script;
     if (list->finishing)
-        return fail(STATUS_USAGE, "the final acts begin twice");
+        return fail(STATUS_USAGE, "the final operations begin twice");
     for (int rank = 0; rank < list->workers; rank++) {
         if (!list->worker[rank].alive)
             continue;
         TRY(meetings_pending(list, plan, rank, &script));
         const bool waits_for_quorum = leading(&script, true) > 0 && plan->quorum > 1 && !plan->lockstep;
         if (meetings_has_pass(list, plan, rank) || (script.acts > 0 && !waits_for_quorum))
-            return fail(STATUS_USAGE, "the final acts begin before worker %d has finished its steps", rank);
+            return fail(STATUS_USAGE, "the final operations begin before worker %d has finished its steps", rank);
         TRY(plan_script(plan, rank, (struct plan_step){.step = list->steps, .rate = 1, .finishes = true}, &script));
         list->worker[rank].act = 0;
         list->worker[rank].acts = script.acts;
@@ -398,7 +398,7 @@ enum status meetings_end(struct meetings *list, double end_s)
     TRY(check_time(list, end_s));
     for (int rank = 0; rank < list->workers; rank++)
         if (list->worker[rank].alive && (!list->finishing || list->worker[rank].act < list->worker[rank].acts))
-            return fail(STATUS_USAGE, "the run ends before the final acts of worker %d", rank);
+            return fail(STATUS_USAGE, "the run ends before the final operations of worker %d", rank);
     list->end_s = end_s;
     return STATUS_OK;
 }
@@ -420,8 +420,7 @@ enum status meetings_create(const struct method_plan *plan, uint64_t steps, stru
     struct text method = {0};
     *list = NULL;
     if (plan->gathering == NULL || steps == 0)
-        return fail(STATUS_USAGE,
-                    "a list of meetings needs at least one step of a method with a partner selection rule");
+        return fail(STATUS_USAGE, "a list of events needs at least one step of a method with a partner selection rule");
     TRY(NEW(*list, 1));
     **list =
         (struct meetings){.workers = plan->layout.workers, .steps = steps, .threads = 1, .tolerant = plan->tolerant};

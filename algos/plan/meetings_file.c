@@ -161,7 +161,7 @@ static enum status read_entry(struct list_reader *reader, enum entry_kind kind)
     for (const char *word = next_word(reader); word[0] != '\0'; word = next_word(reader)) {
         const bool visited = kind == ENTRY_MEETING && word[0] == '~';
         if (entry.members == workers)
-            return fail(STATUS_USAGE, "the entry has more members than the run has workers");
+            return fail(STATUS_USAGE, "the event has more members than the run has workers");
         TRY(read_count(word + visited, workers - 1, &rank));
         reader->member[entry.members++] = (struct meeting_member){.rank = (int)rank, .visited = visited};
     }
@@ -181,7 +181,7 @@ static enum status read_line(struct list_reader *reader)
     if (strcmp(word, "finish") == 0)
         return meetings_finish(reader->list, reader->plan);
     if (strcmp(word, "end") != 0)
-        return fail(STATUS_USAGE, "\"%.40s\" is not a kind of entry", word);
+        return fail(STATUS_USAGE, "\"%.40s\" is not a kind of event", word);
     if (reader->lines[strspn(reader->lines, BLANKS "\n")] != '\0')
         return fail(STATUS_USAGE, "text follows the end of the list");
     reader->ended = true;
@@ -228,7 +228,7 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
                     "): update chorale",
                     magic);
     if (!live && strcmp(magic, SIMULATED_MAGIC) != 0)
-        return fail(STATUS_USAGE, "the file is not a list of meetings: use the meetings.txt of an asynchronous run");
+        return fail(STATUS_USAGE, "the file is not a list of events: use the meetings.txt of an asynchronous run");
     const char *method = next_word(reader);
     TRY(read_count(next_word(reader), INT_MAX, &workers));
     TRY(read_count(next_word(reader), LLONG_MAX, &steps));

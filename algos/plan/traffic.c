@@ -165,14 +165,14 @@ enum status traffic_check_method(const struct method_plan *plan, const struct wi
         return STATUS_OK;
     if (plan->gathering != NULL && wire_format_has_pages(wire))
         return fail(STATUS_REFUSED,
-                    "--wire=%s: a format with pages needs an allreduce of all workers, but %s has meetings of some: "
+                    "--wire=%s: a format with pages needs an allreduce of all workers, but %s is asynchronous: "
                     "use --wire=f32, f16 or bf16",
                     wire->codec->name, plan->method->name);
     if (plan->gathering != NULL && !wire_format_by_element(wire))
-        return fail(
-            STATUS_REFUSED,
-            "--wire=%s: the format keeps a residual, which meetings do not support: use --wire=f32, f16 or bf16",
-            wire->codec->name);
+        return fail(STATUS_REFUSED,
+                    "--wire=%s: the format keeps a residual, which asynchronous methods do not support: use "
+                    "--wire=f32, f16 or bf16",
+                    wire->codec->name);
     if (plan->method->accumulates_errors)
         return fail(STATUS_REFUSED,
                     "--wire=%s: %s accumulates rounding errors, so its model would drift: use --wire=f32",

@@ -245,12 +245,12 @@ static void check_interfaces(const struct check *check, struct report *report)
         (void)getnameinfo(entry->ifa_addr, sizeof(struct sockaddr_in), address, sizeof address, NULL, 0,
                           NI_NUMERICHOST);
         report_add(report, runs ? DOCTOR_OK : DOCTOR_NOTE, entry->ifa_name, "if it is in use, check its cable", "%s%s",
-                   address, runs ? "" : ", but no carrier");
+                   address, runs ? "" : ", but its link is down");
     }
     freeifaddrs(list);
     if (!outward)
         report_add(report, DOCTOR_NOTE, check->name, "multi-host jobs need another interface",
-                   "only loopback has an address and a carrier");
+                   "only loopback has an address and a link that is up");
     if (!loopback)
         report_add(report, DOCTOR_NOTE, "lo", "run ip link set lo up", "no address");
 }

@@ -154,7 +154,7 @@ static enum status check_options(const struct option_values *options, struct pla
         return fail(STATUS_USAGE, "--out is empty: pass --out=FILE");
     if (strpbrk(out, ",[] \t\r\n") != NULL)
         return fail(STATUS_USAGE,
-                    "--out=%s: a spec cannot name this file: use a path without commas, brackets or spaces", out);
+                    "--out=%s: an algorithm cannot name this file: use a path without commas, brackets or spaces", out);
     TRY(program_platform(option_text(options, "platform"), platform));
     const char *connections;
     TRY(worker_connections(options, &connections));

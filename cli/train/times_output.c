@@ -135,7 +135,7 @@ static json_t *limits_json(const struct times *times, const json_t *summary)
         own ? NULL
             : "Times and bytes belong to the timed model. The steps to an accuracy hold only for the trained model.",
         "Evaluation, checkpoints and data loading cost no simulated time. Message sizes do not depend on data.",
-        meets ? "The simulator decides the meetings. Steps and throughput count the iterations of all workers, not "
+        meets ? "The simulator selects the partners. Steps and throughput count the iterations of all workers, not "
                 "staleness."
               : NULL);
 }

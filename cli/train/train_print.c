@@ -231,7 +231,7 @@ void train_print_start(void *context, const struct train_start *start)
         printf("replaying %s: workers wait for their listed partners, so the times do not show the method's speed\n",
                settings->meetings);
     if (settings->live)
-        printf("rank 0 matches the workers as they arrive, and lists their meetings in meetings.txt; a step is %d "
+        printf("rank 0 matches the workers as they arrive, and records their order in meetings.txt; a step is %d "
                "iteration%s of any workers\n",
                start->order->workers, plural((size_t)start->order->workers));
     if (start->decided[0] != '\0')

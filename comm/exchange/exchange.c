@@ -83,7 +83,8 @@ static enum status open_feedback(struct exchanges *exchanges)
         const size_t own =
             exchanges->request.residual_per_turn ? exchange_cached_period(&exchanges->routes.route[r]) : 1;
         if (own == 0)
-            return fail(STATUS_REFUSED, "--residuals=per-turn: %s has more than %d turns; use --residuals=shared",
+            return fail(STATUS_REFUSED,
+                        "--residuals=per-turn: %s repeats after more than %d exchanges; use --residuals=shared",
                         exchanges->name.data, MAX_CACHED_PERIOD);
         exchanges->first_set[r + 1] = sets += own;
     }

@@ -44,7 +44,7 @@ enum status exchanges_meet(struct exchanges *exchanges, const struct meetings_en
     const enum status status = latest ? copy_from_source(exchanges, entry, vector, exchanges->request.parameters, true)
                                       : average_members(exchanges, entry, vector);
     if (status < 0)
-        return fail_context(status, "the meeting at %g s of the list", entry->time_s);
+        return fail_context(status, "the recorded exchange at %g s", entry->time_s);
     const uint64_t now = clock_ns();
     exchanges_count_flight(exchanges, before, now);
     exchanges->tally.blocked_ns += now - before;

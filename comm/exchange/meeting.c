@@ -32,7 +32,7 @@ static enum status broadcast_shape(int members, struct shape **shape)
 
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting)
 {
-    meeting->request.name = copies ? "copy of the latest vector" : "mean of a meeting";
+    meeting->request.name = copies ? "copy of the latest vector" : "mean of the partners";
     meeting->request.op = copies || meeting->spares || meeting->graph_plan != NULL ? REDUCE_SUM : REDUCE_AVG;
     meeting->copies = copies;
     meeting->member = member;

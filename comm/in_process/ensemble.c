@@ -737,7 +737,7 @@ static enum status check_request(const struct ensemble_request *request)
     const struct meetings *list = request->meetings;
     TRY(traffic_check_method(plan, request->encoding.wire));
     if ((plan->gathering != NULL) != (list != NULL) || (list != NULL && list->workers != plan->layout.workers))
-        return fail(STATUS_USAGE, "%s: pass a list of meetings for %d workers exactly if the partners depend on time",
+        return fail(STATUS_USAGE, "%s: pass a list of events for %d workers exactly if the partners depend on time",
                     plan->method->name, plan->layout.workers);
     return STATUS_OK;
 }

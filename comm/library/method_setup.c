@@ -261,9 +261,9 @@ static enum status plan_meetings(chorale_method *method, const chorale_method_op
 {
     const bool stored = options->meetings != NULL && options->meetings[0] != '\0';
     if (!method->facts.asynchronous)
-        return stored
-                   ? fail(STATUS_USAGE, "%s: its partners are fixed: remove the list of meetings", method->facts.method)
-                   : STATUS_OK;
+        return stored ? fail(STATUS_USAGE, "%s: its partners are fixed: remove the meetings.txt to replay",
+                             method->facts.method)
+                      : STATUS_OK;
     if (!stored && options->start == NULL && !method->lists_acts && options->steps == 0)
         return STATUS_OK;
     if (method->group != NULL && !stored)

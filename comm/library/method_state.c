@@ -207,7 +207,7 @@ static enum status check_state(const chorale_method *method, int rank, const cha
     if (header->finished)
         TRY(plan_ending(method->plan, header->step, &ending));
     if (ending.has_acts)
-        return fail(STATUS_REFUSED, "load: the state includes the final acts of %s: save before the run finishes",
+        return fail(STATUS_REFUSED, "load: the state includes the final operations of %s: save before the run finishes",
                     method->facts.method);
     return STATUS_OK;
 }
@@ -238,7 +238,7 @@ static enum status load(chorale_method *method, int rank, const void *state, siz
     chorale_method *twin = NULL;
     TRY(check_worker(method, rank, "load"));
     if (method->facts.asynchronous)
-        return fail(STATUS_REFUSED, "load: an asynchronous run cannot resume: replay it from its list of meetings");
+        return fail(STATUS_REFUSED, "load: an asynchronous run cannot resume: replay it from its meetings.txt");
     if (method->finishes)
         return fail(STATUS_USAGE, "load: the run has finished: open a new method");
     TRY(read_header(state, bytes, &header));

@@ -239,7 +239,8 @@ int chorale_method_program(chorale_method *method, size_t index, size_t room, ch
     *program = (chorale_program){.step = NULL};
     TRY(method_check_exchange(method, index));
     if (method->facts.asynchronous)
-        return fail(STATUS_REFUSED, "program: only libchorale can run a meeting: use chorale_method_exchange()");
+        return fail(STATUS_REFUSED,
+                    "program: only libchorale can run an asynchronous exchange: use chorale_method_exchange()");
     const struct act *act = &method->script.act[index];
     program->mixes = plan_carrier(method->plan, act->by)->mixing != NULL;
     const struct setting setting = {.rank = chorale_rank(method->group),

@@ -62,7 +62,7 @@ static enum status begin_locked(struct matchmaker_rows *rows, const struct meeti
         rows->row[rows->count++] = (struct open_row){.begin_s = entry->time_s};
     }
     if (!has_running_row(rows)) /* A repeat of the list would hold this meeting before the pause. */
-        return fail(STATUS_FORMAT, "a meeting follows a pause, but a pass must come first: start a new run");
+        return fail(STATUS_FORMAT, "an exchange follows a pause, but a pass must come first: start a new run");
     rows->row[rows->count - 1].unreported += entry->members;
     *step = rows->first_step + rows->count - 1;
     return STATUS_OK;

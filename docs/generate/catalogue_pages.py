@@ -244,7 +244,7 @@ RULES = """
 This page lists the partner selection rules with their options and papers. Such a rule makes a
 training method asynchronous: workers exchange with whoever is ready, instead of waiting for fixed
 partners. For example, with `quorum:count=12`, the first 12 of 16 workers to finish their steps can
-average their models without the other 4. One such exchange is called a *meeting*.
+average their models without the other 4.
 
 A rule takes the place of the method's gossip graph or allreduce algorithm, as the guide to
 [asynchronous methods](../methods.md) shows. The option that you set depends on the method:

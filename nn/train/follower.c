@@ -263,7 +263,7 @@ enum status follower_start(struct follower *follower)
 {
     follower->ended = follower->stopped = false;
     const int error = pthread_create(&follower->thread, NULL, run_thread, follower);
-    return error == 0 ? STATUS_OK : fail(STATUS_IO, "cannot start a thread for the meetings: %s", strerror(error));
+    return error == 0 ? STATUS_OK : fail(STATUS_IO, "cannot start a thread for the exchanges: %s", strerror(error));
 }
 
 bool follower_next(struct follower *follower, struct meetings_entry *entry)

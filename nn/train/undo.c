@@ -57,7 +57,7 @@ enum status undo_keep(struct undo *undo, int vector)
     if (undo->former[vector] != NULL)
         return STATUS_OK;
     if (undo->used == undo->arenas)
-        return fail(STATUS_INTERNAL, "%s: a meeting has more exchanges than any step", trainer->plan->method->name);
+        return fail(STATUS_INTERNAL, "%s: the partners make more exchanges than any step", trainer->plan->method->name);
     undo->former[vector] = undo->arena[undo->used++];
     if (undo->queue == NULL) {
         memcpy(undo->former[vector], values, bytes);

@@ -652,7 +652,7 @@ Test(refusals, name_two_workers_without_a_path)
 Test(refusals, name_a_connected_graph_without_consensus)
 {
     const char *gossip = "gossip:graph=[matrix:file=W]", *shift = "0 1 0\n0 0 1\n1 0 0\n";
-    EXPECT_FAIL(STATUS_REFUSED, "every 3 turns", plan_for_three(gossip, shift));
+    EXPECT_FAIL(STATUS_REFUSED, "every 3 exchanges", plan_for_three(gossip, shift));
     EXPECT_FAIL(STATUS_REFUSED, "in whole periods", plan_for_three(gossip, "0 1 0\n0 0 1\n1 0 0\n0 0 1\n1 0 0\n0 1 0"));
     EXPECT_FAIL(STATUS_REFUSED, "is periodic", plan_for_three("gossip:graph=[matrix:file=W],warmup=5", shift));
     EXPECT_OK(plan_for_three("gossip:graph=[matrix:file=W],warmup=5,period=10", shift));

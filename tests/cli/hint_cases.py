@@ -138,7 +138,7 @@ EXCHANGES = [
     (f"{SIM} --nodes=2x2 --allreduce=gossip | --wire=int8", r"or (--wire=f16) or"),
     (f"{SIM} --allreduce=sparta:inner=pairwise | --wire=top-k", r"or (--wire=random-k)"),
     (f"{SIM} --allreduce=ad-psgd | --wire=int8", r"use (--wire=f32), f16"),
-    (f"{SIM} --allreduce=ad-psgd | --wire=mxfp4", r"of some: use (--wire=f32), f16"),
+    (f"{SIM} --allreduce=ad-psgd | --wire=mxfp4", r"asynchronous: use (--wire=f32), f16"),
     (f"{SIM} --allreduce=sparta | --wire=mxfp4", r"gradients: omit (--wire)", REMOVE),
     (f"{BENCH} --allreduce=gossip | --wire=mxfp4", r"gossip averages .* use (--wire=f16), bf16"),
     (

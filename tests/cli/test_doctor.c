@@ -353,7 +353,7 @@ Test(doctor, notes_each_fault_of_a_neglected_host)
     outcome_release(&outcome);
     check_document(document);
     expect_finding(document, "network", "host name", "note", "192.0.2.77, which is no address of this host");
-    expect_finding(document, "network", "cut", "note", "no carrier");
+    expect_finding(document, "network", "cut", "note", "its link is down");
     expect_finding(document, "limit", "locked memory", "note", "64 KiB");
     expect_finding(document, "transport", "tcp", "ok", "exchanged");
     expect_finding(document, "transport", "verbs", "note", "the port of mlx5_0 is not active");

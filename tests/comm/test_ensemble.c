@@ -177,7 +177,7 @@ Test(ensemble, refuses_before_the_first_step)
     static const char *const cases[][3] = {{"nccl", "f32", "real processes"},
                                            {"diloco", "top-k", "partial sums"},
                                            {"gossip", "top-k", "too lossy"},
-                                           {"ad-psgd", "f32", "list of meetings"}};
+                                           {"ad-psgd", "f32", "list of events"}};
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
         struct run run = plan_run(cases[k][0], 5, cases[k][1]);
         cr_expect(open_run(&run) < 0 && strstr(status_message(), cases[k][2]) != NULL, "%s", status_message());

@@ -583,7 +583,7 @@ Test(simulated, wrong_states_are_rejected)
     resume(&run, &from);
     finish(&from);
     OK(chorale_method_save(from.method, 1, state));
-    FAILS(chorale_method_load(run.method, 1, state, bytes), CHORALE_REFUSED, "final acts");
+    FAILS(chorale_method_load(run.method, 1, state, bytes), CHORALE_REFUSED, "final operations");
     OK(perform(&run));
     FAILS(perform(&run), CHORALE_MISMATCH, "rank 1 is not at step 6");
     free(state);

@@ -133,7 +133,9 @@ class Ranking(Folder):
     def test_the_control_and_failed_cells_have_no_place(self):
         table = (failed("x"), row("none", 101), row("ring"))
         self.assertEqual(comparisons(table), {"ring": [], "none": [], "x": []})
-        self.assertRegex(self.printed(*table), r"\n  x +failed +-\n  none \(control\) +99.0")
+        self.assertRegex(
+            self.printed(*table), r"\n  x +failed +-\n  none \(no communication\) +99.0"
+        )
 
     def test_marks_what_changes_learning(self):
         out = self.printed(

@@ -326,7 +326,7 @@ Test(gatherings, impossible_files_are_refused)
         {BEGUN "pass 1 1\nmeet 1 4611686018427387904 0 ~1\nmeet 1 1 ~0 1\n", "from 0 to 0"},
         {BEGUN "pass 1 1\nmeet 1 0 0 1\nacts 2 1 0\nacts 2 1 1\nfinish now\n", "too many words"},
         {BEGUN "finish\n", "before worker 0"},
-        {BEGUN "end 1\n", "before the final acts"}};
+        {BEGUN "end 1\n", "before the final operations"}};
     struct method_plan *plan = NULL;
     struct meetings *list;
     OK(plan_of("ad-psgd", 2, &plan));

@@ -525,7 +525,7 @@ class Studies(WithStudies):
             (["--steps=3", "--dry-run", "--tune-by=f1"], [], "choose --tune-by from top1"),
             (["--steps=3", "--dry-run", "--allreduce=my.py"], [], "needs a PyTorch script"),
             (["--steps=3", "--entry=diloco --period=5"], [], "as in diloco:period=5"),
-            (["--steps=3", "--entry=ring --wier=f16"], [], "an entry has no --wier"),
+            (["--steps=3", "--entry=ring --wier=f16"], [], "--entry takes no --wier"),
             (["--steps=3", "--entry=ring --workers=2"], [], "the worker count of -n"),
             (["--steps=3", "--entry=ring --eval-images=9"], [], "the same images"),
             (["--steps=3", "--entry=ring --seed=2"], [], "the study sets --seed"),

@@ -244,7 +244,7 @@ class Verdicts(unittest.TestCase):
             ("bf16 and f32", "bf16 and f32"),
         ):
             text = report._about_conditions([{"budget_s": 1, "wire": wire}])
-            self.assertTrue(text.endswith(f" All entries send {sent}."), text)
+            self.assertTrue(text.endswith(f" All methods send {sent}."), text)
         summary = {"refused": None, "spec": "ring", "bucket": "", "wire": "script"}
         self.assertEqual(report._runs_as(summary), "ring (script's format)")
 

@@ -655,7 +655,7 @@ class Runs(Folder):
         launcher = f"--launcher={RUN} {shlex.quote(on_node)}"
         words = [*TINY, launcher, "--device=cuda", "--allreduce=ring"]
         words += ["--batch=2", "--gpus=2,3", "--gpus-per-node=2"]
-        self.assertIn("ring on 2 took a slow path", self.sweep(*words, code=1).stderr)
+        self.assertIn("ring on 2 used a slow fallback", self.sweep(*words, code=1).stderr)
         rows = self.rows()
         self.assertNotIn(("measured", "ring", 3), rows)
         self.assertEqual(rows["measured", "ring", 2]["limited_by"], "fallback")

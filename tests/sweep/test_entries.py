@@ -89,7 +89,7 @@ class Entries(Case):
         for entry, cause in (
             ("", "begin with an algorithm"),
             ("--wire=f16", "begin with an algorithm"),
-            ("ring --batch=3", "all entries share --batch"),
+            ("ring --batch=3", "all algorithms share --batch"),
             ("ring --buckit=1M", r"did you mean --bucket\?$"),
             ("ring --overlap=never-ever", "overlap"),
             ("ring --inject=", "no value"),

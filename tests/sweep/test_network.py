@@ -121,8 +121,8 @@ class FromALoginNode(Cluster):
         self.assertEqual(self.drain(), [1, 2])
         said = self.submit("-n3,5,7", code=1)
         self.assertRegex(said, r"\(3 nodes\), job . \(4 nodes\) did not start, .* on two nodes did")
-        self.assertIn("ring on 3 took a slow path", said)
-        self.assertIn("ring on 3 took a slow path", self.submit("-n3,5,7", code=1))
+        self.assertIn("ring on 3 used a slow fallback", said)
+        self.assertIn("ring on 3 used a slow fallback", self.submit("-n3,5,7", code=1))
         self.assertEqual(self.drain(), [])
         self.repair()
         self.submit("-n3,5", "--retry")
@@ -133,13 +133,13 @@ class FromALoginNode(Cluster):
         (self.site / "node/class/cxi/cxi0").mkdir(parents=True)
         self.submit("-n5")
         self.assertEqual(self.drain(), [1, 2])
-        self.assertRegex(self.submit("-n5", code=1), "took a slow path .*cxi0.*LD_PRELOAD")
+        self.assertRegex(self.submit("-n5", code=1), "used a slow fallback .*cxi0.*LD_PRELOAD")
 
     def test_worker_counts_without_two_nodes_get_a_job_for_the_trial(self):
         self.garble()
         self.assertIn("(2 nodes) with a network test, to start", self.submit("-n5"))
         self.assertEqual((self.drain(), max(self.trainings())), ([1, 2], 2 * PER_NODE))
-        self.assertRegex(self.submit("-n5", code=1), "two nodes took a slow path .* damaged")
+        self.assertRegex(self.submit("-n5", code=1), "two nodes used a slow fallback .* damaged")
         self.assertEqual(self.drain(), [])
         self.submit("-n5", "--allow-fallbacks")
         self.assertEqual(self.drain(), [3])
@@ -174,7 +174,7 @@ class FromALoginNode(Cluster):
         self.garble(from_workers=5)
         self.submit(*words)
         self.assertEqual((self.drain(), self.trainings().count(5)), ([1, 2, 3], 1))
-        self.assertIn("stopped early: ring on 5 took a slow path", self.submit(*words, code=1))
+        self.assertIn("stopped early: ring on 5 used a slow fallback", self.submit(*words, code=1))
         self.assertEqual(self.drain(), [])
 
     def test_a_failure_on_one_node_cancels_the_whole_chain(self):
@@ -196,7 +196,7 @@ class OnNodesThatAreHeld(Cluster):
         self.garble()
         for _ in "first", "resumed":
             said = self.sweep(*words, code=1).stderr
-            self.assertIn("the network test on two nodes took a slow path", said)
+            self.assertIn("the network test on two nodes used a slow fallback", said)
             self.assertEqual(max(self.trainings()), 2 * PER_NODE)
         self.sweep(*words, "--allow-fallbacks")
         self.assertEqual(set(self.trainings()), {1, 5})
@@ -224,7 +224,7 @@ class WithNccl(Cluster):
     def test_sockets_hold_the_large_jobs_back_and_rows_name_nccls_network(self):
         self.submit("Socket")
         self.assertEqual(self.drain(), [1, 2])
-        self.assertRegex(self.submit("Socket", code=1).stderr, "slow path .NCCL uses .* Socket")
+        self.assertRegex(self.submit("Socket", code=1).stderr, "slow fallback .NCCL uses .* Socket")
         self.submit("IB")
         self.assertEqual(self.drain(), [2, 3])
         self.assertIn("libfabric efa, nccl over IB", " ".join(self.submit("IB").stdout.split()))

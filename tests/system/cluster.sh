@@ -196,7 +196,7 @@ FAULT
 slow_network() {
     local submit=(env "LD_LIBRARY_PATH=${program%/*}/tests/limited${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}" LIMITED_ADAPTERS=efa0
                   LIMITED_GARBLES=efa0 CHORALE_DEADLINE=20 "${sweep[@]}" --name=slow --launcher=slurm "--gpus=2,8" --wait)
-    ! on_login "${submit[@]}" && grep -q 'the network test on two nodes took a slow path' out &&
+    ! on_login "${submit[@]}" && grep -q 'the network test on two nodes used a slow fallback' out &&
         grep -q '(4 nodes) did not start, because the job on two nodes' out && queue_has 0 &&
         ! compgen -G "$results/slow/jobs/4-nodes-*/log" >/dev/null
 }

@@ -148,7 +148,7 @@ class Cell:
     @property
     def label(self) -> str:
         if self.control:
-            return f"{self.spec} (control)"
+            return f"{self.spec} (no communication)"
         name = f"{self.spec_with_defaults} *" if self.inexact else self.spec
         return name if self.trainable else f"{name} (cannot train)"
 

@@ -1,6 +1,6 @@
 """Compares the accuracy that training methods reach in the same simulated time. Each method gets
 its fastest allreduce and bucket size, and the same number of tuning runs. The study adds two
-baselines, called controls: a single worker, and synchronous training with its best compression.
+controls for comparison: a single worker, and synchronous training with its best compression.
 Repeat the command to resume. After --, give options of chorale train, or a PyTorch script and its
 options (see docs/study.md):
 

@@ -202,7 +202,7 @@ def _about_conditions(runs: Rows) -> str:
     wires = distinct(runs, "wire")
     if len(wires) == 1:
         sent = _wire_text(wires[0], "a format that the script chooses")
-        text += f" All entries send {literal(sent)}."
+        text += f" All methods send {literal(sent)}."
     elif len(wires) > 1:
         text += " Their wire formats differ."
     return text

@@ -18,7 +18,7 @@ DOUBTS = {
     "images": "waited for images: add cores or --loaders, or use --data=synthetic",
     "host": "measured chorale's time for issuing messages, not the network ({names}): "
     "a larger --bucket or --batch reduces its share",
-    "fallback": "used a slower fallback ({doubt}): fix its cause, and add --retry",
+    "fallback": "used a slow fallback ({doubt}): fix its cause, and add --retry",
     "other": "may be distorted ({doubt}): add --retry on an idle machine",
 }
 

@@ -82,7 +82,7 @@ def _baseline_of(args: Values, entries: Mapping[str, Entry]) -> str | None:
     name = name_among(args.baseline, entries)
     if name is None:
         listed = ", ".join(map(repr, entries))
-        raise ValueError(f"--baseline={args.baseline}: the study has no such entry: use {listed}")
+        raise ValueError(f"--baseline={args.baseline}: the study has no such method: use {listed}")
     return name
 
 

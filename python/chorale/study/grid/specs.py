@@ -99,7 +99,7 @@ def _expand(typed: str) -> dict[str, str]:
 def methods(text: str) -> dict[str, str]:
     """Read --allreduce. Return the spec of each method by its name, which is the typed text."""
     if re.search(r"\s--\w", text):
-        raise ValueError("a method with options of chorale train is an entry: use --entry")
+        raise ValueError("--allreduce takes no options of chorale train: use --entry")
     found = {}
     for typed in _split_methods(text):
         for word in _split_at_blanks(typed):

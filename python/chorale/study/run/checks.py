@@ -14,9 +14,9 @@ from ..subjects import is_script
 from .keys import Keys, Meaning
 
 # An entry must not set these options, each for the given reason.
-SAME_IMAGES = "all entries are scored on the same images, so put it after --"
+SAME_IMAGES = "all methods are scored on the same images, so put it after --"
 EQUAL_FOR_ALL_ENTRIES = {
-    "workers": "all entries use the worker count of -n",
+    "workers": "all methods use the worker count of -n",
     "eval-images": SAME_IMAGES,
     "holdout": SAME_IMAGES,
 }
@@ -75,7 +75,7 @@ def _check_own_option(keys: Keys, key: str, value: str) -> None:
         cure = f"a script takes --wire, --inject, --pass, or a placeholder such as {{{key}}}"
     else:
         cure = "see chorale train --help=all"
-    raise Failure(f"--entry='{cell.name}': an entry has no --{key}: {cure}", WRONG_USAGE)
+    raise Failure(f"--entry='{cell.name}': --entry takes no --{key}: {cure}", WRONG_USAGE)
 
 
 def check_cell(keys: Keys) -> None:

@@ -111,8 +111,8 @@ class Plan:
         if doubtful and self.args.budget:
             key = min(doubtful)
             raise Failure(
-                f"all values of {key} would get the same time per step: compare them as entries "
-                f"with their own times, or pass --same-time={key} if they do take the same time",
+                f"all values of {key} would get the same time per step: give each an --entry "
+                f"with its own time, or pass --same-time={key} if they do take the same time",
                 WRONG_USAGE,
             )
 

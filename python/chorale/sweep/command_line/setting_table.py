@@ -145,8 +145,8 @@ RESULTS = [
     ),
     Setting(
         "allow-fallbacks",
-        "on a cluster, skip the network test, and continue even if a run falls back to a slow "
-        "path, such as TCP instead of RDMA",
+        "on a cluster, skip the network test, and continue even if a run falls back to a slower "
+        "transport, such as TCP instead of RDMA",
         FLAG,
         scope=scopes.CLUSTER,
     ),

@@ -35,7 +35,7 @@ def _own_text(name: str, typed: str) -> str:
     setting = SETTINGS[name]
     if not setting.per_entry:
         allowed = ", ".join(f"--{each.name}" for each in SETTINGS.values() if each.per_entry)
-        raise ValueError(f"all entries share --{name}: an entry can set {allowed}")
+        raise ValueError(f"all algorithms share --{name}: --entry can set {allowed}")
     value = checked_by_train(name, typed) if setting.checked_by_train else setting.type(typed)
     text = setting.text(value)
     if text is None:

@@ -185,7 +185,7 @@ class Login:
         is_slow = any(job.outcome().slow_network for job in self.finished)
         if is_slow and slow_paths.needs_trial(settings, nodes) and not settings.options["retry"]:
             cure = "fix its cause, and run the command again"
-            raise Failure(f"larger jobs would use the same slow path: {cure}")
+            raise Failure(f"larger jobs would use the same fallback: {cure}")
 
     def _submit_jobs(self, planned: Sequence[Submission]) -> None:
         """Submit jobs, which are in rising order."""

@@ -40,9 +40,8 @@ def in_trial(settings: Any) -> str:
     if not fallbacks:
         return ""
     causes = "; ".join(fallbacks)
-    return (
-        f"the network test on two nodes took a slow path ({causes}; --allow-fallbacks accepts it)"
-    )
+    cure = "--allow-fallbacks accepts it"
+    return f"the network test on two nodes used a slow fallback ({causes}; {cure})"
 
 
 def in_rows(work: Work, cells: Sequence[Cell]) -> str:
@@ -53,7 +52,7 @@ def in_rows(work: Work, cells: Sequence[Cell]) -> str:
         if row["limited_by"] == FALLBACK:
             cell = f"{row['allreduce']} on {row['workers']}"
             options = "--retry measures it again, and --allow-fallbacks accepts it"
-            return f"{cell} took a slow path ({row['doubt']}; {options})"
+            return f"{cell} used a slow fallback ({row['doubt']}; {options})"
     return ""
 
 

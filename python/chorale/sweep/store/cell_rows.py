@@ -108,7 +108,7 @@ def check_files(settings: Settings, cell: Cell) -> None:
         return
     present = catalogue.identities(settings.program.path, [cell.spec])
     if present.get(cell.spec) != settings.identities[cell.spec]:
-        raise Failure("a file that the spec names changed meanwhile: run the sweep again")
+        raise Failure("a file that the algorithm reads changed meanwhile: run the sweep again")
 
 
 def _reason(settings: Settings, error: Exception) -> str:
