@@ -18,7 +18,7 @@ FOLDER = Path(__file__).resolve().parent
 STUDIES = FOLDER.parent / "experiments/studies"
 # The module in STUDIES and its function, for each figure that has the name of its recorded rows.
 FROM_ROWS = {
-    "bits": ("bits", "draw"),
+    "bits": ("few_bits.error", "draw"),
     "five-ways": ("reports.five_ways", "figure"),
     "methods": ("methods", "figure_of"),
 }

@@ -1,0 +1,1 @@
+"""The parts of bits.py. Each has the SECTION of its table, cases(), measure() and table()."""
