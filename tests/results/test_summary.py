@@ -74,6 +74,10 @@ class Layouts(unittest.TestCase):
         self.assertEqual(self.layouts("2+2", "1+1+1+1", "1+1", "4"), wanted)
 
 
+def printed(found):
+    return "".join(summary.results(found))
+
+
 class Summary(unittest.TestCase):
     def test_no_row_is_dropped_and_no_line_is_too_wide(self):
         busy = {"doubt": "busy", "cores_others": 1, "cores_waited": 0.5}
@@ -81,7 +85,7 @@ class Summary(unittest.TestCase):
         for gigabits in range(1, 12):
             rows += curves(mode="simulated", platform=f"{gigabits}Gbit/s")
         found = networks.group(rows)
-        lines = (summary.results(found) + summary.notes(found)).splitlines()
+        lines = (printed(found) + summary.notes(found)).splitlines()
         self.assertLessEqual(max(map(len, lines)), 100)
         self.assertEqual([line[:19] for line in lines if "busy" in line], ["? 72 configurations"])
         for spec in SPECS:
@@ -98,7 +102,7 @@ class Summary(unittest.TestCase):
     def test_the_rows_of_an_earlier_release_are_named(self):
         def heading(*releases):
             rows = [row(spec, defaults=release) for spec, release in zip("ab", releases)]
-            return summary.results(networks.group(rows)).splitlines()[-1].partition(":")[0]
+            return printed(networks.group(rows)).splitlines()[-1].partition(":")[0]
 
         self.assertEqual(heading("0.6.0", "0.6.0"), "release 0.6.0 or 0.7.0, 2 workers")
         self.assertEqual(heading("0.8.0", runs.RELEASE), "a from release 0.8.0, 2 workers")
@@ -115,7 +119,7 @@ class Summary(unittest.TestCase):
 
     def test_tables_that_differ_in_a_detail_name_it(self):
         rows = [row(data=name, key=f"ring measured data={name}") for name in ("cats", "dogs")]
-        self.assertRegex(summary.results(networks.group(rows)), "(?s)cats data.*dogs data")
+        self.assertRegex(printed(networks.group(rows)), "(?s)cats data.*dogs data")
 
     def test_the_heading_does_not_deny_an_entrys_wire_format(self):
         for wire, is_excepted in ("f16", True), ("f32", False):
@@ -124,7 +128,7 @@ class Summary(unittest.TestCase):
             self.assertEqual("f32 on the wire unless" in found.full_setup, is_excepted)
 
     def test_a_single_network_shows_all_its_algorithms(self):
-        lines = summary.results(networks.group(curves())).splitlines()
+        lines = printed(networks.group(curves())).splitlines()
         self.assertEqual([line.split()[0] for line in lines[3:15]], list(SPECS[::-1]))
 
     def test_a_users_column_survives_a_new_one_of_its_name(self):

@@ -202,7 +202,7 @@ def world():
             mock.patch.object(origin, "default_data", lambda: origin.GENERATED),
             mock.patch.object(origin.Program, "__init__", copy_no_program),
             mock.patch.object(turns.Watch, "taken", lambda _self: (0.0, 0.0)),
-            mock.patch.object(outputs.Reporter, "show_simulations", lambda _self: None),
+            mock.patch.object(outputs.Reporter, "show_simulations", lambda *_: None),
             mock.patch.object(outputs.Reporter, "finish", lambda _self: True),
         ):
             stack.enter_context(patch)

@@ -144,9 +144,9 @@ def _run_cells(
             recorder.add()
         provenance.write(work, planned, argv)
 
-    def show_simulations() -> None:
+    def show_simulations(only_table: bool) -> None:
         record()
-        reporter.show_simulations()
+        reporter.show_simulations(only_table)
 
     try:
         if batch:

@@ -18,17 +18,16 @@ def _text(lines: Sequence[str]) -> str:
     return printable("".join(f"{line}\n" for line in lines))
 
 
-def results(found: list[Network], pending: Sequence[Network] = (), remark: str = "") -> str:
-    """Networks that do not fit side by side show only their largest worker counts."""
-    lines = []
+def results(found: list[Network], pending: Sequence[Network] = (), remark: str = "") -> list[str]:
+    """Return each table, and after it its verdicts. A wide table has only the largest counts."""
+    parts = []
     for table in tables.tables_of(found):
         if len(table.networks) > 1 and not tables.fits(table):
             table = tables.table_of(table.networks, table.caption, only_largest=True)
-        lines += wrapped(table.caption + remark)
-        lines += tables.aligned(table)
-        for network in table.networks:
-            lines += wrapped(conclusion.paragraph(network, found, pending))
-    return _text(lines)
+        parts.append(_text([*wrapped(table.caption + remark), *tables.aligned(table)]))
+        verdicts = [conclusion.paragraph(network, found, pending) for network in table.networks]
+        parts.append(_text([line for verdict in verdicts for line in wrapped(verdict)]))
+    return parts
 
 
 def notes(found: list[Network], pending: Sequence[Network] = ()) -> str:

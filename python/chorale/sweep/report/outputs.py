@@ -88,11 +88,14 @@ class Outputs:
     def _verdict(self) -> bytes:
         return (json.dumps(verdict.document(self._found, self._pending), indent=2) + "\n").encode()
 
-    def print_results(self, are_simulated: bool) -> None:
+    def print_results(self, are_simulated: bool, first: int = 0, end: int | None = None) -> int:
+        """Print this range of the tables and their verdicts. Return the next part's index."""
         found = [each for each in self._featured if (each.mode == "simulated") == are_simulated]
         further = len(self._notes.get("only_in_report", ())) if are_simulated else 0
         remark = f" ({REPORT} has {plural(further, 'more algorithm')})" if further else ""
-        _print(summary.results(found, self._featured_pending, remark))
+        parts = summary.results(found, self._featured_pending, remark)[:end]
+        _print("".join(parts[first:]))
+        return len(parts)
 
     def print_notes(self) -> None:
         _print(summary.notes(self._featured, self._featured_pending))
@@ -112,14 +115,15 @@ class Reporter:
 
     def __init__(self, folder: str) -> None:
         self._folder = folder
-        self._has_printed_simulations = False
+        self._printed = 0  # parts of the simulated results
 
-    def show_simulations(self) -> None:
+    def show_simulations(self, only_table: bool) -> None:
         """Print and draw the rows so far, of which there must be some."""
         files = Outputs(self._folder)
-        files.print_results(are_simulated=True)
-        self._has_printed_simulations = True
-        files.write_figure()
+        end = 1 if only_table else None
+        self._printed = files.print_results(are_simulated=True, first=self._printed, end=end)
+        if not only_table:
+            files.write_figure()
 
     def finish(self) -> bool:
         """Print the rest, write all files, and return True if nothing is missing."""
@@ -128,8 +132,7 @@ class Reporter:
         except Failure as error:
             log(str(error))
             return False
-        if not self._has_printed_simulations:
-            files.print_results(are_simulated=True)
+        files.print_results(are_simulated=True, first=self._printed)
         files.print_results(are_simulated=False)
         files.print_notes()
         files.write_files()

@@ -65,10 +65,10 @@ class Runner:
         self._clock = Clock()
         self._failures = 0
 
-    def run(self, after_simulations: Callable[[], None] = lambda: None) -> None:
+    def run(self, show: Callable[[bool], None] = lambda _only_table: None) -> None:
         """A failed cell gets a row, but lost nodes and a slow path raise Failure.
 
-        after_simulations() is called when the summary has its simulations, if other cells follow.
+        If other cells follow, show() is called for the simulated table, and again for its verdicts.
         """
         done = len(self._cells) - len(self._pending)
         left = self._clock.left(self._pending)
@@ -85,11 +85,14 @@ class Runner:
                     progress.show(self._position(cell))
                     self._run_cell(cell, ahead)
                 self._work.share(cell)
+                shows_early = cell in in_summary[-1:] and bool(self._pending)
+                if shows_early:
+                    progress.clear()
+                    show(True)
                 if cell in (*in_summary[-1:], *simulated[-1:]):
                     other_bandwidths.add(self._work, simulated[: simulated.index(cell) + 1])
-                if cell in in_summary[-1:] and self._pending:
-                    progress.clear()
-                    after_simulations()
+                if shows_early:
+                    show(False)
 
     def _position(self, cell: Cell) -> str:
         count = len(self._cells)
