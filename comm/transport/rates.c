@@ -29,15 +29,15 @@ struct stream {
 
 static enum status find_farthest(struct job *job, int *node, double *round_trip_s)
 {
-    const int *node_of = job_layout(job)->node_of;
-    const int here = node_of[job_rank(job)];
+    const struct layout *layout = job_layout(job);
+    const int here = layout->node_of[job_rank(job)];
     const double known_s = job_round_trip(job);
-    const double own_s = here == node_of[0] ? -1 : isfinite(known_s) ? known_s : 0;
-    *round_trip_s = own_s;
-    TRY(job_reduce(job, round_trip_s, 0, 1));
-    double farthest = own_s == *round_trip_s ? here : -1;
+    const double own_us = isfinite(known_s) ? round(known_s * 1e6) : 0;
+    /* One number holds the time and the node, because each reduction takes a round trip. */
+    double farthest = here == layout->node_of[0] ? -1 : own_us * layout->nodes + here;
     TRY(job_reduce(job, &farthest, 0, 1));
-    *node = (int)farthest;
+    *node = (int)fmod(farthest, layout->nodes);
+    *round_trip_s = floor(farthest / layout->nodes) * 1e-6;
     return STATUS_OK;
 }
 
