@@ -57,9 +57,11 @@ class Linear(nn.Module):
         return sum(part @ factors for part, factors in pairs[first:])
 
 
-def build(route, **ddp):
+def build(route, bucket_cap_mb=2e-4, **ddp):
     init("chorale" if route == "backend" else "gloo")
-    model = Linear() if route == "without DDP" else DDP(Linear(), bucket_cap_mb=2e-4, **ddp)
+    model = Linear()
+    if route != "without DDP":
+        model = DDP(model, bucket_cap_mb=bucket_cap_mb, **ddp)
     optimizer = torch.optim.SGD(model.parameters(), 1)
     if route == "hook":
         model.register_comm_hook(dist.new_group(backend="chorale"), chorale.torch.allreduce_hook)
@@ -216,8 +218,8 @@ class Passes(unittest.TestCase):
         self.check(work, torch.zeros(sum(LENGTHS)), ["backend"])
 
 
-def saves_or_resumes(folder, route, rank, size, saver=None):
-    model, optimizer = build(route)
+def saves_or_resumes(folder, route, rank, size, saver=None, **ddp):
+    model, optimizer = build(route, **ddp)
     path = f"{folder}/{rank if saver is None else saver}"
     if os.path.exists(path):
         for part, state in zip((model, optimizer), torch.load(path)):
@@ -297,11 +299,23 @@ class Checkpoints(unittest.TestCase):
                 )
                 self.assertEqual(resumed.results, whole.results, method)
 
-    def test_the_loss_of_other_ranks_residuals_gets_one_warning(self):
-        with tempfile.TemporaryDirectory() as folder:
-            run("launcher", functools.partial(saves_or_resumes, folder))
-            job = run("launcher", functools.partial(saves_or_resumes, folder, saver=0))
-        self.assertEqual(job.output.count("lacks the residuals of 2 of 3 workers"), 1)
+    def test_a_resume_that_would_lose_the_updates_of_other_ranks_stops(self):
+        for method in "all-pairs", "diloco:period=2,inner=all-pairs":
+            for wire, code in (TOP_K, 1), ("int8", 0):
+                with self.subTest(method, wire=wire), tempfile.TemporaryDirectory() as folder:
+                    work = functools.partial(saves_or_resumes, folder, "launcher")
+                    launched(WORKERS, work, method, f"--wire={wire}")
+                    resume = functools.partial(
+                        launched,
+                        WORKERS,
+                        functools.partial(work, saver=0),
+                        method,
+                        f"--wire={wire}",
+                    )
+                    cure = "on each rank (--allow=lost-residuals"
+                    self.assertEqual(cure in resume(code=code).output, code == 1)
+                    allowed = resume("--allow=lost-residuals")
+                    self.assertEqual(allowed.output.count("held back as residuals"), code)
 
     @unittest.skipUnless(
         importlib.util.find_spec("torch.distributed.tensor"), "this torch has no FSDP2"
@@ -326,4 +340,4 @@ class Checkpoints(unittest.TestCase):
             self.assertEqual(run("backend", work).results, run("backend", work).results)
         with tempfile.TemporaryDirectory() as folder:
             run("launcher", work, "f32")
-            self.assertIn("lacks the residuals of 3 of 3", run("launcher", work).output)
+            self.assertNotIn("chorale: warning", run("launcher", work).output)

@@ -2,6 +2,7 @@
 
 import copy
 import csv
+import functools
 import os
 import runpy
 import shutil
@@ -13,12 +14,13 @@ from pathlib import Path
 import torch
 
 from chorale import simulate
-from tests.python import launchers  # noqa: F401 (It imports what every run needs.)
+from tests.python import launchers
 from tests.python.support import Job
+from tests.python.test_feedback import TOP_K, saves_or_resumes
 from tests.python.test_method import assert_close
 from tests.python.test_site_recovery import PERIOD, diloco_weight, run_until
 from tests.stored.write_runs import TORCH_METHODS
-from tests.stored.write_torch_states import METHODS, ROUNDS, train_with_residuals, two_sites
+from tests.stored.write_torch_states import METHODS, ROUNDS, two_sites
 
 SCRIPT = Path(__file__).resolve().parents[1] / "stored/torch_script.py"
 METHOD = "diloco:period=3"
@@ -110,6 +112,12 @@ class Released(unittest.TestCase):
             self.expect_upgraded(entry, stored, 4)
 
     def test_residuals_of_0_7_0_resume(self):
+        """top-k selects within a bucket. torch 1.13 wrote the states, and had made only one."""
+
+        def train_with_residuals(name, folder):
+            work = functools.partial(saves_or_resumes, folder, "launcher", bucket_cap_mb=25)
+            return launchers.launched(3, work, METHODS[name], f"--wire={TOP_K}")
+
         for name in METHODS:
             stored = SCRIPT.parent / "0.7.0/torch-states" / name
             self.assertEqual(len(list(stored.iterdir())), 3)

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import collections
 import math
-import sys
 import weakref
 from typing import Callable, Iterable, NamedTuple
 
@@ -30,11 +29,14 @@ from torch.optim import Optimizer
 
 import chorale
 
+from ... import Error
 from ..._backend._calls import after_reducer
 from ..._bindings import _traffic
 from ..context import _host
 from ..context._background import End
 from ..context._claims import parameters_of
+from ..context._console import say
+from ..context._findings import Rule
 from ..model._replica import assign, digest
 from ..model._tensors import checksum_on_device
 
@@ -42,6 +44,10 @@ from ..model._tensors import checksum_on_device
 Send = Callable[[Tensor, Tensor, int], End]
 
 _SEED_LIMIT = 1 << 32
+LOST_RESIDUALS = (
+    "the checkpoint lacks the updates that other ranks have held back as residuals: "
+    "save and load the optimizer's state on each rank"
+)
 
 
 class Residual(NamedTuple):
@@ -64,6 +70,11 @@ of_model: weakref.WeakKeyDictionary[DDP, Feedback] = weakref.WeakKeyDictionary()
 of_module: weakref.WeakKeyDictionary[Module, Feedback] = weakref.WeakKeyDictionary()
 # What optimizers have loaded and no model has taken yet, by the id() of the parameters.
 loaded: weakref.WeakKeyDictionary[Optimizer, dict[int, Residual]] = weakref.WeakKeyDictionary()
+
+
+def holds_back_updates(wire: str) -> bool:
+    """The residual of int8 is only the rounding of one exchange, which a resume may drop."""
+    return wire.startswith(("top-k", "random-k", "sign"))
 
 
 def _is_finite(flat: Tensor) -> bool:
@@ -176,11 +187,15 @@ class Feedback:
         self._regroups = knows_buckets and self._rebuilds_buckets
         if self._regroups:
             self._places = dict(zip(self.parameters, places))
-        if any(losses) and self._group.rank == 0:
-            sys.stderr.write(
-                f"chorale: warning: the checkpoint lacks the residuals of {sum(losses)} of "
-                f"{len(losses)} workers, which start at 0: save the optimizer on every rank\n"
-            )
+        if any(losses) and holds_back_updates(self._format):
+            after_reducer(self._report_loss)  # DDP would wrap a hook's error in a RuntimeError.
+
+    def _report_loss(self) -> None:
+        text = f"{self._format}: {LOST_RESIDUALS}"
+        if not Rule.KEEPS_RESIDUALS.is_allowed():
+            raise Error(Rule.KEEPS_RESIDUALS.explained(text), "refused")
+        if self._group.rank == 0:
+            say(f"warning: {text}")
 
     # ---- a pass ----
 

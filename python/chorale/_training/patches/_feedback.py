@@ -81,8 +81,7 @@ def _state_dict(rank: int, original: Callable, optimizer: Optimizer) -> dict:
 def _offer(rank: int, optimizer: Optimizer, entry: _checkpoint.Entry | None) -> None:
     """Let the next pass continue from the entry. A copy of another rank's would be sent twice."""
     keys = [id(parameter) for parameter in optimized(optimizer)]
-    is_lost = not entry and any(optimizer.state.values())
-    offered = dict.fromkeys(keys, Residual(None if is_lost else torch.zeros(0, device="cpu")))
+    offered = dict.fromkeys(keys, Residual(torch.zeros(0, device="cpu")))
     _feedback.loaded[optimizer] = offered
     if not entry:
         return
