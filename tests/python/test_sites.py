@@ -315,6 +315,26 @@ class WithoutFaults(Case):
         with Sites(3, freezes, LOCAL, 12, "--personal=0.*") as job:
             job.run()
 
+    def test_a_layer_that_is_frozen_later_stops_the_site_if_a_momentum_moves_it(self):
+        def freezes(place):
+            model = new_model()
+            optimizer = torch.optim.SGD(model.parameters(), 0.1)
+            for step in range(16):
+                model[0].requires_grad_(step < 5)
+                optimizer.zero_grad(set_to_none=True)
+                loss_of(model, place.site, step).backward()
+                optimizer.step()
+
+        with Sites(2, freezes, "diloco:period=4", 16) as job:
+            for site in range(2):
+                job.start(site)
+            for site in range(2):
+                job.end_of(site, code=1)
+                self.assertIn("0.weight, 0.bias: frozen, but moved", job.output(site))
+        for method in "local:period=4", "diloco:period=4,momentum=0":
+            with Sites(2, freezes, method, 16) as job:
+                job.run()
+
     def test_a_loop_that_is_too_short_or_too_long_is_reported(self):
         with Sites(2, None, LOCAL, 12) as job:
             job.start(0, function=functools.partial(train, steps=13))

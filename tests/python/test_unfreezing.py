@@ -109,11 +109,18 @@ class Unfreezing(unittest.TestCase):
                 history.append((values(model.module[0]), values(model.module[2])))
             return history[11:]
 
-        for spec in DILOCO, f"{DILOCO},late=1,keep=0,fragments=2", "slowmo:period=3":
+        for spec in (
+            DILOCO,
+            f"{DILOCO},keep=0.5",
+            f"{DILOCO},late=1,fragments=2",
+            "slowmo:period=3",
+            "noloco:period=3,graph=complete,gamma=1",
+        ):
             with self.subTest(spec):
                 histories = launched(3, freezes, spec).results
                 frozen = [layer for history in histories for layer, _ in history]
-                self.assertEqual(frozen, frozen[:1] * len(frozen))
+                tolerance = 1e-6 if "noloco" in spec else 0  # It mixes equal weights again.
+                assert_close(frozen, frozen[:1] * len(frozen), tolerance)
                 self.assertNotEqual(histories[0][0][1], histories[0][-1][1])
 
     def test_synchronous_ddp_leaves_them_out_and_is_stopped(self):

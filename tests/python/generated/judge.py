@@ -176,8 +176,7 @@ def _judge_results(case, results, output):
         fault = _contradiction(case, expected)
     if fault:
         return _judge_fault(fault, _possible_causes(case, fault, expected), warnings)
-    # The error of a coarse format hides this loss from the oracle.
-    for cause in messages.losses_of_residuals(case):
+    for cause in messages.faults_that_the_oracle_misses(case):
         if cause.is_named_in(warnings):
             return Judgement(WARNED, cause.kind)
     if undeserved := messages.false_warnings(case, expected, warnings):

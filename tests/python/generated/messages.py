@@ -47,7 +47,12 @@ class Cause(NamedTuple):
         return self.is_mentioned_in(each for each in messages if re.search(self.parameter, each))
 
 
-def losses_of_residuals(case):
+def faults_that_the_oracle_misses(case):
+    """It lets a site's frozen layer move too, and a coarse format's error hides lost residuals."""
+    if case.route == "sites" and case.has("freeze_later"):
+        yield Cause("trained parameters change", r"frozen, but moved", r"stem\.")
+    if case.has_error_feedback and case.has("resume_from_rank_0"):
+        yield Cause(INEXACT_RESUME, r"held back as residuals")
     if case.has_error_feedback and case.has(*habits.UNFREEZING):
         yield Cause("trained parameters change", r"residuals .* start at 0", r"stem\.")
     if case.has_error_feedback and case.has("replace_optimizer") and case.route == "method":

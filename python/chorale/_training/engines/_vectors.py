@@ -54,7 +54,7 @@ _MOMENTS = {
     MOMENTUM: _Moment("momentum", ("momentum_buffer", "exp_avg")),
     SQUARES: _Moment("squares", ("exp_avg_sq", "square_avg")),
 }
-_OUTER_MOMENTUM = OWN + 1  # It follows the shared model in diloco.c and in slowmo.c.
+_OUTER_MOMENTUM = OWN + 1  # It follows the outer model in diloco.c, noloco.c and slowmo.c.
 _NEGATIVE_ZERO_BITS = -(1 << 31)  # the float32 -0.0, read as an int32
 _WIRES_OF_FULL_RANGE = ("f32", "bf16")  # Any other can round a small gradient to -0.0.
 
@@ -337,8 +337,10 @@ class Vectors:
 
     def combine(self, act: Act, swaps: bool) -> None:
         """Compute the act's weighted sum. It may begin a swap only if can_swap() allows that."""
-        if not self._facts.asynchronous:
-            self._stop_momentum_of_frozen(act)
+        parameters = self._covered(self._replica.trained, act)
+        frozen = [index for index, each in enumerate(parameters) if not each.requires_grad]
+        if frozen and not self._facts.asynchronous:
+            self._let_rest(frozen, act)
         # These views must be taken before a swap, which gives their tensors other meanings.
         terms = [self.read(vector, act) for vector in act.reads]
         if _is_copy(act):
@@ -358,23 +360,33 @@ class Vectors:
                     model_piece.copy_(target)
                 target.copy_(total)
 
-    def _stop_momentum_of_frozen(self, act: Act) -> None:
-        """Keep an outer step from moving a frozen parameter that no worker has changed.
+    def _let_rest(self, frozen: list[int], act: Act) -> None:
+        """Keep an outer step from moving those of the act's parameters that are frozen.
 
-        Its outer gradient is then zero on all workers, so they agree without a message. A 16-bit
-        parameter still differs from the shared model by its rounding.
+        One that no worker has changed loses its momentum. Its outer gradient is zero on all
+        workers, so they agree without a message. NoLoCo's momentum is each worker's own.
         """
+        is_shared = self._facts.shared_vector == OWN
+        if is_shared and act.vector == PARAMETERS and act.reads == [PARAMETERS, OWN]:
+            # What keep= leaves of the own weights would count as progress in each round.
+            own, shared = self.parts(PARAMETERS, act), self.read(OWN, act)
+            assign([own[index] for index in frozen], [shared[index] for index in frozen])
+        elif is_shared and _OUTER_MOMENTUM in act.reads:
+            for gradient in set(act.reads) - {OWN, _OUTER_MOMENTUM}:
+                changes = self.read(gradient, act)
+                self._stop_momentum({index: changes[index] for index in frozen}, act)
+        elif self._facts.method.startswith("noloco") and act.vector == _OUTER_MOMENTUM:
+            own, slow = self.read(PARAMETERS, act), self.read(OWN, act)
+            self._stop_momentum({i: own[i].to(slow[i]) - slow[i] for i in frozen}, act)
+
+    def _stop_momentum(self, changes: dict[int, Tensor], act: Act) -> None:
+        """A 16-bit parameter still differs from the outer model by its rounding."""
         parameters = self._covered(self._replica.trained, act)
-        is_outer_step = self._facts.shared_vector == OWN and _OUTER_MOMENTUM in act.reads
-        if not is_outer_step or all(parameter.requires_grad for parameter in parameters):
-            return
-        shared, momentum = self.read(OWN, act), self.parts(_OUTER_MOMENTUM, act)
-        for gradient in set(act.reads) - {OWN, _OUTER_MOMENTUM}:
-            changes = self.read(gradient, act)
-            for parameter, value, change, part in zip(parameters, shared, changes, momentum):
-                if not parameter.requires_grad:
-                    rounding = torch.finfo(parameter.dtype).eps * value.to(change.device).abs()
-                    part.mul_((change.abs() > rounding).any())
+        outer, momentum = self.read(OWN, act), self.parts(_OUTER_MOMENTUM, act)
+        for index, change in changes.items():
+            precision = torch.finfo(parameters[index].dtype).eps
+            rounding = precision * outer[index].to(change.device).abs()
+            momentum[index].mul_((change.abs() > rounding).any())
 
     def can_swap(self, act: Act, later: list[Act]) -> bool:
         """Return whether the act begins an outer step, which the `later` acts complete."""

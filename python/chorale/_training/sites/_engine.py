@@ -10,6 +10,7 @@ from torch.optim import Optimizer
 
 from ..checkpoints._checkpoint import Entry
 from ..context._context import Context
+from ..context._findings import Rule
 from ..engines._engines import Engine
 from ..engines._weight_watch import WeightWatch
 from ..model._replica import Replica, checksum, host_copies, optimized
@@ -31,7 +32,11 @@ class SiteEngine(Engine):
         self.is_plain = False
         self.name = spec
         self._update = update
+        self._findings = context.findings
         self._site = site
+        # The indices of the parameters that were not frozen in some step, and in one of this round.
+        self._learned: set[int] = set()
+        self._learning: set[int] = set()
         self._ids = frozenset(map(id, replica.trained))
         self.weight_watch = WeightWatch(context, replica, spec)
         self._note_shared_model()
@@ -40,7 +45,21 @@ class SiteEngine(Engine):
     def _follow_exchange(self) -> None:
         self._update.move_masters()
         self.weight_watch.forget()
+        before = self._shared
         self._note_shared_model()
+        frozen = sorted(self._learned - self._learning) if self._learning else []
+        self._learned |= self._learning
+        self._learning = set()
+        moved = [index for index in frozen if not torch.equal(before[index], self._shared[index])]
+        if self._site.has_outer_state():
+            with self._findings.deferred():  # After the last round, the script may still save.
+                self._findings.report(
+                    Rule.NO_GRADIENT,
+                    self._site.progress().job_steps,
+                    [self.replica.name(self.replica.trained[index]) for index in moved],
+                    f"frozen, but moved by the outer momentum of {self.name}: freeze layers only "
+                    "before they have learned, as in a new job from the saved model",
+                )
 
     def _note_shared_model(self) -> None:
         self._shared = host_copies(self.replica.values)
@@ -63,6 +82,9 @@ class SiteEngine(Engine):
         return self._site.is_training()
 
     def step(self, steps: int, skips: bool) -> Any:
+        if self._findings.fault and self._site.is_training():
+            raise self._findings.fault
+        self._learning.update(i for i, p in enumerate(self.replica.trained) if p.requires_grad)
         is_stale = self._site.has_stale_gradient(self._ids) and not self._update.passes_inside
         update = None if skips or is_stale else self._update
         return self._site.update(self.replica.optimizer, self._ids, update)
