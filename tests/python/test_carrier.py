@@ -316,7 +316,7 @@ class Checks(unittest.TestCase):
             ) as wait:
                 waits = []
                 for _ in range(5):
-                    model(torch.ones(1)).backward()
+                    model(torch.ones(1) + rank).backward()
                     optimizer.step()
                     waits.append(wait.call_count)
             return waits

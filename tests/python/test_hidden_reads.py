@@ -6,6 +6,7 @@ import importlib.util
 import io
 import tempfile
 import unittest
+from pathlib import Path
 from unittest import mock
 
 import numpy
@@ -13,6 +14,7 @@ import torch
 import torch.distributed as dist
 from torch.nn import functional
 from torch.nn.parallel import DistributedDataParallel as DDP
+from torch.utils.checkpoint import checkpoint
 
 import chorale.torch
 from chorale._training.exchanging._snapshots import Snapshots
@@ -62,26 +64,42 @@ def evaluates(rank, size, before=(), after=(), ranks=(0,), mode=torch.no_grad):
     return own, scores
 
 
+class Contrasts(torch.nn.Module):
+    """Like MoCo, it has a block without gradients in its forward pass."""
+
+    def __init__(self, encoder):
+        super().__init__()
+        self.encoder = encoder
+
+    def forward(self, inputs):
+        with torch.no_grad():
+            shift = self.encoder(inputs).mean().item()
+        return checkpoint(self.encoder, inputs.requires_grad_(), use_reentrant=True) + shift
+
+
 def teaches(rank, size, kind):
     """Return the last weights, and how often the workers have averaged their models."""
     model, optimizer = start()
+    student = Contrasts(model) if kind == "nested" else model
     teacher = copy.deepcopy(model.module).eval()
     torch.manual_seed(rank)
     inputs, targets = torch.randn(8, 4), torch.randn(8, 1)
     with counting_averages() as calls:
         for number in range(STEPS):
-            if kind == "late pseudo-labels" and number >= 5:
+            if kind == "pseudo-labels" or (kind == "late pseudo-labels" and number >= 5):
                 with torch.no_grad():
                     targets = model(inputs).tanh()
                     print("confidence", targets.mean())
-            if kind == "rollouts" and number % 7 == 0:
-                with torch.inference_mode():
+            if kind == "detached labels" and number >= 5:
+                targets = model.module(inputs).detach().tanh()
+            if kind in ("rollouts", "rollouts with gradients"):
+                with torch.inference_mode(kind == "rollouts"):
                     actions = [model(each).argmax().item() + model(each).item() for each in inputs]
                 targets = torch.tensor(actions).view(-1, 1) + 1
             if kind == "mean teacher":
                 with torch.no_grad():
                     targets = (teacher if number % 9 else teacher.eval())(inputs) + rank
-            outputs = model(inputs + torch.randn(8, 4))
+            outputs = student(inputs + torch.randn(8, 4))
             optimizer.zero_grad()
             functional.mse_loss(outputs, targets).backward()
             optimizer.step()
@@ -105,6 +123,8 @@ class WithoutEval(unittest.TestCase):
             dict(after=(3, 17, STEPS)),
             dict(after=(2, 4, 25), ranks=range(3), mode=torch.inference_mode),
             dict(after=(7, 14, 21), ranks=(1,), mode=lambda: torch.set_grad_enabled(False)),
+            dict(before=(0, 7, 8), ranks=range(3)),
+            dict(after=(1, 2, 3), ranks=range(3)),
         ):
             with self.subTest(choices):
                 run = launched(3, functools.partial(evaluates, **choices), DILOCO)
@@ -114,25 +134,75 @@ class WithoutEval(unittest.TestCase):
                 assert_close(list(scores.values()), [right[steps] for steps in scores], 1e-5)
                 self.assertEqual(warnings(run.output), [])
 
-    def test_a_score_of_the_own_model_stops_the_run(self):
-        run = launched(3, functools.partial(evaluates, before=(7,)), DILOCO, code=1)
-        self.assertRegex(run.output, r"test_hidden_reads.py:\d+: .* own model.* call eval\(\)")
+    def test_an_evaluation_in_every_step_scores_the_average_and_is_told_its_cost(self):
+        for moment in "before", "after":
+            work = functools.partial(evaluates, ranks=range(3), **{moment: range(STEPS)})
+            run = launched(3, work, DILOCO)
+            means = numpy.mean([own for own, _ in run.results], 0)
+            for _, scores in run.results:
+                assert_close(list(scores.values()), [error_at(means[n]) for n in scores], 1e-5)
+            (warning,) = warnings(run.output)
+            self.assertRegex(warning, r"test_hidden_reads.py:\d+: .* in every step")
 
-    def test_a_pass_of_the_common_model_that_feeds_the_training_stops_the_run(self):
-        work = functools.partial(teaches, kind="refreshed labels")
-        run = launched(3, work, DILOCO, code=1)
-        self.assertRegex(run.output, r"test_hidden_reads.py:\d+: .* feeds the training")
-        allowed = launched(3, work, DILOCO, "--allow=own-weights")
-        self.assertEqual(allowed.results, launched(3, work, DILOCO, "--own-model").results)
+    def test_an_evaluation_with_gradients_stops_the_run(self):
+        for choices in (
+            dict(before=(7,)),
+            dict(after=range(1, 16)),
+            dict(after=(STEPS,), ranks=range(3)),
+            dict(after=(STEPS,), ranks=(1,)),
+        ):
+            with self.subTest(choices):
+                work = functools.partial(evaluates, mode=torch.enable_grad, **choices)
+                run = launched(3, work, DILOCO, code=1)
+                self.assertRegex(run.output, r"test_hidden_reads.py:\d+: .* own model.* eval\(\)")
 
-    def test_a_pass_that_belongs_to_a_step_keeps_the_own_model(self):
-        for kind in "late pseudo-labels", "rollouts", "self-distillation", "mean teacher":
+    def test_a_pass_that_feeds_the_training_keeps_the_own_model(self):
+        for kind in (
+            "pseudo-labels",
+            "mean teacher",
+            "nested",
+            "detached labels",
+            "rollouts with gradients",
+        ):
             with self.subTest(kind):
                 work = functools.partial(teaches, kind=kind)
                 own = launched(3, work, DILOCO, "--own-model").results
                 found = launched(3, work, DILOCO).results
                 self.assertEqual([weights for weights, _ in found], [weights for weights, _ in own])
                 self.assertEqual(found[0][1], 4 if kind == "mean teacher" else 0)
+
+    def test_one_that_begins_later_gets_the_common_model_once(self):
+        for kind in "late pseudo-labels", "self-distillation", "refreshed labels":
+            run = launched(3, functools.partial(teaches, kind=kind), DILOCO)
+            self.assertEqual([averages for _, averages in run.results], [1] * 3, kind)
+            self.assertEqual(warnings(run.output), [])
+
+    def test_a_rollout_can_be_allowed_the_own_model(self):
+        work = functools.partial(teaches, kind="rollouts")
+        allowed = launched(3, work, DILOCO, "--allow=own-weights")
+        self.assertEqual(allowed.results, launched(3, work, DILOCO, "--own-model").results)
+
+    def test_a_resumed_run_knows_the_passes_that_feed_it(self):
+        def work(rank, size):
+            model, optimizer = start()
+            path = Path(folder, str(rank))
+            if path.exists():
+                for part, state in zip((model, optimizer), torch.load(path)):
+                    part.load_state_dict(state)
+            for number in range(5 * path.exists(), 8):
+                if number == 5 and not path.exists():
+                    torch.save([model.state_dict(), optimizer.state_dict()], path)
+                inputs = HELD_OUT + rank + number
+                with torch.no_grad():
+                    targets = model(inputs).tanh() + rank
+                optimizer.zero_grad()
+                functional.mse_loss(model(inputs), targets).backward()
+                optimizer.step()
+            return floats(model.parameters())
+
+        with tempfile.TemporaryDirectory() as folder:
+            whole, resumed = (launched(3, work, DILOCO).results for _ in range(2))
+        self.assertEqual(resumed, whole)
 
     @unittest.skipUnless(hasattr(torch, "compile"), "this torch cannot compile")
     def test_a_compiled_model_is_evaluated_and_taught_without_compiling_in_each_step(self):

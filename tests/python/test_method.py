@@ -330,15 +330,13 @@ class Behaviour(unittest.TestCase):
             model, drawn = network(), []
             optimizer = Method(model, SGD(model.parameters()))
             for _ in range(2):
-                backward(model, torch.tensor(numpy.random.rand(4, 5)).float())
+                backward(model, batch(0, rank))
                 optimizer.step()
                 drawn += [torch.rand(()).item(), random.random(), numpy.random.rand()]
             return drawn
         real, simulated = Job(3, work), simulate(3, work)
         self.assertEqual(real.results, simulated.results)
         self.assertEqual([len(set(column)) for column in zip(*real.results)], [3, 1, 1] * 2)
-        for run in real, simulated:
-            self.assertEqual(run.output.count("workers computed equal gradients"), 1)
 
     def test_asynchronous_runs_repeat_and_survive_failures(self):
         def work(rank, size, steps=None):
@@ -511,6 +509,28 @@ class OwnState(unittest.TestCase):
         model(torch.ones(1)).backward()
         optimizer.step()
         self.assertEqual(model.weight.item(), -0.25)
+
+    def test_equal_batches_stop_a_short_and_an_asynchronous_run(self):
+        def work(rank, size, steps):
+            model = network()
+            optimizer = Method(model, SGD(model.parameters()), steps=steps)
+            for step in range(steps):
+                backward(model, batch(step, 0))
+                optimizer.step()
+            optimizer.finish()
+        for steps, spec in (2, "local:period=5"), (6, "ad-psgd"):
+            run = simulate(3, functools.partial(work, steps=steps), spec, code=1)
+            self.assertRegex(run.output, "same batches.*--allow=equal-batches")
+
+    def test_an_input_that_never_changes_is_no_batch(self):
+        def work(rank, size):
+            model = scalar()
+            optimizer = Method(model, torch.optim.SGD(model.parameters(), 0.1), "local:period=5")
+            for _ in range(5):
+                (model(torch.ones(1)) - rank).square().backward()
+                optimizer.step()
+            optimizer.finish()
+        self.assertNotIn("batches", Job(3, work).output)
 
     def test_dropout_does_not_hide_equal_batches(self):
         def work(rank, size):

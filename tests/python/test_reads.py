@@ -92,8 +92,16 @@ def by_copy(model):
     return live(copy.deepcopy(model))
 
 
-DECLARED_READS = by_state_dict, by_copy, by_eval, by_pickle, by_backup, by_eval_without_train
-READS = *DECLARED_READS, by_no_grad, by_inference_mode  # In every step, these would be no reads.
+READS = (
+    by_state_dict,
+    by_copy,
+    by_eval,
+    by_pickle,
+    by_backup,
+    by_eval_without_train,
+    by_no_grad,
+    by_inference_mode,
+)
 
 
 def reads_at_random(rank, size, seed):
@@ -107,8 +115,7 @@ def reads_at_random(rank, size, seed):
         own.append(live(model))
         if number in read_after:
             time.sleep(0.03 * chance.random())  # The others run ahead meanwhile.
-            is_repeated = number == 0 or number - 1 in seen
-            seen[number] = chance.choice(DECLARED_READS if is_repeated else READS)(model.module)
+            seen[number] = chance.choice(READS)(model.module)
         if number == 13:
             dist.barrier()
     return own, seen
@@ -223,7 +230,7 @@ class Reads(unittest.TestCase):
         def action(model, optimizer, rank):
             with torch.no_grad():
                 model.eval()(torch.ones(2, 4))
-            model(torch.ones(2, 4))
+            model(torch.ones(2, 4)).sum().backward()
             return live(model)
 
         for own, at_next_pass in self.after_three_steps(action).results:
@@ -240,7 +247,7 @@ class Reads(unittest.TestCase):
     def test_a_write_to_the_state_dict_reaches_the_model(self):
         def action(model, optimizer, rank):
             model.module.state_dict()["0.bias"].fill_(7)
-            model(torch.ones(2, 4))
+            model(torch.ones(2, 4)).sum().backward()
             return model.module[0].bias.tolist()
 
         self.assertEqual(

@@ -352,7 +352,7 @@ model = torch.nn.ModuleDict(dict(unused=torch.nn.Linear(2, 1, bias=False), secon
                                  tied=torch.nn.Embedding(50, 4), first=torch.nn.Linear(4, 4, bias=False)))
 optimizer = chorale.torch.Method(model, torch.optim.SGD(model.parameters(), lr=0.01))
 for step in range(5):
-    (model.second(model.first(model.tied(torch.arange(3)))) @ model.tied.weight.T).sum().backward()
+    (model.second(model.first(model.tied(torch.arange(3) + optimizer.rank))) @ model.tied.weight.T).sum().backward()
     optimizer.step()
 """
         self.launch("-n 3 --pass=0.3 --profile-out=p.txt s.py", script)

@@ -292,9 +292,10 @@ class Contradictions(unittest.TestCase):
         self.assertEqual((warnings(output), summary(output)["equal_at_end"]), ([], False))
 
     def test_options_without_an_effect(self):
-        run = launched(2, script_with(steps=8), "local:period=4", "--shared-model", "--steps=9")
-        self.assertIn("--shared-model has no effect", self.only_warning(run))
+        run = launched(2, script_with(steps=8), "local:period=4", "--steps=9")
         self.assertIn("--steps took effect 0 times", run.output)
+        run = launched(2, script_with(steps=1), "local:period=4", "--shared-model", code=1)
+        self.assertIn("local:period=4 has no shared model: remove the option", run.output)
 
     def test_a_synchronous_norm_layer(self):
         def add_layer(model, step):

@@ -2,7 +2,7 @@
 
 - A parameter that no Method's optimizer has is never exchanged. That is an error.
 - Workers that read the same batches gain nothing from each other. That is an error if their
-  gradients, or their changing inputs, are equal in several passes in a row.
+  gradients, or their changing inputs, are equal in the first few passes, or in all of a short run.
 """
 
 from __future__ import annotations
@@ -22,28 +22,64 @@ from .model._replica import Replica, checksum, digest
 from .model._sharded import is_sharded, local
 from .stepping._training import Training
 
-_EQUAL_GRADIENTS = 8  # passes
-_EQUAL_INPUTS = 4
+_COMPARED_PASSES = 4
 
 
-def watch(session: Session, training: Training, earlier_inputs: tuple = ()) -> None:
-    """Arrange the checks of the next pass. This worker's earlier ones had these checksums."""
-    model = training.replica.model
-    session.first_inputs[model] = None
-    handle = None
-    with contextlib.suppress(RuntimeError):  # A TorchScript module accepts no hooks.
-        handle = model.register_forward_pre_hook(_note_inputs)
+class FirstPasses:
+    """The checks of one training. Creating it arranges those of the next pass."""
 
-    def check() -> None:
-        if handle is not None:
-            handle.remove()
-        if not earlier_inputs:
-            _check_all_are_stepped(training.replica, session.wrappers.optimized_ids())
-        inputs = (*earlier_inputs, session.first_inputs.pop(model, None))
-        if _may_have_equal_batches(training, inputs) and not training.open().asynchronous:
-            training.after_this_step.append(lambda: watch(session, training, inputs))
+    def __init__(self, session: Session, training: Training) -> None:
+        self._session = session
+        self._training = training
+        # The checksums of each pass. Those that are unknown, or would prove nothing, are None.
+        self._inputs: list[int | None] = []
+        self._gradients: list[int | None] = []
+        self._await_pass()
 
-    training.call_after_next_pass(check)
+    def _await_pass(self) -> None:
+        model = self._training.replica.model
+        self._session.first_inputs[model] = None
+        hooks = contextlib.ExitStack()
+        with contextlib.suppress(RuntimeError):  # A TorchScript module accepts no hooks.
+            hooks.enter_context(model.register_forward_pre_hook(_note_inputs))
+        self._training.call_after_next_pass(hooks.close)
+        self._training.call_after_next_pass(self._check_pass)
+
+    def _check_pass(self) -> None:
+        training = self._training
+        self._inputs.append(self._session.first_inputs.pop(training.replica.model, None))
+        self._gradients.append(_gradient_checksum(training))
+        if len(self._inputs) == 1:
+            _check_all_are_stepped(training.replica, self._session.wrappers.optimized_ids())
+            if not any(self._compare()):
+                return
+            training.before_finish.append(self._judge)
+        if len(self._inputs) < _COMPARED_PASSES:
+            training.after_this_step.append(self._await_pass)
+        elif not training.open().asynchronous:  # Otherwise the workers meet only at the end.
+            training.before_finish.remove(self._judge)
+            self._judge()
+
+    def _compare(self) -> list[bool]:
+        """Return whether two workers have equal inputs, and equal gradients. This is collective."""
+        # A checksum is never negative, so this value equals no other worker's.
+        unknown = -1 - self._training.context.rank()
+        histories = self._inputs, self._gradients
+        own = [unknown if None in each else digest(each) for each in histories]
+        return [not _host.all_differ(each) for each in _host.gather(self._training.group, *own)]
+
+    def _judge(self) -> None:
+        """An input that never changes is no data, and a single pass can be equal by chance."""
+        if len(set(self._inputs)) == 1:
+            self._inputs = [None]
+        have_equal_inputs, have_equal_gradients = self._compare()
+        if have_equal_inputs or (have_equal_gradients and len(self._gradients) > 1):
+            symptom = "computed equal gradients" if have_equal_gradients else "had equal inputs"
+            self._training.context.findings.stop(
+                Rule.OWN_BATCHES,
+                f"workers {symptom}: they probably read the same batches: use optimizer.rank in "
+                "the sampler or in NumPy's seed, and no own averaging of gradients",
+            )
 
 
 def _note_inputs(model: Module, inputs: tuple) -> None:
@@ -79,31 +115,10 @@ def _check_all_are_stepped(replica: Replica, stepped: set[int]) -> None:
             )
 
 
-def _may_have_equal_batches(training: Training, own_inputs: tuple) -> bool:
-    """`own_inputs` has the checksum of each pass's inputs, or None. This is collective."""
-    # A checksum is never negative, so this value equals no other worker's.
-    unknown = -1 - training.context.rank()
+def _gradient_checksum(training: Training) -> int | None:
+    """Gradients that DDP has averaged are equal in any case, and zeros prove nothing."""
     gradients = [p.grad for p in training.replica.trained if p.grad is not None]
-    # Gradients that DDP has averaged are equal in any case, and zeros prove nothing.
     is_telling = not training.is_averaged() and any(
         not each.is_sparse and local(each).any() for each in gradients
     )
-    own_gradients = training.replica.gradient_checksum() if is_telling else unknown
-    all_inputs = unknown if None in own_inputs else digest(own_inputs)
-    inputs, checksums, varieties = _host.gather(
-        training.group, all_inputs, own_gradients, len(set(own_inputs))
-    )
-    have_equal_gradients = not _host.all_differ(checksums)
-    if not have_equal_gradients and _host.all_differ(inputs):
-        return False
-    symptom = "computed equal gradients" if have_equal_gradients else "had equal inputs"
-    text = (
-        f"workers {symptom}: they probably read the same batches: "
-        "use optimizer.rank in the sampler or in NumPy's seed, and no own averaging of gradients"
-    )
-    training.context.findings.warn_once(text, text)
-    if len(own_inputs) < (_EQUAL_GRADIENTS if have_equal_gradients else _EQUAL_INPUTS):
-        return True
-    if have_equal_gradients or min(varieties) > 1:  # An input that never changes is no data.
-        training.context.findings.stop(Rule.OWN_BATCHES, text)
-    return False
+    return training.replica.gradient_checksum() if is_telling else None

@@ -274,7 +274,7 @@ def _start_training(
     running = list(session.trainings.unfinished)
     training.call_before_next_step(lambda: training.check_for_restart(running))
     training.start_together(entry, every, session.wrappers.ids_in_training())
-    _first_pass.watch(session, training)
+    _first_pass.FirstPasses(session, training)
     return training
 
 

@@ -18,6 +18,7 @@ plain Python values, which torch.load() accepts by default:
     weights     the checksum of each trained parameter
     statistics  the model's floating-point buffers
     shared      like "weights", for the common model if the script saves that
+    feeding     the keys of the script's calls that feed its training (checks/_passes.py)
 
 A method of the catalogue adds "live", "live_sum", "equal" and "withheld"
 (engines/_builtin_state.py). A method in Python adds "python" and "pending"
@@ -124,6 +125,7 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
         weights=weights,
         statistics=statistics,
         shared=[checksum(value) for value in training.outputs.saved_values()],
+        feeding=sorted(training.passes.feeding),
     )
     return entry
 

@@ -24,7 +24,9 @@ from ... import Error
 from ..._common import spec
 from ..context import _host
 from ..context._console import say
+from ..context._findings import Rule
 from ..engines._engines import Engine
+from ..exchanging._feedback import LOST_RESIDUALS, holds_back_updates
 from ..exchanging._slices import replica_ranks
 from ..model._replica import assign, checksum
 from ..stepping._training import Training
@@ -60,11 +62,12 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
     if not has_vectors(entry) or training.is_averaged():
         _resume_without_vectors(training, entry)
         return
+    training.passes.feeding.update(entry.get("feeding", []))
     engine = training.open()
     writer = _writer_of(entry)
     context = training.context
     own_replica = replica_ranks(context, training.replica.trained)
-    steps, has_foreign_entry, has_neighbours_entry = _host.gather(
+    steps, has_foreign_entry, has_others_entry = _host.gather(
         context.group(), entry["steps"], writer not in own_replica, writer != context.rank()
     )
     if _host.differ(steps):
@@ -89,6 +92,8 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             _start_anew(training, entry, cause)
         return
 
+    if any(has_others_entry) and engine.has_residuals and holds_back_updates(engine.wire):
+        context.findings.stop(Rule.KEEPS_RESIDUALS, f"load: {engine.wire}: {LOST_RESIDUALS}")
     training.continue_from(entry["steps"])
     training.replica.rates = entry["rates"]
     if as_copies and not _has_equal_states(engine):
@@ -100,11 +105,6 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             )
     elif "optimizer" in entry:
         _restore_moments(training, entry)
-    if not as_copies and any(has_neighbours_entry) and engine.has_residuals:
-        training.context.warn(
-            f"each rank keeps the residuals of {engine.wire} for its own slice, and the checkpoint "
-            "has only one rank's of each replica: save one state per rank to keep them all"
-        )
     _restore_model_if_it_fits(training, entry, strict, as_copies)
 
 

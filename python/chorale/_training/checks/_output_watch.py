@@ -1,4 +1,4 @@
-"""Passes a script's reads to the Outputs of its trainings, with its passes without gradients."""
+"""Passes a script's reads to the Outputs of its trainings, with its forward passes."""
 
 from __future__ import annotations
 
@@ -13,15 +13,18 @@ import torch
 from torch.nn import Module
 
 from ...results.training.scored_models import AVERAGE, OWN, SHARED
-from ..model._inputs import Place, hook_all_modules, may_be_compiling, script_place
+from ..context._context import Context
+from ..context._findings import Rule
+from ..model._inputs import hook_all_modules, may_be_compiling, script_place
 from . import _tracing
 from ._outputs import Outputs
+from ._passes import Passes
 
 
 class OutputWatch:
     """The Outputs of all trainings of one session. patches/_modules.py reports to them."""
 
-    def __init__(self) -> None:
+    def __init__(self, context: Context) -> None:
         # All workers must read in one order, which is that of the creation.
         self._outputs: weakref.WeakValueDictionary[int, Outputs] = weakref.WeakValueDictionary()
         # The script has copied, loaded or read these modules. The keys are their id().
@@ -30,10 +33,16 @@ class OutputWatch:
         self._pauses: list[None] = []
         self._stepper = os.getpid(), threading.get_ident()  # Only its reads belong to a step.
         self.has_called_eval = False  # since the latest step
-        self._steps: dict[int, Place] = {}  # where each training has made its latest step
-        self._block = contextlib.ExitStack()  # It ends with the running block of no_grad().
-        self._outermost: Module | None = None  # of its running pass
-        # The id() of its modules so far, and what to call if their output feeds the training.
+        self._has_stepped = False
+        self.passes = Passes(context)
+        # Hooks slow each layer, so they last only from a step to the next pass of the training,
+        # and during a block without gradients.
+        self._hooks = contextlib.ExitStack()
+        self._awaits_training = False
+        self._is_in_block = False
+        self._block = contextlib.ExitStack()  # It ends with the running block.
+        self._outermost: Module | None = None  # of the running pass
+        # By the id() of a module, what to call if its output feeds the training.
         self._reports: dict[int, Callable[[], None] | None] = {}
 
     def add(self, outputs: Outputs) -> None:
@@ -72,45 +81,70 @@ class OutputWatch:
 
     def end_step(self, outputs: Outputs) -> None:
         self._stepper = os.getpid(), threading.get_ident()
-        self._steps[id(outputs)] = script_place()
+        self._has_stepped = True
+        self.passes.end_step()
         self.has_called_eval = False
         _tracing.end()
         for each in self._outputs.values():
             if each.replica.shapes == outputs.replica.shapes:
                 each.is_superseded = each is not outputs
         outputs.end_step(p for each in self._outputs.values() for p in each.replica.trained)
+        self._awaits_training = any(each.is_apart() for each in self._outputs.values())
+        self.note_switch_of_gradients()  # The script may step within a block.
 
-    # ---- blocks without gradients ----
+    # ---- forward passes (_passes.py) ----
 
-    def begin_block(self) -> None:
-        """The script has turned gradients off."""
-        self.end_block()
-        self._block.callback(hook_all_modules(self._before_pass, precedes_pass=True))
-        self._block.callback(hook_all_modules(self._after_pass, precedes_pass=False))
-
-    def end_block(self) -> None:
-        self._outermost = None
+    def note_switch_of_gradients(self) -> None:
+        """The script has begun or ended a block without gradients."""
         self._reports.clear()
         self._block.close()
+        self._is_in_block = not torch.is_grad_enabled()
+        self._set_hooks()
+
+    def _set_hooks(self) -> None:
+        self._outermost = None
+        self._hooks.close()
+        if self._awaits_training or self._is_in_block:
+            self._hooks.callback(hook_all_modules(self._before_pass, precedes_pass=True))
+            self._hooks.callback(hook_all_modules(self._after_pass, precedes_pass=False))
 
     def _before_pass(self, module: Module, inputs: Any) -> None:
-        if may_be_compiling() or self._outermost is not None or torch.is_grad_enabled():
+        if may_be_compiling() or self._outermost is not None or not self.is_stepper():
+            return
+        # Outside a block, it is autograd that has turned gradients off, as for checkpoint().
+        is_scripts = not self._pauses and (self._is_in_block or torch.is_grad_enabled())
+        if not is_scripts or next(module.parameters(), None) is None:
             return
         self._outermost = module
-        if id(module) in self._reports:
-            return
-        self._reports[id(module)] = None
+        if torch.is_grad_enabled():
+            self._reports[id(module)] = self._begin_pass_with_gradients(module)
+        elif id(module) not in self._reports:
+            self._reports[id(module)] = self._begin_pass_without_gradients(module)
+
+    def _begin_pass_with_gradients(self, module: Module) -> Callable[[], None] | None:
+        place = script_place()
+        if place.key in self.passes.trained:
+            self._awaits_training = False
+            self._set_hooks()
+        elif any(outputs.has_own_weights(module) for outputs in self.watching()):
+            self.passes.note_own(place)
+            return functools.partial(self.passes.note_trained, place)
+        return None
+
+    def _begin_pass_without_gradients(self, module: Module) -> Callable[[], None] | None:
+        place = script_place()
         is_announced = self.has_called_eval and not module.training
+        feeds = place.key in self.passes.feeding
+        is_evaluation = not feeds and (is_announced or not Rule.COMMON_READS.is_allowed())
+        is_traced = not self._has_stepped
         for outputs in self.watching():
-            passing = outputs.passing(module, self._steps.values(), is_announced)
-            if self._block.enter_context(passing):
-                report = functools.partial(outputs.passes.report_feeding, script_place())
-                self._reports[id(module)] = report
+            is_traced |= self._block.enter_context(outputs.passing(module, place, is_evaluation))
+        return functools.partial(self.passes.feeding.add, place.key) if is_traced else None
 
     def _after_pass(self, module: Module, inputs: Any, output: Any) -> None:
         if may_be_compiling() or module is not self._outermost:
             return
         self._outermost = None
-        report = self._reports[id(module)]
-        if report is not None:
-            _tracing.follow(output, report)
+        report = self._reports.get(id(module))
+        if report is not None:  # An output can be an object, such as a dataclass.
+            _tracing.follow([output, getattr(output, "__dict__", None)], frozenset([report]))

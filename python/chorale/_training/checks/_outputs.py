@@ -35,9 +35,9 @@ from ..model._sharded import local, reshard
 from ..model._tensors import can_hash, sample_one
 from ._averages import Averages, share_of_update
 from ._origin import Origin
-from ._passes import Passes
 
 _STEPS_PER_WALK = 64  # So late may a snapshot notice the buffers of a layer that is new.
+_COSTLY_STEPS = 16  # A pass that gets the common model in so many in a row is worth a warning.
 _RESCALING = 0.01  # An edit of most elements by less than this share, such as a decay, is repeated.
 
 
@@ -104,7 +104,10 @@ class Outputs:
         self.replica = training.replica
         self._layers: list[Module] = []  # all of the model; a walk in each step would be slow
         self._averages = Averages(training.replica, modules)
-        self.passes = Passes(context)
+        self._steps = 0  # in this process
+        # For the script's reads before and since the latest step, how many steps in a row had them.
+        self._streaks: dict[Place, int] = {}
+        self._new_streaks: dict[Place, int] = {}
         self._origin: Origin | None = None  # only once the reads get another model than the own
         self.is_superseded = False  # A model of the same shapes has made a later step.
         self._snapshots: Snapshots | None = None  # only if the common model is their average
@@ -152,6 +155,16 @@ class Outputs:
         engine = self._training.engine
         return engine is not None and engine.asynchronous and self.kind() == AVERAGE
 
+    def is_apart(self) -> bool:
+        """Return whether the latest step has left this worker other weights than reads get."""
+        engine = self._training.engine
+        return self._snapshot is not None and engine is not None and not engine.agrees
+
+    def _streak_of(self, place: Place) -> int:
+        """Note a read, and return in how many steps in a row the script has made it."""
+        self._new_streaks[place] = self._streaks.get(place, 0) + 1
+        return self._new_streaks[place]
+
     def _check_may_go_on(self, call: str) -> None:
         if self._is_held:
             raise Error(f"{call}: the script is within common_model(): end that block first")
@@ -171,9 +184,6 @@ class Outputs:
             self._snapshots.begin_step()
         if self._origin is None and self.kind() != OWN:
             self._origin = Origin(self._context, self.replica)
-            if self._context.settings.shared_model and self.kind() == AVERAGE:
-                text = "--shared-model has no effect on this method: reads get the average model"
-                self._context.findings.warn_once(text, text)
 
     def end_step(self, trained: Iterable[Tensor]) -> None:
         """`trained` has the parameters of all trainings. The first call is collective."""
@@ -181,7 +191,8 @@ class Outputs:
         training = self._training
         engine = training.engine
         assert engine
-        self.passes.end_step()
+        self._steps += 1
+        self._streaks, self._new_streaks = self._new_streaks, {}
         if training.steps % _STEPS_PER_WALK == 0:
             self._layers = []
         if self._origin is None or engine.over:
@@ -196,7 +207,7 @@ class Outputs:
             self._snapshots = self._snapshots or Snapshots(
                 self._context, training.ranks, training.offloads, self._origin.note_common
             )
-            self._averages.look_if_due(self.passes.steps, trained)
+            self._averages.look_if_due(self._steps, trained)
             models = [self._tensors(), *self._averages.followers]
             self._begin_interval(self._snapshots.take(models, engine.is_alive()))
         self._spare = None
@@ -259,7 +270,7 @@ class Outputs:
             return [engine.shared() or self.average]
         if not snapshot.means and self._snapshots is not None:
             self._snapshots.average()
-        self._are_averages_paired = len(snapshot.means) > 1 and self.passes.steps > 1
+        self._are_averages_paired = len(snapshot.means) > 1 and self._steps > 1
         return snapshot.means
 
     def _read(self) -> _Swap | None:
@@ -420,7 +431,7 @@ class Outputs:
 
     def updates_averages(self) -> bool:
         """Return whether the script calls from here in every step, and all workers have an EMA."""
-        is_regular = self.passes.repeats(script_place())
+        is_regular = self._streak_of(script_place()) > 1
         return is_regular and self._are_averages_paired and self._evaluated is None
 
     # ---- saves and loads ----
@@ -547,31 +558,41 @@ class Outputs:
         was_training = any(part.training for part in module.modules())
         self._begin_evaluation(module, self._read(), awaits_score=was_training)
 
-    @contextlib.contextmanager
-    def passing(self, module: Module, steps: Iterable[Place], is_announced: bool) -> Iterator[bool]:
-        """Surround a block under no_grad() that calls the module. `steps` are those of step().
+    def has_own_weights(self, module: Module) -> bool:
+        """Return whether a pass of the module would now use weights that only this worker has."""
+        if not self.is_apart() or self._lent:
+            return False
+        if self._has_part_of_model(module):
+            return self._evaluated is None and not self._has_loaded
+        return self.is_on_all_workers(module)
 
-        Yield whether the pass gets other weights than the own, although no eval() has asked for it.
+    @contextlib.contextmanager
+    def passing(self, module: Module, place: Place, is_evaluation: bool) -> Iterator[bool]:
+        """Surround a block under no_grad() that calls the module.
+
+        Yield whether the pass gets common weights only because it seems to be an evaluation.
         """
-        engine = self._training.engine
-        place = script_place()
         is_model = self._has_part_of_model(module)
-        differs = is_model and engine is not None and not engine.agrees
         if self._snapshot is None or (is_model and self._evaluated is not None):
             yield False
-        elif self.passes.is_evaluation(place, steps, is_announced):
-            has_mean = self.lend_to(module)
+        elif is_evaluation:
+            is_read = self.lend_to(module) or is_model
+            if is_read and self._streak_of(place) == _COSTLY_STEPS:
+                text = (
+                    f"{place.line}: this pass gets the common model in every step, which can cost "
+                    "an allreduce each time: evaluate less often, or, if it feeds the training, "
+                    "pass --allow=own-weights"
+                )
+                self._context.findings.warn_once(text, text)
             if is_model:
                 reshard(self.replica.model)
                 self._begin_evaluation(self.replica.model, self._read(), awaits_score=False)
-            yield (differs or has_mean) and not is_announced
+            yield is_read
             if is_model and not self._is_held:
                 self._end_evaluation()
             self._take_back()
         else:
             self._take_back()
-            if differs:
-                self.passes.note_own(place)
             yield False
 
     def on_train(self, module: Module) -> None:

@@ -164,4 +164,5 @@ class Rules:
             judge_weights([readings, history])
             self._passes.judge(own_passes, is_last)
 
-        return [self.idle.suspect(), *weights, self._passes.number(), *self._rates.numbers()], judge
+        passes = self._passes.number(is_last)
+        return [self.idle.suspect(), *weights, passes, *self._rates.numbers()], judge

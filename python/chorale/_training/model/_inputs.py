@@ -3,27 +3,41 @@
 from __future__ import annotations
 
 import inspect
-from types import CodeType
-from typing import Any, Callable, Tuple
+from typing import Any, Callable, NamedTuple
 
 import torch
 from torch import Tensor
 
 from ... import _patches
+from ._replica import digest
 
-Place = Tuple[Tuple[CodeType, int], ...]  # the line of each running function, the innermost first
+
+class Place(NamedTuple):
+    """A call in the script, with all calls that lead to it."""
+
+    key: int  # the same in each process that runs this script
+    line: str  # FILE:LINE of the innermost one
 
 
 def script_place() -> Place:
-    """Return the running functions that are neither chorale's nor torch's."""
-    place = []
+    """The functions of chorale and of torch do not count."""
+    frames = []
     frame = inspect.currentframe()
     while frame is not None:
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         if package not in ("chorale", "torch", "runpy", "contextlib"):
-            place.append((frame.f_code, frame.f_lineno))
+            frames.append(frame)
         frame = frame.f_back
-    return tuple(place)
+    key = digest([(each.f_code.co_name, each.f_lineno) for each in frames])
+    return Place(key, "".join(f"{each.f_code.co_filename}:{each.f_lineno}" for each in frames[:1]))
+
+
+def is_within_pass() -> bool:
+    """Return whether the forward pass of a module or a backward pass is running."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name not in ("_call_impl", "backward"):
+        frame = frame.f_back
+    return frame is not None
 
 
 def hook_all_modules(method: Any, precedes_pass: bool) -> Callable[[], Any]:

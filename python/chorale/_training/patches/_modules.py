@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import warnings
 from typing import Any, Callable
 
 import torch
@@ -13,7 +14,7 @@ from torch.optim.swa_utils import AveragedModel
 from ... import _patches
 from .. import _session
 from ..checks._output_watch import OutputWatch
-from ..model._inputs import may_be_compiling, never_traced
+from ..model._inputs import is_within_pass, may_be_compiling, never_traced
 
 _DEPTH = 6  # Without a limit, a container that holds itself would never end.
 
@@ -100,12 +101,11 @@ def _switch_gradients(original: Callable, *arguments: Any, **named: Any) -> Any:
         return original(*arguments, **named)
     were_enabled = torch.is_grad_enabled()
     result = original(*arguments, **named)
-    if torch.is_grad_enabled() == were_enabled or not _watch().is_stepper():
-        return result
-    if not were_enabled:
-        _watch().end_block()
-    elif session.models_can_differ and not session.context.settings.reads_own_model():
-        _watch().begin_block()
+    reads_other_model = session.models_can_differ and not session.context.settings.reads_own_model()
+    has_switched = torch.is_grad_enabled() != were_enabled
+    # A block within a pass, as for a momentum encoder, belongs to that pass.
+    if reads_other_model and has_switched and _watch().is_stepper() and not is_within_pass():
+        _watch().note_switch_of_gradients()
     return result
 
 
@@ -120,6 +120,8 @@ def install() -> None:
     _patches.around("Module.__setstate__", _set_state)
     _patches.around("Module.train", _train)
     _patches.around("AveragedModel.update_parameters", _update_average)
+    # torch means the hooks of OutputWatch, which may run twice.
+    warnings.filterwarnings("ignore", "Using `torch.compile.module.` when there are global hooks")
     switch = never_traced(_switch_gradients)
     _patches.around("set_grad_enabled.__init__", switch)
     _patches.around("set_grad_enabled.__exit__", switch)

@@ -34,6 +34,7 @@ import chorale
 
 from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit, _turns
+from ...results.training.scored_models import AVERAGE
 from ..checks import _last_facts, _sameness
 from ..checks._buffers import EqualBuffers
 from ..checks._outputs import Outputs
@@ -109,6 +110,7 @@ class Training:
         self._before_next_step: list[Callable[[], None]] = []
         self._after_next_pass: list[Callable[[], None]] = []
         self.after_this_step: list[Callable[[], None]] = []  # Each function runs once.
+        self.before_finish: list[Callable[[], None]] = []
         self._at_exit: multiprocessing.util.Finalize | None = None  # set while it is unfinished
 
         # A lane is a sequence of trainings that replace each other, which the simulator counts as
@@ -120,11 +122,12 @@ class Training:
         watch = trainings.output_watch
         self.outputs = Outputs(context, self, watch.modules)
         watch.add(self.outputs)
+        self.passes = watch.passes
         self.average = AverageModel(
             context, watch, replica, self.ranks, choices.evaluate, trains_alone=not self.spec
         )
         self._update = Update(context, self)
-        self.rules = Rules(context, replica, self.outputs.passes)
+        self.rules = Rules(context, replica, self.passes)
         self._buffers = EqualBuffers(context, replica, self.spec)
 
     @property
@@ -232,6 +235,11 @@ class Training:
 
     def _check_has_effect(self, engine: Engine) -> None:
         """One replica of several ranks exchanges nothing, but an outer step still changes it."""
+        if self.context.settings.shared_model and self.outputs.kind() == AVERAGE:
+            raise Error(
+                f"--shared-model: {self.spec} has no shared model: "
+                "remove the option, so that saves and evaluations get the average model"
+            )
         if engine.group is None or len(self.ranks) > 1 or self.context.world_size() == 1:
             return
         if not engine.keeps_state:
@@ -521,6 +529,8 @@ class Training:
             self.rules.judge_own(engine)
             self.context.readings.deliver(waits=True)
             self.average.become_final(engine, self.steps)
+            with self.context.findings.deferred():
+                _run_and_clear(self.before_finish)
             if self.spec:
                 self.rules.check_finite(self.steps)
             if extensible and self.spec:  # Otherwise the script has ended, and gets no model.

@@ -45,7 +45,7 @@ class Trainings(Generic[Member]):
     def __init__(self, context: Context) -> None:
         self.unfinished: list[Member] = []  # These have made a step, and need finish().
         self.any_began = False
-        self.output_watch = OutputWatch()
+        self.output_watch = OutputWatch(context)
         self.coverage = Coverage(context)
         self.is_busy = False  # Some training is within a step, or within its final acts.
         self.idle_steps = IdleSteps(context)
