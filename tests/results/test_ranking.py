@@ -108,7 +108,9 @@ class Ranking(Folder):
         self.assertEqual(comparisons(table), {"a": ["c", "d"], "b": ["d"], "c": ["d"], "d": []})
         out = self.printed(*table)
         self.assertRegex(out, r"\n  b +74.0 ± 4.0 +135 ± 3\n")
-        self.assertIn("Fastest exact: a and b tie (80 % to 74 %), 1.18 times as fast as c.", out)
+        self.assertIn(
+            "Fastest exact: a and b tie (80 to 74 %), up to 1.18 times as fast as c.", out
+        )
 
     def test_chorales_network_is_not_presented_as_a_librarys(self):
         verbs = {"transport": "shm+verbs", "provider": "verbs;ofi_rxm", "adapter": "mlx5_0"}

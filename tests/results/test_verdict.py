@@ -113,7 +113,7 @@ class Sentences(Folder):
         self.assertIn("only within their intervals", *said(row("a", 200, 0.3), row("b", 300)))
         self.assertEqual(
             said(row("ring", 200), row("rhd", 201), row("naive", 300)),
-            ["Fastest exact: ring and rhd tie (50 %), 1.50 times as fast as naive."],
+            ["Fastest exact: ring and rhd tie (50 %), up to 1.50 times as fast as naive."],
         )
         self.assertEqual(
             said(row("ring", 200), row("rhd", 201), row("gossip", 300)),
@@ -123,10 +123,10 @@ class Sentences(Folder):
     def test_an_option_gets_the_credit_if_all_the_best_algorithms_have_it(self):
         forward = {"entry_options": "overlap=forward"}
         rows = [simulated("a", 200, **forward), simulated("b", 201, **forward), simulated("a", 300)]
-        credit = "--overlap=forward with a or b (50 %), 1.50 times as fast as a without it."
+        credit = "--overlap=forward with a or b (50 %), up to 1.50 times as fast as plain a."
         self.assertEqual(said(*rows), [f"Fastest exact: {credit}"])
         self.assertIn("b --overlap=forward and c tie", *said(*rows, simulated("c", 202)))
-        self.assertNotIn("without it", *said(*rows, simulated("c", 250, **forward)))
+        self.assertNotIn("plain", *said(*rows, simulated("c", 250, **forward)))
 
     def test_a_method_must_beat_the_best_exact_algorithm(self):
         for step in (199, 300):

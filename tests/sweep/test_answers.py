@@ -52,7 +52,8 @@ class Answers(SweepCase):
         for specs, factor in ("ring,naive", 100), ("rhd,rd", 1):
             self.write_platform("ours.txt", factor)
             said = self.sweep(f"{specs} {model}")
-        self.assertRegex(said, "ours, earlier version of ours, 3 workers .* exact: naive")
+        earlier = r"ours, earlier version of ours, 3 workers [^:]*:\s+Fastest\s+exact:\s+naive"
+        self.assertRegex(said, earlier)
         self.assertIn("\nours, 3 workers", said)
         self.assertIn("even layers", said)
 

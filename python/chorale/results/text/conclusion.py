@@ -37,7 +37,7 @@ def _figure(cell: Cell) -> str:
 
 def _figures(cells: Sequence[Cell]) -> str:
     """Give those of the fastest and the slowest of these cells, if they differ."""
-    return " to ".join(dict.fromkeys(map(_figure, (cells[0], cells[-1]))))
+    return " to ".join(dict.fromkeys(map(_figure, (cells[0], cells[-1])))).replace(" % to ", " to ")
 
 
 def span_of(reach: Reach) -> str:
@@ -62,8 +62,8 @@ def _about_finding(title: str, finding: Finding) -> list[str]:
         sentence = f"{title}: {options} with {algorithms} ({_figures(finding.best)})"
     if finding.beaten:
         rival = finding.beaten[0]
-        sentence += f", {rival.step / leader.step:.2f} times as fast as {rival.label}"
-        sentence += " without it" if options else ""
+        factor = f"{'up to ' if tie else ''}{rival.step / leader.step:.2f}"
+        sentence += f", {factor} times as fast as {'plain ' if options else ''}{rival.label}"
     reach = [_about_reach(finding.reach)] if finding.reach else []
     return [f"{sentence}.", *reach]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from typing import Sequence
 
@@ -17,9 +18,10 @@ RULE = (
 
 
 def wrapped(words: str) -> list[str]:
-    glued = words.replace(" %", "\xa0%")  # No line begins with a number's unit.
+    """No line ends within a percentage, or a range of them."""
+    glued = re.sub(r"\d( to [\d.]+)? %", lambda figure: figure[0].replace(" ", "\xa0"), words)
     lines = textwrap.wrap(glued, tables.WIDTH, subsequent_indent=tables.GAP, break_on_hyphens=False)
-    return [line.replace("\xa0%", " %") for line in lines]
+    return [line.replace("\xa0", " ") for line in lines]
 
 
 def printable(text: str) -> str:
