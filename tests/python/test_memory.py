@@ -5,6 +5,7 @@ import functools
 import re
 import tempfile
 import unittest
+import weakref
 from unittest import mock
 
 import torch
@@ -57,10 +58,14 @@ def train(rank, steps, replicas=None, path=None, resumes=False, rule=torch.optim
                 weights, state = torch.load(f"{path}{rank}")
             inner.load_state_dict(weights)
             optimizer.load_state_dict(state)
-            del weights, state
+            entries = state["param_groups"][0].get(f"chorale {rank}", ())
+            loaded = [weakref.ref(entry["vectors"]) for entry in entries]
+            del weights, state, entries
         peaks = []
         for step in steps:
             model(torch.arange(WIDTH).add(step + 9 * rank).sin()).square().sum().backward()
+            if resumes:
+                expect.assertEqual([kept for kept in loaded if kept() is not None], [])
             optimizer.step()
             optimizer.zero_grad()
             model.eval()

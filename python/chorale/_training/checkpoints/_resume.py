@@ -37,6 +37,7 @@ from ._checkpoint import Entry, Moments, has_vectors, moments_checksum, moments_
 _RANK_BYTES = slice(24, 28)
 _FIRST_LAYOUT_WITH_MOMENTS = 3
 _FIRST_LAYOUT_WITH_COMMON_MODEL = 6
+_FIELDS_OF_WEIGHTS = ("layout", "method", "shared", "statistics")
 
 
 def expect_loss(training: Training) -> None:
@@ -287,7 +288,8 @@ class _LateWeights:
 
     def __init__(self, training: Training, entry: Entry, as_copies: bool) -> None:
         self._training = training
-        self._entry = entry
+        # The other fields have the size of several models, and must not outlast the load.
+        self._entry = {field: entry[field] for field in _FIELDS_OF_WEIGHTS if field in entry}
         self._as_copies = as_copies
         self._saved_checksums = _saved_checksums(training, entry)
         self._own_checksums = entry.get("weights", [])
