@@ -33,7 +33,7 @@ class Bits(Recordable):
 
     def prepare(self) -> None:
         if self.args.record and self.args.part == "error":
-            canvas.import_pyplot()  # This may restart the script, so it comes before the work.
+            canvas.import_pyplot()  # Without matplotlib, fail before the work.
             self.pictures = {PICTURE: f"plots/{PICTURE}"}
 
     def cases(self) -> Iterator[Row]:
