@@ -1,5 +1,6 @@
 """Checks the fit, the predictions and the tables of studies/trainings.py against formulas."""
 
+import pathlib
 import sys
 import tempfile
 import unittest
@@ -145,10 +146,7 @@ class PrintedError(unittest.TestCase):
         for percents in errors.values():
             self.assertLess(median(percents), 0, "most runs are no longer slower")
         rdma, tcp = (median(map(abs, percents)) for percents in errors.values())
-        return (
-            f"usually slower than simulated (median error: RDMA {rdma:.0f} %, TCP {tcp:.0f} %). "
-            "For TCP, enter the bandwidth that you measure."
-        )
+        return f"usually slower than simulated (median error: RDMA {rdma:.0f} %, TCP {tcp:.0f} %)."
 
     def test_each_prediction_of_a_training_states_the_recorded_error_once(self):
         shared = ["-n3", "--platform=10GbE", "--profile=v100-fp32"]
@@ -162,3 +160,6 @@ class PrintedError(unittest.TestCase):
                 printed = run_chorale([*command.split(), *shared], cwd=folder).stdout
                 unwrapped = " ".join(printed.split())
                 self.assertEqual(unwrapped.count(self.expected_line()), 1, printed)
+                if command.startswith("sweep"):  # Its summary leaves the advice to its report.
+                    unwrapped = pathlib.Path(folder, "sweep/report.html").read_text()
+                self.assertIn("For TCP, enter the bandwidth that you measure.", unwrapped)

@@ -10,8 +10,8 @@ from chorale.results.text import caveats, conclusion, tables
 from chorale.results.text.ranking import printable, wrapped
 
 FORWARD = "--overlap=forward"
-FORWARD_NOTE = f"{FORWARD} lets the allreduce continue in the next forward pass."
-TIE_NOTE = f"Steps within {100 * CLEAR_LEAD:g} % tie."
+FORWARD_NOTE = f"{FORWARD} also communicates in the next forward pass."
+TIE_NOTE = f"Step times within {100 * CLEAR_LEAD:g} % are a tie."
 
 
 def _text(lines: Sequence[str]) -> str:
