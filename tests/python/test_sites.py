@@ -311,7 +311,7 @@ class WithoutFaults(Case):
             for site in range(3):
                 job.start(site)
             job.end_of(2, code=1)
-            self.assertRegex(job.output(2), "0.weight, 0.bias: .* differ from those of site 0")
+            self.assertRegex(job.output(2), "0.weight, 0.bias: .* differ from those of sites? 0")
         with Sites(3, freezes, LOCAL, 12, "--personal=0.*") as job:
             job.run()
 
