@@ -102,6 +102,8 @@ class FixedPartners(unittest.TestCase):
         run = simulated(WORKERS, work, "diloco:period=2", "--shared-model")
         self.assertEqual(models_of(run, "score"), {1: "shared", 2: "average", 3: "shared"})
         self.assertEqual(models_of(run, "before"), {1: "own", 2: "average", 3: "own"})
+        rival = simulated(WORKERS, work, "local:period=2", "--shared-model")
+        self.assertEqual(set(models_of(rival, "score").values()), {"average"})
 
     def test_a_method_that_keeps_the_models_equal_gets_no_warning(self):
         def work(rank, size):

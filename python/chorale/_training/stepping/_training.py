@@ -235,7 +235,9 @@ class Training:
 
     def _check_has_effect(self, engine: Engine) -> None:
         """One replica of several ranks exchanges nothing, but an outer step still changes it."""
-        if self.context.settings.shared_model and self.outputs.kind() == AVERAGE:
+        lacks_shared_model = self.context.settings.shared_model and self.outputs.kind() == AVERAGE
+        # All methods of a simulation share the option, and its results name each one's model.
+        if lacks_shared_model and not self.context.record.simulates:
             raise Error(
                 f"--shared-model: {self.spec} has no shared model: "
                 "remove the option, so that saves and evaluations get the average model"
