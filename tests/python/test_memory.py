@@ -150,9 +150,10 @@ def every_method(rank, size, cases, replicas, replica):
     rule = functools.partial(torch.optim.SGD, momentum=0.5)
     for spec, wire in cases:
         found = []
+        has_shared_model = spec.startswith(("diloco", "slowmo"))
         for carrier, offloads in ("torch", False), ("chorale", False), ("torch", True):
             choices = {"replica": replica, "carrier": carrier, "offload": offloads}
-            _launcher.start(Settings(spec, wire, steps=5, shared_model=True, **choices))
+            _launcher.start(Settings(spec, wire, steps=5, shared_model=has_shared_model, **choices))
             with mock.patch.multiple(__name__, LAYERS=4, WIDTH=6):
                 found.append(train(rank, range(5), replicas, rule=rule)[0])
         expect.assertEqual(found[1:], found[:-1], spec)
