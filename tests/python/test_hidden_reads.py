@@ -150,6 +150,9 @@ class WithoutEval(unittest.TestCase):
             dict(after=range(1, 16)),
             dict(after=(STEPS,), ranks=range(3)),
             dict(after=(STEPS,), ranks=(1,)),
+            dict(after=(7, 17), ranks=range(3)),
+            dict(after=(STEPS - 1,), ranks=range(3)),
+            dict(before=range(STEPS - 1), ranks=range(3)),
         ):
             with self.subTest(choices):
                 work = functools.partial(evaluates, mode=torch.enable_grad, **choices)
@@ -177,10 +180,32 @@ class WithoutEval(unittest.TestCase):
             self.assertEqual([averages for _, averages in run.results], [1] * 3, kind)
             self.assertEqual(warnings(run.output), [])
 
-    def test_a_rollout_can_be_allowed_the_own_model(self):
+    def test_a_rollout_stops_unless_it_is_allowed_the_own_model(self):
         work = functools.partial(teaches, kind="rollouts")
+        stopped = launched(3, work, DILOCO, code=1)
+        self.assertRegex(stopped.output, r"test_hidden_reads.py:\d+: .*rollout.*allow=own-weights")
         allowed = launched(3, work, DILOCO, "--allow=own-weights")
         self.assertEqual(allowed.results, launched(3, work, DILOCO, "--own-model").results)
+
+    def test_an_evaluation_may_take_its_predictions_out_of_torch(self):
+        def work(rank, size, ranks, every, announces):
+            model, optimizer = start()
+            own, seen = [], {}
+            for number in range(STEPS + 8):
+                step(model, optimizer, rank, number)
+                own.append(floats(model.parameters()))
+                if rank in ranks and number % every == every - 1:
+                    with torch.no_grad():
+                        predictions = model.train(not announces)(HELD_OUT).numpy()
+                    seen[number] = float(numpy.mean((predictions - 1) ** 2))
+                    model.train()
+            return own, seen
+
+        for ranks, every, announces in ([0], 1, False), (range(3), 5, False), (range(3), 1, True):
+            script = functools.partial(work, ranks=ranks, every=every, announces=announces)
+            results = launched(3, script, DILOCO).results
+            means, seen = numpy.mean([own for own, _ in results], 0), results[0][1]
+            assert_close(list(seen.values()), [error_at(means[number]) for number in seen], 1e-5)
 
     def test_a_resumed_run_knows_the_passes_that_feed_it(self):
         def work(rank, size):

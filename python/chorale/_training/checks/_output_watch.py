@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import threading
 import weakref
-from typing import Any, Callable, Iterator
+from typing import Any, Iterator
 
 import torch
 from torch.nn import Module
@@ -19,6 +18,7 @@ from ..model._inputs import hook_all_modules, may_be_compiling, script_place
 from . import _tracing
 from ._outputs import Outputs
 from ._passes import Passes
+from ._tracing import Source
 
 
 class OutputWatch:
@@ -42,8 +42,7 @@ class OutputWatch:
         self._is_in_block = False
         self._block = contextlib.ExitStack()  # It ends with the running block.
         self._outermost: Module | None = None  # of the running pass
-        # By the id() of a module, what to call if its output feeds the training.
-        self._reports: dict[int, Callable[[], None] | None] = {}
+        self._sources: dict[int, Source | None] = {}  # of the modules' outputs, by their id()
 
     def add(self, outputs: Outputs) -> None:
         self._outputs[id(outputs)] = outputs
@@ -96,7 +95,7 @@ class OutputWatch:
 
     def note_switch_of_gradients(self) -> None:
         """The script has begun or ended a block without gradients."""
-        self._reports.clear()
+        self._sources.clear()
         self._block.close()
         self._is_in_block = not torch.is_grad_enabled()
         self._set_hooks()
@@ -117,34 +116,37 @@ class OutputWatch:
             return
         self._outermost = module
         if torch.is_grad_enabled():
-            self._reports[id(module)] = self._begin_pass_with_gradients(module)
-        elif id(module) not in self._reports:
-            self._reports[id(module)] = self._begin_pass_without_gradients(module)
+            self._sources[id(module)] = self._begin_pass_with_gradients(module)
+        elif id(module) not in self._sources:
+            self._sources[id(module)] = self._begin_pass_without_gradients(module)
 
-    def _begin_pass_with_gradients(self, module: Module) -> Callable[[], None] | None:
+    def _begin_pass_with_gradients(self, module: Module) -> Source | None:
         place = script_place()
         if place.key in self.passes.trained:
             self._awaits_training = False
             self._set_hooks()
         elif any(outputs.has_own_weights(module) for outputs in self.watching()):
             self.passes.note_own(place)
-            return functools.partial(self.passes.note_trained, place)
+            # The first such pass is usually the training's, whose tensors should stay plain.
+            return Source(place, self.passes.note_use_of_own, traces_all=bool(self.passes.trained))
         return None
 
-    def _begin_pass_without_gradients(self, module: Module) -> Callable[[], None] | None:
+    def _begin_pass_without_gradients(self, module: Module) -> Source | None:
         place = script_place()
         is_announced = self.has_called_eval and not module.training
         feeds = place.key in self.passes.feeding
         is_evaluation = not feeds and (is_announced or not Rule.COMMON_READS.is_allowed())
         is_traced = not self._has_stepped
+        if is_announced:
+            self.passes.clear(place)
         for outputs in self.watching():
             is_traced |= self._block.enter_context(outputs.passing(module, place, is_evaluation))
-        return functools.partial(self.passes.feeding.add, place.key) if is_traced else None
+        return Source(place, self.passes.note_use_of_common) if is_traced else None
 
     def _after_pass(self, module: Module, inputs: Any, output: Any) -> None:
         if may_be_compiling() or module is not self._outermost:
             return
         self._outermost = None
-        report = self._reports.get(id(module))
-        if report is not None:  # An output can be an object, such as a dataclass.
-            _tracing.follow([output, getattr(output, "__dict__", None)], frozenset([report]))
+        source = self._sources.get(id(module))
+        if source is not None:  # An output can be an object, such as a dataclass.
+            _tracing.follow([output, getattr(output, "__dict__", None)], frozenset([source]))

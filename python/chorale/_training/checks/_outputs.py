@@ -580,8 +580,7 @@ class Outputs:
             if is_read and self._streak_of(place) == _COSTLY_STEPS:
                 text = (
                     f"{place.line}: this pass gets the common model in every step, which can cost "
-                    "an allreduce each time: evaluate less often, or, if it feeds the training, "
-                    "pass --allow=own-weights"
+                    "an allreduce each time: evaluate less often"
                 )
                 self._context.findings.warn_once(text, text)
             if is_model:

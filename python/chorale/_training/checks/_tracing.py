@@ -1,25 +1,43 @@
-"""Notices when a backward pass reaches the output of a pass, or anything that is computed from it.
+"""Notices what becomes of the output of a pass, and of anything that is computed from it.
 
-Autograd follows the tensors that require a gradient. Until end(), all others belong to a subclass
-of Tensor, which sees each operation on them. Their values stay as they are.
+Until end(), such tensors belong to a subclass of Tensor, which sees each operation on them. Their
+values stay as they are.
 """
 
 from __future__ import annotations
 
+import enum
 import weakref
-from typing import Any, Callable, FrozenSet
+from typing import Any, Callable, NamedTuple
 
 from torch import Tensor
+from torch.nn import Parameter
 
-from ..model._inputs import may_be_compiling
+from ..model._inputs import Place, may_be_compiling
 from ..model._tensors import leaves
 
 _DEPTH = 5  # of the containers in a call's arguments or its result
+# By these methods of a tensor, its values leave torch.
+_EXITS = "item tolist numpy __array__ __float__ __int__ __index__ __format__ __repr__".split()
 
-Reports = FrozenSet[Callable[[], None]]
+
+class Use(enum.Enum):
+    GRADIENT = "A backward pass has reached the output."
+    SCORE = "A single number has left torch, which also depends on other data, such as labels."
+    PREDICTIONS = "Any other values have left torch."
+
+
+class Source(NamedTuple):
+    """A pass from which a tensor stems."""
+
+    place: Place
+    report: Callable[[Place, Use], None]
+    traces_all: bool = False  # Otherwise only autograd follows tensors that require a gradient.
+    has_met_data: bool = False
+
 
 _tensors: weakref.WeakValueDictionary[int, Tensor] = weakref.WeakValueDictionary()
-_reports: dict[int, Reports] = {}  # of the passes from which each of them stems
+_sources: dict[int, frozenset[Source]] = {}
 
 
 class _Traced(Tensor):
@@ -29,38 +47,47 @@ class _Traced(Tensor):
     ) -> Any:
         if may_be_compiling():
             return super().__torch_function__(function, types, args, kwargs or {})
-        inputs = [each for each in leaves([args, kwargs], _DEPTH) if isinstance(each, _Traced)]
+        tensors = [each for each in leaves([args, kwargs], _DEPTH) if isinstance(each, Tensor)]
+        inputs = [each for each in tensors if isinstance(each, _Traced)]
+        meets_data = any(not isinstance(each, (_Traced, Parameter)) for each in tensors)
         for each in inputs:
             each.__class__ = Tensor  # type: ignore[assignment]
-        sources = [_reports.pop(id(each), frozenset()) for each in inputs]
+        of_inputs = [_sources.pop(id(each), frozenset()) for each in inputs]
+        sources = frozenset().union(*of_inputs)
+        if meets_data:
+            sources = frozenset(each._replace(has_met_data=True) for each in sources)
         result = function(*args, **(kwargs or {}))
-        for each, reports in zip(inputs, sources):
-            follow(each, reports)
-        # An assignment to elements returns None.
-        follow(args[:1] if result is None else result, frozenset().union(*sources))
+        for source in sources if getattr(function, "__name__", "") in _EXITS else ():
+            is_score = source.has_met_data and inputs[0].numel() == 1
+            source.report(source.place, Use.SCORE if is_score else Use.PREDICTIONS)
+        for each, own in zip(inputs, of_inputs):
+            follow(each, own)
+        follow(args[:1] if result is None else result, sources)  # An assignment returns None.
         return result
 
 
-def _report_all(reports: Reports) -> None:
-    for report in reports:
-        report()
+def _report_gradient(sources: frozenset[Source]) -> None:
+    for source in sources:
+        source.report(source.place, Use.GRADIENT)
 
 
-def follow(output: Any, reports: Reports) -> None:
-    """Trace the tensors in an output. A backward pass that reaches them calls the `reports`."""
-    for each in leaves(output, _DEPTH) if reports else ():
+def follow(output: Any, sources: frozenset[Source]) -> None:
+    """Trace the tensors in an output, and report each use to their sources."""
+    traces_all = any(source.traces_all for source in sources)
+    for each in leaves(output, _DEPTH) if sources else ():
         if type(each) is _Traced:
-            _reports[id(each)] = reports | _reports.get(id(each), frozenset())
-        elif type(each) is Tensor and not each.requires_grad:
-            each.__class__ = _Traced
-            _tensors[id(each)] = each
-            _reports[id(each)] = reports
-        elif isinstance(each, Tensor) and each.grad_fn is not None:
-            each.grad_fn.register_hook(lambda *_: _report_all(reports))
+            _sources[id(each)] = sources | _sources.get(id(each), frozenset())
+        elif isinstance(each, Tensor):
+            if each.grad_fn is not None:
+                each.grad_fn.register_hook(lambda *_: _report_gradient(sources))
+            if type(each) is Tensor and (traces_all or not each.requires_grad):
+                each.__class__ = _Traced
+                _tensors[id(each)] = each
+                _sources[id(each)] = sources
 
 
 def end() -> None:
     for tensor in list(_tensors.values()):
         tensor.__class__ = Tensor
     _tensors.clear()
-    _reports.clear()
+    _sources.clear()
