@@ -389,6 +389,11 @@ def resumes(rank, size, saver, loads=("model", "optimizer")):
     return found
 
 
+def wide_network():
+    """PowerSGD compresses its first matrix."""
+    return torch.nn.Sequential(torch.nn.Linear(4, 32), torch.nn.Tanh(), torch.nn.Linear(32, 1))
+
+
 class Resumes(unittest.TestCase):
     def test_all_workers_resume_from_the_average_that_one_has_saved(self):
         for method, loads in (DILOCO, ["model", "optimizer"]), ("gossip", ["optimizer", "model"]):
@@ -396,6 +401,30 @@ class Resumes(unittest.TestCase):
             for _, found in run.results:
                 assert_close(found, [means_of(run.results)] * 2, 1e-6)
             self.assertEqual(warnings(run.output), [])
+
+    def test_no_worker_sends_what_only_the_saver_has_held_back(self):
+        def work(rank, size):
+            model, optimizer = start()
+            optimizer.param_groups[0]["momentum"] = 0
+            for number in range(6):
+                step(model, optimizer, rank, number)
+            files = [copy.deepcopy([model.state_dict(), optimizer.state_dict()])]
+            dist.broadcast_object_list(files, 0)
+            for part, state in zip((model, optimizer), files[0]):
+                part.load_state_dict(state)
+            loaded = floats(model.parameters())
+            for _ in range(6):
+                optimizer.zero_grad()
+                (0 * model(torch.randn(8, 4))).sum().backward()
+                optimizer.step()
+            return loaded, floats(model.parameters())
+
+        for method in "sparseloco:period=3,k=2", "demo:k=1", "powersgd:rank=1":
+            with self.subTest(method):
+                with mock.patch(f"{__name__}.network", wide_network):
+                    results = launched(3, work, method, "--allow=equal-batches").results
+                for loaded, after_steps_without_gradient in results:
+                    self.assertEqual(after_steps_without_gradient, loaded)
 
     def test_each_worker_resumes_its_own_model_and_evaluates_the_average(self):
         results = launched(3, functools.partial(resumes, saver=None), DILOCO).results

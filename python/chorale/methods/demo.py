@@ -25,6 +25,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+chorale_residuals = ["momentum"]
 LARGEST_CHUNK = 181  # The index within a block must fit into an int16.
 
 

@@ -23,6 +23,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
+chorale_residuals = ["error"]
+
 
 def matrices_and_rest(
     worker: Any, vector: Tensor, rank: int

@@ -26,6 +26,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+chorale_residuals = ["error"]
 CHUNK = 4096
 _ADDED_OPTIONS = {"average": "workers"}  # Checkpoints of 0.6.0 lack the option and mean this value.
 

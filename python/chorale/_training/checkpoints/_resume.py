@@ -102,7 +102,7 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             model = "the saved common model" if _common_checksums(entry) else "its model"
             say(
                 f"the checkpoint has only rank {writer}'s state of {engine.name}, so all workers "
-                f"continue from {model}, with that rank's optimizer state and residuals"
+                f"continue from {model}, with that rank's optimizer state"
             )
     elif "optimizer" in entry:
         _restore_moments(training, entry)

@@ -2,7 +2,8 @@
 
 The file defines before_step(worker), step(worker) or both, and may define start(worker) and
 finish(worker). Their further parameters are the method's options, and each option has the type of
-its default.
+its default. `chorale_residuals` may list keys of worker.state, whose tensors hold what a worker has
+not sent yet.
 _plugin_engine.py runs the functions.
 """
 
@@ -30,6 +31,7 @@ _TRUTH_VALUES = {"true": True, "false": False, "1": True, "0": False}
 class PythonMethod(NamedTuple):
     name: str  # the file's name with its options, which checkpoints store
     functions: dict[str, Callable]  # They take only the worker, as the options are filled in.
+    residuals: list[str]
 
 
 def _run_file(path: str) -> dict[str, Any]:
@@ -135,4 +137,4 @@ def read(spec: str) -> PythonMethod:
             del texts[key]
     shipped = shipped_path(spec)
     method_name = os.path.basename(path) if shipped is None else shipped.stem
-    return PythonMethod(specs.join(method_name, texts), bound)
+    return PythonMethod(specs.join(method_name, texts), bound, names.get("chorale_residuals", []))

@@ -48,6 +48,7 @@ class Plugin(Engine):
         self.weight_watch = WeightWatch(context, replica, self.name)
         self._slices = peers.slices
         self._functions = method.functions
+        self._residuals = method.residuals
         self._exchanges = WorkerExchanges(context, replica, peers, self.routes)
         self.has_residuals = self._exchanges.has_residuals
         group = peers.group
@@ -122,6 +123,8 @@ class Plugin(Engine):
         if not has_same_method or len(entry["vectors"]) != sum(self.replica.sizes):
             raise Error("load: the state has another method or model: resume with the same ones")
         self._worker.state = _worker_state.state_of(entry, self._exchanges.device)
+        for key in self._residuals if as_copy else ():  # Every worker would send the saver's.
+            self._worker.state[key].zero_()
         self._exchanges.load(entry)
         self.weight_watch.forget()
         self._has_started = True
