@@ -123,6 +123,33 @@ class Unfreezing(unittest.TestCase):
                 assert_close(frozen, frozen[:1] * len(frozen), tolerance)
                 self.assertNotEqual(histories[0][0][1], histories[0][-1][1])
 
+    def test_an_asynchronous_outer_momentum_that_would_move_a_frozen_layer_stops_the_run(self):
+        def freezes(rank, size, first):
+            init("gloo")
+            model = DDP(network(), find_unused_parameters=True)
+            optimizer = torch.optim.SGD(model.parameters(), 0.05)
+            history = []
+            for step in range(24):
+                model.module[0].requires_grad_(step < first)
+                optimizer.zero_grad(set_to_none=True)
+                loss_of(model, step, rank).backward()
+                optimizer.step()
+                history.append(values(model.module[0]))
+            return history[15:]
+
+        for spec in (
+            f"{DILOCO},inner=quorum",
+            "async-diloco:period=3,update=delayed",
+            "noloco:period=3,graph=quorum",
+        ):
+            with self.subTest(spec):
+                late, at_once = (functools.partial(freezes, first=first) for first in (THAW, 0))
+                output = simulated(3, late, spec, "--steps=24", code=1).output
+                self.assertIn("0.weight, 0.bias: frozen, but moved by the outer momentum", output)
+                for work, method in (at_once, spec), (late, f"{spec},momentum=0"):
+                    for history in simulated(3, work, method, "--steps=24").results:
+                        assert_close(history, history[:1] * len(history), 1e-6)
+
     def test_synchronous_ddp_leaves_them_out_and_is_stopped(self):
         self.assertIn(
             "step 6: 0.weight, 0.bias: updated by SGD, but not", run("ring", code=1).output

@@ -30,12 +30,13 @@ from ..._bindings._turns import GRADIENT, MOMENTUM, OWN, PARAMETERS, SQUARES, Ac
 from ..._common import spec as specs
 from ..context import _host, _record
 from ..context._context import Context
+from ..context._findings import Rule
 from ..context._settings import Settings
 from ..exchanging import _usage
 from ..exchanging._peers import Peers
 from ..model._replica import Replica, checksum, flatten
 from . import _builtin_state
-from ._engines import Engine, Handover
+from ._engines import MOVED_BY_MOMENTUM, Engine, Handover
 from ._exchanges import Exchanges
 from ._prediction import Prediction, can_predict
 from ._stability import StabilityCheck
@@ -254,6 +255,10 @@ class Builtin(Engine):
         rate = self._end_pass(allows_sparse=False)
         self._apply_loaded_moments()
         self._stability.before_step()
+        if self._vectors.coasting:
+            names = [self.replica.name(each) for each in self._vectors.coasting]
+            text = MOVED_BY_MOMENTUM.format(method=self.name)
+            self._context.findings.report(Rule.NO_GRADIENT, self.passes, names, text)
         if self._loop.facts.needs_sgd and not self.prediction:
             self._check_one_rate()
         # A format with residuals loses the mark of a missing gradient.

@@ -16,6 +16,11 @@ from ..model._replica import Replica
 from ._prediction import Prediction
 from ._weight_watch import WeightWatch
 
+MOVED_BY_MOMENTUM = (
+    "frozen, but moved by the outer momentum of {method}: freeze layers only before they have "
+    "learned, as in a new job from the saved model"
+)
+
 
 class Handover(NamedTuple):
     """A method's state, for an engine that has further parameters."""

@@ -139,6 +139,7 @@ class Vectors:
         self._pool: list[Tensor] = []
         self._parked: dict[int, Tensor] = {}
         self.swapped: Swap | None = None
+        self.coasting: list[Tensor] = []  # the frozen parameters that an outer momentum has moved
         self.unused: set[int] = set()  # An update gives the parameters at these positions None.
         # What error feedback has sent for them meanwhile, which their next gradient gets.
         self.withheld: dict[int, Tensor] = {}
@@ -339,7 +340,9 @@ class Vectors:
         """Compute the act's weighted sum. It may begin a swap only if can_swap() allows that."""
         parameters = self._covered(self._replica.trained, act)
         frozen = [index for index, each in enumerate(parameters) if not each.requires_grad]
-        if frozen and not self._facts.asynchronous:
+        if frozen and self._facts.asynchronous:
+            self._note_coasting(frozen, act)
+        elif frozen:
             self._let_rest(frozen, act)
         # These views must be taken before a swap, which gives their tensors other meanings.
         terms = [self.read(vector, act) for vector in act.reads]
@@ -378,6 +381,14 @@ class Vectors:
         elif self._facts.method.startswith("noloco") and act.vector == _OUTER_MOMENTUM:
             own, slow = self.read(PARAMETERS, act), self.read(OWN, act)
             self._stop_momentum({i: own[i].to(slow[i]) - slow[i] for i in frozen}, act)
+
+    def _note_coasting(self, frozen: list[int], act: Act) -> None:
+        """Asynchronous workers freeze a layer at different times, so none may stop its momentum."""
+        factors = dict(zip(act.reads, act.factor))
+        if act.vector == _OUTER_MOMENTUM and 0 < factors.get(_OUTER_MOMENTUM, 0) < 1:
+            parameters = self._covered(self._replica.trained, act)
+            momentum = self.read(_OUTER_MOMENTUM, act)
+            self.coasting = [parameters[index] for index in frozen if momentum[index].any()]
 
     def _stop_momentum(self, changes: dict[int, Tensor], act: Act) -> None:
         """A 16-bit parameter still differs from the outer model by its rounding."""

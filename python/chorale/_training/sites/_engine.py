@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 from ..checkpoints._checkpoint import Entry
 from ..context._context import Context
 from ..context._findings import Rule
-from ..engines._engines import Engine
+from ..engines._engines import MOVED_BY_MOMENTUM, Engine
 from ..engines._weight_watch import WeightWatch
 from ..model._replica import Replica, checksum, host_copies, optimized
 from ..stepping._update import Update
@@ -57,8 +57,7 @@ class SiteEngine(Engine):
                     Rule.NO_GRADIENT,
                     self._site.progress().job_steps,
                     [self.replica.name(self.replica.trained[index]) for index in moved],
-                    f"frozen, but moved by the outer momentum of {self.name}: freeze layers only "
-                    "before they have learned, as in a new job from the saved model",
+                    MOVED_BY_MOMENTUM.format(method=self.name),
                 )
 
     def _note_shared_model(self) -> None:
