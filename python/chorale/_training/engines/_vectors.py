@@ -55,6 +55,7 @@ _MOMENTS = {
     SQUARES: _Moment("squares", ("exp_avg_sq", "square_avg")),
 }
 _OUTER_MOMENTUM = OWN + 1  # It follows the outer model in diloco.c, noloco.c and slowmo.c.
+_ROUNDING = 1e-5  # relative; NoLoCo's mix of equal weights leaves less than this in its momentum
 _NEGATIVE_ZERO_BITS = -(1 << 31)  # the float32 -0.0, read as an int32
 _WIRES_OF_FULL_RANGE = ("f32", "bf16")  # Any other can round a small gradient to -0.0.
 
@@ -388,7 +389,9 @@ class Vectors:
         if act.vector == _OUTER_MOMENTUM and 0 < factors.get(_OUTER_MOMENTUM, 0) < 1:
             parameters = self._covered(self._replica.trained, act)
             momentum = self.read(_OUTER_MOMENTUM, act)
-            self.coasting = [parameters[index] for index in frozen if momentum[index].any()]
+            outer = self.read(OWN, act)
+            moving = [i for i in frozen if momentum[i].norm() > _ROUNDING * outer[i].norm()]
+            self.coasting = [parameters[index] for index in moving]
 
     def _stop_momentum(self, changes: dict[int, Tensor], act: Act) -> None:
         """A 16-bit parameter still differs from the outer model by its rounding."""
