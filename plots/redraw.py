@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Draws the published figures again.
 
-Three figures follow from rows in experiments/recorded alone, and are the default. The others come
+Most figures follow from rows in experiments/recorded alone, and are the default. The others come
 from whole sweeps. Naming one of those runs its study again, which takes minutes, and also records
 the study's table, so that the figure and the manual agree.
 """
@@ -16,11 +16,13 @@ from pathlib import Path
 
 FOLDER = Path(__file__).resolve().parent
 STUDIES = FOLDER.parent / "experiments/studies"
-# The module in STUDIES and its function, for each figure that has the name of its recorded rows.
+# For each figure, the module in STUDIES, its function, and the recorded rows that this takes.
 FROM_ROWS = {
-    "bits": ("few_bits.error", "draw"),
-    "five-ways": ("reports.five_ways", "figure"),
-    "methods": ("methods", "figure_of"),
+    "bits": ("few_bits.error", "draw", ["bits"]),
+    "five-ways": ("reports.five_ways", "figure", ["five-ways"]),
+    "five-ways-bits": ("reports.five_ways_bits", "figure", ["five-ways"]),
+    "methods": ("methods", "figure_of", ["methods"]),
+    "overview": ("reports.overview", "figure", ["ranking", "five-ways"]),
 }
 # The study that records each other figure.
 FROM_SWEEPS = {
@@ -33,8 +35,8 @@ def draw_from_rows(name: str) -> None:
     recorded = importlib.import_module("harness.recorded")  # It finds the checkout's package.
     from chorale.plots import canvas
 
-    module, function = FROM_ROWS[name]
-    drawing = getattr(importlib.import_module(module), function)(recorded.rows_of(name))
+    module, function, sections = FROM_ROWS[name]
+    drawing = getattr(importlib.import_module(module), function)(*map(recorded.rows_of, sections))
     (FOLDER / f"{name}.png").write_bytes(canvas.rendered(drawing, ".png"))
 
 
