@@ -90,6 +90,11 @@ def teaches(rank, size, kind):
                 with torch.no_grad():
                     targets = model(inputs).tanh()
                     print("confidence", targets.mean())
+            if kind == "eval labels" or (kind == "late eval labels" and number >= 5):
+                model.eval()
+                with torch.no_grad():
+                    targets = model.module(inputs).tanh()
+                model.train()
             if kind == "detached labels" and number >= 5:
                 targets = model.module(inputs).detach().tanh()
             if kind in ("rollouts", "rollouts with gradients"):
@@ -162,6 +167,7 @@ class WithoutEval(unittest.TestCase):
     def test_a_pass_that_feeds_the_training_keeps_the_own_model(self):
         for kind in (
             "pseudo-labels",
+            "eval labels",
             "mean teacher",
             "nested",
             "detached labels",
@@ -172,7 +178,7 @@ class WithoutEval(unittest.TestCase):
                 own = launched(3, work, DILOCO, "--own-model").results
                 found = launched(3, work, DILOCO).results
                 self.assertEqual([weights for weights, _ in found], [weights for weights, _ in own])
-                self.assertEqual(found[0][1], 4 if kind == "mean teacher" else 0)
+                self.assertEqual(found[0][1], 1 if kind == "mean teacher" else 0)
 
     def test_one_that_begins_later_gets_the_common_model_once(self):
         for kind in "late pseudo-labels", "self-distillation", "refreshed labels":
@@ -180,10 +186,14 @@ class WithoutEval(unittest.TestCase):
             self.assertEqual([averages for _, averages in run.results], [1] * 3, kind)
             self.assertEqual(warnings(run.output), [])
 
+    def test_one_that_begins_later_in_eval_mode_gets_the_common_model_twice(self):
+        run = launched(3, functools.partial(teaches, kind="late eval labels"), DILOCO)
+        self.assertEqual([averages for _, averages in run.results], [2] * 3)
+
     def test_a_rollout_stops_unless_it_is_allowed_the_own_model(self):
         work = functools.partial(teaches, kind="rollouts")
         stopped = launched(3, work, DILOCO, code=1)
-        self.assertRegex(stopped.output, r"test_hidden_reads.py:\d+: .*rollout.*allow=own-weights")
+        self.assertRegex(stopped.output, r"test_hidden_reads.py:\d+: .*allow=own-weights.*actions")
         allowed = launched(3, work, DILOCO, "--allow=own-weights")
         self.assertEqual(allowed.results, launched(3, work, DILOCO, "--own-model").results)
 

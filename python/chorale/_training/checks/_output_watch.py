@@ -33,6 +33,7 @@ class OutputWatch:
         self._pauses: list[None] = []
         self._stepper = os.getpid(), threading.get_ident()  # Only its reads belong to a step.
         self.has_called_eval = False  # since the latest step
+        self._eval_calls: dict[int, int] = {}  # Those calls' keys, by a first parameter's id().
         self._has_stepped = False
         self.passes = Passes(context)
         # Hooks slow each layer, so they last only from a step to the next pass of the training,
@@ -78,11 +79,22 @@ class OutputWatch:
         if not self._pauses:
             self.modules[id(module)] = module
 
+    def note_eval(self, module: Module) -> None:
+        """The script is about to put a module into eval mode."""
+        self.note_use(module)
+        self.has_called_eval = True
+        if self._pauses or not self.is_stepper():
+            return
+        key = self._eval_calls[id(next(module.parameters(), None))] = script_place().key
+        for outputs in self.watching():
+            outputs.on_eval(module, feeds=key in self.passes.feeding)
+
     def end_step(self, outputs: Outputs) -> None:
         self._stepper = os.getpid(), threading.get_ident()
         self._has_stepped = True
         self.passes.end_step()
         self.has_called_eval = False
+        self._eval_calls.clear()
         _tracing.end()
         for each in self._outputs.values():
             if each.replica.shapes == outputs.replica.shapes:
@@ -138,7 +150,7 @@ class OutputWatch:
         is_evaluation = not feeds and (is_announced or not Rule.COMMON_READS.is_allowed())
         is_traced = not self._has_stepped
         if is_announced:
-            self.passes.clear(place)
+            self.passes.note_announced(place, self._eval_calls.get(id(next(module.parameters()))))
         for outputs in self.watching():
             is_traced |= self._block.enter_context(outputs.passing(module, place, is_evaluation))
         return Source(place, self.passes.note_use_of_common) if is_traced else None

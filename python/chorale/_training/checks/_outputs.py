@@ -545,9 +545,11 @@ class Outputs:
         claims = self._context.claims.covering(trained)
         return any(present.issuperset(claim.parameters) for claim in claims)
 
-    def on_eval(self, module: Module) -> None:
-        """The script is about to put a module into eval mode. It may be any module."""
+    def on_eval(self, module: Module, feeds: bool) -> None:
+        """The script calls eval() on any module. If that `feeds` the training, it reads nothing."""
         if self._snapshot is not None:
+            if feeds:
+                return
             reshard(module)  # Otherwise FSDP2 would evaluate weights that it has gathered before.
         self.lend_to(module)
         if self._evaluated is not None or not self._is_whole_model(module):
@@ -570,11 +572,13 @@ class Outputs:
     def passing(self, module: Module, place: Place, is_evaluation: bool) -> Iterator[bool]:
         """Surround a block under no_grad() that calls the module.
 
-        Yield whether the pass gets common weights only because it seems to be an evaluation.
+        Yield whether the pass gets common weights although it may well feed the training.
         """
         is_model = self._has_part_of_model(module)
-        if self._snapshot is None or (is_model and self._evaluated is not None):
+        if self._snapshot is None:
             yield False
+        elif is_model and self._evaluated is not None:
+            yield self._streak_of(place) > 1
         elif is_evaluation:
             is_read = self.lend_to(module) or is_model
             if is_read and self._streak_of(place) == _COSTLY_STEPS:

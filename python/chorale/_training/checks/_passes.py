@@ -1,7 +1,8 @@
-"""Tells the script's evaluations from the passes that feed its training, if no eval() does.
+"""Tells the script's evaluations from the passes that feed its training.
 
 A call in the script feeds the training once a backward pass has reached its output (_tracing.py).
-From then on it keeps the worker's own model, as a teacher's pass does. Until then:
+From then on it keeps the worker's own model, as a teacher's pass does, and so does the eval() that
+precedes it. Until then, and without eval():
 
 - A pass without gradients gets the common model, so that no score is that of one worker. The run
   stops if that may be a rollout: in many steps, predictions leave torch, but never a score.
@@ -15,6 +16,7 @@ import collections
 import contextlib
 import math
 
+from ... import Error
 from ..context._context import Context
 from ..context._findings import Rule
 from ..exchanging._roll_call import Range
@@ -35,8 +37,9 @@ class Passes:
         self._steps = 0
         self.feeding: set[int] = set()  # the keys of the calls without gradients that feed
         self.trained: set[int] = set()  # and of those with gradients
-        # Passes without gradients that are no rollouts, and the steps with predictions of others.
-        self._cleared: set[Place] = set()
+        # The passes without gradients that are no rollouts, each with its call of eval(), if any.
+        self._cleared: dict[Place, int | None] = {}
+        # For the others, the steps in which their predictions have left torch.
         self._predicted: collections.defaultdict[Place, set[int]] = collections.defaultdict(set)
         # The passes with gradients that have got the own model, and have fed nothing so far.
         self._unused: collections.Counter[Place] = collections.Counter()
@@ -51,24 +54,24 @@ class Passes:
                 self._stop_evaluation(place)
         for place, steps in self._predicted.items():
             if len(steps) >= max(_ROLLOUT_STEPS, _ROLLOUT_SHARE * self._steps):
-                self._context.findings.stop(
-                    Rule.COMMON_READS,
-                    f"{place.line}: this pass gets the common model in step after step, and its "
-                    "predictions leave torch: call eval() before it if it is an evaluation, and "
-                    "allow the worker's own weights if it is a rollout",
+                text = (
+                    f"{place.line}: this pass runs on the workers' average model in step after "
+                    "step, which may defeat the method: call eval() before it if it evaluates, or "
+                    "pass --allow=own-weights if it chooses actions or makes training data"
                 )
+                self._context.findings.fail(Error(text, "refused"))
 
-    def clear(self, place: Place) -> None:
-        """This pass without gradients is no rollout on the common model."""
-        self._cleared.add(place)
-        self._predicted.pop(place, None)
+    def note_announced(self, place: Place, eval_call: int | None) -> None:
+        """This pass without gradients follows eval(), which has this key if it was the module's."""
+        self._cleared[place] = eval_call
 
     def note_use_of_common(self, place: Place, use: Use) -> None:
         """What rank 0 does alone is no rollout, so only the other ranks count."""
         if use is Use.GRADIENT:
-            self.feeding.add(place.key)
+            self.feeding.update(filter(None, [place.key, self._cleared.get(place)]))
         if use is not Use.PREDICTIONS:
-            self.clear(place)
+            self._cleared.setdefault(place, None)
+            self._predicted.pop(place, None)
         elif place not in self._cleared and self._context.rank() != 0:
             self._predicted[place].add(self._steps)
 

@@ -73,10 +73,7 @@ def _train(original: Callable, module: Module, mode: bool = True) -> Module:
     """Module.eval() calls this with the mode False."""
     watch = _watch()
     if not mode:
-        watch.note_use(module)
-        watch.has_called_eval = True
-        for outputs in watch.watching():
-            outputs.on_eval(module)
+        watch.note_eval(module)
     with watch.unwatched():
         result: Module = original(module, mode)
     if mode:  # A layer's train() may undo what its eval() has computed from the replaced weights.
