@@ -156,7 +156,6 @@ class FiveWays(Recordable):
         Option("report", None, "report the finished trainings, and start none", FLAG),
         peers.PYTHON,
     )
-    highlight = staticmethod(report.highlight)
 
     # prepare() sets these.
     recipe: Settings
@@ -347,6 +346,10 @@ class FiveWays(Recordable):
         if not where(rows, purpose="bits"):
             return report.table(rows)
         return f"{report.table(rows)}\n{bits.table(rows)}"
+
+    @staticmethod
+    def highlight(rows: Rows) -> str:
+        return ". ".join(filter(None, [report.highlight(rows), bits.highlight(rows)]))
 
     def finish(self, rows: Rows) -> None:
         if report.finals(rows):

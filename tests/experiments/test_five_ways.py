@@ -17,6 +17,7 @@ from harness import recorded
 from chorale._common.errors import Failure
 from chorale.lab import tables
 from chorale.lab.tables import column, where
+from reports import overview
 from tests.running import PROGRAM, run_chorale
 
 FiveWays = recorded.experiment("five_ways")
@@ -207,6 +208,37 @@ class RecordedClaims(unittest.TestCase):
             first = min(min(self.seconds(method, "5Gbit/s", target)) for method in others)
             self.assertLess(1.3 * last, first)
 
+    def test_4_bits_keep_the_accuracy_and_arrive_three_times_as_fast_as_16(self):
+        few, half = script.bits.METHODS[0], f"{script.bits.EXACT} --wire=f16"
+        runs = {
+            few: where(self.rows, purpose="bits", allreduce=few),
+            half: report.finals(self.rows, allreduce=report.HALF_RING),
+        }
+        accuracy = fmean(column(runs[few], "top1"))
+        self.assertAlmostEqual(accuracy, fmean(self.values("ring", "top1")), delta=0.003)
+        for target in report.TARGETS:
+            times = {
+                method: min(column(self.rows, "step_ms", purpose="bits-clock", allreduce=method))
+                * fmean(report.steps_to_target(run, target) for run in own)
+                for method, own in runs.items()
+            }
+            self.assertGreater(times[half], 3 * times[few])
+
+    def test_the_first_figure_shows_the_recorded_values(self):
+        simulations = recorded.rows_of("ranking")
+        speeds, accuracies = (
+            {line.get_label(): line for line in axes.lines}
+            for axes in overview.figure(simulations, self.rows).axes
+            if axes.lines
+        )
+        place = {"setting": overview.ranking.PICTURE, "gbit_per_s": 1, "workers": 128}
+        (gossip,) = column(simulations, "efficiency", method="gossip", **place)
+        self.assertEqual(speeds["gossip"].get_ydata()[0], 100 * gossip)
+        self.assertEqual(len({line.get_xdata()[0] for line in speeds.values()}), 7)
+        for name, method in ("hierarchical", "ring"), ("with prediction", self.PREDICTING):
+            percents = [100 * top1 for top1 in self.values(method, "top1")]
+            self.assertEqual(list(accuracies[name].get_xdata()), percents)
+
 
 class Trainings(unittest.TestCase):
     @classmethod
@@ -315,6 +347,8 @@ class Trainings(unittest.TestCase):
         self.assertRegex(
             FiveWays.table(rows), rf"bits=4` \| 32 \| 2 \| [^|]* \| .{abs(points):.2f} "
         )
+        mean = 100 * fmean(column(runs, "top1"))
+        self.assertIn(f"4-bit gradients, the accuracy is {mean:.1f} %", FiveWays.highlight(rows))
         (chart,) = [axes for axes in bits.figure(rows).axes if axes.collections]
         self.assertEqual(
             [line.get_label() for line in chart.lines], [*bits.SHARING, bits.METHODS[0]]

@@ -79,6 +79,14 @@ def table(rows: Rows) -> str:
     return f"{legend}\n\n{markdown(head, lines)}"
 
 
+def highlight(rows: Rows) -> str:
+    """Return a sentence on 4 bits without its full stop, or "" unless several seeds have ended."""
+    runs = where(rows, purpose="bits", allreduce=METHODS[0])
+    if len(runs) < 2 or None in column(runs, "top1"):
+        return ""
+    return f"With 4-bit gradients, the accuracy is {100 * fmean(column(runs, 'top1')):.1f} %"
+
+
 def figure(rows: Rows) -> Any:
     """Draw the test accuracy against the simulated time."""
     settings = (

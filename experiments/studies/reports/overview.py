@@ -33,16 +33,18 @@ METHODS = (
     Method("gossip", "gossip", "gossip"),
     Method("4-bit gradients", ranking.FEW_BITS, five_ways_bits.METHODS[0]),
 )
-MOST_GBIT_PER_S = 25  # All curves are flat beyond this.
+PREDICTING = Method("with prediction", BUFFERING, "double-buffered:predict=local")
+MOST_GBIT_PER_S = 15  # All curves are flat beyond this.
+GROUP_WIDTH = 0.5  # The points of one bandwidth take this share of the way to the next.
 NAMES_INCHES = 0.55  # The names at the accuracies' axis need this much more room than numbers.
 NOTES = (
-    "Left: Tesla P100 GPUs at batch 32, with 4 GPUs per node. The curves are shifted sideways a "
-    "little, so that none hides another. Forward overlap uses hierarchical. The 4-bit gradients "
-    "also use forward overlap.",
+    "Left: Tesla P100 GPUs at batch 32, with 4 GPUs per node. The points of each bandwidth stand "
+    "side by side, so that no curve hides another. Forward overlap uses hierarchical. The 4-bit "
+    "gradients also use forward overlap.",
     STEP_ERROR,
     "Right: real trainings of 6 epochs on Fashion-MNIST with 16 workers, one point for each seed. "
-    "The first four are exact, and share their trainings. Double buffering follows ChainerMN's "
-    "rule, without weight prediction.",
+    "The first four are exact, and share their trainings. Double buffering is shown with "
+    "ChainerMN's rule, and with weight prediction.",
 )
 
 
@@ -54,10 +56,12 @@ def _draw_efficiencies(
     axes, bottom = page.chart(left, top, width, "", "Gbit/s per node", CHART_INCHES)
     rates = [rate for rate in ranking.figure_rates(rows) if rate <= MOST_GBIT_PER_S]
     for index, (method, style) in enumerate(zip(METHODS, styles)):
-        shift = canvas.aside(index, len(METHODS), rates)
+        shift = GROUP_WIDTH * (0.5 - index / (len(METHODS) - 1))  # Faster curves stay above.
         percents = [100 * ranking.efficiency(rows, method.simulated_as, rate) for rate in rates]
-        axes.plot([shift * rate for rate in rates], percents, label=method.name, **style)
-    canvas.count_axis(axes, rates, canvas.plain_number)
+        axes.plot(
+            [place + shift for place in range(len(rates))], percents, label=method.name, **style
+        )
+    axes.set_xticks(range(len(rates)), [f"{rate:g}" for rate in rates])
     axes.set_ylim(0, 103)
     axes.yaxis.set_major_formatter(lambda value, _: f"{value:g} %")
     return bottom
@@ -71,15 +75,18 @@ def _draw_accuracies(
         left + NAMES_INCHES, top, width - NAMES_INCHES, "", "top-1 accuracy, %", CHART_INCHES
     )
     runs = [*where(rows, purpose="final", trainer="chorale"), *where(rows, purpose="bits")]
-    for index, (method, style) in enumerate(zip(METHODS, styles)):
+    lines = list(zip(METHODS, styles))
+    place = [method.trained_as for method in METHODS].index(BUFFERING)
+    lines.insert(place + 1, (PREDICTING, styles[place]))
+    for index, (method, style) in enumerate(lines):
         percents = [100 * top1 for top1 in column(runs, "top1", allreduce=method.trained_as)]
         points = {**style, "linestyle": "none", "label": method.name}
         axes.plot(percents, [index] * len(percents), **points)
         mean = fmean(percents)
         above = {"xytext": (0, 5), "textcoords": "offset points", "ha": "center"}
         axes.annotate(f"{mean:.1f}", (mean, index), **above)
-    axes.set_yticks(range(len(METHODS)), [method.name for method in METHODS])
-    axes.set_ylim(len(METHODS) - 0.5, -0.7)
+    axes.set_yticks(range(len(lines)), [method.name for method, _ in lines])
+    axes.set_ylim(len(lines) - 0.5, -0.8)
     axes.margins(x=0.12)
     return bottom
 
