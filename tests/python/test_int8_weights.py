@@ -58,7 +58,7 @@ def final_losses(wire: str, carrier: str) -> dict[tuple[str, int], float]:
         init("gloo")
         return {(spec, rank): fine_tune(rank, spec, carrier) for spec in METHODS}
 
-    results = Job(3, work, CHORALE_WIRE=wire).results
+    results = Job(3, work, CHORALE_WIRE=wire, CHORALE_OWN_MODEL="1").results
     return {run: loss for losses in results for run, loss in losses.items()}
 
 
