@@ -5,10 +5,10 @@ name: chorale
 channels:
   - conda-forge
 dependencies:
-  - gcc_linux-64
-  - gxx_linux-64
+  - gcc_linux-64>=16
+  - gxx_linux-64>=16
   - sysroot_linux-64=2.28 # What is built runs on RHEL 8 and later.
-  - cmake>=3.22
+  - cmake>=4.4
   - ninja
   - pkg-config
   - libfabric=1.22.0=*_2 # This build includes the headers.

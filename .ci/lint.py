@@ -6,8 +6,7 @@ usage: .ci/lint.py BUILD [FILE...]
 A file's key is a hash of the tool's version, its settings, the compile command, and our files that
 the source includes. $XDG_CACHE_HOME/chorale/lint has an empty file for each key that has passed.
 
-Each source gets its own call, because Debian 12's analyser reports false va_list errors from the
-second file on. To save time, the analyser follows 50,000 states instead of 225,000.
+To save time, the analyser follows 50,000 states instead of 225,000.
 """
 
 from __future__ import annotations
@@ -27,6 +26,7 @@ Compilation = Dict[str, str]  # an entry of compile_commands.json
 
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "chorale" / "lint"
+TIDY = "clang-tidy-22"  # Debian 12's default version does not know C23.
 # An option of clang-tidy that affects its verdict belongs here, because key_of() hashes this list.
 ANALYSER = [
     f"--extra-arg={word}" for word in ("-Xclang", "-analyzer-config", "-Xclang", "max-nodes=50000")
@@ -41,7 +41,7 @@ def hash_of(path: Path) -> str:
 @functools.lru_cache(maxsize=None)
 def tool_version() -> str:
     """Leave out the other lines of --version, because one of them names the processor."""
-    about = subprocess.check_output(["clang-tidy", "--version"], text=True)
+    about = subprocess.check_output([TIDY, "--version"], text=True)
     return "".join(line for line in about.splitlines() if "version" in line)
 
 
@@ -82,7 +82,7 @@ def key_of(compilations: list[Compilation]) -> str:
 
 
 def lint(build: str, source: str, key: str) -> bool:
-    command = ["clang-tidy", "--quiet", "-p", build, *ANALYSER, source]
+    command = [TIDY, "--quiet", "-p", build, *ANALYSER, source]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     print(result.stdout, end="", flush=True)
     if result.returncode == 0:

@@ -12,7 +12,6 @@
 #ifndef CHORALE_ALGOS_CODEC_H
 #define CHORALE_ALGOS_CODEC_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

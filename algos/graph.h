@@ -7,7 +7,6 @@
 #ifndef CHORALE_ALGOS_GRAPH_H
 #define CHORALE_ALGOS_GRAPH_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "algos/schedule.h"

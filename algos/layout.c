@@ -35,6 +35,7 @@ enum status layout_copy(const struct layout *from, struct layout *to)
     TRY(layout_flat(from->workers, to));
     to->nodes = from->nodes;
     to->keeps_rank_order = from->keeps_rank_order;
+    /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): layout_flat() has allocated it, or has failed */
     memcpy(to->node_of, from->node_of, (size_t)from->workers * sizeof(int));
     return layout_set_sites(to, from->site_of);
 }

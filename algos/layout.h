@@ -2,8 +2,6 @@
 #ifndef CHORALE_ALGOS_LAYOUT_H
 #define CHORALE_ALGOS_LAYOUT_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "base/text.h"
 

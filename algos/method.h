@@ -20,7 +20,6 @@
 #ifndef CHORALE_ALGOS_METHOD_H
 #define CHORALE_ALGOS_METHOD_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "algos/gathering.h"

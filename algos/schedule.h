@@ -35,7 +35,6 @@
 #ifndef CHORALE_ALGOS_SCHEDULE_H
 #define CHORALE_ALGOS_SCHEDULE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -2,7 +2,6 @@
 #ifndef CHORALE_BASE_CLOCK_H
 #define CHORALE_BASE_CLOCK_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <time.h>

@@ -2,7 +2,6 @@
 #ifndef CHORALE_BASE_DTYPE_H
 #define CHORALE_BASE_DTYPE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

@@ -4,7 +4,6 @@
 #ifndef CHORALE_SIM_EVENT_QUEUE_H
 #define CHORALE_SIM_EVENT_QUEUE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

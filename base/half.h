@@ -7,7 +7,6 @@
 #ifndef CHORALE_BASE_HALF_H
 #define CHORALE_BASE_HALF_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -5,7 +5,6 @@
 #if defined(__x86_64__)
 
 #include <immintrin.h>
-#include <stdbool.h>
 
 #define HALF_AVX2 __attribute__((target("avx2,f16c")))
 

@@ -25,7 +25,6 @@
 #ifndef CHORALE_BASE_INJECT_H
 #define CHORALE_BASE_INJECT_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/status.h"

@@ -6,7 +6,6 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -70,7 +69,7 @@ static enum status run_create(struct run *run)
     return STATUS_OK;
 }
 
-_Noreturn static void work(struct run *run, int number, int wake_fd)
+[[noreturn]] static void work(struct run *run, int number, int wake_fd)
 {
     const struct jobs *jobs = run->jobs;
     for (;;) {

@@ -5,7 +5,6 @@
 #ifndef CHORALE_BASE_JOBS_H
 #define CHORALE_BASE_JOBS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

@@ -2,7 +2,6 @@
 #ifndef CHORALE_BASE_LINES_H
 #define CHORALE_BASE_LINES_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

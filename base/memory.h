@@ -2,7 +2,6 @@
 #ifndef CHORALE_BASE_MEMORY_H
 #define CHORALE_BASE_MEMORY_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"
@@ -21,7 +20,7 @@ struct region {
     union region_block *newest;
 };
 
-#define ELEMENT_BYTES(pointer) sizeof(__typeof__(*(pointer)))
+#define ELEMENT_BYTES(pointer) sizeof(typeof(*(pointer)))
 #define NEW_IN(region, pointer, count)                                                                                 \
     (((pointer) = region_new(region, count, ELEMENT_BYTES(pointer))) != NULL ? STATUS_OK : STATUS_NO_MEMORY)
 #define GROW_IN(region, array, capacity, needed)                                                                       \

@@ -6,8 +6,6 @@
 #ifndef CHORALE_BASE_MODULE_H
 #define CHORALE_BASE_MODULE_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 
 struct module_request {

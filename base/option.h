@@ -6,7 +6,6 @@
 #ifndef CHORALE_BASE_OPTION_H
 #define CHORALE_BASE_OPTION_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

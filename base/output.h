@@ -10,7 +10,6 @@
 #ifndef CHORALE_BASE_OUTPUT_H
 #define CHORALE_BASE_OUTPUT_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/status.h"

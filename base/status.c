@@ -8,7 +8,7 @@
 
 static char *own_buffer(void)
 {
-    static _Thread_local char message[MESSAGE_SIZE];
+    static thread_local char message[MESSAGE_SIZE];
     return message;
 }
 

@@ -6,7 +6,6 @@
 #ifndef CHORALE_BASE_TEXT_H
 #define CHORALE_BASE_TEXT_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

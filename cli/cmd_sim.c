@@ -515,6 +515,7 @@ static enum status sim_fastest_form(struct run *run, const struct spec *spec, co
         printf("# %s on %d workers uses --bucket=%zu\n", text_string(&name), layout->workers, run->bucket);
     const enum status status = sim_training(run, &chosen, text_string(&name), layout);
     run->bucket = given_bucket;
+    run->hinted_spec = nullptr; /* It may point to `chosen`, and --choose gets no hint. */
     text_release(&name);
     spec_release(&chosen);
     return status;

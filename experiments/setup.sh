@@ -37,7 +37,7 @@ optional libpng-dev            libpng-devel        pkg-config libpng
 optional libwebp-dev           libwebp-devel       pkg-config libwebp
 optional iproute2              iproute-tc          has_traffic_control
 optional dataset-fashion-mnist -                   test -d /usr/share/datasets/fashion-mnist'
-ci_packages=(ccache clang-format clang-tidy shellcheck libopenmpi-dev openmpi-bin libmpich-dev mpich slurm-wlm munge procps
+ci_packages=(ccache clang-format clang-tidy-22 shellcheck libopenmpi-dev openmpi-bin libmpich-dev mpich slurm-wlm munge procps
              python3-mpi4py python3-torch hpcc lammps lammps-examples chromium fonts-wqy-microhei
              chromium-driver python3-selenium
              file python3-pip python3-venv python3-wheel qemu-system-x86 ibverbs-providers
@@ -215,6 +215,11 @@ if [[ $manager == apt-get && -n ${required[*]-}${optional[*]-} ]] &&
 fi
 [[ ${#required[@]} -eq 0 ]] || die "packages are missing; $(cure "${required[@]}" ${optional[@]+"${optional[@]}"})"
 [[ ${#optional[@]} -eq 0 ]] || note "building without some optional packages; $(cure "${optional[@]}")"
+
+# Many distributions have older versions, so apt is no cure. CMake checks the compiler.
+version=$(cmake --version | sed -n 's/^cmake version //p')
+printf '4.4\n%s\n' "$version" | sort -C -V ||
+    die "chorale needs CMake 4.4 and GCC 16, but this is CMake $version: put them first on PATH, or: conda env create -f environment.yml && conda activate chorale"
 
 # Some tests need a locale with a decimal comma.
 if $ci && ! grep -qx de_DE.utf8 <<<"$(locale -a)" && find_privilege; then

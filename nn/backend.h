@@ -17,7 +17,6 @@
 #ifndef CHORALE_NN_BACKEND_H
 #define CHORALE_NN_BACKEND_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

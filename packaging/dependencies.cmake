@@ -38,13 +38,14 @@ endfunction()
 
 include(CheckCSourceCompiles)
 include(CheckSymbolExists)
-set(compiler_found ON)
-if(CMAKE_C_COMPILER_ID STREQUAL GNU AND CMAKE_C_COMPILER_VERSION VERSION_LESS 11)
-    set(compiler_found OFF)
+set(compiler "${CMAKE_C_COMPILER_ID} ${CMAKE_C_COMPILER_VERSION}")
+if((CMAKE_C_COMPILER_ID STREQUAL GNU AND CMAKE_C_COMPILER_VERSION VERSION_LESS 16) OR
+   (CMAKE_C_COMPILER_ID STREQUAL Clang AND CMAKE_C_COMPILER_VERSION VERSION_LESS 22))
+    message(FATAL_ERROR "chorale needs GCC 16 or Clang 22, but this is ${compiler}: "
+            "set CC and use a new build folder, or use environment.yml, which needs no root")
 endif()
-chorale_part("gcc 11+ or clang" ${compiler_found} "${CMAKE_C_COMPILER_ID} ${CMAKE_C_COMPILER_VERSION}" required
-             build-essential gcc-toolset-13 gcc_linux-64)
-check_c_source_compiles("#include <features.h>\nint main(void) { _Static_assert(__GLIBC_PREREQ(2, 28), \"\"); }" CHORALE_GLIBC)
+chorale_part("C compiler" ON "${compiler}" required)
+check_c_source_compiles("#include <features.h>\nint main(void) { static_assert(__GLIBC_PREREQ(2, 28), \"\"); }" CHORALE_GLIBC)
 chorale_part("glibc 2.28+" "${CHORALE_GLIBC}" "" required)
 find_package(Threads REQUIRED)
 find_package(OpenMP QUIET COMPONENTS C)

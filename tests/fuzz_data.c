@@ -6,7 +6,6 @@
  * --only=KIND --from=N --count=1. Every second input has its checksums repaired, to reach the code behind them. For a
  * long run use --seconds=N, which all kinds share; --only takes a comma-separated list. */
 #include <fcntl.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -49,6 +49,21 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      # Debian 12 has older versions. The compiler uses Debian's headers and libraries, and its own runtime.
+      - name: Install GCC 16 and CMake 4.4
+        shell: bash
+        run: |
+          apt-get install -y --no-install-recommends libc6-dev
+          micromamba create --yes --prefix /opt/gcc --channel conda-forge --no-deps \
+            {gcc_impl,gxx_impl,libgcc-devel,libstdcxx-devel}_linux-64=16 {binutils,ld}_impl_linux-64 \
+            libsanitizer=16 libgcc libstdcxx libgomp
+          micromamba create --yes --prefix /opt/cmake --channel conda-forge cmake=4.4
+          for pair in cc:gcc gcc:gcc c++:g++ g++:g++; do
+            printf '#!/bin/sh\nexec /opt/gcc/bin/x86_64-conda-linux-gnu-%s --sysroot=/ "$@"\n' "${pair#*:}" >"/usr/local/bin/${pair%:*}"
+            chmod +x "/usr/local/bin/${pair%:*}"
+          done
+          ln -s /opt/cmake/bin/cmake /opt/cmake/bin/ctest /opt/cmake/bin/cpack /usr/local/bin
+          echo /opt/gcc/lib >/etc/ld.so.conf.d/00-gcc.conf && ldconfig
       - run: .ci/run ${{ matrix.checks }}
       - uses: actions/upload-artifact@v4
         if: failure()

@@ -13,7 +13,6 @@
 #ifndef CHORALE_ALGOS_CODECS_RICE_H
 #define CHORALE_ALGOS_CODECS_RICE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 enum {

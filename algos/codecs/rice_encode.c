@@ -57,8 +57,8 @@ RICE_INLINE bool examine(struct page *page, const float *values)
 
 RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict values, const float *ahead)
 {
-    _Alignas(rice_floats) float sums[RICE_BLOCKS][RICE_LANES];
-    _Alignas(rice_ints) int32_t zeros[RICE_BLOCKS][RICE_LANES];
+    alignas(rice_floats) float sums[RICE_BLOCKS][RICE_LANES];
+    alignas(rice_ints) int32_t zeros[RICE_BLOCKS][RICE_LANES];
     struct rice_noise noise = rice_noise_of(page->seed);
     rice_floats energy = {0};
     for (size_t b = 0; b < page->blocks; b++) {

@@ -27,7 +27,6 @@
 #ifndef CHORALE_ALGOS_MSCCL_H
 #define CHORALE_ALGOS_MSCCL_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

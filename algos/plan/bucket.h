@@ -6,7 +6,6 @@
 #ifndef CHORALE_ALGOS_BUCKET_H
 #define CHORALE_ALGOS_BUCKET_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -2,8 +2,6 @@
 #ifndef CHORALE_ALGOS_PLAN_CONNECTIONS_H
 #define CHORALE_ALGOS_PLAN_CONNECTIONS_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 
 #define CONNECTIONS_MOST 16

@@ -2,7 +2,6 @@
 #ifndef CHORALE_BASE_ARRAY_TEXT_H
 #define CHORALE_BASE_ARRAY_TEXT_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

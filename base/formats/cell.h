@@ -5,8 +5,6 @@
 #ifndef CHORALE_BASE_CELL_H
 #define CHORALE_BASE_CELL_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 
 enum unit_kind { UNIT_TIME, UNIT_SIZE, UNIT_BANDWIDTH, UNIT_KINDS };

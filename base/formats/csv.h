@@ -2,8 +2,6 @@
 #ifndef CHORALE_BASE_CSV_H
 #define CHORALE_BASE_CSV_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "base/text.h"
 

@@ -4,7 +4,6 @@
 #ifndef CHORALE_BASE_PROFILE_H
 #define CHORALE_BASE_PROFILE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

@@ -5,8 +5,6 @@
 #ifndef CHORALE_BASE_RECORDS_H
 #define CHORALE_BASE_RECORDS_H
 
-#include <stdbool.h>
-
 #include "base/formats/json.h"
 
 struct table;

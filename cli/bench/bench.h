@@ -2,7 +2,6 @@
 #ifndef CHORALE_CLI_BENCH_H
 #define CHORALE_CLI_BENCH_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "algos/codec.h"

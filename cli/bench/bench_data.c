@@ -2,7 +2,6 @@
 #include "cli/bench/bench_data.h"
 
 #include <math.h>
-#include <stdbool.h>
 
 #include "base/half.h"
 #include "base/rng.h"
@@ -97,7 +96,7 @@ static size_t count_wrong_rounded(const struct bench_data *data, const long *tot
 {
     const int divisor = data->op == REDUCE_AVG ? data->workers : 1;
     float wanted[TABLE];
-    _Alignas(8) unsigned char bytes[TABLE * sizeof(float)];
+    alignas(8) unsigned char bytes[TABLE * sizeof(float)];
     size_t wrong = 0;
     for (size_t k = 0; k < TABLE; k++)
         wanted[k] = (float)totals[k] / (float)divisor;

@@ -2,8 +2,6 @@
 #ifndef CHORALE_CLI_PROGRAM_H
 #define CHORALE_CLI_PROGRAM_H
 
-#include <stdbool.h>
-
 #include "algos/spec.h"
 #include "base/formats/json.h"
 #include "base/option.h"

@@ -2,7 +2,6 @@
 #ifndef CHORALE_CLI_TENSORS_H
 #define CHORALE_CLI_TENSORS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

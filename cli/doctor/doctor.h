@@ -2,8 +2,6 @@
 #ifndef CHORALE_CLI_DOCTOR_DOCTOR_H
 #define CHORALE_CLI_DOCTOR_DOCTOR_H
 
-#include <stdbool.h>
-
 #include "base/formats/json.h"
 
 enum verdict {

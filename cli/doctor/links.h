@@ -6,8 +6,6 @@
 #ifndef CHORALE_CLI_DOCTOR_LINKS_H
 #define CHORALE_CLI_DOCTOR_LINKS_H
 
-#include <stdbool.h>
-
 #include "algos/layout.h"
 #include "base/memory.h"
 

@@ -3,7 +3,6 @@
 #include "cli/train/recipe.h"
 
 #include <errno.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>

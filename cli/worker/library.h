@@ -2,8 +2,6 @@
 #ifndef CHORALE_CLI_LIBRARY_H
 #define CHORALE_CLI_LIBRARY_H
 
-#include <stdbool.h>
-
 #include "algos/spec.h"
 #include "base/status.h"
 #include "cli/worker/worker.h"

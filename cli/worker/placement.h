@@ -2,8 +2,6 @@
 #ifndef CHORALE_CLI_PLACEMENT_H
 #define CHORALE_CLI_PLACEMENT_H
 
-#include <stdbool.h>
-
 #include "base/formats/json.h"
 #include "base/option.h"
 #include "base/status.h"

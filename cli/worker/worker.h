@@ -11,8 +11,6 @@
 #ifndef CHORALE_CLI_WORKER_H
 #define CHORALE_CLI_WORKER_H
 
-#include <stdbool.h>
-
 #include "algos/layout.h"
 #include "base/option.h"
 #include "base/status.h"

@@ -9,7 +9,7 @@
 #include "comm/bootstrap/job.h"
 
 enum { ACTIVITY_PHASES = 8 };
-_Static_assert((int)JOB_COMPUTES_ALONE < ACTIVITY_PHASES, "a phase needs another bit");
+static_assert((int)JOB_COMPUTES_ALONE < ACTIVITY_PHASES, "a phase needs another bit");
 
 static inline enum job_phase activity_phase(uint32_t activity)
 {

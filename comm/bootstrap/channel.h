@@ -7,7 +7,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_CHANNEL_H
 #define CHORALE_COMM_BOOTSTRAP_CHANNEL_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <sys/types.h>
 

@@ -13,8 +13,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_ENVIRONMENT_H
 #define CHORALE_COMM_BOOTSTRAP_ENVIRONMENT_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "comm/control/address.h"
 #include "comm/control/auth.h"

@@ -13,7 +13,6 @@
 #define CHORALE_COMM_JOB_H
 
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -6,7 +6,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_LABEL_H
 #define CHORALE_COMM_BOOTSTRAP_LABEL_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

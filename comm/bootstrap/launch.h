@@ -7,8 +7,6 @@
 #ifndef CHORALE_COMM_LAUNCH_H
 #define CHORALE_COMM_LAUNCH_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "comm/bootstrap/job.h"
 

@@ -5,7 +5,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_LAUNCHER_H
 #define CHORALE_COMM_BOOTSTRAP_LAUNCHER_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <sys/types.h>

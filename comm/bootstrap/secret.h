@@ -6,8 +6,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_SECRET_H
 #define CHORALE_COMM_BOOTSTRAP_SECRET_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "comm/control/auth.h"
 

@@ -3,7 +3,6 @@
 #define CHORALE_COMM_BOOTSTRAP_SPAWN_H
 
 #include <signal.h>
-#include <stdbool.h>
 #include <sys/resource.h>
 #include <sys/types.h>
 

@@ -6,7 +6,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_STORE_H
 #define CHORALE_COMM_BOOTSTRAP_STORE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

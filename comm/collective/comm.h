@@ -19,7 +19,6 @@
 #ifndef CHORALE_COMM_COMM_H
 #define CHORALE_COMM_COMM_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -4,7 +4,6 @@
 
 #include <netdb.h>
 #include <poll.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <sys/socket.h>
 

@@ -9,7 +9,7 @@
 
 #include "base/sha256.h"
 
-_Static_assert(AUTH_MAC_BYTES == SHA256_DIGEST_SIZE, "an HMAC is a whole digest");
+static_assert(AUTH_MAC_BYTES == SHA256_DIGEST_SIZE, "an HMAC is a whole digest");
 
 enum status auth_random(unsigned char *bytes, size_t count)
 {

@@ -7,7 +7,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_AUTH_H
 #define CHORALE_COMM_BOOTSTRAP_AUTH_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

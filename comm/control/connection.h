@@ -2,7 +2,6 @@
 #ifndef CHORALE_COMM_BOOTSTRAP_CONNECTION_H
 #define CHORALE_COMM_BOOTSTRAP_CONNECTION_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

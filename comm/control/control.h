@@ -13,7 +13,6 @@
 #define CHORALE_COMM_BOOTSTRAP_CONTROL_H
 
 #include <pthread.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -6,7 +6,6 @@
 #ifndef CHORALE_COMM_CONTROL_PATTERN_H
 #define CHORALE_COMM_CONTROL_PATTERN_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -1,7 +1,6 @@
 /* rank_names.c - see rank_names.h. */
 #include "comm/control/rank_names.h"
 
-#include <stdbool.h>
 #include <stdio.h>
 
 int rank_in_job(struct rank_names names, int rank)

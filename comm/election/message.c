@@ -9,8 +9,8 @@
 
 #define PROTOCOL "sites 2" /* Change this with any message between sites, also those of the log. */
 
-_Static_assert(sizeof(struct greeting) == 776, "the greeting's layout is frozen");
-_Static_assert(sizeof(struct message) > 1500, "a probe must fill a packet");
+static_assert(sizeof(struct greeting) == 776, "the greeting's layout is frozen");
+static_assert(sizeof(struct message) > 1500, "a probe must fill a packet");
 
 static uint64_t hash_text(uint64_t hash, const char *text)
 {

@@ -2,7 +2,6 @@
 #ifndef CHORALE_COMM_ELECTION_SITE_SET_H
 #define CHORALE_COMM_ELECTION_SITE_SET_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 typedef uint64_t site_set;

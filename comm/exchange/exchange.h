@@ -9,7 +9,6 @@
 #ifndef CHORALE_COMM_EXCHANGE_H
 #define CHORALE_COMM_EXCHANGE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -2,7 +2,6 @@
 #include "comm/exchange/timeline.h"
 
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdlib.h>
 
 #include "base/file.h"

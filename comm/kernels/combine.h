@@ -2,7 +2,6 @@
 #ifndef CHORALE_COMM_COMBINE_H
 #define CHORALE_COMM_COMBINE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 /* Compute to[i] = factor[0] * from[0][i] + ... for i in [begin, end), adding 1 to 4 terms from left to right.

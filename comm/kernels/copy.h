@@ -2,7 +2,6 @@
 #ifndef CHORALE_COMM_COPY_H
 #define CHORALE_COMM_COPY_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -9,7 +9,6 @@
 #ifndef CHORALE_COMM_KERNELS_H
 #define CHORALE_COMM_KERNELS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/dtype.h"

@@ -19,9 +19,9 @@
 #define KEY_BYTES 64
 
 #define SAME(a, b) ((int)(a) == (int)(b))
-_Static_assert(SAME(CHORALE_TIMEOUT, STATUS_TIMEOUT) && SAME(CHORALE_INTERRUPTED, STATUS_INTERRUPTED) &&
-                   SAME(CHORALE_BF16, DTYPE_BF16) && SAME(CHORALE_AVG, REDUCE_AVG) && SAME(CHORALE_MIX, CALL_MIX),
-               "the public enums are cast to the internal ones");
+static_assert(SAME(CHORALE_TIMEOUT, STATUS_TIMEOUT) && SAME(CHORALE_INTERRUPTED, STATUS_INTERRUPTED) &&
+                  SAME(CHORALE_BF16, DTYPE_BF16) && SAME(CHORALE_AVG, REDUCE_AVG) && SAME(CHORALE_MIX, CALL_MIX),
+              "the public enums are cast to the internal ones");
 
 struct chorale_group {
     LIST_ENTRY(chorale_group) link;

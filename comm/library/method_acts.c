@@ -9,8 +9,8 @@
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 
-_Static_assert(CHORALE_OWN == (int)OWN && CHORALE_ACT_EXCHANGE == (int)ACT_EXCHANGE && MAX_TERMS == 4,
-               "chorale_act has the numbers of struct act");
+static_assert(CHORALE_OWN == (int)OWN && CHORALE_ACT_EXCHANGE == (int)ACT_EXCHANGE && MAX_TERMS == 4,
+              "chorale_act has the numbers of struct act");
 
 bool act_covers(const struct act *act, const struct bucket *bucket)
 {

@@ -12,8 +12,8 @@
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 
-_Static_assert(CHORALE_STEP_ROUND == (int)BATCH_ROUND && CHORALE_IN_MAIL == (int)BATCH_MAIL,
-               "chorale_step has the numbers of struct batch_step");
+static_assert(CHORALE_STEP_ROUND == (int)BATCH_ROUND && CHORALE_IN_MAIL == (int)BATCH_MAIL,
+              "chorale_step has the numbers of struct batch_step");
 
 /* The settings that all schedules of a program share. */
 struct setting {

@@ -8,7 +8,6 @@
 #ifndef CHORALE_COMM_LIBRARY_RESIDUALS_H
 #define CHORALE_COMM_LIBRARY_RESIDUALS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <sys/queue.h>
 

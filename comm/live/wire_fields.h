@@ -8,7 +8,7 @@
 #include "comm/control/control.h"
 
 enum { MEMBER_BYTES = 2, MEMBER_RANK = 0x3fff, MEMBER_VISITED = 0x4000, MEMBER_BEHIND = 0x8000 };
-_Static_assert(CONTROL_WORKERS - 1 <= MEMBER_RANK, "a member has room for every rank");
+static_assert(CONTROL_WORKERS - 1 <= MEMBER_RANK, "a member has room for every rank");
 
 static inline void put_u16(unsigned char **at, unsigned value)
 {

@@ -8,7 +8,6 @@
 #ifndef CHORALE_COMM_DEVICE_H
 #define CHORALE_COMM_DEVICE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/dtype.h"

@@ -2,7 +2,6 @@
 #ifndef CHORALE_COMM_HOST_H
 #define CHORALE_COMM_HOST_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/status.h"

@@ -27,7 +27,7 @@
 #define LONGEST_SPIN (1024 * US)
 #define SHORTEST_SPIN (4 * US)
 
-static _Thread_local struct idler mine;
+static thread_local struct idler mine;
 
 static uint64_t clamp(uint64_t value, uint64_t least, uint64_t most)
 {

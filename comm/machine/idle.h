@@ -12,7 +12,6 @@
 #ifndef CHORALE_COMM_IDLE_H
 #define CHORALE_COMM_IDLE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 struct idle_limits {

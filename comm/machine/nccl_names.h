@@ -5,8 +5,6 @@
 #ifndef CHORALE_COMM_MACHINE_NCCL_NAMES_H
 #define CHORALE_COMM_MACHINE_NCCL_NAMES_H
 
-#include <stdbool.h>
-
 /* Return true if the list allows this port of the device. Ports count from 1. */
 bool nccl_names_allow(const char *list, const char *name, int port);
 

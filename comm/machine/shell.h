@@ -2,8 +2,6 @@
 #ifndef CHORALE_COMM_MACHINE_SHELL_H
 #define CHORALE_COMM_MACHINE_SHELL_H
 
-#include <stdbool.h>
-
 /* Return `top` if that process is a shell that reads its commands from a terminal. Otherwise return the pid of the
  * outermost such shell among this process's ancestors below `top`, or 0 if none can be seen. */
 long shell_find_interactive(long top);

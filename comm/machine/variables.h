@@ -4,8 +4,6 @@
 #ifndef CHORALE_COMM_MACHINE_VARIABLES_H
 #define CHORALE_COMM_MACHINE_VARIABLES_H
 
-#include <stdbool.h>
-
 /* Set the variable unless it exists. */
 void variable_set_default(const char *name, const char *value);
 /* Set or replace the variable. Returns false if memory is lacking. */

@@ -103,7 +103,7 @@ static enum status check(int code, const char *what)
 }
 
 /* Print the error and abort. Higher ranks wait longer, so that an error common to all ranks is printed only once. */
-static _Noreturn void give_up(enum status status)
+[[noreturn]] static void give_up(enum status status)
 {
     clock_sleep_ns((uint64_t)ours.rank * STAGGER_NS);
     fprintf(stderr, "chorale: rank %d: %s\n", ours.rank, status_message());
@@ -409,7 +409,7 @@ static enum status find_group(MPI_Comm comm, struct group **group)
 
 /* ---- calls ---- */
 
-_Static_assert(sizeof(int) == 4 && sizeof(long) == 8 && sizeof(long long) == 8, "find_dtype() assumes LP64");
+static_assert(sizeof(int) == 4 && sizeof(long) == 8 && sizeof(long long) == 8, "find_dtype() assumes LP64");
 
 static bool find_dtype(MPI_Datatype type, enum dtype *dtype)
 {

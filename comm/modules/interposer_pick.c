@@ -8,7 +8,6 @@
 #include <limits.h>
 #include <link.h>
 #include <pthread.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>
@@ -31,7 +30,7 @@ static pthread_once_t once = PTHREAD_ONCE_INIT;
 static void *interposer; /* from dlopen() */
 static bool open_mpi;    /* the ABI is Open MPI's, not MPICH's */
 
-static _Noreturn void give_up(const char *what, const char *which, const char *cure)
+[[noreturn]] static void give_up(const char *what, const char *which, const char *cure)
 {
     fprintf(stderr, "chorale: libchorale-mpi.so: %s%s: %s\n", what, which, cure);
     _exit(1);

@@ -4,7 +4,6 @@
  */
 #include <cuda_runtime_api.h>
 #include <nccl.h>
-#include <stdbool.h>
 #include <stdio.h>
 
 #include "comm/collective/external.h"

@@ -2,6 +2,8 @@
  *
  * Open MPI 4 and Slurm 22 ignore PMIX_TIMEOUT. We therefore use non-blocking fences and enforce the timeout ourselves.
  */
+#include <strings.h> /* PMIx 4 calls strncasecmp() without it */
+
 #include <pmix.h>
 #include <stdatomic.h>
 #include <stdio.h>

@@ -13,7 +13,6 @@
 #ifndef CHORALE_COMM_NODE_H
 #define CHORALE_COMM_NODE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

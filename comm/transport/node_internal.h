@@ -18,7 +18,7 @@
 /* A cell holds one message in one cache line. The sender writes `lap` last, to mark the message as ready. `lap` is 1 on
  * the first pass through the ring, 2 on the second, and so on. */
 struct cell {
-    _Alignas(LINE) _Atomic uint32_t lap;
+    alignas(LINE) _Atomic uint32_t lap;
     uint32_t bytes; /* payload length */
     unsigned char header[NODE_HEADER_BYTES];
     union {
@@ -31,14 +31,14 @@ struct cell {
 
 /* The cells and payload bytes that the receiver has consumed. The sender reads these only when the ring looks full. */
 struct taken {
-    _Alignas(LINE) _Atomic uint64_t cells;
+    alignas(LINE) _Atomic uint64_t cells;
     _Atomic uint64_t payload;
 };
 
 struct ring {
     struct taken taken;
     struct cell cell[NODE_CELLS];
-    _Alignas(LINE) unsigned char payload[];
+    alignas(LINE) unsigned char payload[];
 };
 
 /* Describes one shared allocation to the neighbours. The owner writes `serial` last; serial 0 marks a free entry. */
@@ -55,11 +55,11 @@ struct published_arena {
 /* The header of a block. One ring of `stride` bytes per sender follows. */
 struct block {
     uint64_t magic, stride, payload_bytes;
-    _Atomic uint32_t revoked;               /* see node_revoke(); no other write touches this cache line */
-    _Alignas(LINE) _Atomic uint32_t asleep; /* futex word; 1 while a thread of the owner sleeps */
+    _Atomic uint32_t revoked;              /* see node_revoke(); no other write touches this cache line */
+    alignas(LINE) _Atomic uint32_t asleep; /* futex word; 1 while a thread of the owner sleeps */
     /* On nodes with many workers, each sender sets its bit here to announce a message. */
-    _Alignas(LINE) _Atomic uint64_t bells[NODE_WORDS];
-    _Alignas(LINE) _Atomic uint64_t arena_bytes; /* total size of the owner's arenas */
+    alignas(LINE) _Atomic uint64_t bells[NODE_WORDS];
+    alignas(LINE) _Atomic uint64_t arena_bytes; /* total size of the owner's arenas */
     struct published_arena arena[NODE_ARENAS];
 };
 

@@ -6,7 +6,6 @@
 #define CHORALE_COMM_SOCKETS_H
 
 #include <netinet/in.h>
-#include <stdbool.h>
 
 #include "comm/transport/transport.h"
 

@@ -12,7 +12,6 @@
 #define CHORALE_COMM_TRANSPORT_H
 
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -6,7 +6,6 @@
 #ifndef CHORALE_COMM_WIRE_H
 #define CHORALE_COMM_WIRE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -19,7 +19,6 @@
 #include <netinet/tcp.h>
 #include <sched.h>
 #include <stdatomic.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +33,7 @@ enum { LINE = 64, SHM_MOST = 8192, CELLS = 8, SIZES_MOST = 64, SPINS = 1 << 14, 
 
 /* A short vector shares its cache line with the flag. */
 struct cell {
-    _Alignas(2 * LINE) atomic_ulong call;
+    alignas(2 * LINE) atomic_ulong call;
     unsigned char data[SHM_MOST];
 };
 

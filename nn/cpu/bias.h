@@ -4,8 +4,6 @@
 #ifndef CHORALE_NN_CPU_BIAS_H
 #define CHORALE_NN_CPU_BIAS_H
 
-#include <stdbool.h>
-
 #include "nn/cpu/value.h"
 
 struct bias {

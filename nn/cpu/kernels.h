@@ -6,7 +6,6 @@
 #ifndef CHORALE_NN_CPU_KERNELS_H
 #define CHORALE_NN_CPU_KERNELS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

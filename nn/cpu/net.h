@@ -4,7 +4,6 @@
 #ifndef CHORALE_NN_CPU_NET_H
 #define CHORALE_NN_CPU_NET_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

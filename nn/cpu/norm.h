@@ -4,8 +4,6 @@
 #ifndef CHORALE_NN_CPU_NORM_H
 #define CHORALE_NN_CPU_NORM_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "nn/backend.h"
 #include "nn/cpu/kernels.h"

@@ -5,7 +5,6 @@
 #ifndef CHORALE_NN_CPU_ONEDNN_H
 #define CHORALE_NN_CPU_ONEDNN_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

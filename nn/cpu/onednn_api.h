@@ -6,7 +6,6 @@
 #define CHORALE_NN_CPU_ONEDNN_API_H
 
 #include <oneapi/dnnl/dnnl.h>
-#include <stdbool.h>
 
 /* A borrowed memory descriptor. It lives as long as the owner or primitive descriptor that returned it. */
 #if DNNL_VERSION_MAJOR < 3

@@ -2,7 +2,6 @@
 #ifndef CHORALE_NN_CPU_PLAN_H
 #define CHORALE_NN_CPU_PLAN_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/memory.h"

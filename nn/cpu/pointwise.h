@@ -8,7 +8,6 @@
 #ifndef CHORALE_NN_CPU_POINTWISE_H
 #define CHORALE_NN_CPU_POINTWISE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "nn/cpu/value.h"

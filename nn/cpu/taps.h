@@ -7,8 +7,6 @@
 #ifndef CHORALE_NN_CPU_TAPS_H
 #define CHORALE_NN_CPU_TAPS_H
 
-#include <stdbool.h>
-
 #include "nn/cpu/value.h"
 
 /* `source` and `result` only describe shapes and layouts; their data pointers are not used. */

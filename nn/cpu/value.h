@@ -6,7 +6,6 @@
 #ifndef CHORALE_NN_CPU_VALUE_H
 #define CHORALE_NN_CPU_VALUE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 struct value {

@@ -17,7 +17,6 @@
 #ifndef CHORALE_NN_CPU_WINOGRAD_H
 #define CHORALE_NN_CPU_WINOGRAD_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

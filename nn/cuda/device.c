@@ -33,9 +33,9 @@ struct cuda_device {
     int driver, runtime; /* CUDA versions; 13000 means 13.0 */
 };
 
-_Static_assert(sizeof(cudaUUID_t) == sizeof((struct device *)NULL)->identity, "the identity holds a GPU's UUID");
-_Static_assert(sizeof(cudaIpcMemHandle_t) <= sizeof(struct device_export), "an IPC handle fits");
-_Static_assert(DEVICE_TERMS <= CUDA_TERMS_MOST, "DEVICE_TERMS terms must fit into two kernel launches");
+static_assert(sizeof(cudaUUID_t) == sizeof((struct device *)NULL)->identity, "the identity holds a GPU's UUID");
+static_assert(sizeof(cudaIpcMemHandle_t) <= sizeof(struct device_export), "an IPC handle fits");
+static_assert(DEVICE_TERMS <= CUDA_TERMS_MOST, "DEVICE_TERMS terms must fit into two kernel launches");
 
 static const struct device_ops cuda_ops;
 

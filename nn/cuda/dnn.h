@@ -23,7 +23,6 @@
 #define CHORALE_NN_CUDA_DNN_H
 
 #include <cuda_runtime_api.h>
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/dtype.h"

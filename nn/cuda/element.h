@@ -1,4 +1,4 @@
-/* element.h - per-element arithmetic for device and host; compiles as C11, C++17 and CUDA.
+/* element.h - per-element arithmetic for device and host; compiles as C23, C++ and CUDA.
  *
  * Kernels are compiled with --fmad=false. A multiply-add is therefore fused only where the code calls fmaf().
  */
@@ -6,7 +6,6 @@
 #define CHORALE_NN_CUDA_ELEMENT_H
 
 #include <math.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 

@@ -8,7 +8,6 @@
 #define CHORALE_NN_CUDA_GRAPHS_H
 
 #include <cuda_runtime_api.h>
-#include <stdbool.h>
 
 #include "base/status.h"
 #include "base/text.h"

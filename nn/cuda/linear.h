@@ -7,8 +7,6 @@
 #ifndef CHORALE_NN_CUDA_LINEAR_H
 #define CHORALE_NN_CUDA_LINEAR_H
 
-#include <stdbool.h>
-
 #include "base/dtype.h"
 #include "base/status.h"
 #include "nn/cuda/region.h"

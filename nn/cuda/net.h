@@ -7,7 +7,6 @@
 #define CHORALE_NN_CUDA_NET_H
 
 #include <cuda_runtime_api.h>
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/status.h"

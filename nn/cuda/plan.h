@@ -10,7 +10,6 @@
 #ifndef CHORALE_NN_CUDA_PLAN_H
 #define CHORALE_NN_CUDA_PLAN_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/dtype.h"

@@ -16,7 +16,6 @@
 #ifndef CHORALE_NN_DATA_H
 #define CHORALE_NN_DATA_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

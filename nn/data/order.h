@@ -14,7 +14,6 @@
 #ifndef CHORALE_NN_DATA_ORDER_H
 #define CHORALE_NN_DATA_ORDER_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -5,7 +5,6 @@
 #ifndef CHORALE_NN_DATA_READER_H
 #define CHORALE_NN_DATA_READER_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <time.h>

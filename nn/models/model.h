@@ -11,7 +11,6 @@
 #ifndef CHORALE_NN_MODEL_H
 #define CHORALE_NN_MODEL_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -6,7 +6,6 @@
 #ifndef CHORALE_NN_TRAIN_SETTINGS_H
 #define CHORALE_NN_TRAIN_SETTINGS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

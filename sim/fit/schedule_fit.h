@@ -6,7 +6,6 @@
 #ifndef CHORALE_SIM_FIT_SCHEDULE_FIT_H
 #define CHORALE_SIM_FIT_SCHEDULE_FIT_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "sim/fit/equations.h"

@@ -2,7 +2,6 @@
 #include "sim/invent/partition.h"
 
 #include <math.h>
-#include <stdbool.h>
 
 /* Trying all moves of one place takes places^4 steps, and each of the groupings does that several times. */
 enum { MOVED_PLACES_MOST = 16 };

@@ -5,7 +5,6 @@
 #ifndef CHORALE_SIM_LOGS_MEASUREMENTS_H
 #define CHORALE_SIM_LOGS_MEASUREMENTS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/memory.h"

@@ -5,8 +5,6 @@
 #ifndef CHORALE_SIM_LOGS_NCCL_ALGO_H
 #define CHORALE_SIM_LOGS_NCCL_ALGO_H
 
-#include <stdbool.h>
-
 #include "sim/logs/readers.h"
 
 struct nccl_algo {

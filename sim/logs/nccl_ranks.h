@@ -5,7 +5,6 @@
 #ifndef CHORALE_SIM_LOGS_NCCL_RANKS_H
 #define CHORALE_SIM_LOGS_NCCL_RANKS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

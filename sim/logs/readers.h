@@ -2,8 +2,6 @@
 #ifndef CHORALE_SIM_LOGS_READERS_H
 #define CHORALE_SIM_LOGS_READERS_H
 
-#include <stdbool.h>
-
 #include "base/formats/json.h"
 #include "sim/logs/measurements.h"
 

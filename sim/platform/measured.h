@@ -3,7 +3,6 @@
 #ifndef CHORALE_SIM_MEASURED_H
 #define CHORALE_SIM_MEASURED_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/lines.h"

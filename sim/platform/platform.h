@@ -7,8 +7,6 @@
 #ifndef CHORALE_SIM_PLATFORM_H
 #define CHORALE_SIM_PLATFORM_H
 
-#include <stdbool.h>
-
 #include "algos/layout.h"
 #include "algos/schedule.h"
 #include "base/status.h"

@@ -6,8 +6,6 @@
 #ifndef CHORALE_SIM_UNEQUAL_SITE_NAME_H
 #define CHORALE_SIM_UNEQUAL_SITE_NAME_H
 
-#include <stdbool.h>
-
 enum { SITE_KEY_BYTES = 256 };
 
 /* Write a text that is equal for all spellings of a name. A key that does not fit is cut. */

@@ -5,8 +5,6 @@
 #ifndef CHORALE_SIM_UNEQUAL_H
 #define CHORALE_SIM_UNEQUAL_H
 
-#include <stdbool.h>
-
 #include "base/lines.h"
 #include "base/text.h"
 

@@ -2,7 +2,6 @@
 #ifndef CHORALE_TESTS_BASE_SAMPLE_H
 #define CHORALE_TESTS_BASE_SAMPLE_H
 
-#include <stdbool.h>
 #include <stdlib.h>
 
 /* Whether this run covers a cell. Without a seed in CHORALE_TEST_SAMPLE it covers all. With one, it covers every

@@ -106,7 +106,7 @@ Test(memory, region_keeps_contents_when_arrays_grow_in_turns)
         EXPECT_OK(GROW_IN(&region, array[i % 3], capacity[i % 3], i / 3 + 1));
         array[i % 3][i / 3] = i;
         EXPECT_OK(NEW_IN(&region, between, i % 2));
-        cr_assert_eq((uintptr_t)between % _Alignof(max_align_t), 0);
+        cr_assert_eq((uintptr_t)between % alignof(max_align_t), 0);
     }
     cr_expect_eq(GROW_IN(&region, array[1], capacity[1], SIZE_MAX / 2), STATUS_NO_MEMORY);
     cr_expect_eq(NEW_IN(&region, between, SIZE_MAX / sizeof *between), STATUS_NO_MEMORY);

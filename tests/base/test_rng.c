@@ -1,6 +1,5 @@
 /* test_rng.c - Philox against its published values, and the distributions built on it. */
 #include <math.h>
-#include <stdbool.h>
 #include <stdlib.h>
 
 #include "base/memory.h"

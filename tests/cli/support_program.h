@@ -5,7 +5,6 @@
 
 #include <criterion/criterion.h>
 #include <jansson.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>

@@ -80,14 +80,14 @@ static void expect_right(const json_t *row, const char *words)
                  integer_of(row, "workers"), integer_of(row, "bytes"));
 }
 
-/* Select rows by these values; -1 and NULL match anything. */
+/* Select rows by these values; -1 matches anything. */
 static size_t count_rows(const json_t *rows, const char *name, json_int_t workers, json_int_t bytes, int in_place)
 {
     size_t index = 0, found = 0;
     json_t *row = NULL;
     json_array_foreach(rows, index, row)
     {
-        found += (name == NULL || strcmp(string_of(row, "allreduce"), name) == 0) &&
+        found += strcmp(string_of(row, "allreduce"), name) == 0 &&
                  (workers < 0 || integer_of(row, "workers") == workers) &&
                  (bytes < 0 || integer_of(row, "bytes") == bytes) &&
                  (in_place < 0 || json_is_true(json_object_get(row, "in_place")) == (in_place == 1));

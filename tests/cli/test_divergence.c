@@ -78,7 +78,7 @@ Test(divergence, that_only_the_final_model_shows)
 /* A worker can be killed at any moment once another has failed, so no temporary file may exist even briefly. */
 Test(divergence, replaces_an_earlier_record_without_a_temporary_file)
 {
-    _Alignas(struct inotify_event) char events[16384];
+    alignas(struct inotify_event) char events[16384];
     cr_assert_eq(mkdir("run", 0777), 0);
     program_write("run/failure.json", "{\n  \"diverged\": true,\n  \"step\": 123456789\n}\n");
     const int watch = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);

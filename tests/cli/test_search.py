@@ -69,7 +69,7 @@ class WrongAlgorithm(unittest.TestCase):
         (cls.folder / "algos/catalogue.def").write_text(planted)
         (cls.folder / "slip.c").write_text(WRONG)
         sources = [ROOT / "algos/catalogue.c", "slip.c"]
-        run_command(["cc", "-std=gnu11", "-I.", f"-I{ROOT}", "-c", *sources], cwd=cls.folder)
+        run_command(["cc", "-std=gnu23", "-I.", f"-I{ROOT}", "-c", *sources], cwd=cls.folder)
         link = run_command(["ninja", "-t", "commands", "chorale"], cwd=build).stdout.splitlines()[
             -1
         ]

@@ -30,7 +30,6 @@
 #include <rdma/fi_endpoint.h>
 #include <rdma/fi_errno.h>
 #include <rdma/fi_tagged.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -47,12 +46,12 @@
 #define PENDING 4096
 
 static struct {
-    __typeof__(fi_getinfo) *getinfo;
-    __typeof__(fi_dupinfo) *dupinfo;
-    __typeof__(fi_freeinfo) *freeinfo;
-    __typeof__(fi_fabric) *fabric;
-    __typeof__(fi_strerror) *strerror;
-    __typeof__(fi_version) *version;
+    typeof(fi_getinfo) *getinfo;
+    typeof(fi_dupinfo) *dupinfo;
+    typeof(fi_freeinfo) *freeinfo;
+    typeof(fi_fabric) *fabric;
+    typeof(fi_strerror) *strerror;
+    typeof(fi_version) *version;
     struct fi_info *carrier;
     struct fi_ops_fabric fabric_ops;
     struct fi_ops_domain domain;

@@ -2,7 +2,6 @@
 #ifndef CHORALE_TESTS_COMM_SUPPORT_LAUNCH_H
 #define CHORALE_TESTS_COMM_SUPPORT_LAUNCH_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <sys/types.h>
 

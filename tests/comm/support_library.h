@@ -2,8 +2,6 @@
 #ifndef CHORALE_TESTS_COMM_SUPPORT_LIBRARY_H
 #define CHORALE_TESTS_COMM_SUPPORT_LIBRARY_H
 
-#include <stdbool.h>
-
 #include "comm/library/chorale.h"
 
 struct player {
@@ -21,7 +19,7 @@ chorale_group *player_open(struct player *player);
 /* Wait for all workers without using the library. */
 void players_meet(struct player *player);
 
-_Noreturn void player_fail(int line, const char *condition);
+[[noreturn]] void player_fail(int line, const char *condition);
 bool error_has(const char *part);
 #define MUST(condition) ((condition) ? (void)0 : player_fail(__LINE__, #condition))
 #define OK(call) MUST((call) == CHORALE_OK)

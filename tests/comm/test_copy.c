@@ -5,7 +5,7 @@
 #include "comm/kernels/copy.h"
 
 enum { ROOM = 5 * 4096, GUARD = 0xff };
-static _Alignas(4096) unsigned char source[ROOM], target[ROOM], expected[ROOM];
+static alignas(4096) unsigned char source[ROOM], target[ROOM], expected[ROOM];
 
 Test(copy, copies_exactly_the_range_with_each_kind_of_store)
 {

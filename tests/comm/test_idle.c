@@ -135,7 +135,7 @@ Test(idle, crowded_peers_that_work_as_long_as_we_do_are_no_rivals)
     }
 }
 
-static _Thread_local unsigned yields;
+static thread_local unsigned yields;
 
 /* This replaces the C library's function: every yield loses a time slice. */
 int sched_yield(void)

@@ -34,7 +34,7 @@ static union value half_of(enum dtype dtype, float value)
 }
 
 struct buffer {
-    _Alignas(64) unsigned char bytes[ROOM];
+    alignas(64) unsigned char bytes[ROOM];
 };
 
 /* The first element, after the guard bytes and the offset. */

@@ -15,7 +15,7 @@
 #include "tests/comm/support_library.h"
 
 enum { LONG = 70001 }; /* more than one segment */
-static _Alignas(8) unsigned char input[8 * 8 * LONG], output[8 * 8 * LONG];
+static alignas(8) unsigned char input[8 * 8 * LONG], output[8 * 8 * LONG];
 static const size_t width[] = {4, 8, 4, 8};
 
 static int value_of(int rank, size_t i)

@@ -184,7 +184,7 @@ Test(slow, names_a_worker_that_never_opens)
 }
 
 static struct player *reader;
-static _Alignas(4096) char trap[4 * 4096]; /* one segment, but too long for an eager message */
+static alignas(4096) char trap[4 * 4096]; /* one segment, but too long for an eager message */
 
 /* The first write to `trap` stalls the reader until the root has failed and changed its buffer. */
 static void stall(int number)

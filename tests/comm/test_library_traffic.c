@@ -51,7 +51,7 @@ static uint64_t sum(chorale_group *group, const char *spec, void *data, size_t c
 /* Two buffers take turns, so each needs its own residual. The second one is misaligned. */
 static void compare_with_f32(struct player *p, const char *wire, const char *spec, chorale_dtype dtype)
 {
-    static _Alignas(2) unsigned char buffer[2][2 * LONG + 2];
+    static alignas(2) unsigned char buffer[2][2 * LONG + 2];
     static uint16_t values[LONG];
     static float wide[2][LONG];
     chorale_group *group = open_with(p, wire), *oracle = open_with(p, wire);

@@ -15,7 +15,7 @@ enum { SHORT = 8193, LONG = 300007 }; /* elements of f32; LONG refills every slo
 static struct comm *comm[2], *bystander;
 static struct team *team[2];
 static struct shape *shape;
-static _Alignas(8) unsigned char ordinary[2][2][LONG * sizeof(double)];
+static alignas(8) unsigned char ordinary[2][2][LONG * sizeof(double)];
 
 static void *join_team(void *rank)
 {

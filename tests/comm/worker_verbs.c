@@ -1,7 +1,6 @@
 /* worker_verbs.c - a worker of tests/system/verbs.sh, on two nodes of two workers. It compares the adapters' own packet
  * counters with the bytes that must cross between the nodes, and reduces a read-only vector. */
 #define _DEFAULT_SOURCE /* MAP_ANONYMOUS, usleep */
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -2,7 +2,6 @@
 #ifndef CHORALE_TESTS_NN_SUPPORT_IMAGES_H
 #define CHORALE_TESTS_NN_SUPPORT_IMAGES_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

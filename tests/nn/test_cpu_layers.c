@@ -1,7 +1,6 @@
 /* Single layers of the cpu backend against PyTorch in double precision (golden.py). */
 #include <criterion/criterion.h>
 #include <math.h>
-#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 

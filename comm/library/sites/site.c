@@ -15,7 +15,7 @@
 #define OPTIONS_LEAST offsetof(chorale_site_options, start_job)
 #define ROUND_LEAST offsetof(chorale_round, job)
 
-_Static_assert((int)CHORALE_NOTE_BYTES == (int)MATCHMAKER_NOTE_BYTES, "a note travels in a report");
+static_assert((int)CHORALE_NOTE_BYTES == (int)MATCHMAKER_NOTE_BYTES, "a note travels in a report");
 
 static enum status check_site(const chorale_site *site)
 {

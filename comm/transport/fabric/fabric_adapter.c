@@ -21,7 +21,7 @@ struct prospects {
     int32_t has_link; /* it lists an adapter that is not down */
 };
 
-_Static_assert((int)PCI_FAR >= (int)TOPOLOGY_FAR, "no distance exceeds PCI_FAR");
+static_assert((int)PCI_FAR >= (int)TOPOLOGY_FAR, "no distance exceeds PCI_FAR");
 
 /* A worker's chosen adapters. */
 struct view {

@@ -40,12 +40,12 @@
 
 /* The exported functions that we need. All other fi_*() calls are inline functions of libfabric's headers. */
 struct libfabric {
-    __typeof__(fi_getinfo) *getinfo;
-    __typeof__(fi_dupinfo) *dupinfo;
-    __typeof__(fi_freeinfo) *freeinfo;
-    __typeof__(fi_fabric) *fabric;
-    __typeof__(fi_strerror) *strerror;
-    __typeof__(fi_version) *version;
+    typeof(fi_getinfo) *getinfo;
+    typeof(fi_dupinfo) *dupinfo;
+    typeof(fi_freeinfo) *freeinfo;
+    typeof(fi_fabric) *fabric;
+    typeof(fi_strerror) *strerror;
+    typeof(fi_version) *version;
 };
 
 /* The table of the module that a self-contained wheel has in place of the host's libfabric. */
@@ -140,7 +140,7 @@ struct fabric_trial {
     struct fabric_seat *seat;         /* by rank; NULL unless `has_choice` */
     struct fabric_outcomes *outcomes; /* that this worker has seen, by fabric_seat.first */
 };
-_Static_assert(FABRIC_ADAPTERS <= 32, "each adapter has a bit in fabric_trial.dropped");
+static_assert(FABRIC_ADAPTERS <= 32, "each adapter has a bit in fabric_trial.dropped");
 
 /* One worker's end of the network. */
 struct fabric_end {

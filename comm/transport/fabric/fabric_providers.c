@@ -68,7 +68,7 @@ static const struct fabric_choice choices[] = {
 const char *fabric_candidate(size_t index)
 {
     static const char *const names[] = {"cxi", "efa", "opx", "psm2", "verbs", "tcp"};
-    _Static_assert(sizeof names / sizeof names[0] <= FABRIC_CANDIDATES, "a plan holds all candidates");
+    static_assert(sizeof names / sizeof names[0] <= FABRIC_CANDIDATES, "a plan holds all candidates");
     return index < sizeof names / sizeof names[0] ? names[index] : NULL;
 }
 

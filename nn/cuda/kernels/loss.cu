@@ -39,7 +39,7 @@ __global__ void __launch_bounds__(THREADS)
 
 /* ---- cross-entropy ---- */
 
-enum { ROW_WARPS = 4, LOSS_BLOCKS = 4096 };
+constexpr int ROW_WARPS = 4, LOSS_BLOCKS = 4096;
 #define BAD_LABEL UINT32_MAX
 
 __device__ float warp_max(float v)

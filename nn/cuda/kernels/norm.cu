@@ -16,7 +16,7 @@
 namespace
 {
 
-enum { BLOCKS_AIM = 512, ROWS_A_LANE = 8, UNROLL = 4, APPLY_BLOCKS = 2048, FINISH_LANES = 32 };
+constexpr int BLOCKS_AIM = 512, ROWS_A_LANE = 8, UNROLL = 4, APPLY_BLOCKS = 2048, FINISH_LANES = 32;
 
 /* ---- the grid of the first stage ---- */
 

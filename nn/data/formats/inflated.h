@@ -6,7 +6,6 @@
 #ifndef CHORALE_NN_DATA_INFLATED_H
 #define CHORALE_NN_DATA_INFLATED_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 #include "base/status.h"

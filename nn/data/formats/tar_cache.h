@@ -7,7 +7,6 @@
 #ifndef CHORALE_NN_DATA_TAR_CACHE_H
 #define CHORALE_NN_DATA_TAR_CACHE_H
 
-#include <stdbool.h>
 #include <sys/stat.h>
 
 #include "base/status.h"

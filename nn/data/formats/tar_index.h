@@ -9,7 +9,6 @@
 #ifndef CHORALE_NN_DATA_TAR_INDEX_H
 #define CHORALE_NN_DATA_TAR_INDEX_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

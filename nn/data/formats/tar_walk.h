@@ -3,7 +3,6 @@
 #ifndef CHORALE_NN_DATA_TAR_WALK_H
 #define CHORALE_NN_DATA_TAR_WALK_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

@@ -2,7 +2,6 @@
 #ifndef CHORALE_NN_BATCH_H
 #define CHORALE_NN_BATCH_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 /* A crop rectangle, in pixels of the stored image. The crop is resized to the model's input size. */

@@ -10,7 +10,6 @@
 #ifndef CHORALE_NN_DATA_JPEG_H
 #define CHORALE_NN_DATA_JPEG_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

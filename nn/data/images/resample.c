@@ -2,7 +2,6 @@
 #include "nn/data/images/resample.h"
 
 #include <math.h>
-#include <stdbool.h>
 #include <string.h>
 
 #if defined(__x86_64__)

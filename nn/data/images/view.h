@@ -2,7 +2,6 @@
 #ifndef CHORALE_NN_DATA_VIEW_H
 #define CHORALE_NN_DATA_VIEW_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "nn/data/images/batch.h"

@@ -15,7 +15,6 @@
 #ifndef CHORALE_NN_TRAIN_CHECKPOINT_H
 #define CHORALE_NN_TRAIN_CHECKPOINT_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

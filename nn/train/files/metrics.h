@@ -11,7 +11,6 @@
 #ifndef CHORALE_NN_TRAIN_METRICS_H
 #define CHORALE_NN_TRAIN_METRICS_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 #include <stdio.h>

@@ -17,7 +17,6 @@
 #ifndef CHORALE_NN_TRAIN_LEARNING_RATE_H
 #define CHORALE_NN_TRAIN_LEARNING_RATE_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

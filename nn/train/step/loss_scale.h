@@ -5,7 +5,6 @@
 #ifndef CHORALE_NN_TRAIN_STEP_LOSS_SCALE_H
 #define CHORALE_NN_TRAIN_STEP_LOSS_SCALE_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "base/formats/json.h"

@@ -7,8 +7,6 @@
 #ifndef CHORALE_NN_TRAIN_OPTIMIZER_H
 #define CHORALE_NN_TRAIN_OPTIMIZER_H
 
-#include <stdbool.h>
-
 #include "base/status.h"
 #include "nn/backend.h"
 #include "nn/models/model.h"

@@ -24,7 +24,7 @@ struct totals {
     double simulated_s, stall_share;
 };
 
-static _Noreturn void simulate(long long seed)
+[[noreturn]] static void simulate(long long seed)
 {
     (void)setrlimit(RLIMIT_CPU, &(struct rlimit){PROCESSOR_SECONDS_MOST, PROCESSOR_SECONDS_MOST});
     *outcome = (struct outcome){.generations = 0};

@@ -246,7 +246,7 @@ static void check_admission(int site, const struct life *life)
         violation("site %d is left out, but %s not told why", site, life->was_told_why ? "the others are" : "is");
 }
 
-static _Noreturn void pass(void)
+[[noreturn]] static void pass(void)
 {
     const bool has_no_fault = scenario.plot == PLOT_NO_FAULT || scenario.plot == PLOT_EXPLOSION;
     if (has_no_fault && outcome->generations != 1)

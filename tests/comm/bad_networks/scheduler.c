@@ -124,7 +124,7 @@ void note(const char *format, ...)
     va_end(arguments);
 }
 
-_Noreturn void violation(const char *format, ...)
+[[noreturn]] void violation(const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
@@ -214,7 +214,7 @@ static char *own_message(void)
     return world.current->message;
 }
 
-_Noreturn void scheduler_run(void)
+[[noreturn]] void scheduler_run(void)
 {
     status_share(own_message);
     yield();

@@ -6,13 +6,12 @@
 #ifndef CHORALE_TESTS_BAD_NETWORKS_SCHEDULER_H
 #define CHORALE_TESTS_BAD_NETWORKS_SCHEDULER_H
 
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 /* Begin the definition of a function's replacement, in which REAL(name) is the original. */
 #define SEAM(type, name)                                                                                               \
-    __typeof__(name) __wrap_##name, __real_##name;                                                                     \
+    typeof(name) __wrap_##name, __real_##name;                                                                         \
     type __wrap_##name
 #define REAL(name) __real_##name
 
@@ -51,7 +50,7 @@ void after(double seconds, void (*run)(void *argument), void *argument);
 void note(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void print_history(void); /* from now on */
 /* End the seed as a failure. */
-_Noreturn void violation(const char *format, ...) __attribute__((format(printf, 1, 2)));
+[[noreturn]] void violation(const char *format, ...) __attribute__((format(printf, 1, 2)));
 void *allocate(size_t bytes); /* zeroed */
 
 /* ---- processes and threads ---- */
@@ -70,6 +69,6 @@ void thread_wake(struct thread *thread); /* accepts NULL */
 void thread_sleep(double seconds);
 
 /* Run the threads and the events, of which one must end the real process. */
-_Noreturn void scheduler_run(void);
+[[noreturn]] void scheduler_run(void);
 
 #endif

@@ -28,7 +28,7 @@ enable_language(CXX)
 function(shim_library name)
     set_source_files_properties(${ARGN} PROPERTIES LANGUAGE CXX)
     add_library(${name} STATIC ${ARGN})
-    target_compile_features(${name} PRIVATE cxx_std_17)
+    target_compile_features(${name} PRIVATE cxx_std_23)
     target_compile_definitions(${name} PRIVATE CHORALE_CUDA_SHIM)
     target_include_directories(${name} PRIVATE ${CMAKE_SOURCE_DIR} PUBLIC ${CMAKE_CURRENT_FUNCTION_LIST_DIR}/shim)
     target_compile_options(${name} PRIVATE -Wall -Wextra -Wno-unknown-pragmas -ffp-contract=off

@@ -3,7 +3,6 @@
 #define CHORALE_TESTS_NN_CUDA_DRIVER_STUB_H
 
 #include <dlfcn.h>
-#include <stdbool.h>
 #include <stddef.h>
 
 /* A part of cuDNN 9.28 is linked with the driver. The toolkit's stub has the driver's soname, so it serves once it is

@@ -6,7 +6,6 @@
 extern "C" {
 #endif
 
-#include <stdbool.h>
 #include <stddef.h>
 
 enum misuse { HALF_AT_BARRIER, TWO_BARRIERS, HALF_A_WARP, LANES_LEAVE, BEYOND_SHARED };

@@ -3,7 +3,6 @@
 #define CHORALE_TESTS_NN_CUDA_SUPPORT_KERNELS_H
 
 #include <criterion/criterion.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 

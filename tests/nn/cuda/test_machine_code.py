@@ -12,6 +12,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from tests.running import BUILD
+
 ROOT = Path(__file__).resolve().parents[3]
 TOOLS = ("nvcc", "cuobjdump", "nvdisasm")
 MOST_IN_THE_LOOP = 150
@@ -30,7 +32,10 @@ def kernels(architecture):
     """Return the instructions of each kernel by its name, as pairs of address and text."""
     with tempfile.TemporaryDirectory(prefix="chorale-cubin-") as folder:
         cubin = Path(folder, "norm.cubin")
-        options = ["-std=c++17", "--fmad=false", "-cubin", f"-arch=sm_{architecture}", f"-I{ROOT}"]
+        options = ["-std=c++20", "--fmad=false", "-cubin", f"-arch=sm_{architecture}", f"-I{ROOT}"]
+        cache = (BUILD / "CMakeCache.txt").read_text()
+        hosts = re.findall(r"(?m)^CMAKE_CUDA_HOST_COMPILER:\w+=(.+)", cache)
+        options += [f"-ccbin={host}" for host in hosts]
         subprocess.run(
             ["nvcc", *options, "-o", cubin, ROOT / "nn/cuda/kernels/norm.cu"], check=True
         )

@@ -14,7 +14,6 @@
 #ifndef CHORALE_TESTS_NN_TOY_TOY_H
 #define CHORALE_TESTS_NN_TOY_TOY_H
 
-#include <stdbool.h>
 #include <stdint.h>
 
 #include "nn/backend.h"
@@ -28,7 +27,7 @@ struct toy_settings {
 const struct toy_settings *toy_settings(void);
 
 /* Print a message and abort. Used for misuse that a real device would not report. */
-_Noreturn void toy_fault(const char *what);
+[[noreturn]] void toy_fault(const char *what);
 
 /* A process has one open device at a time. */
 enum status toy_open(const struct device_request *request, struct device **device);

@@ -22,8 +22,8 @@ enum {
 };
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static _Thread_local cudaError_t last_error;
-static _Thread_local int current_gpu;
+static thread_local cudaError_t last_error;
+static thread_local int current_gpu;
 
 static cudaError_t set_error(cudaError_t code)
 {

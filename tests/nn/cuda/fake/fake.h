@@ -39,7 +39,6 @@
 #define CHORALE_TESTS_NN_CUDA_FAKE_H
 
 #include <cuda_runtime_api.h>
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
