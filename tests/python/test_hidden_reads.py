@@ -19,7 +19,7 @@ from torch.utils.checkpoint import checkpoint
 import chorale.torch
 from chorale._training.exchanging._snapshots import Snapshots
 from tests.python.generated.messages import warnings
-from tests.python.launchers import launched
+from tests.python.launchers import launched, simulated
 from tests.python.test_average_model import HELD_OUT, network, step
 from tests.python.test_method import assert_close
 from tests.python.test_reads import DECAY, DILOCO, floats
@@ -189,6 +189,18 @@ class WithoutEval(unittest.TestCase):
     def test_one_that_begins_later_in_eval_mode_gets_the_common_model_twice(self):
         run = launched(3, functools.partial(teaches, kind="late eval labels"), DILOCO)
         self.assertEqual([averages for _, averages in run.results], [2] * 3)
+
+    def test_a_second_training_loop_has_its_losses_counted_once(self):
+        def work(rank, size, ends):
+            model, optimizer = start()
+            for number in range(ends):
+                step(model, optimizer, rank, number)
+            for number in range(ends, 8):
+                step(model, optimizer, rank, number)
+
+        one, two = (simulated(3, functools.partial(work, ends=n), DILOCO) for n in (8, 4))
+        self.assertEqual(len(one.column("training_loss")), 8)
+        self.assertEqual(two.column("training_loss"), one.column("training_loss"))
 
     def test_a_rollout_stops_unless_it_is_allowed_the_own_model(self):
         work = functools.partial(teaches, kind="rollouts")

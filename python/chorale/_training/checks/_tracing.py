@@ -41,6 +41,11 @@ _sources: dict[int, frozenset[Source]] = {}
 
 
 class _Traced(Tensor):
+    def backward(self, *args: Any, **kwargs: Any) -> Any:
+        """torch's dispatch would call the patches of Tensor.backward twice, and they count."""
+        self.__class__ = Tensor  # type: ignore[assignment]
+        return Tensor.backward(self, *args, **kwargs)
+
     @classmethod
     def __torch_function__(
         cls, function: Callable, types: Any, args: tuple = (), kwargs: dict | None = None
