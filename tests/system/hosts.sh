@@ -81,6 +81,12 @@ all_schedules() {
         job bench --allreduce=all --sizes=300000..300000 --iters=1 -w 0 --check --bind=none --segment=16K
 }
 
+# The provider `net` logs each pair whose ends connect at once. That can cost it the connection.
+no_crossed_connections() {
+    FI_LOG_LEVEL=info FI_LOG_PROV=net FI_LOG_SUBSYS=ep_ctrl job bench --allreduce=one-shot --sizes=20..20 --iters=1 --bind=none &&
+        ! grep -q ':net:.*simultaneous' out
+}
+
 hashes() {
     "${PYTHON:-python3}" - "$1/summary.json" <<'PYTHON'
 import json, sys
@@ -265,6 +271,7 @@ check "invalid options" invalid_options
 CHORALE=$program check "a rate for each host" own_rates
 check "an interruption" interruption
 check "every exact schedule" all_schedules
+check "no two workers connect to each other at once" no_crossed_connections
 check "impairments" impaired
 check "training" training
 check "doctor names a slow host" slow_host

@@ -4,7 +4,10 @@
  * worker per adapter of the next node, because a host's adapters may lie on separate networks.
  *
  * The first failure ends the probe, unless hosts have several adapters. All outcomes are then needed to find the
- * broken ones. */
+ * broken ones.
+ *
+ * The provider `net` of libfabric 1.17 can close a live connection if both of its ends have begun to connect at once
+ * (pull request 7963 of ofiwg/libfabric). With that provider, each worker therefore first connects to all later ones. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,6 +16,7 @@
 #include "base/clock.h"
 #include "base/memory.h"
 #include "comm/bootstrap/job.h"
+#include "comm/bootstrap/server.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
 #define SHORT_BYTES ((size_t)64)
@@ -144,6 +148,21 @@ static enum status probe_create(struct probe *probe, const struct layout *layout
     return STATUS_OK;
 }
 
+/* One message for each pair, from its lower rank. The fabric owns the memory here too. */
+static enum status greetings_create(struct probe *probe)
+{
+    struct fabric *fabric = probe->fabric;
+    const int rank = fabric->transport.rank, size = fabric->transport.size;
+    server_reserve_files(2 * size); /* Rank 0 also has a control connection to each worker. */
+    TRY(memory_zeroed(&fabric->probe, (size_t)size, sizeof(struct message) + SHORT_BYTES));
+    probe->message = fabric->probe;
+    unsigned char *space = (unsigned char *)(probe->message + size);
+    for (int peer = 0; peer < size; peer++)
+        if (peer != rank)
+            add_message(probe, &space, peer > rank, peer, TAG_SHORT, SHORT_BYTES);
+    return STATUS_OK;
+}
+
 /* ---- the exchange ---- */
 
 static void end_describe(const struct fabric_end *end, struct text *text)
@@ -252,29 +271,40 @@ static enum status time_out(struct probe *probe, double seconds)
 }
 
 /* The limit counts rounds instead of seconds, so that a suspended or starved job does not reject a good provider. */
-enum status fabric_probe(struct fabric *fabric, struct job *job, double seconds, struct fabric_trial *trial,
-                         struct fabric_verdict *verdict)
+static enum status run_rounds(struct probe *probe, struct job *job, double seconds, struct fabric_verdict *verdict)
 {
     enum { FINISHED, PENDING, BROKEN }; /* the worst of all workers counts */
-    struct probe probe = {.fabric = fabric, .trial = trial};
     enum status status = STATUS_AGAIN;
     double state = PENDING;
-    TRY(probe_create(&probe, job_layout(job)));
     for (int round = 1; state == PENDING; round++) {
-        status = run_round(&probe);
+        status = run_round(probe);
         if (status == STATUS_AGAIN && round * ROUND_SECONDS >= seconds)
-            status = time_out(&probe, seconds);
+            status = time_out(probe, seconds);
         state = status == STATUS_AGAIN ? PENDING : FINISHED;
         if (status < 0)
             state = BROKEN;
         TRY(job_reduce(job, &state, 0, 1));
     }
-    if (probe.failure != STATUS_OK)
-        status = fail(probe.failure, "%s", probe.reason);
+    if (probe->failure != STATUS_OK)
+        status = fail(probe->failure, "%s", probe->reason);
     TRY(fabric_agree(job, status, verdict));
     if (verdict->status == STATUS_OK) {
-        free(fabric->probe);
-        fabric->probe = NULL;
+        free(probe->fabric->probe);
+        probe->fabric->probe = NULL;
     }
     return STATUS_OK;
+}
+
+enum status fabric_probe(struct fabric *fabric, struct job *job, double seconds, struct fabric_trial *trial,
+                         struct fabric_verdict *verdict)
+{
+    struct probe greetings = {.fabric = fabric, .trial = trial}, probe = greetings;
+    if (strcmp(fabric->provider, "net") == 0) {
+        TRY(greetings_create(&greetings));
+        TRY(run_rounds(&greetings, job, seconds, verdict));
+        if (verdict->status != STATUS_OK)
+            return STATUS_OK;
+    }
+    TRY(probe_create(&probe, job_layout(job)));
+    return run_rounds(&probe, job, seconds, verdict);
 }
