@@ -23,6 +23,7 @@ timeout 1200 "$newest" -m pip install --quiet --no-compile --upgrade torch numpy
     skip "pip cannot install the newest torch: $(tail -n 1 output)"
 exec 9>&-
 export PYTHONPATH=$root/python
+export HF_HUB_ETAG_TIMEOUT=1200 # Seconds. An inherited value of many days would overflow the HTTP client's poll().
 # Without bytecode, each worker would compile torch for ten seconds.
 unset PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX=$environment/bytecode

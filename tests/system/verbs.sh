@@ -131,6 +131,7 @@ add() {
 mkdir -p "$root"/{box,dev,etc/libibverbs.d,opt,proc,sys,tmp}
 cp -r "$cache/modules" "$root/"
 cp "$cache/busybox" "$root/box/"
+cp /etc/ld.so.cache "$root/etc/" # A newer compiler's runtime may lie outside the default folders.
 cp /etc/libibverbs.d/rxe.driver "$root/etc/libibverbs.d/"
 programs=("$build/chorale" "$cache/fi_pingpong" "$(command -v rdma)" "$(command -v ip)" "$(command -v setpriv)")
 [[ ! -x $build/tests/comm_worker_verbs ]] || programs+=("$build/tests/comm_worker_verbs")
