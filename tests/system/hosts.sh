@@ -83,8 +83,10 @@ all_schedules() {
 
 # The provider `net` logs each pair whose ends connect at once. That can cost it the connection.
 no_crossed_connections() {
-    FI_LOG_LEVEL=info FI_LOG_PROV=net FI_LOG_SUBSYS=ep_ctrl job bench --allreduce=one-shot --sizes=20..20 --iters=1 --bind=none &&
-        ! grep -q ':net:.*simultaneous' out
+    FI_LOG_LEVEL=info FI_LOG_PROV=net FI_LOG_SUBSYS=ep_ctrl job bench --allreduce=one-shot --sizes=20..20 --iters=1 --bind=none ||
+        return 1
+    grep -q 'between hosts net,' out || return 0 # Other providers connect on demand.
+    grep -q ':net:.*connreq' out && ! grep -q ':net:.*simultaneous' out
 }
 
 hashes() {
