@@ -291,12 +291,12 @@ class FiveWays(Recordable):
     def bits_trainings(self, rows: Rows) -> Iterator[Callable[[], Rows]]:
         """Each is a final training of ring with other messages, so their seeds are paired."""
         exact = report.finals(rows, allreduce="ring")
-        cases: list[tuple[str, str, Row, Settings]] = []
-        cases += [("bits", method, run, {}) for method in bits.METHODS for run in exact]
-        large = {"image-size": bits.LARGE_PIXELS}
-        cases += [
+        # The pair with large images comes first, because it takes longest. It reports no times.
+        large = {"image-size": bits.LARGE_PIXELS, "eval": "end"}
+        cases: list[tuple[str, str, Row, Settings]] = [
             ("bits-64", method, run, large) for method in bits.LARGE_METHODS for run in exact[:1]
         ]
+        cases += [("bits", method, run, {}) for method in bits.METHODS for run in exact]
         for purpose, method, run, images in cases:
             tuned = {key: run[key] for key in ("lr", "momentum", "seed")}
             network = {"nodes": bits.NODES, "platform": bits.PLATFORM}
