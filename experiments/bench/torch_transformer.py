@@ -19,34 +19,59 @@ from torch.nn import functional
 
 import chorale
 
-BYTES, WIDTH, HEADS, LAYERS, CONTEXT = 256, 128, 4, 2, 64
+BYTES, WIDTH, HEADS, LAYERS, CONTEXT = 256, 128, 4, 2, 32
 BATCH = 4  # sequences of each worker
 HELD_OUT_EVERY = 20  # files
 HELD_OUT_SEQUENCES = 1024
-EVALUATIONS = 20
+EVALUATIONS = 10
 WARMUP_SHARE = 0.05
+
+
+def attention_bias() -> torch.Tensor:
+    """Return a causal mask that also lowers the scores in proportion to the distance.
+
+    This is ALiBi (Press et al., arXiv:2108.12409). It replaces learned positions, which a short
+    training would first have to find."""
+    distance = torch.arange(CONTEXT)[:, None] - torch.arange(CONTEXT)
+    slopes = 0.5 ** torch.arange(HEADS).view(1, HEADS, 1, 1)
+    return (-slopes * distance).masked_fill(distance < 0, -math.inf)
+
+
+class Layer(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.into_heads = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 3 * WIDTH, False))
+        self.from_heads = nn.Linear(WIDTH, WIDTH, False)
+        self.perceptron = nn.Sequential(
+            nn.LayerNorm(WIDTH),
+            nn.Linear(WIDTH, 4 * WIDTH, False),
+            nn.ReLU(),
+            nn.Linear(4 * WIDTH, WIDTH, False),
+        )
+        self.bias = attention_bias()
+
+    def forward(self, hidden: torch.Tensor) -> torch.Tensor:
+        heads = self.into_heads(hidden).unflatten(2, (3, HEADS, -1))
+        query, key, value = heads.permute(2, 0, 3, 1, 4)
+        attended = functional.scaled_dot_product_attention(query, key, value, self.bias)
+        hidden = hidden + self.from_heads(attended.transpose(1, 2).flatten(2))
+        return hidden + self.perceptron(hidden)
 
 
 class Transformer(nn.Module):
     def __init__(self) -> None:
         super().__init__()
-        self.tokens = nn.Embedding(BYTES, WIDTH)
-        self.positions = nn.Parameter(torch.randn(CONTEXT, WIDTH))
-        self.layers = nn.ModuleList(
-            nn.TransformerEncoderLayer(
-                WIDTH, HEADS, 4 * WIDTH, 0.0, "gelu", batch_first=True, norm_first=True
-            )
-            for _ in range(LAYERS)
+        self.layers = nn.Sequential(
+            nn.Embedding(BYTES, WIDTH),
+            *(Layer() for _ in range(LAYERS)),
+            nn.LayerNorm(WIDTH),
+            nn.Linear(WIDTH, BYTES),
         )
-        self.head = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, BYTES))
 
     def forward(self, sequences: torch.Tensor) -> torch.Tensor:
         """Return the loss of predicting each byte but the first."""
-        future = torch.ones(CONTEXT, CONTEXT, dtype=torch.bool).triu(1)
-        hidden = self.tokens(sequences[:, :-1]) + self.positions
-        for layer in self.layers:
-            hidden = layer(hidden, future)
-        return functional.cross_entropy(self.head(hidden).flatten(0, 1), sequences[:, 1:].flatten())
+        scores = self.layers(sequences[:, :-1])
+        return functional.cross_entropy(scores.flatten(0, 1), sequences[:, 1:].flatten())
 
 
 def read_text(held_out: bool) -> torch.Tensor:
@@ -87,8 +112,8 @@ def main() -> None:
     dist.init_process_group("gloo")
     text, held_out = read_text(held_out=False), read_text(held_out=True)
     torch.manual_seed(args.seed)
-    model = nn.parallel.DistributedDataParallel(Transformer())
-    optimizer = torch.optim.AdamW(model.parameters(), args.lr, betas=(0.9, 0.95))
+    model = nn.parallel.DistributedDataParallel(Transformer(), gradient_as_bucket_view=True)
+    optimizer = torch.optim.AdamW(model.parameters(), args.lr, betas=(0.9, 0.95), fused=True)
     schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, lr_factor)
     for step in range(1, args.steps + 1):
         starts = torch.randint(len(text) - CONTEXT, (dist.get_world_size(), BATCH))
