@@ -21,10 +21,11 @@ import chorale
 
 BYTES, WIDTH, HEADS, LAYERS, CONTEXT = 256, 128, 4, 2, 32
 BATCH = 4  # sequences of each worker
-HELD_OUT_EVERY = 20  # files
-HELD_OUT_SEQUENCES = 1024
+BLOCK = 1024  # bytes
+HELD_OUT_EVERY = 20  # blocks
+HELD_OUT_SEQUENCES = 2048
 EVALUATIONS = 10
-WARMUP_SHARE = 0.05
+WARMUP_SHARE = 0.1
 
 
 def attention_bias() -> torch.Tensor:
@@ -38,6 +39,8 @@ def attention_bias() -> torch.Tensor:
 
 
 class Layer(nn.Module):
+    """It starts as the identity and normalizes queries and keys, so that the seeds agree better."""
+
     def __init__(self) -> None:
         super().__init__()
         self.into_heads = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 3 * WIDTH, False))
@@ -49,10 +52,13 @@ class Layer(nn.Module):
             nn.Linear(4 * WIDTH, WIDTH, False),
         )
         self.bias = attention_bias()
+        nn.init.zeros_(self.from_heads.weight)
+        nn.init.zeros_(self.perceptron[-1].weight)
 
     def forward(self, hidden: torch.Tensor) -> torch.Tensor:
         heads = self.into_heads(hidden).unflatten(2, (3, HEADS, -1))
         query, key, value = heads.permute(2, 0, 3, 1, 4)
+        query, key = (functional.layer_norm(each, each.shape[-1:]) for each in (query, key))
         attended = functional.scaled_dot_product_attention(query, key, value, self.bias)
         hidden = hidden + self.from_heads(attended.transpose(1, 2).flatten(2))
         return hidden + self.perceptron(hidden)
@@ -74,12 +80,15 @@ class Transformer(nn.Module):
         return functional.cross_entropy(scores.flatten(0, 1), sequences[:, 1:].flatten())
 
 
-def read_text(held_out: bool) -> torch.Tensor:
+def read_texts() -> tuple[torch.Tensor, torch.Tensor]:
+    """Return the training text and the held-out text.
+
+    Whole files would be a poor test, because the loss on an unusual one depends on the seed."""
     files = sorted(pathlib.Path(sysconfig.get_path("stdlib")).glob("*.py"))
-    chosen = [file for i, file in enumerate(files) if (i % HELD_OUT_EVERY == 0) == held_out]
-    return torch.frombuffer(
-        bytearray().join(map(pathlib.Path.read_bytes, chosen)), dtype=torch.uint8
-    )
+    contents = bytearray().join(map(pathlib.Path.read_bytes, files))
+    text = torch.frombuffer(contents, dtype=torch.uint8)
+    is_held_out = torch.arange(len(text)) // BLOCK % HELD_OUT_EVERY == 0
+    return text[~is_held_out], text[is_held_out]
 
 
 def sequences_at(text: torch.Tensor, starts: torch.Tensor) -> torch.Tensor:
@@ -100,17 +109,17 @@ def held_out_loss(model: nn.Module, text: torch.Tensor) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--steps", type=int, default=1000)
-    parser.add_argument("--lr", type=float, default=3e-3)
+    parser.add_argument("--steps", type=int, default=500)
+    parser.add_argument("--lr", type=float, default=0.008)
     parser.add_argument("--seed", type=int, default=1)
     args = parser.parse_args()
 
     def lr_factor(step: int) -> float:
-        warmup = min(1.0, (step + 1) / (WARMUP_SHARE * args.steps))
-        return warmup * (1 + math.cos(math.pi * step / args.steps)) / 2
+        warmup = float(WARMUP_SHARE * args.steps)
+        return min((step + 1) / warmup, float(args.steps - step) / (args.steps - warmup))
 
     dist.init_process_group("gloo")
-    text, held_out = read_text(held_out=False), read_text(held_out=True)
+    text, held_out = read_texts()
     torch.manual_seed(args.seed)
     model = nn.parallel.DistributedDataParallel(Transformer(), gradient_as_bucket_view=True)
     optimizer = torch.optim.AdamW(model.parameters(), args.lr, betas=(0.9, 0.95), fused=True)

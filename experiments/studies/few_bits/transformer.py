@@ -145,7 +145,7 @@ def table(rows: Rows) -> str:
     target = fmean(column(exact, "loss")) * (1 + TARGET_PERCENT / 100)
     lines = []
     for method, runs in groups(finals, "method").items():
-        name = method.removeprefix(f"{EXACT} ")
+        name = method.replace(f"{EXACT} ", "")
         loss = _mean_and_range(column(runs, "loss"), ".3f")
         times = [_time_cell(runs, target, platform) for platform in PLATFORMS]
         lines.append([f"`{name}`", loss, _difference_cell(runs, exact), *times])
