@@ -39,6 +39,25 @@ RICE_INLINE rice_ints is_below(rice_floats values, int exponent)
 
 #define ADD_LANES(v) ((((v)[0] + (v)[1]) + ((v)[2] + (v)[3])) + (((v)[4] + (v)[5]) + ((v)[6] + (v)[7])))
 
+/* Half a vector, which every processor can shuffle quickly. */
+enum { QUAD = RICE_LANES / 2 };
+typedef float quad __attribute__((vector_size(4 * QUAD)));
+
+RICE_INLINE quad add_pairs(quad a, quad b)
+{
+    return __builtin_shufflevector(a, b, 0, 2, 4, 6) + __builtin_shufflevector(a, b, 1, 3, 5, 7);
+}
+
+/* Lane i of the result is ADD_LANES(vectors[i]). */
+RICE_INLINE quad add_lanes_of_each(const rice_floats vectors[QUAD])
+{
+    quad halves[QUAD][2], sums[2];
+    memcpy(halves, vectors, sizeof halves);
+    for (int h = 0; h < 2; h++)
+        sums[h] = add_pairs(add_pairs(halves[0][h], halves[1][h]), add_pairs(halves[2][h], halves[3][h]));
+    return sums[0] + sums[1];
+}
+
 /* ---- measuring ---- */
 
 /* Sets the seed. Returns false if the largest magnitude is out of range. */
@@ -57,8 +76,7 @@ RICE_INLINE bool examine(struct page *page, const float *values)
 
 RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict values, const float *ahead)
 {
-    alignas(rice_floats) float sums[RICE_BLOCKS][RICE_LANES];
-    alignas(rice_ints) int32_t zeros[RICE_BLOCKS][RICE_LANES];
+    rice_floats sums[RICE_BLOCKS], zeros[RICE_BLOCKS];
     struct rice_noise noise = rice_noise_of(page->seed);
     rice_floats energy = {0};
     for (size_t b = 0; b < page->blocks; b++) {
@@ -76,17 +94,20 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
             squares += kept * kept;
             count -= is_zero;
         }
-        memcpy(sums[b], &sum, sizeof sum);
-        memcpy(zeros[b], &count, sizeof count);
+        sums[b] = sum;
+        zeros[b] = rice_to_floats((rice_bits)count);
         energy += squares;
     }
-    for (size_t b = 0; b < page->blocks; b++) {
-        page->levels[b] = rice_level(ADD_LANES(sums[b]) / RICE_BLOCK);
-        page->zeros[b] = ADD_LANES(zeros[b]);
-    }
     for (size_t b = page->blocks; b < RICE_BLOCKS; b++) {
-        page->levels[b] = 0;
-        page->zeros[b] = RICE_BLOCK;
+        sums[b] = (rice_floats){0};
+        zeros[b] = sums[b] + RICE_ROWS;
+    }
+    for (size_t b = 0; b < RICE_BLOCKS; b += QUAD) {
+        const quad means = add_lanes_of_each(sums + b) / RICE_BLOCK, counts = add_lanes_of_each(zeros + b);
+        for (size_t i = 0; i < QUAD; i++) {
+            page->levels[b + i] = rice_level(means[i]);
+            page->zeros[b + i] = (int)counts[i];
+        }
     }
     page->energy = ADD_LANES(energy);
 }
@@ -334,30 +355,37 @@ RICE_INLINE unsigned char *write_low_bits(const rice_bits symbols[RICE_ROWS], in
     return bytes;
 }
 
-RICE_INLINE void write_long_unary(const rice_bits symbols[RICE_ROWS], int k, struct writer *writer)
+RICE_INLINE void write_long_column(const rice_bits symbols[RICE_ROWS], int column, int k, struct writer *writer)
 {
-    for (int i = 0; i < RICE_BLOCK; i++) {
-        unsigned zeros = symbols[i % RICE_ROWS][i / RICE_ROWS] >> k;
+    for (int r = 0; r < RICE_ROWS; r++) {
+        unsigned zeros = symbols[r][column] >> k;
         for (; zeros >= MOST_PUT; zeros -= MOST_PUT)
             put(writer, 0, MOST_PUT);
         put(writer, UINT64_C(1) << zeros, zeros + 1);
     }
 }
 
-/* Builds the code of each column in its lane, and then writes two columns at a time. */
+/* Builds the code of each column in its lane, and then usually writes two columns at a time. */
 RICE_INLINE void write_unary(const rice_bits symbols[RICE_ROWS], int k, struct writer *writer)
 {
+    enum { LANE_BITS = 32 }; /* The code of a longer column is wrong, and is not used. */
     rice_bits lengths = {0}, codes = {0};
-    for (int r = 0; r < RICE_ROWS; r++)
-        lengths += symbols[r] >> k;
+    for (int r = RICE_ROWS - 1; r >= 0; r--) {
+        const rice_bits zeros = symbols[r] >> k;
+        codes = (codes + codes + 1) << zeros % LANE_BITS;
+        lengths += zeros;
+    }
     lengths += RICE_ROWS;
     const rice_words too_long = (rice_words)((MOST_PUT / 2 - lengths) & RICE_SIGN);
     if (__builtin_expect((too_long[0] | too_long[1] | too_long[2] | too_long[3]) != 0, 0)) {
-        write_long_unary(symbols, k, writer);
+        for (int column = 0; column < RICE_LANES; column++) {
+            if (lengths[column] <= LANE_BITS)
+                put(writer, codes[column], lengths[column]);
+            else
+                write_long_column(symbols, column, k, writer);
+        }
         return;
     }
-    for (int r = RICE_ROWS - 1; r >= 0; r--)
-        codes = (codes + codes + 1) << (symbols[r] >> k);
     const rice_words first_lengths = (rice_words)lengths & UINT32_MAX;
     const rice_words words = ((rice_words)codes & UINT32_MAX) | (rice_words)codes >> 32 << first_lengths;
     const rice_words word_lengths = first_lengths + ((rice_words)lengths >> 32);
