@@ -2,9 +2,11 @@
 add_executable(bench_bare_exchange bench/bare_exchange.c)
 target_link_libraries(bench_bare_exchange PRIVATE chorale_flags)
 
-# bits.py runs this program.
+# bits.py runs these two programs.
 add_executable(bench_sum_error bench/sum_error.c)
 target_link_libraries(bench_sum_error PRIVATE chorale_flags chorale_comm)
+add_executable(bench_coder_speed bench/coder_speed.c)
+target_link_libraries(bench_coder_speed PRIVATE chorale_flags chorale_algos)
 
 add_executable(write_layers bench/write_layers.c)
 target_link_libraries(write_layers PRIVATE chorale_flags chorale_nn)

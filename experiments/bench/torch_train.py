@@ -3,14 +3,14 @@
 
     torch_train.py --recipe=FILE [--data=FOLDER] [--seed=1] [--epochs=N] [--threads=1]
     torch_train.py --speed [--image-size=64] [--batch=16] [--workers=1] [--threads=1] [--steps=12] [--skip=2]
-                   [--channels-last] [--device=cpu|cuda] [--compile] [--autocast]
+                   [--channels-last] [--device=cpu|cuda] [--compile] [--autocast] [--fp16-hook]
     torch_train.py --ceilings
 
 --recipe trains cnn or resnet18 by a chorale recipe and prints the test set's top-1 as JSON. The data set is Fashion-MNIST
 or a folder of WebDataset shards. tests/nn/test_torchvision.c compares the losses of its steps with ours.
 
 --speed times ResNet-50 on one prepared batch and prints images/s of all workers as CSV. The CPU uses f32, fused SGD
-(foreach before torch 2.4) and DistributedDataParallel over gloo.
+(foreach before torch 2.4) and DistributedDataParallel over gloo. --fp16-hook makes that send its gradients as f16.
 A GPU uses bf16 autocast, cudnn.benchmark and fused SGD. --autocast makes the CPU use bf16 too.
 
 --ceilings prints the GPU's TFLOP/s in bf16 products of 8192 x 8192 matrices, and the GB/s read and written by a copy.
@@ -222,6 +222,9 @@ def speed(options):
         group["lr"] = 0.01
     if options.workers > 1:
         model = join_workers(model, options.threads)
+        if options.fp16_hook:
+            from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import fp16_compress_hook
+            model.register_comm_hook(None, fp16_compress_hook)
     if options.compile:
         model = torch.compile(model)
 
@@ -258,6 +261,7 @@ def main():
         group.add_argument(f"--{name}", action="store_true")
     for name, default in {"seed": 1, "threads": 1, "image-size": 64, "batch": 16, "steps": 12, "skip": 2, "workers": 1}.items():
         parser.add_argument(f"--{name}", type=int, default=default)
+    parser.add_argument("--fp16-hook", action="store_true")
     parser.add_argument("--data")
     parser.add_argument("--epochs", type=float)
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Studies gradients with a few bits per value, in three parts.
+"""Studies gradients with a few bits per value, in five parts.
 
 `error` measures the error of an allreduce of real gradients, from two pretrained models that it
 downloads. `efficiency` simulates ResNet-50 on 128 GPUs. `transformer` trains a small transformer
-with each wire format and with its rivals, which takes hours.
+with each wire format and with its rivals, which takes up to two hours. `speed` times the coders,
+and `sockets` times chorale train and a DDP script on emulated hosts.
 five_ways.py --stage=bits trains ResNet-50."""
 
 from __future__ import annotations
@@ -16,22 +17,31 @@ from harness.recordable import Recordable
 from chorale.lab.options import Option, choice
 from chorale.lab.tables import Row, Rows
 from chorale.plots import canvas
-from few_bits import efficiency, error, transformer
+from few_bits import efficiency, error, sockets, speed, transformer
 
-PARTS: dict[str, Any] = {"error": error, "efficiency": efficiency, "transformer": transformer}
+PARTS: dict[str, Any] = {
+    "error": error,
+    "efficiency": efficiency,
+    "transformer": transformer,
+    "speed": speed,
+    "sockets": sockets,
+}
 PICTURE = "bits.png"
 
 
 class Bits(Recordable):
-    kind = "Simulated"
-    timed = False
     options = (Option("part", "error", "the part to run", choice(*PARTS)), peers.PYTHON)
 
     @property
     def section(self) -> str:
         return str(PARTS[self.args.part].SECTION)
 
+    @classmethod
+    def kind_of(cls, rows: Rows) -> str:
+        return str(PARTS[rows[0]["part"]].KIND)
+
     def prepare(self) -> None:
+        self.timed = PARTS[self.args.part].KIND != "Simulated"
         if self.args.record and self.args.part == "error":
             canvas.import_pyplot()  # Without matplotlib, fail before the work.
             self.pictures = {PICTURE: f"plots/{PICTURE}"}

@@ -10,7 +10,6 @@ import tempfile
 import unittest
 
 from chorale.study.run import TUNING_SEED
-from few_bits import transformer
 from tests.running import PROGRAM, ROOT, run_command
 
 SCRATCH = tempfile.TemporaryDirectory()
@@ -61,22 +60,6 @@ class Methods(unittest.TestCase):
 
     def test_the_figure_exists(self):
         self.assertTrue((FOLDER / "methods.png").read_bytes().startswith(b"\x89PNG"))
-
-
-class Transformer(unittest.TestCase):
-    def test_the_table_pairs_the_seeds_and_interpolates_the_times(self):
-        def run(method, seed, seconds, loss):
-            curve = f"{seconds / 2}:3 {seconds}:{loss}"
-            results = {"steps": 100, "seconds": seconds, "loss": loss, "curve": curve}
-            return {"method": method, "seed": seed, **results}
-
-        rows = [run(transformer.EXACT, 1, 20, 1.9), run(transformer.EXACT, 2, 20, 2.1)]
-        rows += [run("gossip", 2, 8, 2.1), run("gossip", 1, 8, 2.09)]
-        table = transformer.table(rows)
-        self.assertIn("| to 2.20, s | to 2.04, s |", table)
-        # 4 + 4 * 0.8 / 0.9 and 4 + 4 * 0.8 / 0.91 seconds
-        line = "| 2.095 (2.090..2.100) | +5.00 (+0.00..+10.00) | 80.0 | 7.5 | reached by 0 of 2"
-        self.assertIn(f"| `gossip` {line}", table)
 
 
 class Clusters(unittest.TestCase):

@@ -8,3 +8,5 @@ for workers in 1 2; do
     shows '^[0-9.]*[1-9]' "$python" "$root/experiments/bench/torch_train.py" --speed --image-size=32 --batch=2 \
         --steps=2 --skip=1 --workers=$workers
 done
+shows '^[0-9.]*[1-9]' "$python" "$root/experiments/bench/torch_train.py" --speed --image-size=32 --batch=2 \
+    --steps=2 --skip=1 --workers=2 --fp16-hook

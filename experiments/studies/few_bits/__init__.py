@@ -1,1 +1,1 @@
-"""The parts of bits.py. Each has the SECTION of its table, cases(), measure() and table()."""
+"""The parts of bits.py. Each has its table's SECTION and KIND, cases(), measure() and table()."""

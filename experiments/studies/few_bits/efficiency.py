@@ -8,6 +8,7 @@ from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, groups, markdown
 
 SECTION = "few-bits"
+KIND = "Simulated"
 BATCHES = {"p100-fp32": 32, "a100-amp": 256}  # by profile
 WIRES = ("f16", "quantized:bits=4", "quantized:bits=3")
 PLATFORM = "ethernet-1g"

@@ -16,6 +16,7 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 from chorale.plots import canvas
 
 SECTION = "bits"
+KIND = "Simulated"
 GRADIENTS = EXPERIMENTS / "bench/torch_gradients.py"
 
 
@@ -113,8 +114,7 @@ def draw(rows: Rows) -> Any:
     return figure
 
 
-def gradients(study: Experiment, model: str) -> pathlib.Path:
-    rows = max(MODELS[model].workers)
+def gradients(study: Experiment, model: str, rows: int) -> pathlib.Path:
     file = study.out / f"{model}-{rows}.f32"
     if not file.exists():
         study.output(study.python("torch", MODELS[model].package), GRADIENTS, model, rows, file)
@@ -132,7 +132,8 @@ def cases() -> Iterator[Row]:
 
 def measure(study: Experiment, model: str, method: str, workers: int, nodes: str) -> Iterator[Row]:
     program = study.program.parent / "experiments/bench_sum_error"
-    words = [program, gradients(study, model), max(MODELS[model].workers), nodes, method]
+    rows = max(MODELS[model].workers)
+    words = [program, gradients(study, model, rows), rows, nodes, method]
     for wire in WIRES:
         yield {"wire": wire, **json.loads(study.output(*words, wire))}
 

@@ -20,6 +20,7 @@ from chorale.lab.experiment import Experiment
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 SECTION = "transformer-bits"
+KIND = "Simulated"
 SCRIPT = EXPERIMENTS / "bench/torch_transformer.py"
 WORKERS = 16
 STEPS = 500

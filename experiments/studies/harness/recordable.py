@@ -25,6 +25,11 @@ class Recordable(Experiment):
     # Maps an image in the output folder to the path in the repository to which --record copies it.
     pictures: dict[str, str] = {}
 
+    @classmethod
+    def kind_of(cls, rows: Rows) -> str:
+        """Override this if the experiment's sections differ in their kind."""
+        return cls.kind
+
     @staticmethod
     def highlight(rows: Rows) -> str:
         """Return one sentence for the README's short list of results, without its full stop."""

@@ -91,7 +91,7 @@ def _link(recording: Recording) -> str:
 def _origin(recording: Recording) -> str:
     """Name the script and the processor. The linked file has the command, date and commit."""
     row = recording.rows[0]
-    kind = recording.made_by.kind
+    kind = recording.made_by.kind_of(recording.rows)
     processor = re.sub(r"family \d+, model \d+, |, \d+ GiB, Linux \S+", "", row["machine"] or "")
     place = "" if kind == "Simulated" else f" on {processor}"
     file = os.path.relpath(FOLDER / f"{recording.name}.csv", recording.page.parent)
@@ -105,7 +105,7 @@ def _body(recording: Recording) -> str:
 
 def _kind_text(recording: Recording) -> str:
     """Return a text such as "simulated" or "measured on 2 CPU cores"."""
-    kind = recording.made_by.kind
+    kind = recording.made_by.kind_of(recording.rows)
     cores = re.search(r"(\d+) (cores?)\b", recording.rows[0]["machine"])
     if kind == "Simulated" or not cores:
         return str(kind.lower())
