@@ -224,6 +224,12 @@ class RecordedClaims(unittest.TestCase):
             }
             self.assertGreater(times[half], 3 * times[few])
 
+    def test_3_bits_cost_two_seeds_less_than_half_a_point(self):
+        few = column(self.rows, "top1", purpose="bits", allreduce=script.bits.METHODS[1])
+        losses = [exact - ours for exact, ours in zip(self.values("ring", "top1"), few)]
+        self.assertEqual([loss > 0 for loss in losses], [False, True, True])
+        self.assertLess(max(losses), 0.005)
+
     def test_the_first_figure_shows_the_recorded_values(self):
         simulations = recorded.rows_of("ranking")
         speeds, accuracies = (

@@ -89,7 +89,7 @@ class Tables(unittest.TestCase):
                 "chorale ÷ fastest other": "0.50",
             },
         )
-        self.assertIn("median of 3 repetitions", text)
+        self.assertIn("median and range of 3 repetitions", text)
 
     def test_both_memories_beside_the_best_peer(self):
         cells = self.cells(

@@ -23,7 +23,7 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 SECTION = "bits-sockets"
 KIND = "Emulated"
-# By trainer. The simulator assumes a core for each worker, so its check needs the slower links.
+# By trainer. The simulator assumes a core for each worker, so its check has the slower links.
 MBIT_PER_S = {"chorale": 50, "ddp": 100}
 NETWORK = emulated.Namespaces(MBIT_PER_S["chorale"] * 1e6, per_host=1)
 HOSTS = (2, 4)
@@ -121,9 +121,10 @@ def table(rows: Rows) -> str:
             steps = [spread(column(own, "step_ms", wire=wire), ".0f") for wire in BITS]
             case = [TITLES[trainer], hosts, own[0]["mbit_per_s"]]
             lines.append([*case, *steps, spread(speedups(own), ".2f")])
+    errors = prediction_errors(rows)
     legend = (
-        f"{spread_legend(max(column(rows, 'round')))} The simulator predicts the steps of "
-        f"`chorale train` within {max(map(abs, prediction_errors(rows))):.1f} %."
+        f"{spread_legend(max(column(rows, 'round')))} For `chorale train`, the simulator's error "
+        f"is {min(errors):+.0f} to {max(errors):+.0f} %."
     )
     head = ["trainer", "hosts", "link, Mbit/s", "f16 step, ms", "4-bit step, ms", "speedup"]
     return f"{legend}\n\n{markdown(head, lines)}"

@@ -27,7 +27,7 @@ STEPS = 500
 SEEDS = (1, 2, 3)
 FIRST_RATE = 0.008
 LOSS = "log_held_out_loss"  # a column of chorale.simulate
-TARGET_PERCENT = 5  # above the final loss of the exact allreduce
+TARGET_PERCENTS = (15, 5)  # above the final loss of the exact allreduce
 
 # The model is so small that a real network's latency would dominate its steps. So the clock runs
 # a hundred times slower: per parameter, this pass takes a hundred times as long as that of
@@ -126,9 +126,18 @@ def _mean_and_range(values: list[float], form: str) -> str:
     return stats.with_range(fmean(values), min(values), max(values), form)
 
 
-def _time_cell(runs: Rows, target: float, platform: str) -> str:
-    seconds = fmean(steps_to(run, target) * run[_step_column(platform)] for run in runs)
-    return f"{seconds:.0f}" if math.isfinite(seconds) else "-"
+def targets_of(exact: Rows) -> list[float]:
+    return [fmean(column(exact, "loss")) * (1 + percent / 100) for percent in TARGET_PERCENTS]
+
+
+def seconds_to(runs: Rows, target: float, platform: str) -> float:
+    """Return the mean over the seeds, which is infinite unless all of them reach the target."""
+    return fmean(steps_to(run, target) * run[_step_column(platform)] for run in runs)
+
+
+def _time_cell(runs: Rows, targets: list[float], platform: str) -> str:
+    times = [seconds_to(runs, target, platform) for target in targets]
+    return ", ".join(f"{seconds:.0f}" if math.isfinite(seconds) else "never" for seconds in times)
 
 
 def _difference_cell(runs: Rows, exact: Rows) -> str:
@@ -143,18 +152,17 @@ def _difference_cell(runs: Rows, exact: Rows) -> str:
 def table(rows: Rows) -> str:
     finals = where(rows, purpose="final")
     exact = where(finals, method=EXACT)
-    target = fmean(column(exact, "loss")) * (1 + TARGET_PERCENT / 100)
     lines = []
     for method, runs in groups(finals, "method").items():
         name = method.replace(f"{EXACT} ", "")
         loss = _mean_and_range(column(runs, "loss"), ".3f")
-        times = [_time_cell(runs, target, platform) for platform in PLATFORMS]
+        times = [_time_cell(runs, targets_of(exact), platform) for platform in PLATFORMS]
         lines.append([f"`{name}`", loss, _difference_cell(runs, exact), *times])
     legend = (
-        f"The loss is that on held-out text after {exact[0]['steps']} steps, in nats per byte, as "
-        f"the mean and range of {len(exact)} seeds. The differences from `{EXACT}` are paired by "
-        f"seed. The last columns have the seconds until the loss is {TARGET_PERCENT} % above that "
-        "method's final one, or a dash if a seed never gets there."
+        f"The table shows the held-out loss after {exact[0]['steps']} steps, as the mean and range "
+        f"of {len(exact)} seeds, and its paired difference from the exact allreduce. The last "
+        f"columns have the seconds until the loss is within {TARGET_PERCENTS[0]} % and within "
+        f"{TARGET_PERCENTS[1]} % of the exact allreduce's final loss."
     )
     head = ["method", "loss", "difference, %", *PLATFORMS]
     return f"{legend}\n\n{markdown(head, lines)}"

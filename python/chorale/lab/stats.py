@@ -38,10 +38,7 @@ def spread(values: Sequence[float], form: str = "") -> str:
 
 def spread_legend(repetitions: int) -> str:
     """Return the sentence that explains the cells of spread() to a table's reader."""
-    return (
-        f"Each value is the median of {plural(repetitions, 'repetition')}, "
-        "with the smallest and largest in parentheses."
-    )
+    return f"Each cell has the median and range of {plural(repetitions, 'repetition')}."
 
 
 def errors(pairs: Iterable[tuple[float, float]]) -> tuple[str, str]:
