@@ -195,7 +195,7 @@ def kills_table(rows: Rows) -> str:
     return (
         f"Every {KILL_EVERY_S} s, another of the {SITES} sites gets SIGKILL and is restarted at "
         f"once. Each value describes the {KILL_EVERY_S} s after a kill, as the median of "
-        f"{len(groups(rows, 'victim'))} kills with the smallest and largest in parentheses. "
+        f"{len(groups(rows, 'victim'))} kills with their range. "
         f"{SETTING} torchft {rows[-1]['torchft']} has heartbeat and join timeouts of "
         f"{' ms, or of '.join(timeouts)} ms.\n\n{markdown(head, lines)}"
     )

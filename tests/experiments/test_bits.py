@@ -27,7 +27,8 @@ class Transformer(unittest.TestCase):
         # Gossip reaches 2.3 after 50 + 50 * 0.7 / 0.9 and 50 + 50 * 0.7 / 1.8 steps, and it reaches
         # 2.1 after 100 and 50 + 50 * 0.9 / 1.8 steps.
         self.assertIn("`gossip` | 1.650 (1.200..2.100) | -18.42 (-36.84..+0.00) | 79, 88 |", table)
-        self.assertIn("`late` | 2.075 (1.900..2.250) | +3.57 (+0.00..+7.14) | 91, never |", table)
+        # The late seeds reach 2.3 after 50 + 50 * 0.7 / 1.1 and 50 + 50 * 0.7 / 0.75 steps.
+        self.assertIn("`late` | 2.075 (1.900..2.250) | +3.57 (+0.00..+7.14) | 89, never |", table)
 
     def test_the_search_ends_with_worse_rates_on_both_sides(self):
         for doublings in range(-3, 4):

@@ -149,7 +149,7 @@ def framed(rows: Rows, tables: str) -> str:
     rounds = {row["round"] for row in rows if row["round"]}
     text = (
         f"The compared versions are {'; '.join(versions)}. {stats.spread_legend(len(rounds))} "
-        f"The systems take turns within each repetition.\n\n{tables}"
+        f"The systems take turns.\n\n{tables}"
     )
     unusable = dict.fromkeys(_describe_unusable(row) for row in rows if row["reason"])
     if unusable:

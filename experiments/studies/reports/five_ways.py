@@ -209,7 +209,7 @@ def _time_table(rows: Rows) -> str:
         head += [f"to {100 * target:g} %, s" for target in TARGETS]
     legend = (
         "The next table shows the simulated time until the test accuracy first reaches a target, "
-        "as the mean over the seeds with the smallest and largest in parentheses. A method uses "
+        "as the mean and range of the seeds. A method uses "
         f"`--overlap=forward --bucket={FORWARD_BUCKET}` where that shortens its step by at least "
         "1 %. Double buffering and delayed averaging are timed with `inner=hierarchical`."
     )

@@ -71,7 +71,7 @@ def table(rows: Rows) -> str:
         lines.append([*cells, "", *("" for _ in report.TARGETS)])
     legend = (
         f"The next table compares wire formats on {NODES} nodes, at 1 Gbit/s per node. The "
-        "differences from the exact allreduce are paired by seed, with the smallest and largest in "
+        "differences from the exact allreduce are paired by seed, and have their range in "
         "parentheses. At 32 pixels, f32 and f16 share the trainings of `ring`."
     )
     targets = [f"time to {100 * target:g} %, s" for target in report.TARGETS]
