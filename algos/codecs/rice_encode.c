@@ -372,7 +372,7 @@ RICE_INLINE void write_unary(const rice_bits symbols[RICE_ROWS], int k, struct w
     rice_bits lengths = {0}, codes = {0};
     for (int r = RICE_ROWS - 1; r >= 0; r--) {
         const rice_bits zeros = symbols[r] >> k;
-        codes = (codes + codes + 1) << zeros % LANE_BITS;
+        codes = (codes + codes + 1) << (zeros % LANE_BITS);
         lengths += zeros;
     }
     lengths += RICE_ROWS;

@@ -268,6 +268,8 @@ def main():
     options = parser.parse_args()
     if min(options.image_size, options.batch, options.threads, options.workers) < 1 or not 0 <= options.skip < options.steps:
         parser.error("numbers must be positive, and --skip below --steps")
+    if options.fp16_hook and not (options.speed and options.workers > 1):
+        parser.error("--fp16-hook needs --speed and several --workers")
     if (options.device == "cuda" or options.ceilings) and not torch.cuda.is_available():
         sys.exit("torch_train.py: this PyTorch sees no GPU: use a CUDA build on a machine with one")
     if options.speed and options.workers > 1 and "RANK" not in os.environ:

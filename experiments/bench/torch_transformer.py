@@ -31,37 +31,36 @@ WARMUP_SHARE = 0.1
 def attention_bias() -> torch.Tensor:
     """Return a causal mask that also lowers the scores in proportion to the distance.
 
-    This is ALiBi (Press et al., arXiv:2108.12409). It replaces learned positions, which a short
-    training would first have to find."""
+    This is ALiBi (Press et al., arXiv:2108.12409). It replaces learned positions."""
     distance = torch.arange(CONTEXT)[:, None] - torch.arange(CONTEXT)
     slopes = 0.5 ** torch.arange(HEADS).view(1, HEADS, 1, 1)
     return (-slopes * distance).masked_fill(distance < 0, -math.inf)
 
 
 class Layer(nn.Module):
-    """It starts as the identity and normalizes queries and keys, so that the seeds agree better."""
+    """A pre-norm layer that starts as the identity, and normalizes its queries and keys."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.into_heads = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 3 * WIDTH, False))
-        self.from_heads = nn.Linear(WIDTH, WIDTH, False)
-        self.perceptron = nn.Sequential(
+        self.qkv = nn.Sequential(nn.LayerNorm(WIDTH), nn.Linear(WIDTH, 3 * WIDTH, bias=False))
+        self.projection = nn.Linear(WIDTH, WIDTH, bias=False)
+        self.mlp = nn.Sequential(
             nn.LayerNorm(WIDTH),
-            nn.Linear(WIDTH, 4 * WIDTH, False),
+            nn.Linear(WIDTH, 4 * WIDTH, bias=False),
             nn.ReLU(),
-            nn.Linear(4 * WIDTH, WIDTH, False),
+            nn.Linear(4 * WIDTH, WIDTH, bias=False),
         )
         self.bias = attention_bias()
-        nn.init.zeros_(self.from_heads.weight)
-        nn.init.zeros_(self.perceptron[-1].weight)
+        nn.init.zeros_(self.projection.weight)
+        nn.init.zeros_(self.mlp[-1].weight)
 
     def forward(self, hidden: torch.Tensor) -> torch.Tensor:
-        heads = self.into_heads(hidden).unflatten(2, (3, HEADS, -1))
+        heads = self.qkv(hidden).unflatten(2, (3, HEADS, -1))
         query, key, value = heads.permute(2, 0, 3, 1, 4)
         query, key = (functional.layer_norm(each, each.shape[-1:]) for each in (query, key))
         attended = functional.scaled_dot_product_attention(query, key, value, self.bias)
-        hidden = hidden + self.from_heads(attended.transpose(1, 2).flatten(2))
-        return hidden + self.perceptron(hidden)
+        hidden = hidden + self.projection(attended.transpose(1, 2).flatten(2))
+        return hidden + self.mlp(hidden)
 
 
 class Transformer(nn.Module):
@@ -116,7 +115,9 @@ def main() -> None:
 
     def lr_factor(step: int) -> float:
         warmup = float(WARMUP_SHARE * args.steps)
-        return min((step + 1) / warmup, float(args.steps - step) / (args.steps - warmup))
+        rising = (step + 1) / warmup
+        falling = float(args.steps - step) / (args.steps - warmup)
+        return min(rising, falling)
 
     dist.init_process_group("gloo")
     text, held_out = read_texts()

@@ -28,7 +28,7 @@ class Transformer(unittest.TestCase):
         # 2.1 after 100 and 50 + 50 * 0.9 / 1.8 steps.
         self.assertIn("`gossip` | 1.650 (1.200..2.100) | -18.42 (-36.84..+0.00) | 79, 88 |", table)
         # The late seeds reach 2.3 after 50 + 50 * 0.7 / 1.1 and 50 + 50 * 0.7 / 0.75 steps.
-        self.assertIn("`late` | 2.075 (1.900..2.250) | +3.57 (+0.00..+7.14) | 89, never |", table)
+        self.assertIn("`late` | 2.075 (1.900..2.250) | +3.57 (+0.00..+7.14) | 89, unmet |", table)
 
     def test_the_search_ends_with_worse_rates_on_both_sides(self):
         for doublings in range(-3, 4):
@@ -62,6 +62,16 @@ class RecordedClaims(unittest.TestCase):
                 winners.append(min(times, key=times.get))
         fewest = f"{transformer.EXACT} --wire=quantized:bits=2.5"
         self.assertEqual(winners, [transformer.POWER_SGD, *[fewest] * 5])
+
+    def test_only_rank_4_on_the_slowest_link_stops_before_the_winner_arrives(self):
+        target = min(transformer.targets_of(self.exact))
+        cut_short = []
+        for platform in transformer.PLATFORMS:
+            times = [transformer.seconds_to(own, target, platform) for own in self.finals.values()]
+            for method, (run, *_) in self.finals.items():
+                if run["steps"] * run[f"step_s_at_{platform}"] < min(times):
+                    cut_short.append((method, platform))
+        self.assertEqual(cut_short, [(transformer.POWER_SGD, "1Mbit/s")])
 
 
 class Sockets(unittest.TestCase):

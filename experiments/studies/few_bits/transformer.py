@@ -137,7 +137,7 @@ def seconds_to(runs: Rows, target: float, platform: str) -> float:
 
 def _time_cell(runs: Rows, targets: list[float], platform: str) -> str:
     times = [seconds_to(runs, target, platform) for target in targets]
-    return ", ".join(f"{seconds:.0f}" if math.isfinite(seconds) else "never" for seconds in times)
+    return ", ".join(f"{seconds:.0f}" if math.isfinite(seconds) else "unmet" for seconds in times)
 
 
 def _difference_cell(runs: Rows, exact: Rows) -> str:
