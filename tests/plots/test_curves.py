@@ -3,6 +3,7 @@
 import csv
 import os
 import pathlib
+import sys
 from unittest import mock
 
 from chorale import plot
@@ -222,3 +223,9 @@ class Curves(Folder):
             code, _, err = call(plot.main, *words)
             self.assertEqual((code, err.count("\n")), (1, 1), err)
             self.assertIn(expected, err)
+
+    def test_a_python_without_numpy_gets_the_command_that_installs_it(self):
+        with mock.patch.dict(sys.modules, numpy=None, matplotlib=None):
+            code, _, err = call(plot.main, self.simulated("a.csv", "t.py", 12))
+        self.assertEqual((code, err.count("\n")), (1, 1), err)
+        self.assertIn("-m pip install --upgrade matplotlib", err)

@@ -250,6 +250,7 @@ def figure(
     wording: Wording | None = None,
 ) -> Any:
     """Draw one chart per panel. `x` is a key of AXES, and `log` is "", "x", "y" or "xy"."""
+    pyplot = canvas.import_pyplot()  # Its message also covers numpy, which the lines need.
     panels = merged(with_models_in_legends(traces))
     styles = _styles_of_panels(panels)
     quantities = dict.fromkeys(_with_unit(panel.quantity) for panel in panels)
@@ -276,7 +277,7 @@ def figure(
     subtitle = _shared_settings(traces)
     if shared:
         subtitle += f" Unless a curve's name says otherwise, {', '.join(shared)}."
-    page = Page(canvas.import_pyplot(), width, wording)
+    page = Page(pyplot, width, wording)
     top = page.heading(f"Training by method: {', '.join(quantities)}", subtitle)
     top = page.keys(MARGIN, top, page.inner, [(style, label) for label, style in styles.items()])
     columns = 3 if len(charts) % 3 == 0 else 2
