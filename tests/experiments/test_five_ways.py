@@ -350,9 +350,10 @@ class Trainings(unittest.TestCase):
         large = column(rows, "options", purpose="bits-64")
         self.assertEqual(["--image-size=20" in options for options in large], [True] * 2)
         points = 100 * (fmean(column(runs, "top1")) - fmean(column(exact, "top1")))
-        self.assertRegex(
-            FiveWays.table(rows), rf"bits=4` \| 32 \| 2 \| [^|]* \| .{abs(points):.2f} "
-        )
+        table = FiveWays.table(rows)
+        self.assertRegex(table, rf"bits=4` \| 2 \| [^|]* \| .{abs(points):.2f} ")
+        first, second = (100 * top1 for top1 in column(rows, "top1", purpose="bits-64"))
+        self.assertIn(f"{first:.2f} % with the exact allreduce, and {second:.2f} % with 3", table)
         mean = 100 * fmean(column(runs, "top1"))
         self.assertIn(f"4-bit gradients, the accuracy is {mean:.1f} %", FiveWays.highlight(rows))
         (chart,) = [axes for axes in bits.figure(rows).axes if axes.collections]

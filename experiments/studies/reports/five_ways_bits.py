@@ -53,9 +53,15 @@ def _difference_cell(runs: Rows, exact: Rows) -> str:
     return f"{fmean(points):+.2f}{extremes}"
 
 
-def _accuracy_cells(method: str, pixels: int, runs: Rows, exact: Rows) -> list[Any]:
-    accuracy = report.accuracy_cell(runs)
-    return [f"`{method}`", pixels, len(runs), accuracy, _difference_cell(runs, exact)]
+def _large_images(rows: Rows) -> str:
+    """Return a paragraph on the pair with large images, or "" unless both have ended."""
+    exact, few = (where(rows, purpose="bits-64", allreduce=method) for method in LARGE_METHODS)
+    if not exact or not few:
+        return ""
+    return (
+        f"\nAt {LARGE_PIXELS} pixels, one seed gives {report.accuracy_cell(exact)} % with the "
+        f"exact allreduce, and {report.accuracy_cell(few)} % with 3 bits.\n"
+    )
 
 
 def table(rows: Rows) -> str:
@@ -63,20 +69,17 @@ def table(rows: Rows) -> str:
     for method, runs in _runs(rows).items():
         step_s = _step_s(rows, method)
         times = [report.time_cell(runs, step_s, target) for target in report.TARGETS]
-        cells = _accuracy_cells(method, 32, runs, report.finals(rows, allreduce="ring"))
+        difference = _difference_cell(runs, report.finals(rows, allreduce="ring"))
+        cells = [f"`{method}`", len(runs), report.accuracy_cell(runs), difference]
         lines.append([*cells, f"{1000 * step_s:.0f}", *times])
-    large = where(rows, purpose="bits-64")
-    for method, runs in groups(large, "allreduce").items():
-        cells = _accuracy_cells(method, LARGE_PIXELS, runs, where(large, allreduce=EXACT))
-        lines.append([*cells, "", *("" for _ in report.TARGETS)])
     legend = (
         f"The next table compares wire formats on {NODES} nodes, at 1 Gbit/s per node. The "
         "differences from the exact allreduce are paired by seed, and have their range in "
-        "parentheses. At 32 pixels, f32 and f16 share the trainings of `ring`."
+        "parentheses. f32 and f16 share the trainings of `ring`."
     )
     targets = [f"time to {100 * target:g} %, s" for target in report.TARGETS]
-    head = ["method", "pixels", "seeds", "top-1 accuracy, %", "difference", "step, ms", *targets]
-    return f"{legend}\n\n{markdown(head, lines)}"
+    head = ["method", "seeds", "top-1 accuracy, %", "difference", "step, ms", *targets]
+    return f"{legend}\n\n{markdown(head, lines)}{_large_images(rows)}"
 
 
 def highlight(rows: Rows) -> str:
