@@ -87,5 +87,6 @@ class Sockets(unittest.TestCase):
             )
         ]
         table = sockets.table(rows)
-        self.assertIn("| 3 | 50 | 1000 (800..1200) | 300 (200..400) | 4.00 (2.00..6.00) |", table)
+        self.assertIn("| 3 | 1000 (800..1200) | 300 (200..400) | 4.00 (2.00..6.00) |", table)
+        self.assertIn("The links have 50 Mbit/s.", table)
         self.assertIn("error is -5 to +2 %", table)

@@ -23,17 +23,19 @@ from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
 SECTION = "bits-sockets"
 KIND = "Emulated"
-# By trainer. The simulator assumes a core for each worker, so its check has the slower links.
-MBIT_PER_S = {"chorale": 50, "ddp": 100}
-NETWORK = emulated.Namespaces(MBIT_PER_S["chorale"] * 1e6, per_host=1)
+MBIT_PER_S = 100
+NETWORK = emulated.Namespaces(MBIT_PER_S * 1e6, per_host=1)
+# A prefix for each worker's command. The hosts would otherwise inherit this machine's congestion
+# control, and BBR leaves part of a link idle. CUBIC is the default of Linux.
+WITH_CUBIC = ("sh", "-c", 'ip route change 10.77.0.0/24 dev eth0 congctl cubic && exec "$@"', "sh")
 HOSTS = (2, 4)
 ROUNDS = 3
 BITS = {"f16": 16, "quantized": 4}  # by wire format
 TITLES = {"chorale": "`chorale train`", "ddp": "DDP script"}  # by trainer
 PARAMETERS = 23528522  # of ResNet-50 with 10 classes
 BATCH = 4
-UNTIMED_STEPS = 2
-SIZES = ("--image-size=32", f"--batch={BATCH}", "--threads=1", "--steps=4")
+UNTIMED_STEPS = 3  # TCP still widens its windows during these.
+SIZES = ("--image-size=32", f"--batch={BATCH}", "--threads=1", "--steps=8")
 TRAIN = ("train", "--model=resnet50", *SIZES, "--eval=never", "--checkpoint=never", "--json")
 EXCHANGE = ("--allreduce=auto", "--bucket=4M")
 
@@ -65,7 +67,8 @@ def _measure_chorale(study: Experiment, hosts: int, wire: str) -> Row:
     exchange = [*EXCHANGE, f"--wire={wire}"]
     with tempfile.TemporaryDirectory() as folder:
         words = [*TRAIN, *exchange, f"--timing-skip={UNTIMED_STEPS}", f"--out={folder}"]
-        summary = json.loads(study.output(*NETWORK.command(str(study.program), words, hosts)))
+        shell, *arguments = *WITH_CUBIC, str(study.program), *words
+        summary = json.loads(study.output(*NETWORK.command(shell, arguments, hosts)))
     nominal_bytes = 2 * (hosts - 1) / hosts * PARAMETERS * BITS[wire] / 8
     return {
         "step_ms": round(summary["step_ms"], 1),
@@ -83,7 +86,7 @@ def _measure_ddp(study: Experiment, hosts: int, wire: str) -> Row:
     else:
         words = ["-m", "chorale.launch", "--allreduce=auto", f"--wire={wire}", *script]
     text = study.output(
-        *(emulated.HOSTS_SCRIPT, "once", hosts, f"--rate={MBIT_PER_S['ddp']}mbit", "--"),
+        *(emulated.HOSTS_SCRIPT, "once", hosts, f"--rate={MBIT_PER_S}mbit", "--", *WITH_CUBIC),
         study.python("torch", "torchvision"),
         *words,
         **peers.KEEP_FREED_MEMORY,
@@ -96,7 +99,7 @@ def _measure_ddp(study: Experiment, hosts: int, wire: str) -> Row:
 
 def measure(study: Experiment, round: int, trainer: str, hosts: int, wire: str) -> Row:
     measure_trainer = _measure_chorale if trainer == "chorale" else _measure_ddp
-    return {"mbit_per_s": MBIT_PER_S[trainer], **measure_trainer(study, hosts, wire)}
+    return {"mbit_per_s": MBIT_PER_S, **measure_trainer(study, hosts, wire)}
 
 
 def speedups(rows: Rows) -> list[float]:
@@ -119,12 +122,12 @@ def table(rows: Rows) -> str:
     for trainer, runs in groups(rows, "trainer").items():
         for hosts, own in groups(runs, "hosts").items():
             steps = [spread(column(own, "step_ms", wire=wire), ".0f") for wire in BITS]
-            case = [TITLES[trainer], hosts, own[0]["mbit_per_s"]]
-            lines.append([*case, *steps, spread(speedups(own), ".2f")])
+            lines.append([TITLES[trainer], hosts, *steps, spread(speedups(own), ".2f")])
     errors = prediction_errors(rows)
     legend = (
+        f"The links have {rows[0]['mbit_per_s']} Mbit/s. "
         f"{spread_legend(max(column(rows, 'round')))} For `chorale train`, the simulator's error "
         f"is {min(errors):+.0f} to {max(errors):+.0f} %."
     )
-    head = ["trainer", "hosts", "link, Mbit/s", "f16 step, ms", "4-bit step, ms", "speedup"]
+    head = ["trainer", "hosts", "f16 step, ms", "4-bit step, ms", "speedup"]
     return f"{legend}\n\n{markdown(head, lines)}"
