@@ -230,6 +230,13 @@ class RecordedClaims(unittest.TestCase):
         self.assertEqual([loss > 0 for loss in losses], [False, True, True])
         self.assertLess(max(losses), 0.005)
 
+    def test_3_bits_also_cost_less_than_half_a_point_at_64_pixels(self):
+        (exact,), (few,) = (
+            column(self.rows, "top1", purpose="bits-64", allreduce=method)
+            for method in script.bits.LARGE_METHODS
+        )
+        self.assertLess(exact - few, 0.005)
+
     def test_the_first_figure_shows_the_recorded_values(self):
         simulations = recorded.rows_of("ranking")
         speeds, accuracies = (
