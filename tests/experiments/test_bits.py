@@ -75,7 +75,7 @@ class RecordedClaims(unittest.TestCase):
 
 
 class Sockets(unittest.TestCase):
-    def test_the_table_pairs_the_rounds_and_gives_the_range_of_errors(self):
+    def test_the_table_pairs_the_rounds_and_gives_the_largest_error(self):
         shared = {"trainer": "chorale", "hosts": 3, "mbit_per_s": 50}
         rows = [
             {**shared, "round": number, "wire": wire, "step_ms": ms, "predicted_ms": predicted}
@@ -89,4 +89,4 @@ class Sockets(unittest.TestCase):
         table = sockets.table(rows)
         self.assertIn("| 3 | 1000 (800..1200) | 300 (200..400) | 4.00 (2.00..6.00) |", table)
         self.assertIn("The links have 50 Mbit/s.", table)
-        self.assertIn("error is -5 to +2 %", table)
+        self.assertIn("error is at most 5.0 %", table)

@@ -127,7 +127,7 @@ def table(rows: Rows) -> str:
     legend = (
         f"The links have {rows[0]['mbit_per_s']} Mbit/s. "
         f"{spread_legend(max(column(rows, 'round')))} For `chorale train`, the simulator's error "
-        f"is {min(errors):+.0f} to {max(errors):+.0f} %."
+        f"is at most {max(map(abs, errors)):.1f} %."
     )
     head = ["trainer", "hosts", "f16 step, ms", "4-bit step, ms", "speedup"]
     return f"{legend}\n\n{markdown(head, lines)}"
