@@ -4,12 +4,14 @@ import contextlib
 import importlib
 import io
 import sys
+import time
 import unittest
 from unittest import mock
 
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from chorale import _patches
+from chorale._training.context import _board
 from chorale._training.patches import _dcp
 from tests.python.launchers import launched, simulated
 from tests.python.support import Job
@@ -58,9 +60,15 @@ class Patches(unittest.TestCase):
             self.assertEqual(unlisted, [])
 
     def test_a_missing_private_name_gets_one_line(self):
+        """Rank 1 stops later than rank 0, which hosts torch's store."""
+
         def work(rank, size):
             del DDP._get_ddp_logging_data
-            return loop(rank, size)
+            _board._ERROR_WAIT_S = 60
+            try:
+                return loop(rank, size)
+            finally:
+                time.sleep(0.5 * rank)
 
         lines = set(launched(2, work, "gossip", code=1).output.splitlines())
         self.assertEqual(len(lines), 1, lines)

@@ -19,6 +19,7 @@ from ... import _patches
 _ONE_WORKER = 1 << 47  # A sum counts its terms in the bits from this one on.
 _MOST_PENDING = 16  # Older comparisons are dropped, because some worker has never made them.
 _LAST_WAIT_S = 10
+_ERROR_WAIT_S = 1  # This is short, because workers in a collective stop only after rank 0.
 _SHORTEST_PAUSE_S = 0.005
 
 Receiver = Callable[[Sequence[bool]], None]  # learns for each number whether the workers differ
@@ -31,10 +32,10 @@ class _Comparison(NamedTuple):
     is_last: bool
 
 
-def _wait_until(condition: Callable[[], bool]) -> None:
+def _wait_until(condition: Callable[[], bool], most_s: float) -> None:
     """The pauses grow, because one store serves all workers."""
     began = time.monotonic()
-    while not condition() and time.monotonic() - began < _LAST_WAIT_S:
+    while not condition() and time.monotonic() - began < most_s:
         time.sleep(_SHORTEST_PAUSE_S + (time.monotonic() - began) / 10)
 
 
@@ -60,9 +61,21 @@ class Board:
         return self._add(f"{self._add('run', 0)}/{key}", amount)
 
     def first_error(self, own: str = "") -> str:
-        """Offer the text of an error. Return the first one that any worker has offered, or ""."""
+        """Offer the text of an error. Return the first one that any worker has offered, or "".
+
+        The caller must be about to stop.
+        """
         key = f"{self._add('run', 0)}/error"
-        return (self._call_store("compare_set", key, "", own) or b"").decode()
+        first = (self._call_store("compare_set", key, "", own) or b"").decode()
+        if first:
+            self._leave("stopped", _ERROR_WAIT_S)
+        return first
+
+    def _leave(self, key: str, most_s: float) -> None:
+        """Rank 0 waits for the others. It may host the store, whose end makes torch log a stack."""
+        if self.add(key, 1) and dist.get_rank() == 0:
+            workers = dist.get_world_size()
+            _wait_until(lambda: (self.add(key, 0) or workers) >= workers, most_s)
 
     def _add(self, key: str, amount: int) -> int | None:
         return self._call_store("add", key, amount)
@@ -113,10 +126,9 @@ class Board:
         return not has_store or not any(each.is_last for each in self._pending)
 
     def collect_last(self) -> None:
-        """Wait a little for the other workers' last offers. Rank 0 may host the store."""
-        _wait_until(self._has_collected_last)
-        if self._has_last_offer and self.add("readers", 1) and dist.get_rank() == 0:
-            workers = dist.get_world_size()
-            _wait_until(lambda: (self.add("readers", 0) or workers) >= workers)
+        """Wait a little for the other workers' last offers."""
+        _wait_until(self._has_collected_last, _LAST_WAIT_S)
+        if self._has_last_offer:
+            self._leave("readers", _LAST_WAIT_S)
         self._has_last_offer = False
         self._pending.clear()
