@@ -9,6 +9,7 @@ const TITLE_SCORE = 15;
 const SECTION_SCORE = 3; // for each doubling of a term's occurrences
 const WORDS_IN_HEADING = 5; // A word in a heading counts as this many in the text.
 const INSIDE_WORD_SHARE = 0.01; // of the score of a page that has "efa" only inside a word such as "default"
+const PARTIAL_SHARE = 0.25; // of the score of a section that lacks a word of the query
 
 // Returns the places where a word begins with the term.
 function placesOf(text, term) {
@@ -48,7 +49,9 @@ function improve(hit, terms) {
   const isPartOfName = kind === "index" && score < EXACT_ENTRY;
   const weight = weightOf(section, terms);
   if (weight === 0 && score < EXACT_ENTRY) return INSIDE_WORD_SHARE * score;
-  return (isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weight;
+  const hasEveryWord = terms.slice(1).every((stem) => occurrences(`${hit[1]} ${section.text}`, stem) > 0);
+  const share = hasEveryWord || score >= EXACT_ENTRY ? 1 : PARTIAL_SHARE;
+  return share * ((isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weight);
 }
 
 document.addEventListener("DOMContentLoaded", () => {
