@@ -9,7 +9,6 @@ const TITLE_SCORE = 15;
 const SECTION_SCORE = 3; // for each doubling of a term's occurrences
 const WORDS_IN_HEADING = 5; // A word in a heading counts as this many in the text.
 const INSIDE_WORD_SHARE = 0.01; // of the score of a page that has "efa" only inside a word such as "default"
-const PARTIAL_SHARE = 0.25; // of the score of a section that lacks a word of the query
 
 // Returns the places where a word begins with the term.
 function placesOf(text, term) {
@@ -25,6 +24,12 @@ function weightOf(section, terms) {
   return terms.reduce((sum, term) => sum + weigh(term), 0);
 }
 
+// Returns a factor that lowers the score of a section if it and its page's title lack words of the query.
+function coverageOf(section, title, [, ...stems]) {
+  const missing = stems.filter((stem) => occurrences(`${title} ${section.heading} ${section.text}`, stem) === 0);
+  return (1 - missing.length / Math.max(stems.length, 1)) ** 2;
+}
+
 function excerptOf(text, terms) {
   const found = terms.flatMap((term) => placesOf(text, term))[0] ?? 0;
   const start = text.lastIndexOf(" ", found - EXCERPT_BEFORE) + 1;
@@ -38,8 +43,9 @@ function excerptOf(text, terms) {
 function improve(hit, terms) {
   const [page, , anchor, , score, , kind] = hit;
   const sections = SECTIONS[page];
-  const heavier = (one, other) => (weightOf(other, terms) > weightOf(one, terms) ? other : one);
   const title = sections[0].heading;
+  const fitOf = (one) => coverageOf(one, title, terms) * weightOf(one, terms);
+  const heavier = (one, other) => (fitOf(other) > fitOf(one) ? other : one);
   const isInTitle = occurrences(title, terms[0]) > 0;
   const best = isInTitle ? sections[0] : sections.reduce(heavier);
   const section = sections.find((one) => `#${one.anchor}` === anchor) ?? best;
@@ -49,8 +55,7 @@ function improve(hit, terms) {
   const isPartOfName = kind === "index" && score < EXACT_ENTRY;
   const weight = weightOf(section, terms);
   if (weight === 0 && score < EXACT_ENTRY) return INSIDE_WORD_SHARE * score;
-  const hasEveryWord = terms.slice(1).every((stem) => occurrences(`${hit[1]} ${section.text}`, stem) > 0);
-  const share = hasEveryWord || score >= EXACT_ENTRY ? 1 : PARTIAL_SHARE;
+  const share = score < EXACT_ENTRY ? coverageOf(section, title, terms) : 1;
   return share * ((isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weight);
 }
 
