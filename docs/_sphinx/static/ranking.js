@@ -24,12 +24,6 @@ function weightOf(section, terms) {
   return terms.reduce((sum, term) => sum + weigh(term), 0);
 }
 
-// Returns a factor that lowers the score of a section if it and its page's title lack words of the query.
-function coverageOf(section, title, [, ...stems]) {
-  const missing = stems.filter((stem) => occurrences(`${title} ${section.heading} ${section.text}`, stem) === 0);
-  return (1 - missing.length / Math.max(stems.length, 1)) ** 2;
-}
-
 function excerptOf(text, terms) {
   const found = terms.flatMap((term) => placesOf(text, term))[0] ?? 0;
   const start = text.lastIndexOf(" ", found - EXCERPT_BEFORE) + 1;
@@ -43,9 +37,8 @@ function excerptOf(text, terms) {
 function improve(hit, terms) {
   const [page, , anchor, , score, , kind] = hit;
   const sections = SECTIONS[page];
+  const heavier = (one, other) => (weightOf(other, terms) > weightOf(one, terms) ? other : one);
   const title = sections[0].heading;
-  const fitOf = (one) => coverageOf(one, title, terms) * weightOf(one, terms);
-  const heavier = (one, other) => (fitOf(other) > fitOf(one) ? other : one);
   const isInTitle = occurrences(title, terms[0]) > 0;
   const best = isInTitle ? sections[0] : sections.reduce(heavier);
   const section = sections.find((one) => `#${one.anchor}` === anchor) ?? best;
@@ -55,8 +48,7 @@ function improve(hit, terms) {
   const isPartOfName = kind === "index" && score < EXACT_ENTRY;
   const weight = weightOf(section, terms);
   if (weight === 0 && score < EXACT_ENTRY) return INSIDE_WORD_SHARE * score;
-  const share = score < EXACT_ENTRY ? coverageOf(section, title, terms) : 1;
-  return share * ((isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weight);
+  return (isPartOfName ? 0 : score) + (isInTitle ? TITLE_SCORE : 0) + SECTION_SCORE * weight;
 }
 
 document.addEventListener("DOMContentLoaded", () => {
