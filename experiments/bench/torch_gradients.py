@@ -35,9 +35,8 @@ def resnet50() -> Task:
     def loss() -> torch.Tensor:
         chosen = torch.randint(len(images), (IMAGES,))
         batch = functional.interpolate(images[chosen], PIXELS, mode="bilinear")
-        with torch.autocast("cpu", torch.bfloat16):
-            logits = model(batch.contiguous(memory_format=torch.channels_last))
-        return functional.cross_entropy(logits.float(), labels[chosen])
+        logits = model(batch.contiguous(memory_format=torch.channels_last))
+        return functional.cross_entropy(logits, labels[chosen])
 
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01, momentum=0.9)
     for _ in range(WARMUP_STEPS):
