@@ -230,6 +230,13 @@ class RecordedClaims(unittest.TestCase):
         self.assertEqual([loss > 0 for loss in losses], [False, True, True])
         self.assertLess(max(losses), 0.005)
 
+    def test_fewer_than_3_bits_cost_no_seed_half_a_point(self):
+        few = where(self.rows, purpose="bits", allreduce=script.bits.METHODS[-1])
+        self.assertEqual(len(few), 2)
+        for run in few:
+            (exact,) = report.finals(self.rows, allreduce="ring", seed=run["seed"])
+            self.assertLess(exact["top1"] - run["top1"], 0.005)
+
     def test_3_bits_also_cost_less_than_half_a_point_at_64_pixels(self):
         (exact,), (few,) = (
             column(self.rows, "top1", purpose="bits-64", allreduce=method)
