@@ -1,5 +1,5 @@
 cmake_minimum_required(VERSION 4.4)
-project(chorale VERSION 0.9.0 LANGUAGES C DESCRIPTION "Gossip and allreduce research testbed")
+project(chorale VERSION 0.10.0 LANGUAGES C DESCRIPTION "Gossip and allreduce research testbed")
 
 set(CMAKE_C_STANDARD 23)
 set(CMAKE_C_STANDARD_REQUIRED ON)

@@ -325,7 +325,7 @@ chorale_test(torch-suite ${here}/system/torch.sh ${build} suite)
 chorale_test(installed ${here}/system/installed.sh)
 chorale_test(defects ${here}/defects.sh --first)
 chorale_test(defects.cuda ${here}/nn/cuda/defects.sh)
-foreach(release e98d41f 81d4c50 73ec0af fdafe462 8c2cca34 554d5339 045a2519 6059ec69)
+foreach(release e98d41f 81d4c50 73ec0af fdafe462 8c2cca34 554d5339 045a2519 6059ec69 91b192b6)
     chorale_test(releases.${release} ${here}/stored/resume_release.sh ${build} ${release})
 endforeach()
 

@@ -40,7 +40,7 @@ extern "C" {
 /* ---- version, errors and basic types ---- */
 
 /* The release of chorale that this header belongs to. */
-#define CHORALE_VERSION "0.9.0"
+#define CHORALE_VERSION "0.10.0"
 
 /* The result of a library call. Negative values are failures, and chorale_error() then explains the cause. */
 typedef enum {

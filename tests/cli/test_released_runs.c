@@ -79,8 +79,8 @@ static void expect_close(const json_t *ours, const json_t *theirs, const char *k
 
 struct released_run {
     const char *name;
-    const char *spec;   /* the meaning of its --allreduce, in today's spelling */
-    bool has_residuals; /* These are stored in the processor's order of weights, so the losses need the same order. */
+    const char *spec;   /* the method that its --allreduce resolves to, in today's spelling */
+    bool has_residuals; /* These, and pages, follow the processor's order of weights, so the losses need that order. */
 };
 
 static void expect_logs_agree(const struct released_run *run, size_t earlier, bool same_backend)
@@ -107,7 +107,8 @@ static void expect_resumes_after(const struct released_run *run, int data_rules,
     drop(resume_until(run->name, earlier + 5));
     json_t *ours = output_of(resume_until(run->name, earlier + 7));
     json_t *theirs = output_of(shell(0, "cat %s.expected/summary.json", run->name));
-    cr_expect_str_eq(string_of(ours, "allreduce"), run->spec);
+    const bool names_former_defaults = json_object_get(theirs, "resolved_method") == NULL;
+    cr_expect_str_eq(string_of(ours, "allreduce"), names_former_defaults ? run->spec : string_of(theirs, "allreduce"));
     cr_expect_str_eq(string_of(ours, "resolved_method"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
     cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
@@ -424,6 +425,29 @@ Test(released_runs, the_platforms_profile_schedule_and_weights_of_0_8_0_are_read
                             names[k]);
 }
 
+Test(released_runs, runs_of_0_9_0_are_read_whole_and_continue_as_in_that_release)
+{
+    static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
+                                               {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
+                                               {"double-buffered", "double-buffered:predict=local", false},
+                                               {"auto", "auto", false},
+                                               {"quantized", "ring", true}};
+    unpack("0.9.0");
+    drop(shell(0, "head -n 1 rhd/checkpoint-000000003 | grep -q '^chorale checkpoint 7,'"));
+    expect_header_read_whole("rhd/checkpoint-000000003");
+    expect_header_read_whole("sgp/checkpoint-000000003");
+    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+        expect_resumes(&runs[k], 5);
+    expect_resumes_after(&(struct released_run){"diloco", "diloco", false}, 5, 55);
+}
+
+Test(released_runs, the_summary_platform_profile_and_weights_of_0_9_0_are_read_whole)
+{
+    expect_times_as_in("0.9.0");
+    drop(shell(0, "grep -q '\"summary_version\": 6' diloco/summary.json"));
+    expect_weights_read_whole("0.9.0");
+}
+
 Test(released_runs, headers_of_0_3_0_are_read_whole)
 {
     expect_headers_read_whole("0.3.0");
@@ -538,6 +562,8 @@ Test(released_runs, a_list_of_meetings_repeats_its_run)
     expect_meetings_repeat("0.7.0");
     drop(shell(0, "rm -r ./*"));
     expect_meetings_repeat("0.8.0");
+    drop(shell(0, "rm -r ./*"));
+    expect_meetings_repeat("0.9.0");
 }
 
 /* The meetings of a live run depend on timing, so only the stored ones can be compared. */

@@ -741,7 +741,9 @@ static void resume_after(chorale_group *group, const char *platform, const char 
     const size_t announced = chorale_method_describe(before)->state_bytes;
     const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
     const bool is_int8 = run->wire != NULL && strstr(run->wire, "int8") != NULL;
-    const bool has_current_defaults = strcmp(release, "0.6.0") == 0 || strcmp(release, "0.8.0") == 0;
+    const bool has_current_auto = strcmp(release, "0.9.0") == 0;
+    const bool has_current_defaults =
+        has_current_auto || strcmp(release, "0.6.0") == 0 || strcmp(release, "0.8.0") == 0;
     const bool rounds_weights = (is_int8 && !has_current_defaults) || (is_half && strcmp(release, "0.4.0") == 0);
     const bool lacks_reference = rounds_weights && strncmp(run->file, "local", strlen("local")) == 0;
     const bool lacks_its_weights = rounds_weights && chorale_method_describe(before)->push_sum;
@@ -765,7 +767,7 @@ static void resume_after(chorale_group *group, const char *platform, const char 
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
     const char *chooses_as = has_current_defaults ? "0.8.0" : strcmp(release, "0.4.0") == 0 ? "0.5.0" : release;
     const bool former_auto = strstr(chorale_method_describe(after)->method, chooses_as) != NULL;
-    MUST(former_auto == (strstr(run->file, "auto") != NULL));
+    MUST(former_auto == (!has_current_auto && strstr(run->file, "auto") != NULL));
     MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, "weights=rounded") != NULL));
     chorale_method_close(after);
 }
@@ -777,14 +779,17 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
 
 static void resume_every_state(chorale_group *group)
 {
-    for (size_t k = 0; k < sizeof states_with_defaults / sizeof *states_with_defaults; k++)
+    for (size_t k = 0; k < sizeof states_with_defaults / sizeof *states_with_defaults; k++) {
         resume_after(group, NULL, "0.8.0", &states_with_defaults[k], STATES_EARLIER);
+        resume_after(group, NULL, "0.9.0", &states_with_defaults[k], STATES_EARLIER);
+    }
     for (size_t k = 0; k < RELEASED_STATES; k++) {
         resume_on(group, NULL, "81d4c50", &released_states[k]);
         resume_on(group, NULL, "0.3.0", &released_states[k]);
         resume_on(group, NULL, "0.4.0", &released_states[k]);
         resume_on(group, NULL, "0.5.0", &released_states[k]);
         resume_on(group, NULL, "0.6.0", &released_states[k]);
+        resume_on(group, NULL, "0.9.0", &released_states[k]);
     }
     for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++) {
         resume_on(group, NULL, "0.4.0", &states_in_16_bits[k]);

@@ -101,6 +101,11 @@ class Released(unittest.TestCase):
             with self.subTest(method):
                 self.resume_with_defaults(method, saved_at)
 
+    def test_optimizer_states_of_0_9_0_resume(self):
+        for entry, stored in self.resume("0.9.0"):
+            self.assertEqual((stored.pop("layout"), stored["steps"]), (6, 7))
+            self.expect_upgraded(entry, stored, 5)
+
     def test_optimizer_states_of_0_8_0_resume(self):
         for entry, stored in self.resume("0.8.0"):
             self.assertEqual((stored.pop("layout"), stored["steps"]), (5, 7))
@@ -202,6 +207,9 @@ class Released(unittest.TestCase):
 
     def test_rows_of_0_8_0_combine_with_new_ones(self):
         self.compare_rows(SCRIPT.parent / "0.8.0/torch")
+
+    def test_rows_of_0_9_0_combine_with_new_ones(self):
+        self.compare_rows(SCRIPT.parent / "0.9.0/torch")
 
     def compare_rows(self, released):
         def work(*_):

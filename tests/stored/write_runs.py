@@ -77,6 +77,11 @@ RUNS["0.8.0"] = {
     "sparta": f"-n 2 --allreduce=sparta {FAST}",
     "async-diloco": f"-n 3 --allreduce=async-diloco {FAST}",
 }
+RUNS["0.9.0"] = {
+    **{name: RUNS["0.8.0"][name] for name in ("rhd", "sgp", "double-buffered", "diloco")},
+    "auto": f"-n 4 --nodes=2x2 {FAST}",
+    "quantized": f"-n 3 --nodes=3x1 --allreduce=ring --wire=quantized {FAST}",
+}
 # A run with a default period takes so many steps first. Its resumed part then has an outer step.
 EARLIER_STEPS = {"diloco": 55, "noloco": 95, "async-diloco": 55}
 # For each method, the step at which torch_script.py saves.
@@ -103,6 +108,8 @@ STUDY = (
     "--profile=p100-fp32 --budget=2s --seeds=2 --jobs=1 --out={out} -- "
     "--model=cnn --data=data --image-size=16 --batch=2"
 )
+# These follow from a sweep's table. The last one lists the others as chorale's own.
+REPORTS = "verdict.json", "ranking.txt", ".chorale-outputs.json"
 TIMELINE = "sim train -n 2 --platform=ethernet-10g --profile=p100-fp32 --bucket=64M --steps=2"
 # A study's keys include a checksum of its program. This script is the same for every release.
 PROGRAM_OF_STUDY = '#!/bin/sh\necho "$*" >>calls\nexec "$RELEASE_PROGRAM" "$@"\n'
@@ -448,7 +455,7 @@ def main():
         if has_sites:
             write_unequal(program, work)
         for name, options in RUNS[release].items():
-            has_default_period = release == "0.8.0" and name in EARLIER_STEPS
+            has_default_period = release in ("0.8.0", "0.9.0") and name in EARLIER_STEPS
             write_run(
                 program, work, name, options, EARLIER_STEPS[name] if has_default_period else 0
             )
@@ -479,6 +486,13 @@ def main():
             write_torch_methods(program, Path(folder), target / "torch-methods")
             stale = STUDY.replace("gossip", "double-buffered")
             write_study(program, Path(folder, "study"), target, stale)
+        if release == "0.9.0":
+            write_weights(program, work)
+            copy(Path(folder, "sweeps"), target, *(f"sweep/{name}" for name in REPORTS))
+            write_study(program, Path(folder, "study"), target)
+            # These models have all their channels, and would make the archive five times as large.
+            for path in [*work.glob("*/earlier-model.*"), work / "meetings/model.safetensors"]:
+                path.unlink()
         if has_sites:
             with mock.patch.dict(os.environ, CHORALE_PLATFORM="platform-unequal.txt"):
                 write_run(program, work, "sites", ON_SITES)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.running import PROGRAM, ROOT, run_chorale
 
-RELEASES = "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"
+RELEASES = "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"
 
 
 def rows(path):
@@ -53,7 +53,7 @@ class Released(unittest.TestCase):
                 self.assertEqual("one worker" in figure, release != "0.4.0")
 
     def test_finished_runs_stay_and_are_not_reused(self):
-        for release in "0.4.0", "0.8.0":
+        for release in "0.4.0", "0.8.0", "0.9.0":
             with self.subTest(release):
                 self.unpack(release)
                 stored = files_in(self.folder / "half/runs")
@@ -61,6 +61,17 @@ class Released(unittest.TestCase):
                 self.assertEqual({path: path.read_bytes() for path in stored}, stored)
                 used = {row["folder"] for row in rows(self.folder / "half/runs.csv")}
                 self.assertEqual(used & {f"runs/{path.parent.name}" for path in stored}, set())
+
+    def test_tables_of_0_9_0_stay_although_they_are_listed_as_outputs(self):
+        self.unpack("0.9.0")
+        whole = self.folder / "whole"
+        versions = [rows(whole / name)[0]["table_version"] for name in ("runs.csv", "curves.csv")]
+        self.assertEqual(versions, ["4", "3"])
+        stored = files_in(whole)
+        self.study("whole")
+        for name in "runs.csv", "curves.csv", "study.json":
+            renamed = whole / name.replace(".", ".1.")
+            self.assertEqual(renamed.read_bytes(), stored[whole / name])
 
     def test_tables_stay_and_an_old_method_is_drawn_apart_from_todays(self):
         self.unpack("0.8.0")

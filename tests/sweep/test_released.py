@@ -12,14 +12,14 @@ from pathlib import Path
 from unittest import mock
 
 from chorale._common import machine
-from chorale.results import released, runs
+from chorale.results import networks, released, runs, verdict
 from chorale.sweep.grid import origin
 from chorale.sweep.jobs.job import CellName, Job
 from tests.running import ROOT, run_chorale, run_command
 
 FAR = "recursive-halving-doubling:order=far"
 GOSSIP = {"e98d41f": "gossip:graph=[one-peer-exponential:over=workers]", "81d4c50": "gossip"}
-RELEASES = "e98d41f", "81d4c50", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"
+RELEASES = "e98d41f", "81d4c50", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"
 METHODS_OF_0_8_0 = ROOT / "tests/stored/0.8.0/sweep-methods"
 WORDS = (
     "--gpus=3 --model=cnn --image-size=8 --batch=2 --steps=2 --threads=1 --data=synthetic "
@@ -112,7 +112,7 @@ class Released(unittest.TestCase):
         self.sweep(fresh, *words)
         columns = "key", "step_ms", "bucket_bytes", "defaults"
         todays = [[row[name] for name in columns] for row in runs.load(f"{fresh}/runs.csv")]
-        for release in RELEASES[:-1]:
+        for release in RELEASES[: RELEASES.index("0.8.0")]:
             with self.subTest(release):
                 folder = self.copy(release)
                 table = os.path.join(folder, "runs.csv")
@@ -172,6 +172,32 @@ class Released(unittest.TestCase):
                     row["key"] = row["key"].replace(" ", f":{option} ", 1)
             self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
         self.assertEqual(renamed, set(former))
+
+    def test_a_table_of_layout_8_is_read_whole(self):
+        old, new = raw(stored("0.9.0")), runs.load(stored("0.9.0"))
+        self.assertEqual([row.pop("table_version") for row in old], ["8"] * 8)
+        self.assertEqual([{name: row[name] for name in old[0]} for row in new], old)
+
+    def test_the_verdict_of_0_9_0_follows_from_its_table(self):
+        def steps(document):
+            counts = [count for network in document["networks"] for count in network["counts"]]
+            return [[(each["name"], each["step_ms"]) for each in c["algorithms"]] for c in counts]
+
+        old = json.loads(origin.read(stored("0.9.0", "verdict.json")))
+        self.assertEqual((old["format"], len(steps(old))), (1, 2))
+        self.assertEqual(steps(verdict.document(networks.of_sweeps([stored("0.9.0")]))), steps(old))
+
+    def test_the_listed_outputs_of_0_9_0_are_replaced_unless_they_were_edited(self):
+        folder = Path(self.copy("0.9.0"))
+        (folder / "ranking.txt").write_text("my notes")
+        self.sweep(str(folder), "--modes=simulated", "--allreduce=naive", "--model=resnet50")
+        self.assertEqual([path.name for path in folder.glob("*.1.*")], ["ranking.1.txt"])
+        self.assertIn("naive", (folder / "verdict.json").read_text())
+
+    def test_the_command_of_0_9_0_is_recomputed_with_its_model(self):
+        done = run_chorale(["sweep", f"--recompute={ROOT}/tests/stored/0.9.0/sweep", "--dry-run"])
+        self.assertIn("had the defaults of release 0.9.0", done.stderr)
+        self.assertIn("cnn", done.stdout)
 
     def test_a_method_of_0_8_0_becomes_a_rival_of_todays(self):
         def resolved():
@@ -235,7 +261,7 @@ class Released(unittest.TestCase):
         )
 
     def test_batch_jobs_are_collected(self):
-        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0":
+        for release in "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0":
             with self.subTest(release):
                 self.collect_job(release)
 

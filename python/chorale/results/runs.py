@@ -11,7 +11,7 @@ from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
 VERSION = 8  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
-RELEASE = "0.9.0"  # in the column `defaults`, and in a sweep's job.json and commands.json
+RELEASE = "0.10.0"  # in the column `defaults`, and in a sweep's job.json and commands.json
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"

@@ -8,6 +8,7 @@ import pathlib
 from chorale._common import outputs
 from chorale._common.errors import WRONG_USAGE, Failure
 from chorale.results import spreadsheet
+from chorale.results.runs import RELEASE, json_object
 from chorale.results.training import traces
 
 from ..subjects.store import PLANS, PROBES, RUNS
@@ -77,10 +78,17 @@ def refuse_foreign(folder: pathlib.Path) -> None:
 
 
 def mark(folder: pathlib.Path) -> None:
-    """Note this version, so that a study without tables has one too."""
-    outputs.write(folder / VERSION_FILE, json.dumps({"version": VERSION}) + "\n")
+    """Note this version and release, so that a study without tables has them too."""
+    text = json.dumps({"version": VERSION, "release": RELEASE})
+    outputs.write(folder / VERSION_FILE, text + "\n")
 
 
 def is_of_earlier_release(folder: pathlib.Path) -> bool:
-    """True until mark() has noted today's version in the folder of such a study."""
-    return holds_study(folder) and _version_of(folder / VERSION_FILE) < VERSION
+    """True until mark() has noted today's release in the folder of such a study."""
+    noted = json_object(folder / VERSION_FILE)
+    return holds_study(folder) and noted.get("release") != RELEASE
+
+
+def keep_tables(folder: pathlib.Path) -> None:
+    """Have the present tables renamed instead of replaced, because no run of today gives them."""
+    (folder / outputs.LEDGER).unlink(missing_ok=True)

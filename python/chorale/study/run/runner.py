@@ -88,6 +88,7 @@ class Study(Experiment):
                 f"warning: an earlier release began the study in {self.out}, so all runs are "
                 "repeated: its runs stay, and its tables get names such as runs.1.csv"
             )
+            folder.keep_tables(self.out)
         self._remember_command()
         folder.mark(self.out)
         self.cells = self._all_cells()

@@ -36,6 +36,7 @@ FILE = "commands.json"
 FORMAT = 1
 INPUTS = "inputs"
 RELEASE_ENTRY = "defaults"  # Among the options, this names the release that ran the command.
+FIRST_RECORDING_RELEASE = "0.8.0"
 
 
 def _holds_anywhere(name: str) -> bool:
@@ -149,7 +150,7 @@ def _arguments(record: dict[str, Any], folder: str, typed: dict[str, str]) -> li
             os.path.join(folder, name) if name.startswith(f"{INPUTS}/") else name
             for name in record["inputs"][kind]
         )
-    if release != runs.RELEASE and "model" in texts:
+    if release == FIRST_RECORDING_RELEASE and "model" in texts:
         _name_both_models(texts)
     ran_on_cluster = record["launcher"] != "local"
     if ran_on_cluster and "launcher" not in typed:
