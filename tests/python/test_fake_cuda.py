@@ -17,6 +17,7 @@ from torch.utils._pytree import tree_flatten
 from chorale._training import _session
 from chorale._training.context._background import Backgrounds
 from chorale._training.context._claims import Claim
+from chorale._training.exchanging import _snapshots
 from tests.python.launchers import launched
 from tests.python.test_method import SGD
 from tests.python.test_takeover import EXAMPLES
@@ -175,6 +176,22 @@ class FakeCuda(unittest.TestCase):
             backgrounds.of("group", torch.device("cuda")).start(lambda: None)
             backgrounds.drain(None)
         self.assertEqual(streams.letters, "oh")
+
+    def test_all_reads_of_snapshots_share_one_urgent_stream_on_their_own_gpu(self):
+        from torch._subclasses.fake_tensor import FakeTensorMode
+
+        gpu = torch.device("cuda", 1)
+        with FakeTensorMode():
+            weights = [torch.empty(5, device=gpu)]
+        cuda = mock.MagicMock()
+        self.addCleanup(_snapshots._stream_of_reads.cache_clear)
+        with mock.patch.object(_snapshots.torch, "cuda", cuda):
+            for _ in range(40):
+                _snapshots.Snapshot([weights], on_host=False, spare=None).on_host(0)
+        cuda.Stream.assert_called_once_with(gpu, priority=-1)
+        calls = [call for call in cuda.method_calls if call[0] in ("set_device", "stream")]
+        on_own_gpu = [mock.call.set_device(gpu), mock.call.stream(cuda.Stream.return_value)]
+        self.assertEqual(calls, on_own_gpu * 40)
 
     def test_the_outer_state_can_stay_on_the_host(self):
         for spec in "diloco:period=2", "streaming-diloco:period=4":

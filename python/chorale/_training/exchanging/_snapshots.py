@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import array
 import contextlib
+import functools
 import os
 import sys
 import threading
@@ -44,6 +45,7 @@ _LEAST_SNAPSHOTS = 2
 _SHORTEST_PAUSE_S = 0.005  # after a read, which the script may repeat in each step
 _LONGEST_PAUSE_S = 0.25
 _NEVER = sys.maxsize
+_HIGH_PRIORITY = -1
 
 Model = list  # of tensors
 
@@ -56,6 +58,16 @@ def _budget_bytes(device: torch.device) -> float:
     if device.type == "cuda":
         return _SHARE_OF_MEMORY * torch.cuda.mem_get_info(device)[0]
     return _SHARE_OF_MEMORY * free_bytes() / int(os.environ.get("LOCAL_WORLD_SIZE", 1))
+
+
+@functools.lru_cache(maxsize=None)
+def _stream_of_reads(device: torch.device) -> torch.cuda.Stream:
+    """torch hands out the streams of a small pool in turn, and has one pool for each priority.
+
+    A stream that is drawn for each read would soon be that of an exchange, which may wait for the
+    very worker that waits for this read.
+    """
+    return torch.cuda.Stream(device, priority=_HIGH_PRIORITY)
 
 
 class Snapshot:
@@ -88,7 +100,9 @@ class Snapshot:
         model = self.models[index]
         if self._copied is None:
             return flatten(model, torch.float32)
-        stream = torch.cuda.Stream(model[0].device)
+        device = model[0].device
+        torch.cuda.set_device(device)  # A new thread is on GPU 0, and would create a context there.
+        stream = _stream_of_reads(device)
         stream.wait_event(self._copied)
         with torch.cuda.stream(stream):
             return flatten(model, torch.float32)
