@@ -4,6 +4,7 @@ import copy
 import functools
 import io
 import unittest
+from unittest import mock
 
 import torch
 from torch import nn
@@ -106,6 +107,28 @@ def script(rank, size, within_pass=None):
     return torch.stack(train(*under_ddp(), rank, range(STEPS), within_pass))
 
 
+def replays(rank, size, capture_at):
+    """Like a CUDA graph, the steps from `capture_at` on get their gradients without any hook."""
+    init("gloo")
+    model, optimizer = under_ddp()
+    history = train(model, optimizer, rank, range(capture_at))
+    before = flat(model.parameters())
+    capturing = {"is_initialized": lambda: True, "is_current_stream_capturing": lambda: True}
+    with mock.patch.multiple(torch.cuda, **capturing):
+        loss_of(model.module, 0, rank)
+    assert torch.equal(flat(model.parameters()), before)
+    twin = build({})[0]
+    for step in range(capture_at, STEPS):
+        set_rates(optimizer, step)
+        nn.utils.vector_to_parameters(flat(model.parameters()), twin.parameters())
+        gradients = torch.autograd.grad(loss_of(twin, step, rank), twin.parameters())
+        for parameter, gradient in zip(model.parameters(), gradients):
+            parameter.grad = gradient
+        optimizer.step()
+        history.append(flat(model.parameters()))
+    return torch.stack(history)
+
+
 class Prediction(unittest.TestCase):
     def check(self, job, expected, tolerance=2e-6):
         self.assertEqual(len(job.results), WORKERS)
@@ -193,6 +216,15 @@ class Prediction(unittest.TestCase):
         job = launched(WORKERS, functools.partial(script, within_pass=clamps), "double-buffered")
         self.check(job, job.results[0])
         self.assertIn("goes on as with predict=none", job.output)
+
+    def test_a_cuda_graph_of_the_passes_gets_no_prediction(self):
+        for capture_at in 0, 1:
+            work = functools.partial(replays, capture_at=capture_at)
+            job = launched(WORKERS, work, "double-buffered")
+            self.check(job, oracle(MOMENTUM, predicts=False)[:-1])
+            self.assertIn("goes on as with predict=none", job.output)
+            refused = launched(WORKERS, work, SPEC, code=1)
+            self.assertRegex(refused.output, "CUDA graph.* pass predict=none")
 
     def test_a_state_without_the_prediction_keeps_its_rule(self):
         def work(rank, size):

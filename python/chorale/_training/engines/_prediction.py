@@ -23,7 +23,7 @@ from ... import Error
 from ..._bindings._turns import ACT_UPDATE, GRADIENT, MOMENTUM, Act
 from ..._patches import private
 from ..context._context import Context
-from ..model._inputs import may_be_compiling
+from ..model._inputs import is_capturing, may_be_compiling
 from ..model._probe import Probe
 from ..model._replica import Replica, assign
 from ._vectors import Vectors
@@ -118,10 +118,15 @@ class Prediction:
             return
         if module not in self._is_trained:
             self._is_trained[module] = any(map(self._replica.has, module.parameters()))
-        if self._is_trained[module]:
-            self._is_in_pass = True
-            self._has_missed_gradient = False  # That was an evaluation's.
-            self.resume()
+        if not self._is_trained[module]:
+            return
+        if is_capturing():  # Each replay would repeat the swap, without this object's knowledge.
+            cause = "a CUDA graph of the passes cannot use the predicted weights"
+            self._give_up(self._is_default, cause, "pass predict=none")
+            return
+        self._is_in_pass = True
+        self._has_missed_gradient = False  # That was an evaluation's.
+        self.resume()
 
     def _on_gradient(self, gradient: Tensor) -> None:
         if not self.is_in_model and self._vectors.exists(self._vector):
@@ -174,6 +179,11 @@ class Prediction:
 
     def end_pass(self) -> None:
         self.suspend()
+        # The replay of a CUDA graph calls no hook. Nor does a pass that precedes the engine.
+        if not self._is_in_pass and self._passes > 0:
+            for parameter in self._replica.trained:
+                if parameter.grad is not None:
+                    self._on_gradient(parameter.grad)
         self._is_in_pass = False
         self._passes += 1
         missed = "the gradient was not computed at the predicted weights"
@@ -190,13 +200,16 @@ class Prediction:
             self._sample_has_changed = None
 
     def _judge(self, may_give_up: bool, cause: str, has_happened: bool) -> None:
-        if not has_happened or self._has_given_up:
-            return
-        if not may_give_up:
-            raise Error(
-                f"{self._name}: {cause}: call model(inputs) after model.train(), and leave the "
+        if has_happened and not self._has_given_up:
+            cure = (
+                "call model(inputs) after model.train() and outside a CUDA graph, and leave the "
                 "weights alone until step(), or pass predict=none"
             )
+            self._give_up(may_give_up, cause, cure)
+
+    def _give_up(self, is_allowed: bool, cause: str, cure: str) -> None:
+        if not is_allowed:
+            raise Error(f"{self._name}: {cause}: {cure}")
         self._has_given_up = True
         self._context.warn(f"{self._name}: {cause}, so the run goes on as with predict=none")
 

@@ -61,6 +61,11 @@ def dense_tensors(value: Any) -> list[Tensor]:
     return found
 
 
+def is_capturing() -> bool:
+    """Return whether a CUDA graph records what the device is told to do."""
+    return torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
+
+
 def never_traced(function: Callable) -> Callable:
     """torch.compile cannot trace the library."""
     return torch._disable_dynamo(function) if hasattr(torch, "_disable_dynamo") else function

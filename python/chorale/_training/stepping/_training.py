@@ -28,8 +28,6 @@ import dataclasses
 import multiprocessing.util
 from typing import Any, Callable, Iterator
 
-import torch
-
 import chorale
 
 from ... import Error, Mismatch, Timeout
@@ -49,6 +47,7 @@ from ..engines._builtin import Builtin
 from ..engines._engines import Engine
 from ..engines._plugin_engine import Plugin
 from ..exchanging._peers import Peers
+from ..model._inputs import is_capturing
 from ..model._replica import Replica, checksum, host_copies
 from ..model._sharded import is_sharded
 from ._announce import Announcer
@@ -76,10 +75,6 @@ def _run_and_clear(callbacks: list[Callable[[], None]]) -> None:
     while callbacks:
         callback = callbacks.pop(0)
         callback()
-
-
-def _is_capturing() -> bool:
-    return torch.cuda.is_initialized() and torch.cuda.is_current_stream_capturing()
 
 
 class Training:
@@ -365,7 +360,7 @@ class Training:
         self._check_not_captured()
         self._check_not_finished()
         with self._guarded():
-            if not _is_capturing():  # A capture forbids asking the device.
+            if not is_capturing():  # A capture forbids asking the device.
                 self.context.readings.deliver()
             if self.engine and self.engine.prediction:
                 self.engine.prediction.suspend()
@@ -399,7 +394,7 @@ class Training:
         self.context.tally.passes_before_steps.append(self.context.tally.passes)
         self.context.tally.position = self.steps
         self.context.collectives.note_step()
-        if not _is_capturing():
+        if not is_capturing():
             self.rules.after_step(self.steps)
 
     def _take_final_average(self, engine: Engine) -> None:
@@ -421,7 +416,7 @@ class Training:
             self._trainings.idle_steps.note_step(self.spec, engine.passes, length)
 
     def _check_not_captured(self) -> None:
-        if _is_capturing() and not self.is_averaged():
+        if is_capturing() and not self.is_averaged():
             raise Error(
                 f"{self.spec}: a CUDA graph would repeat this step without the method: "
                 "capture only the forward and backward pass"
