@@ -9,6 +9,7 @@ if(TARGET chorale_cuda AND CUDNN_VERSION VERSION_GREATER_EQUAL 9.8)
         target_compile_definitions(nn_${stem} PRIVATE ${planning_paths})
         chorale_test(nn.cuda.${stem} nn_${stem})
     endforeach()
+    target_sources(nn_test_dnn_gpu PRIVATE main_gpu.c)
 endif()
 
 # ---- kernels, compiled for the host (shim/shim.h): needs a C++ compiler, but no toolkit ----
@@ -47,7 +48,7 @@ file(GLOB suites CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/test_kernels_*.c)
 foreach(source ${suites} ${CMAKE_CURRENT_SOURCE_DIR}/test_shim.c)
     get_filename_component(stem ${source} NAME_WE)
     set(program nn_${stem})
-    add_executable(${program} ${source} support_kernels.c)
+    add_executable(${program} ${source} support_kernels.c kernels_host.c)
     target_link_libraries(${program} PRIVATE chorale_flags chorale_cuda_shim chorale_cuda_misuse chorale_nn
                           PkgConfig::CRITERION)
     set_target_properties(${program} PROPERTIES LINKER_LANGUAGE CXX)
@@ -71,4 +72,16 @@ if(plans)
                                CHORALE_MODULE_FOLDER="${CMAKE_BINARY_DIR}")
     add_dependencies(nn_test_cuda chorale_device_fake)
     target_sources(nn_test_cuda_plan PRIVATE ${CMAKE_SOURCE_DIR}/nn/cuda/plan.c ${CMAKE_SOURCE_DIR}/nn/cuda/moved.c)
+endif()
+
+# ---- on a GPU (tests/system/card.sh) ----
+
+if(plans)
+    add_executable(nn_test_kernels_gpu ${suites} support_kernels.c kernels_gpu.c main_gpu.c)
+    target_include_directories(nn_test_kernels_gpu PRIVATE shim)
+    target_link_libraries(nn_test_kernels_gpu PRIVATE chorale_flags chorale_cuda_kernels chorale_nn CUDA::cudart
+                          PkgConfig::CRITERION)
+    set_target_properties(nn_test_kernels_gpu PROPERTIES LINKER_LANGUAGE CXX CUDA_RUNTIME_LIBRARY Shared)
+    chorale_test(nn.cuda.test_kernels_gpu nn_test_kernels_gpu)
+    add_custom_target(card_programs DEPENDS nn_test_kernels_gpu nn_test_dnn_gpu nn_test_cuda bench_device_costs)
 endif()

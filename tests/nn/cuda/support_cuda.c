@@ -23,7 +23,8 @@ bool on_gpu(void)
 const struct device_module *cuda_module(void)
 {
     const struct device_module *module = NULL;
-    cr_assert_eq(setenv("CHORALE_MODULES", on_gpu() ? CHORALE_MODULE_FOLDER : CHORALE_FAKE_FOLDER, 1), 0);
+    const bool overwrite = !on_gpu(); /* card.sh may name the folder of a wheel's module. */
+    cr_assert_eq(setenv("CHORALE_MODULES", on_gpu() ? CHORALE_MODULE_FOLDER : CHORALE_FAKE_FOLDER, overwrite), 0);
     OK(device_module_load("cuda", &module));
     return module;
 }

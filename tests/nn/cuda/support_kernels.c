@@ -43,6 +43,7 @@ static struct guarded *map_pages(size_t page, size_t inside)
     guarded->map = map;
     cr_assert_eq(mprotect(guarded->map, page, PROT_NONE), 0);
     cr_assert_eq(mprotect(guarded->map + page + inside, page, PROT_NONE), 0);
+    kernels_may_access(guarded->map + page, inside);
     return guarded;
 }
 

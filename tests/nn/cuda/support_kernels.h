@@ -9,7 +9,15 @@
 #include "nn/cuda/kernels.h"
 #include "shim.h"
 
-#define DONE(expression) cr_assert_eq((expression), 0)
+/* kernels_host.c and kernels_gpu.c define these. The second waits for a launch, and returns its CUDA error code. */
+void kernels_may_access(void *memory, size_t bytes);
+int kernels_finish(int launched);
+
+#define DONE(expression)                                                                                               \
+    do {                                                                                                               \
+        const int launch_code = kernels_finish(expression);                                                            \
+        cr_assert_eq(launch_code, 0, "%s: CUDA error %d", #expression, launch_code);                                   \
+    } while (0)
 #define REFUSED(expression) cr_assert_eq((expression), CUDA_BAD_ARGUMENT)
 #define COUNT_OF(array) (sizeof(array) / sizeof *(array))
 
@@ -25,7 +33,8 @@ extern const enum dtype storages[3];
 
 /* NOLINTEND(bugprone-macro-parentheses) */
 
-/* Allocate 16-byte aligned, NaN-filled memory that ends at a guard page. Another guard page precedes it. */
+/* Allocate 16-byte aligned, NaN-filled memory that ends at a guard page. Another guard page precedes it.
+ * On a GPU, kernels can access no other memory. */
 void *device(size_t bytes);
 /* Release all device() arrays. Fail the test if any was written past its end. */
 void devices_release(void);

@@ -410,20 +410,3 @@ Test(dnn_gpu, describes_itself)
         OK(file_write_atomic(path, text_string(&text), text.length));
     text_release(&text);
 }
-
-/* Without a GPU, print the reason and skip the whole suite. */
-int main(int argc, char **argv)
-{
-    int gpus = 0;
-    cudaError_t code = cudaGetDeviceCount(&gpus);
-    if (code != cudaSuccess || gpus < 1) {
-        printf("skipped: no GPU: %s\n", cudaGetErrorString(code));
-        return 77;
-    }
-    struct criterion_test_set *tests = criterion_initialize();
-    int failed = 0;
-    if (criterion_handle_args(argc, argv, true) != 0)
-        failed = criterion_run_all_tests(tests) == 0;
-    criterion_finalize(tests);
-    return failed;
-}

@@ -143,7 +143,7 @@ Test(kernels_loss, computes_the_loss_without_a_gradient)
         logits[i] = 9 * number(4, i);
     EACH_ORDER(order)
     {
-        int32_t labels[70];
+        int32_t *labels = device(70 * sizeof *labels);
         for (int r = 0; r < 70; r++)
             labels[r] = r % 10;
         struct cuda_loss *loss = device(sizeof *loss);
@@ -165,10 +165,12 @@ Test(kernels_loss, computes_the_loss_without_a_gradient)
 /* Large logits and -infinity give a finite loss; a NaN propagates. */
 Test(kernels_loss, handles_extreme_logits)
 {
-    float logits[2 * 4] = {1e4F, 1e4F, -INFINITY, 0, 0, NAN, 1, 2}, loss_of[2];
-    int32_t labels[2] = {1, 3};
-    uint32_t rank[2];
-    struct cuda_loss loss;
+    float logits[2 * 4] = {1e4F, 1e4F, -INFINITY, 0, 0, NAN, 1, 2}, *loss_of = device(2 * sizeof *loss_of);
+    int32_t *labels = device(2 * sizeof *labels);
+    uint32_t *rank = device(2 * sizeof *rank);
+    struct cuda_loss *loss = device(sizeof *loss);
+    labels[0] = 1;
+    labels[1] = 3;
     const struct cuda_cross_entropy in = {.type = DTYPE_F32,
                                           .logits = device_f32(logits, 8),
                                           .labels = labels,
@@ -176,16 +178,16 @@ Test(kernels_loss, handles_extreme_logits)
                                           .classes = 4,
                                           .row_loss = loss_of,
                                           .row_rank = rank,
-                                          .loss = &loss};
+                                          .loss = loss};
     DONE(cuda_cross_entropy(NULL, &in));
     expect_near((double)loss_of[0], log(2), 1e-6, 0, "loss", 0);
     cr_assert_eq(rank[0], 1);
     cr_assert(isnan(loss_of[1]));
-    cr_assert(isnan(loss.sum));
+    cr_assert(isnan(loss->sum));
     struct cuda_cross_entropy none = in;
     none.rows = 0;
     DONE(cuda_cross_entropy(NULL, &none));
-    cr_assert_eq(loss.sum, 0);
+    cr_assert_eq(loss->sum, 0);
     none.classes = 0;
     REFUSED(cuda_cross_entropy(NULL, &none));
     devices_release();

@@ -8,7 +8,7 @@ set_target_properties(chorale_device_fake PROPERTIES PREFIX "" OUTPUT_NAME chora
                       BUILD_RPATH $<TARGET_FILE_DIR:CUDA::cudart>)
 
 # The GPU suite test_dnn_gpu.c, linked with the fake device.
-add_executable(nn_test_dnn_gpu_fake ../test_dnn_gpu.c ../support_dnn.c convolution.c cudart.c cudnn.c)
+add_executable(nn_test_dnn_gpu_fake ../test_dnn_gpu.c ../main_gpu.c ../support_dnn.c convolution.c cudart.c cudnn.c)
 target_link_libraries(nn_test_dnn_gpu_fake PRIVATE chorale_flags chorale_cuda chorale_cuda_shim chorale_nn
                       PkgConfig::CRITERION ${CMAKE_DL_LIBS})
 target_compile_definitions(nn_test_dnn_gpu_fake PRIVATE ${planning_paths})

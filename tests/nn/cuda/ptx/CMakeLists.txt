@@ -29,7 +29,7 @@ add_library(nn_test_ptx_main OBJECT main.c instructions.c)
 target_link_libraries(nn_test_ptx_main PRIVATE chorale_flags PkgConfig::CRITERION)
 shim_library(chorale_cuda_ptx runtime.cpp ../shim/shim.cpp)
 
-add_executable(nn_test_ptx ${suites} ../support_kernels.c ${translations} ${objects})
+add_executable(nn_test_ptx ${suites} ../support_kernels.c ../kernels_host.c ${translations} ${objects})
 target_link_libraries(nn_test_ptx PRIVATE chorale_flags nn_test_ptx_main chorale_cuda_ptx chorale_nn PkgConfig::CRITERION)
 # The linter reads the suites through their other targets, and must not read the translations.
 set_target_properties(nn_test_ptx PROPERTIES LINKER_LANGUAGE CXX CUDA_RUNTIME_LIBRARY None EXPORT_COMPILE_COMMANDS OFF
