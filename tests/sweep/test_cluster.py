@@ -682,7 +682,9 @@ class Runs(Folder):
         ]
         self.assertIn("or add --share-gpus", self.sweep(*words, code=1).stderr)
         self.sweep(*words, "--share-gpus")
-        self.assertIn("2 workers share a GPU", self.rows()["measured", "ring", 2]["reason"])
+        row = self.rows()["measured", "ring", 2]
+        self.assertIn("2 workers share a GPU, and so show no scaling", row["doubt"])
+        self.assertEqual(row["limited_by"], "gpu")
 
     def test_strong_scaling_fixes_the_global_batch(self):
         self.sweep(

@@ -7,6 +7,7 @@ the kind of doubt, and each kind allows another gain:
     a busy machine          the time that the workers waited for cores, and the use of shared cores
     waiting for images      the time of that wait
     the processors' limit   any
+    a shared GPU            any
     the host's overhead     any
     a slow path             any
     anything else           any

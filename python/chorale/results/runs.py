@@ -182,7 +182,7 @@ def load(path):
     gossip_over         whether gossip runs between sites, nodes or workers; `gossip_exact` is yes if it gives the exact mean
     batch               the batch size per worker, also with strong scaling
     efficiency          against this row's own single-worker runs; tables use the median of a network's such runs
-    doubt               why the result is uncertain; `limited_by` is processors, images, host or fallback
+    doubt               why the result is uncertain; `limited_by` is processors, gpu, images, host or fallback
     host_ms             the time per step that the busiest real worker spent issuing messages
     predicted_step_ms   the simulated step time of a run between emulated hosts
     prediction_error    the expected relative error of a simulated time of communication

@@ -15,6 +15,7 @@ DOUBTS = {
     "busy": "ran on a busy machine: repeat the command with --retry when it is idle",
     "wide": "ended with a wide interval: add --retry and a higher --cell-seconds",
     "processors": "ran into the CPUs' limit: use fewer workers, or a slower emulated network",
+    "gpu": "had workers that share a GPU, which show no scaling: give each worker its own GPU",
     "images": "waited for images: add cores or --loaders, or use --data=synthetic",
     "host": "measured chorale's time for issuing messages, not the network ({names}): "
     "a larger --bucket or --batch reduces its share",

@@ -17,6 +17,9 @@ ONLY_IN_REPORT = (
 # A cluster also runs ChainerMN's configuration: over NCCL if that is possible, and else without.
 CHAINERMN_OVER_NCCL = "double-buffered:predict=none,inner=nccl --wire=f16"
 CHAINERMN = "double-buffered:predict=none --wire=f16"
+# GPUs train as in ChainerMN's experiment.
+GPU_IMAGE_SIZE = 224
+GPU_BATCH = 32
 # The default check on real sockets repeats a run only within this time.
 CHECK_SECONDS = 10
 

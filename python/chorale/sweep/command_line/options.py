@@ -14,7 +14,6 @@ from .setting_table import GROUPS, SETTINGS
 # sweep.sh passes this as --results, before the user's options.
 SCRIPT_RESULTS = os.path.join(values.ROOT, "results")
 CLUSTER_DEFAULTS = {"modes": "measured"}
-GPU_CLUSTER_DEFAULTS = {"image-size": "224", "batch": "32"}  # as in ChainerMN's experiment
 ADVICE = {"nodes": "leave it out, because -n and --gpus-per-node give the nodes"}
 
 USAGE = """usage: chorale sweep [[--allreduce=]NAMES] [options]
@@ -66,10 +65,8 @@ def _apply_launcher(options: Values) -> None:
     if kind == "local":
         return
     usual = dict(CLUSTER_DEFAULTS)
-    if options["device"] != "cpu":
-        usual.update(GPU_CLUSTER_DEFAULTS)
-    if options["scaling"] == "strong":
-        usual.pop("batch", None)
+    if options["device"] != "cpu" and options["scaling"] != "strong":
+        usual["batch"] = str(defaults.GPU_BATCH)
     for name in usual.keys() - options.given.keys():
         options[name] = SETTINGS[name].type(usual[name])
     cause = "creates its hosts on this machine"
@@ -159,6 +156,8 @@ def parse(argv: Sequence[str]) -> Values:
     if options["recompute"] is not None:
         return options  # They are checked together with those of each stored command.
     _apply_launcher(options)
+    if options["device"] != "cpu" and "image-size" not in given:
+        options["image-size"] = defaults.GPU_IMAGE_SIZE
     if "parameters" in given or "pass" in given:
         _apply_model_size(options)
     elif "modes" not in given and options["launcher"] == "local":

@@ -100,8 +100,8 @@ BASICS = [
     ),
     Setting(
         "batch",
-        "batch size per worker (default 16 when measured, 128 when emulated, and 32 in other "
-        "modes or on a cluster's GPUs)",
+        "batch size per worker (default 16 when measured on CPUs, 128 when emulated, and 32 "
+        "otherwise)",
         whole(1, 65536),
         use=Use.BOTH,
     ),
@@ -215,7 +215,7 @@ TRAINING = [
     ),
     Setting(
         "image-size",
-        "image size in pixels in the `measured` mode; on a cluster's GPUs the default is 224",
+        "image size in pixels in the `measured` mode; on GPUs the default is 224",
         whole(8, 1024),
         default="64",
         use=Use.TRAIN,

@@ -9,7 +9,7 @@ from typing import Any, Mapping, NamedTuple, Sequence, Type, Union
 from chorale._common import emulated, machine
 from chorale.results.cells import library_of
 
-from ..command_line import model_size, scopes
+from ..command_line import defaults, model_size, scopes
 from ..command_line.defaults import Steps
 from ..command_line.modes import BY_NAME, Mode
 from ..command_line.values import stem
@@ -112,7 +112,9 @@ class Settings:
 
     def batch(self, mode: Mode) -> int:
         """Return the batch size of one worker that trains alone."""
-        return self.options["batch"] or mode.default_batch
+        trains_on_gpus = mode.trains and self.options["device"] != "cpu"
+        usual = defaults.GPU_BATCH if trains_on_gpus else mode.default_batch
+        return self.options["batch"] or usual
 
     def batch_of(self, cell: Cell) -> int:
         """Return the batch size per worker."""

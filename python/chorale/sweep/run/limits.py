@@ -17,6 +17,7 @@ from . import turns
 
 # These are values of the column limited_by.
 PROCESSORS = "processors"
+GPU = "gpu"
 IMAGES = "images"
 HOST = "host"
 FALLBACK = "fallback"
@@ -39,6 +40,13 @@ def crowd(settings: Settings, cell: Cell) -> str:
     if workers * int(settings.threads) <= settings.cores:
         return ""
     return f"{workers} workers of {settings.threads} threads share {settings.cores} cores"
+
+
+def mark_shared_gpu(result: turns.Result, fields: Fields) -> None:
+    """Processes take turns on a GPU, so their efficiency says nothing about the exchange."""
+    workers = result.runs[0].summary["workers_per_card"] or 1
+    if workers > 1:
+        mark(fields, GPU, f"{workers} workers share a GPU, and so show no scaling")
 
 
 def _total_wait_ms(runs: Sequence[turns.Run]) -> float:

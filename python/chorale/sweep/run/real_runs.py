@@ -55,6 +55,7 @@ class Timer:
         if cell.mode.is_predicted:
             _add_prediction(settings, cell, summary, fields)
         if cell.mode.trains:
+            limits.mark_shared_gpu(result, fields)
             limits.mark_images(result, fields)
         may_lack_cores = cell.mode.sleeps and cell.workers > (1 if cell.link else settings.cores)
         # A control run says nothing on a busy machine, and the cell is marked for that anyway.
@@ -171,8 +172,6 @@ def _run_fields(settings: Settings, cell: Cell, summary: Mapping[str, Any]) -> F
         for name in "transport", "provider", "adapter", "connections":
             fields[name] = summary.get(name)
         remarks += re.findall(r"\((passed over .*)\)", summary["versions"]["transport"])
-    if (summary["workers_per_card"] or 1) > 1:
-        remarks.append(f"{summary['workers_per_card']} workers share a GPU")
     fields["reason"] = "; ".join(remarks)
     if settings.cluster:
         fields["hosts"] = " ".join(summary["hosts"])
