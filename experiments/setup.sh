@@ -242,14 +242,32 @@ gpu_is_visible() {
     [[ -e /dev/nvidiactl || -e /dev/dxg ]] && [[ ${CUDA_VISIBLE_DEVICES-0} == [!-]* ]]
 }
 
+cached() {
+    sed -n "s/^$1:[A-Z]*=//p" "$folder/CMakeCache.txt"
+}
+
+# A folder keeps its compiler while that works and CC names no other, so that `cmake -DCMAKE_C_COMPILER=...` stays in force.
+is_configured_differently() {
+    local compiler known
+    [[ -f $folder/CMakeCache.txt ]] || return 1
+    [[ $(cached CMAKE_HOME_DIRECTORY) == "$root" ]] || return 0
+    compiler=$(cached CMAKE_C_COMPILER)
+    [[ -z ${CC-} || $(type -P "${CC%% *}") -ef $compiler ]] || return 0
+    known=$(cached CHORALE_ACCEPTED_COMPILER)
+    [[ -z $known || $known != "$("$compiler" --version 2>/dev/null | sed -n 1p)" ]]
+}
+
 # With ccache, the wheel and other copies of the tree reuse this build's objects.
 if command -v ccache >/dev/null; then
     export CMAKE_C_COMPILER_LAUNCHER=${CMAKE_C_COMPILER_LAUNCHER-ccache} CCACHE_BASEDIR=$root
     export CMAKE_CXX_COMPILER_LAUNCHER=${CMAKE_CXX_COMPILER_LAUNCHER-ccache}
     export CMAKE_CUDA_COMPILER_LAUNCHER=${CMAKE_CUDA_COMPILER_LAUNCHER-ccache}
 fi
-# CMake refuses the build folder of a copied or moved tree, so it is configured from scratch.
-if [[ -f $folder/CMakeCache.txt ]] && ! grep -qxF "CMAKE_HOME_DIRECTORY:INTERNAL=$root" "$folder/CMakeCache.txt"; then
+# CMake refuses the build folder of a copied or moved tree, and never looks for another compiler.
+if is_configured_differently; then
+    note "the tree's path or the compiler has changed, so $folder is configured afresh"
+    mapfile -t chosen < <(sed -nE 's/^(CHORALE_(CUDA|MPI|ONEDNN|WERROR)|CMAKE_CUDA_ARCHITECTURES|(CUDNN|NCCL)_ROOT):/-D&/p' "$folder/CMakeCache.txt")
+    settings=(${chosen[@]+"${chosen[@]}"} ${settings[@]+"${settings[@]}"})
     rm -rf "$folder/CMakeCache.txt" "$folder/CMakeFiles"
 fi
 note "configuring $folder"

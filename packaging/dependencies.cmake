@@ -42,8 +42,12 @@ set(compiler "${CMAKE_C_COMPILER_ID} ${CMAKE_C_COMPILER_VERSION}")
 if((CMAKE_C_COMPILER_ID STREQUAL GNU AND CMAKE_C_COMPILER_VERSION VERSION_LESS 16) OR
    (CMAKE_C_COMPILER_ID STREQUAL Clang AND CMAKE_C_COMPILER_VERSION VERSION_LESS 22))
     message(FATAL_ERROR "chorale needs GCC 16 or Clang 22, but this is ${compiler}: "
-            "set CC and use a new build folder, or use environment.yml, which needs no root")
+            "set CC and run experiments/setup.sh again, or use environment.yml, which needs no root")
 endif()
+# experiments/setup.sh configures afresh unless the folder's compiler still describes itself in this way.
+execute_process(COMMAND ${CMAKE_C_COMPILER} --version OUTPUT_VARIABLE description)
+string(REGEX MATCH "^[^\n]*" description "${description}")
+set(CHORALE_ACCEPTED_COMPILER "${description}" CACHE INTERNAL "")
 chorale_part("C compiler" ON "${compiler}" required)
 check_c_source_compiles("#include <features.h>\nint main(void) { static_assert(__GLIBC_PREREQ(2, 28), \"\"); }" CHORALE_GLIBC)
 chorale_part("glibc 2.28+" "${CHORALE_GLIBC}" "" required)
