@@ -47,6 +47,8 @@ enum status module_load(const struct module_request *request, const void **table
     if (access(path, R_OK) != 0)
         return fail(STATUS_UNAVAILABLE, "%s: no module %s: %s", request->what, path, request->cure);
     void *handle = dlopen(path, RTLD_NOW | (request->global ? RTLD_GLOBAL : RTLD_LOCAL));
+    if (handle == NULL && request->library_cure != NULL)
+        return fail(STATUS_UNAVAILABLE, "%s: %s: %s", request->what, dlerror(), request->library_cure);
     if (handle == NULL)
         return fail(STATUS_UNAVAILABLE, "%s: %s", request->what, dlerror());
     const unsigned *version = dlsym(handle, request->symbol);

@@ -9,12 +9,13 @@
 #include "base/status.h"
 
 struct module_request {
-    const char *what;   /* name for messages, e.g. "device cuda" */
-    const char *file;   /* file name without ".so", e.g. "chorale-device-cuda" */
-    const char *symbol; /* name of the exported table */
-    unsigned version;   /* version number that the table must have in its first field */
-    const char *cure;   /* advice for the error message if the file is missing */
-    bool global;        /* load the module with RTLD_GLOBAL */
+    const char *what;         /* name for messages, e.g. "device cuda" */
+    const char *file;         /* file name without ".so", e.g. "chorale-device-cuda" */
+    const char *symbol;       /* name of the exported table */
+    unsigned version;         /* version number that the table must have in its first field */
+    const char *cure;         /* advice for the error message if the file is missing */
+    const char *library_cure; /* advice if the file exists but cannot be loaded; may be NULL */
+    bool global;              /* load the module with RTLD_GLOBAL */
 };
 
 /* Load the module and return its exported table, which stays valid until the program exits. Returns STATUS_UNAVAILABLE

@@ -4,7 +4,8 @@
 #   packaging/manylinux.sh FOLDER
 #
 # Run it in the environment of environment.yml, whose compiler targets glibc 2.28. It downloads auditwheel and patchelf.
-# The wheel has no module for CUDA, MPI or PMIx, because those must match the host's libraries.
+# It also needs the CUDA toolkit 13.0 with cuDNN and NCCL, unless CMAKE_ARGS has -DCHORALE_CUDA=OFF. The modules for GPUs
+# take NVIDIA's libraries from NVIDIA's wheels. There is no module for MPI or PMIx, because those must match the host's.
 set -euo pipefail
 [ "${1---help}" != --help ] || exec sed -n '2,/^set /s/^# \{0,1\}//p' "$0"
 
@@ -16,12 +17,23 @@ trap 'rm -rf "$scratch"' EXIT
 export PYTHON=$scratch/tools/bin/python PATH=$scratch/tools/bin:$PATH
 "$PYTHON" -m pip install --quiet auditwheel patchelf scikit-build-core wheel
 
-CMAKE_ARGS="${CMAKE_ARGS-} -DCHORALE_SELF_CONTAINED=ON -DCHORALE_CUDA=OFF -DCHORALE_MPI=OFF" "$here/wheel.sh" "$scratch"
-auditwheel repair --wheel-dir "$scratch/first" "$scratch"/chorale-*.whl
+CMAKE_ARGS="-DCHORALE_CUDA=ON ${CMAKE_ARGS-} -DCHORALE_SELF_CONTAINED=ON -DCHORALE_MPI=OFF" "$here/wheel.sh" "$scratch"
+auditwheel repair --exclude='libcu*' --exclude='libnccl.*' --wheel-dir "$scratch/first" "$scratch"/chorale-*.whl
 
-# auditwheel leaves these two to the host, whose libstdc++ may be too old and which may lack libatomic.
 wheel unpack --dest "$scratch/tree" "$scratch"/first/*.whl
 libraries=$(echo "$scratch"/tree/*/chorale.libs)
+
+# hwloc needs libxml2, which asks ICU for encodings that iconv lacks. ICU has 36 MB, and would bring a second libstdc++
+# into Python, where that crashes PyTorch. Its replacement fails to open any converter, so no other function is called.
+if icu=$(compgen -G "$libraries/libicuuc-*"); then
+    mapfile -t aliases < <("$NM" --dynamic --undefined-only --format=just-symbols "$libraries"/libxml2-* |
+        sed -n 's/^ucnv_.*/-Wl,--defsym=&=refuse/Ip')
+    rm "$libraries"/libicu*
+    "$CC" -shared -fPIC -Wl,-soname,"${icu##*/}" "${aliases[@]}" -o "$icu" -x c - \
+        <<<'void *refuse(const char *encoding, int *error) { *error = 1; return nullptr; }'
+fi
+
+# auditwheel leaves these two to the host, whose libstdc++ may be too old and which may lack libatomic.
 for name in libstdc++.so.6 libatomic.so.1; do
     private=${name/.so/-chorale.so}
     for library in "$libraries"/*; do
@@ -30,13 +42,14 @@ for name in libstdc++.so.6 libatomic.so.1; do
             patchelf --force-rpath --set-rpath "\$ORIGIN" "$library"
         fi
     done
-    cp "$CONDA_PREFIX/lib/$name" "$libraries/$private"
+    "$STRIP" --strip-unneeded -o "$libraries/$private" "$CONDA_PREFIX/lib/$name"
     patchelf --set-soname "$private" "$libraries/$private"
 done
 
-# The sweep runs a copy of the program and links the libraries' folder beside it. Other hosts then need no LD_LIBRARY_PATH.
+# The sweep runs a copy of the program and links the libraries' folders beside it. Other hosts then need no LD_LIBRARY_PATH.
+search=("\$ORIGIN"{/../../..,}/{chorale.libs,nvidia/{cu13,cudnn,nccl}/lib})
 for file in "$scratch"/tree/*/chorale/lib/chorale/*; do
-    patchelf --force-rpath --set-rpath "\$ORIGIN/../../../chorale.libs:\$ORIGIN/chorale.libs" "$file"
+    patchelf --force-rpath --set-rpath "$(IFS=: && echo "${search[*]}")" "$file"
 done
 
 # auditwheel counts the versions of libstdc++ even when it is inside, so the tag follows from glibc's alone.

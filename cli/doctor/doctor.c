@@ -300,11 +300,13 @@ const struct check doctor_checks[] = {
      &(const struct optional_module){"chorale-external-mpich", EXTERNAL_SYMBOL, EXTERNAL_VERSION,
                                      "for --allreduce=mpi, install libmpich-dev and rebuild"}},
     {"module", "NCCL", check_module,
-     &(const struct optional_module){"chorale-external-nccl", EXTERNAL_SYMBOL, EXTERNAL_VERSION,
-                                     "for --allreduce=nccl, install CUDA with NCCL and rebuild"}},
+     &(const struct optional_module){
+         "chorale-external-nccl", EXTERNAL_SYMBOL, EXTERNAL_VERSION,
+         "for --allreduce=nccl, install CUDA with NCCL and rebuild, or the wheel's extra [cuda]"}},
     {"module", "CUDA", check_module,
-     &(const struct optional_module){"chorale-device-cuda", DEVICE_MODULE_SYMBOL, DEVICE_MODULE_VERSION,
-                                     "for --device=cuda, install the CUDA toolkit with cuDNN 9 and rebuild"}},
+     &(const struct optional_module){
+         "chorale-device-cuda", DEVICE_MODULE_SYMBOL, DEVICE_MODULE_VERSION,
+         "for --device=cuda, install the CUDA toolkit with cuDNN 9 and rebuild, or the wheel's extra [cuda]"}},
     {"GPU", "driver", check_gpus, NULL},
     {"host", "cores", check_cores, NULL},
     {"host", "features", doctor_processor, NULL},

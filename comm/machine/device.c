@@ -10,11 +10,13 @@ enum status device_module_load(const char *name, const struct device_module **mo
     char what[48], file[64];
     snprintf(what, sizeof what, "device %s", name);
     snprintf(file, sizeof file, "chorale-device-%s", name);
-    const struct module_request request = {.what = what,
-                                           .file = file,
-                                           .symbol = DEVICE_MODULE_SYMBOL,
-                                           .version = DEVICE_MODULE_VERSION,
-                                           .cure = "it is built when CMake finds the CUDA toolkit, cuBLAS and cuDNN 9"};
+    const struct module_request request = {
+        .what = what,
+        .file = file,
+        .symbol = DEVICE_MODULE_SYMBOL,
+        .version = DEVICE_MODULE_VERSION,
+        .cure = "it is built when CMake finds the CUDA toolkit, cuBLAS and cuDNN 9",
+        .library_cure = "load the site's CUDA modules, or install chorale's wheel with its extra [cuda]"};
     const void *table = NULL;
     TRY(module_load(&request, &table));
     *module = table;

@@ -7,7 +7,10 @@ EXPERIMENTS  the folder with platforms/, profiles/ and the scripts
 PROGRAM      the command chorale; CHORALE_PROGRAM overrides it
 """
 
+from __future__ import annotations
+
 import os
+import sys
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parent
@@ -31,3 +34,19 @@ else:
     _own_program = ROOT / "build/release/chorale"
 
 PROGRAM = os.environ.get("CHORALE_PROGRAM") or str(_own_program)
+
+
+def cuda_folders() -> dict[str, Path]:
+    """Return the folders of NVIDIA's wheels for CUDA 13, by their paths below site-packages.
+
+    The wheels may lie in another site-packages than chorale, such as that of the system's PyTorch.
+    """
+    found: dict[str, Path] = {}
+    for site in [str(PACKAGE.parent), *sys.path]:
+        # The wheels of cuDNN and NCCL for CUDA 12 have the same paths.
+        if not os.path.isdir(Path(site, "nvidia/cu13")):
+            continue
+        for name in "nvidia/cu13/lib", "nvidia/cudnn/lib", "nvidia/nccl/lib":
+            if Path(site, name).is_dir():
+                found.setdefault(name, Path(site, name).resolve())
+    return found

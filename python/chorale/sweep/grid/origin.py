@@ -10,7 +10,7 @@ import zlib
 
 from chorale._common.errors import Failure
 from chorale._common.program import check, run
-from chorale._places import PROGRAM
+from chorale._places import PROGRAM, cuda_folders
 from ..command_line.values import ROOT, stem
 
 BUILT = PROGRAM
@@ -68,6 +68,9 @@ class Program:
             bundled = os.path.realpath(os.path.join(os.path.dirname(BUILT), place, BUNDLED))
             if os.path.isdir(bundled):
                 os.symlink(bundled, os.path.join(folder, BUNDLED))
+                for name, libraries_folder in cuda_folders().items():
+                    os.makedirs(os.path.dirname(os.path.join(folder, name)))
+                    os.symlink(libraries_folder, os.path.join(folder, name))
                 break
         os.environ["CHORALE_MODULES"] = folder
         commits = COMMIT.findall(read(self.path))
