@@ -105,8 +105,8 @@ static const struct option options_table[] = {
      .type = OPTION_SECONDS,
      .min = 0,
      .max = 1,
-     .help = "minimum CPU time to issue each send and each receive in chorale's own algorithms (default: 7us, a GPU's "
-             "estimate, with --staging=segments)"},
+     .help = "minimum CPU time to issue each send and each receive in chorale's own algorithms (default with "
+             "--staging=segments: the profile's, or else the estimate 7us)"},
     {.key = "network-speed",
      .group = "costs",
      .type = OPTION_REAL,
@@ -485,9 +485,10 @@ static enum status check_wire(const struct run *run, const struct spec *spec, co
 /* --reduce-on comes last, so that it also holds for sums on the host. */
 static void apply_path(struct run *run, const struct layout *layout)
 {
-    const bool is_given = option_given(run->options, "host-overhead");
-    const double message_s = is_given ? option_real(run->options, "host-overhead") : GPU_MESSAGE_S;
-    costs_staged(staging_of(run), message_s, layout, &run->platform);
+    struct host_costs host = host_costs_of(&run->model.profile);
+    if (option_given(run->options, "host-overhead"))
+        host.message_s = option_real(run->options, "host-overhead");
+    costs_staged(staging_of(run), host, layout, &run->platform);
     if (adds_on_gpu(run))
         (void)costs_on_gpu(&run->platform);
 }

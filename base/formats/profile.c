@@ -30,7 +30,7 @@ struct reading {
     struct profile *profile;
     size_t capacity; /* allocated length of profile->layer */
     bool has_batch;
-    int model_line, device_line, kind_line, step_line, scaling_line, intra_line;
+    int model_line, device_line, kind_line, step_line, scaling_line, intra_line, host_line;
     int layer_line, work_line; /* of the first layer with times, and of the first with work= */
 };
 
@@ -185,6 +185,19 @@ static enum status read_intra(struct reading *reading)
     return STATUS_OK;
 }
 
+static enum status read_host(struct reading *reading)
+{
+    struct field fields[] = {
+        {.key = "message", .dimension = "s", .min = 1e-9, .max = 1},
+        {.key = "copy", .dimension = "B/s", .min = 1, .max = HIGHEST_RATE},
+    };
+    TRY(lines_once(&reading->lines, &reading->host_line, "host"));
+    TRY(lines_fields(&reading->lines, 1, fields, sizeof fields / sizeof fields[0]));
+    reading->profile->message_s = fields[0].value;
+    reading->profile->copy_rate = fields[1].value;
+    return STATUS_OK;
+}
+
 static enum status read_buckets(struct reading *reading)
 {
     const char *rule = lines_rest(&reading->lines, 1);
@@ -195,17 +208,18 @@ static enum status read_buckets(struct reading *reading)
 
 static enum status read_line(struct reading *reading)
 {
-    static const char *const words[] = {"model", "device", "kind", "step", "layer", "scaling", "buckets", "intra"};
-    static enum status (*const readers[])(struct reading *) = {read_model, read_device,  read_kind,    read_step,
-                                                               read_layer, read_scaling, read_buckets, read_intra};
+    static const char *const words[] = {"model",   "device",  "kind",  "step", "layer",
+                                        "scaling", "buckets", "intra", "host"};
+    static enum status (*const readers[])(struct reading *) = {
+        read_model, read_device, read_kind, read_step, read_layer, read_scaling, read_buckets, read_intra, read_host};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
-    return lines_fail(
-        &reading->lines,
-        "unknown word \"%s\": a profile has lines of model, device, kind, step, layer, scaling, intra and buckets",
-        word);
+    return lines_fail(&reading->lines,
+                      "unknown word \"%s\": a profile has lines of model, device, kind, step, layer, scaling, intra, "
+                      "host and buckets",
+                      word);
 }
 
 /* Return the work of the layers that must finish their backward pass for the gradients from index `offset` onward. */

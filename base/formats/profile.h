@@ -28,6 +28,8 @@ struct profile {
     double fixed_s, per_image_s, backward_share;
     double per_doubling_s; /* the time that each doubling of the workers adds to a simulated step */
     double intra_rate;     /* bytes per second between such GPUs in their usual node; 0 = not given */
+    double message_s;      /* the host's time for one send or receive of this GPU; 0 = not given */
+    double copy_rate;      /* bytes per second between this GPU and its host, in each direction; 0 = not given */
     struct profile_layer *layer;
     size_t layers;
     bool ddp; /* PyTorch's DistributedDataParallel fills the buckets */

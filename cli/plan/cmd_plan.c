@@ -57,7 +57,7 @@ static void choose_paths(struct planning *planning)
     own->platform = planning->platform;
     if (workload_is_on_gpu(model))
         own->staging = model->built_in ? STAGING_SEGMENTS : STAGING_VECTOR;
-    costs_staged(own->staging, GPU_MESSAGE_S, &planning->layout, &own->platform);
+    costs_staged(own->staging, host_costs_of(&model->profile), &planning->layout, &own->platform);
     own->adds_on_gpu = gpu_adds && (reducer != NULL || model->built_in) && costs_on_gpu(&own->platform);
 }
 

@@ -104,7 +104,7 @@ static void add_paths(const struct planning *planning, struct shown_rows shown, 
         text_addf(
             text,
             "# chorale.launch runs chorale's schedules in host memory. Their rows include the copies, at %.0f GB/s.\n",
-            STAGING_COPY_RATE * 1e-9);
+            host_costs_of(&planning->model.profile).copy_rate * 1e-9);
     if (shown.own && !planning->model.built_in && option_given(planning->options, "segment"))
         text_add(text,
                  "# chorale.launch chooses its own segment size, so its rows may differ from this --segment's.\n");

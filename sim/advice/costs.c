@@ -14,6 +14,7 @@
 #include "sim/platform/nccl_mpi.h"
 
 #define GPU_S_PER_BYTE 1e-11 /* two reads and a write at 300 GB/s, which is slow for a GPU's memory */
+#define PCIE_3_RATE 12e9     /* bytes per second over 16 lanes */
 #define ROUNDING 1e-9
 
 const char *const cost_names[] = {"bandwidth", "latency", "reduction", "intra", "lateness", "nothing"};
@@ -91,9 +92,9 @@ static bool has_log_of_one_node(const struct measured *measured)
     return false;
 }
 
-static double staged_s_per_byte(const struct layout *layout)
+static double staged_s_per_byte(const struct layout *layout, double copy_rate)
 {
-    return (double)layout->nodes / layout->workers / STAGING_COPY_RATE;
+    return (double)layout->nodes / layout->workers / copy_rate;
 }
 
 static bool intra_is_assumed(const struct layout *layout, const struct platform *platform, const char *library)
@@ -135,7 +136,14 @@ bool cost_is_assumed(enum cost cost, const struct layout *layout, const struct p
         return is_figure(platform->reduce_s_per_byte, ASSUMED_REDUCE_S_PER_BYTE) ||
                is_figure(platform->reduce_s_per_byte, GPU_S_PER_BYTE);
     const bool stages_segments = is_figure(platform->send_overhead_s, GPU_MESSAGE_S);
-    return stages_segments && is_figure(platform->inter.seconds_per_byte, staged_s_per_byte(layout));
+    return stages_segments && is_figure(platform->inter.seconds_per_byte, staged_s_per_byte(layout, PCIE_3_RATE));
+}
+
+struct host_costs host_costs_of(const struct profile *profile)
+{
+    if (profile->copy_rate > 0)
+        return (struct host_costs){.message_s = profile->message_s, .copy_rate = profile->copy_rate};
+    return (struct host_costs){.message_s = GPU_MESSAGE_S, .copy_rate = PCIE_3_RATE};
 }
 
 void costs_of_host(double message_s, struct platform *platform)
@@ -144,22 +152,23 @@ void costs_of_host(double message_s, struct platform *platform)
     platform->receive_overhead_s = fmax(platform->receive_overhead_s, message_s);
 }
 
-void costs_staged(enum staging staging, double message_s, const struct layout *layout, struct platform *platform)
+void costs_staged(enum staging staging, struct host_costs host, const struct layout *layout, struct platform *platform)
 {
     const bool is_fitted = platform->measured.schedules.nodes > 0;
     if (layout->workers == 1) /* It exchanges nothing. */
         return;
     if (staging == STAGING_VECTOR)
-        platform->copy_s_per_byte = 1 / STAGING_COPY_RATE;
+        platform->copy_s_per_byte = 1 / host.copy_rate;
     if (staging == STAGING_VECTOR && !is_fitted) {
         platform->intra.seconds_per_byte = fmax(platform->intra.seconds_per_byte, 1 / ASSUMED_INTRA_RATE);
         platform->reduce_s_per_byte = fmax(platform->reduce_s_per_byte, ASSUMED_REDUCE_S_PER_BYTE);
     }
     if (staging == STAGING_SEGMENTS && !is_fitted) {
-        platform->inter.seconds_per_byte = fmax(platform->inter.seconds_per_byte, staged_s_per_byte(layout));
-        if (platform->inter.seconds_per_byte < 1 / STAGING_COPY_RATE) /* A worker cannot use the others' copies. */
-            platform->limits.adapter_s_per_byte = fmax(platform->limits.adapter_s_per_byte, 1 / STAGING_COPY_RATE);
-        costs_of_host(message_s, platform);
+        platform->inter.seconds_per_byte =
+            fmax(platform->inter.seconds_per_byte, staged_s_per_byte(layout, host.copy_rate));
+        if (platform->inter.seconds_per_byte < 1 / host.copy_rate) /* A worker cannot use the others' copies. */
+            platform->limits.adapter_s_per_byte = fmax(platform->limits.adapter_s_per_byte, 1 / host.copy_rate);
+        costs_of_host(host.message_s, platform);
     }
 }
 

@@ -28,13 +28,18 @@ enum staging {
     STAGING_SEGMENTS, /* chorale train copies the segments between nodes while others travel, and adds on the GPU. */
 };
 #define STAGING_NAMES "none|vector|segments"
-#define STAGING_COPY_RATE 12e9 /* bytes per second between a GPU and its host, as over 16 lanes of PCIe 3 */
-#define GPU_MESSAGE_S 7e-6     /* the host's estimated time for one send or receive of a GPU (docs/gpu.md) */
+#define GPU_MESSAGE_S 7e-6 /* the host's estimated time for one send or receive of a GPU (docs/gpu.md) */
+
+struct host_costs {
+    double message_s; /* for one send or receive */
+    double copy_rate; /* bytes per second between a GPU and its host */
+};
+/* Return the costs that were measured for a GPU's profile, or else the estimates. */
+struct host_costs host_costs_of(const struct profile *profile);
 /* Raise the processor's time for each send and each receive to `message_s`. */
 void costs_of_host(double message_s, struct platform *platform);
-/* Raise the costs to those of this path, on which each of the segments costs the host `message_s`. A platform that was
- * fitted to chorale's schedules keeps what was measured. */
-void costs_staged(enum staging staging, double message_s, const struct layout *layout, struct platform *platform);
+/* Raise the costs to those of this path. A platform that was fitted to chorale's schedules keeps what was measured. */
+void costs_staged(enum staging staging, struct host_costs host, const struct layout *layout, struct platform *platform);
 
 /* Describe one of the `shards` groups in which the workers with the same shard exchange. Consecutive workers form a
  * replica. The group gets its share of the interfaces. Returns STATUS_USAGE if the groups would differ.

@@ -104,7 +104,7 @@ static enum status gain_without_limit(const struct advice_request *request, enum
     struct platform platform = *train.network.platform;
     double *s_per_byte =
         limit == LIMIT_CONNECTION ? &platform.limits.connection_s_per_byte : &platform.limits.adapter_s_per_byte;
-    const bool is_from_staging = limit == LIMIT_ADAPTER && *s_per_byte == 1 / STAGING_COPY_RATE;
+    const bool is_from_staging = limit == LIMIT_ADAPTER && *s_per_byte == 1 / host_costs_of(train.profile).copy_rate;
     double events_left = EVENTS_TODAY;
     *gain = 0;
     if (*s_per_byte == 0 || is_from_staging)

@@ -164,6 +164,20 @@ class Paths(Case):
             transfer_ms = 1e3 * 4 / 3 * row["bytes"] / rate
             self.assertTrue(transfer_ms < row["exposed_ms"] < 2 * transfer_ms, words)
 
+    def test_a_profiles_host_costs_replace_the_estimates(self):
+        def exposed_ms(host, words=""):
+            (self.folder / "host.txt").write_text(PROFILE.format(kind="gpu") + host)
+            usual = "sim train ring -n 3 --platform=sums.txt --profile=host.txt --overlap=none"
+            return self.json(f"{usual} {words}")["exposed_ms"]
+
+        # Each worker sends two thirds of the 120 MB twice.
+        slow_copies = exposed_ms("host message=1ns copy=1GB/s\n")
+        self.assertAlmostEqual(slow_copies / 160, 1, delta=0.05)
+        self.assertEqual(exposed_ms("host message=7us copy=12GB/s\n"), exposed_ms(""))
+        slow_messages = exposed_ms("host message=3ms copy=12GB/s\n")
+        self.assertEqual(slow_messages, exposed_ms("", "--host-overhead=3ms"))
+        self.assertGreater(slow_messages, 2 * 3 * 160e6 / 2**21)
+
     def test_a_faster_network_is_that_of_another_bandwidth(self):
         ring = "--nodes=3x2 --profile=p100-fp32"
         faster_ms = self.step_ms(f"{ring} --platform=2Gbit/s --network-speed=2.5")
