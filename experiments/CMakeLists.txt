@@ -8,6 +8,10 @@ target_link_libraries(bench_sum_error PRIVATE chorale_flags chorale_comm)
 add_executable(bench_coder_speed bench/coder_speed.c)
 target_link_libraries(bench_coder_speed PRIVATE chorale_flags chorale_algos)
 
+# tests/system/card.sh runs this program.
+add_executable(bench_device_costs bench/device_costs.c)
+target_link_libraries(bench_device_costs PRIVATE chorale_flags chorale_comm)
+
 add_executable(write_layers bench/write_layers.c)
 target_link_libraries(write_layers PRIVATE chorale_flags chorale_nn)
 

@@ -40,7 +40,7 @@ set(runs_only_the_product "^(ci|site|reference|verify.*)$|^(cli|lab|study|sim|re
 # These suites load modules, or start programs, on which their targets do not depend.
 set(loads_modules "^cli[.]test_(bootstrap|catalogue|cuda|death|device|doctor|external|repeat)|^nn[.]cuda[.]test_cuda$"
                   "^cli[.](gpu_defaults|hints|live|providers)" "^sweep[.](cluster|graph_captures|hardware|host_overhead|network)"
-                  "^experiments[.](gpu_notebook|timing_programs)")
+                  "^experiments[.](gpu_notebook|timing_programs)|^system[.]card$")
 list(JOIN loads_modules "|" loads_modules)
 
 function(list_targets name program)
@@ -293,6 +293,7 @@ foreach(module chorale_device_toy chorale_device_fake chorale_external_nccl_fake
     endif()
 endforeach()
 
+chorale_test(package.compiler ${CMAKE_CURRENT_SOURCE_DIR}/package/compiler.sh ${CMAKE_BINARY_DIR})
 chorale_test(package.cuda_setup ${CMAKE_CURRENT_SOURCE_DIR}/package/cuda_setup.sh ${CMAKE_BINARY_DIR})
 chorale_test(experiments.timing_programs ${CMAKE_CURRENT_SOURCE_DIR}/experiments/timing_programs.sh ${CMAKE_BINARY_DIR})
 

@@ -1,7 +1,7 @@
 """Runs the cells of experiments/first_gpu_run.ipynb, and so tests/system/card.sh, on two fake T4.
 
-The source that the notebook installs is a small tree that holds this build. IPython, setup.sh,
-cmake and nvidia-smi are stand-ins.
+The uploaded wheel and archive only lead to this build, and IPython and nvidia-smi are stand-ins.
+tests/system/installed.sh runs the cells with the real files.
 """
 
 import contextlib
@@ -14,19 +14,20 @@ import shutil
 import tarfile
 import tempfile
 import unittest
+import zipfile
 from unittest import mock
 
 from tests.running import BUILD, ROOT
 
 MODULES = ("chorale-device-cuda.so", "chorale-external-nccl.so")
 SMALL_TRAINING = " --model=cnn --image-size=8 --batch=2 --steps=2 --timing-skip=0 --data=synthetic"
-NVIDIA_SMI = """case $* in
--L) printf 'GPU 0: fake device\\nGPU 1: fake device\\n' ;;
---query-gpu=compute_cap*) printf '7.5\\n7.5\\n' ;;
-esac"""
-SETUP = """echo "setup.sh $*"
-mkdir -p build/release && touch build/setup-release.log
-ln -sf "$BUILD/chorale" "$BUILD"/fake/*.so build/release/"""
+WHEEL = {
+    "start.py": "import os, sys\ndef main(): os.execv(os.getenv('BUILD') + '/chorale', sys.argv)",
+    "chorale-1.dist-info/METADATA": "Metadata-Version: 2.1\nName: chorale\nVersion: 1\n",
+    "chorale-1.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+    "chorale-1.dist-info/entry_points.txt": "[console_scripts]\nchorale = start:main\n",
+    "chorale-1.dist-info/RECORD": "",
+}
 
 
 def write_script(path, body):
@@ -49,13 +50,16 @@ class Notebook(unittest.TestCase):
     def setUp(self):
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="chorale-notebook-"))
         self.addCleanup(shutil.rmtree, self.folder)
-        source = self.folder / "upload"
-        write_script(source / "experiments/setup.sh", SETUP)
-        write_script(self.folder / "bin/nvidia-smi", NVIDIA_SMI)
-        write_script(self.folder / "bin/cmake", 'echo "cmake $*"')
-        (source / "tests/system").mkdir(parents=True)
-        # The copy lacks the script's permissions, as an uploaded file does.
-        shutil.copyfile(ROOT / "tests/system/card.sh", source / "tests/system/card.sh")
+        self.upload = self.folder / "input/datasets/owner/my files"
+        self.upload.mkdir(parents=True)
+        with zipfile.ZipFile(self.upload / "chorale-1-py3-none-any.whl", "w") as wheel:
+            for name, text in WHEEL.items():
+                wheel.writestr(name, text)
+        card = f'exec {ROOT}/tests/system/card.sh --program="$BUILD/chorale" "$@"'
+        write_script(self.folder / "card.sh", card)
+        with tarfile.open(self.upload / "card.tar.xz", "w:xz") as archive:
+            archive.add(self.folder / "card.sh", "chorale-card/card.sh")
+        write_script(self.folder / "bin/nvidia-smi", "echo GPU 0: fake; echo GPU 1: fake")
         settings, definition, *self.cells = code_cells()
         ipython = mock.Mock()
         exec(definition, {"get_ipython": lambda: ipython})
@@ -67,12 +71,13 @@ class Notebook(unittest.TestCase):
             **dict(line[len("%env ") :].split("=", 1) for line in settings.splitlines()),
         }
         self.environment.update(
+            PIP_NO_INDEX="1",
             BUILD=str(BUILD),
             PATH=f"{self.folder}/bin:{os.environ['PATH']}",
             CHORALE_MODULES=str(BUILD / "fake"),
             CHORALE_FAKE="gpus=2 capability=75 clobber=0",
-            SOURCE=str(source),
-            CARD="--small --torch=false " + self.environment["CARD"],
+            UPLOAD=str(self.folder / "input"),
+            CARD="--small --torch=false",
             TRAINING=self.environment["TRAINING"] + SMALL_TRAINING,
         )
 
@@ -95,23 +100,21 @@ class Notebook(unittest.TestCase):
         wait_until_shown = "timeout 100 sh -c 'until grep -qs first shown; do sleep 0.05; done'"
         self.run_cell(f"%%live\necho first; {wait_until_shown}", Screen())
 
-    def test_a_wrong_source_can_be_corrected(self):
-        (self.folder / "other/images").mkdir(parents=True)
-        for wrong in "other", "absent":
-            self.environment["SOURCE"] = str(self.folder / wrong)
-            with self.assertRaisesRegex(RuntimeError, f"{wrong} holds no experiments/setup.sh"):
-                self.run_cell(self.cells[0])
-        os.renames(self.folder / "upload", self.folder / "input/datasets/owner/slug/chorale 1.0")
-        self.environment["SOURCE"] = str(self.folder / "input")
-        self.assertIn("setup.sh --no-build", self.run_cell(self.cells[0]))
-        self.assertIn("delete that folder", self.run_cell(self.cells[0]))
+    def test_missing_files_are_named(self):
+        self.environment["UPLOAD"] = str(self.folder / "absent")
+        with self.assertRaisesRegex(RuntimeError, "absent holds no chorale-.*whl"):
+            self.run_cell(self.cells[0])
+        self.environment["UPLOAD"] = str(self.upload)
+        (self.upload / "card.tar.xz").unlink()
+        self.assertIn("the tests are left out", self.run_cell(self.cells[1]))
 
     def test_all_cells_run_and_write_one_report(self):
-        install, card, sweep, _ = [self.run_cell(cell) for cell in self.cells]
-        self.assertIn("-DCMAKE_CUDA_ARCHITECTURES=75-real", install)
-        # The two test suites need a real GPU. tests/system/torch.sh runs the five steps with torch.
-        self.assertIn("13 passed, 0 failed, 7 skipped", card)
-        self.assertIn("pytorch-fsdp2-diloco: skipped", card)
+        _, card, sweep, _ = [self.run_cell(cell) for cell in self.cells]
+        # These parts need a GPU, images or torch. tests/system/torch.sh runs those with torch.
+        skipped = {line.split(": ")[1] for line in card.splitlines() if ": skipped: " in line}
+        groups = {name.split("-")[0] for name in skipped}
+        self.assertEqual(groups, {"kernels", "engines", "sanitizer", "learning", "pytorch"}, card)
+        self.assertIn("26 passed, 0 failed, 12 skipped", card)
         with tarfile.open(self.folder / "chorale-gpu-report.tar.gz") as report:
             files = {
                 member.name: report.extractfile(member).read()
@@ -119,7 +122,7 @@ class Notebook(unittest.TestCase):
                 if member.isfile()
             }
         self.assertLessEqual(
-            {"report/install.txt", "report/card/nccl.log", "report/doctor.txt"}, set(files)
+            {"report/card/record.jsonl", "report/card/nccl.log", "report/doctor.txt"}, set(files)
         )
         self.assertEqual([name for name in files if "checkpoint" in name], [])
         rows = list(csv.DictReader(files["report/sweep/runs.csv"].decode().splitlines()))
@@ -129,17 +132,3 @@ class Notebook(unittest.TestCase):
         self.assertLessEqual({"ring", "nccl"}, set(pair), sweep)
         for column in "overlap", "bucket_bytes", "wire", "batch":
             self.assertEqual(pair["ring"][column], pair["nccl"][column], column)
-
-    def test_card_fails_if_capture_is_refused(self):
-        with tarfile.open(self.folder / "source.tar.gz", "w:gz") as archive:
-            archive.add(self.folder / "upload", "chorale-1.0")
-        self.environment.update(
-            SOURCE=str(self.folder / "source.tar.gz"),
-            CARD="--small graphs",
-            CHORALE_FAKE="refuse-capture",
-        )
-        self.run_cell(self.cells[0])
-        self.assertRegex(
-            self.run_cell(self.cells[1]),
-            "graphs: FAILED.*starting a capture.*CUDA graphs were refused",
-        )

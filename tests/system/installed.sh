@@ -1,17 +1,19 @@
 #!/usr/bin/env bash
 # installed.sh - installs the last commit in every way, removes the checkout, and lets each installation train ResNet-50.
-# An unprivileged user builds and runs everything. Only `.ci/run all` runs it: it downloads 1 GB and compiles for 10 minutes.
+# An unprivileged user builds and runs everything. Only `.ci/run all` runs it: it downloads 4 GB and compiles for 15 minutes.
 #
 #   tests/system/installed.sh [--keep=FOLDER] [FORM...]
 #
 #   conda          experiments/setup.sh in the environment of environment.yml; then bench over tcp, and a training
 #   wheel          the wheel of manylinux.sh, in a bare root that has only Python; also through a launcher without environment
+#   gpu            that wheel beside PyTorch for CUDA 13; there also card.sh's archive and the notebook, on the fake device
 #   pip            pip install git+file://...
 #   prefix         cmake --install
 #   deb            the Debian packages, installed by apt in the bare root
 #   --keep=FOLDER  keeps the downloads, the compiler cache and the logs there, for the next run
 #
 # Needs root on Debian, the packages of experiments/setup.sh --ci, debootstrap, micromamba, and a network.
+# The forms wheel and gpu also need the CUDA toolkit 13.0.
 # shellcheck disable=SC2016,SC2317 # Inner shells expand the quoted commands, and step() calls the functions.
 set -euo pipefail
 [ "${1-}" != --help ] || exec sed -n '2,/^# shellcheck/{/^# shellcheck/d;s/^# \{0,1\}//p}' "$0"
@@ -21,11 +23,11 @@ work='' forms=() failed=()
 for argument in "$@"; do
     case $argument in
     --keep=?*) work=$(realpath -m "${argument#*=}") ;;
-    conda | wheel | pip | prefix | deb) forms+=("$argument") ;;
-    *) echo "installed.sh: $argument: unknown: use --keep=FOLDER, conda, wheel, pip, prefix or deb" >&2 && exit 2 ;;
+    conda | wheel | gpu | pip | prefix | deb) forms+=("$argument") ;;
+    *) echo "installed.sh: $argument: unknown: use --keep=FOLDER, conda, wheel, gpu, pip, prefix or deb" >&2 && exit 2 ;;
     esac
 done
-[[ ${#forms[@]} -gt 0 ]] || forms=(conda wheel pip prefix deb)
+[[ ${#forms[@]} -gt 0 ]] || forms=(conda wheel gpu pip prefix deb)
 if [[ $(id -u) -ne 0 ]] || ! type debootstrap micromamba git &>/dev/null; then
     echo "skipped: needs root, debootstrap, micromamba and git"
     exit 77
@@ -41,7 +43,7 @@ smallest=(--modes=measured --allreduce=ring --workers=2 --image-size=32 --batch=
 
 user() {
     "${nobody[@]}" env -u PYTHON -u PYTHONPATH -u LD_LIBRARY_PATH -u MAMBA_ROOT_PREFIX -u XDG_CACHE_HOME HOME="$work/home" \
-        PATH="$work/home/bin:/usr/local/bin:/usr/bin:/bin" TMPDIR="$run/tmp" CCACHE_BASEDIR="$run" \
+        PATH="$work/home/bin:/usr/local/bin:/usr/bin:/bin:/usr/local/cuda/bin" TMPDIR="$run/tmp" CCACHE_BASEDIR="$run" \
         CMAKE_C_COMPILER_LAUNCHER="$(type -P ccache)" "$@"
 }
 
@@ -105,10 +107,25 @@ make_conda() {
     draws_and_submits in_conda $program
 }
 
+# download REQUIREMENT...: for the Python of the bare root
+download() {
+    user /usr/bin/python3 -m pip download --quiet --only-binary=:all: --dest dist "$@"
+}
+
 make_wheel() {
-    in_conda env SKBUILD_BUILD_DIR=build/wheel checkout/packaging/manylinux.sh dist
-    in_conda python3 -m pip download --quiet --only-binary=:all: --dest dist \
-        --python-version="$(user python3 -c 'import platform; print(platform.python_version())')" dist/chorale-*.whl
+    [[ -d dist ]] || in_conda env SKBUILD_BUILD_DIR=build/portable checkout/packaging/manylinux.sh dist
+    download dist/chorale-*.whl
+}
+
+# The fake device reads its description from the checkout, and needs the toolkit's stub of the driver.
+make_gpu() {
+    make_wheel
+    download "$(echo dist/chorale-*.whl)[cuda,torch]"
+    in_conda checkout/tests/system/card/pack.sh dist/chorale-*.whl dist/card.tar.xz
+    in_conda cmake --build checkout/build/card --target chorale_device_fake chorale_external_nccl_fake
+    user mkdir fake
+    user cp checkout/build/card/fake/*.so checkout/tests/nn/cuda/*.json checkout/experiments/first_gpu_run.ipynb fake/
+    user cp -L "$work"/home/conda/lib/lib{stdc++.so.6,gcc_s.so.1} fake/
 }
 
 make_pip() {
@@ -160,6 +177,34 @@ use_wheel() {
         --launcher='env -i /tmp/venv/bin/chorale run -n {workers} --'
     trained "$bare/tmp/results/remote"
     draws_and_submits in_bare "${nobody[@]}" venv/bin/chorale
+}
+
+use_gpu() {
+    make_bare
+    cp -rl dist fake "$bare/tmp/"
+    in_bare "${nobody[@]}" python3 -m venv venv
+    in_bare "${nobody[@]}" venv/bin/pip install --no-index --no-compile --find-links=dist chorale torch
+    in_bare "${nobody[@]}" venv/bin/pip install --no-index --dry-run 'chorale[cuda]' # PyTorch has brought it all.
+    in_bare "${nobody[@]}" venv/bin/chorale doctor | tee doctor.txt
+    grep -E 'CUDA .*loads' doctor.txt
+    grep -E 'NCCL .*loads' doctor.txt
+
+    install -D --target-directory="$bare$run/checkout/tests/nn/cuda" fake/*.json
+    install -m 755 /dev/stdin "$bare/usr/bin/nvidia-smi" <<<$'#!/bin/sh\necho GPU 0: fake; echo GPU 1: fake'
+    local site
+    site=$(in_bare sh -c 'echo /tmp/venv/lib/*/site-packages/nvidia')
+    local on_fake=(in_bare "${nobody[@]}" env PATH=/tmp/venv/bin:/usr/bin CHORALE_MODULES=/tmp/fake 'CHORALE_FAKE=gpus=2 clobber=0'
+        "LD_LIBRARY_PATH=/tmp/fake:$site/cu13/lib:$site/cudnn/lib")
+    "${on_fake[@]}" sh -ec 'python3 -m tarfile -e dist/card.tar.xz && chorale-card/card.sh --small'
+    "${on_fake[@]}" PIP_NO_INDEX=1 PIP_FIND_LINKS=/tmp/dist python3 - <<'PYTHON'
+import json, os, subprocess
+os.environ.update(UPLOAD="/tmp/dist", CARD="--small versions nccl")
+os.environ["TRAINING"] = "--model=cnn --image-size=8 --batch=2 --steps=2 --timing-skip=0"
+for cell in json.load(open("fake/first_gpu_run.ipynb"))["cells"]:
+    if cell["source"][0] == "%%live\n":
+        subprocess.run(["bash", "-eo", "pipefail", "-c", "".join(cell["source"][1:])], check=True)
+PYTHON
+    tar -tf "$bare/tmp/chorale-gpu-report.tar.gz" report/card/record.jsonl report/sweep/runs.csv
 }
 
 use_pip() {

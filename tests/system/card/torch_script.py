@@ -1,6 +1,6 @@
 """The training script of card.sh's part `pytorch`, which chorale.launch starts.
 
-    card_torch.py FOLDER ddp|fsdp2 ROLE DEVICE BACKEND
+    torch_script.py FOLDER ddp|fsdp2 ROLE DEVICE BACKEND
 
     reference   stores its final weights
     whole       must reach those weights, up to rounding, and saves a checkpoint on the way
