@@ -126,6 +126,7 @@ make_gpu() {
     user mkdir fake
     user cp checkout/build/card/fake/*.so checkout/tests/nn/cuda/*.json checkout/experiments/first_gpu_run.ipynb fake/
     user cp -L "$work"/home/conda/lib/lib{stdc++.so.6,gcc_s.so.1} fake/
+    user cp -L "$(sed -n 's/^CUDA_cuda_driver_LIBRARY:FILEPATH=//p' checkout/build/card/CMakeCache.txt)" fake/libcuda.so.1
 }
 
 make_pip() {
