@@ -205,6 +205,11 @@ static enum status open_for_packing(const struct option_values *options, const c
     int side = PACK_SIZE;
     TRY(open_data(options, path, PACK_SIZE, checks, data));
     data_facts(*data, &facts);
+    if (facts.is_stretched && checks)
+        return fail(STATUS_REFUSED,
+                    "data %s: a pack cannot record the range of these 16-bit images, so its models would not fit them: "
+                    "train on the image files" DATA_ACCEPT,
+                    facts.path);
     if ((facts.traits & DATA_DECODED) != 0 && !option_given(options, "image-size"))
         TRY(data_own_size(*data, &side));
     if (side < PACK_SIZE) {

@@ -247,7 +247,7 @@ static int run(struct plan *plan, int argc, char **argv)
     pass_recipe(plan, argc, argv);
     if (worker_count(options) > 1 && !job_is_worker()) {
         weights_release(&plan->weights); /* each worker reads them itself */
-        return worker_launch_catching(options, worker_count(options), plan->settings.has_checkpoints, argc, argv);
+        return worker_launch_catching(options, worker_count(options), plan->settings.saves_on_signal, argc, argv);
     }
     enum status status = signal_thread_start();
     if (status < 0)

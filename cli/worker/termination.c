@@ -10,7 +10,7 @@
 #include "cli/worker/signal_thread.h"
 #include "comm/bootstrap/launch.h"
 
-static const int caught[] = {SIGTERM, SIGINT, SIGHUP};
+static const int caught[] = {SIGTERM, SIGINT, SIGHUP, LAUNCH_WARNINGS};
 enum { CAUGHT = sizeof caught / sizeof *caught };
 
 /* termination_catch() sets these two before it installs the handler, which only reads them. */
@@ -92,7 +92,9 @@ static void on_other_signal(int number, const siginfo_t *info)
 static void on_signal(int number, siginfo_t *info, void *context)
 {
     (void)context;
-    if (is_from_launcher(info))
+    if (launch_is_warning(number))
+        record_request(number);
+    else if (is_from_launcher(info))
         on_launcher_signal(number, info);
     else
         on_other_signal(number, info);
@@ -129,7 +131,8 @@ static int ending_signal(void)
 
 void termination_obey(void)
 {
-    obey(ending_signal());
+    /* SIGURG would be ignored, and SIGXCPU would dump core. */
+    obey(launch_is_warning(ending_signal()) ? SIGTERM : ending_signal());
 }
 
 int termination_exit_code(void)

@@ -1,8 +1,8 @@
-/* termination.h - catches SIGTERM, SIGINT and SIGHUP in a worker, so that training can save a checkpoint before the
- * process ends.
+/* termination.h - catches SIGTERM, SIGINT, SIGHUP and LAUNCH_WARNINGS in a worker, so that training can save before
+ * the process ends.
  *
- * A second signal ends the process at once, unless it repeats the first one (LAUNCH_REPEAT_NS). The local launcher's
- * signals never count as a second one: it forwards a signal with sigqueue(), and uses kill() to end a worker at once. */
+ * A second signal ends the process at once, unless it repeats the first one (LAUNCH_REPEAT_NS). Warnings and the local
+ * launcher's signals are not counted. It forwards a signal with sigqueue(), and uses kill() to end a worker at once. */
 #ifndef CHORALE_CLI_TERMINATION_H
 #define CHORALE_CLI_TERMINATION_H
 

@@ -54,6 +54,16 @@ static enum status fill_standard(struct setting *setting)
     }
 }
 
+static const int warnings[] = {LAUNCH_WARNINGS};
+
+bool launch_is_warning(int signal)
+{
+    for (size_t k = 0; k < sizeof warnings / sizeof *warnings; k++)
+        if (warnings[k] == signal)
+            return true;
+    return false;
+}
+
 static bool is_ignored(int number)
 {
     struct sigaction action;
@@ -71,6 +81,9 @@ static enum status signals_redirect(struct setting *setting, int *descriptor)
     sigaddset(&taken, SIGTERM);
     if (!is_ignored(SIGHUP)) /* nohup */
         sigaddset(&taken, SIGHUP);
+    for (size_t k = 0; k < sizeof warnings / sizeof *warnings; k++)
+        if (!is_ignored(warnings[k]))
+            sigaddset(&taken, warnings[k]);
     if (!is_ignored(SIGTSTP))
         sigaddset(&taken, SIGTSTP);
     *descriptor = signalfd(-1, &taken, SFD_CLOEXEC | SFD_NONBLOCK);

@@ -14,6 +14,11 @@
  * group, and Slurm signals both the workers and an mpirun that forwards the signal. */
 #define LAUNCH_REPEAT_NS UINT64_C(1000000000)
 
+/* Schedulers send these some time before a limit: Slurm, Grid Engine and LSF on request or by default, and the kernel
+ * for the soft limit of CPU time. They can repeat, and SIGTERM can follow, so they never count as a second signal. */
+#define LAUNCH_WARNINGS SIGUSR1, SIGUSR2, SIGURG, SIGXCPU
+bool launch_is_warning(int signal); /* async-signal-safe */
+
 #define LAUNCH_STOPPING "stopping after this step: press Ctrl-C again to quit without saving"
 
 struct launch_request {
@@ -27,8 +32,8 @@ struct launch_request {
     /* The workers' job_options.tolerate. If positive, the job succeeds when all but so many workers exit with 0. */
     int tolerate;
     int restarts; /* with `tolerate`: how often in all a killed worker is started again; excludes `label` */
-    /* The workers catch SIGTERM, leave the job and exit with 143. The launcher then forwards its first SIGINT, SIGTERM or
-     * SIGHUP with sigqueue(), as a SIGTERM whose value is the original signal, and waits for them. */
+    /* The workers catch SIGTERM, leave the job and exit with 143. The launcher then forwards its first SIGINT, SIGTERM,
+     * SIGHUP or warning with sigqueue(), as a SIGTERM whose value is the original signal, and waits for them. */
     bool forwards_sigterm;
 };
 
@@ -41,7 +46,7 @@ struct launch_result {
 
 /* Run the job and return when all its processes have exited. Not reentrant: it changes signal handling meanwhile.
  * SIGINT, SIGTERM and SIGHUP (unless ignored) end the job gracefully; a second signal sends SIGKILL to the workers.
- * SIGTSTP suspends the job.
+ * LAUNCH_WARNINGS do the same if the workers save, and are otherwise passed on to them. SIGTSTP suspends the job.
  * Rank 0 inherits stdin unless that is a terminal; the other workers read /dev/null. Workers get RANK, WORLD_SIZE,
  * LOCAL_RANK, LOCAL_WORLD_SIZE, MASTER_ADDR, MASTER_PORT, CHORALE_CONTROL and CHORALE_TOKEN. A positive `deadline`
  * becomes their CHORALE_DEADLINE.

@@ -135,6 +135,7 @@ struct launcher {
     uint64_t join_due;
     uint64_t forwarded_at; /* when a signal was forwarded to workers that catch it, or 0 */
     int forwarded_signal;
+    uint64_t requested_at;   /* like forwarded_at, for the first signal that is no warning */
     int signal;              /* first termination signal received, or 0 */
     bool kill_now;           /* a signal arrived during shutdown: kill at once */
     bool strays_terminated;  /* SIGTERM was sent to descendants outside the workers' groups */
@@ -195,7 +196,7 @@ bool shutdown_reap_for_restart(struct launcher *launcher, int rank);
 /* Returns true if /proc shows that the worker is exiting, so the caller should wait for the exit status. Returns false
  * once `due` is more than one second in the past. */
 bool shutdown_is_exiting(const struct launcher *launcher, int rank, uint64_t due);
-/* Handle SIGINT, SIGTERM or SIGHUP. */
+/* Handle SIGINT, SIGTERM, SIGHUP or one of LAUNCH_WARNINGS. */
 void shutdown_signal(struct launcher *launcher, int signal);
 /* Advance the shutdown. Sets launcher->gone when it is complete. */
 void shutdown_step(struct launcher *launcher);

@@ -324,25 +324,51 @@ static void group_signal(const struct member *member, int signal)
         (void)kill(-member->pid, signal); /* the group may be empty */
 }
 
+static void ask_workers_to_save(struct launcher *launcher, int signal)
+{
+    if (launcher->forwarded_at != 0)
+        return;
+    launcher->forwarded_at = clock_ns();
+    launcher->forwarded_signal = signal;
+    for (int i = 0; i < launcher->size; i++)
+        if (launcher->members[i].pid > 1)
+            (void)sigqueue(launcher->members[i].pid, SIGTERM, (union sigval){.sival_int = signal});
+}
+
 /* Returns true if the workers are left to handle this signal. */
 static bool forward_signal(struct launcher *launcher, int signal)
 {
     if (!workers_save(launcher) || launcher->verdict.certainty == VERDICT_FINAL)
         return false;
-    if (launcher->forwarded_at != 0)
-        return clock_ns() <= launcher->forwarded_at + LAUNCH_REPEAT_NS;
-    launcher->forwarded_at = clock_ns();
-    launcher->forwarded_signal = signal;
+    if (launcher->requested_at != 0)
+        return clock_ns() <= launcher->requested_at + LAUNCH_REPEAT_NS;
+    launcher->requested_at = clock_ns();
     if (signal == SIGINT && launcher->note != NULL && isatty(STDERR_FILENO))
         launcher->note(launcher->note_context, LAUNCH_STOPPING);
+    ask_workers_to_save(launcher, signal);
+    return true;
+}
+
+/* Other programs can have their own handlers for a warning. */
+static void forward_warning(struct launcher *launcher, int signal)
+{
+    if (launcher->verdict.certainty == VERDICT_FINAL)
+        return;
+    if (workers_save(launcher)) {
+        ask_workers_to_save(launcher, signal);
+        return;
+    }
     for (int i = 0; i < launcher->size; i++)
         if (launcher->members[i].pid > 1)
-            (void)sigqueue(launcher->members[i].pid, SIGTERM, (union sigval){.sival_int = signal});
-    return true;
+            (void)kill(launcher->members[i].pid, signal);
 }
 
 void shutdown_signal(struct launcher *launcher, int signal)
 {
+    if (launch_is_warning(signal)) {
+        forward_warning(launcher, signal);
+        return;
+    }
     if (forward_signal(launcher, signal))
         return;
     if (launcher->signal != 0 || launcher->forwarded_at != 0 || launcher->shutdown_since != NEVER)

@@ -6,6 +6,7 @@
 
 #include "base/memory.h"
 #include "base/rng.h"
+#include "nn/data/copies.h"
 #include "nn/data/faults.h"
 
 enum {
@@ -109,6 +110,8 @@ enum status data_check(const struct data *data, bool test)
         return STATUS_OK;
     if (fault != NULL)
         return fail(STATUS_REFUSED, "data %s: %s" DATA_ACCEPT, check.facts.path, fault);
+    if (test && check.facts.checks_leaks && !check.facts.repeats)
+        TRY(data_check_copies(data));
     if (!check.facts.has_files)
         return STATUS_OK;
     const enum status status = check_files(&check);

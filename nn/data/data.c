@@ -14,6 +14,7 @@
 #include "nn/data/images/decoder.h"
 #include "nn/data/images/jpeg.h"
 #include "nn/data/images/view.h"
+#include "nn/data/levels.h"
 #include "nn/data/reader.h"
 #include "nn/data/survey.h"
 
@@ -36,7 +37,8 @@ struct data {
     bool checked; /* see struct data_facts */
     bool encoded; /* samples are image files, which can be bad */
     bool decoded; /* samples pass through the decoder: image files, and packs of whole image files */
-    struct stored_images form;
+    struct normalisation normalisation;
+    struct stored_images form;  /* its normalisation applies to the loaded bytes */
     float value[CHANNELS][256]; /* lookup table from an 8-bit pixel value to its normalised value */
     int planes;                 /* the channels to compute; the others are copies of the first */
     uint64_t class_hash, hash;
@@ -54,17 +56,42 @@ static int clamped(int value, int least, int most)
 
 /* ---- opening ---- */
 
+/* A loaded byte b stands for the fraction offset + scale * b / 255 of the images' full range. */
+struct byte_scale {
+    float offset, scale;
+};
+
+static struct byte_scale byte_scale_of(const struct data *data)
+{
+    const struct levels levels = data->set.levels;
+    const float full = DEEP_VALUES - 1;
+    return (struct byte_scale){.offset = (float)levels.black / full,
+                               .scale = (float)(levels.white - levels.black) / full};
+}
+
+/* Return the normalisation that gives the loaded bytes this one. */
+static struct normalisation stretched(const struct data *data, struct normalisation normalisation)
+{
+    const struct byte_scale bytes = byte_scale_of(data);
+    for (int c = 0; c < CHANNELS; c++) {
+        normalisation.mean[c] = bytes.offset + bytes.scale * normalisation.mean[c];
+        normalisation.deviation[c] *= bytes.scale;
+    }
+    return normalisation;
+}
+
 void data_set_normalisation(struct data *data, const struct normalisation *normalisation)
 {
     static const struct normalisation grey = {{DATA_MEAN, DATA_MEAN, DATA_MEAN},
                                               {DATA_DEVIATION, DATA_DEVIATION, DATA_DEVIATION}};
-    const struct normalisation chosen = normalisation != NULL     ? *normalisation
-                                        : data->set.channels == 1 ? grey
-                                                                  : DATA_IMAGENET;
+    const struct normalisation own = stretched(data, data->set.channels == 1 ? grey : DATA_IMAGENET);
+    const struct normalisation chosen = normalisation != NULL ? *normalisation : own;
+    const struct byte_scale bytes = byte_scale_of(data);
+    data->normalisation = chosen;
     data->planes = data->form.channels;
     for (int c = 0; c < CHANNELS; c++) {
-        data->form.mean[c] = chosen.mean[c];
-        data->form.deviation[c] = chosen.deviation[c];
+        data->form.mean[c] = (chosen.mean[c] - bytes.offset) / bytes.scale;
+        data->form.deviation[c] = chosen.deviation[c] / bytes.scale;
         if (chosen.mean[c] != chosen.mean[0] || chosen.deviation[c] != chosen.deviation[0])
             data->planes = CHANNELS;
         for (int v = 0; v < 256; v++)
@@ -72,12 +99,16 @@ void data_set_normalisation(struct data *data, const struct normalisation *norma
     }
 }
 
+void data_adapt_normalisation(struct data *data, const struct normalisation *normalisation)
+{
+    const bool is_too_wide = normalisation->deviation[0] > byte_scale_of(data).scale / 2;
+    const struct normalisation adapted = is_too_wide ? stretched(data, *normalisation) : *normalisation;
+    data_set_normalisation(data, &adapted);
+}
+
 struct normalisation data_normalisation(const struct data *data)
 {
-    struct normalisation normalisation;
-    memcpy(normalisation.mean, data->form.mean, sizeof normalisation.mean);
-    memcpy(normalisation.deviation, data->form.deviation, sizeof normalisation.deviation);
-    return normalisation;
+    return data->normalisation;
 }
 
 static uint64_t hash_classes(const struct data_set *set)
@@ -113,6 +144,9 @@ static enum status open_set(const struct data_request *request, struct data *dat
     data->encoded = set->reader->encoded != NULL;
     data->decoded = (set->traits & DATA_DECODED) != 0;
     TRY(set_check_classes(set, data->path));
+    set->levels = LEVELS_WHOLE;
+    if (data->encoded && set->rules > DATA_RULES_HIGH_BYTE)
+        TRY(set_choose_levels(set));
     TRY(text_check(&set->notes));
     into_one_line(set->notes.data);
     TRY(set_find_faults(set));
@@ -247,7 +281,9 @@ void data_facts(const struct data *data, struct data_facts *facts)
                                  .skipped = atomic_load(&data->skipped),
                                  .all_tests = set->count[PART_TEST],
                                  .has_files = data->encoded,
+                                 .is_stretched = !levels_are_whole(set->levels),
                                  .checked = data->checked,
+                                 .checks_leaks = data->checked && set->rules > DATA_RULES_HIGH_BYTE,
                                  .train_fault = set->fault[PART_TRAIN],
                                  .test_fault = set->fault[PART_TEST],
                                  .unused_split = set->unused_split};
@@ -264,14 +300,19 @@ static uint64_t hash_lengths(uint64_t hash, const struct data_set *set, enum par
     return hash;
 }
 
-/* Add one image to `hash`. For raw pixels, `stored` is the image's size, and the buffer `bytes` must be that large. */
-static uint64_t hash_sample(uint64_t hash, const struct data_set *set, enum part part, size_t index,
-                            struct bytes *bytes, size_t stored)
+/* Read an image file, or the raw pixels. */
+static enum status read_stored(const struct data_set *set, enum part part, size_t index, struct bytes *bytes)
 {
-    bytes->length = 0;
-    const enum status status = set->reader->encoded != NULL ? set->reader->encoded(set, part, index, bytes)
-                                                            : set->reader->pixels(set, part, index, bytes->data);
-    const size_t length = status < 0 ? 0 : set->reader->encoded != NULL ? bytes->length : stored;
+    if (set->reader->encoded != NULL)
+        return set->reader->encoded(set, part, index, bytes);
+    TRY(bytes_reserve(bytes, (size_t)set->height * (size_t)set->width * (size_t)set->channels));
+    return set->reader->pixels(set, part, index, bytes->data);
+}
+
+static uint64_t hash_sample(uint64_t hash, const struct data_set *set, enum part part, size_t index,
+                            struct bytes *bytes)
+{
+    const size_t length = read_stored(set, part, index, bytes) < 0 ? 0 : bytes->length;
     const uint64_t words[] = {index, length, hash_quick(bytes->data, length)};
     return hash_bytes(hash, words, sizeof words);
 }
@@ -279,14 +320,13 @@ static uint64_t hash_sample(uint64_t hash, const struct data_set *set, enum part
 static enum status hash_part(const struct data_set *set, enum part part, uint64_t *hash)
 {
     enum { SAMPLES = 64 };
-    const size_t stored = (size_t)set->height * (size_t)set->width * (size_t)set->channels;
     const size_t count = set->count[part];
     const uint64_t key = rng_key(0, "contents", 0, 0);
     struct bytes bytes = {.data = NULL};
-    TRY(bytes_reserve(&bytes, stored > 0 ? stored : 1));
+    TRY(bytes_reserve(&bytes, 1));
     *hash = hash_lengths(*hash, set, part);
     for (size_t k = 0; k < count && k < SAMPLES; k++)
-        *hash = hash_sample(*hash, set, part, (size_t)rng_permute(key, count, k), &bytes, stored);
+        *hash = hash_sample(*hash, set, part, (size_t)rng_permute(key, count, k), &bytes);
     free(bytes.data);
     return STATUS_OK;
 }
@@ -425,8 +465,10 @@ enum status data_scratch_open(const struct data *data, struct data_scratch **out
     scratch->data = data;
     TRY_TO(failed, make_axis(&scratch->memory, data->size, &scratch->vertical));
     TRY_TO(failed, make_axis(&scratch->memory, data->size, &scratch->horizontal));
-    if (data->decoded)
+    if (data->decoded) {
         TRY_TO(failed, decoder_open(data->set.rules <= DATA_RULES_JPEG, &scratch->decoder));
+        decoder_set_levels(scratch->decoder, data->set.levels);
+    }
     *out = scratch;
     return STATUS_OK;
 failed:
@@ -574,6 +616,15 @@ enum status data_check_image(const struct data *data, struct data_scratch *scrat
     if (status == STATUS_FORMAT)
         mark_undecodable(data, part_of(test), index);
     return status;
+}
+
+enum status data_hash_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
+                            uint64_t *hash, size_t *bytes)
+{
+    TRY(read_stored(&data->set, part_of(test), index_in_set(data, test, index), &scratch->bytes));
+    *bytes = scratch->bytes.length;
+    *hash = hash_quick(scratch->bytes.data, scratch->bytes.length);
+    return STATUS_OK;
 }
 
 enum status data_square(const struct data *data, struct data_scratch *scratch, bool test, size_t index, uint8_t *bytes,

@@ -33,7 +33,7 @@
 #define DATA_MEAN 0.2860F
 #define DATA_DEVIATION 0.3530F
 
-/* Each channel becomes (value / 255 - mean) / deviation. */
+/* Each channel becomes (value / 255 - mean) / deviation, or with 16 bits (value / 65535 - mean) / deviation. */
 struct normalisation {
     float mean[3], deviation[3];
 };
@@ -46,13 +46,16 @@ enum data_augment { AUGMENT_USUAL, AUGMENT_NONE, AUGMENT_CROP_FLIP };
 
 /* The rules that decide which files of a folder or of tar shards are samples (docs/data.md). A run keeps its rules
  * when it resumes. Release e98d41f has rules 1, release 81d4c50 has rules 2, release 0.3.0 has rules 3, and
- * releases up to 0.8.0 have rules 4. Up to rules 4, no data set is rejected, and no default depends on the pixels. */
+ * releases up to 0.8.0 have rules 4. Up to rules 4, no data set is rejected, and no default depends on the pixels.
+ * Release 0.9.0 has rules 5. They keep the high byte of 16-bit images, never doubt the order of numbered classes, and
+ * accept test images that were trained on. */
 enum {
     DATA_RULES_FLAT = 1,
     DATA_RULES_JPEG = 2,
     DATA_RULES_PLAIN_LABELS = 3,
     DATA_RULES_UNCHECKED = 4,
-    DATA_RULES_NEWEST = 5
+    DATA_RULES_HIGH_BYTE = 5,
+    DATA_RULES_NEWEST = 6
 };
 
 /* The default image size is the images' own within these bounds. A ResNet halves its input five times, so it needs
@@ -87,6 +90,9 @@ enum status data_sample_tests(struct data *data, size_t count) MUST_CHECK;
 struct normalisation data_normalisation(const struct data *data);
 /* NULL selects the data set's own. No loader may be open. */
 void data_set_normalisation(struct data *data, const struct normalisation *normalisation);
+/* Like data_set_normalisation(), for weights that will be trained further. If those are used to a much wider range than
+ * 16-bit images have, the images are stretched to that range. */
+void data_adapt_normalisation(struct data *data, const struct normalisation *normalisation);
 /* Let data_test_image() give class c the label labels[c]; -1 leaves its images out of the batches. The array is
  * borrowed. No loader may be open. */
 void data_set_test_labels(struct data *data, const int32_t *labels);
@@ -113,7 +119,9 @@ struct data_facts {
     size_t skipped;            /* failed decodes so far, over all threads and epochs */
     size_t all_tests;          /* the test images before data_sample_tests() */
     bool has_files;            /* the samples are image files, which can be undecodable */
+    bool is_stretched;         /* a part of the range of 16-bit images is spread over the 8 bits (levels.h) */
     bool checked;              /* faults are errors (check.h) */
+    bool checks_leaks;         /* it is also an error if the test images were trained on */
     const char *train_fault;   /* why the training images are not what the user means (faults.h), or NULL */
     const char *test_fault;    /* the same for the test images */
     const char *unused_split;  /* a folder or archive beside the training images that gave no test set, or NULL */
@@ -164,6 +172,9 @@ void data_name(const struct data *data, bool test, size_t index, struct text *te
 /* Read an image's dimensions. If `decode` is set, also check that it decodes. Returns STATUS_FORMAT for a bad image. */
 enum status data_check_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
                              bool decode, int *width, int *height) MUST_CHECK;
+/* Hash the stored bytes of a sample, and count them. */
+enum status data_hash_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
+                            uint64_t *hash, size_t *bytes) MUST_CHECK;
 /* Load a sample without augmentation; image files are cropped to a centred square. *label is -1 if decoding fails. */
 enum status data_square(const struct data *data, struct data_scratch *scratch, bool test, size_t index, uint8_t *bytes,
                         int32_t *label) MUST_CHECK;

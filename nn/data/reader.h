@@ -62,6 +62,7 @@ struct data_set {
     int classes;                 /* number of classes; open() can leave 0 to have it inferred from the labels */
     char **class_name;           /* one per class; NULL if the format has no names */
     int height, width, channels; /* shape of raw images (1 or 3 channels); 0 for image files */
+    struct levels levels;        /* for 16-bit images; see levels.h */
     struct text notes;           /* warnings, such as "2 files left out" */
     size_t left_out[PARTS];      /* images that are no samples, because of their format, name or missing label */
     size_t of_other_classes;     /* test images that are no samples, because their class is not trained */

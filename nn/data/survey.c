@@ -81,6 +81,7 @@ enum status survey_images(const struct data_set *set, struct survey *survey)
     if ((set->traits & DATA_PHOTOGRAPHS) == 0 || set->channels == 1)
         return STATUS_OK;
     TRY(decoder_open(false, &decoder));
+    decoder_set_levels(decoder, set->levels);
     survey_sample(set, decoder, survey);
     decoder_close(decoder);
     return STATUS_OK;

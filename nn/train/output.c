@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "base/file.h"
@@ -122,7 +123,42 @@ enum status output_open_folder(struct trainer *trainer)
     return tolerance_claim_folder(trainer);
 }
 
-/* ---- room for checkpoints and the model ---- */
+/* ---- room for the log, checkpoints and the model ---- */
+
+enum {
+    LINE_BYTES = 256,         /* of a step in metrics.jsonl */
+    ACCURACY_BYTES = 256,     /* that an evaluation adds to its line */
+    MEETING_BYTES = 64,       /* of a step of one worker in meetings.txt */
+    SMALL_FILES = 32 << 10,   /* the summary, and the headers of the other files */
+    MOST_LOGGED = 1000 * 1000 /* steps; a longer run is usually meant to be stopped by a signal */
+};
+
+static uint64_t steps_to_log(const struct trainer *trainer)
+{
+    const uint64_t logged = run_folder_has(text_string(&trainer->folder), "metrics.jsonl") ? trainer->first : 0;
+    return trainer->steps - logged < MOST_LOGGED ? trainer->steps - logged : MOST_LOGGED;
+}
+
+/* The result adds to the present size of the log. */
+static uint64_t log_bytes(const struct trainer *trainer)
+{
+    const uint64_t steps = steps_to_log(trainer);
+    const uint64_t eval_steps = trainer->settings->eval_steps;
+    const uint64_t evaluations =
+        steps / data_order_batches(&trainer->order) + (eval_steps > 0 ? steps / eval_steps : 0);
+    return steps * LINE_BYTES + (evaluations < steps ? evaluations : steps) * ACCURACY_BYTES;
+}
+
+/* All files that grow with the steps. A simulated run ends by copying its log, and writing it again with times. */
+static uint64_t record_bytes(const struct trainer *trainer)
+{
+    const struct train_settings *settings = trainer->settings;
+    if (settings->platform != NULL)
+        return SMALL_FILES + log_bytes(trainer) * (settings->has_checkpoints ? 3 : 2);
+    const bool lists_meetings = trainer->plan->gathering != NULL && settings->meetings == NULL;
+    const uint64_t meetings = lists_meetings ? steps_to_log(trainer) * (uint64_t)trainer->order.workers : 0;
+    return SMALL_FILES + log_bytes(trainer) + meetings * MEETING_BYTES;
+}
 
 static uint64_t checkpoints_to_write(const struct trainer *trainer)
 {
@@ -137,36 +173,57 @@ static uint64_t checkpoints_to_write(const struct trainer *trainer)
 }
 
 /* Old checkpoints are deleted only after a new one is complete. The model follows the last deletion. */
-static enum status check_folder_room(const struct trainer *trainer, uint64_t model_bytes)
+static enum status size_of_kept_models(const struct trainer *trainer, uint64_t model_bytes, struct output_size *size)
 {
-    const char *folder = text_string(&trainer->folder);
     const struct checkpoint_bytes each = save_bytes(trainer);
     const uint64_t writes = checkpoints_to_write(trainer);
+    const uint64_t step_times = steps_to_log(trainer) * sizeof(double); /* A checkpoint has them all. */
+    const uint64_t checkpoint = each.all_files + step_times;
     uint64_t *steps;
     size_t stored;
-    TRY(checkpoint_list(folder, &steps, &stored));
+    TRY(checkpoint_list(text_string(&trainer->folder), &steps, &stored));
     free(steps);
     const uint64_t free_places = stored < CHECKPOINTS_KEPT ? CHECKPOINTS_KEPT - stored : 0;
     const bool deletes_one = writes > free_places;
-    const uint64_t total = deletes_one ? (free_places + 1) * each.all_files : writes * each.all_files + model_bytes;
-    const struct output_size size = {.largest_file = writes > 0 ? each.largest_file : model_bytes, .total = total};
-    const enum status status = output_check_room(folder, size);
-    if (status < 0)
-        return fail(status, "--out: %s, or use --checkpoint=never to keep no checkpoint and no model",
-                    status_message());
+    size->total = deletes_one ? (free_places + 1) * checkpoint : writes * checkpoint + model_bytes;
+    size->largest_file = writes > 0 ? each.largest_file : model_bytes;
     return STATUS_OK;
+}
+
+static bool saves_to_same_disk(const struct trainer *trainer)
+{
+    char parent[PATH_MAX];
+    struct stat folder, save;
+    if (trainer->settings->save == NULL)
+        return false;
+    file_folder_of(trainer->settings->save, parent);
+    return stat(text_string(&trainer->folder), &folder) == 0 && stat(parent, &save) == 0 &&
+           folder.st_dev == save.st_dev;
+}
+
+static enum status check_folder_room(const struct trainer *trainer, uint64_t model_bytes)
+{
+    struct output_size size = {};
+    if (trainer->settings->keeps_model)
+        TRY(size_of_kept_models(trainer, model_bytes, &size));
+    const bool is_mostly_models = size.total > record_bytes(trainer);
+    size.total += record_bytes(trainer) + (saves_to_same_disk(trainer) ? model_bytes : 0);
+    size.largest_file = log_bytes(trainer) > size.largest_file ? log_bytes(trainer) : size.largest_file;
+    const enum status status = output_check_room(text_string(&trainer->folder), size);
+    if (status >= 0)
+        return status;
+    return fail(status, "--out: %s, or %s", status_message(),
+                is_mostly_models ? "use --checkpoint=never to keep no checkpoint and no model"
+                                 : "train fewer steps, each of which adds a line to metrics.jsonl");
 }
 
 static enum status check_room(struct trainer *trainer)
 {
-    const struct train_settings *settings = trainer->settings;
+    const char *save = trainer->settings->save;
     const uint64_t model_bytes = (trainer->model->parameters + trainer->model->state) * sizeof(float);
-    if (settings->keeps_model)
-        TRY(check_folder_room(trainer, model_bytes));
-    if (settings->save == NULL)
-        return STATUS_OK;
-    const enum status status = output_check_room(settings->save, (struct output_size){model_bytes, model_bytes});
-    return status < 0 ? fail_context(status, "--save") : status;
+    const enum status status =
+        save != NULL ? output_check_room(save, (struct output_size){model_bytes, model_bytes}) : STATUS_OK;
+    return status < 0 ? fail_context(status, "--save") : check_folder_room(trainer, model_bytes);
 }
 
 static enum status check_shared(const struct trainer *trainer)
@@ -235,7 +292,8 @@ enum status output_write_model(const struct trainer *trainer, const float *param
     TRY(NEW(weights.values, trainer->model->parameters + trainer->model->state));
     weights_describe(&weights, trainer->data);
     TRY_TO(done, copy_to_host(trainer, parameters, state, weights.values));
-    status = run_model_write(&files, &weights);
+    status = trainer->is_interrupted ? run_model_write_interrupted(files.folder, &weights)
+                                     : run_model_write(&files, &weights);
 done:
     weights.model = NULL; /* it is borrowed */
     weights_release(&weights);

@@ -15,7 +15,8 @@ enum status output_check_saving(struct trainer *trainer) MUST_CHECK;
 /* Collective. Fail as a diverged run unless all values of every living worker are finite. Both arrays are arenas. */
 enum status output_check_finite(const struct trainer *trainer, const float *parameters, const float *state) MUST_CHECK;
 bool output_wants_model(const struct trainer *trainer);
-/* Write the workers' common model to the folder and to the file of --save. Both arrays are arenas. */
+/* Write the workers' common model to the folder and, unless the run is interrupted, to the file of --save. Both arrays
+ * are arenas. */
 enum status output_write_model(const struct trainer *trainer, const float *parameters, const float *state) MUST_CHECK;
 
 #endif

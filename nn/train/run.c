@@ -251,6 +251,12 @@ static enum status average_statistics(struct trainer *trainer)
     return exchanges_mean(trainer->exchanges, "mean of the running statistics", trainer->state, trainer->model->state);
 }
 
+/* A run that cannot be resumed writes its results if it has made all steps. */
+static bool may_halt(const struct trainer *trainer, uint64_t steps)
+{
+    return trainer->settings->has_checkpoints || steps < trainer->steps;
+}
+
 /* Find out whether SIGTERM stops all workers after `step`, and if so complete that step. A job that joined through MPI
  * learns of the signal from the metrics, which it gathers about once a second anyway. */
 static enum status check_sigterm(struct trainer *trainer, uint64_t step, bool *halts)
@@ -258,17 +264,28 @@ static enum status check_sigterm(struct trainer *trainer, uint64_t step, bool *h
     const bool wanted =
         job_is_adopted(trainer->job) ? metrics_saw_sigterm(trainer->metrics) : trainer_got_sigterm(trainer);
     TRY(job_halts(trainer->job, step + 1, wanted, halts));
+    *halts = *halts && may_halt(trainer, step + 1);
     return *halts ? steps_drain(trainer, step) : STATUS_OK;
 }
 
+static enum status save_interrupted_model(struct trainer *trainer, const struct run *run, uint64_t steps)
+{
+    trainer->is_interrupted = true;
+    if (!run->evaluated)
+        TRY(evaluate_model(trainer, steps - 1, false));
+    return evaluate_save_model(trainer);
+}
+
 /* If --tolerate can do without the workers that got the signal, only they end. */
-static enum status halt(const struct trainer *trainer, uint64_t steps, struct run *run)
+static enum status halt(struct trainer *trainer, uint64_t steps, struct run *run)
 {
     const int spare = trainer->settings->tolerate - (job_full_size(trainer->job) - job_size(trainer->job));
     const bool mine = trainer_got_sigterm(trainer);
     double signalled = mine;
     TRY(together_sum(trainer->job, &signalled, 1));
     run->halted = signalled > spare;
+    if (run->halted && !trainer->settings->has_checkpoints)
+        TRY(save_interrupted_model(trainer, run, steps));
     if (run->halted)
         trainer_report_halt(trainer, steps);
     else if (mine)
@@ -290,11 +307,16 @@ static enum status average_and_evaluate(struct trainer *trainer, struct run *run
     return run->evaluated ? evaluate_model(trainer, step, tests) : STATUS_OK;
 }
 
-static enum status save_and_halt(struct trainer *trainer, struct run *run, uint64_t steps, bool saves, bool halts)
+static bool saves_after(const struct trainer *trainer, uint64_t steps, bool halts)
+{
+    return trainer_checkpoint_due(trainer, steps) || (halts && trainer->settings->has_checkpoints);
+}
+
+static enum status save_and_halt(struct trainer *trainer, struct run *run, uint64_t steps, bool halts)
 {
     if (halts)
         TRY(epoch_copies_compare(trainer));
-    if (saves || halts)
+    if (saves_after(trainer, steps, halts))
         TRY(resume_save(trainer, steps));
     return halts ? halt(trainer, steps, run) : STATUS_OK;
 }
@@ -344,7 +366,6 @@ static enum step_end end_of_step(const struct trainer *trainer, uint64_t step)
 
 static enum status run_step(struct trainer *trainer, struct run *run, uint64_t step)
 {
-    const bool saves = trainer_checkpoint_due(trainer, step + 1);
     const bool last = step + 1 == trainer->steps;
     const bool pauses = last || pauses_after(trainer, step);
     bool halts;
@@ -360,10 +381,10 @@ static enum status run_step(struct trainer *trainer, struct run *run, uint64_t s
     const bool averages_untimed = averages_after(trainer, step) && has_no_wait;
     TRY(average_and_evaluate(trainer, run, step, pauses));
     TRY(check_sigterm(trainer, step, &halts));
-    TRY(save_and_halt(trainer, run, step + 1, saves, halts));
+    TRY(save_and_halt(trainer, run, step + 1, halts));
     if (pauses || averages_untimed)
         steps_restart_clock(trainer);
-    return run->halted ? STATUS_OK : tolerance_step(trainer, step + 1, saves || halts);
+    return run->halted ? STATUS_OK : tolerance_step(trainer, step + 1, saves_after(trainer, step + 1, halts));
 }
 
 static enum status run_steps(struct trainer *trainer, struct run *run)
@@ -406,9 +427,8 @@ static enum status run_live(struct trainer *trainer, struct run *run)
     struct matchmaker_pause pause = {.steps = trainer->first};
     while (pause.steps < trainer->steps && !run->halted) {
         TRY(live_run(trainer, next_pause(trainer, pause.steps), &pause));
-        const bool saves = trainer_checkpoint_due(trainer, pause.steps);
         TRY(average_and_evaluate(trainer, run, pause.steps - 1, true));
-        TRY(save_and_halt(trainer, run, pause.steps, saves, pause.halts));
+        TRY(save_and_halt(trainer, run, pause.steps, pause.halts && may_halt(trainer, pause.steps)));
         if (!run->halted)
             TRY(live_leave_pause(trainer));
     }
@@ -419,7 +439,7 @@ static enum status run_live(struct trainer *trainer, struct run *run)
 static enum status train(struct trainer *trainer, struct run *run)
 {
     steps_restart_clock(trainer);
-    if (trainer->settings->has_checkpoints)
+    if (trainer->settings->saves_on_signal)
         trainer->request->sigterm.watch();
     return trainer->live != NULL ? run_live(trainer, run) : run_steps(trainer, run);
 }

@@ -293,8 +293,9 @@ static const struct setting table[] = {
         "write the measured layer times to this new file, for --device=replay and chorale sim"),
 
     ROW("checkpoint", FIELD(checkpoint), WORKERS, "checkpoints", STRING(NULL),
-        "checkpoint interval: epoch, a number of steps, end or never (default epoch). Ctrl-C and SIGTERM also save a "
-        "checkpoint. With never, the run keeps no checkpoint, and no model except that of --save"),
+        "checkpoint interval: epoch, a number of steps, end or never (default epoch). Ctrl-C, SIGTERM and a "
+        "scheduler's warning also save a checkpoint. With never, the run keeps no checkpoint, and no model except that "
+        "of --save"),
     ROW("resume", FIELD(resume), WORKERS, "checkpoints", STRING(NULL),
         "resume from the newest valid checkpoint in --out, or from this file or folder. You can resume with more "
         "--steps or --epochs only if the run was started with --lr-schedule=constant or --decay-epochs",
@@ -566,6 +567,7 @@ static enum status resolve_checkpoint(struct train_settings *settings)
         return fail(STATUS_USAGE, "--checkpoint=%s: expected epoch, a number of steps, end, or never", when);
     settings->checkpoint_steps = (uint64_t)steps;
     settings->has_checkpoints = strcmp(when, "never") != 0;
+    settings->saves_on_signal = settings->keeps_model || settings->save != NULL;
     if (without != NULL && (settings->resume != NULL || settings->has_checkpoints))
         return fail(STATUS_REFUSED, "--%s: %s has no checkpoints: remove the option",
                     settings->resume != NULL ? "resume" : "checkpoint", without);

@@ -61,8 +61,9 @@ struct train_settings {
     uint64_t eval_steps;
     uint64_t checkpoint_steps; /* 0 unless --checkpoint is a number */
     bool has_checkpoints;
-    bool keeps_model; /* the run's folder gets the final model */
-    bool live;        /* real workers find their partners as they go (live.h) */
+    bool saves_on_signal; /* a checkpoint, or else the model */
+    bool keeps_model;     /* the run's folder gets the final model */
+    bool live;            /* real workers find their partners as they go (live.h) */
 
     /* The caller must set these fields before calling settings_parse(). */
     struct spec spec; /* parsed --allreduce: an algorithm such as ring, or a training method such as gossip */

@@ -53,15 +53,8 @@ static enum status check_training_set(const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
     const struct training_set trained = settings->weights->training_set;
-    const char *path = text_string(&settings->weights->path);
-    if (trained.hash == 0)
-        return STATUS_OK;
-    if (trained.hash != trainer->training_set.hash)
-        return settings->data == NULL ? needs_data(settings->weights) : STATUS_OK;
-    if (settings->holdout == 0 || (size_t)settings->holdout == trained.holdout)
-        return STATUS_OK;
-    return fail(STATUS_REFUSED, "%s was trained on images of this holdout: pass --holdout=%zu, as in its training",
-                path, trained.holdout);
+    const bool is_other_data = trained.hash != 0 && trained.hash != trainer->training_set.hash;
+    return is_other_data && settings->data == NULL ? needs_data(settings->weights) : STATUS_OK;
 }
 
 static void note_missing_test_set(const struct trainer *trainer)

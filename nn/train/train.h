@@ -61,7 +61,7 @@ struct train_request {
     json_t *placement;                /* the workers' CPU binding, for summary.json */
     struct tolerance *tolerance;      /* NULL without --tolerate */
     struct fallbacks *fallbacks;      /* takes the backend's warnings in place of `note`; may be NULL */
-    struct train_sigterm sigterm;     /* used only by a run with checkpoints */
+    struct train_sigterm sigterm;     /* used only if settings->saves_on_signal */
 
     void (*note)(void *context, const char *line); /* prints a warning, on any rank */
     /* These two callbacks run on rank 0 only and may be NULL. */

@@ -21,6 +21,7 @@
 #include "nn/train/output.h"
 #include "nn/train/tolerance.h"
 #include "nn/train/weights/classes.h"
+#include "nn/train/weights/run_model.h"
 
 enum { EMULATED_SAMPLES = 60000 };
 
@@ -31,7 +32,7 @@ static void note(const struct trainer *trainer, const char *line)
 }
 
 /* Check that all workers have read the same weights, and give the images the normalisation that those expect. */
-static enum status adopt_weights(struct trainer *trainer)
+static enum status adopt_weights(struct trainer *trainer, bool only_tests)
 {
     const struct weights *weights = trainer->settings->weights;
     const uint64_t hash =
@@ -48,8 +49,12 @@ static enum status adopt_weights(struct trainer *trainer)
                     rank);
     trainer->init.hash = hash;
     (void)snprintf(trainer->init.path, sizeof trainer->init.path, "%s", weights != NULL ? trainer->settings->init : "");
-    if (weights != NULL && weights->has_normalisation)
+    if (weights == NULL || !weights->has_normalisation)
+        return STATUS_OK;
+    if (only_tests)
         data_set_normalisation(trainer->data, &weights->normalisation);
+    else
+        data_adapt_normalisation(trainer->data, &weights->normalisation);
     return STATUS_OK;
 }
 
@@ -94,7 +99,7 @@ static enum status make_model(struct trainer *trainer, bool only_tests)
         job_enter(trainer->job, JOB_DATA);
         TRY(trainer_open_data(trainer, only_tests));
         job_enter(trainer->job, JOB_COMPUTES);
-        TRY(adopt_weights(trainer));
+        TRY(adopt_weights(trainer, only_tests));
         const int classes = only_tests ? settings->weights->model->classes : data_classes(trainer->data);
         TRY(model_create(settings->model, classes, data_size(trainer->data), &trainer->model));
         if (!settings->zero_gamma)
@@ -417,7 +422,7 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
     TRY(check_all_find_checkpoint(trainer));
     TRY(settings_agree(settings, job)); /* differing options would lead to mismatched collectives */
     TRY(make_model(trainer, false));
-    if (settings->has_checkpoints && settings->tolerate == 0)
+    if (settings->saves_on_signal && settings->tolerate == 0)
         TRY(job_saves_on_signal(job));
     TRY(cut_buckets(trainer));
     TRY(make_order(trainer));
@@ -478,7 +483,7 @@ bool trainer_checkpoint_due(const struct trainer *trainer, uint64_t steps)
 
 bool trainer_got_sigterm(const struct trainer *trainer)
 {
-    return trainer->settings->has_checkpoints && trainer->request->sigterm.received() != 0;
+    return trainer->settings->saves_on_signal && trainer->request->sigterm.received() != 0;
 }
 
 void trainer_report_halt(const struct trainer *trainer, uint64_t steps)
@@ -487,8 +492,12 @@ void trainer_report_halt(const struct trainer *trainer, uint64_t steps)
     struct text line = {0};
     if (job_rank(trainer->job) != 0)
         return;
-    text_addf(&line, "%s stopped the run after step %llu of %llu: it is saved: run the same command with --resume=",
-              name != NULL ? name : "SIGTERM", (unsigned long long)steps, (unsigned long long)trainer->steps);
+    text_addf(&line, "%s stopped the run after step %llu of %llu: ", name != NULL ? name : "SIGTERM",
+              (unsigned long long)steps, (unsigned long long)trainer->steps);
+    text_add(&line, trainer->is_interrupted
+                        ? "it has no checkpoints, but its model is saved as " RUN_MODEL_INTERRUPTED WEIGHTS_ENDING
+                          " in "
+                        : "it is saved: run the same command with --resume=");
     text_add_shell_word(&line, text_string(&trainer->folder));
     trainer->request->note(trainer->request->context, text_string(&line));
     text_release(&line);

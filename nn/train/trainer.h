@@ -34,6 +34,7 @@ struct trainer {
     struct region memory;
     bool exact;            /* all workers hold identical parameters, unlike in gossip */
     uint64_t first, steps; /* first step to run (0 unless resumed), and total number of steps */
+    bool is_interrupted;   /* a signal has stopped a run without checkpoints, which now saves its model */
     char started[32];      /* wall-clock time */
     struct text folder;
     FILE *log; /* metrics.jsonl; NULL except on rank 0 */

@@ -3,6 +3,7 @@
 
 #include "nn/data/check.h"
 #include "nn/train/trainer.h"
+#include "nn/train/weights/weights.h"
 
 static struct data_request request_of(const struct train_settings *settings)
 {
@@ -60,11 +61,32 @@ static enum status compare_data(struct trainer *trainer)
                 facts.path, labels >= 0 ? "labels" : "images", labels >= 0 ? labels : images);
 }
 
+/* Weights that were trained on this data set can be tested only on their own holdout. To test all images of a model
+ * without one is a way to get its training accuracy. */
+static enum status check_holdout_of_weights(const struct trainer *trainer)
+{
+    const struct weights *weights = trainer->settings->weights;
+    const size_t holdout = trainer->training_set.holdout;
+    struct data_facts facts;
+    data_facts(trainer->data, &facts);
+    const bool has_same_images = weights != NULL && weights->training_set.hash == trainer->training_set.hash;
+    if (!facts.checks_leaks || !has_same_images || holdout == 0 || holdout == weights->training_set.holdout)
+        return STATUS_OK;
+    if (trainer->settings->holdout == 0 && weights->training_set.holdout == 0)
+        return STATUS_OK;
+    return fail(STATUS_REFUSED,
+                "%s was trained on images that would be tested: pass --holdout=%zu, as in its training" DATA_ACCEPT,
+                text_string(&weights->path), weights->training_set.holdout);
+}
+
 static enum status check_parts_in_use(const struct trainer *trainer, bool only_tests)
 {
     if (!only_tests)
         TRY(data_check(trainer->data, false));
-    return only_tests || trainer->settings->eval != EVAL_NEVER ? data_check(trainer->data, true) : STATUS_OK;
+    if (!only_tests && trainer->settings->eval == EVAL_NEVER)
+        return STATUS_OK;
+    TRY(data_check(trainer->data, true));
+    return check_holdout_of_weights(trainer);
 }
 
 enum status trainer_open_data(struct trainer *trainer, bool only_tests)

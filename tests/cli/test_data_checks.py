@@ -21,12 +21,12 @@ PACK = "data pack set --out=set.pack "
 CLASSES = ("ant", "bee", "cat")
 
 
-def png(pixels: np.ndarray) -> bytes:
+def png(pixels: np.ndarray, bits: int = 8) -> bytes:
     """Encode an array of the shape (height, width) or (height, width, 3)."""
     height, width = pixels.shape[:2]
     colour_type = 2 if pixels.ndim == 3 else 0
-    header = b"IHDR" + struct.pack(">2I5B", width, height, 8, colour_type, 0, 0, 0)
-    rows = b"".join(b"\0" + row.astype(np.uint8).tobytes() for row in pixels)
+    header = b"IHDR" + struct.pack(">2I5B", width, height, bits, colour_type, 0, 0, 0)
+    rows = b"".join(b"\0" + row.astype(f">u{bits // 8}").tobytes() for row in pixels)
     data = b"\x89PNG\r\n\x1a\n"
     for chunk in header, b"IDAT" + zlib.compress(rows, 1), b"IEND":
         data += struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk))
@@ -73,7 +73,7 @@ def set_data_rules(path: str, rules: int) -> None:
     """Make a checkpoint say that its run began under earlier rules. checkpoint.h has the format."""
     first_line, _, rest = Path(path).read_bytes().partition(b"\n")
     length = int(first_line.split()[4])
-    header = rest[:length].replace(b'"data-rules": "5"', b'"data-rules": "%d"' % rules)
+    header = rest[:length].replace(b'"data-rules": "6"', b'"data-rules": "%d"' % rules)
     assert header != rest[:length]
     Path(path).write_bytes(
         first_line[:-8] + b"%08x\n" % zlib.crc32(header) + header + rest[length:]
@@ -180,6 +180,10 @@ class Faults(WithSet):
         self.assertEqual(self.result(TRAIN)["data"]["classes"], 8)
         shutil.rmtree("set/test_tube")
         fill("set/val/a", 1)
+        self.rejected("folder val")
+        os.rename("set", "classes")
+        os.mkdir("set")
+        os.rename("classes", "set/train")
         self.rejected("folder val")
 
     def test_test_images_that_are_links_to_the_training_images(self) -> None:
@@ -330,7 +334,16 @@ class Weights(WithSet):
                 self.assertEqual(done.returncode, 0, done.stderr)
                 self.assertEqual("training accuracy" in done.stderr, is_trained_on)
         self.refused("eval --init=most --data=set --holdout=6", "pass --holdout=3")
+        self.refused("eval --init=most --data=set", "pass --holdout=3")
         self.assertEqual(self.result("eval --init=most --data=set --holdout=3")["images"], 3)
+
+    def test_further_training_does_not_test_the_images_of_the_first(self) -> None:
+        fill_classes("set", 3)
+        self.result(QUICK + "--image-size=8 --out=all")
+        self.result(QUICK + "--image-size=8 --out=most --holdout=3")
+        self.refused(TRAIN + "--init=all --holdout=3", "pass --holdout=0")
+        for words in "--init=most --holdout=3", "--init=all --holdout=3 --check-data=no":
+            self.assertEqual(self.result(TRAIN + words)["data"]["test_images"], 3)
 
     def test_eval_needs_the_data_of_a_model_with_ten_other_classes(self) -> None:
         write_idx("set", "train", images_of(range(10), side=20), range(10))

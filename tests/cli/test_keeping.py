@@ -272,6 +272,11 @@ class BeforeTheFirstStep(WithData):
         run_command([*mount, PROGRAM, *f"{words}end".split()])
         done = run_command([*mount, PROGRAM, *f"{words}1".split()], code=1)
         self.assertIn("the disk has 1.0 MiB left", done.stderr)
+        for more in "--checkpoint=end", "--checkpoint=never --save=disk/a.safetensors":
+            words = f"{TRAIN}{more} --out=disk/run --steps="
+            run_command([*mount, PROGRAM, *f"{words}1000".split()])
+            done = run_command([*mount, PROGRAM, *f"{words}4500".split()], code=1)
+            self.assertIn("train fewer steps", done.stderr)
 
     def test_settings_with_which_nothing_is_learnt(self):
         Path("empty.txt").write_text("# nothing\n")

@@ -69,10 +69,11 @@ class Sigterm(InFolder):
         super().setUp()
         labels = np.arange(600) % 3
         write_idx("set", "train", images_of(labels), labels)
-        write_idx("set", "t10k", images_of(labels[:9]), labels[:9])
+        write_idx("set", "t10k", images_of(labels[:9], seed=2), labels[:9])
 
     def start(self, words, launcher=(), stdout=subprocess.DEVNULL, **variables):
-        steps = 10**4 if "--platform" in words else 10**9  # simulated times are computed in advance
+        # Simulated times and lists of meetings are computed in advance.
+        steps = 10**4 if "--platform" in words or "--meetings" in words else 10**9
         with open("errors", "a") as errors:
             process = subprocess.Popen(
                 [*launcher, PROGRAM, *f"{TRAIN}{words} --steps={steps}".split()],
@@ -239,7 +240,7 @@ class Sigterm(InFolder):
         terminate(launcher.pid)
         self.assertEqual(launcher.wait(PATIENCE), 143, Path("errors").read_text())
 
-    def test_ctrl_c_and_a_closed_terminal_save_too(self):
+    def test_ctrl_c_a_closed_terminal_and_warnings_save_too(self):
         """The signal also ends the reader of the output, as in `chorale train | tee`."""
         for words, number, code in (
             ("-n 3", signal.SIGINT, -signal.SIGINT),
@@ -247,6 +248,10 @@ class Sigterm(InFolder):
             ("-n 3 --platform=ideal", signal.SIGINT, -signal.SIGINT),
             ("-n 3 --allreduce=gossip --tolerate=1", signal.SIGINT, -signal.SIGINT),
             ("-n 3 --allreduce=gossip", signal.SIGHUP, 129),
+            ("-n 3", signal.SIGUSR1, 138),
+            ("", signal.SIGUSR2, 140),
+            ("-n 3 --platform=ideal", signal.SIGXCPU, 152),
+            ("-n 3 --allreduce=gossip --tolerate=1", signal.SIGURG, 151),
         ):
             process = self.start(words, ["env", "--default-signal"], stdout=subprocess.PIPE)
             self.await_steps(process)
@@ -257,6 +262,53 @@ class Sigterm(InFolder):
             line = re.search(rf"{number.name} stopped .* step (\d+) .* (--resume=\S+)", errors)
             self.assertIsNotNone(line, errors)
             self.expect_resumes(words, int(line[1]), line[2])
+
+    def test_sigterm_after_repeated_warnings_is_no_second_signal(self):
+        """A stopped worker delays the saving until all signals have arrived."""
+        launcher = self.start("-n 2 --deadline=86400")
+        self.await_steps(launcher)
+        running, stopped = workers_of(launcher)
+        os.kill(stopped, signal.SIGSTOP)
+        for number in signal.SIGXCPU, signal.SIGXCPU, signal.SIGTERM:
+            os.kill(launcher.pid, number)
+            os.kill(running, number)
+            time.sleep(1.1)  # Signals within a second count as one.
+        os.kill(stopped, signal.SIGCONT)
+        self.assertEqual(launcher.wait(PATIENCE), 128 + signal.SIGXCPU)
+        self.assertEqual(len(list(Path().glob("results/*/checkpoint*"))), 1)
+
+    def test_a_run_without_checkpoints_saves_its_model(self):
+        simulated = "-n 3 --allreduce=ad-psgd --platform=ethernet-1g --profile=p100-fp32"
+        for words in (
+            simulated,
+            "-n 3 --allreduce=ad-psgd --meetings=meetings.txt",
+            "-n 3 --allreduce=gossip --checkpoint=never --save=final.safetensors",
+            "-n 3 --allreduce=ad-psgd --checkpoint=never --save=final.safetensors",
+        ):
+            with self.subTest(words):
+                process = self.start(words)
+                self.await_steps(process, 100)
+                process.send_signal(signal.SIGUSR1)
+                self.assertEqual(process.wait(PATIENCE), 138, Path("errors").read_text())
+                (model,) = Path().glob("**/*.safetensors")
+                self.assertEqual(model.name, "interrupted-model.safetensors")
+                self.assertIn(model.name, Path("errors").read_text())
+                self.assertEqual(self.result(f"eval --init={model} --data=set")["top1"], 1)
+                if words == simulated:
+                    shutil.copy(model.with_name("meetings.txt"), ".")
+                self.forget()
+
+    def test_chorale_run_passes_a_warning_to_other_programs(self):
+        script = "trap 'touch warned-$RANK; exit' USR1; echo; while sleep 0.01; do :; done"
+        with subprocess.Popen(
+            [PROGRAM, "run", "-n", "2", "--", "sh", "-c", script], stdout=subprocess.PIPE
+        ) as launcher:
+            self.addCleanup(launcher.kill)
+            for _ in range(2):
+                launcher.stdout.readline()
+            launcher.send_signal(signal.SIGUSR1)
+            self.assertEqual(launcher.wait(PATIENCE), 0)
+        self.assertEqual(len(list(Path().glob("warned-*"))), 2)
 
     def test_chorale_run_waits_for_workers_that_save(self):
         launcher = self.start("--allreduce=gossip", [PROGRAM, "run", "-n", "3", "--"])

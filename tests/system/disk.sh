@@ -114,8 +114,19 @@ expect 'a data set is read even if its index cannot be saved' grep -q "index can
 
 disk 2m
 fill 8
-expect 'metrics for which there is no room end the run' \
-    refused metrics.jsonl "$full" "${train[@]}" --steps=200 --checkpoint=never --out=disk/run
+expect 'a run without room for its metrics does not begin' \
+    refused metrics.jsonl "$no_room" "${train[@]}" --steps=200 --checkpoint=never --out=disk/run
+
+# Leave a run that has begun only 256 KiB more.
+shrink_disk() {
+    until [[ -s disk/run/metrics.jsonl ]] || ((SECONDS > $1)); do sleep 0.05; done
+    mount -o "remount,size=$(($(df --output=used -k disk | tail -n 1) + 256))k" disk
+}
+disk 300m
+shrink_disk $((SECONDS + 60)) &
+expect 'metrics for which there is no more room end the run' \
+    refused metrics.jsonl "$full" "${train[@]}" --steps=100000 --checkpoint=never --out=disk/run
+wait
 expect 'the metrics end with a complete line' test "$(tail -c 1 disk/run/metrics.jsonl)" = ''
 expect 'the metrics are not empty' test -s disk/run/metrics.jsonl
 expect 'nothing else is left' no_partial_files

@@ -267,7 +267,7 @@ static enum status folder_open(const char *path, struct data_set *set)
         for (size_t i = 0; i < list[part].count; i++)
             set->label[part][i] = list[part].image[i].label;
     }
-    return folder_find_faults(set, list);
+    return folder_find_faults(set, list, layout.train.split != SPLIT_NONE);
 }
 
 static void folder_name(const struct data_set *set, enum part part, size_t index, struct text *text)

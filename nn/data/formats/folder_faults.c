@@ -52,14 +52,35 @@ static bool is_only_split_word(const char *name)
     return split_of(name) == SPLIT_VALIDATION || split_of(name) == SPLIT_TEST;
 }
 
-static enum status find_split_among_classes(struct data_set *set)
+/* True if an image of class `label` lies in a subfolder that has the name of another class, as in val/cat/1.jpg. */
+static bool holds_classes(const struct data_set *set, const struct listing *train, int32_t label)
 {
-    for (int c = 0; c < set->classes; c++)
-        if (is_only_split_word(set->class_name[c]))
+    for (size_t i = 0; i < train->count; i++) {
+        if (train->image[i].label != label)
+            continue;
+        const char *within = train->image[i].name + strlen(set->class_name[label]) + 1;
+        const size_t length = strcspn(within, "/");
+        const int32_t inner = within[length] == '/' ? set_find_class(set, within, length) : -1;
+        if (inner >= 0 && inner != label)
+            return true;
+    }
+    return false;
+}
+
+/* Within train/, a class may have any name. Without train/, a folder test/ with loose images is more likely a split. */
+static enum status find_split_among_classes(struct data_set *set, const struct listing *train, bool has_splits)
+{
+    const struct names classes = {.name = set->class_name, .count = (size_t)set->classes};
+    for (int32_t c = 0; c < set->classes; c++) {
+        const char *name = set->class_name[c];
+        if (!is_only_split_word(name))
+            continue;
+        if (holds_classes(set, train, c) || (!has_splits && !layout_has_opposite(&classes, name)))
             return set_fault(set, PART_TRAIN,
-                             "the folder %s would be trained on as a class: put it beside a folder train/ that holds "
-                             "the class folders",
-                             set->class_name[c]);
+                             "the folder %s would be trained on as a class: put the class folders into a folder "
+                             "train/, and any test images beside that",
+                             name);
+    }
     return STATUS_OK;
 }
 
@@ -83,9 +104,9 @@ static enum status find_linked_images(struct data_set *set, const struct listing
     return STATUS_OK;
 }
 
-enum status folder_find_faults(struct data_set *set, const struct listing list[PARTS])
+enum status folder_find_faults(struct data_set *set, const struct listing list[PARTS], bool has_splits)
 {
-    TRY(find_split_among_classes(set));
+    TRY(find_split_among_classes(set, &list[PART_TRAIN], has_splits));
     for (enum part part = PART_TRAIN; part < PARTS; part++) {
         set->left_out[part] += listing_left_out(&list[part]);
         TRY(find_emptied_class(set, part, &list[part]));

@@ -2,7 +2,8 @@
  *
  * In a table, the image comes first and its class second, unless a header names the columns (label_table.c). A class
  * number means what a train.txt with lines such as "cat/001.jpg 3" says. Without that file, classes count from 0 in
- * alphabetical order, by a sorted list such as synsets.txt or else by their folders. */
+ * alphabetical order, by a sorted list such as synsets.txt or else by their folders. If the folders' names suggest
+ * other numbers (class_numbers.h), the labels must fit only one of the two readings. */
 #include "nn/data/formats/labels.h"
 
 #include <stdio.h>
@@ -11,6 +12,8 @@
 
 #include "base/file.h"
 #include "nn/data/data.h"
+#include "nn/data/faults.h"
+#include "nn/data/formats/class_numbers.h"
 #include "nn/data/formats/label_table.h"
 
 enum { NO_LABEL = -1, OTHER_CLASS = -2, MOST_PLACES = 16, MOST_NUMBERS = 1000000, IMAGENET_IMAGES = 50000 };
@@ -235,6 +238,59 @@ static enum status check_span(const char *path, const struct label_table *table,
                 least, most, classes - 1);
 }
 
+/* Number the classes as their names do, if that explains all labels and uses the lowest and the highest class. */
+static enum status numbering_of_names(struct search *search, const struct label_table *table, const long *number,
+                                      struct numbering *numbering)
+{
+    long least = MOST_NUMBERS, most = -1;
+    bool uses_least = false, uses_most = false, explains_all = true;
+    TRY(make_numbering(search, MOST_NUMBERS, numbering));
+    for (int32_t c = 0; c < search->set->classes; c++) {
+        if (number[c] < 0 || number[c] >= MOST_NUMBERS)
+            continue;
+        numbering->class_of[number[c]] = c;
+        least = number[c] < least ? number[c] : least;
+        most = number[c] > most ? number[c] : most;
+    }
+    for (size_t r = 0; r < table->count; r++) {
+        const long label = number_of(table->row[r].second);
+        uses_least = uses_least || label == least;
+        uses_most = uses_most || label == most;
+        explains_all = explains_all && label <= most && (label < 0 || numbering->class_of[label] != NO_LABEL);
+    }
+    if (!uses_least || !uses_most || !explains_all)
+        numbering->numbers = 0;
+    return STATUS_OK;
+}
+
+static enum status numbering_of_folders(struct search *search, const char *path, const struct label_table *table,
+                                        struct numbering *numbering)
+{
+    const struct data_set *set = search->set;
+    const bool reads_names = set->rules > DATA_RULES_HIGH_BYTE;
+    long *number = NULL;
+    TRY(NEW_IN(&search->memory, number, (size_t)set->classes));
+    const bool has_numbers = reads_names && class_numbers_of_names(set, number);
+    const enum status spans = check_span(path, table, (size_t)set->classes);
+    if (spans < 0 && has_numbers) {
+        TRY(numbering_of_names(search, table, number, numbering));
+        search->numbering = ", whose numbers are those in the classes' names";
+        return numbering->numbers > 0 ? STATUS_OK : spans;
+    }
+    TRY(spans);
+    const int early = reads_names ? class_out_of_order(set, has_numbers ? number : NULL) : -1;
+    if (early >= 0)
+        return fail(
+            STATUS_FORMAT,
+            "%s: the class numbers are ambiguous, because %s is sorted before %s: use class names as labels, or "
+            "add a train.txt with lines such as CLASS/1.jpg NUMBER",
+            path, set->class_name[early], set->class_name[early + 1]);
+    TRY(make_numbering(search, (size_t)set->classes, numbering));
+    for (int32_t c = 0; c < set->classes; c++)
+        numbering->class_of[c] = c;
+    return STATUS_OK;
+}
+
 static enum status find_numbering(struct search *search, const char *path, const struct label_table *table,
                                   struct numbering *numbering)
 {
@@ -256,11 +312,8 @@ static enum status find_numbering(struct search *search, const char *path, const
     TRY(find_file(search, class_lists, &other));
     if (other != NULL)
         TRY(numbering_of_class_list(search, other, numbering));
-    if (numbering->numbers == 0) {
-        TRY(make_numbering(search, (size_t)search->set->classes, numbering));
-        for (int32_t c = 0; c < search->set->classes; c++)
-            numbering->class_of[c] = c;
-    }
+    if (numbering->numbers == 0)
+        return numbering_of_folders(search, path, table, numbering);
     return check_span(path, table, numbering->numbers);
 }
 
@@ -440,11 +493,14 @@ static enum status try_file(struct search *search, const char *path, use_fn *use
     if (status == STATUS_NO_MEMORY)
         return status;
     *found = status >= 0;
-    if (*found)
+    if (*found) {
         add_notes(search, path);
-    else
-        text_addf(set_note(search->list->set), "labels not used: %s", status_message());
-    return STATUS_OK;
+        return STATUS_OK;
+    }
+    text_addf(set_note(search->list->set), "labels not used: %s", status_message());
+    if (search->source->split != SPLIT_VALIDATION)
+        return STATUS_OK;
+    return set_fault(search->list->set, PART_TEST, "the validation labels can't be used: %s", status_message());
 }
 
 static enum status try_places(struct search *search, const struct label_file *file, bool *found)

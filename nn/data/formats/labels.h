@@ -1,6 +1,7 @@
 /* labels.h - labels for test images that are not sorted into class folders. labels.c lists the label files.
  *
- * A file is used only if it leaves no doubt about its labels. Otherwise a note says why, and the search continues. */
+ * A file is used only if it leaves no doubt about its labels. Otherwise a note says why, and the search continues.
+ * For validation images, the reason also becomes a fault (nn/data/faults.h), which the caller clears if it finds labels. */
 #ifndef CHORALE_NN_DATA_LABELS_H
 #define CHORALE_NN_DATA_LABELS_H
 

@@ -2,6 +2,7 @@
 #include "nn/data/formats/layout.h"
 
 #include <string.h>
+#include <strings.h>
 
 #include "base/file.h"
 #include "nn/data/formats/tar_list.h"
@@ -111,14 +112,45 @@ static bool holds_images(const char *root, const char *name)
     return any;
 }
 
+bool layout_has_opposite(const struct names *folders, const char *name)
+{
+    for (size_t i = 0; strcasecmp(name, "valid") == 0 && i < folders->count; i++)
+        if (strlen(folders->name[i]) > strlen(name) && ends_with(folders->name[i], name))
+            return true;
+    return false;
+}
+
+static bool is_table(const char *name)
+{
+    return ends_with(name, ".csv");
+}
+
+/* In bus/, car/ and train/, the last one is a vehicle. A flat folder of training images would need a table of labels. */
+static bool train_is_class(const char *root, const struct names *folders)
+{
+    struct region scratch = {0};
+    struct names tables;
+    size_t others = 0;
+    for (size_t i = 0; i < folders->count; i++)
+        others += split_of(folders->name[i]) == SPLIT_NONE;
+    const bool has_no_table = folder_names(&scratch, root, is_table, &tables) >= 0 && tables.count == 0;
+    region_release(&scratch);
+    return others >= 2 && has_no_table && holds_images(root, "train");
+}
+
 /* True for CLASS/NAME.jpg without a split. Names such as train2017/ and val2017/ are not classes, but "test tube" among
  * many others is one. */
 static bool are_classes(const char *root, const struct names *folders)
 {
     size_t with_images = 0, splits = 0;
-    for (size_t i = 0; i < folders->count; i++)
-        splits += split_of(folders->name[i]) != SPLIT_NONE;
-    if (folders->count < 2 || splits * FEW_FOLDERS >= folders->count || path_has(root, "train/"))
+    if (path_has(root, "train/") && !train_is_class(root, folders))
+        return false;
+    for (size_t i = 0; i < folders->count; i++) {
+        const char *name = folders->name[i];
+        const bool is_class = strcmp(name, "train") == 0 || layout_has_opposite(folders, name);
+        splits += split_of(name) != SPLIT_NONE && !is_class;
+    }
+    if (folders->count < 2 || splits * FEW_FOLDERS >= folders->count)
         return false;
     for (size_t i = 0; i < folders->count && 2 * with_images <= folders->count; i++)
         with_images += holds_images(root, folders->name[i]);
@@ -153,10 +185,10 @@ static enum status find_train(struct region *region, const struct names *folders
     TRY(tar_source(region, layout->root, SPLIT_TRAIN, &source));
     if (holds_classes(region, &source))
         layout->train = source;
-    else if (named.path != NULL && named.tars.count == 0)
-        layout->train = named; /* the reader explains what is wrong with it */
     else if (are_classes(layout->root, folders))
         layout->train = (struct source){.path = layout->root, .split = SPLIT_NONE};
+    else if (named.path != NULL && named.tars.count == 0)
+        layout->train = named; /* the reader explains what is wrong with it */
     return STATUS_OK;
 }
 

@@ -21,6 +21,8 @@ struct layout {
     size_t tests, capacity;
 };
 
+/* True if `name` is "valid", and another folder has a name such as "invalid" or "not_valid". Both are then classes. */
+bool layout_has_opposite(const struct names *folders, const char *name);
 /* `region` owns the result. */
 enum status layout_find(struct region *region, const char *path, struct layout *layout) MUST_CHECK;
 

@@ -13,6 +13,7 @@ enum { LANES = 4 };
 
 struct decoder {
     bool only_jpeg;
+    struct levels levels;
     struct jpeg *jpeg;                                           /* created for the first JPEG file */
     enum status (*decode)(struct raster *raster, uint8_t *rgbx); /* of the current image; NULL for JPEG */
     struct raster raster;
@@ -42,7 +43,13 @@ enum status decoder_open(bool only_jpeg, struct decoder **decoder)
 {
     TRY(NEW(*decoder, 1));
     (*decoder)->only_jpeg = only_jpeg;
+    (*decoder)->levels = LEVELS_WHOLE;
     return STATUS_OK;
+}
+
+void decoder_set_levels(struct decoder *decoder, struct levels levels)
+{
+    decoder->levels = levels;
 }
 
 void decoder_close(struct decoder *decoder)
@@ -64,7 +71,7 @@ enum status decoder_begin(struct decoder *decoder, const uint8_t *bytes, size_t 
     if (others && memcmp(bytes, "RIFF", 4) == 0 && memcmp(bytes + 8, "WEBP", 4) == 0)
         decoder->decode = raster_webp;
     if (decoder->decode != NULL) {
-        decoder->raster = (struct raster){.bytes = bytes, .length = length};
+        decoder->raster = (struct raster){.bytes = bytes, .length = length, .levels = decoder->levels};
         TRY(decoder->decode(&decoder->raster, NULL));
         *width = decoder->raster.width;
         *height = decoder->raster.height;
@@ -93,6 +100,23 @@ void decoder_begin_raw(struct decoder *decoder, const uint8_t *rgb, int width, i
     decoder->raster = (struct raster){.bytes = rgb, .width = width, .height = height};
 }
 
+static enum status decode_whole(struct decoder *decoder)
+{
+    TRY(GROW(decoder->rgbx, decoder->capacity, (size_t)decoder->raster.width * (size_t)decoder->raster.height * LANES));
+    return decoder->decode(&decoder->raster, decoder->rgbx);
+}
+
+bool decoder_is_deep(const struct decoder *decoder)
+{
+    return decoder->decode != NULL && decoder->raster.is_deep;
+}
+
+enum status decoder_mark_values(struct decoder *decoder, bool *occurs)
+{
+    decoder->raster.occurs = occurs;
+    return decode_whole(decoder);
+}
+
 static struct resample_axis axis_of(int begin, int extent, int out, int from, int size)
 {
     return (struct resample_axis){.begin = begin,
@@ -112,8 +136,7 @@ enum status decoder_view(struct decoder *decoder, const struct view *view, bool 
     const size_t row = (size_t)decoder->raster.width * LANES;
     const struct resample_axis across = axis_of(view->left, view->width, view->out_width, view->x, view->size);
     const struct resample_axis down = axis_of(view->top, view->height, view->out_height, view->y, view->size);
-    TRY(GROW(decoder->rgbx, decoder->capacity, row * (size_t)decoder->raster.height));
-    TRY(decoder->decode(&decoder->raster, decoder->rgbx));
+    TRY(decode_whole(decoder));
     TRY(resample_begin(resample, &across, &down));
     for (int y = resample->down.begin; y < resample->down.end; y++)
         resample_row(resample, decoder->rgbx + (size_t)y * row + (size_t)resample->across.begin * LANES, rgb);

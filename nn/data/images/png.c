@@ -7,6 +7,7 @@
 #include <string.h>
 
 #define MOST_PIXELS ((uint64_t)1 << 28)
+enum { LANES = 4 };
 enum { MOST_EXPANSION = 1032 }; /* of deflate */
 
 struct input {
@@ -44,11 +45,26 @@ static int has_end(const struct raster *raster)
     return 0;
 }
 
-static void read_pixels(png_structp library, png_infop info, const struct raster *raster, uint8_t *rgbx)
+/* libpng calls this last for each row, which then has four big-endian values per pixel. The fourth is never used. */
+static void narrow_row(png_structp library, png_row_infop row, png_bytep values)
 {
-    const size_t row = (size_t)raster->width * 4;
+    const struct raster *raster = png_get_user_transform_ptr(library);
+    for (size_t k = 0; k < (size_t)row->width * LANES; k++) {
+        const int value = values[2 * k] << 8 | values[2 * k + 1];
+        if (raster->occurs != NULL && k % LANES != LANES - 1)
+            raster->occurs[value] = true;
+        values[k] = levels_apply(raster->levels, value);
+    }
+}
+
+static void read_pixels(png_structp library, png_infop info, struct raster *raster, uint8_t *rgbx)
+{
+    const size_t row = (size_t)raster->width * LANES;
     png_set_expand(library);
-    png_set_strip_16(library);
+    if (raster->is_deep) {
+        png_set_read_user_transform_fn(library, narrow_row);
+        png_set_user_transform_info(library, raster, 8, LANES);
+    }
     png_set_gray_to_rgb(library);
     png_set_filler(library, 0xff, PNG_FILLER_AFTER);
     const int passes = png_set_interlace_handling(library);
@@ -73,6 +89,7 @@ static enum status read_image(png_structp library, png_infop info, struct raster
         png_error(library, "the file is truncated");
     raster->width = (int)width;
     raster->height = (int)height;
+    raster->is_deep = png_get_bit_depth(library, info) == 16;
     if (rgbx != NULL)
         read_pixels(library, info, raster, rgbx);
     return STATUS_OK;

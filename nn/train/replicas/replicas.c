@@ -423,6 +423,15 @@ static enum status begin(struct replicas *replicas)
     return STATUS_OK;
 }
 
+static enum status save_interrupted_model(struct replicas *replicas, uint64_t step)
+{
+    const float *parameters, *state;
+    replicas->trainer.is_interrupted = true;
+    TRY(replicas_evaluate(replicas, step, false));
+    TRY(replicas_common_model(replicas, &parameters, &state));
+    return output_write_model(&replicas->trainer, parameters, state);
+}
+
 /* finish() evaluates the last step. */
 static enum status run_steps(struct replicas *replicas, bool *halted)
 {
@@ -434,7 +443,9 @@ static enum status run_steps(struct replicas *replicas, bool *halted)
         if (!is_last)
             TRY(evaluate_if_due(replicas, step));
         *halted = !is_last && trainer_got_sigterm(trainer);
-        if (*halted || trainer_checkpoint_due(trainer, step + 1))
+        if (*halted && !trainer->settings->has_checkpoints)
+            TRY(save_interrupted_model(replicas, step));
+        else if (*halted || trainer_checkpoint_due(trainer, step + 1))
             TRY(save(replicas, step + 1));
         if (*halted)
             trainer_report_halt(trainer, step + 1);
@@ -451,7 +462,7 @@ enum status replicas_train(struct replicas *replicas, const struct meetings *mee
     replicas->meetings = meetings;
     *halted = false;
     TRY(begin(replicas));
-    if (trainer->settings->has_checkpoints)
+    if (trainer->settings->saves_on_signal)
         trainer->request->sigterm.watch();
     TRY(run_steps(replicas, halted));
     if (*halted)

@@ -115,7 +115,7 @@ static enum status test_own_models(struct replicas *replicas, struct living livi
 static enum status evaluate_living(struct replicas *replicas, struct living living, uint64_t step, bool test)
 {
     struct trainer *trainer = &replicas->trainer;
-    const bool last = step + 1 == trainer->steps;
+    const bool last = step + 1 == trainer->steps || trainer->is_interrupted;
     const float *average;
     evaluate_clear(trainer);
     if (last)

@@ -128,3 +128,9 @@ enum status run_model_write(const struct run_model *files, const struct weights 
 {
     return files->in_folder ? write_with_folder(files, weights) : write_or_rescue(files, weights);
 }
+
+enum status run_model_write_interrupted(const char *folder, const struct weights *weights)
+{
+    char path[PATH_BYTES];
+    return weights_write(first_free(folder, RUN_MODEL_INTERRUPTED, path), weights);
+}

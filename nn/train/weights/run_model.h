@@ -7,6 +7,8 @@
 
 #include "nn/train/weights/weights.h"
 
+#define RUN_MODEL_INTERRUPTED "interrupted-model"
+
 struct run_model {
     const char *folder;
     bool in_folder;   /* false with --checkpoint=never */
@@ -19,5 +21,7 @@ enum status run_model_check(const struct run_model *files, bool is_resumed) MUST
 enum status run_model_set_aside(const char *folder) MUST_CHECK;
 /* Write both files. If --save cannot be written, the folder gets the model in any case, and the error names that file. */
 enum status run_model_write(const struct run_model *files, const struct weights *weights) MUST_CHECK;
+/* Write the model of an unfinished run to its folder, under a name that no script takes for a result. */
+enum status run_model_write_interrupted(const char *folder, const struct weights *weights) MUST_CHECK;
 
 #endif

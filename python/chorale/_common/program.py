@@ -19,6 +19,8 @@ from .errors import WRONG_USAGE, Failure, Interrupted, Refused
 DEFAULT_TIMEOUT_S = 600
 GRACE_S = 10  # A command gets this long to exit after each signal.
 TIMED_OUT = 124  # the exit code of a command that passed its deadline, as under timeout(1)
+# Schedulers send these some time before a limit, as comm/bootstrap/launch.h describes.
+WARNING_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGURG, signal.SIGXCPU)
 
 _PR_SET_PDEATHSIG = 1  # from <linux/prctl.h>
 # The function is looked up here, because a lookup after fork() can deadlock if there are threads.

@@ -19,6 +19,7 @@ import time
 from pathlib import Path
 from typing import Any, Callable, List, NamedTuple, Optional
 
+from .._common.program import WARNING_SIGNALS
 from .._common.text import duration
 from .._training.context._record import IN_METHOD, IN_SCRIPT
 from . import _failures, _memory
@@ -30,7 +31,8 @@ GRACE_SECONDS = 1  # After a failure, the worker that caused it has this long to
 CLEAN_UP_SECONDS = 30  # It has this long if it is known to be handling an exception.
 LEAST_FREE_BYTES = 64 << 20
 
-TERMINATING_SIGNALS = (signal.SIGTERM, signal.SIGHUP)  # The launcher treats these like Ctrl-C.
+# The launcher treats these like Ctrl-C.
+TERMINATING_SIGNALS = (signal.SIGTERM, signal.SIGHUP, *WARNING_SIGNALS)
 ENDING_SIGNALS = (signal.SIGINT, *TERMINATING_SIGNALS)
 
 _READ_BYTES = 1 << 16

@@ -14,6 +14,7 @@ from typing import Any, Iterator, Sequence
 
 from chorale._common.errors import FAILED, Failure, Interrupted
 from chorale._common.machine import CORES
+from chorale._common.program import WARNING_SIGNALS
 from chorale.lab.options import Values, platform_notes
 from chorale.results import released, runs
 from chorale.results.text.ranking import printable
@@ -36,7 +37,7 @@ from .running import log
 from .store import history, provenance, rows
 from .store.work import Work
 
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, *WARNING_SIGNALS)
 
 
 def _ignore_signals() -> None:
