@@ -1,6 +1,7 @@
 /* cell.c - see cell.h. */
 #include "base/formats/cell.h"
 
+#include <math.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -9,7 +10,7 @@
 
 #define DIGITS "0123456789"
 
-enum { NUMBER_BYTES = 128 };
+enum { NUMBER_BYTES = 128, THOUSAND = 1000 };
 
 double unit_value(const char *word, enum unit_kind kind)
 {
@@ -30,6 +31,27 @@ bool cell_is_missing(const char *cell)
                                         "na", "n/a", "#n/a", "nan",          "null",         "none"};
     for (size_t i = 0; i < sizeof marks / sizeof *marks; i++)
         if (name_same(cell, marks[i]))
+            return true;
+    return false;
+}
+
+/* Spreadsheets insert these words in the user's language. */
+bool cell_is_summary(const char *cell)
+{
+    static const char *const words[] = {
+        "total",    "totals",         "grand total", "subtotal",   "overall",      "sum",     "average", "avg",
+        "mean",     "median",         "min",         "minimum",    "max",          "maximum", "summe",   "gesamt",
+        "ergebnis", "gesamtergebnis", "mittel",      "mittelwert", "durchschnitt", "somme",   "moyenne", "totale",
+        "totaal",   "suma",           "promedio"};
+    char word[NUMBER_BYTES];
+    size_t length = strlen(cell);
+    while (length > 0 && strchr(":.", cell[length - 1]) != NULL)
+        length--;
+    if (length == 0 || length >= sizeof word || cell_unit(cell) != NULL)
+        return false;
+    (void)snprintf(word, sizeof word, "%.*s", (int)length, cell);
+    for (size_t i = 0; i < sizeof words / sizeof *words; i++)
+        if (name_same(word, words[i]))
             return true;
     return false;
 }
@@ -108,26 +130,41 @@ bool cell_is_number(const char *cell)
     return *unit == '\0';
 }
 
-void decimals_learn(struct decimals *decimals, const char *cell)
+void decimals_learn(struct decimals *decimals, struct magnitude *column, const char *cell)
 {
-    double value;
+    double value = 0;
     const bool point = number_with(cell, '.', &value);
     const bool comma = number_with(cell, ',', &value);
     decimals->has_points |= point && !comma;
     decimals->has_commas |= comma && !point;
+    if (point && strpbrk(cell, ".,") == NULL && value > column->largest_whole)
+        column->largest_whole = value;
 }
 
-/* Return the decimal mark of a cell that has two meanings, or 0 if it is unknown. Programs write 12.345 with a decimal
- * point, so that needs no evidence. */
-static char mark_for(const struct decimals *decimals, const char *cell)
+bool decimals_assume_comma(const struct decimals *decimals, const char *cell)
 {
-    if (decimals->has_points != decimals->has_commas)
-        return decimals->has_points ? '.' : ',';
-    const bool is_plain = strchr(cell, ',') == NULL && !decimals->doubts_point && !decimals->has_commas;
-    return is_plain ? '.' : '\0';
+    const bool has_evidence = decimals->mark != '\0' || decimals->has_points || decimals->has_commas;
+    return !has_evidence && decimals->separator == ';' && strchr(cell, ',') != NULL;
 }
 
-enum status cell_quantity(const struct decimals *decimals, const char *cell, double *value, const char **unit)
+/* Return the decimal mark of a cell that means either `small` or a thousand times that, or 0 if it is unknown. */
+static char mark_for(const struct decimals *decimals, struct magnitude column, const char *cell, double small)
+{
+    if (decimals->has_points || decimals->has_commas)
+        return decimals->has_points == decimals->has_commas ? '\0' : decimals->has_points ? '.' : ',';
+    const char *mark = strpbrk(cell, ".,");
+    const bool suggests_thousands = column.largest_whole > sqrt(THOUSAND) * small; /* It is nearer on a log scale. */
+    if (decimals->separator == ';')
+        return *mark == ',' && !suggests_thousands ? ',' : '\0';
+    if (*mark == ',')
+        return decimals->separator == ',' && suggests_thousands ? '.' : '\0';
+    /* Programs write 1.234 beside 900 between commas, but one that writes 1.400 would also write 900.000. */
+    const bool is_from_program = decimals->separator == ',' && mark[strlen("400")] != '0';
+    return !suggests_thousands || is_from_program ? '.' : '\0';
+}
+
+enum status cell_quantity(const struct decimals *decimals, struct magnitude column, const char *cell, double *value,
+                          const char **unit)
 {
     double with_point = 0, with_comma = 0;
     const bool point = decimals->mark != ',' && number_with(cell, '.', &with_point);
@@ -135,12 +172,13 @@ enum status cell_quantity(const struct decimals *decimals, const char *cell, dou
     if (!point && !comma)
         return fail(STATUS_FORMAT, "\"%.60s\" is not a number", cell);
     const bool has_two_meanings = point && comma && with_point != with_comma;
-    if (has_two_meanings && mark_for(decimals, cell) == '\0')
+    const char mark = has_two_meanings ? mark_for(decimals, column, cell, fmin(with_point, with_comma)) : '\0';
+    if (has_two_meanings && mark == '\0')
         return fail(STATUS_USAGE,
                     "\"%.60s\" is ambiguous: the %s can mark decimals or thousands (it is %g with a decimal point, and "
                     "%g with a decimal comma)",
                     cell, strchr(cell, ',') != NULL ? "comma" : "point", with_point, with_comma);
-    const bool takes_point = has_two_meanings ? mark_for(decimals, cell) == '.' : point;
+    const bool takes_point = has_two_meanings ? mark == '.' : point;
     *value = takes_point ? with_point : with_comma;
     *unit = cell_unit(cell);
     return STATUS_OK;

@@ -228,6 +228,21 @@ static double all_work(const struct profile *profile)
     return work;
 }
 
+/* A list that was written by hand misses a few small tensors, or the model line is rounded. Returns false if more than
+ * 1 % of the parameters are in doubt. */
+static bool give_rest_to_largest_layer(struct profile *profile, size_t listed)
+{
+    const size_t total = profile->parameters, difference = listed > total ? listed - total : total - listed;
+    struct profile_layer *largest = profile->layer;
+    for (size_t i = 1; i < profile->layers; i++)
+        if (profile->layer[i].parameters > largest->parameters)
+            largest = &profile->layer[i];
+    if (difference > total / 100 || (listed > total && difference >= largest->parameters))
+        return false;
+    largest->parameters = largest->parameters + total - listed;
+    return true;
+}
+
 static enum status check_layers(const struct reading *reading, const char *name)
 {
     struct profile *profile = reading->profile;
@@ -241,7 +256,7 @@ static enum status check_layers(const struct reading *reading, const char *name)
         return fail(STATUS_FORMAT, "%s: no layer has any work: use work= above 0", name);
     if (!profile->affine && !reading->has_batch)
         return fail(STATUS_FORMAT, "%s has layer times but no batch size: add batch= to the model line", name);
-    if (parameters != profile->parameters)
+    if (!give_rest_to_largest_layer(profile, parameters))
         return fail(STATUS_FORMAT, "%s: the layers have %zu parameters, the model line says %zu: make them agree%s",
                     name, parameters, profile->parameters, profile->affine ? ", or remove the layer lines" : "");
     return STATUS_OK;

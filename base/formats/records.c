@@ -115,11 +115,12 @@ static json_t *quantity_as_text(double value, const char *unit)
     return member;
 }
 
-static enum status set_figure(json_t *row, const char *key, const struct decimals *decimals, const char *cell)
+static enum status set_figure(json_t *row, const char *key, const struct decimals *decimals, struct magnitude column,
+                              const char *cell)
 {
     const char *unit = NULL;
     double value = 0;
-    const enum status status = cell_quantity(decimals, cell, &value, &unit);
+    const enum status status = cell_quantity(decimals, column, cell, &value, &unit);
     if (status == STATUS_USAGE)
         return fail_context(status, "%s", key);
     if (status >= 0)
@@ -151,7 +152,7 @@ static enum status add_texts(struct table *table, const struct table_row *header
     for (size_t column = 0; column < header->cells; column++)
         if (has_figures(header->cell[column]))
             for (const struct table_row *line = header + 1; line < end; line++)
-                decimals_learn(&table->decimals, line->cell[column]);
+                decimals_learn(&table->decimals, &(struct magnitude){}, line->cell[column]);
     return STATUS_OK;
 }
 
@@ -160,8 +161,12 @@ static enum status set_figures(const struct table *table, const struct table_row
                                size_t first)
 {
     const struct table_row *end = end_of(table, header);
+    struct magnitude magnitude = {};
     for (const struct table_row *line = header + 1; line < end; line++)
-        if (set_figure(json_array_get(rows, first++), header->cell[column], &table->decimals, line->cell[column]) < 0)
+        decimals_learn(&(struct decimals){}, &magnitude, line->cell[column]);
+    for (const struct table_row *line = header + 1; line < end; line++)
+        if (set_figure(json_array_get(rows, first++), header->cell[column], &table->decimals, magnitude,
+                       line->cell[column]) < 0)
             return table_blame(table, line->line, STATUS_USAGE);
     return STATUS_OK;
 }

@@ -160,35 +160,69 @@ static char *strip_bold(char *cell)
     return cell + mark;
 }
 
+/* Return true if nothing but empty cells remains of a line. */
+static bool is_blank(const char *line, char separator)
+{
+    const char *end = line + strspn(line, (char[]){' ', separator, '\0'});
+    return *end == '\0' || *end == '\n' || (*end == '\r' && end[1] == '\n');
+}
+
+static enum status add_cell(struct table *table, const struct text *field, struct table_row *row, size_t *capacity)
+{
+    static char empty[] = ""; /* No code writes to a cell without text. */
+    char *cell = empty;
+    if (field->length > 0) {
+        TRY(NEW_IN(&table->memory, cell, field->length + 1));
+        memcpy(cell, text_string(field), field->length);
+        cell = strip_bold(name_trim(cell));
+    }
+    TRY(GROW_IN(&table->memory, row->cell, *capacity, row->cells + 1));
+    row->cell[row->cells++] = cell;
+    return STATUS_OK;
+}
+
+static enum status read_cells(struct cursor *cursor, struct text *field, struct table_row *row)
+{
+    const char separator = cursor->table->separator;
+    size_t capacity = 0;
+    for (bool is_last = false; !is_last;) {
+        if (row->cells == TABLE_MOST_COLUMNS) {
+            if (!is_blank(cursor->at, separator))
+                return fail(STATUS_FORMAT, "more than %d columns: remove those that you do not need",
+                            TABLE_MOST_COLUMNS);
+            cursor->at += strcspn(cursor->at, "\n");
+            cursor->at += *cursor->at == '\n';
+            return STATUS_OK;
+        }
+        cursor->at += strspn(cursor->at, " ");
+        TRY(csv_next(&cursor->at, separator, field, &is_last));
+        TRY(add_cell(cursor->table, field, row, &capacity));
+    }
+    return STATUS_OK;
+}
+
 /* Read the row at the cursor. A comment, a rule and a row of empty cells get no cells. */
 static enum status read_row(struct cursor *cursor, struct table_row *row)
 {
-    struct region *memory = &cursor->table->memory;
+    struct table *table = cursor->table;
     const char *begin = cursor->at + strspn(cursor->at, " ");
     *row = (struct table_row){.line = cursor->line};
-    if (*begin == '#' || is_rule(begin)) {
+    if (*begin == '#' || is_blank(begin, table->separator) || is_rule(begin)) {
         skip_line(cursor);
         return STATUS_OK;
     }
     struct text field = {0};
-    size_t capacity = 0;
-    enum status status = STATUS_OK;
-    for (bool is_last = false; !is_last; row->cells++) {
-        char *cell = NULL;
-        cursor->at += strspn(cursor->at, " ");
-        TRY_TO(done, csv_next(&cursor->at, cursor->table->separator, &field, &is_last));
-        TRY_TO(done, NEW_IN(memory, cell, field.length + 1));
-        TRY_TO(done, GROW_IN(memory, row->cell, capacity, row->cells + 1));
-        memcpy(cell, text_string(&field), field.length);
-        row->cell[row->cells] = strip_bold(name_trim(cell));
-    }
+    const enum status status = read_cells(cursor, &field, row);
+    text_release(&field);
+    TRY(status);
     for (; begin < cursor->at; begin++)
         cursor->line += *begin == '\n';
+    table->cells += row->cells;
+    if (table->cells > TABLE_MOST_CELLS)
+        return fail(STATUS_FORMAT, "more than %d cells, empty ones included: remove rows or columns", TABLE_MOST_CELLS);
     if (count_filled(row) == 0)
         row->cells = 0;
-done:
-    text_release(&field);
-    return status;
+    return STATUS_OK;
 }
 
 /* Return true if the line at the cursor is a header, and then pass it. numpy.savetxt() writes a header as a comment. */
@@ -290,11 +324,12 @@ static enum status split_at(const char *text, const char *separators, struct tab
             struct table_row header;
             table->separator = *separator;
             if (read_header(&cursor, &header)) {
-                table->decimals.doubts_point = *separator == ';';
+                table->decimals.separator = *separator;
                 TRY(read_title(start, &header));
                 return read_rows(&cursor, header);
             }
             region_release(&table->memory);
+            table->cells = 0;
         }
     }
     table->separator = 0;
@@ -391,6 +426,30 @@ static bool is_remark(const struct table_row *row)
     return true;
 }
 
+/* The label of a row of totals has no name beside it, whereas a host called max has its partner there. */
+static bool looks_like_summary(const struct table_row *row)
+{
+    size_t label = 0;
+    while (label < row->cells && row->cell[label][0] == '\0')
+        label++;
+    if (label == row->cells)
+        return false;
+    const char *beside = label + 1 < row->cells ? row->cell[label + 1] : "";
+    if (cell_is_summary(row->cell[label]))
+        return cell_is_missing(beside) || cell_unit(beside) != NULL || cell_is_summary(beside) ||
+               name_same(beside, "all");
+    if (beside[0] != '\0' && strcmp(beside, "-") != 0)
+        return false;
+    const struct heading words = heading_read(row->cell[label]); /* such as "Paris Total" */
+    return heading_has(&words, "total|subtotal|sum|average|mean");
+}
+
+/* A column may also consist of such words, as one of operations does. Then they begin in the first row. */
+static bool is_summary(const struct table_row *row, const struct table_row *first)
+{
+    return looks_like_summary(row) && !looks_like_summary(first);
+}
+
 /* Return the number of cells up to the last one that is not empty. */
 static size_t width_of(const struct table_row *row)
 {
@@ -445,6 +504,9 @@ enum status table_tidy(struct table *table)
             const bool may_be_shifted = has_units && table->separator == TABLE_ALIGNED && row[1].cells < whole.cells;
             if (has_units && !may_be_shifted)
                 TRY(join_units(table, header, ++row));
+        } else if (kept > header + 1 && is_summary(row, header + 1)) {
+            table->summaries++;
+            continue;
         } else if (check_cells(table, &whole, row) >= 0) {
             *kept = *row;
         } else if (is_remark(row) && !has_units_and_no_numbers(row)) {

@@ -15,6 +15,7 @@
 #include "base/formats/cell.h"
 #include "base/memory.h"
 
+enum { TABLE_MOST_COLUMNS = 1024, TABLE_MOST_CELLS = 4 << 20 }; /* Further empty columns do not count. */
 #define NO_COLUMN SIZE_MAX
 #define TABLE_ALIGNED '\x1f' /* the separator of a table whose columns are aligned by blanks */
 
@@ -35,20 +36,22 @@ struct table {
     size_t rows, capacity;
     char *title; /* the last line of text above the header, or NULL */
     char separator;
-    bool is_commented; /* The header begins with '#'. */
-    size_t remarks;    /* rows that table_tidy() has dropped */
+    bool is_commented;         /* The header begins with '#'. */
+    size_t remarks, summaries; /* rows that table_tidy() has dropped */
+    size_t cells;              /* in all rows */
     struct decimals decimals;
     table_header_fn *is_header;
     struct region memory;
 };
 
 /* Find the header, and split the rows from there on. Returns STATUS_AGAIN if no row is a header, and the call may then
- * be repeated with another function. Returns STATUS_FORMAT for a misplaced quote, and for data above the header. */
+ * be repeated with another function. Returns STATUS_FORMAT for a misplaced quote, for data above the header, and beyond
+ * the limits. */
 enum status table_split(const char *text, table_header_fn *is_header, struct table *table) MUST_CHECK;
 /* This table_header_fn is for unknown headings. It recognises a row of words above a row of numbers. */
 bool table_heads_numbers(const struct table_row *row, const struct table_row *next);
-/* Find the further headers of concatenated tables, move a row of units into the header above it, and drop remarks.
- * Each row then has the cells of its header. Returns STATUS_FORMAT for a row of data that has another width. */
+/* Find the further headers of concatenated tables, move a row of units into the header above it, and drop remarks
+ * and rows of totals. Each row then has the cells of its header. Returns STATUS_FORMAT for a row of data that has another width. */
 enum status table_tidy(struct table *table) MUST_CHECK;
 void table_release(struct table *table);
 

@@ -274,6 +274,12 @@ static enum status take_best(const struct search *search, enum role role)
                 columns_line(search->options));
 }
 
+static bool numbers_the_rows(const struct table *table, size_t column)
+{
+    const struct heading heading = heading_read(table->row->cell[column]);
+    return strcmp(heading.words, " ") == 0 || heading_has(&heading, "no|nr|num|number|row|pair|n");
+}
+
 /* True if an unused column has numbers, and its heading does not show that they are something else than this role. */
 static bool may_have_role(const struct table *table, size_t column, enum role role)
 {
@@ -284,8 +290,9 @@ static bool may_have_role(const struct table *table, size_t column, enum role ro
     const bool suggests_other = is_other_figure(&heading) || heading_has(&heading, CIRCUMSTANCE) ||
                                 (!has_unit && heading_has(&heading, EXTREME)) ||
                                 fit_of(table, column, role == ROLE_RATE ? ROLE_DELAY : ROLE_RATE) != FIT_NONE;
-    const bool is_index = table->row->cell[column][0] == '\0';
-    if (is_index || (suggests_other && !suggests_role))
+    if (table->row->cell[column][0] == '\0')
+        return false;
+    if ((suggests_other || numbers_the_rows(table, column)) && !suggests_role)
         return false;
     for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
         const char *unit = cell_unit(row->cell[column]);
@@ -295,7 +302,8 @@ static bool may_have_role(const struct table *table, size_t column, enum role ro
     return false;
 }
 
-/* Without its column, a figure would silently get an assumed value. */
+/* Without its column, a figure would silently get an assumed value. A column with the figure's unit or name is
+ * ambiguous. Any other one is most likely something else. */
 static enum status check_absent(const struct search *search, enum role role)
 {
     const struct role_words *words = &role_words[role];
@@ -306,7 +314,11 @@ static enum status check_absent(const struct search *search, enum role role)
             continue;
         const struct heading heading = heading_read(header->cell[i]);
         const bool is_related = heading.has_unit[words->unit_kind] || names(&heading, role);
-        if (may_have_role(search->table, i, role) || (is_expected && is_related))
+        const bool is_candidate = may_have_role(search->table, i, role);
+        if (is_candidate)
+            search->columns->unknown[role] = i;
+        const bool has_sign = is_related || is_expected || shows_unit(search->table, i, role);
+        if ((is_candidate && has_sign) || (is_expected && is_related))
             return fail(STATUS_FORMAT, "no heading names the %s, which may be \"%.60s\": add %s=%zu or %s=none to %s",
                         words->quantity, header->cell[i], words->key, i + 1, words->key, columns_line(search->options));
     }
@@ -429,7 +441,7 @@ enum status columns_find(const struct table *table, const struct pairs_options *
     *columns =
         (struct columns){.download.index = NO_COLUMN, .is_matrix = columns_head_matrix(table->row, table->row + 1)};
     for (enum role role = 0; role < ROLES; role++)
-        columns->of[role].index = NO_COLUMN;
+        columns->of[role].index = columns->unknown[role] = NO_COLUMN;
     return columns->is_matrix ? read_matrix(&search) : read_list(&search);
 }
 

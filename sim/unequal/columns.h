@@ -17,6 +17,7 @@ struct column {
 struct columns {
     struct column of[ROLES];
     struct column download; /* the rate of the opposite direction */
+    size_t unknown[ROLES];  /* for a figure that the table lacks: a column of unknown numbers, or NO_COLUMN */
     int ways;               /* that a delay covers: 1 or 2 */
     bool is_matrix;
     bool is_transposed; /* The rows of the matrix are the receivers. */

@@ -1,9 +1,9 @@
 /* table.c - turns the rows of a table into pairs (table.h).
  *
  * Senders and receivers are node numbers from 0, or names of sites, which are numbered in the order of appearance.
- * Rows without values, and rows from a place to itself, are skipped with a warning. Two bandwidths named upload and
- * download are those of the two directions. A minimum, maximum or percentile counts only if no other column gives
- * that quantity.
+ * Rows without values, rows of totals, and rows from a place to itself are skipped with a warning. Two bandwidths named
+ * upload and download are those of the two directions. A minimum, maximum or percentile counts only if no other column
+ * gives that quantity.
  *
  * A matrix holds either delays or bandwidths. Its top left cell is the heading of all its numbers, and the title
  * above it supplies what that cell leaves open. Rows are senders, unless the top left cell reads "to/from".
@@ -18,8 +18,6 @@
 #include "sim/unequal/columns.h"
 #include "sim/unequal/site_name.h"
 
-#define SUMMARY "average|avg|mean|median|min|minimum|max|maximum|sum|total|grand total"
-
 enum skip { SKIP_SELF, SKIP_EMPTY, SKIP_SUMMARY, SKIPS };
 
 struct reading {
@@ -27,7 +25,9 @@ struct reading {
     struct columns columns;
     const struct pairs_options *options;
     struct unequal *pairs; /* the platform's sites, but only this table's pairs */
+    struct magnitude magnitude[ROLES];
     size_t skipped[SKIPS];
+    const char *assumed_comma; /* a cell for which decimals_assume_comma() holds, or NULL */
 };
 
 /* The cells of one direction of a pair. */
@@ -60,7 +60,8 @@ static enum status read_figure(const struct reading *reading, const struct entry
 {
     const struct role_words *words = &role_words[role];
     const char *cell = entry->cell[role], *own_unit = NULL, *line = columns_line(reading->options);
-    const enum status status = cell_quantity(&reading->table.decimals, cell, value, &own_unit);
+    const enum status status =
+        cell_quantity(&reading->table.decimals, reading->magnitude[role], cell, value, &own_unit);
     if (status == STATUS_USAGE)
         return fail(STATUS_FORMAT, "%s: add decimal=point or decimal=comma to %s", status_message(), line);
     const bool has_own_unit = status >= 0 && *own_unit != '\0';
@@ -96,9 +97,15 @@ static enum status read_link(const struct reading *reading, const struct entry *
     return STATUS_OK;
 }
 
+static bool names_no_place(const char *name)
+{
+    return name[strspn(name, "-?")] == '\0' ||
+           (cell_is_missing(name) && (unsigned char)name[0] > 127); /* a long dash */
+}
+
 static enum status find_ends(struct reading *reading, const char *from, const char *to, int end[static 2])
 {
-    if (from[0] == '\0' || to[0] == '\0')
+    if (names_no_place(from) || names_no_place(to))
         return fail(STATUS_FORMAT, "the sender or the receiver is empty: name both in each row, or remove the row");
     return unequal_find_ends(reading->pairs, from, to, !reading->pairs->has_site_lines, end);
 }
@@ -119,27 +126,62 @@ static bool lacks_value(const struct entry *entry, enum role role)
     return is_remark || cell_is_missing(cell);
 }
 
+static bool is_in_earlier_row(const struct reading *reading, const struct table_row *row, const char *name)
+{
+    const struct column *of = reading->columns.of;
+    for (const struct table_row *earlier = reading->table.row + 1; earlier < row; earlier++)
+        if (site_names_are_same(earlier->cell[of[ROLE_FROM].index], name) ||
+            site_names_are_same(earlier->cell[of[ROLE_TO].index], name))
+            return true;
+    return false;
+}
+
+/* table_tidy() knows the usual labels at the start of a row. In any language, the last row of a list is a summary if it
+ * lacks an end, and the other one is no place of the table. */
+static bool is_summary(const struct reading *reading, const struct entry *entry)
+{
+    const char *from = entry->cell[ROLE_FROM], *to = entry->cell[ROLE_TO];
+    const struct table *table = &reading->table;
+    if (reading->columns.is_matrix)
+        return cell_is_summary(from) || cell_is_summary(to);
+    if (record_is_called(from, "total|sum|average|mean") || record_is_called(to, "total|sum|average|mean"))
+        return true;
+    const bool is_last = table->rows > 2 && entry->row == table->row + table->rows - 1;
+    if (!is_last || (!names_no_place(from) && !names_no_place(to)))
+        return false;
+    const char *label = names_no_place(from) ? to : from;
+    return names_no_place(label) || !is_in_earlier_row(reading, entry->row, label);
+}
+
+static void note_assumed_comma(struct reading *reading, const struct entry *entry)
+{
+    for (enum role role = ROLE_DELAY; role < ROLES && reading->assumed_comma == NULL; role++)
+        if (decimals_assume_comma(&reading->table.decimals, entry->cell[role]))
+            reading->assumed_comma = entry->cell[role];
+}
+
 /* The links within a site or a node have their own lines, so the figures from a place to itself are not in use. */
 static enum status add_entry(struct reading *reading, const struct entry *entry)
 {
     const char *from = entry->cell[ROLE_FROM], *to = entry->cell[ROLE_TO];
     struct link link;
     int end[2] = {0};
-    if (reading->columns.is_matrix && (record_is_called(from, SUMMARY) || record_is_called(to, SUMMARY)))
-        return skip(reading, SKIP_SUMMARY);
-    if (from[0] != '\0' && site_names_are_same(from, to))
+    if (!names_no_place(from) && site_names_are_same(from, to))
         return skip(reading, SKIP_SELF);
     if (lacks_value(entry, ROLE_DELAY) && lacks_value(entry, ROLE_RATE))
         return skip(reading, SKIP_EMPTY);
+    if (is_summary(reading, entry))
+        return skip(reading, SKIP_SUMMARY);
     TRY(read_link(reading, entry, &link));
+    note_assumed_comma(reading, entry);
     TRY(find_ends(reading, from, to, end));
     return end[0] == end[1] ? skip(reading, SKIP_SELF) : unequal_add_pair(reading->pairs, end[0], end[1], link);
 }
 
 static enum status learn_decimals(struct reading *reading, const struct entry *entry)
 {
-    for (enum role role = ROLE_DELAY; role < ROLES; role++)
-        decimals_learn(&reading->table.decimals, entry->cell[role]);
+    for (enum role role = ROLE_DELAY; role < ROLES && !is_summary(reading, entry); role++)
+        decimals_learn(&reading->table.decimals, &reading->magnitude[role], entry->cell[role]);
     return STATUS_OK;
 }
 
@@ -218,9 +260,15 @@ static enum status check_one_table(const struct table *table)
 
 /* ---- the sites ---- */
 
+static void add_table_name(const struct reading *reading, struct text *note)
+{
+    const char *name = reading->table.name;
+    text_addf(note, "\"%.*s\": ", (int)strcspn(name, "\r\n"), name);
+}
+
 static bool is_place(const char *name)
 {
-    return name[0] != '\0' && !record_is_called(name, SUMMARY);
+    return name[0] != '\0' && !cell_is_summary(name);
 }
 
 /* The sites of a matrix have the order of its header, whichever cells are filled. */
@@ -261,22 +309,30 @@ static bool is_triangle(const struct unequal *pairs)
     return pairs->pairs == (long long)pairs->sites * (pairs->sites - 1) && 2 * mirrored == pairs->pairs;
 }
 
-/* A mistyped name, or a column of something else, would silently become a site. So each new site needs both a column
- * and a row. Only a triangle may omit its empty row, and a lower triangle also its empty column. */
-static enum status check_square(const struct reading *reading, int first_new)
+/* A mistyped name would silently become a site. It has a row without a column, and leaves a column without a row. Only
+ * a lower triangle has both by design. A matrix that just lacks rows, or just columns, gets a warning. */
+static enum status check_square(const struct reading *reading, int first_new, struct text *warnings)
 {
     const char *first_column = reading->table.row->cell[reading->columns.of[ROLE_FROM].index + 1];
-    const bool may_lack_row = is_triangle(reading->pairs);
-    const bool may_lack_column = may_lack_row && !has_row(reading, first_column);
-    for (int site = first_new; site < reading->pairs->sites; site++) {
+    const char *without_row = NULL, *without_column = NULL;
+    for (int site = reading->pairs->sites; site-- > first_new;) {
         const char *name = reading->pairs->site[site].name;
-        const bool lacks_row = !may_lack_row && !has_row(reading, name);
-        const bool lacks_column = !may_lack_column && !has_column(reading, name);
-        if (lacks_row || lacks_column)
-            return fail(STATUS_FORMAT,
-                        "\"%s\" has a %s but no %s: spell both alike, add an empty %s if it is a site, or remove it",
-                        name, lacks_row ? "column" : "row", lacks_row ? "row" : "column", lacks_row ? "row" : "column");
+        without_row = has_row(reading, name) ? without_row : name;
+        without_column = has_column(reading, name) ? without_column : name;
     }
+    const bool omits_empty_parts =
+        is_triangle(reading->pairs) && (without_column == NULL || !has_row(reading, first_column));
+    if (omits_empty_parts || (without_row == NULL && without_column == NULL))
+        return STATUS_OK;
+    if (without_row != NULL && without_column != NULL)
+        return fail(
+            STATUS_FORMAT,
+            "\"%s\" has a column but no row, and \"%s\" a row but no column: spell both alike, or add the empty "
+            "row and column if they are two sites",
+            without_row, without_column);
+    add_table_name(reading, warnings);
+    text_addf(warnings, "\"%s\" has no %s, but counts as a site\n", without_row != NULL ? without_row : without_column,
+              without_row != NULL ? "row" : "column");
     return STATUS_OK;
 }
 
@@ -298,7 +354,7 @@ static enum status check_similar_sites(const struct unequal *pairs, int first_ne
     return STATUS_OK;
 }
 
-static enum status check_pairs(const struct reading *reading, int first_new)
+static enum status check_pairs(const struct reading *reading, int first_new, struct text *warnings)
 {
     const struct unequal *pairs = reading->pairs;
     if (pairs->pairs == 0)
@@ -307,7 +363,7 @@ static enum status check_pairs(const struct reading *reading, int first_new)
     if (last > 2 && pairs->pair[0].from == 1 && pairs->pairs == (long long)last * (last - 1))
         return fail(STATUS_FORMAT, "the table has all pairs of the nodes 1 to %d: number them from 0", last);
     if (reading->columns.is_matrix)
-        TRY(check_square(reading, first_new));
+        TRY(check_square(reading, first_new, warnings));
     return check_similar_sites(pairs, first_new, columns_line(reading->options));
 }
 
@@ -341,19 +397,39 @@ static void note_skipped(const struct reading *reading, struct pairs_notes *note
                                                [SKIP_EMPTY] = "without values",
                                                [SKIP_SUMMARY] = "with a total or a mean"};
     const bool is_matrix = reading->columns.is_matrix;
-    const char *name = reading->table.name;
-    const int name_length = (int)strcspn(name, "\r\n");
+    /* table_tidy() drops whole rows, and a matrix counts cells. */
+    const size_t per_row = is_matrix ? reading->table.row->cells - reading->columns.of[ROLE_FROM].index - 1 : 1;
+    const size_t dropped[SKIPS] = {
+        [SKIP_EMPTY] = is_matrix ? 0 : reading->table.remarks, [SKIP_SUMMARY] = reading->table.summaries * per_row};
     for (enum skip reason = 0; reason < SKIPS; reason++) {
-        const size_t count =
-            reading->skipped[reason] + (reason == SKIP_EMPTY && !is_matrix ? reading->table.remarks : 0);
+        const size_t count = reading->skipped[reason] + dropped[reason];
         struct text *text = is_matrix && reason != SKIP_SUMMARY ? &notes->reading : &notes->warnings;
-        if (count > 0)
-            text_addf(text, "\"%.*s\": skipped %zu %s%s %s\n", name_length, name, count, is_matrix ? "cell" : "row",
-                      plural(count), reasons[reason]);
+        if (count == 0)
+            continue;
+        add_table_name(reading, text);
+        text_addf(text, "skipped %zu %s%s %s\n", count, is_matrix ? "cell" : "row", plural(count), reasons[reason]);
     }
 }
 
-static enum status read_pairs(const char *text, struct reading *reading, struct unequal *unequal)
+static void note_assumptions(const struct reading *reading, struct text *warnings)
+{
+    const char *line = columns_line(reading->options);
+    if (reading->assumed_comma != NULL) {
+        add_table_name(reading, warnings);
+        text_addf(warnings, "the comma in %.*s marks decimals: for thousands, add decimal=point to %s\n",
+                  (int)strspn(reading->assumed_comma, "0123456789,~ "), reading->assumed_comma, line);
+    }
+    for (enum role role = ROLE_DELAY; role < ROLES; role++) {
+        if (reading->columns.unknown[role] == NO_COLUMN)
+            continue;
+        add_table_name(reading, warnings);
+        text_addf(warnings, "column %zu is ignored: if it is the %s, add %s=%zu to %s\n",
+                  reading->columns.unknown[role] + 1, role_words[role].quantity, role_words[role].key,
+                  reading->columns.unknown[role] + 1, line);
+    }
+}
+
+static enum status read_pairs(const char *text, struct reading *reading, struct unequal *unequal, struct text *warnings)
 {
     struct table *table = &reading->table;
     TRY(find_table(text, table));
@@ -364,7 +440,7 @@ static enum status read_pairs(const char *text, struct reading *reading, struct 
         return table_blame(table, table->row->line, status);
     TRY(visit_rows(reading, learn_decimals));
     TRY(visit_rows(reading, add_entry));
-    status = check_pairs(reading, unequal->sites);
+    status = check_pairs(reading, unequal->sites, warnings);
     if (status >= 0)
         status = unequal_merge(unequal, reading->pairs);
     return status < 0 ? table_blame(table, table->row->line, status) : STATUS_OK;
@@ -377,10 +453,11 @@ enum status unequal_parse_table(const char *text, const char *name, const struct
     TRY(NEW(reading.pairs, 1));
     *reading.pairs = *unequal;
     reading.pairs->pairs = 0;
-    const enum status status = read_pairs(text, &reading, unequal);
+    const enum status status = read_pairs(text, &reading, unequal, &notes->warnings);
     if (status >= 0) {
         columns_describe(&reading.table, &reading.columns, &notes->reading);
         note_skipped(&reading, notes);
+        note_assumptions(&reading, &notes->warnings);
     }
     table_release(&reading.table);
     free(reading.pairs);

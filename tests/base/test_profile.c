@@ -226,8 +226,19 @@ Test(profile, refuses_both_forms)
 
 Test(profile, layers_agree_with_the_model)
 {
-    expect_refused("the layers have 300 parameters, the model line says 301",
-                   "model a parameters=301 batch=1\n" DEVICE LAYERS);
+    expect_refused("the layers have 300 parameters, the model line says 304",
+                   "model a parameters=304 batch=1\n" DEVICE LAYERS);
+    for (size_t parameters = 298; parameters <= 303; parameters++) {
+        char text[512];
+        struct profile profile;
+        size_t listed = 0;
+        (void)snprintf(text, sizeof text, "model a parameters=%zu batch=1\n%s", parameters, DEVICE LAYERS);
+        cr_assert_eq(profile_parse(text, "p.txt", &profile), STATUS_OK, "%s", status_message());
+        for (size_t i = 0; i < profile.layers; i++)
+            listed += profile.layer[i].parameters;
+        cr_expect(profile.parameters == parameters && listed == parameters);
+        profile_release(&profile);
+    }
     expect_refused("add batch= to the model line", "model a parameters=300\n" DEVICE LAYERS);
 }
 

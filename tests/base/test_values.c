@@ -246,6 +246,7 @@ Test(files, tables_read_back_in_every_style)
         const size_t high = 1 + below(999), low = below(1000);
         struct text text = {0};
         struct table table = {.name = "t"};
+        struct magnitude magnitude = {};
         const char *unit = NULL;
         double value = 0;
         if (below(2) == 0)
@@ -257,10 +258,10 @@ Test(files, tables_read_back_in_every_style)
         cr_assert_eq(table_split(text_string(&text), has_name, &table), STATUS_OK, "%s", text_string(&text));
         cr_assert(table.rows == 4 && table_column(&table.row[0], "time_us") == 1, "%s", text_string(&text));
         for (size_t row = 1; row < table.rows; row++)
-            decimals_learn(&table.decimals, table.row[row].cell[1]);
-        EXPECT_OK(cell_quantity(&table.decimals, table.row[2].cell[1], &value, &unit));
+            decimals_learn(&table.decimals, &magnitude, table.row[row].cell[1]);
+        EXPECT_OK(cell_quantity(&table.decimals, magnitude, table.row[2].cell[1], &value, &unit));
         cr_assert_eq(value, (double)(high * 1000 + low) / 1000, "%s", text_string(&text));
-        EXPECT_OK(cell_quantity(&table.decimals, table.row[3].cell[1], &value, &unit));
+        EXPECT_OK(cell_quantity(&table.decimals, magnitude, table.row[3].cell[1], &value, &unit));
         cr_assert_eq(value, (double)(high * 1000 + low), "%s", text_string(&text));
         table_release(&table);
         text_release(&text);
@@ -271,7 +272,8 @@ Test(files, a_comma_without_evidence_is_ambiguous)
 {
     const char *unit = NULL;
     double value = 0;
-    static const struct decimals tables[] = {{0}, {.doubts_point = true}, {.has_points = true, .has_commas = true}};
+    static const struct decimals tables[] = {{0}, {.separator = ','}, {.has_points = true, .has_commas = true}};
     for (size_t i = 0; i < sizeof tables / sizeof *tables; i++)
-        EXPECT_FAIL(STATUS_USAGE, "decimals or thousands", cell_quantity(&tables[i], "1,500", &value, &unit));
+        EXPECT_FAIL(STATUS_USAGE, "decimals or thousands",
+                    cell_quantity(&tables[i], (struct magnitude){}, "1,500", &value, &unit));
 }

@@ -9,11 +9,12 @@ import pathlib
 import random
 import re
 import shlex
+import subprocess
 import tempfile
 import unicodedata
 import unittest
 
-from tests.running import run_chorale
+from tests.running import PROGRAM, run_chorale
 
 CASES = int(os.environ.get("CASES", "150"))
 HEAD = (
@@ -85,13 +86,27 @@ class Headings(Case):
     def test_an_unknown_column_of_numbers_may_be_the_missing_figure(self):
         for heading in "tempo", "mbps (1 % loss)", "link (G)":
             table = f"from,to,rtt_ms,{heading}\nparis,tokyo,210,400\n"
-            self.assertIn("add rate=4 or rate=none", self.refusal(self.parse(table)))
+            done = self.parse(table)
+            if "mbps" in heading:
+                self.assertIn("add rate=4 or rate=none", self.refusal(done))
+            else:
+                self.assertEqual(self.pairs(done), {("paris", "tokyo"): (105, "")})
+                self.assertIn("if it is the bandwidth, add rate=4", done.stdout)
             self.assertEqual(self.pairs(self.parse(table, "rate=4 rate-unit=Mbit/s")), PARIS_TOKYO)
             done = self.parse(table, "rate=none")
             self.assertEqual(self.pairs(done), {("paris", "tokyo"): (105, "")})
-        for heading, options in ("dauer", ""), ("max_ms", ""), ("duration_ms", "delays=one-way"):
+        for heading, options in (
+            ("dauer", "delay-unit=ms"),
+            ("max_ms", ""),
+            ("duration_ms", "delays=one-way"),
+        ):
             done = self.parse(f"from,to,mbps,{heading}\na,b,400,-\nb,a,400,8\n", options)
             self.assertIn("add delay=4 or delay=none", self.refusal(done))
+
+    def test_the_numbers_of_the_rows_are_no_figure(self):
+        for heading in "No.", "Nr", "Row #", "№":
+            done = self.parse(f"{heading},from,to,rtt_ms\n1,a,b,8\n2,a,c,6\n", more=Titles.FAR)
+            self.assertEqual(self.pairs(done), {("a", "b"): (4, ""), ("a", "c"): (3, "")})
 
     def test_the_corner_of_a_matrix_may_be_indented(self):
         done = self.parse("Rates (GB/s)\n   from\\to 0 1\n 0 700 2\n 1 3 700\n")
@@ -216,14 +231,57 @@ class Rows(Case):
         done = self.run_program("parse", "network", "p")
         self.assertEqual(self.pairs(done), {("node-1", "hub"): (1, ""), ("node1", "hub"): (2, "")})
 
-    def test_a_number_with_two_meanings_is_rejected_with_every_separator(self):
-        for separator in ",;\t|":
-            table = 'from,to,rtt_ms,mbit_s\na,b,210,"1@500"\n'.replace(",", separator)
-            table = table.replace("@", ",")
-            self.assertIn("add decimal=point or decimal=comma", self.refusal(self.parse(table)))
-            for mark, rate in ("point", 1500), ("comma", 1.5):
-                done = self.parse(table, f"decimal={mark}")
-                self.assertEqual(self.pairs(done), {("a", "b"): (105, rate)})
+    def test_a_number_with_two_meanings_follows_its_separator_and_its_column(self):
+        for separator, cell, beside, rate in (
+            (";", "1,500", "2,250", 1.5),
+            (";", "1,500", "10", 1.5),
+            (";", "1,500", "900", None),
+            (";", "1.500", "900", None),
+            (",", "1,500", "900", 1500),
+            (",", "1,500", "2,250", None),
+            (",", "1,500", "10", None),
+            (",", "1.500", "2.250", 1.5),
+            (",", "1.500", "900", None),
+            (",", "1.503", "900", 1.503),
+            ("\t", "1.503", "900", None),
+            ("\t", "1.500", "10", 1.5),
+            ("\t", "1.500", "0.5", 1.5),
+            ("|", "1,500", "900", None),
+        ):
+            with self.subTest((separator, cell, beside)):
+                table = 'from,to,rtt_ms,mbit_s\na,b,210,"{}"\nb,a,210,"{}"\n'
+                table = table.replace(",", separator).format(cell, beside)
+                done = self.parse(table)
+                if rate:
+                    self.assertEqual(self.pairs(done)["a", "b"], (105, rate))
+                    continue
+                self.assertIn("add decimal=point or decimal=comma", self.refusal(done))
+                for mark, name in (".", "point"), (",", "comma"):
+                    rate = float(cell.replace(cell[1], "." if cell[1] == mark else ""))
+                    done = self.parse(table, f"decimal={name}")
+                    self.assertEqual(self.pairs(done)["a", "b"], (105, rate))
+
+    def test_rows_of_totals_are_skipped(self):
+        table = "from,to,rtt_ms,mbit_s\nmax,b,8,400\n{}b,max,6,900\n{}"
+        expected = {("max", "b"): (4, 400), ("b", "max"): (3, 900)}
+        known = (
+            "Total,,14,1300",
+            "Total,-,14,1300",
+            "TOTAL:,all,14,1300",
+            ",Average,7,650",
+            "Max,,8,900",
+            "Total,14,1300",
+            "max Total,,8,400",
+            "b,Total,6,900",
+        )
+        for row in (*known, "合計,,14,1300", "Razem,-,14,1300", ",,14,1300"):
+            done = self.parse(table.format("", f"{row}\n"))
+            self.assertEqual(self.pairs(done), expected, row)
+            self.assertIn("skipped 1 row with a total", done.stdout, row)
+        for row in known:
+            self.assertEqual(self.pairs(self.parse(table.format(f"{row}\n", ""))), expected, row)
+        aligned = "from  to   rtt_ms  mbit_s\nmax   b    8       400\nb     max  6       900\n"
+        self.assertEqual(self.pairs(self.parse(f"{aligned}Total      14      1300\n")), expected)
 
     def test_no_number_moves_to_another_column(self):
         for table in (
@@ -298,8 +356,8 @@ class Rows(Case):
         warnings = self.run_program("sim", "allreduce", "--platform=p", "-n2").stderr
         self.assertIn("skipped 5 cells with a total or a mean", warnings)
         self.assertNotIn("to itself", warnings)
-        done = self.parse("rtt_ms,a,b,Mittel\na,,8,8\nb,6,,6\n")
-        self.assertIn('"Mittel" has a column but no row', self.refusal(done))
+        done = self.parse("rtt_ms,a,b,Mittel\na,,8,8\nb,6,,6\nAvg.,6,8,7\n")
+        self.assertEqual(self.pairs(done), {("a", "b"): (4, ""), ("b", "a"): (3, "")})
 
     def test_upload_and_download_are_the_two_directions(self):
         table = "client,server,ping_ms,Download (MB/s),Upload (Mbit/s)\na,b,8,50,40\n"
@@ -487,16 +545,27 @@ class MistypedNames(BareTable):
         lower = self.pairs(self.parse("rtt_ms,a,b\nb,2,\nc,4,6\n"))
         self.assertEqual({tuple(sorted(pair)): link for pair, link in lower.items()}, expected)
         self.assertIn('"b" has a column but no row', self.message(upper.replace("\nb", "\nbb")))
-        self.assertIn('"bb" has a row but no column', self.message("rtt_ms,a,b\na,1,8\nbb,8,1\n"))
+        self.assertIn('"bb" a row but no column', self.message("rtt_ms,a,b\na,1,8\nbb,8,1\n"))
 
     def test_bold_cells_of_markdown_are_plain_cells(self):
         table = "| RTT ms | **a** | **b** |\n|---|---|---|\n| **a** | - | **8** |\n| b | 6 | - |\n"
         self.assertEqual(self.pairs(self.parse(table)), {("a", "b"): (4, ""), ("b", "a"): (3, "")})
 
-    def test_an_incomplete_triangle_needs_its_empty_rows_or_its_sites(self):
+    def test_a_matrix_may_lack_its_last_row_or_column(self):
+        for table, lacks in (
+            (self.MATRIX.rpartition("Ohio,")[0], "row"),
+            (re.sub(r",\w+\n", "\n", self.MATRIX), "column"),
+        ):
+            done = self.parse(table)
+            pairs = {tuple(sorted(ends)): ms for ends, (ms, _) in self.pairs(done).items()}
+            self.assertEqual(
+                pairs, {("Paris", "Tokyo"): 105, ("Ohio", "Paris"): 45, ("Ohio", "Tokyo"): 65}
+            )
+            self.assertIn(f'"Ohio" has no {lacks}', done.stdout)
+
+    def test_an_incomplete_triangle_may_list_its_sites(self):
         triangle = "rtt_ms,a,b,c\na,,2,4\n"
         expected = {("a", "b"): (1, ""), ("a", "c"): (2, "")}
-        self.assertIn("add an empty row", self.message(triangle))
         (self.folder / "t.csv").write_text(triangle)
         sites = "".join(f"site {name} nodes=1\n" for name in "abc")
         (self.folder / "p").write_text(f"{HEAD}link far latency=1ms\n{sites}table t.csv\n")
@@ -630,6 +699,37 @@ class Times(Case):
             with self.subTest(table):
                 self.assertRegex(self.refusal(self.calibrate(table)), "--headings=.* columns are 1")
                 self.assertEqual(self.rows(table, f"--headings={entries}"), [self.ROW])
+
+    def test_rows_of_totals_are_skipped_but_not_a_column_of_sums(self):
+        for total in "Total,,4096,250", "Average,6,4096,250", ",,Total,250", "Max,250":
+            table = f"nodes,gpus,bytes,time_us\n3,6,4096,250\n{total}\n"
+            self.assertEqual(self.rows(table), [self.ROW], total)
+        table = "redop,nodes,gpus,bytes,time_us\n" + "sum,3,6,4096,250\n" * 2
+        self.assertEqual(self.rows(table), [self.ROW] * 2)
+
+    def test_a_point_that_may_mark_thousands_is_an_error(self):
+        table = "nodes\tgpus\tbytes\ttime_us\n3\t6\t4096\t900\n3\t6\t8192\t1.400\n"
+        self.assertIn("--decimal=", self.refusal(self.calibrate(table)))
+
+    def test_empty_cells_take_little_memory(self):
+        """Each table has 20 million of them."""
+        head, row = "nodes,gpus,bytes,time_us\n", "3,6,4096,250"
+        for table, words in (
+            (f"{head}{row}\n" + ("," * 999 + "\n") * 20_000, self.ROW),
+            (head + (row + "," * 20_000 + "\n") * 1000, self.ROW),
+            (head + (row + "," * 1000 + "\n") * 20_000, "cells, empty ones included"),
+        ):
+            (self.folder / "t").write_text(table)
+            with subprocess.Popen(
+                [PROGRAM, "calibrate", "--from=t", "--rows"],
+                cwd=self.folder,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+            ) as process:
+                self.assertIn(words, process.stdout.read())
+                peak_kib = os.wait4(process.pid, 0)[2].ru_maxrss
+            self.assertLess(peak_kib, 200 << 10)
 
     def test_a_time_with_its_deviation_is_named(self):
         done = self.calibrate("nodes,gpus,bytes,time_us\n3,6,4096,250 ± 4\n")
@@ -959,7 +1059,7 @@ class Properties(Case):
         writer.writerows(rng.choice([[], [["Checked twice", *padding]]]))
         floats = [cell for cells in columns.values() for cell in cells if isinstance(cell, float)]
         # With three decimals, only a number outside this range shows its decimal mark.
-        is_plain = decimal == "." and separator != ";"
+        is_plain = (decimal == ",") == (separator == ";")
         is_ambiguous = all(1 <= cell < 1000 for cell in floats) and not is_plain
         encoding = rng.choice(["utf-8", "utf-8-sig", "utf-16"])
         return file.getvalue(), encoding, is_ambiguous, {".": "point", ",": "comma"}[decimal]

@@ -153,7 +153,6 @@ class Reader(Folder):
             "the column workers is missing": text_of().replace("workers", "gpus", 1),
             "two columns are named mode": text_of().replace("device", "Mode", 1),
             "line 2: workers is '1.000': it can mean": bare.replace(";2;", ";1.000;"),
-            "line 2 is not in UTF-8": text_of().encode("cp1252"),
             "pass a runs.csv in UTF-8": text_of([row(doubt="")]).encode("utf-16-be"),
             "line 2: a quotation mark is not closed": text_of().replace('key=b"', "key=b", 1),
             "no header": "a,b\n1,2\n",
@@ -341,6 +340,18 @@ class Table(Folder):
             list(csv.DictReader(io.StringIO(self.read().decode(), newline=""))), wanted
         )
         self.assertEqual(runs.load(self.path), wanted)
+
+    def test_a_note_and_a_total_from_excels_plain_csv(self):
+        noted = [{**entry, "note": "Jörg’s run"} for entry in GOOD]
+        total = "Total" + "," * runs.COLUMNS.index("step_ms") + "494.2\n"
+        self.write((text_of(noted, [*runs.COLUMNS, "note"]) + total).encode("cp1252"))
+        read = runs.load(self.path)
+        self.assertEqual([entry["key"] for entry in read], ["a", "b", "c"])
+        self.assertEqual(read[0]["doubt"], "\N{REPLACEMENT CHARACTER} 12 %")
+        with contextlib.redirect_stderr(io.StringIO()):
+            rows.Rows(os.path.dirname(self.path)).close()
+        with open(self.path, "rb") as file:
+            self.assertEqual(file.read().count("Jörg’s run".encode("cp1252")), 3)
 
     def test_a_newer_table_is_refused_and_left_alone(self):
         data = text_of(

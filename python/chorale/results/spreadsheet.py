@@ -1,7 +1,7 @@
 """Reads a CSV file as spreadsheets save it, and writes text that spreadsheets do not evaluate.
 
-The reader accepts commas, semicolons, tabs or bars as separators. It skips empty rows and the title
-lines above the header. It knows nothing about the meaning of columns.
+The reader accepts commas, semicolons, tabs or bars as separators. It skips empty rows, rows of
+totals, and the title lines above the header. It knows nothing about the meaning of columns.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ MOST_TITLE_LINES = 50
 FEWEST_KNOWN_COLUMNS = 2  # A line with fewer is no header.
 SEPARATORS = ",;\t|"
 WORKBOOK_SIGNATURES = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx and .ods, and .xls
+SUMMARY = re.compile(r"(?i)((grand |sub)?totals?|sum|average|avg|mean|median|min|max|overall)[:.]?")
 FORMULA = re.compile(r"'*[=+\-@]")
 
 
@@ -55,14 +56,13 @@ def read(path: str) -> bytes:
 
 
 def text_of(data: bytes) -> str:
-    """Return the text of a file. Raises Failure."""
+    """Return the text of a file, in which bytes that are not UTF-8 are escaped. Raises Failure."""
     if data.startswith(WORKBOOK_SIGNATURES):
         raise Failure("a workbook or an archive, not text: save the table as CSV")
     try:
-        return decode(data)
-    except UnicodeDecodeError as error:
-        line_number = error.object.count(b"\n", 0, error.start) + 1
-        raise Failure(f"line {line_number} is not in UTF-8: save the file as CSV UTF-8") from None
+        return decode(data, errors="surrogateescape")
+    except UnicodeDecodeError:
+        raise Failure("damaged UTF-16: save the file as CSV UTF-8") from None
 
 
 # ---- rows ----
@@ -108,8 +108,27 @@ def _find_header(lines: list[str], known: Collection[str]) -> tuple[int, str]:
     return max(counts, key=counts.__getitem__)
 
 
+def _is_summary(fields: list[str] | None) -> bool:
+    """True for a label such as "Total", followed by nothing but numbers and dashes."""
+    label, *figures = filter(None, fields or ["?"])
+    is_figure = re.compile(r"[-+–—\d\s.,'%eE]+|#.*").fullmatch  # or an error such as #DIV/0!
+    return SUMMARY.fullmatch(label) is not None and all(map(is_figure, figures))
+
+
+def _as_text(record: Record, names: list[str], known: Collection[str]) -> Record:
+    """Replace escaped bytes in the known columns, which are printed and drawn."""
+    fields = record.fields or []
+    for column, field in enumerate(fields[: len(names)]):
+        if names[column] in known and not field.isascii():
+            fields[column] = encode(field).decode(errors="replace")
+    return record
+
+
 def parse(data: bytes, known: Collection[str]) -> Sheet:
-    """Split a file into rows. The header is the line with the most `known` column names."""
+    """Split a file into rows. The header is the line with the most `known` column names.
+
+    Excel's plain CSV is not UTF-8. Other columns keep its bytes, and encode() restores them.
+    """
     lines = [text.rstrip(" \n") + "\n" for text in io.StringIO(text_of(data), newline=None)]
     header_index, separator = _find_header(lines, known)
     lines[:header_index] = ["\n"] * header_index  # The rows keep their line numbers.
@@ -119,7 +138,9 @@ def parse(data: bytes, known: Collection[str]) -> Sheet:
         if record.fields is None or any(record.fields)
     )
     header = first.fields or []
-    return Sheet(header, [row for row in rows if row.fields != header], separator)
+    names = list(map(column_name, header))
+    kept = (row for row in rows if row.fields != header and not _is_summary(row.fields))
+    return Sheet(header, [_as_text(row, names, known) for row in kept], separator)
 
 
 # ---- numbers ----
@@ -200,6 +221,11 @@ def whole(text: str, mark: str) -> str:
 
 
 # ---- writing ----
+
+
+def encode(text: str) -> bytes:
+    """Reverse text_of()."""
+    return text.encode("utf-8", "surrogateescape")
 
 
 def protect(text: str) -> str:

@@ -76,7 +76,7 @@ class Rows:
 
     def _text(self):
         lines = [spreadsheet.line([*COLUMNS, *self.extra]), *(runs.line(row, self.extra) for row in self.by_key.values())]
-        return "".join(lines).encode("utf-8", "replace")
+        return spreadsheet.encode("".join(lines))
 
     def _would_lose(self, old, row):
         """True if `row` replaces a measurement that no copy of the table has."""
@@ -93,6 +93,6 @@ class Rows:
             print(f"sweep: {self.path}: the rows that are measured again stay in {self._keep(self._text())}", file=sys.stderr)
         self.by_key[row["key"]] = row
         if old is None:
-            store(self.path, runs.line(row, self.extra).encode("utf-8", "replace"), "ab")
+            store(self.path, spreadsheet.encode(runs.line(row, self.extra)), "ab")
         elif old != row:
             outputs.replace(self.path, self._text())
