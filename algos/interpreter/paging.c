@@ -13,7 +13,7 @@ struct paged {
 struct emission {
     struct sink sink;
     struct sink *outer;
-    const struct decision *next;
+    const struct decided_run *next;
 };
 
 static struct range part_of(struct range range, uint32_t first, uint32_t end)
@@ -23,22 +23,30 @@ static struct range part_of(struct range range, uint32_t first, uint32_t end)
     return range;
 }
 
-static bool any_needs_more(const struct decision *decision, uint32_t chunks)
+/* Return the run after the last one of an op with so many chunks. */
+static const struct decided_run *end_of(const struct decided_run *run, uint32_t chunks)
 {
-    for (uint32_t c = 0; c < chunks; c++)
-        if (decision[c].after != 0)
+    while (run->end < chunks)
+        run++;
+    return run + 1;
+}
+
+static bool any_needs_more(const struct decided_run *run, uint32_t chunks)
+{
+    for (const struct decided_run *end = end_of(run, chunks); run < end; run++)
+        if (run->decision.after != 0)
             return true;
     return false;
 }
 
 /* Round or measure the values that `producer` has written. These ops follow it directly in its lane, so whatever orders
  * another lane after the producer also orders it after them. */
-static enum status emit_after(struct sink *sink, const struct op *producer, const struct decision *decision)
+static enum status emit_after(struct sink *sink, const struct op *producer, const struct decided_run *run)
 {
     for (uint32_t first = 0, end = 0; first < producer->dst.chunks; first = end) {
-        const uint8_t coding = decision[first].after;
-        while (end < producer->dst.chunks && decision[end].after == coding)
-            end++;
+        const uint8_t coding = run->decision.after;
+        while (end < producer->dst.chunks && run->decision.after == coding)
+            end = run++->end;
         const struct op op = {.kind = OP_SCALE,
                               .flags = (coding & CODING_KEEPS) != 0 ? OP_ROUND_SOURCE : 0,
                               .coding = coding,
@@ -62,17 +70,17 @@ static bool are_alike(const struct decision *a, const struct decision *b)
 static enum status emit_decided(struct sink *sink, const struct op *op)
 {
     struct emission *emission = (struct emission *)sink;
-    const struct decision *decision = emission->next;
+    const struct decided_run *runs = emission->next;
     const uint32_t chunks = paging_chunks_of(op);
-    const bool needs_more = any_needs_more(decision, chunks);
     if (chunks == 0)
         return emission->outer->op(emission->outer, op);
-    emission->next += chunks;
+    const bool needs_more = any_needs_more(runs, chunks);
     for (uint32_t first = 0, end = 0; first < chunks; first = end) {
+        const struct decision decision = emission->next->decision;
         struct op part = *op;
-        while (end < chunks && are_alike(&decision[end], &decision[first]))
-            end++;
-        part.coding = decision[first].own;
+        while (end < chunks && are_alike(&emission->next->decision, &decision))
+            end = emission->next++->end;
+        part.coding = decision.own;
         if (op_has_src(op))
             part.src = part_of(op->src, first, end);
         if (op_has_dst(op))
@@ -83,11 +91,11 @@ static enum status emit_decided(struct sink *sink, const struct op *op)
             part.flags &= (uint8_t)~OP_MORE;
         TRY(emission->outer->op(emission->outer, &part));
     }
-    return needs_more ? emit_after(emission->outer, op, decision) : STATUS_OK;
+    return needs_more ? emit_after(emission->outer, op, runs) : STATUS_OK;
 }
 
 /* Round the inputs that need it before any lane reads them. */
-static enum status emit_start(const struct shape *shape, const struct decision *inputs, struct sink *sink)
+static enum status emit_start(const struct shape *shape, const struct decided_run *inputs, struct sink *sink)
 {
     const struct op input = {.dst = {.chunks = shape->chunks, .buffer = BUFFER_VECTOR}};
     const bool needs_fence = shape->lanes > 1 && any_needs_more(inputs, shape->chunks);
@@ -98,12 +106,14 @@ static enum status emit_start(const struct shape *shape, const struct decision *
 static enum status paged_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
 {
     const struct paged *paged = shape->state;
-    const uint32_t first = paged->decisions.first[(size_t)rank * shape->rounds + round];
+    const struct decisions *decisions = &paged->decisions;
+    const size_t listed = (size_t)(rank % decisions->period);
+    const uint32_t first = decisions->first[listed * shape->rounds + round];
     struct emission emission = {.sink = {.op = emit_decided, .round = round, .lane = sink->lane},
                                 .outer = sink,
-                                .next = paged->decisions.decision + first};
+                                .next = decisions->run + first};
     if (round == 0)
-        TRY(emit_start(shape, emission.next - shape->chunks, sink));
+        TRY(emit_start(shape, decisions->run + decisions->inputs[listed], sink));
     return paged->inner->algorithm->emit(paged->inner, rank, round, &emission.sink);
 }
 

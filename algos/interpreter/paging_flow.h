@@ -11,13 +11,21 @@ struct decision {
     uint8_t after; /* for an OP_SCALE that must follow; 0 if none is needed */
 };
 
-/* Each worker has a decision for every chunk of its input, and then for every chunk of its ops, in emission order. */
-struct decisions {
-    struct decision *decision;
-    uint32_t *first; /* first[rank * rounds + round] starts that round. The input's decisions precede round 0. */
+/* The decision for consecutive chunks. Neighbouring runs can have equal decisions. */
+struct decided_run {
+    struct decision decision;
+    uint32_t end; /* the position in the op after these chunks; the op's last run has paging_chunks_of() */
 };
 
-/* The number of decisions that belong to an op. */
+/* Each worker has runs for its input, and then for each of its ops, in emission order. */
+struct decisions {
+    struct decided_run *run;
+    int period;       /* Only so many workers are listed. Any other has the decisions of its rank modulo this. */
+    uint32_t *inputs; /* inputs[rank] is the first run of that worker's input */
+    uint32_t *first;  /* first[rank * rounds + round] is the first run of that round */
+};
+
+/* The number of chunks for which an op needs decisions. */
 static inline uint32_t paging_chunks_of(const struct op *op)
 {
     if (op->kind == OP_SEND)

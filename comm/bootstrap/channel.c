@@ -522,15 +522,26 @@ static enum status send_or_reason(struct channel *channel, enum status sent)
 }
 
 /* The caller holds the lock. */
-static enum status copy_result(struct channel *channel, const char *name, size_t bytes, void *result)
+static bool read_result(const struct channel *channel, bool is_compressed, size_t bytes, void *result)
 {
-    if (channel->payload_bytes != bytes + 4 || control_get_u32(channel->payload) != channel->sequence)
-        return fail(STATUS_INTERNAL, "%s %lu: %s answered with %zu bytes instead of %zu", name,
-                    (unsigned long)channel->sequence, server_name(channel->hosted, channel->names).text,
-                    channel->payload_bytes, bytes + 4);
-    if (bytes > 0)
+    if (channel->payload_bytes < 4 || control_get_u32(channel->payload) != channel->sequence)
+        return false;
+    const size_t length = channel->payload_bytes - 4;
+    if (is_compressed)
+        return pattern_expand(channel->payload + 4, length, result, bytes);
+    if (length == bytes && bytes > 0)
         memcpy(result, channel->payload + 4, bytes);
-    return STATUS_OK;
+    return length == bytes;
+}
+
+static enum status copy_result(struct channel *channel, struct pattern pattern, size_t contributed, void *result)
+{
+    const size_t bytes = pattern_result_bytes(pattern, channel->size, contributed, channel->rank);
+    if (read_result(channel, pattern_compresses(pattern, contributed), bytes, result))
+        return STATUS_OK;
+    return fail(STATUS_INTERNAL, "%s %lu: %s answered with %zu bytes that are not the %zu of its result",
+                pattern_name(pattern, contributed), (unsigned long)channel->sequence,
+                server_name(channel->hosted, channel->names).text, channel->payload_bytes, bytes);
 }
 
 static enum status send_contribution(struct channel *channel, struct pattern pattern, const void *mine, size_t bytes)
@@ -554,7 +565,7 @@ enum status channel_collect(struct channel *channel, struct pattern pattern, con
     pthread_mutex_lock(&channel->lock);
     enum status status = wait_locked(channel, &channel->gathered, name);
     if (status == STATUS_OK)
-        status = copy_result(channel, name, pattern_result_bytes(pattern, channel->size, bytes, channel->rank), result);
+        status = copy_result(channel, pattern, bytes, result);
     free(channel->payload);
     channel->payload = NULL;
     channel->payload_bytes = 0;

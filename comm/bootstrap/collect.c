@@ -1,4 +1,5 @@
 /* collect.c - the server's side of the collectives in comm/control/pattern.h. */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
@@ -84,11 +85,29 @@ static enum status begin(struct launcher *launcher, int rank, const struct contr
     return STATUS_OK;
 }
 
+static enum status compress_result(struct gather *gather, int workers)
+{
+    unsigned char *compressed = nullptr;
+    struct blob *answer = nullptr;
+    size_t length = 0;
+    TRY(pattern_compress(blob_payload(gather->result) + 4, (size_t)workers * gather->bytes, &compressed, &length));
+    const enum status status = create_answer(gather, length, &answer);
+    if (status >= 0) {
+        memcpy(blob_payload(answer) + 4, compressed, length);
+        blob_release(gather->result);
+        gather->result = answer;
+    }
+    free(compressed);
+    return status;
+}
+
 static enum status answer_all(struct launcher *launcher)
 {
     struct gather *gather = &launcher->gather;
     const bool combines = pattern_combines(gather->pattern);
     struct blob *short_answer = NULL; /* for the workers that do not get all contributions */
+    if (pattern_compresses(gather->pattern, gather->bytes))
+        TRY(compress_result(gather, launcher->size));
     TRY(create_answer(gather, combines ? gather->bytes : 0, &short_answer));
     if (combines)
         pattern_combine(gather->pattern, blob_payload(gather->result) + 4, launcher->size, gather->bytes,

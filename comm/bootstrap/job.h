@@ -140,7 +140,8 @@ double job_round_trip(const struct job *job);
 /* Gather `bytes` (at most 64 KiB) from every worker, in rank order. Returns STATUS_MISMATCH if the sizes differ or a
  * worker has left, and STATUS_PEER_LOST if one has died. Returns STATUS_TIMEOUT and ends the job if a worker misses the
  * deadline, which starts when the first one arrives.
- * The server sends size x size x `bytes` in all. Use this only to set up, and the next three for anything that repeats. */
+ * The server sends all contributions, compressed, to each worker. So clear their unused bytes. Use this only to set up,
+ * and the next three for anything that repeats. */
 enum status job_allgather(struct job *job, const void *mine, size_t bytes, void *all) MUST_CHECK;
 /* These have the limits and errors of job_allgather(), but their traffic grows only linearly with the job's size.
  * job_gather() fills `all` on rank 0 only, and the other workers may pass NULL. In an adopted job it is no barrier. */

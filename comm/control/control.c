@@ -11,7 +11,7 @@
 
 #include "base/memory.h"
 
-#define PROTOCOL 0x63683039u /* "ch09": magic number and version */
+#define PROTOCOL 0x63683130u /* "ch10": magic number and version */
 
 enum { FIELDS_BYTES = 12 + CONTROL_PROCESS_BYTES }; /* size of HELLO's fields between nonce and host name */
 

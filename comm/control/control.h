@@ -24,7 +24,7 @@ enum control_type {
     CONTROL_HELLO,         /* struct control_hello                                     */
     CONTROL_WELCOME,       /* HMAC, then the server's struct control_process and host name */
     CONTROL_COLLECT,       /* sequence, a struct pattern's kind and argument (4 bytes each), the worker's bytes */
-    CONTROL_GATHERED,      /* sequence (4 bytes), the result of COLLECT                */
+    CONTROL_GATHERED,      /* sequence (4 bytes), the result of COLLECT (pattern.h)    */
     CONTROL_ABORT,         /* status (4 bytes), text                                   */
     CONTROL_GOODBYE,       /* empty                                                    */
     CONTROL_GOODBYE_ACK,   /* empty                                                    */
@@ -72,7 +72,8 @@ bool control_stop_is_crowded(enum status status, const char *text);
 #define CONTROL_CLIENT_LIMIT ((size_t)CONTROL_HELLO_BYTES)                          /* a worker's first frame */
 #define CONTROL_MEMBER_LIMIT ((size_t)CONTROL_GATHER_BYTES + CONTROL_COLLECT_FIXED) /* a worker's later frames */
 #define CONTROL_UNKNOWN_SERVER_LIMIT ((size_t)CONTROL_CHALLENGE_BYTES)              /* the server's first frame */
-#define CONTROL_WORKER_LIMIT ((size_t)CONTROL_GATHER_BYTES * CONTROL_WORKERS + 4)   /* the server's later frames */
+/* The server's later frames. Compression can lengthen random bytes by less than a thousandth. */
+#define CONTROL_WORKER_LIMIT ((size_t)CONTROL_GATHER_BYTES * (CONTROL_WORKERS + 1))
 
 /* Identifies a process. If the process dies, a worker on the same node removes the leftover shared-memory files. */
 struct control_process {

@@ -2,7 +2,11 @@
 #include "comm/control/pattern.h"
 
 #include <math.h>
+#include <stdlib.h>
 #include <string.h>
+#include <zlib.h>
+
+#include "base/memory.h"
 
 bool pattern_is_valid(struct pattern pattern, int workers, size_t bytes)
 {
@@ -61,4 +65,28 @@ void pattern_combine(struct pattern pattern, const unsigned char *all, int worke
         reduce(all, workers, bytes, pattern.argument, result);
     else if (bytes > 0)
         memcpy(result, all + pattern.argument * bytes, bytes);
+}
+
+bool pattern_compresses(struct pattern pattern, size_t bytes)
+{
+    return pattern.kind == PATTERN_ALLGATHER && bytes > 0;
+}
+
+enum status pattern_compress(const unsigned char *all, size_t bytes, unsigned char **compressed, size_t *length)
+{
+    uLongf room = compressBound(bytes);
+    TRY(NEW(*compressed, room));
+    if (compress(*compressed, &room, all, bytes) != Z_OK) {
+        free(*compressed);
+        *compressed = nullptr;
+        return fail(STATUS_NO_MEMORY, "out of memory for the result of an all-gather");
+    }
+    *length = room;
+    return STATUS_OK;
+}
+
+bool pattern_expand(const unsigned char *compressed, size_t length, void *all, size_t bytes)
+{
+    uLongf expanded = bytes;
+    return uncompress(all, &expanded, compressed, length) == Z_OK && expanded == bytes;
 }

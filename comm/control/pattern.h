@@ -1,13 +1,16 @@
 /* pattern.h - the collectives of the control channel, as pure functions of the workers' contributions.
  *
  * In each of them, every worker contributes the same number of bytes. The patterns differ in their results. The
- * all-gather's traffic grows with the square of the worker count, so use it only at the start of a job.
+ * all-gather's traffic grows with the square of the worker count, so use it only at the start of a job. Its result travels
+ * compressed, because the workers' records there are mostly equal or empty.
  */
 #ifndef CHORALE_COMM_CONTROL_PATTERN_H
 #define CHORALE_COMM_CONTROL_PATTERN_H
 
 #include <stddef.h>
 #include <stdint.h>
+
+#include "base/status.h"
 
 /* These numbers are part of the control protocol. */
 enum pattern_kind {
@@ -33,5 +36,13 @@ size_t pattern_result_bytes(struct pattern pattern, int workers, size_t bytes, i
 /* Compute the result of a broadcast or a reduction from all contributions. Neither buffer needs to be aligned.
  * Sums start at 0 and go in rank order. A maximum ignores NaNs, unless all of its values are NaN. */
 void pattern_combine(struct pattern pattern, const unsigned char *all, int workers, size_t bytes, void *result);
+
+/* Returns true if the server sends the result through pattern_compress(). `bytes` is the size of a contribution. */
+bool pattern_compresses(struct pattern pattern, size_t bytes);
+/* The caller frees *compressed. Fails only for lack of memory. */
+enum status pattern_compress(const unsigned char *all, size_t bytes, unsigned char **compressed,
+                             size_t *length) MUST_CHECK;
+/* Returns false unless the data, which came from the network, gives exactly `bytes`. */
+bool pattern_expand(const unsigned char *compressed, size_t length, void *all, size_t bytes);
 
 #endif

@@ -5,10 +5,11 @@ import json
 import os
 import random
 import shutil
+import subprocess
 from pathlib import Path
 
 from tests.cli.trainings import InFolder, images_of, write_idx
-from tests.running import BUILD
+from tests.running import BUILD, PROGRAM
 
 TRAIN = (
     "train --model=lenet --data=data --image-size=16 --batch=2 --threads=1 --eval=never "
@@ -149,6 +150,22 @@ class Training(InFolder):
 class Simulation(InFolder):
     def test_three_bits_keep_128_gpus_busy_on_gigabit_ethernet(self):
         self.assertGreaterEqual(self.result(f"{RESNET} --wire=quantized:bits=3")["efficiency"], 0.9)
+
+    def test_memory_does_not_grow_with_the_square_of_the_workers(self):
+        def peak_kib(words):
+            with subprocess.Popen([PROGRAM, *words.split()], stdout=subprocess.DEVNULL) as process:
+                _, status, usage = os.wait4(process.pid, 0)
+            self.assertEqual(status, 0)
+            return usage.ru_maxrss
+
+        for words in (
+            "sim allreduce --platform=ethernet-1g --nodes=320x4 --allreduce=auto",
+            "explain --nodes=256x4 --allreduce=ring",
+        ):
+            plain, paged = (
+                peak_kib(f"{words} --bytes=1M --wire={w}") for w in ("f16", "quantized")
+            )
+            self.assertLess(paged, 2 * plain, words)
 
     def test_bytes_between_nodes_are_nominal(self):
         ring = f"{SIM} --nodes=5x1 --method=ring"

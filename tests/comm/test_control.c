@@ -2,12 +2,14 @@
 #include <criterion/criterion.h>
 
 #include <fcntl.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "base/rng.h"
 #include "comm/control/control.h"
+#include "comm/control/pattern.h"
 
 static int near, far; /* the two ends of a connection */
 
@@ -209,4 +211,23 @@ Test(control, round_trips_tokens_through_hex)
     cr_expect_arr_eq(written, read_back, sizeof written);
     cr_expect_eq(control_token_parse("", read_back), STATUS_USAGE);
     cr_expect_eq(control_token_parse("000000000000000000000000000000001", read_back), STATUS_USAGE);
+}
+
+/* Each record has a port of its own, a text that all share, and an empty message. */
+Test(control, an_all_gather_costs_about_what_differs_between_the_workers)
+{
+    enum { RECORD = 1500 };
+    static unsigned char all[CONTROL_WORKERS][RECORD], again[CONTROL_WORKERS][RECORD];
+    unsigned char *compressed = NULL;
+    size_t length = 0;
+    for (uint32_t rank = 0; rank < CONTROL_WORKERS; rank++) {
+        control_put_u32(all[rank], rank * 7919 % 65536);
+        strcpy((char *)all[rank] + 4, "tcp;ofi_rxm on eth0");
+    }
+    cr_assert_eq(pattern_compress(all[0], sizeof all, &compressed, &length), STATUS_OK);
+    cr_expect_lt(length, 20 * CONTROL_WORKERS);
+    cr_expect(pattern_expand(compressed, length, again, sizeof again) && memcmp(all, again, sizeof all) == 0);
+    cr_expect_not(pattern_expand(compressed, length, again, sizeof again - 1));
+    cr_expect_not(pattern_expand(compressed, length - 1, again, sizeof again));
+    free(compressed);
 }
