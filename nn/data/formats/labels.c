@@ -11,9 +11,9 @@
 #include <string.h>
 
 #include "base/file.h"
+#include "nn/data/class_numbers.h"
 #include "nn/data/data.h"
 #include "nn/data/faults.h"
-#include "nn/data/formats/class_numbers.h"
 #include "nn/data/formats/label_table.h"
 
 enum { NO_LABEL = -1, OTHER_CLASS = -2, MOST_PLACES = 16, MOST_NUMBERS = 1000000, IMAGENET_IMAGES = 50000 };

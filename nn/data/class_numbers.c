@@ -1,5 +1,5 @@
 /* class_numbers.c - see class_numbers.h. */
-#include "nn/data/formats/class_numbers.h"
+#include "nn/data/class_numbers.h"
 
 #include <ctype.h>
 #include <stdlib.h>
