@@ -2,8 +2,10 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "algos/explain/explain_buckets.h"
 #include "algos/explain/explain_json.h"
 #include "algos/plan/plan.h"
+#include "algos/plan/spec_shape.h"
 #include "algos/plan/traffic.h"
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
@@ -123,6 +125,21 @@ static enum status add_bytes(const struct traffic_request *request, uint64_t run
     return STATUS_OK;
 }
 
+static enum status add_choices_and_error(const struct traffic_request *request, struct output *output)
+{
+    struct text decided = {0};
+    double error = NAN;
+    const enum status status = explain_buckets(request, &decided, &error);
+    if (output->json)
+        output->row = JSON_EXTEND(output->row, {"decided", json_name(decided.length > 0 ? decided.data : NULL)},
+                                  {"wire_sum_error", json_number(error)});
+    else if (isfinite(error))
+        text_addf(&output->text, "sum error    %.3g %% of the squared sums, for independent, normal gradients\n",
+                  100 * error);
+    text_release(&decided);
+    return status;
+}
+
 /* Append the bytes that `chorale train` would send with the same options. */
 static enum status add_traffic(const struct option_values *options, const struct spec *spec,
                                const struct layout *layout, const struct tensors *tensors, struct output *output)
@@ -144,7 +161,8 @@ static enum status add_traffic(const struct option_values *options, const struct
     if (gpu && tensors->count > 0)
         buckets_join_tiny(bucket, &buckets, bytes);
     const struct traffic_request request = {plan, bucket, buckets, {&wire, option_size(options, "segment")}};
-    status = add_bytes(&request, (uint64_t)option_int(options, "steps"), output);
+    TRY_TO(done, add_bytes(&request, (uint64_t)option_int(options, "steps"), output));
+    status = add_choices_and_error(&request, output);
 done:
     free(bucket);
     wire_format_release(&wire);
@@ -217,7 +235,8 @@ static enum status simulate(const struct sim_request *network, const struct spec
     *seconds = NAN;
     if (spec->kind != SPEC_SCHEDULE)
         return STATUS_OK;
-    TRY(spec_shape(spec, network->layout, 0, count, &shape));
+    const struct shape_request team = {.layout = network->layout, .count = count};
+    TRY(spec_shape_paged(spec, &team, wire_format_page(network->wire), &shape));
     enum status status = sim_work_estimate(shape, count, sizeof(float), sim_segment(network), &work);
     if (status >= 0 && fmax(work.segments, work.messages) <= SIMULATED_SEGMENTS)
         status = sim_time(network, shape, count, sizeof(float), &result);
@@ -254,23 +273,31 @@ static enum status explain_one(const struct option_values *options, const struct
     enum status status = STATUS_OK;
     struct layout layout = {0};
     struct cost_model model;
+    struct wire_format wire = {0};
     if (platform != NULL)
         platform_cost_model(platform, workers, &model);
     TRY(program_layout(options, platform, workers, &layout));
     progress_begin(PROGRESS_STEADY, "explain: %d workers", workers);
+    if (option_given(options, "wire"))
+        TRY_TO(done, wire_format_parse(option_text(options, "wire"), &wire));
     print_estimate(spec, &layout, tensors->parameters);
-    const struct explain_request request = {spec, &layout, tensors->parameters, platform != NULL ? &model : NULL};
+    const struct explain_request request = {spec, &layout, tensors->parameters, platform != NULL ? &model : NULL,
+                                            &wire};
     TRY_TO(done, output->json
                      ? explain_json(&request, &output->row)
-                     : explain_spec(spec, &layout, request.count, sizeof(float), request.model, &output->text));
-    const struct sim_request network = {
-        .platform = platform, .layout = &layout, .segment = option_size(options, "segment"), .overlap_reduction = true};
+                     : explain_spec(spec, &layout, &wire, request.count, sizeof(float), request.model, &output->text));
+    const struct sim_request network = {.platform = platform,
+                                        .layout = &layout,
+                                        .segment = option_size(options, "segment"),
+                                        .overlap_reduction = true,
+                                        .wire = &wire};
     if (platform != NULL)
         TRY_TO(done, add_simulated(&network, spec, request.count, output));
     if (traffic_option(options) != NULL || (spec->kind == SPEC_METHOD && !spec_gathers(spec)))
         status = add_traffic(options, spec, &layout, tensors, output);
 done:
     progress_end();
+    wire_format_release(&wire);
     layout_release(&layout);
     return status;
 }

@@ -4,7 +4,9 @@
 #include <math.h>
 #include <string.h>
 
+#include "algos/codec.h"
 #include "algos/explain/explain_method.h"
+#include "algos/plan/spec_shape.h"
 
 /* ---- totals ---- */
 
@@ -327,12 +329,14 @@ static enum status add_carrier(const struct method_plan *plan, const struct carr
     return status;
 }
 
-static enum status add_method(const struct spec *spec, const struct layout *layout, size_t count, size_t size,
-                              const struct cost_model *model, struct text *text)
+static enum status add_method(const struct spec *spec, const struct layout *layout, const struct wire_format *wire,
+                              size_t count, size_t size, const struct cost_model *model, struct text *text)
 {
     struct method_plan *plan;
     TRY(plan_create(spec, layout, 0, &plan));
-    enum status status = explain_method(plan, text);
+    enum status status = wire_format_has_pages(wire) ? plan_use_wire(plan, wire) : STATUS_OK;
+    if (status >= 0)
+        status = explain_method(plan, text);
     for (int i = 0; status >= 0 && i < plan->carriers; i++)
         if (plan->carrier[i].used && plan->gathering == NULL)
             status = add_carrier(plan, &plan->carrier[i], count, size, model, text);
@@ -340,8 +344,8 @@ static enum status add_method(const struct spec *spec, const struct layout *layo
     return status;
 }
 
-enum status explain_spec(const struct spec *spec, const struct layout *layout, size_t count, size_t size,
-                         const struct cost_model *model, struct text *text)
+enum status explain_spec(const struct spec *spec, const struct layout *layout, const struct wire_format *wire,
+                         size_t count, size_t size, const struct cost_model *model, struct text *text)
 {
     struct shape *shape;
     const bool other = spec->kind == SPEC_SCHEDULE && spec->algorithm->goal != GOAL_ALLREDUCE;
@@ -351,8 +355,9 @@ enum status explain_spec(const struct spec *spec, const struct layout *layout, s
     layout_describe(layout, text);
     text_add(text, "\n");
     if (spec->kind == SPEC_METHOD)
-        return add_method(spec, layout, count, size, model, text);
-    TRY(spec_shape(spec, layout, 0, count, &shape));
+        return add_method(spec, layout, wire, count, size, model, text);
+    TRY(spec_shape_paged(spec, &(struct shape_request){.layout = layout, .count = count}, wire_format_page(wire),
+                         &shape));
     const enum status status = explain_shape(shape, count, size, model, text);
     shape_destroy(shape);
     return status;

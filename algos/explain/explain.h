@@ -8,6 +8,8 @@
 #include "algos/schedule.h"
 #include "algos/spec.h"
 
+struct wire_format;
+
 struct explain_totals {
     uint32_t rounds;
     size_t max_messages; /* largest number of non-empty messages that any worker sends */
@@ -27,8 +29,9 @@ enum status explain_totals(const struct shape *shape, size_t count, size_t size,
 enum status explain_shape(const struct shape *shape, size_t count, size_t size, const struct cost_model *model,
                           struct text *text) MUST_CHECK;
 
-/* Append the output of `chorale explain` for the --allreduce value `spec`. It lists the ops of training step 0. */
-enum status explain_spec(const struct spec *spec, const struct layout *layout, size_t count, size_t size,
-                         const struct cost_model *model, struct text *text) MUST_CHECK;
+/* Append the output of `chorale explain` for the --allreduce value `spec`. It lists the ops of training step 0.
+ * A format with pages changes these, and what `auto` chooses. `wire` may be NULL. */
+enum status explain_spec(const struct spec *spec, const struct layout *layout, const struct wire_format *wire,
+                         size_t count, size_t size, const struct cost_model *model, struct text *text) MUST_CHECK;
 
 #endif

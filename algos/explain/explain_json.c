@@ -8,6 +8,8 @@
  *   equal_models      whether all workers end each step with the same model
  *   asynchronous      whether partners depend on timing
  *   wire, buckets     the wire format and the buckets
+ *   decided           what a selector such as `auto` chooses for these buckets
+ *   wire_sum_error    the relative squared error that pages leave in sums of independent, normally distributed values
  *   step_bytes        the busiest worker's bytes per step
  *   run_bytes         the mean of the workers' bytes over --steps
  *   exchanges         a list, whose elements have:
@@ -17,7 +19,9 @@
  *     exact_after                                   a graph's steps to the exact mean */
 #include "algos/explain/explain_json.h"
 
+#include "algos/codec.h"
 #include "algos/explain/explain_method.h"
+#include "algos/plan/spec_shape.h"
 
 /* Add members to *object, which is NULL after a failure. */
 #define ADD(object, ...)                                                                                               \
@@ -77,6 +81,8 @@ static enum status add_method(const struct explain_request *request, json_t **ro
     enum status status = STATUS_OK;
     struct method_plan *plan;
     TRY(plan_create(request->spec, request->layout, 0, &plan));
+    if (wire_format_has_pages(request->wire))
+        TRY_TO(done, plan_use_wire(plan, request->wire));
     TRY_TO(done, ADD(row, {"memory_vectors", json_integer(explain_memory(plan))},
                      {"equal_models", json_boolean(plan->facts.exact)},
                      {"asynchronous", json_boolean(plan->gathering != NULL)}));
@@ -107,7 +113,8 @@ enum status explain_json(const struct explain_request *request, json_t **row)
             {"exchanges", json_array()}));
     if (spec->kind == SPEC_METHOD)
         return add_method(request, row);
-    TRY(spec_shape(spec, request->layout, 0, request->count, &shape));
+    const struct shape_request team = {.layout = request->layout, .count = request->count};
+    TRY(spec_shape_paged(spec, &team, wire_format_page(request->wire), &shape));
     return add_exchange(request, json_string_value(json_object_get(*row, key)), shape, NULL,
                         json_object_get(*row, "exchanges"));
 }

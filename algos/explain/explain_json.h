@@ -10,6 +10,7 @@ struct explain_request {
     const struct layout *layout;
     size_t count;                   /* f32 elements of the vector */
     const struct cost_model *model; /* may be NULL */
+    const struct wire_format *wire; /* may be NULL */
 };
 
 /* Add the figures of explain_spec() to the object *row. The caller releases *row, which can be NULL after a failure. */

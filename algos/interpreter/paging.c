@@ -164,3 +164,9 @@ enum status paging_adapt(const struct layout *layout, size_t page, struct shape 
     *shape = paged;
     return STATUS_OK;
 }
+
+double paging_roundings(const struct shape *shape)
+{
+    const struct paged *paged = shape->state;
+    return shape->algorithm->emit == paged_emit ? paged->decisions.roundings : 0;
+}

@@ -52,6 +52,7 @@ static enum status trace_departures(struct flow_graph *graph)
 static void add_value(const struct chunk_facts *from, struct chunk_facts *to)
 {
     to->workers += from->workers;
+    to->terms += from->terms;
     to->shift = from->shift;
 }
 
@@ -254,6 +255,21 @@ static enum status decide(struct flow_graph *graph)
 
 /* ---- the result ---- */
 
+/* Independent terms add their variances, and a rounding error is in proportion to the variance of its value. */
+static double count_roundings(const struct flow_graph *graph, uint32_t chunks, int period)
+{
+    double terms = 0;
+    for (const struct step *step = graph->step; step < graph->step + graph->steps; step++) {
+        for (uint32_t k = 0, begin = 0; k < step->runs.count; k++) {
+            const struct run *run = &step->runs.run[k];
+            if (run->facts.is_first && run->facts.is_encoded)
+                terms += (double)run->facts.terms * (run->end - begin);
+            begin = run->end;
+        }
+    }
+    return terms / chunks / period;
+}
+
 /* decisions->first has numbers of steps, and gets those of their first runs. */
 static enum status store(const struct flow_graph *graph, uint32_t rounds, struct region *memory,
                          struct decisions *decisions)
@@ -301,6 +317,7 @@ enum status paging_decide(const struct shape *shape, const struct layout *layout
     TRY_TO(done, name_values(&graph));
     TRY_TO(done, find_twins(&graph, shape->chunks));
     TRY_TO(done, decide(&graph));
+    decisions->roundings = count_roundings(&graph, shape->chunks, decisions->period);
     status = store(&graph, shape->rounds, memory, decisions);
 done:
     flow_graph_release(&graph);

@@ -238,7 +238,7 @@ static enum status take_op(struct sink *sink, const struct op *op)
 static enum status take_rank(struct listing *listing, uint32_t *first)
 {
     const struct shape *shape = listing->shape;
-    const struct chunk_facts own = {.workers = rng_u64((uint64_t)listing->rank, 0)};
+    const struct chunk_facts own = {.workers = rng_u64((uint64_t)listing->rank, 0), .terms = 1};
     uint32_t input = NONE;
     memset(listing->begins, 0, (listing->all_chunks / WORD_BITS + 1) * sizeof *listing->begins);
     begin_stretch(listing, 0, (struct place){NONE, 0});

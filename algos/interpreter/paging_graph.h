@@ -25,7 +25,7 @@ struct read {
     uint32_t next;                    /* of the same step, or NO_READ */
 };
 
-/* The facts of each step have `uses`, `leaves_node` for a send to another node, and `workers` for an input. */
+/* The facts of each step have `uses`, `leaves_node` for a send to another node, and an input's value. */
 struct flow_graph {
     struct step *step; /* by rank, and then in emission order */
     size_t steps, step_capacity;

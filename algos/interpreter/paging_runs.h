@@ -10,6 +10,7 @@ struct chunk_facts {
     /* A value is a chunk's sum over some workers. The sum of one random number per worker identifies them, and a
      * collision would only round more. */
     uint64_t workers;
+    uint32_t terms; /* the number of these workers */
     uint32_t shift; /* The chunk at position p of the op is chunk p + shift of the vector, modulo 2^32. */
     struct decision decision;
     uint8_t uses : 2;     /* of a producer's data, by ops and as a result; 2 means several */

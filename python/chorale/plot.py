@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import sys
@@ -24,6 +25,7 @@ from chorale.plots.page import COLUMN_INCHES, PAGE_INCHES
 from chorale.plots.wording import Wording
 from chorale.results import bench, networks, runs, timelines
 from chorale.results.inputs import CURE, Inputs, recognise
+from chorale.results.networks import Network
 from chorale.results.text import export, tables
 from chorale.results.training import traces, trainings
 
@@ -215,15 +217,31 @@ def write_report(table: str, drawing: Any, out: str) -> None:
     outputs.write(out, report.file_of(networks.rows_of(table), table, png, steps_png))
 
 
-def reworded(table: tables.Table, wording: Wording) -> tables.Table:
+def renamed(table: tables.Table, wording: Wording) -> tables.Table:
     labels, *others = table.columns
     names = scaling.names_of(networks.cells_of(table.networks), wording)
     columns = [labels._replace(fields=[wording.of(names[each]) for each in labels.fields]), *others]
     columns = [column._replace(group=wording.of(column.group)) for column in columns]
+    return table._replace(columns=columns)
+
+
+def captioned(table: tables.Table, wording: Wording) -> tables.Table:
     caption = export.caption_of(table)
     if wording.is_bare:
         wording.omitted.append(caption)
-    return table._replace(caption="" if wording.is_bare else caption, columns=columns)
+    return table._replace(caption="" if wording.is_bare else caption)
+
+
+def latex_text(found: list[Network], options: Values, wording: Wording) -> str:
+    """A table loses its decimals if that saves a tabular. Its label follows the file's name."""
+    texts: list[str] = []
+    stem = os.path.splitext(os.path.basename(options.out))[0]
+    for pair in zip(*(tables.tables_of(found, decimals) for decimals in (1, 0))):
+        versions = [renamed(table, wording) for table in pair]
+        table = min(versions, key=lambda each: len(export.latex_parts(each, options.width)))
+        label = f"{stem}-{len(texts) + 1}" if texts else stem
+        texts.append(export.latex(captioned(table, wording), options.width, label))
+    return "\n".join(texts)
 
 
 def table_text(paths: list[str], options: Values, wording: Wording) -> str:
@@ -232,11 +250,12 @@ def table_text(paths: list[str], options: Values, wording: Wording) -> str:
         raise Failure(f"--panel={choice.kind} is a kind of figure: name only a network for a table")
     ending = canvas.ending_of(options.out)
     if ending == export.CSV_ENDING:
+        scaling.names_of(networks.cells_of(choice.networks), wording)
         return export.csv(choice.networks, wording.of)
-    found = [reworded(table, wording) for table in tables.tables_of(choice.networks, decimals=1)]
     if ending == export.LATEX_ENDING:
-        return "\n".join(export.latex(table, options.width) for table in found)
-    return "\n".join(map(export.markdown, found))
+        return latex_text(choice.networks, options, wording)
+    found = [renamed(table, wording) for table in tables.tables_of(choice.networks, decimals=1)]
+    return "\n".join(export.markdown(captioned(table, wording)) for table in found)
 
 
 def plot(options: Values) -> None:

@@ -19,7 +19,7 @@ static struct text picture_of_spec(const char *spec_text, int workers)
     struct text text = {0};
     EXPECT_OK(spec_parse(spec_text, &spec));
     EXPECT_OK(layout_flat(workers, &layout));
-    EXPECT_OK(explain_spec(&spec, &layout, 1000, 4, NULL, &text));
+    EXPECT_OK(explain_spec(&spec, &layout, NULL, 1000, 4, NULL, &text));
     layout_release(&layout);
     spec_release(&spec);
     return text;
@@ -66,7 +66,7 @@ Test(totals, prints_the_closed_form_in_microseconds)
     struct text text = {0};
     EXPECT_OK(spec_parse("ring", &spec));
     EXPECT_OK(layout_flat(4, &layout));
-    EXPECT_OK(explain_spec(&spec, &layout, 1000, 4, &model, &text));
+    EXPECT_OK(explain_spec(&spec, &layout, NULL, 1000, 4, &model, &text));
     expect_has(&text, "closed form  12 us\n"); /* 6 (1 us + 1000 B / 1 GB/s) */
     text_release(&text);
     layout_release(&layout);

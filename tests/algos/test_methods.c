@@ -65,7 +65,7 @@ static void expect_words(const char *text, int workers, const char *const *parts
     const struct cost_model model = {.latency_s = 1e-6, .seconds_per_byte = 1e-9};
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK);
     cr_assert_eq(layout_flat(workers, &layout), STATUS_OK);
-    cr_assert_eq(explain_spec(&spec, &layout, 600, 4, &model, &words), STATUS_OK, "%s", status_message());
+    cr_assert_eq(explain_spec(&spec, &layout, NULL, 600, 4, &model, &words), STATUS_OK, "%s", status_message());
     for (; *parts != NULL; parts++)
         cr_assert_not_null(strstr(text_string(&words), *parts), "\"%s\" is not in:\n%s", *parts, text_string(&words));
     text_release(&words);

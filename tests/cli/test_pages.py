@@ -167,6 +167,27 @@ class Simulation(InFolder):
             )
             self.assertLess(paged, 2 * plain, words)
 
+    def test_explain_describes_what_the_simulator_runs(self):
+        words = "--nodes=8x2 --wire=quantized --bytes=25M --platform=ethernet-1g --allreduce="
+        simulated = self.result(f"sim allreduce {words}auto")
+        (explained,) = self.result(f"explain {words}auto")["rows"]
+        (method,) = self.result(f"explain {words}double-buffered")["rows"]
+        for row in explained, method:
+            self.assertEqual(row["exchanges"][0]["decided"], simulated["decided"])
+        self.assertAlmostEqual(explained["simulated_us"], simulated["time_us"])
+
+    def test_the_expected_error_is_that_of_random_vectors(self):
+        """A dithered quantizer with 4 bits has an error of about 1 % (2^-8 times a few)."""
+        errors = {}
+        for spec, nodes in ("ring", "9x1"), ("ring", "9x3"), ("all-pairs", "9x1"), ("rhd", "8x1"):
+            words = f"explain --nodes={nodes} --wire=quantized --bytes=1M --allreduce={spec}"
+            errors[spec, nodes] = self.result(words)["rows"][0]["wire_sum_error"]
+        once = errors["ring", "9x1"] / 5
+        self.assertTrue(2**-8 < once < 0.02, once)
+        self.assertAlmostEqual(errors["all-pairs", "9x1"] / once, 8 / 9 + 1)
+        self.assertAlmostEqual(errors["rhd", "8x1"] / once, 3 / 2 + 1)
+        self.assertAlmostEqual(errors["ring", "9x3"] / once, 5, delta=0.5)
+
     def test_bytes_between_nodes_are_nominal(self):
         ring = f"{SIM} --nodes=5x1 --method=ring"
         plain = self.result(ring)["bytes_sent_per_step"]

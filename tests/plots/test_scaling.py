@@ -65,9 +65,9 @@ class Scaling(Folder):
         with mock.patch.object(canvas, "save") as save:
             call(plot.main, self.path)
         drawing = save.call_args[0][0]
-        self.assertEqual(len(drawing.axes), 1)
+        self.assertEqual(len(drawing.axes), 2)  # Real runs always have a panel.
         self.assertIn("Not drawn: simulated, fdr-4gpu: all within 5 points.", texts(drawing))
-        self.assertIn("Not drawn: measured: gossip * 67 %, ring 50 %.", texts(drawing))
+        self.assertNotIn("Not drawn: measured", texts(drawing))
 
     def test_one_panel_shows_only_the_chosen_curves_in_their_usual_style(self):
         drawing = self.panel("ethernet", "--curves=rhd,db", "--curves=naive", "--bare")
@@ -205,7 +205,7 @@ class Export(Folder):
         self.write(*(row(workers=workers) for workers in counts))
         page, column = self.exported("tex"), self.exported("tex", "--width=column")
         self.assertEqual((page.count(r"\begin{table*}"), page.count(r"\begin{tabular}")), (1, 1))
-        self.assertEqual((column.count(r"\begin{table}"), column.count(r"\begin{tabular}")), (1, 5))
+        self.assertEqual((column.count(r"\begin{table}"), column.count(r"\begin{tabular}")), (1, 3))
         heads = " ".join(line for line in column.splitlines() if "by workers" in line)
         self.assertEqual([int(word) for word in heads.split() if word.isdecimal()], list(counts))
 
@@ -220,6 +220,23 @@ class Export(Folder):
             with mock.patch.object(canvas, "save") as save:
                 call(plot.main, self.path, *words)
             self.assertIn(name, [text.get_text() for text in save.call_args[0][0].texts])
+
+    def test_an_algorithms_name_renames_it_everywhere_and_keeps_its_mark(self):
+        rule = "--rename=gossip=Gossip"
+        self.assertIn("\nGossip * & ", self.exported("tex", rule))
+        self.assertIn("| Gossip \\* |", self.exported("md", rule))
+        self.assertIn(",Gossip,no,", self.exported("csv", rule))
+        for words in [], ["--panel=steps"]:
+            with mock.patch.object(canvas, "save") as save:
+                call(plot.main, self.path, rule, *words)
+            found = save.call_args[0][0].findobj(lambda artist: hasattr(artist, "get_text"))
+            self.assertIn(["Gossip", "*"], [text.get_text().split() for text in found], words)
+
+    def test_latex_has_a_label_symbols_and_a_caption_for_a_paper(self):
+        latex = self.exported("tex", "--rename=gossip=α ≤ Δ für λ")
+        self.assertIn(r"$\alpha$ $\leq$ $\Delta$ für $\lambda$ * &", latex)
+        self.assertIn("\n\\label{tab:table}\n", latex)
+        self.assertNotIn("chorale", latex)
 
     def test_the_users_text_stays_text(self):
         self.write(row(r"=a_$|\b{%}--c"))

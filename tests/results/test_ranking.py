@@ -51,19 +51,20 @@ class Ranking(Folder):
             simulated("ring", 110, "per-node=4"),
             simulated("naive", 900, "per-node=4"),
         ]
-        for settings, changes in [
-            ("per-node=4 wire=f16", {}),
-            ("per-node=2", {}),
-            ("per-node=4 batch=64", {"batch": 64}),
-            ("per-node=4 profile=v100", {"device": "v100"}),
-            ("per-node=4 platform=fast", {"platform": "fast"}),
+        for settings, changes, replaces in [
+            ("per-node=4 wire=f16", {}, False),
+            ("per-node=2", {}, True),
+            ("per-node=4 batch=64", {"batch": 64}, False),
+            ("per-node=4 profile=v100", {"device": "v100"}, False),
+            ("per-node=4 platform=fast", {"platform": "fast"}, True),
         ]:
             ring = simulated("ring", 120, settings, started="2027", **changes)
             naive = simulated("naive", 800, settings, started="2027", **changes)
             with self.subTest(settings):
-                both = [[("ring", 110), ("naive", 900)], [("ring", 120)]]
-                self.assertEqual(rankings(*first, ring), both)
-                self.assertEqual(rankings(*first, ring, naive), [[("ring", 120), ("naive", 800)]])
+                earlier, later = [("ring", 110), ("naive", 900)], [("ring", 120), ("naive", 800)]
+                self.assertEqual(rankings(*first, ring), [earlier, later[:1]])
+                expected = [later] if replaces else [earlier, later]
+                self.assertEqual(rankings(*first, ring, naive), expected)
 
     def rankings_of_keys(self, ring, naive):
         self.write(
@@ -109,7 +110,7 @@ class Ranking(Folder):
         out = self.printed(*table)
         self.assertRegex(out, r"\n  b +74.0 ± 4.0 +135 ± 3\n")
         self.assertIn(
-            "Fastest exact: a and b tie (80 to 74 %), up to 1.18 times as fast as c.", out
+            "Fastest exact: a and b tie (80 to 74 %), up to 1.60 times as fast as d.", out
         )
 
     def test_chorales_network_is_not_presented_as_a_librarys(self):

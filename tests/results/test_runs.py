@@ -149,7 +149,7 @@ class Reader(Folder):
             "line 2: images_per_s is ''": text_of([row(images_per_s="")]),
             "line 2: workers is '2.5'": text_of([row(workers="2.5")]),
             "line 2: mode is 'dreamt'": text_of([row(mode="dreamt")]),
-            "line 5: 2 fields, but the header has 82": text_of() + "a,b\n",
+            "line 5: 2 fields, but the header has 84": text_of() + "a,b\n",
             "the column workers is missing": text_of().replace("workers", "gpus", 1),
             "two columns are named mode": text_of().replace("device", "Mode", 1),
             "line 2: workers is '1.000': it can mean": bare.replace(";2;", ";1.000;"),
@@ -355,11 +355,11 @@ class Table(Folder):
 
     def test_a_newer_table_is_refused_and_left_alone(self):
         data = text_of(
-            [{**row(mode="quantum", table_version="9"), "qubits": "3"}], [*runs.COLUMNS, "qubits"]
+            [{**row(mode="quantum", table_version="99"), "qubits": "3"}], [*runs.COLUMNS, "qubits"]
         )
         self.write(data)
-        self.assertRaisesRegex(Failure, r"newer chorale \(table version 9", runs.load, self.path)
-        self.assertRaisesRegex(Failure, r"newer chorale \(table version 9", self.open)
+        self.assertRaisesRegex(Failure, r"newer chorale \(table version 99", runs.load, self.path)
+        self.assertRaisesRegex(Failure, r"newer chorale \(table version 99", self.open)
         self.assertEqual(
             (self.read().decode(), sorted(os.listdir(self.folder))), (data, [".lock", "runs.csv"])
         )

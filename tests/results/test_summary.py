@@ -75,7 +75,7 @@ class Layouts(unittest.TestCase):
 
 
 def printed(found):
-    return "".join(summary.results(found))
+    return "".join(summary.results(found, found))
 
 
 class Summary(unittest.TestCase):

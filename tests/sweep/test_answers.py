@@ -1,6 +1,7 @@
 """Asks a simulated sweep a researcher's questions, and checks them against `chorale sim`."""
 
 import json
+import re
 import shlex
 import shutil
 
@@ -61,10 +62,11 @@ class Answers(SweepCase):
         line = "ring,gossip -n5 --platform=ethernet-1g"
         self.sweep(line)
         table = self.out / "runs.csv"
-        whole = table.read_bytes()
-        table.write_bytes(whole[:-8])
+        whole = table.read_text()
+        table.write_text(whole[:-8])
         self.sweep(line)
-        self.assertEqual(table.read_bytes(), whole)
+        start_time = re.compile(r"T\d\d:\d\d:\d\dZ")
+        self.assertEqual(start_time.sub("", table.read_text()), start_time.sub("", whole))
 
     def test_the_settings_reach_the_simulator_the_heading_and_other_bandwidths(self):
         shared = f"{A100S} --host-overhead=90us --accumulate=2"

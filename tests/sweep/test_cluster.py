@@ -502,6 +502,11 @@ class Login(Folder):
         rivals = [f"db:inner={name}" for name in ("ring", "multi-ring", "hierarchical", "rhd")]
         self.assertLessEqual(step_ms(chosen), 1.02 * min(map(step_ms, rivals)))
 
+    def test_a_dry_run_says_that_a_time_limit_is_too_short(self):
+        words = "--dry-run --launcher=slurm --device=cuda --gpus=2 --allreduce=ring".split()
+        self.assertIn("would cut this job short", self.sweep(*words, "--time=0:20").stdout)
+        self.assertNotIn("would cut this job short", self.sweep(*words, "--time=1-0").stdout)
+
     def test_nccl_overlaps_like_its_rivals(self):
         words = "--dry-run --launcher=slurm --device=cuda --gpus=2 --allreduce=ring,nccl".split()
         self.assertNotRegex(self.sweep(*words).stdout, r"\n +.*--(overlap|bucket|tiny-buckets)=")

@@ -50,6 +50,7 @@ class Entries(Case):
         forward, few_bits = ("hierarchical", "overlap=forward"), ("auto", "wire=quantized")
         simulated = [("simulated", *forward), ("simulated", *few_bits)]
         simulated.append(("simulated", "ring", "overlap=forward"))
+        simulated.append(("simulated", "ring", "wire=f16"))
         self.assertEqual(found, [*simulated, *simulated, ("emulated", *forward)])
         self.assertNotIn("--bucket", " ".join(self.world.commands))
         self.sweep("-n3 --overlap=none")
@@ -64,7 +65,7 @@ class Entries(Case):
         modes = [row["mode"] for row in self.sweep("")["rows"] if row["allreduce"] == "naive"]
         self.assertEqual(modes, ["simulated"] * 12)
         usual = featured()
-        self.assertEqual(len(usual), 8)
+        self.assertEqual(len(usual), 9)
         self.assertEqual(self.sweep("")["commands"], [])
         self.sweep("naive --modes=simulated")
         self.assertEqual(featured(), {*usual, "naive"})

@@ -9,6 +9,7 @@ import subprocess
 from unittest import mock
 
 from chorale._places import PROGRAM
+from chorale.results import runs
 from chorale.sweep.run import progress
 from tests.sweep.sweep_case import SweepCase
 
@@ -35,12 +36,18 @@ class Output(SweepCase):
         self.assertEqual([line for line in screen if "/7]" in line], [])
         self.assertTrue(any("Fastest exact" in line for line in screen))
 
-    def test_the_default_simulations_tell_the_choice_in_16_of_30_lines(self):
+    def test_the_default_simulations_tell_the_choice_in_17_of_31_lines(self):
         """The check on real sockets has nine lines, and the notes and messages have five."""
         said = self.chorale("sweep --modes=simulated").stdout
         tables, _ = said.split("\n* changes")
-        self.assertLessEqual(len(tables.splitlines()), 16)
-        for name in "double-buffered", "gossip", "--wire=quantized:bits=4", "--overlap=forward":
+        self.assertLessEqual(len(tables.splitlines()), 17)
+        for name in (
+            "double-buffered",
+            "gossip",
+            "--wire=f16",
+            "--wire=quantized:bits=4",
+            "=forward",
+        ):
             self.assertIn(name, tables)
         self.assertEqual([path.name for path in self.out.glob("*.png")], ["efficiency.png"])
         infiniband, ethernet = (count["exact"] for count in self.verdicts())
@@ -48,6 +55,24 @@ class Output(SweepCase):
         forward = ["hierarchical --overlap=forward", "ring --overlap=forward"]
         self.assertEqual(ethernet["best"], forward)
         self.assertIn("--overlap=forward with hierarchical or ring (", tables)
+
+    def test_a_lossy_row_has_its_algorithm_and_error_and_no_tie_with_a_far_smaller_one(self):
+        """A ring rounds sums of 1 to 16 terms. Halving rounds half the terms 4 times, then all."""
+        line = "sweep ring,auto --wire=quantized:bits=3 -n 16 --gpus-per-node=1 --modes=simulated"
+        said = self.chorale(f"{line} --platform=10Gbit/s --batch=256").stdout
+        ring, auto = runs.load(self.out / "runs.csv")[1:]
+        self.assertEqual(ring["decided"], "")
+        self.assertRegex(auto["decided"], "^(rhd|recursive-halving-doubling)")
+        ratio = float(ring["wire_sum_error"]) / float(auto["wire_sum_error"])
+        self.assertAlmostEqual(ratio, (17 / 2) / (4 / 2 + 1), 3)
+        self.assertEqual(self.verdicts()[0]["overall"]["best"], ["auto"])
+        self.assertRegex(" ".join(said.split()), r"error, % .* ring \* is about as fast, but with")
+
+    def test_further_workloads_and_settings_hide_no_earlier_one(self):
+        line = "sweep ring,rhd --modes=simulated --platform=ethernet-10g -n 3"
+        for words in "", "--profile=v100-fp32", "--batch=8", "--wire=f16":
+            self.chorale(f"{line} {words}")
+        self.assertEqual(len(self.verdicts()), 4)
 
     def test_a_log_and_the_report_count_the_same_cells(self):
         done = self.chorale(SWEEP)

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/explain/explain_buckets.h"
 #include "base/clock.h"
 #include "nn/layer_times.h"
 #include "nn/train/output.h"
@@ -122,23 +123,6 @@ static enum status initialise(struct replicas *replicas)
     return trainer->settings->backend->to_native(trainer->backend, canonical, replicas->initial);
 }
 
-/* List the algorithms that a selector such as `auto` chooses for the buckets. */
-static enum status describe_choices(struct replicas *replicas, const struct carrier *carrier)
-{
-    const struct act exchange = {.kind = ACT_EXCHANGE, .by = carrier->key, .sent = NO_VECTOR};
-    struct text *decided = &replicas->trainer.decided;
-    for (size_t b = 0; carrier->used && b < replicas->trainer.buckets; b++) {
-        struct text choice = {0};
-        struct shape *shape;
-        TRY(plan_shape(replicas->trainer.plan, &exchange, replicas->trainer.bucket[b].count, &shape));
-        if (shape_describe(shape, &choice) && strstr(text_string(decided), text_string(&choice)) == NULL)
-            text_addf(decided, "%s%s", decided->length > 0 ? "; " : "", text_string(&choice));
-        shape_destroy(shape);
-        text_release(&choice);
-    }
-    return text_check(decided);
-}
-
 enum status replicas_open(const struct train_request *request, struct replicas **out)
 {
     TRY(NEW(*out, 1));
@@ -151,8 +135,9 @@ enum status replicas_open(const struct train_request *request, struct replicas *
         TRY(resume_find(trainer, &replicas->resumed));
     TRY(trainer_plan_steps(trainer));
     TRY(repeat_read(trainer));
-    for (int c = 0; trainer->plan->gathering == NULL && c < trainer->plan->carriers; c++)
-        TRY(describe_choices(replicas, &trainer->plan->carrier[c]));
+    const struct traffic_request exchanges = {
+        .plan = trainer->plan, .bucket = trainer->bucket, .buckets = trainer->buckets};
+    TRY(explain_buckets(&exchanges, &trainer->decided, NULL));
     TRY(open_threads(replicas));
     TRY(check_memory(replicas));
     TRY(open_workers(replicas));

@@ -10,7 +10,7 @@ from chorale._common.errors import Failure
 from chorale.plots import canvas, efficiency, scaling
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
-from chorale.results import published, verdict
+from chorale.results import networks, published, verdict
 from chorale.results.networks import Network
 from chorale.results.text import conclusion
 
@@ -102,7 +102,8 @@ def _shows_little(network: Network, found: Sequence[Network]) -> bool:
 def _overview(found: list[Network]) -> tuple[list[scaling.Panel], list[str]]:
     """Return the panels, and a note for each network that has none.
 
-    A network on which the algorithms are alike needs no panel if another has something to show.
+    A simulation in which the algorithms are alike needs no panel if another has something to show.
+    Real runs always get one, even if they have only one worker count.
     """
     every = scaling.panels_of(found)
     telling = [panel for panel in every if not _shows_little(panel.network, found)]
@@ -111,7 +112,11 @@ def _overview(found: list[Network]) -> tuple[list[scaling.Panel], list[str]]:
     cells = {cell for panel in panels for at_x in panel.cells for cell in at_x.values()}
     notes = []
     for network in found:
-        if network not in drawn and cells.isdisjoint(network.cells):
+        if network in drawn or not cells.isdisjoint(network.cells):
+            continue
+        if panels and network.mode != "simulated":
+            panels.append(scaling.by_count(network, found))
+        else:
             finding = conclusion.headline(verdict.of_network(network, found)) or "see the report"
             notes.append(f"Not drawn: {network.title}: {finding}.")
     return panels, notes
@@ -139,6 +144,8 @@ def draw(
     """
     pyplot = canvas.import_pyplot()
     styles = styles or scaling.styles_of(choice.found)
+    if wording:
+        scaling.names_of(networks.cells_of(choice.found), wording)
     if choice.kind == CHAINERMN:
         if not any(map(published.applies, choice.networks)):
             raise Failure("--panel=chainermn needs ResNet-50 on fdr-4gpu: sweep with the defaults")

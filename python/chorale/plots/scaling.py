@@ -25,6 +25,7 @@ LINE_WIDTHS = 2.2, 1.0
 VISIBLE_GAP = 0.1  # Efficiencies that are this far apart are easy to tell apart.
 TITLE_POINTS = SMALL + 1
 CHART_INCHES = 1.9  # the height of the axes
+INEXACT = " *"  # the mark in a Cell.label
 AXIS_HEADROOM = 3  # percent
 BAND_COLOR = "#eceef1"
 BAND_TEXT_HEIGHT = 0.04  # as a share of the axis
@@ -35,6 +36,7 @@ PLAIN_NAMES = {
     r" --overlap=forward": " + forward overlap",
     r"^--overlap=forward$": "forward overlap",
     r" --wire=quantized:bits=([\d.]+)(?!\S)": r" + \1-bit gradients",
+    r" --wire=(b?f16)(?!\S)": r" + \1 gradients",
     r"^auto \+ ": "",
 }
 
@@ -158,13 +160,21 @@ def _plain(label: str) -> str:
 
 
 def names_of(cells: Sequence[Cell], wording: Wording) -> dict[str, str]:
-    """Return the name that curves and tables have for each label. It says who gossips."""
+    """Return the name that curves and tables have for each label. It says who gossips.
+
+    Afterwards, the wording knows all spellings of these algorithms.
+    """
     names = {}
     for cell in sorted(cells, key=lambda cell: cell.workers):
         level = cell.row["gossip_over"]
         between = "" if level in ("", MEETINGS) else f" between {level}"
         name = cell.label.replace(cell.spec_with_defaults, cell.spec_with_defaults + between)
-        names[cell.label] = wording.either(cell.label, _plain(name))
+        names[cell.label] = _plain(name)
+        marked = [cell.label, _plain(cell.label), names[cell.label]]
+        spellings = [cell.spec, *(each.replace(INEXACT, "") for each in marked), *marked]
+        for own in names[cell.label], cell.label:
+            wording.know_algorithm(own, spellings, INEXACT if cell.inexact else "")
+        wording.know_algorithm(cell.spec, spellings, "")
     return names
 
 

@@ -17,6 +17,7 @@ class Wording:
         self._rules = list(rules)
         self._used_rules: set[str] = set()
         self._names: list[str] = []
+        self._aliases: dict[str, dict[str, str]] = {}  # by name, the mark to add for each alias
 
     def of(self, name: str) -> str:
         """Return the text for the name of a curve, a panel or an axis. The last rule counts.
@@ -27,18 +28,25 @@ class Wording:
         if name:
             self._names.append(name)
             for rule in self._rules:
-                if rule.startswith(f"{name}="):
-                    self._used_rules.add(rule)
-                    text = rule[len(name) + 1 :]
+                for old, mark in {**self._aliases.get(name, {}), name: ""}.items():
+                    if rule.startswith(f"{old}="):
+                        self._used_rules.add(rule)
+                        text = rule[len(old) + 1 :] + mark
         return text
 
-    def either(self, alias: str, name: str) -> str:
-        """Return the argument of of() for a name that a rule may also call by an alias."""
-        return alias if any(rule.startswith(f"{alias}=") for rule in self._rules) else name
+    def know_algorithm(self, name: str, aliases: Sequence[str], mark: str) -> None:
+        """Let rules call the algorithm with this `name` by its aliases too.
+
+        The new name keeps the `mark`, unless the rule names that too.
+        """
+        for alias in aliases:
+            if alias != name:
+                self._aliases.setdefault(name, {})[alias] = "" if alias.endswith(mark) else mark
 
     def with_suffix(self, name: str, suffix: str) -> str:
         """Return the text for a title that a rule may name with or without its suffix."""
-        return self.of(self.either(name, name + suffix))
+        is_named_alone = any(rule.startswith(f"{name}=") for rule in self._rules)
+        return self.of(name if is_named_alone else name + suffix)
 
     def check_all_used(self) -> None:
         """Raise Failure if the finished figure has no name for one of the rules."""

@@ -14,6 +14,7 @@ Row = Dict[str, str]
 
 CONTROL = "none"  # This algorithm exchanges nothing.
 LIBRARIES = ("nccl", "mpi")
+NEARLY_EXACT_WIRES = ("", "f32", "f16", "bf16")  # beside formats with a few bits
 MEETINGS = "meetings"  # the column gossip_over of an asynchronous method
 # The relative error of a simulated time of communication, for rows that do not record it.
 # sim/advice/trust.c has the same value.
@@ -47,10 +48,22 @@ def rounded_up(value: float, decimals: int) -> str:
     return f"{units / 10**decimals:.{decimals}f}"
 
 
-def library_of(spec: str) -> str:
-    """Return `nccl` or `mpi` if that library makes the exchanges of a canonical spec, or ""."""
+def error_text(sum_error: float) -> str:
+    """Format a relative error as a percentage of about two digits, without the sign."""
+    percent = 100 * sum_error
+    return f"{percent:.0f}" if percent >= 10 else f"{percent:.2g}"
+
+
+def allreduce_of(spec: str) -> str:
+    """Return the name of a canonical spec's inner allreduce, or else its own name."""
     name, options = specs.parse(spec)
     allreduce, _ = specs.parse(specs.without_brackets(options.get("inner", name)))
+    return allreduce
+
+
+def library_of(spec: str) -> str:
+    """Return `nccl` or `mpi` if that library makes the exchanges of a canonical spec, or ""."""
+    allreduce = allreduce_of(spec)
     return allreduce if allreduce in LIBRARIES else ""
 
 
@@ -109,11 +122,23 @@ class Cell:
         """True if the updates differ from synchronous SGD's by more than the order of additions."""
         if self.control:
             return False
-        name, _ = specs.parse(self.row["allreduce"])
-        is_other_method = self.row["kind"] in ("method", "strategy") and name != "synchronous"
+        is_other_method = self.method != "synchronous"
         skips_a_level = SKIPPED_LEVEL.search(self.spec) is not None
         has_lossy_wire = self.row["wire"] not in ("", "f32")
         return is_other_method or skips_a_level or has_lossy_wire
+
+    @property
+    def sum_error(self) -> float:
+        """The relative squared error of the sums. It is nan if a lossy format has no estimate."""
+        if self.row.get("wire_sum_error") or self.row["wire"] not in NEARLY_EXACT_WIRES:
+            return self.number("wire_sum_error")
+        return 0.0
+
+    @property
+    def method(self) -> str:
+        """The name of the training method, which is `synchronous` for a plain allreduce."""
+        name, _ = specs.parse(self.row["allreduce"])
+        return name if self.row["kind"] in ("method", "strategy") else "synchronous"
 
     @property
     def trainable(self) -> bool:
@@ -161,6 +186,8 @@ class Cell:
         facts = [f"with {chosen}"] if chosen else []
         if self.row["schedule"] and "inner=" not in self.spec:
             facts.append(f"allreduce by {self.row['schedule']}")
+        if self.row.get("decided"):
+            facts.append(f"auto chose {self.row['decided']}")
         over = self.row["gossip_over"]
         if over == "workers":
             facts.append("between workers")

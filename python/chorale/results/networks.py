@@ -421,8 +421,8 @@ def group(rows: Iterable[Row], name: str = "", latest_keys: Collection[str] = ()
 def current_rows(table: str) -> list[Row]:
     """Like rows_of(), but the result may be empty.
 
-    A sweep with other settings replaces an earlier network only if it repeats all of its cells.
-    Otherwise the remaining cells would be ranked without their rivals.
+    A sweep with another release, platform or node layout replaces an earlier network only if it
+    repeats all of its cells. Otherwise the remaining cells would be ranked without their rivals.
     """
     rows: list[Row] = runs.load(table)
     notes = runs.provenance(table)

@@ -3,6 +3,9 @@
 A result beats a rival whose step is over 5 % longer, unless that rival could catch up. A simulation
 is judged on its stated network. A real run could catch up within its interval, by a drift of the
 machine's speed, or without what has disturbed it.
+
+Two results of one training method that are about as fast do not tie if the sums of one have a far
+larger rounding error.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from chorale.results import doubts
 from chorale.results.cells import Cell
 
 CLEAR_LEAD = 0.05  # of the shorter step
+CLEAR_ERROR_RATIO = 2
+NEGLIGIBLE_ERROR = 0.01  # a difference of relative squared errors
 
 
 class Place(NamedTuple):
@@ -23,6 +28,7 @@ class Place(NamedTuple):
     beats: tuple[Cell, ...] = ()  # the clearly slower cells, fastest first
     ties: tuple[Cell, ...] = ()  # the cells that are neither clearly slower nor clearly faster
     leads: tuple[Cell, ...] = ()  # the slower cells whose runs are uncertain, and could catch up
+    noisier: tuple[Cell, ...] = ()  # the cells that are about as fast, with a far larger error
 
     @property
     def is_ranked(self) -> bool:
@@ -59,14 +65,24 @@ def beats(cell: Cell, rival: Cell) -> bool:
     return is_ahead(cell, rival) and not could_catch_up
 
 
+def is_noisier(cell: Cell, rival: Cell) -> bool:
+    """Different methods also differ in ways that this error does not measure."""
+    error, other = cell.sum_error, rival.sum_error
+    is_far_larger = error > CLEAR_ERROR_RATIO * other and error > other + NEGLIGIBLE_ERROR
+    return is_far_larger and cell.method == rival.method
+
+
 def _place_of(cell: Cell, rivals: list[Cell]) -> Place:
     behind = [rival for rival in rivals if is_ahead(cell, rival)]
     others = [rival for rival in rivals if rival is not cell and rival not in behind]
+    level = [rival for rival in others if not is_ahead(rival, cell)]
+    noisier = [rival for rival in level if is_noisier(rival, cell)]
     return Place(
         cell,
         beats=tuple(rival for rival in behind if beats(cell, rival)),
-        ties=tuple(rival for rival in others if not is_ahead(rival, cell)),
+        ties=tuple(one for one in level if one not in noisier and not is_noisier(cell, one)),
         leads=tuple(rival for rival in behind if not beats(cell, rival)),
+        noisier=tuple(noisier),
     )
 
 

@@ -9,7 +9,8 @@ No other file of the sweep or the plots knows their layouts:
     layout 5    0.6.0      69 columns
     layout 6    0.7.0      73 columns
     layout 7    0.8.0      79 columns
-    layout 8    0.9.0      the current one
+    layout 8    0.9.0      82 columns
+    layout 9    0.10.0     the current one
 
 The first two releases have no number, and are named by their commits. A fingerprint is the name and
 checksum of a platform or profile in a row's key, such as `ideal@647026bc`.

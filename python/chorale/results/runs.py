@@ -9,8 +9,9 @@ from dataclasses import dataclass
 
 from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
+from chorale.results.keys import conditions_of
 
-VERSION = 8  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
+VERSION = 9  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
 RELEASE = "0.10.0"  # in the column `defaults`, and in a sweep's job.json and commands.json
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
@@ -21,9 +22,9 @@ COLUMNS = (
     "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network,"
     "host_ms,efficiency_with_host,trainable,connections,"
     "peer_access,intra_rate,entry_options,network_error,step_ms_slower,step_ms_faster,resolved_method,"
-    "node_gbit_per_s,steps_by_bandwidth"
+    "node_gbit_per_s,steps_by_bandwidth,decided,wire_sum_error"
 ).split(",")
-ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:79], 8: COLUMNS[79:]}
+ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:79], 8: COLUMNS[79:82], 9: COLUMNS[82:]}
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
 STATES = ("ok", "refused", "failed")
@@ -34,7 +35,7 @@ REALS: tuple[str, ...] = ("images_per_s", "step_ms_p50", "step_ms_p99", "step_ms
 REALS += ("bytes_sent_per_step", "efficiency", "efficiency_ci95", "baseline_images_per_s", "loss", "consensus", "top1")
 REALS += ("cores_used", "cores_waited", "cores_others", "cores_stolen", "step_ms", "predicted_step_ms", "predicted_efficiency")
 REALS += ("image_wait_ms", "prediction_error", "host_ms", "efficiency_with_host")
-REALS += ("network_error", "step_ms_slower", "step_ms_faster", "node_gbit_per_s")
+REALS += ("network_error", "step_ms_slower", "step_ms_faster", "node_gbit_per_s", "wire_sum_error")
 
 
 def number(text):
@@ -146,7 +147,7 @@ def parse(data: bytes) -> Table:
         else:
             found[record.line] = {**dict.fromkeys(names, ""), **dict(zip(names, fields))}
     if sheet.records and sheet.records[-1].line in found and may_end_within_a_number(data, names):
-        found[sheet.records[-1].line][names[-1]] = ""  # The next sweep computes it again.
+        found[sheet.records[-1].line][names[-1]] = ""  # No number is better than a part of one.
     mark = spreadsheet.decimal_mark((row.get(name, "") for row in found.values() for name in REALS), sheet.separator)
     rows = []
     for line, given in found.items():
@@ -179,6 +180,9 @@ def load(path):
     key                 every setting that affects the result
     allreduce           the algorithm or method; `entry_options` has the options of its --entry
     resolved_method     the method with the options that chorale has chosen; `schedule` is its inner allreduce
+    decided             the algorithms that `auto` has chosen for the buckets, with its reasons
+    wire_sum_error      the squared error of the sums under `quantized` or `mxfp4`, relative to their squares: measured in a
+                        real training, and otherwise the expected one for independent, normally distributed gradients
     gossip_over         whether gossip runs between sites, nodes or workers; `gossip_exact` is yes if it gives the exact mean
     batch               the batch size per worker, also with strong scaling
     efficiency          against this row's own single-worker runs; tables use the median of a network's such runs
@@ -220,8 +224,8 @@ def line(row: dict[str, str], extra: list[str]) -> str:
 
 
 def chosen(rows, notes):
-    """Keep one row per algorithm, mode, worker count, link and scaling. Prefer the row that the latest sweep used, then
-    the newest row. Local measurements count only on the host of the latest sweep, and not beside a cluster's."""
+    """Keep one row per algorithm, mode, worker count, link, workload and settings. Prefer the row that the latest sweep
+    used, then the newest row. Local measurements count only on the host of the latest sweep, and not beside a cluster's."""
 
     def counts(row):
         if row["mode"] == "simulated" or row["launcher"] in CLUSTER_LAUNCHERS or row["key"] in keys:
@@ -235,7 +239,9 @@ def chosen(rows, notes):
     def best_of(some, platform_of):
         def point(row):
             entry = row["allreduce"], row.get("entry_options", "")
-            return entry, row["mode"], row["workers"], row["link"], row["scaling"] or "weak", platform_of(row)
+            settings = {name: text for name, text in conditions_of(row["key"]).items() if name != "defaults"}
+            workload = row["device"], row["batch"], row["scaling"] or "weak", frozenset(settings.items())
+            return entry, row["mode"], row["workers"], row["link"], workload, platform_of(row)
 
         best = {point(row): row for row in sorted(some, key=lambda row: (row["key"] in keys, row["started"]))}
         return [row for row in some if best[point(row)] is row]

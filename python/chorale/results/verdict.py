@@ -16,7 +16,7 @@ from chorale.results.cells import Cell
 from chorale.results.networks import Network
 from chorale.results.places import Place
 
-FORMAT = 1  # of verdict.json
+FORMAT = 2  # of verdict.json
 
 
 class Reach(NamedTuple):
@@ -30,9 +30,10 @@ class Reach(NamedTuple):
 
 class Finding(NamedTuple):
     best: list[Cell]  # the fastest cell, and those that tie with it and lose to no other
-    beaten: list[Cell]  # fastest first
+    beaten: list[Cell]  # by each of the best, fastest first
+    noisier: list[Cell]  # about as fast as the first of the best, with a far larger rounding error
     open: list[Cell]  # These could catch up, because their runs are uncertain or still to come.
-    reach: Reach | None
+    reach: Reach | None  # in which each of the best beats every other rival
     all_tie: bool  # True if there are several rivals, and all are among the best.
 
     @property
@@ -68,15 +69,14 @@ class Verdict(NamedTuple):
         return overall if overall and overall.beaten and not overall.has_exact else None
 
 
-def _reach(series: Series, network: Network, leader: Cell, beaten: list[Cell]) -> Reach | None:
-    specs = [cell.spec for cell in (leader, *beaten)]
-
+def _reach(series: Series, network: Network, best: list[Cell], beaten: list[Cell]) -> Reach | None:
     def has_results(point: Point) -> bool:
+        specs = (cell.spec for cell in (*best, *beaten))
         return all(spec in point.cells and point.cells[spec].ok for spec in specs)
 
     def holds(point: Point) -> bool:
-        first, *others = (point.cells[spec] for spec in specs)
-        return all(places.beats(first, other) for other in others)
+        pairs = itertools.product(best, beaten)
+        return all(places.beats(point.cells[a.spec], point.cells[b.spec]) for a, b in pairs)
 
     points = list(filter(has_results, series.points))
     if len(points) < 2:
@@ -95,16 +95,19 @@ def _finding(
 ) -> Finding | None:
     if not rivals:
         return None
-    first = rivals[0]
     cells = [place.cell for place in rivals]
-    losers = {cell for place in rivals for cell in place.beats}
+    losers = {cell for place in rivals for cell in (*place.beats, *place.noisier)}
+    first = next((place for place in rivals if place.cell not in losers), rivals[0])
     best = [first.cell, *(cell for cell in first.ties if cell in cells and cell not in losers)]
     all_tie = len(best) == len(cells) > 1 and not awaited
-    beaten = [cell for cell in first.beats if cell in cells]
+    best_places = [place for place in rivals if place.cell in best]
+    beaten = [cell for cell in cells if all(cell in place.beats for place in best_places)]
+    leads_all = bool(beaten) and len(best) + len(beaten) == len(cells)
+    reach = _reach(series, network, best, beaten) if series and leads_all else None
     beaten = [cell for cell in beaten if not cell.inexact] or beaten
+    noisier = [cell for cell in first.noisier if cell in cells]
     uncertain = [cell for cell in first.leads if cell in cells]
-    reach = _reach(series, network, first.cell, beaten) if series and beaten else None
-    return Finding(best, beaten, [*uncertain, *awaited], reach, all_tie)
+    return Finding(best, beaten, noisier, [*uncertain, *awaited], reach, all_tie)
 
 
 def spread(network: Network) -> float:
@@ -180,7 +183,11 @@ def _finding_fields(finding: Finding | None) -> dict[str, Any] | None:
 
 def _place_fields(place: Place) -> dict[str, Any]:
     cell = place.cell
-    figures = {"efficiency": cell.efficiency, "step_ms": cell.step}
+    figures = {
+        "efficiency": cell.efficiency,
+        "step_ms": cell.step,
+        "wire_sum_error": cell.sum_error,
+    }
     return {
         "name": cell.spec,
         "status": cell.row["status"],
@@ -191,6 +198,7 @@ def _place_fields(place: Place) -> dict[str, Any]:
         "beats": _names(place.beats),
         "ties": _names(place.ties),
         "leads": _names(place.leads),
+        "noisier": _names(place.noisier),
     }
 
 
@@ -208,14 +216,14 @@ def document(found: Sequence[Network], pending: Sequence[Network] = ()) -> dict[
 
     Each of its `networks` has `counts`, and each count has `workers`, `algorithms`, and the
     findings `exact` (among the exact algorithms) and `overall`. An algorithm has its `name`,
-    `efficiency`, `step_ms`, and the names that it `beats`, `ties` with or `leads`, as in a Place.
-    A finding has these fields:
+    `efficiency`, `step_ms` and `wire_sum_error`. It lists the names that it `beats`, `ties` with or
+    `leads`, and those that are `noisier`, as in a Place. A finding has these fields:
 
     best            the fastest algorithm, and those that tie with it
     could_catch_up  the rivals whose runs are uncertain or missing
     winner          the fastest algorithm if these lists have no other, or else null
-    lead_holds      the bandwidths `low` and `high` in `unit`, and in `ends` the next ones that were
-                    tried, at which the lead does not hold; or null
+    lead_holds      the bandwidths `low` and `high` in `unit` between which each of the best beats
+                    all others, and in `ends` the next ones that were tried; or null
     """
 
     def fields(network: Network) -> dict[str, Any]:

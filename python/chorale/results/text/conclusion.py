@@ -7,7 +7,7 @@ from typing import Sequence
 
 from chorale._common.text import plural
 from chorale.results import verdict as verdicts
-from chorale.results.cells import Cell
+from chorale.results.cells import Cell, error_text
 from chorale.results.networks import Network
 from chorale.results.places import is_clearly_shorter
 from chorale.results.verdict import Finding, Reach, Verdict
@@ -50,6 +50,16 @@ def _about_reach(reach: Reach) -> str:
     return f"The lead holds {span_of(reach)}{ends}."
 
 
+def _about_noise(finding: Finding) -> list[str]:
+    if not finding.noisier:
+        return []
+    errors = joined([error_text(cell.sum_error) for cell in finding.noisier])
+    verb = "is" if len(finding.noisier) == 1 else "are"
+    own = error_text(finding.best[0].sum_error)
+    cause = f"with a rounding error of {errors} % instead of {own} %"
+    return [f"{names_of(finding.noisier)} {verb} about as fast, but {cause}."]
+
+
 def _about_finding(title: str, finding: Finding) -> list[str]:
     leader = finding.best[0]
     if finding.open:
@@ -65,7 +75,7 @@ def _about_finding(title: str, finding: Finding) -> list[str]:
         factor = f"{'up to ' if tie else ''}{rival.step / leader.step:.2f}"
         sentence += f", {factor} times as fast as {'plain ' if options else ''}{rival.label}"
     reach = [_about_reach(finding.reach)] if finding.reach else []
-    return [f"{sentence}.", *reach]
+    return [f"{sentence}.", *_about_noise(finding), *reach]
 
 
 def _about_rivals(verdict: Verdict) -> list[str]:
@@ -118,6 +128,10 @@ def headline(verdict: Verdict) -> str:
         leader, rival = lead.best[0], lead.beaten[0]
         name = lead.deciding_options or leader.label
         return f"{name} {_figure(leader)}, {rival.label} {_figure(rival)}"
+    ranked = [place.cell for place in verdict.network.rankings[verdict.workers] if place.is_ranked]
+    if len(ranked) > 1 and is_clearly_shorter(ranked[0].step, ranked[-1].step):
+        ends = (f"{cell.label} {_figure(cell)}" for cell in (ranked[0], ranked[-1]))
+        return f"no clear lead, from {' to '.join(ends)}"
     points = 100 * verdicts.spread(verdict.network)
     return f"all within {plural(math.ceil(points), 'point')}" if points > 0 else ""
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import math
 import re
+import unicodedata
 from typing import Callable, Sequence
 
 from chorale.results import networks, spreadsheet
 from chorale.results.networks import Network
-from chorale.results.text.tables import Table, fits, parts_of
+from chorale.results.text.tables import ERROR_HEAD, Table, fits, parts_of
 
 LATEX_SPELLINGS = {
     **{character: f"\\{character}" for character in "#$%&_{}"},
@@ -20,8 +21,28 @@ LATEX_SPELLINGS = {
     ">": r"\textgreater{}",
     "|": r"\textbar{}",
     "±": r"$\pm$",
+    "≤": r"$\leq$",
+    "≥": r"$\geq$",
+    "≈": r"$\approx$",
+    "≠": r"$\neq$",
+    "×": r"$\times$",
+    "−": "$-$",
+    "→": r"$\rightarrow$",
+    "∞": r"$\infty$",
+    "√": r"$\surd$",
+    "µ": r"$\mu$",
+    "ς": r"$\varsigma$",
+    "λ": r"$\lambda$",  # Unicode spells it "lamda".
+    "Λ": r"$\Lambda$",
 }
-LATEX_SPECIAL = re.compile(r"[#$%&_{}\\^~<>|±]|-(?=-)|^[\[*]")
+GREEK = "αβγδεζηθικμνξπρστυφχψωΓΔΘΞΠΣΥΦΨΩ"  # The other letters look like Latin ones.
+LATEX_SPECIAL = re.compile(r"[#$%&_{}\\^~<>|]|[^\x00-\x7f]|-(?=-)|^[\[*]")
+# A paper's reader has neither chorale nor the sweep's files.
+MARKS_IN_PAPER = {
+    "*": "Not exact: it changes what the model learns",
+    "?": "Uncertain measurement",
+}
+ERROR_IN_PAPER = "The error is the squared rounding error of the sums, relative to their squares"
 LATEX_CHARACTERS_PER_INCH = 19  # in \footnotesize
 WIDEST_COLUMN_INCHES = 4  # of a paper that has two
 MARKDOWN_SPECIAL = re.compile(r"[\\`*_\[\]<>|&~$#!]")
@@ -33,24 +54,38 @@ def caption_of(table: Table) -> str:
     """Return the table's caption, with what its networks assume and what its marks mean."""
     assuming = [network for network in table.networks if network.own_assumptions]
     assumptions = [f"{each.where or each.mode}: {each.own_assumptions}" for each in assuming]
-    marks = [f"{mark} {meaning}" for mark, meaning in networks.marks_of(table.networks).items()]
-    return " ".join(f"{sentence}." for sentence in [table.caption, *assumptions, *marks])
+    marks = [f"{mark} {MARKS_IN_PAPER[mark]}" for mark in networks.marks_of(table.networks)]
+    error = [ERROR_IN_PAPER] if table.columns[-1].head == ERROR_HEAD else []
+    return " ".join(f"{sentence}." for sentence in [table.caption, *assumptions, *error, *marks])
+
+
+def _latex_spelling(character: str) -> str:
+    """LaTeX reads accented Latin letters in UTF-8, but no Greek ones or symbols."""
+    if character in GREEK:
+        name = unicodedata.name(character).split()[-1]
+        return f"$\\{name.capitalize() if character.isupper() else name.lower()}$"
+    return LATEX_SPELLINGS.get(character, character)
 
 
 def _latex_text(text: str) -> str:
-    return LATEX_SPECIAL.sub(lambda found: LATEX_SPELLINGS[found[0]], " ".join(text.split()))
+    return LATEX_SPECIAL.sub(lambda found: _latex_spelling(found[0]), " ".join(text.split()))
 
 
 def _tabular(table: Table) -> str:
+    """A part of a stacked table has its network's name as its caption."""
+
     def line(fields: Sequence[str]) -> str:
         return " & ".join(fields) + r" \\"
 
+    def span(columns: int, alignment: str, text: str) -> str:
+        return rf"\multicolumn{{{columns}}}{{{alignment}}}{{{_latex_text(text)}}}"
+
     (corner, _), *groups = table.groups
-    spans = [rf"\multicolumn{{{len(own)}}}{{c}}{{{_latex_text(name)}}}" for name, own in groups]
+    top = [_latex_text(corner), *(span(len(own), "c", name) for name, own in groups)]
     lines = [
         rf"\begin{{tabular}}{{l{'r' * (len(table.columns) - 1)}}}",
         r"\hline",
-        line([_latex_text(corner), *spans]),
+        line([span(len(table.columns), "l", table.caption)] if table.caption else top),
         line([_latex_text(column.head) for column in table.columns]),
         r"\hline",
         *(line(list(map(_latex_text, fields))) for fields in table.lines),
@@ -60,27 +95,30 @@ def _tabular(table: Table) -> str:
     return "\n".join(lines)
 
 
-def _stacked(table: Table, characters: float) -> list[Table]:
-    """Put the networks below each other, with their names above the algorithms."""
+def latex_parts(table: Table, inches: float) -> list[Table]:
+    """Return a table for each tabular. Networks that do not fit side by side are stacked."""
+    characters = inches * LATEX_CHARACTERS_PER_INCH
+    if fits(table, characters):
+        return [table._replace(caption="")]
     (_, (labels,)), *groups = table.groups
+    first = labels._replace(group="", head=f"efficiency, %, by {labels.head}")
     parts = []
     for name, own in groups:
-        first = labels._replace(group=name, head=", by ".join([labels.group, labels.head]))
         columns = [first, *(column._replace(group="") for column in own)]
-        parts += parts_of(table._replace(columns=columns), characters)
+        parts += parts_of(table._replace(caption=name, columns=columns), characters)
     return parts
 
 
-def latex(table: Table, inches: float) -> str:
+def latex(table: Table, inches: float, label: str) -> str:
     """Return tabulars of this width that need no package. A caption puts them into a float."""
-    characters = inches * LATEX_CHARACTERS_PER_INCH
-    parts = [table] if fits(table, characters) else _stacked(table, characters)
-    tabulars = "\\par\\medskip\n".join(map(_tabular, parts))
+    tabulars = "\\par\\medskip\n".join(map(_tabular, latex_parts(table, inches)))
     lines = [r"{\footnotesize\setlength{\tabcolsep}{3pt}", tabulars + r"\par}"]
     if table.caption:
         kind = "table" if inches <= WIDEST_COLUMN_INCHES else "table*"
         caption = rf"\caption{{{_latex_text(table.caption)}}}"
-        lines = [rf"\begin{{{kind}}}", r"\centering", caption, *lines, rf"\end{{{kind}}}"]
+        reference = rf"\label{{tab:{re.sub('[^A-Za-z0-9]+', '-', label)}}}"
+        start = [rf"\begin{{{kind}}}", r"\centering", caption, reference]
+        lines = [*start, *lines, rf"\end{{{kind}}}"]
     return "\n".join(lines) + "\n"
 
 

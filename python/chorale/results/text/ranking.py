@@ -15,6 +15,11 @@ RULE = (
     f"An algorithm beats another whose step is over {100 * CLEAR_LEAD:g} % longer, "
     "beyond the 95 % intervals (±) of real runs. Otherwise they tie."
 )
+ERROR_RULE = (
+    "The error is the squared rounding error of the sums, relative to their squares. A real "
+    "training measures it. Otherwise it is what independent, normally distributed gradients would "
+    "get. Algorithms do not tie if one has over twice the error of the other."
+)
 
 
 def wrapped(words: str) -> list[str]:
@@ -49,7 +54,9 @@ def remarks(network: Network, found: list[Network], pending: Sequence[Network]) 
 
 def notes(found: list[Network]) -> list[str]:
     """Explain the figures and marks that occur."""
-    return list(filter(None, [RULE, *caveats.sentences(found), networks.error_note(found)]))
+    has_errors = any(cell.sum_error > 0 for cell in networks.cells_of(found))
+    rules = [RULE, ERROR_RULE if has_errors else ""]
+    return list(filter(None, [*rules, *caveats.sentences(found), networks.error_note(found)]))
 
 
 def text(found: list[Network], pending: Sequence[Network] = ()) -> str:

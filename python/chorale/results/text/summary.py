@@ -18,14 +18,27 @@ def _text(lines: Sequence[str]) -> str:
     return printable("".join(f"{line}\n" for line in lines))
 
 
-def results(found: list[Network], pending: Sequence[Network] = (), remark: str = "") -> list[str]:
-    """Return each table, and after it its verdicts. A wide table has only the largest counts."""
+def results(
+    shown: list[Network],
+    found: Sequence[Network],
+    pending: Sequence[Network] = (),
+    remark: str = "",
+) -> list[str]:
+    """Return each table, and after it its verdicts. A wide table has only the largest counts.
+
+    The tables have the cells of `shown`, but the verdicts are those of the whole networks, `found`.
+    """
+
+    def verdict_of(network: Network) -> str:
+        whole = next(each for each in found if network.cells[0] in each.cells)
+        return conclusion.paragraph(whole, found, pending)
+
     parts = []
-    for table in tables.tables_of(found):
+    for table in tables.tables_of(shown):
         if len(table.networks) > 1 and not tables.fits(table):
             table = tables.table_of(table.networks, table.caption, only_largest=True)
         parts.append(_text([*wrapped(table.caption + remark), *tables.aligned(table)]))
-        verdicts = [conclusion.paragraph(network, found, pending) for network in table.networks]
+        verdicts = map(verdict_of, table.networks)
         parts.append(_text([line for verdict in verdicts for line in wrapped(verdict)]))
     return parts
 

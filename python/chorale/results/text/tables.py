@@ -6,12 +6,13 @@ import itertools
 import math
 from typing import Hashable, NamedTuple, Sequence
 
-from chorale.results.cells import Cell, rounded_up
+from chorale.results.cells import Cell, error_text, rounded_up
 from chorale.results.networks import Network
 
 WIDTH = 100  # of the terminal, in characters
 GAP = "  "  # before each column
 CORNER = ("parallel efficiency, %", "workers")  # the two headings of the algorithms' column
+ERROR_HEAD = "error, %"
 MODE_TITLES = {"emulated": "Emulated hosts with real sockets"}
 
 
@@ -66,10 +67,19 @@ def _step_columns(group: str, cells: list[Cell | None]) -> list[Column]:
     return columns
 
 
+def _error_columns(group: str, cells: list[Cell | None]) -> list[Column]:
+    errors = [cell.sum_error if cell else 0.0 for cell in cells]
+    fields = [error_text(error) if error > 0 else "-" for error in errors]
+    return [Column(group, ERROR_HEAD, fields)] if any(error > 0 for error in errors) else []
+
+
 def table_of(
     alike: list[Network], caption: str = "", decimals: int = 0, only_largest: bool = False
 ) -> Table:
-    """The last network orders the rows. A single one also gets its largest count's step times."""
+    """The last network orders the rows, and gets its largest count's rounding errors.
+
+    A single network also gets that count's step times.
+    """
     labels: dict[str, str] = {}
     for network in reversed(alike):
         for spec, label in network.labels.items():
@@ -84,6 +94,8 @@ def table_of(
             columns.append(Column(network.where if only_largest else group, str(count), fields))
         if len(alike) == 1:
             columns += _step_columns(group, cells_at(network, counts[-1], specs))
+    last = alike[-1]
+    columns += _error_columns(columns[-1].group, cells_at(last, max(last.rankings), specs))
     return Table(caption, alike, columns)
 
 

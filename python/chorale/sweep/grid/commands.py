@@ -47,6 +47,14 @@ def layout_words(settings: Settings, cell: Cell) -> list[str]:
     return ["-n", str(cell.workers), *_words(layout)]
 
 
+def exchange_words(settings: Settings, cell: Cell, wire: str, bucket: object) -> list[str]:
+    """Return the options with which `chorale explain` sees the buckets of a cell that has run."""
+    profile = sim_options(settings, cell).get("profile")
+    model = {"profile": profile} if profile else {"bytes": 4 * settings.options["parameters"]}
+    options = {**model, "wire": wire, "bucket": bucket or "all"}
+    return [*layout_words(settings, cell), *_words(options)]
+
+
 def full_spec(settings: Settings, cell: Cell) -> str:
     """Return the spec that runs for the cell, with the schedule that the sweep has chosen."""
     if not settings.chooses(cell):

@@ -110,6 +110,19 @@ class Forms:
             return False  # The cell's own run reports the cause.
         return bool(explained.get("asynchronous"))
 
+    def exchange(self, spec: str, words: Sequence[str]) -> dict[str, Any]:
+        """Return the columns `decided` and `wire_sum_error`. `words` are options of `explain`."""
+        try:
+            (explained,) = self.query(["explain", f"--allreduce={spec}", *words])["rows"]
+        except Failure:
+            return {}  # The cell has run, and its row is worth keeping without these columns.
+        return {name: explained.get(name) for name in ("decided", "wire_sum_error")}
+
+    def has_pages(self, wire: str) -> bool:
+        name, _ = specs.parse(wire)
+        formats = self.catalogue["wire_formats"]
+        return any(each["name"] == name and each["page"] for each in formats)
+
     def partners(self, spec: str, layout: Sequence[str]) -> dict[str, str]:
         """Return the columns `gossip_over` and `gossip_exact`, if the method has partners.
 

@@ -21,6 +21,7 @@ Options = Mapping[str, Any]
 Counts = Dict[Mode, List[int]]  # the worker counts of each of a sweep's modes, in rising order
 # It shows whether a lead of the default entry with forward overlap is due to its algorithm.
 FORWARD_RING = Entry("ring", (("overlap", "forward"),))
+HALF_RING = Entry("ring", (("wire", "f16"),))  # the usual baseline for any compression
 
 
 def _counts_on_this_host(options: Options, mode: Mode) -> list[int]:
@@ -46,8 +47,9 @@ def counts_of(options: Options, cluster: Cluster | None) -> Counts:
 def _entries_of(settings: Settings, mode: Mode) -> Sequence[Entry]:
     """To end within a minute, the default sweep checks only exact algorithms on real sockets."""
     given = settings.options["given"]
-    if mode is modes.SIMULATED and not given & {"allreduce", "entry", "overlap"}:
-        return [*settings.entries, FORWARD_RING]
+    if mode is modes.SIMULATED and not given & {"allreduce", "entry"}:
+        further = (each for each in (FORWARD_RING, HALF_RING) if given.isdisjoint(dict(each.own)))
+        return [*settings.entries, *further]
     if mode is not modes.EMULATED or given & {"allreduce", "entry", "modes"}:
         return settings.entries
     schedules = [each for each in settings.entries if settings.kinds.get(each.spec) == "schedule"]

@@ -6,6 +6,7 @@ A site may have several Slurm clusters. An empty name of a cluster means the loc
 from __future__ import annotations
 
 import collections
+import math
 import os
 import re
 from typing import NamedTuple, Sequence
@@ -114,3 +115,15 @@ def partitions() -> list[Partition]:
         sizes[name] += int(nodes)
     # sinfo marks the default partition with a star.
     return [Partition(name.rstrip("*"), nodes, name.endswith("*")) for name, nodes in sizes.items()]
+
+
+def minutes_of(limit: str) -> float:
+    """Read a value of sbatch's --time, such as 90, 1:30:00 or 2-12. Zero means no limit."""
+    days, has_days, clock = limit.rpartition("-")
+    if not clock[0].isdecimal():
+        return math.inf
+    fields = [int(field) for field in clock.split(":")]
+    begins_with_hours = has_days or len(fields) == 3
+    units = (60, 1, 1 / 60) if begins_with_hours else (1, 1 / 60)
+    minutes = int(days or 0) * 24 * 60 + sum(field * unit for field, unit in zip(fields, units))
+    return minutes or math.inf

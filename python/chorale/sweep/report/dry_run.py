@@ -19,6 +19,7 @@ from ..grid.commands import sim_words, train_command
 from ..grid.describe import folder_of, key_of
 from ..jobs import job_plan
 from ..jobs.batch import Batch
+from ..machines import slurm
 from ..machines.cluster import UNKNOWN
 from ..run import preflight, slow_paths, trial
 from ..running import log
@@ -152,10 +153,17 @@ class Printer:
         print(f"# {size}: {_minutes(quiet_s, noisy_s)}")
         indent = ""
         if sbatch:
+            self._note_short_limit(quiet_s)
             print(self._format(sbatch))
             indent = "    "
         for command in commands:
             print(indent + self._format(command))
+
+    def _note_short_limit(self, needed_s: float) -> None:
+        limit = self.settings.options["time"]
+        needed = math.ceil(needed_s / SECONDS_PER_MINUTE)
+        if limit and slurm.minutes_of(limit) < needed:
+            print(f"# --time={limit} would cut this job short: pass --time={needed} or more")
 
     def _format(self, command: Sequence[str]) -> str:
         words = []

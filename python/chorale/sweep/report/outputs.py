@@ -90,11 +90,11 @@ class Outputs:
 
     def print_results(self, are_simulated: bool, first: int = 0, end: int | None = None) -> int:
         """Print this range of the tables and their verdicts. Return the next part's index."""
-        found = [each for each in self._featured if (each.mode == "simulated") == are_simulated]
+        shown = [each for each in self._featured if (each.mode == "simulated") == are_simulated]
         further = len(self._notes.get("only_in_report", ()))
         about_report = f" ({REPORT} has {plural(further, 'more algorithm')})" if further else ""
         remark = about_report if are_simulated else " (±: 95 % CI)"
-        parts = summary.results(found, self._featured_pending, remark)[:end]
+        parts = summary.results(shown, self._found, self._pending, remark)[:end]
         _print("".join(parts[first:]))
         return len(parts)
 

@@ -163,6 +163,7 @@ def _run_fields(settings: Settings, cell: Cell, summary: Mapping[str, Any]) -> F
     fields = {name: summary[name] for name in ("model", "image_size", "top1", *exchange)}
     fields["wire"] = summary["wire"]
     fields["resolved_method"] = summary["resolved_method"]
+    fields.update({name: summary.get(name) for name in ("decided", "wire_sum_error")})
     fields["library_network"] = summary.get("library_network")
     if summary.get("peer_access") is not None:
         fields["peer_access"] = "yes" if summary["peer_access"] else "no"

@@ -85,13 +85,13 @@ class Runner:
                     progress.show(self._position(cell))
                     self._run_cell(cell, ahead)
                 self._work.share(cell)
-                shows_early = cell in in_summary[-1:] and bool(self._pending)
-                if shows_early:
+                if cell in in_summary[-1:] and self._pending:
                     progress.clear()
                     show(True)
-                if cell in (*in_summary[-1:], *simulated[-1:]):
-                    other_bandwidths.add(self._work, simulated[: simulated.index(cell) + 1])
-                if shows_early:
+                if cell in simulated[-1:]:
+                    other_bandwidths.add(self._work, simulated)
+                if cell in simulated[-1:] and self._pending:
+                    progress.clear()
                     show(False)
 
     def _position(self, cell: Cell) -> str:

@@ -8,6 +8,7 @@ from typing import Any, Callable, Dict, Mapping
 from chorale._common.errors import Failure, Refused
 from chorale._common.text import plural
 from chorale.results import released, runs
+from chorale.results.cells import allreduce_of
 
 from ..command_line.values import stem
 from ..grid import catalogue, commands
@@ -95,6 +96,21 @@ def _form_fields(settings: Settings, cell: Cell) -> Fields:
     return {"schedule": settings.forms.schedule(spec), **partners}
 
 
+def _exchange_fields(settings: Settings, cell: Cell, results: Fields) -> Fields:
+    """Return what `auto` chose, and the error of a format with pages. A training knows both."""
+    spec = commands.full_spec(settings, cell)
+    wire = results["wire"]
+    has_auto = allreduce_of(results["resolved_method"] or spec) == "auto"
+    if cell.workers == 1 or not (has_auto or settings.forms.has_pages(wire)):
+        return {"decided": None, "wire_sum_error": None}
+    known = results
+    if not cell.mode.trains:
+        words = commands.exchange_words(settings, cell, wire, results["bucket_bytes"])
+        known = settings.forms.exchange(spec, words)
+    decided = known.get("decided") if has_auto else None
+    return {"decided": decided, "wire_sum_error": known.get("wire_sum_error")}
+
+
 def _check_batch(settings: Settings, cell: Cell) -> None:
     batch = settings.batch(cell.mode)
     if settings.options["scaling"] == "strong" and batch % cell.workers:
@@ -130,6 +146,7 @@ def finished_row(settings: Settings, cell: Cell, run: Callable[[Cell], Fields]) 
         results = run(cell)
         check_files(settings, cell)
         fields.update(results, **_form_fields(settings, cell), status="ok")
+        fields.update(_exchange_fields(settings, cell, results))
     except Refused as refusal:
         fields.update(status="refused", reason=_reason(settings, refusal))
     except Failure as failure:
