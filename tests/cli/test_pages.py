@@ -5,10 +5,11 @@ import json
 import os
 import random
 import shutil
+import subprocess
 from pathlib import Path
 
 from tests.cli.trainings import InFolder, images_of, write_idx
-from tests.running import BUILD
+from tests.running import BUILD, PROGRAM
 
 TRAIN = (
     "train --model=lenet --data=data --image-size=16 --batch=2 --threads=1 --eval=never "
@@ -149,6 +150,43 @@ class Training(InFolder):
 class Simulation(InFolder):
     def test_three_bits_keep_128_gpus_busy_on_gigabit_ethernet(self):
         self.assertGreaterEqual(self.result(f"{RESNET} --wire=quantized:bits=3")["efficiency"], 0.9)
+
+    def test_memory_does_not_grow_with_the_square_of_the_workers(self):
+        def peak_kib(words):
+            with subprocess.Popen([PROGRAM, *words.split()], stdout=subprocess.DEVNULL) as process:
+                _, status, usage = os.wait4(process.pid, 0)
+            self.assertEqual(status, 0)
+            return usage.ru_maxrss
+
+        for words in (
+            "sim allreduce --platform=ethernet-1g --nodes=320x4 --allreduce=auto",
+            "explain --nodes=256x4 --allreduce=ring",
+        ):
+            plain, paged = (
+                peak_kib(f"{words} --bytes=1M --wire={w}") for w in ("f16", "quantized")
+            )
+            self.assertLess(paged, 2 * plain, words)
+
+    def test_explain_describes_what_the_simulator_runs(self):
+        words = "--nodes=8x2 --wire=quantized --bytes=25M --platform=ethernet-1g --allreduce="
+        simulated = self.result(f"sim allreduce {words}auto")
+        (explained,) = self.result(f"explain {words}auto")["rows"]
+        (method,) = self.result(f"explain {words}double-buffered")["rows"]
+        for row in explained, method:
+            self.assertEqual(row["exchanges"][0]["decided"], simulated["decided"])
+        self.assertAlmostEqual(explained["simulated_us"], simulated["time_us"])
+
+    def test_the_expected_error_is_that_of_random_vectors(self):
+        """A dithered quantizer with 4 bits has an error of about 1 % (2^-8 times a few)."""
+        errors = {}
+        for spec, nodes in ("ring", "9x1"), ("ring", "9x3"), ("all-pairs", "9x1"), ("rhd", "8x1"):
+            words = f"explain --nodes={nodes} --wire=quantized --bytes=1M --allreduce={spec}"
+            errors[spec, nodes] = self.result(words)["rows"][0]["wire_sum_error"]
+        once = errors["ring", "9x1"] / 5
+        self.assertTrue(2**-8 < once < 0.02, once)
+        self.assertAlmostEqual(errors["all-pairs", "9x1"] / once, 8 / 9 + 1)
+        self.assertAlmostEqual(errors["rhd", "8x1"] / once, 3 / 2 + 1)
+        self.assertAlmostEqual(errors["ring", "9x3"] / once, 5, delta=0.5)
 
     def test_bytes_between_nodes_are_nominal(self):
         ring = f"{SIM} --nodes=5x1 --method=ring"
