@@ -109,8 +109,8 @@ enum moved_part {
     MOVED_CONV_DATA,    /* gradient of the input */
     MOVED_CONV_WEIGHTS, /* gradient of the filters */
     MOVED_LINEAR,       /* forward and both gradients */
-    MOVED_NORM,         /* batch norms with their ReLUs and additions, forward and backward */
-    MOVED_POOL,
+    MOVED_NORM,         /* batch norms with their ReLUs, additions and max pools, forward and backward */
+    MOVED_POOL,         /* the average pool */
     MOVED_LOSS,
     MOVED_UPDATE, /* SGD with momentum, and the 16-bit copies of the weights */
     MOVED_PARTS

@@ -25,6 +25,18 @@ int fused_with(const struct model *model, int k)
     return kind == LAYER_RELU || kind == LAYER_ADD_RELU ? reader : -1;
 }
 
+int pooled_by(const struct model *model, int k)
+{
+    const int reader = model->layer[k].kind == LAYER_RELU ? only_reader(model, k) : -1;
+    return reader >= 0 && model->layer[reader].kind == LAYER_MAX_POOL ? reader : -1;
+}
+
+bool is_shortcut_norm(const struct model *model, int k)
+{
+    const int reader = model->layer[k].kind == LAYER_BATCH_NORM ? only_reader(model, k) : -1;
+    return reader >= 0 && model->layer[reader].input != k;
+}
+
 struct fused fused_layers(const struct model *model, int first, int last)
 {
     const struct layer *end = &model->layer[last];

@@ -48,7 +48,7 @@ struct slot {
 struct backend {
     const struct model *model;
     struct device *device;
-    cudaStream_t stream;
+    cudaStream_t stream, filter_stream; /* the device's compute stream, and the backend's own; see net.h */
     int batch;
     enum precision precision;
     float loss_scale; /* the first one; `net` has the current one */
@@ -108,7 +108,11 @@ static enum status check_request(const struct backend_request *request)
 
 static enum status open_net(struct backend *backend, const struct backend_request *request)
 {
-    const struct dnn_request dnn = {.stream = backend->stream, .note = request->note, .context = request->note_context};
+    TRY(cuda_check(cudaStreamCreateWithFlags(&backend->filter_stream, cudaStreamNonBlocking), "creating a stream"));
+    const struct dnn_request dnn = {.stream = backend->stream,
+                                    .filter_stream = backend->filter_stream,
+                                    .note = request->note,
+                                    .context = request->note_context};
     TRY(dnn_open(&dnn, &backend->dnn));
     const struct cuda_net_request net = {
         .model = request->model,
@@ -116,6 +120,7 @@ static enum status open_net(struct backend *backend, const struct backend_reques
         .region = &backend->region,
         .synchronous = backend->synchronous,
         .dnn = backend->dnn,
+        .filter_stream = backend->filter_stream,
         .storage = storage_of(request->precision),
         .tf32 = request->precision == PRECISION_TF32,
         .loss_scale = backend->loss_scale,
@@ -177,17 +182,27 @@ static enum status cuda_open(const struct backend_request *request, struct backe
     return status;
 }
 
+/* After a failure, the compute stream may not have waited for the filter stream. */
+static void finish_streams(const struct backend *backend)
+{
+    (void)cudaStreamSynchronize(backend->stream);
+    if (backend->filter_stream != NULL)
+        (void)cudaStreamSynchronize(backend->filter_stream);
+}
+
 /* Wait for queued work first: it uses the memory that is freed here. */
 static void cuda_close(struct backend *backend)
 {
     if (backend == NULL)
         return;
     if (cuda_device_use(backend->device) == STATUS_OK)
-        (void)cudaStreamSynchronize(backend->stream);
+        finish_streams(backend);
     cuda_graphs_destroy(backend->graphs);
     cuda_input_destroy(backend->input);
     cuda_net_destroy(backend->net);
     dnn_close(backend->dnn);
+    if (backend->filter_stream != NULL)
+        (void)cudaStreamDestroy(backend->filter_stream);
     cuda_region_release(&backend->region);
     free(backend);
 }
@@ -622,7 +637,7 @@ static enum status cuda_profile(struct backend *backend, struct text *text)
     TRY_TO(done, text_check(&device));
     TRY_TO(done, layer_times_profile(profiler.times, backend->batch, "gpu", text_string(&device), text));
 done:
-    (void)cudaStreamSynchronize(backend->stream);
+    finish_streams(backend);
     cuda_region_release(&profiler.region);
     layer_times_destroy(profiler.times);
     text_release(&device);

@@ -81,16 +81,16 @@ static enum status describe_device(struct dnn *dnn, const char *description)
 #endif
 }
 
-static enum status open_handle(struct dnn *dnn)
+static enum status open_handle(cudaStream_t stream, cudnnHandle_t *handle)
 {
-    enum status status = dnn_status(cudnnCreate(&dnn->handle), "cudnnCreate");
+    enum status status = dnn_status(cudnnCreate(handle), "cudnnCreate");
     if (status < 0) {
         int devices = 0;
-        dnn->handle = NULL;
+        *handle = NULL;
         return fail(STATUS_UNAVAILABLE, "%s (CUDA: %s)", status_message(),
                     cudaGetErrorString(cudaGetDeviceCount(&devices)));
     }
-    DNN_TRY(cudnnSetStream(dnn->handle, dnn->stream));
+    DNN_TRY(cudnnSetStream(*handle, stream));
     return STATUS_OK;
 }
 
@@ -121,7 +121,9 @@ enum status dnn_open(const struct dnn_request *request, struct dnn **dnn)
         char compiler[32];
         snprintf(compiler, sizeof compiler, "libnvrtc.so.%zu", cudnnGetCudartVersion() / 1000);
         dnn_load_compiler(made, compiler);
-        TRY_TO(fail, open_handle(made));
+        TRY_TO(fail, open_handle(request->stream, &made->handle));
+        if (request->filter_stream != NULL)
+            TRY_TO(fail, open_handle(request->filter_stream, &made->filter_handle));
     }
     if (request->description != NULL)
         TRY_TO(fail, describe_device(made, request->description));
@@ -138,6 +140,8 @@ void dnn_close(struct dnn *dnn)
         return;
     if (dnn->device != NULL)
         cudnnBackendDestroyDescriptor(dnn->device);
+    if (dnn->filter_handle != NULL)
+        cudnnDestroy(dnn->filter_handle);
     if (dnn->handle != NULL)
         cudnnDestroy(dnn->handle);
     free(dnn);

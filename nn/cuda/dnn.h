@@ -28,11 +28,12 @@
 #include "base/dtype.h"
 #include "base/status.h"
 
-struct dnn; /* holds a cuDNN handle, its stream, and the cached execution plans of all convolutions */
+struct dnn; /* holds a cuDNN handle for each stream, and the cached execution plans of all convolutions */
 
 struct dnn_request {
     bool planning;                                 /* build plans without a GPU; `description` must be set */
     cudaStream_t stream;                           /* runs all work; owned by the caller */
+    cudaStream_t filter_stream;                    /* NULL, or runs dnn_convolution_backward_filter() instead */
     const char *description;                       /* device properties as JSON; NULL: query the GPU */
     void (*note)(void *context, const char *line); /* prints a warning; may be NULL */
     void *context;
@@ -101,6 +102,8 @@ void dnn_warn_of_workspace(const struct dnn *dnn);
 /* Return the largest workspace that any candidate engine needs, in bytes. After dnn_convolution_choose(), only the
  * chosen engines count. All convolutions on a stream can share one workspace. It must be 256-byte aligned. */
 size_t dnn_convolution_workspace(const struct dnn_convolution *convolution);
+/* Likewise for one direction. */
+size_t dnn_direction_workspace(const struct dnn_convolution *convolution, enum dnn_direction direction);
 
 /* Device buffers for benchmarking engines. They must hold no NaN or infinity. x and y also serve as dx and dy. The
  * benchmark overwrites all buffers except w, so it must run before training. */

@@ -177,15 +177,23 @@ void dnn_warn_of_workspace(const struct dnn *dnn)
                  dnn->shapes->request.workspace_cap / MIB, passes, passes > 1 ? "es" : "", (needed + MIB - 1) / MIB);
 }
 
+size_t dnn_direction_workspace(const struct dnn_convolution *convolution, enum dnn_direction direction)
+{
+    const struct direction *candidates = &convolution->shape->direction[direction];
+    size_t workspace = 0;
+    for (size_t k = 0; convolution->planned[direction] && k < candidates->plans; k++) {
+        if (candidates->plan[k].choice.workspace > workspace)
+            workspace = candidates->plan[k].choice.workspace;
+    }
+    return workspace;
+}
+
 size_t dnn_convolution_workspace(const struct dnn_convolution *convolution)
 {
     size_t workspace = 0;
-    for (size_t k = 0; k < DNN_DIRECTIONS; k++) {
-        const struct direction *direction = &convolution->shape->direction[k];
-        for (size_t j = 0; convolution->planned[k] && j < direction->plans; j++) {
-            if (direction->plan[j].choice.workspace > workspace)
-                workspace = direction->plan[j].choice.workspace;
-        }
+    for (enum dnn_direction direction = 0; direction < DNN_DIRECTIONS; direction++) {
+        const size_t bytes = dnn_direction_workspace(convolution, direction);
+        workspace = bytes > workspace ? bytes : workspace;
     }
     return workspace;
 }
@@ -203,8 +211,11 @@ static enum status run(struct dnn_convolution *convolution, enum dnn_direction w
     if (!convolution->planned[which])
         return fail(STATUS_INTERNAL, "%s: %s was not planned when the convolution was created", convolution->name,
                     dnn_direction_name(which));
-    const enum status status = dnn_plan_run(convolution->dnn, &convolution->shape->direction[which].plan[0],
-                                            &convolution->pack[which], addresses);
+    const struct dnn *dnn = convolution->dnn;
+    const bool aside = which == DNN_BACKWARD_FILTER && dnn->filter_handle != NULL;
+    const enum status status =
+        dnn_plan_run(aside ? dnn->filter_handle : dnn->handle, &convolution->shape->direction[which].plan[0],
+                     &convolution->pack[which], addresses);
     return status < 0 ? fail_context(status, "%s, %s", convolution->name, dnn_direction_name(which)) : STATUS_OK;
 }
 
@@ -248,7 +259,7 @@ static enum status trial_run(void *argument)
 {
     struct trial *trial = argument;
     struct dnn_convolution *convolution = trial->convolution;
-    return dnn_plan_run(convolution->dnn, trial->plan, &convolution->pack[trial->direction], &trial->addresses);
+    return dnn_plan_run(convolution->dnn->handle, trial->plan, &convolution->pack[trial->direction], &trial->addresses);
 }
 
 /* Keep the chosen `plan` and release the other candidates. */

@@ -373,10 +373,11 @@ static bool same_addresses(const struct addresses *a, const struct addresses *b)
     return a->x == b->x && a->w == b->w && a->y == b->y && a->workspace == b->workspace;
 }
 
-enum status dnn_plan_run(struct dnn *dnn, const struct plan *plan, struct pack *pack, const struct addresses *addresses)
+enum status dnn_plan_run(cudnnHandle_t handle, const struct plan *plan, struct pack *pack,
+                         const struct addresses *addresses)
 {
     if (pack->variant == NULL || !same_addresses(&pack->addresses, addresses))
         TRY(make_pack(pack, addresses));
-    DNN_TRY(cudnnBackendExecute(dnn->handle, plan->execution, pack->variant));
+    DNN_TRY(cudnnBackendExecute(handle, plan->execution, pack->variant));
     return STATUS_OK;
 }

@@ -11,6 +11,8 @@
 struct dnn {
     cudnnHandle_t handle; /* NULL if opened for planning only, without a GPU */
     cudaStream_t stream;
+    cudnnHandle_t
+        filter_handle; /* of dnn_request.filter_stream, or NULL; two streams must not share a handle's buffers */
     cudnnBackendDescriptor_t device; /* GPU properties from dnn_request.description; NULL: use the current GPU */
     char version[24];                /* "9.19.0" */
     void (*note)(void *context, const char *line);
@@ -79,7 +81,7 @@ struct dnn_convolution {
 /* Build up to `wanted` plans within the request's limits, best first. STATUS_REFUSED: no engine fits. */
 enum status dnn_plan_candidates(struct dnn *dnn, struct shape *shape, enum dnn_direction direction,
                                 size_t wanted) MUST_CHECK;
-enum status dnn_plan_run(struct dnn *dnn, const struct plan *plan, struct pack *pack,
+enum status dnn_plan_run(cudnnHandle_t handle, const struct plan *plan, struct pack *pack,
                          const struct addresses *addresses) MUST_CHECK;
 void dnn_plan_release(struct plan *plan);
 void dnn_operations_release(struct shape *shape);

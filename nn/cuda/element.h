@@ -117,29 +117,12 @@ ELEMENT float element_norm_gradient(float g, float x, float mean, float a, float
     return fmaf(a, g, -fmaf(b, x - mean, c));
 }
 
-/* Count, mean and sum of squared deviations of a set of values (Welford; Chan, Golub, LeVeque). */
-struct element_moments {
-    float count, mean, squares;
-};
-
-/* Add the n-th value to a running mean and sum of squares; share = 1 / n. */
+/* Add the n-th value to a running mean and sum of squared deviations (Welford); share = 1 / n. */
 ELEMENT void element_welford(float value, float share, float *mean, float *squares)
 {
     const float before = value - *mean;
     *mean = fmaf(before, share, *mean);
     *squares = fmaf(before, value - *mean, *squares);
-}
-
-ELEMENT struct element_moments element_merge(struct element_moments a, struct element_moments b)
-{
-    struct element_moments both = a;
-    if (b.count > 0) {
-        const float apart = b.mean - a.mean, share = b.count / (a.count + b.count);
-        both.count = a.count + b.count;
-        both.mean = fmaf(apart, share, a.mean);
-        both.squares = a.squares + b.squares + apart * apart * a.count * share;
-    }
-    return both;
 }
 
 /* ---- images ---- */

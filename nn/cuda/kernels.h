@@ -7,11 +7,10 @@
  * Pointers are device addresses unless noted. A "working copy" holds weights converted for cuDNN or cuBLAS.
  * Activations and working copies use the "storage type": f32, bf16 or f16. Arithmetic is f32, but the sums of the loss and
  * of LARS finish in f64. Activations, working copies, masks and whole parameter, gradient or momentum arrays must be 16-byte aligned.
- * Buffers of collectives and single tensors need only element alignment. Shapes are arbitrary.
+ * Buffers of collectives and single tensors need only element alignment.
  *
- * Activations are NHWC: images * height * width rows of `channels` elements. A ReLU mask has one bit per element,
- * rounded up to whole bytes. Bit e % 8 of byte e / 8 is set if element e is positive. ReLU treats NaN as positive, so
- * that a NaN propagates to the loss.
+ * Activations are NHWC: images * height * width rows of `channels` elements. ReLU treats NaN as positive, so that a
+ * NaN propagates to the loss.
  *
  * Batch norm is ours because cuDNN 9 deprecates its fused batch-norm functions. Those would also need further kernels
  * for a shortcut's gradient and for the loss scale, and their persistent mode may overflow. Our kernels work in place,
@@ -73,66 +72,79 @@ int cuda_images_resize(cuda_stream stream, enum dtype storage, const struct cuda
 
 /* ---- batch norm ---- */
 
+/* Shape of an activation tensor. */
+struct cuda_shape {
+    int images, height, width, channels;
+};
+
+/* The input of one batch norm, with its vectors of one value per channel. */
+struct cuda_norm_input {
+    const void *x;
+    const float *gamma, *beta;
+    float *mean, *inverse; /* batch mean and 1 / sqrt(variance + epsilon); forward saves them for backward */
+    /* Only forward uses the running statistics. Training updates them with the unbiased variance, unless a channel has
+     * only one value. */
+    float *running_mean, *running_variance;
+    /* Only backward uses these, and overwrites them. Without pooling, `dx` may alias `dy` or `more`. */
+    void *dx;
+    float *dgamma, *dbeta;
+};
+
+/* A batch norm and the layers that are fused with it. With norm(i) = (x - mean) * inverse * gamma + beta of input i,
+ * the output y is one of these. The ReLU is optional, except with pooling.
+ *     relu(norm(0))
+ *     relu(norm(0) + addend)     the end of a residual block
+ *     relu(norm(0) + norm(1))    the same, if the shortcut has a batch norm too
+ *     max_pool(relu(norm(0)))    a 3x3 window, stride 2 and padding 1, which halves both sides, rounding up */
 struct cuda_norm {
     enum dtype storage;
-    size_t rows, channels;
-    const void *x;             /* (rows, channels) in the storage type */
-    const float *gamma, *beta; /* (channels) */
-    double epsilon;            /* added to the variance */
-    float *mean, *inverse;     /* batch mean and 1 / sqrt(variance + epsilon); forward saves them for backward */
-    bool relu;                 /* apply a ReLU to the output */
-    void *workspace;           /* cuda_norm_workspace() bytes, reusable after the call's kernels have run */
+    struct cuda_shape shape; /* of each input; the channels must be a multiple of 8, and the rows fewer than 2^31 */
+    int inputs;              /* 1 or 2 */
+    struct cuda_norm_input input[2];
+    float epsilon; /* added to the variance */
+    bool relu, pool;
+    /* cuda_norm_saved() bytes that training writes for backward. Needed with pooling, and for a ReLU after a sum.
+     * Otherwise it must be NULL, and backward recomputes the ReLU from x. */
+    void *saved;
+    void *workspace; /* cuda_norm_workspace() bytes, reusable after the call's kernels have run */
 };
 
-size_t cuda_norm_workspace(size_t rows, size_t channels); /* bytes, for forward and backward */
+size_t cuda_norm_workspace(const struct cuda_shape *shape); /* bytes, for forward and backward */
+
+/* The bytes of `saved` for an output of `count` elements. A ReLU saves one bit for each element. Pooling saves the x that
+ * gave the window's first maximum, and one byte for its position. NaN counts as the largest value. */
+static inline size_t cuda_norm_saved(enum dtype storage, size_t count, bool pool)
+{
+    return pool ? count * (dtype_size(storage) + 1) : count / 8;
+}
 
 struct cuda_norm_forward {
-    const void *addend; /* residual shortcut, shaped like x and added before the ReLU; may be NULL */
-    void *y;            /* output; may alias `x` or `addend` */
-    uint8_t *mask;      /* receives the ReLU mask; may be NULL */
-    /* Running statistics per channel, or NULL. They are updated with the unbiased variance, unless `rows` is 1. */
-    float *running_mean, *running_variance;
-    double momentum; /* weight of this batch in the running statistics */
+    const void *addend; /* may be NULL */
+    void *y;            /* without pooling, it may alias an input or `addend` */
+    float momentum;     /* weight of this batch in the running statistics */
 };
 
-/* Batch norm for training: y = relu((x - mean) * inverse * gamma + beta + addend). ReLU and addend are optional.
- * Statistics use Welford's and Chan's formulas, which stay accurate when the mean is much larger than the deviation. */
+/* Batch norm for training, in two launches. Statistics use Welford's and Chan's formulas, which stay accurate when the
+ * mean is much larger than the deviation. */
 int cuda_norm_forward(cuda_stream stream, const struct cuda_norm *norm,
                       const struct cuda_norm_forward *forward) MUST_CHECK;
 
-/* Normalise with the running statistics, for evaluation. Ignores `mean`, `inverse`, `workspace` and `momentum`. */
+/* Normalise with the running statistics, for evaluation. Ignores `mean`, `inverse`, `saved`, `workspace` and `momentum`. */
 int cuda_norm_infer(cuda_stream stream, const struct cuda_norm *norm,
                     const struct cuda_norm_forward *forward) MUST_CHECK;
 
 struct cuda_norm_backward {
-    const void *dy;   /* (rows, channels) in the storage type */
+    void *dy;         /* the gradient of y, which is overwritten; after a sum, it receives the gradient of the addend */
     const void *more; /* a second gradient of y, added to dy, or NULL */
-    /* The ReLU mask of the forward pass, or NULL to recompute the mask from x. Required if a residual was added. */
-    const uint8_t *mask;
-    void *dz;              /* receives the residual's gradient, unless NULL; may alias `dy` or `more` */
-    void *dx;              /* receives the gradient of x; may alias `dy` or `more`, but not `dz` */
-    float *dgamma, *dbeta; /* (channels), overwritten */
-    float scale;           /* factor for dgamma and dbeta: 1 / loss scale */
+    float scale;      /* factor for dgamma and dbeta: 1 / loss scale */
 };
 
-/* Compute dx, dz, dgamma and dbeta in three launches. */
+/* Compute dx, dgamma and dbeta of each input, in two launches. */
 int cuda_norm_backward(cuda_stream stream, const struct cuda_norm *norm,
                        const struct cuda_norm_backward *backward) MUST_CHECK;
 
 /* ---- pooling ---- */
 
-/* Shape of a pooling layer's input. Max pooling halves the height and the width, rounding up. */
-struct cuda_shape {
-    int images, height, width, channels;
-};
-
-/* Max pooling with a 3x3 window, stride 2 and padding 1. `which` receives the position of the first maximum in each
- * window (0 to 8, row by row). NaN counts as the largest value. */
-int cuda_max_pool_forward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *x,
-                          void *y, uint8_t *which) MUST_CHECK;
-/* Compute the input gradient dx. Where windows overlap, their gradients are added in a fixed order. */
-int cuda_max_pool_backward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *dy,
-                           const uint8_t *which, void *dx) MUST_CHECK;
 /* Global average pooling from (N, H, W, C) to (N, C). */
 int cuda_average_pool_forward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *x,
                               void *y) MUST_CHECK;
@@ -196,10 +208,10 @@ struct cuda_arena {
 int cuda_pack(cuda_stream stream, const struct cuda_arena *arena, const float *parameters, enum dtype storage,
               void *copy) MUST_CHECK;
 
-/* Remove the channel padding from a filter gradient, convert the values to f32 and multiply them by `scale`. `from` has
- * the shape (rows, padded), and `to` has the shape (rows, channels). */
-int cuda_unpack_gradient(cuda_stream stream, enum dtype type, const void *from, float *to, size_t rows, int channels,
-                         int padded, float scale) MUST_CHECK;
+/* The reverse, for gradients in the layout of `copy`: remove the padding, convert to f32 and multiply by `scale`. The
+ * gradients of tensors without a copy stay as they are. */
+int cuda_unpack(cuda_stream stream, const struct cuda_arena *arena, enum dtype storage, const void *copy, float scale,
+                float *gradients) MUST_CHECK;
 
 struct cuda_update {
     const float *gradients;

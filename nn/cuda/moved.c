@@ -1,4 +1,5 @@
 /* moved.c - counts the bytes of device memory that a training step moves; see struct moved in nn/backend.h. */
+#include "nn/cuda/kernels.h"
 #include "nn/cuda/plan.h"
 
 enum { FLOAT = sizeof(float) };
@@ -7,7 +8,7 @@ enum { FLOAT = sizeof(float) };
 struct traffic {
     uint64_t in, out;           /* activations or their gradients, in the storage type */
     uint64_t weights, gradient; /* the weights in the storage type, and their gradient in f32 */
-    uint64_t mask;              /* the ReLU mask, one bit per element; 0 if it is recomputed */
+    uint64_t saved;             /* what a batch norm saves for backward */
     uint64_t elements;          /* of the output */
     uint64_t channels;
 };
@@ -24,7 +25,8 @@ static struct traffic traffic_of(const struct cuda_plan *plan, const struct cuda
                             .out = out->count * size,
                             .weights = rows * in->channels * size,
                             .gradient = rows * (uint64_t)layer->in_channels * FLOAT,
-                            .mask = node->relu && node->second >= 0 ? (out->count + 7) / 8 : 0,
+                            .saved =
+                                node->kept != CUDA_NO_SPAN ? cuda_norm_saved(plan->storage, out->count, node->pool) : 0,
                             .elements = out->count,
                             .channels = out->channels};
 }
@@ -42,8 +44,10 @@ static void add_conv(const struct cuda_node *node, const struct traffic *t, uint
 static uint64_t norm_bytes(const struct cuda_node *node, const struct traffic *t)
 {
     const uint64_t addend = node->second >= 0 ? t->out : 0, more = node->more != CUDA_NO_SPAN ? t->out : 0;
-    const uint64_t forward = t->in + addend + t->out + t->mask + 8 * t->channels * FLOAT;
-    const uint64_t backward = t->out + more + t->in + t->mask + addend + t->in + 6 * t->channels * FLOAT;
+    const uint64_t norms = node->second_norm >= 0 ? 2 : 1;
+    const uint64_t forward = t->in + addend + t->out + t->saved + norms * 8 * t->channels * FLOAT;
+    const uint64_t gradients = t->out + more + addend + t->in; /* of the output, and of both summands */
+    const uint64_t backward = gradients + norms * t->in + t->saved + norms * 6 * t->channels * FLOAT;
     return forward + backward;
 }
 
@@ -71,9 +75,6 @@ static void add_node_bytes(const struct cuda_plan *plan, const struct cuda_node 
         break;
     case CUDA_NORM:
         bytes[MOVED_NORM] += norm_bytes(node, &t);
-        break;
-    case CUDA_MAX_POOL: /* one byte per output records the chosen position */
-        bytes[MOVED_POOL] += 2 * (t.in + t.out + t.elements);
         break;
     case CUDA_AVERAGE_POOL:
         bytes[MOVED_POOL] += 2 * (t.in + t.out);

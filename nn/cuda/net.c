@@ -9,10 +9,14 @@
 
 static const float epsilon = 1e-5F, momentum = 0.1F; /* batch norm constants, see nn/backend.h and nn/models/model.h */
 
+/* Filter gradients are converted to f32 whenever this many elements have gathered, while they are in the L2 cache. */
+enum { UNPACKED_TOGETHER = 4 << 20 };
+
 /* The run-time state of a convolution or batch-norm layer. */
 struct work {
     struct dnn_convolution *convolution;
-    float *mean, *inverse; /* batch norm: mean and 1 / standard deviation of each channel */
+    cudaEvent_t filtered; /* convolution: recorded on the filter stream after the filter gradient */
+    float *statistics;    /* for each batch norm of the node: the channels' means, then 1 / their standard deviations */
 };
 
 struct cuda_net {
@@ -25,9 +29,10 @@ struct cuda_net {
     struct cuda_weights *weights;
     struct cuda_linear *linear;
 
-    unsigned char *arena; /* one buffer for all activations and their gradients; `plan` has the offsets */
-    void *workspace;      /* scratch memory that all layers share */
-    float *statistics;    /* storage for `mean` and `inverse` of all batch norms */
+    unsigned char *arena;               /* one buffer for all activations and their gradients; `plan` has the offsets */
+    void *workspace, *filter_workspace; /* scratch memory that all layers share, for each stream */
+    cudaEvent_t fork;                   /* recorded on the compute stream before each filter gradient */
+    float *statistics;                  /* storage for the `statistics` of all nodes */
     int32_t *labels;
     float *row_loss;
     uint32_t *row_rank;
@@ -75,6 +80,13 @@ static struct cuda_shape shape_of(const struct cuda_net *net, const struct layer
                                .channels = layer->in_channels};
 }
 
+static int norms_of(const struct cuda_node *node)
+{
+    if (node->kind != CUDA_NORM)
+        return 0;
+    return node->second_norm >= 0 ? 2 : 1;
+}
+
 static struct cuda_linear_shape product_of(const struct cuda_net *net, const struct layer *layer)
 {
     return (struct cuda_linear_shape){
@@ -111,20 +123,31 @@ static struct dnn_convolution_request convolution_of(const struct cuda_net *net,
     };
 }
 
-/* Set workspace_bytes to the largest amount of scratch memory that any layer needs. */
-static void measure_workspace(struct cuda_net *net)
+/* Return the largest amount of scratch memory that any layer needs on the compute stream. */
+static size_t workspace_of(const struct cuda_net *net)
 {
-    net->workspace_bytes = 0;
+    size_t bytes = 0;
     for (int k = 0; k < net->plan->nodes; k++) {
         const struct cuda_node *node = &net->plan->node[k];
-        const struct cuda_value *out = output_of(net, node);
-        size_t bytes = 0;
-        if (node->kind == CUDA_CONV)
-            bytes = dnn_convolution_workspace(net->work[k].convolution);
-        else if (node->kind == CUDA_NORM)
-            bytes = cuda_norm_workspace(out->rows, out->channels);
-        net->workspace_bytes = larger(net->workspace_bytes, bytes);
+        const struct cuda_shape shape = shape_of(net, layer_of(net, node));
+        if (node->kind == CUDA_CONV) {
+            bytes = larger(bytes, dnn_direction_workspace(net->work[k].convolution, DNN_FORWARD));
+            bytes = larger(bytes, dnn_direction_workspace(net->work[k].convolution, DNN_BACKWARD_DATA));
+        } else if (node->kind == CUDA_NORM) {
+            bytes = larger(bytes, cuda_norm_workspace(&shape));
+        }
     }
+    return bytes;
+}
+
+static size_t filter_workspace_of(const struct cuda_net *net)
+{
+    size_t bytes = 0;
+    for (int k = 0; k < net->plan->nodes; k++) {
+        if (net->plan->node[k].kind == CUDA_CONV)
+            bytes = larger(bytes, dnn_direction_workspace(net->work[k].convolution, DNN_BACKWARD_FILTER));
+    }
+    return bytes;
 }
 
 /* A deterministic run must get the same engines at each start, so its limit ignores what other processes use. */
@@ -145,13 +168,14 @@ static enum status make_work(struct cuda_net *net, size_t *channels)
     for (int k = 0; k < net->plan->nodes; k++) {
         const struct cuda_node *node = &net->plan->node[k];
         const struct dnn_convolution_request convolution = convolution_of(net, node);
-        if (node->kind == CUDA_CONV)
+        if (node->kind == CUDA_CONV) {
             TRY(dnn_convolution_create(net->request.dnn, &convolution, &net->work[k].convolution));
-        else if (node->kind == CUDA_NORM)
-            *channels += output_of(net, node)->channels;
+            TRY(cuda_region_event(net->region, cudaEventDisableTiming, &net->work[k].filtered));
+        }
+        *channels += (size_t)norms_of(node) * output_of(net, node)->channels;
     }
-    measure_workspace(net);
-    return STATUS_OK;
+    net->workspace_bytes = larger(workspace_of(net), filter_workspace_of(net));
+    return cuda_region_event(net->region, cudaEventDisableTiming, &net->fork);
 }
 
 static void assign_statistics(struct cuda_net *net)
@@ -159,11 +183,8 @@ static void assign_statistics(struct cuda_net *net)
     float *next = net->statistics;
     for (int k = 0; k < net->plan->nodes; k++) {
         const struct cuda_node *node = &net->plan->node[k];
-        if (node->kind != CUDA_NORM)
-            continue;
-        net->work[k].mean = next;
-        net->work[k].inverse = next + output_of(net, node)->channels;
-        next += 2 * output_of(net, node)->channels;
+        net->work[k].statistics = next;
+        next += 2 * (size_t)norms_of(node) * output_of(net, node)->channels;
     }
 }
 
@@ -230,15 +251,13 @@ static size_t largest_filter(const struct cuda_net *net)
     return bytes;
 }
 
-/* Shrink the workspace to the size that the chosen cuDNN engines need. */
+/* Replace the workspace of the candidates by those that the chosen cuDNN engines need. */
 static enum status fit_workspace(struct cuda_net *net)
 {
-    const size_t before = net->workspace_bytes;
-    measure_workspace(net);
-    if (net->workspace_bytes == before)
-        return STATUS_OK;
     cuda_region_free(net->region, &net->workspace);
-    return DEVICE_ALLOC(net->region, net->workspace, net->workspace_bytes);
+    net->workspace_bytes = workspace_of(net);
+    TRY(DEVICE_ALLOC(net->region, net->workspace, net->workspace_bytes));
+    return DEVICE_ALLOC(net->region, net->filter_workspace, filter_workspace_of(net));
 }
 
 /* Choose a cuDNN engine for each convolution. The engines are run here to detect faulty ones before training. */
@@ -324,34 +343,51 @@ int cuda_net_layer(const struct cuda_net *net, int k)
 
 /* ---- forward ---- */
 
-static struct cuda_norm norm_of(const struct cuda_net *net, int k, const float *parameters)
+/* Describe batch norm i of node k, with the arrays that `pass` has. */
+static struct cuda_norm_input norm_input_of(const struct cuda_net *net, int k, int i, const struct cuda_pass *pass)
 {
     const struct cuda_node *node = &net->plan->node[k];
-    const struct cuda_value *out = output_of(net, node);
-    const float *gamma = parameters + parameter_offset(net, layer_of(net, node));
-    return (struct cuda_norm){.storage = net->request.storage,
-                              .rows = out->rows,
-                              .channels = out->channels,
-                              .x = data_of(net, node->input),
-                              .gamma = gamma,
-                              .beta = gamma + out->channels,
-                              .epsilon = epsilon,
-                              .mean = net->work[k].mean,
-                              .inverse = net->work[k].inverse,
-                              .relu = node->relu,
-                              .workspace = net->workspace};
+    const struct layer *layer = &net->model->layer[i == 0 ? node->layer : node->second_norm];
+    const size_t channels = (size_t)layer->out_channels, offset = parameter_offset(net, layer);
+    float *statistics = net->work[k].statistics + 2 * (size_t)i * channels;
+    struct cuda_norm_input input = {.x = data_of(net, i == 0 ? node->input : node->second),
+                                    .gamma = pass->parameters + offset,
+                                    .beta = pass->parameters + offset + channels,
+                                    .mean = statistics,
+                                    .inverse = statistics + channels,
+                                    .running_mean = pass->state + layer->state_offset,
+                                    .running_variance = pass->state + layer->state_offset + channels,
+                                    .dx = address(net, i == 0 ? node->input_gradient : node->gradient)};
+    if (pass->gradients != NULL) {
+        input.dgamma = pass->gradients + offset;
+        input.dbeta = pass->gradients + offset + channels;
+    }
+    return input;
+}
+
+static struct cuda_norm norm_of(const struct cuda_net *net, int k, const struct cuda_pass *pass)
+{
+    const struct cuda_node *node = &net->plan->node[k];
+    struct cuda_norm norm = {.storage = net->request.storage,
+                             .shape = shape_of(net, layer_of(net, node)),
+                             .inputs = norms_of(node),
+                             .epsilon = epsilon,
+                             .relu = node->relu,
+                             .pool = node->pool,
+                             .saved = address(net, node->kept),
+                             .workspace = net->workspace};
+    for (int i = 0; i < norm.inputs; i++)
+        norm.input[i] = norm_input_of(net, k, i, pass);
+    return norm;
 }
 
 static enum status forward_norm(struct cuda_net *net, int k, const struct cuda_pass *pass, bool training)
 {
     const struct cuda_node *node = &net->plan->node[k];
-    const struct cuda_norm norm = norm_of(net, k, pass->parameters);
-    float *state = pass->state + layer_of(net, node)->state_offset;
-    const struct cuda_norm_forward forward = {.addend = node->second < 0 ? NULL : data_of(net, node->second),
+    const struct cuda_norm norm = norm_of(net, k, pass);
+    const bool has_addend = node->second >= 0 && node->second_norm < 0;
+    const struct cuda_norm_forward forward = {.addend = has_addend ? data_of(net, node->second) : NULL,
                                               .y = data_of(net, node->output),
-                                              .mask = training ? address(net, node->kept) : NULL,
-                                              .running_mean = state,
-                                              .running_variance = state + norm.channels,
                                               .momentum = momentum};
     return cuda_launched(training ? cuda_norm_forward(net->stream, &norm, &forward)
                                   : cuda_norm_infer(net->stream, &norm, &forward),
@@ -386,9 +422,6 @@ static enum status forward_node(struct cuda_net *net, int k, const struct cuda_p
                                        net->workspace);
     case CUDA_NORM:
         return forward_norm(net, k, pass, training);
-    case CUDA_MAX_POOL:
-        return cuda_launched(cuda_max_pool_forward(net->stream, storage, &shape, x, y, address(net, node->kept)),
-                             "max pool");
     case CUDA_AVERAGE_POOL:
         return cuda_launched(cuda_average_pool_forward(net->stream, storage, &shape, x, y), "average pool");
     case CUDA_LINEAR:
@@ -397,13 +430,19 @@ static enum status forward_node(struct cuda_net *net, int k, const struct cuda_p
     return STATUS_OK;
 }
 
+static enum status wait_for_streams(const struct cuda_net *net)
+{
+    TRY(cuda_check(cudaStreamSynchronize(net->stream), "waiting for the layer"));
+    return cuda_check(cudaStreamSynchronize(net->request.filter_stream), "waiting for the layer");
+}
+
 /* Add the name of node k's layer to any error that lacks the name. In synchronous mode, first wait for the node. */
 static enum status after_node(struct cuda_net *net, int k, enum status status, const char *direction)
 {
     const struct cuda_node *node = &net->plan->node[k];
     const bool named = status < 0 && node->kind == CUDA_CONV;
     if (status >= 0 && net->request.synchronous)
-        status = cuda_check(cudaStreamSynchronize(net->stream), "waiting for the layer");
+        status = wait_for_streams(net);
     if (status < 0 && !named)
         return fail_context(status, "layer %s, %s", layer_of(net, node)->name, direction);
     return status;
@@ -467,34 +506,58 @@ enum status cuda_net_evaluate(struct cuda_net *net, const struct cuda_pass *pass
 
 /* ---- backward ---- */
 
-static enum status backward_convolution(struct cuda_net *net, int k, const struct cuda_pass *pass)
+/* The state of one call of cuda_net_backward(). */
+struct backward {
+    const struct cuda_pass *pass;
+    int first_convolution; /* the node at which the call ends its work on the filter stream, or -1 */
+    size_t packed_end; /* the filter gradients below this offset have yet to be converted; 0: none has been computed */
+};
+
+static enum status await(cudaStream_t stream, cudaEvent_t event)
+{
+    return cuda_check(cudaStreamWaitEvent(stream, event, 0), "making a stream wait for another");
+}
+
+/* Enqueue the filter gradient of node k on the filter stream, behind the event `fork`. */
+static enum status backward_filter(struct cuda_net *net, int k, struct backward *backward)
 {
     const struct cuda_node *node = &net->plan->node[k];
-    const int filter = layer_of(net, node)->first_tensor;
-    struct dnn_convolution *convolution = net->work[k].convolution;
-    const void *dy = address(net, node->gradient);
-    TRY(dnn_convolution_backward_filter(convolution, data_of(net, node->input), dy,
-                                        cuda_weights_gradient(net->weights, pass->gradients, filter), net->workspace));
-    TRY(cuda_weights_unpack(net->weights, pass->gradients, filter, 1 / net->request.loss_scale));
-    if (node->input_gradient == CUDA_NO_SPAN)
-        return STATUS_OK;
-    return dnn_convolution_backward_data(convolution, cuda_weights_read(net->weights, pass->parameters, filter), dy,
-                                         address(net, node->input_gradient), net->workspace);
+    const int t = layer_of(net, node)->first_tensor;
+    const struct tensor *filter = &net->model->tensor[t];
+    const cudaStream_t stream = net->request.filter_stream;
+    float *gradients = backward->pass->gradients;
+    TRY(await(stream, net->fork));
+    TRY(dnn_convolution_backward_filter(net->work[k].convolution, data_of(net, node->input),
+                                        address(net, node->gradient), cuda_weights_gradient(net->weights, gradients, t),
+                                        net->filter_workspace));
+    if (backward->packed_end == 0)
+        backward->packed_end = filter->offset + filter->count;
+    if (k == backward->first_convolution || backward->packed_end - filter->offset >= UNPACKED_TOGETHER) {
+        TRY(cuda_weights_unpack(net->weights, stream, gradients, filter->offset, backward->packed_end,
+                                1 / net->request.loss_scale));
+        backward->packed_end = 0;
+    }
+    return cuda_check(cudaEventRecord(net->work[k].filtered, stream), "recording the end of a filter gradient");
+}
+
+/* The gradient of the input is enqueued first, because the next layers wait for it. */
+static enum status backward_convolution(struct cuda_net *net, int k, struct backward *backward)
+{
+    const struct cuda_node *node = &net->plan->node[k];
+    const void *w = cuda_weights_read(net->weights, backward->pass->parameters, layer_of(net, node)->first_tensor);
+    TRY(cuda_check(cudaEventRecord(net->fork, net->stream), "recording the start of a filter gradient"));
+    if (node->input_gradient != CUDA_NO_SPAN)
+        TRY(dnn_convolution_backward_data(net->work[k].convolution, w, address(net, node->gradient),
+                                          address(net, node->input_gradient), net->workspace));
+    return backward_filter(net, k, backward);
 }
 
 static enum status backward_norm(struct cuda_net *net, int k, const struct cuda_pass *pass)
 {
     const struct cuda_node *node = &net->plan->node[k];
-    const struct cuda_norm norm = norm_of(net, k, pass->parameters);
-    float *dgamma = pass->gradients + parameter_offset(net, layer_of(net, node));
-    const struct cuda_norm_backward backward = {.dy = address(net, node->gradient),
-                                                .more = address(net, node->more),
-                                                .mask = address(net, node->kept),
-                                                .dz = node->second < 0 ? NULL : address(net, node->gradient),
-                                                .dx = address(net, node->input_gradient),
-                                                .dgamma = dgamma,
-                                                .dbeta = dgamma + norm.channels,
-                                                .scale = 1 / net->request.loss_scale};
+    const struct cuda_norm norm = norm_of(net, k, pass);
+    const struct cuda_norm_backward backward = {
+        .dy = address(net, node->gradient), .more = address(net, node->more), .scale = 1 / net->request.loss_scale};
     return cuda_launched(cuda_norm_backward(net->stream, &norm, &backward), "batch norm");
 }
 
@@ -531,7 +594,7 @@ static enum status join_gradients(struct cuda_net *net, const struct cuda_node *
         "adding two gradients");
 }
 
-static enum status backward_node(struct cuda_net *net, int k, const struct cuda_pass *pass)
+static enum status backward_node(struct cuda_net *net, int k, struct backward *backward)
 {
     const struct cuda_node *node = &net->plan->node[k];
     const struct cuda_shape shape = shape_of(net, layer_of(net, node));
@@ -541,44 +604,61 @@ static enum status backward_node(struct cuda_net *net, int k, const struct cuda_
     TRY(join_gradients(net, node));
     switch (node->kind) {
     case CUDA_CONV:
-        return backward_convolution(net, k, pass);
+        return backward_convolution(net, k, backward);
     case CUDA_NORM:
-        return backward_norm(net, k, pass);
-    case CUDA_MAX_POOL:
-        if (dx == NULL)
-            return STATUS_OK;
-        return cuda_launched(cuda_max_pool_backward(net->stream, storage, &shape, dy, address(net, node->kept), dx),
-                             "max pool");
+        return backward_norm(net, k, backward->pass);
     case CUDA_AVERAGE_POOL:
         if (dx == NULL)
             return STATUS_OK;
         return cuda_launched(cuda_average_pool_backward(net->stream, storage, &shape, dy, dx), "average pool");
     case CUDA_LINEAR:
-        return backward_linear(net, node, pass);
+        return backward_linear(net, node, backward->pass);
     }
     return STATUS_OK;
+}
+
+/* Return the offset at which the parameters of a layer end, or 0 if it has none. */
+static size_t parameter_end(const struct cuda_net *net, int k)
+{
+    if (k < 0 || net->model->layer[k].tensors == 0)
+        return 0;
+    const struct layer *layer = &net->model->layer[k];
+    const struct tensor *last = &net->model->tensor[layer->first_tensor + layer->tensors - 1];
+    return last->offset + last->count;
 }
 
 int cuda_net_needs(const struct cuda_net *net, size_t offset)
 {
     for (int k = 0; k < net->plan->nodes; k++) {
-        const struct layer *layer = layer_of(net, &net->plan->node[k]);
-        if (layer->tensors == 0)
-            continue;
-        const struct tensor *last = &net->model->tensor[layer->first_tensor + layer->tensors - 1];
-        if (last->offset + last->count > offset)
+        const struct cuda_node *node = &net->plan->node[k];
+        if (parameter_end(net, node->layer) > offset || parameter_end(net, node->second_norm) > offset)
             return k;
     }
     return net->plan->nodes;
 }
 
+static int first_convolution(const struct cuda_net *net, int begin, int end)
+{
+    for (int k = begin; k < end; k++) {
+        if (net->plan->node[k].kind == CUDA_CONV)
+            return k;
+    }
+    return -1;
+}
+
 enum status cuda_net_backward(struct cuda_net *net, const struct cuda_pass *pass, int begin, int end)
 {
     const int nodes = net->plan->nodes;
+    struct backward backward = {.pass = pass, .first_convolution = first_convolution(net, begin, end)};
     if (end == nodes)
         TRY(record(net, pass, 0));
     for (int k = end - 1; k >= begin; k--) {
-        TRY(after_node(net, k, backward_node(net, k, pass), "backward"));
+        const int overdue = k + CUDA_FILTER_LAG + 1; /* From here on, the plan reuses the operands of this node. */
+        if (overdue < end && net->plan->node[overdue].kind == CUDA_CONV)
+            TRY(await(net->stream, net->work[overdue].filtered));
+        TRY(after_node(net, k, backward_node(net, k, &backward), "backward"));
+        if (k == begin && backward.first_convolution >= 0)
+            TRY(await(net->stream, net->work[backward.first_convolution].filtered));
         TRY(record(net, pass, nodes - k));
     }
     return STATUS_OK;

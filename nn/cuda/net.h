@@ -1,7 +1,10 @@
 /* net.h - runs a model's forward pass, loss and backward pass on a GPU, for one batch size.
  *
- * All memory is allocated at creation. A pass only enqueues work on the compute stream. That work depends only on the
- * buffer addresses, so a pass can be captured as a CUDA graph.
+ * All memory is allocated at creation. A pass only enqueues work. That work depends only on the buffer addresses, so a
+ * pass can be captured as a CUDA graph.
+ *
+ * Nothing in the backward pass needs a filter gradient, so these run on a second stream, and fill the gaps between the
+ * other kernels. Each call ends by making the compute stream wait for them.
  */
 #ifndef CHORALE_NN_CUDA_NET_H
 #define CHORALE_NN_CUDA_NET_H
@@ -23,9 +26,10 @@ struct cuda_net_request {
     int batch;
     struct cuda_region *region; /* owns all memory of the net */
     struct dnn *dnn;
-    enum dtype storage; /* element type of activations */
-    bool tf32;          /* allow TF32 tensor cores if `storage` is f32 */
-    bool synchronous;   /* synchronise after each layer, so that an error names the layer that caused it */
+    cudaStream_t filter_stream; /* that of `dnn` */
+    enum dtype storage;         /* element type of activations */
+    bool tf32;                  /* allow TF32 tensor cores if `storage` is f32 */
+    bool synchronous;           /* synchronise after each layer, so that an error names the layer that caused it */
     float loss_scale;
     float label_smoothing;
     bool deterministic; /* use only deterministic cuDNN engines, and choose them without benchmarking */

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "nn/cuda/kernels.h"
 #include "nn/fusion.h"
 
 enum { READERS_MOST = 2, SPANS_OF_A_NODE = 4 }; /* A node needs at most 4 buffers: output, mask, two gradients. */
@@ -21,21 +22,46 @@ struct walk {
 
 /* ---- nodes ---- */
 
-static void add_node(struct cuda_plan *plan, enum cuda_node_kind kind, int layer, int last)
+static struct cuda_node *add_node(struct cuda_plan *plan, enum cuda_node_kind kind, int layer, int last)
 {
     const struct fused fused = fused_layers(plan->model, layer, last);
-    plan->node[plan->nodes++] = (struct cuda_node){
+    plan->node[plan->nodes] = (struct cuda_node){
         .kind = kind,
         .layer = layer,
         .input = fused.input,
         .second = fused.second,
         .output = fused.output,
+        .second_norm = -1,
         .relu = fused.relu,
         .kept = CUDA_NO_SPAN,
         .gradient = CUDA_NO_SPAN,
         .more = CUDA_NO_SPAN,
         .input_gradient = CUDA_NO_SPAN,
     };
+    return &plan->node[plan->nodes++];
+}
+
+static void add_residual_node(struct cuda_plan *plan, int k)
+{
+    const struct layer *addition = &plan->model->layer[k];
+    struct cuda_node *node = add_node(plan, CUDA_NORM, addition->input, k);
+    if (addition->second >= 0 && is_shortcut_norm(plan->model, addition->second)) {
+        node->second_norm = addition->second;
+        node->second = plan->model->layer[addition->second].input + 1;
+    }
+}
+
+static enum status add_pooling_node(struct cuda_plan *plan, int k)
+{
+    const struct model *model = plan->model;
+    const int relu = model->layer[k].input;
+    if (relu < 0 || pooled_by(model, relu) != k)
+        return fail(STATUS_REFUSED,
+                    "layer %s: the cuda backend supports a max pool only as the sole consumer of a ReLU",
+                    model->layer[k].name);
+    struct cuda_node *node = add_node(plan, CUDA_NORM, model->layer[relu].input, k);
+    node->relu = node->pool = true;
+    return STATUS_OK;
 }
 
 static enum status check_fused(const struct model *model, int k)
@@ -66,6 +92,8 @@ static enum status check_kernels(const struct layer *layer)
     const char *lacks = NULL;
     if (layer->kind == LAYER_CONV && layer->bias)
         lacks = "convolutions with bias";
+    if (layer->kind == LAYER_BATCH_NORM && layer->out_channels % 8 != 0)
+        lacks = "batch norms whose channels are not a multiple of 8";
     if (layer->kind == LAYER_MAX_POOL && layer->kernel != 3)
         lacks = "max pooling other than 3x3";
     if (layer->kind == LAYER_AVERAGE_POOL && layer->out_height != 1)
@@ -84,17 +112,20 @@ static enum status list_layer(struct cuda_plan *plan, int k)
         add_node(plan, CUDA_CONV, k, k);
         break;
     case LAYER_BATCH_NORM:
-        if (fused_with(model, k) < 0)
+        if (fused_with(model, k) < 0 && !is_shortcut_norm(model, k))
             add_node(plan, CUDA_NORM, k, k);
         break;
     case LAYER_RELU:
+        TRY(check_fused(model, k));
+        if (pooled_by(model, k) < 0)
+            add_node(plan, CUDA_NORM, model->layer[k].input, k);
+        break;
     case LAYER_ADD_RELU:
         TRY(check_fused(model, k));
-        add_node(plan, CUDA_NORM, model->layer[k].input, k);
+        add_residual_node(plan, k);
         break;
     case LAYER_MAX_POOL:
-        add_node(plan, CUDA_MAX_POOL, k, k);
-        break;
+        return add_pooling_node(plan, k);
     case LAYER_AVERAGE_POOL:
         add_node(plan, CUDA_AVERAGE_POOL, k, k);
         break;
@@ -122,7 +153,7 @@ static enum status set_value(struct cuda_value *value, const char *name, int bat
 {
     const size_t pixels = (size_t)height * (size_t)width;
     *value = (struct cuda_value){.channels = (size_t)channels, .span = CUDA_NO_SPAN};
-    if (!checked_multiply((size_t)batch, pixels, &value->rows) ||
+    if (!checked_multiply((size_t)batch, pixels, &value->rows) || value->rows > INT32_MAX ||
         !checked_multiply(value->rows, value->channels, &value->count) || value->count > SIZE_MAX / 64)
         return fail(STATUS_USAGE, "layer %s: a batch of %d images is too large", name, batch);
     return STATUS_OK;
@@ -162,6 +193,12 @@ static int backward_moment(const struct cuda_plan *plan, int k)
     return 2 * plan->nodes - k;
 }
 
+/* Return the last moment at which the backward pass of node k reads its operands. */
+static int last_backward_moment(const struct cuda_plan *plan, int k)
+{
+    return backward_moment(plan, k) + (plan->node[k].kind == CUDA_CONV ? CUDA_FILTER_LAG : 0);
+}
+
 /* Create the buffers that node k writes in the forward pass, and extend the lifetimes of its inputs. */
 static void walk_forward(struct walk *walk, int k)
 {
@@ -169,19 +206,17 @@ static void walk_forward(struct walk *walk, int k)
     struct cuda_node *node = &plan->node[k];
     struct cuda_value *out = &plan->value[node->output];
     const bool logits = node->kind == CUDA_LINEAR; /* Logits stay f32 for an accurate loss. */
-    const int backward = backward_moment(plan, k);
+    const int backward = last_backward_moment(plan, k);
     out->span = new_span(plan, out->count * dtype_size(logits ? DTYPE_F32 : walk->request->storage), k);
     if (logits)
         keep_until(plan, out->span, backward);
-    if (node->kind == CUDA_MAX_POOL)
-        node->kept = new_span(plan, out->count, k);
-    else if (node->kind == CUDA_NORM && node->relu && node->second >= 0)
-        node->kept = new_span(plan, (out->count + 7) / 8, k);
+    if (node->pool || (node->relu && node->second >= 0))
+        node->kept = new_span(plan, cuda_norm_saved(plan->storage, out->count, node->pool), k);
     keep_until(plan, node->kept, backward);
     const bool again = node->kind == CUDA_CONV || node->kind == CUDA_NORM || node->kind == CUDA_LINEAR;
     keep_until(plan, plan->value[node->input].span, again ? backward : k);
     if (node->second >= 0)
-        keep_until(plan, plan->value[node->second].span, k);
+        keep_until(plan, plan->value[node->second].span, node->second_norm >= 0 ? backward : k);
 }
 
 /* ---- gradients ---- */
@@ -202,10 +237,12 @@ static int gradient_span(struct walk *walk, int value, int moment)
 }
 
 /* Assign the gradient buffers of a batch norm. Normally dx overwrites dy. With a residual addition, the shortcut's
- * gradient overwrites dy, so dx needs another buffer. */
+ * gradient overwrites dy, so dx needs another buffer. With pooling, dx is larger than dy. */
 static enum status walk_norm(struct walk *walk, struct cuda_node *node, int moment)
 {
-    if (node->second < 0) {
+    if (node->pool) {
+        node->input_gradient = gradient_span(walk, node->input, moment);
+    } else if (node->second < 0) {
         node->input_gradient = node->gradient;
     } else {
         node->input_gradient = node->more != CUDA_NO_SPAN ? node->more : gradient_span(walk, node->input, moment);
@@ -224,7 +261,7 @@ static enum status walk_backward(struct walk *walk, int k)
         return fail(STATUS_REFUSED, "layer %s: its output is unused", plan->model->layer[node->output - 1].name);
     node->gradient = pending->span[0];
     node->more = pending->spans > 1 ? pending->span[1] : CUDA_NO_SPAN;
-    keep_until(plan, node->gradient, moment);
+    keep_until(plan, node->gradient, last_backward_moment(plan, k));
     keep_until(plan, node->more, moment);
     if (node->kind == CUDA_NORM)
         return walk_norm(walk, node, moment);

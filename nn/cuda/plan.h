@@ -4,8 +4,8 @@
  * Lifetimes use a logical clock whose ticks are called moments. With n nodes, node k runs forward at moment k and
  * backward at moment 2 * n - k. The loss runs at moment n. A span is a buffer in the arena with its lifetime.
  *
- * The inputs of convolutions, linear layers and batch norms are kept for backward. A max pool keeps one byte per
- * output. A ReLU after a residual addition keeps one bit per element; other ReLU masks are recomputed.
+ * The inputs of convolutions, linear layers and batch norms are kept for backward. A batch norm with a max pool or
+ * with a residual addition also keeps cuda_norm_saved() bytes.
  */
 #ifndef CHORALE_NN_CUDA_PLAN_H
 #define CHORALE_NN_CUDA_PLAN_H
@@ -17,9 +17,12 @@
 #include "nn/backend.h"
 #include "nn/models/model.h"
 
-enum cuda_node_kind { CUDA_CONV, CUDA_NORM, CUDA_MAX_POOL, CUDA_AVERAGE_POOL, CUDA_LINEAR };
+enum cuda_node_kind { CUDA_CONV, CUDA_NORM, CUDA_AVERAGE_POOL, CUDA_LINEAR };
 
 enum { CUDA_SPAN_ALIGNMENT = 256, CUDA_NO_SPAN = -1 };
+
+/* The filter gradient of node k may run beside the backward pass of this many further nodes. Its operands live as long. */
+enum { CUDA_FILTER_LAG = 6 };
 
 struct cuda_span {
     size_t bytes, offset; /* multiples of CUDA_SPAN_ALIGNMENT */
@@ -32,13 +35,14 @@ struct cuda_value {
     int span; /* buffer index; CUDA_NO_SPAN for intermediate results of fused layers, which are not stored */
 };
 
-/* A layer, or a batch norm fused with the following residual addition and ReLU. */
+/* A layer, or a batch norm with the layers that struct cuda_norm can fuse. */
 struct cuda_node {
     enum cuda_node_kind kind;
     int layer;                 /* index of the model layer that gives the node its name and parameters */
     int input, second, output; /* indices into cuda_plan.value; `second` is the residual shortcut, or -1 */
-    bool relu;
-    int kept;           /* index of the buffer saved for backward: a ReLU mask or max pool indices */
+    int second_norm;           /* index of the batch-norm layer that the node applies to `second`, or -1 */
+    bool relu, pool;
+    int kept;           /* index of the buffer for cuda_norm.saved */
     int gradient, more; /* indices of the buffers whose sum is the output's gradient; `more` may be CUDA_NO_SPAN */
     /* Index of the buffer for the gradient of `input`, or CUDA_NO_SPAN. The gradient of `second` has no buffer of its
      * own and overwrites the output's gradient. */

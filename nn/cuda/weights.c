@@ -16,7 +16,7 @@ struct cuda_weights {
     struct cuda_tensor *table; /* one entry per tensor, in host memory */
     struct cuda_arena arena;   /* the table's copy on the device */
     unsigned char *copy;
-    void *gradient; /* scratch buffer for one filter gradient in cuDNN's layout */
+    unsigned char *gradient; /* the filter gradients that cuDNN writes, in the layout of `copy` */
     size_t copy_elements, gradient_elements;
 };
 
@@ -50,8 +50,8 @@ static void set_entry(struct cuda_weights *weights, int t, int image_channels)
         entry->copy = weights->copy_elements;
         weights->copy_elements += (elements + COPY_UNIT - 1) / COPY_UNIT * COPY_UNIT;
     }
-    if (filter && !direct && weights->gradient_elements < elements)
-        weights->gradient_elements = elements;
+    if (filter && !direct)
+        weights->gradient_elements = weights->copy_elements;
 }
 
 enum status cuda_weights_create(struct cuda_region *region, const struct model *model, enum dtype storage,
@@ -106,18 +106,29 @@ const void *cuda_weights_read(const struct cuda_weights *weights, const float *p
 void *cuda_weights_gradient(const struct cuda_weights *weights, float *gradients, int t)
 {
     const struct cuda_tensor *entry = &weights->table[t];
-    return entry->copy == CUDA_NO_COPY ? gradients + entry->offset : weights->gradient;
+    if (entry->copy == CUDA_NO_COPY)
+        return gradients + entry->offset;
+    return weights->gradient + entry->copy * dtype_size(weights->storage);
 }
 
-enum status cuda_weights_unpack(struct cuda_weights *weights, float *gradients, int t, float scale)
+static bool has_copies(const struct cuda_weights *weights, const struct cuda_arena *part)
 {
-    const struct cuda_tensor *entry = &weights->table[t];
-    if (entry->copy == CUDA_NO_COPY)
+    const struct cuda_tensor *entry = weights->table + (part->tensor - weights->arena.tensor);
+    for (int t = 0; t < part->tensors; t++) {
+        if (entry[t].copy != CUDA_NO_COPY)
+            return true;
+    }
+    return false;
+}
+
+enum status cuda_weights_unpack(const struct cuda_weights *weights, cudaStream_t stream, float *gradients, size_t from,
+                                size_t to, float scale)
+{
+    const struct cuda_arena part = cuda_weights_arena(weights, from, to - from);
+    if (!has_copies(weights, &part))
         return STATUS_OK;
-    return cuda_launched(cuda_unpack_gradient(weights->stream, weights->storage, weights->gradient,
-                                              gradients + entry->offset, entry->count / entry->channels,
-                                              (int)entry->channels, (int)entry->padded, scale),
-                         "converting a filter gradient");
+    return cuda_launched(cuda_unpack(stream, &part, weights->storage, weights->gradient, scale, gradients),
+                         "converting filter gradients");
 }
 
 /* Transpose each of `filters` consecutive matrices of shape (rows, columns). */

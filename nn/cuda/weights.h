@@ -26,11 +26,12 @@ struct cuda_arena cuda_weights_arena(const struct cuda_weights *weights, size_t 
 enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters, size_t from, size_t to) MUST_CHECK;
 /* Return the address from which cuDNN or cuBLAS reads tensor t: a converted copy, or else a part of `parameters`. */
 const void *cuda_weights_read(const struct cuda_weights *weights, const float *parameters, int t);
-/* Return the buffer into which cuDNN must write the gradient of tensor t. Tensors can share this buffer, so call
- * cuda_weights_unpack() before computing another gradient. */
+/* Return the buffer into which cuDNN must write the gradient of filter t. */
 void *cuda_weights_gradient(const struct cuda_weights *weights, float *gradients, int t);
-/* Multiply cuDNN's gradient of tensor t by `scale` and store the result in `gradients`. For f32, `scale` must be 1. */
-enum status cuda_weights_unpack(struct cuda_weights *weights, float *gradients, int t, float scale) MUST_CHECK;
+/* Multiply cuDNN's gradients of all filters in the range [from, to) by `scale`, and store them in `gradients`. The range
+ * must not include a linear layer. For f32, `scale` must be 1. */
+enum status cuda_weights_unpack(const struct cuda_weights *weights, cudaStream_t stream, float *gradients, size_t from,
+                                size_t to, float scale) MUST_CHECK;
 
 /* Copy parameters in host memory, converting filters between PyTorch's OIHW order and the native OHWI order. */
 void cuda_weights_reorder(const struct model *model, const float *from, float *to, bool to_native);

@@ -143,14 +143,6 @@ __device__ static inline void narrow(float from, bf16 *to)
 #endif
 }
 
-/* Round v to the precision of T. */
-template <typename T> __device__ static inline float rounded(float v)
-{
-    T stored;
-    narrow(v, &stored);
-    return widen(stored);
-}
-
 template <typename F16, typename Bf16, typename F> static int with_float(enum dtype type, F f)
 {
     switch (type) {
@@ -189,42 +181,92 @@ template <typename F> static int with_layout(enum dtype storage, size_t channels
 
 /* ---- packs: 8 elements at a 16-byte aligned address ---- */
 
-__device__ static inline void load_pack(const float *from, float *v)
-{
-    const float4 low = *reinterpret_cast<const float4 *>(from), high = *reinterpret_cast<const float4 *>(from + 4);
-    v[0] = low.x, v[1] = low.y, v[2] = low.z, v[3] = low.w;
-    v[4] = high.x, v[5] = high.y, v[6] = high.z, v[7] = high.w;
+/* A pack as it is stored. A kernel can load several of these before it converts the first. */
+template <typename T> struct packed {
+    uint4 words; /* A word holds two 16-bit elements, the first in its low bits. */
+};
+template <> struct packed<float> {
+    float4 low, high;
+};
+
+template <typename T> __device__ static inline struct packed<T> load_packed(const T *from) {
+    return {*reinterpret_cast<const uint4 *>(from)};
+} __device__ static inline struct packed<float> load_packed(const float *from) {
+    return {*reinterpret_cast<const float4 *>(from), *reinterpret_cast<const float4 *>(from + 4)};
 }
 
-__device__ static inline void store_pack(float *to, const float *v)
+template <typename T>
+__device__ static inline void store_packed(T *to, const struct packed<T> &pack)
 {
-    *reinterpret_cast<float4 *>(to) = make_float4(v[0], v[1], v[2], v[3]);
-    *reinterpret_cast<float4 *>(to + 4) = make_float4(v[4], v[5], v[6], v[7]);
+    *reinterpret_cast<uint4 *>(to) = pack.words;
+}
+__device__ static inline void store_packed(float *to, const struct packed<float> &pack)
+{
+    *reinterpret_cast<float4 *>(to) = pack.low;
+    *reinterpret_cast<float4 *>(to + 4) = pack.high;
 }
 
-/* A 32-bit word holds two 16-bit elements, the first in its low bits. */
-template <typename T> __device__ static inline void load_pack(const T *from, float *v)
+template <typename T> __device__ static inline void widen_pair(uint32_t word, float *v)
 {
-    const uint4 words = *reinterpret_cast<const uint4 *>(from);
-    const uint32_t word[4] = {words.x, words.y, words.z, words.w};
-#pragma unroll
-    for (int k = 0; k < 4; k++) {
-        T low, high;
-        low.bits = (uint16_t)word[k], high.bits = (uint16_t)(word[k] >> 16);
-        v[2 * k] = widen(low), v[2 * k + 1] = widen(high);
+    if constexpr (std::is_same_v<T, bf16>) {
+        v[0] = element_float(word << 16);
+        v[1] = element_float(word & 0xffff0000);
+    } else {
+        v[0] = widen(T{(uint16_t)word});
+        v[1] = widen(T{(uint16_t)(word >> 16)});
     }
+}
+
+/* From compute capability 8.0 on, one instruction rounds two values, and it is faster than that for one value. */
+template <typename T> __device__ static inline uint32_t narrow_pair(const float *v)
+{
+#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 800
+    uint32_t word;
+    if constexpr (std::is_same_v<T, bf16>) {
+        asm("cvt.rn.bf16x2.f32 %0, %1, %2;" : "=r"(word) : "f"(v[1]), "f"(v[0]));
+        return word;
+    } else if constexpr (std::is_same_v<T, f16>) {
+        asm("cvt.rn.f16x2.f32 %0, %1, %2;" : "=r"(word) : "f"(v[1]), "f"(v[0]));
+        return word;
+    } else
+#endif
+    {
+        T low, high;
+        narrow(v[0], &low);
+        narrow(v[1], &high);
+        return low.bits | (uint32_t)high.bits << 16;
+    }
+}
+
+template <typename T> __device__ static inline void widen_pack(const struct packed<T> &pack, float *v)
+{
+    if constexpr (std::is_same_v<T, float>) {
+        v[0] = pack.low.x, v[1] = pack.low.y, v[2] = pack.low.z, v[3] = pack.low.w;
+        v[4] = pack.high.x, v[5] = pack.high.y, v[6] = pack.high.z, v[7] = pack.high.w;
+    } else {
+        widen_pair<T>(pack.words.x, v);
+        widen_pair<T>(pack.words.y, v + 2);
+        widen_pair<T>(pack.words.z, v + 4);
+        widen_pair<T>(pack.words.w, v + 6);
+    }
+}
+
+template <typename T> __device__ static inline struct packed<T> narrow_pack(const float *v) {
+    if constexpr (std::is_same_v<T, float>)
+        return {make_float4(v[0], v[1], v[2], v[3]), make_float4(v[4], v[5], v[6], v[7])};
+    else
+        return {make_uint4(narrow_pair<T>(v), narrow_pair<T>(v + 2), narrow_pair<T>(v + 4), narrow_pair<T>(v + 6))};
+}
+
+template <typename T>
+__device__ static inline void load_pack(const T *from, float *v)
+{
+    widen_pack(load_packed(from), v);
 }
 
 template <typename T> __device__ static inline void store_pack(T *to, const float *v)
 {
-    uint32_t word[4];
-#pragma unroll
-    for (int k = 0; k < 4; k++) {
-        T low, high;
-        narrow(v[2 * k], &low), narrow(v[2 * k + 1], &high);
-        word[k] = low.bits | (uint32_t)high.bits << 16;
-    }
-    *reinterpret_cast<uint4 *>(to) = make_uint4(word[0], word[1], word[2], word[3]);
+    store_packed(to, narrow_pack<T>(v));
 }
 
 /* Load n elements, at most PACK, into v as floats. Set the rest of v to 0. */

@@ -1,15 +1,10 @@
-/* pool.cu - 3x3 max pooling with stride 2, and global average pooling. A thread handles W = 8 or 1 channels. */
+/* pool.cu - global average pooling. A thread handles W = 8 or 1 channels. */
 #include "nn/cuda/kernels/device.h"
 
 namespace
 {
 
-enum { WINDOW = 3, STRIDE = 2, PADDING = 1, POOL_THREADS = 128, GRID_SIDE = 65535 };
-
-struct cuda_shape pooled(const struct cuda_shape *in)
-{
-    return {in->images, (in->height - 1) / STRIDE + 1, (in->width - 1) / STRIDE + 1, in->channels};
-}
+enum { POOL_THREADS = 128, GRID_SIDE = 65535 };
 
 bool bad_shape(const struct cuda_shape *shape, const void *x, const void *y)
 {
@@ -46,93 +41,6 @@ __device__ size_t at(int n, int y, int x, int c, const struct cuda_shape &shape)
     const size_t pixel = ((size_t)n * (size_t)shape.height + (size_t)y) * (size_t)shape.width + (size_t)x;
     return pixel * (size_t)shape.channels + (size_t)c;
 }
-
-template <int W> __device__ void load_bytes(const uint8_t *from, uint8_t *v)
-{
-    if constexpr (W == PACK) {
-        const uint2 words = *reinterpret_cast<const uint2 *>(from);
-#pragma unroll
-        for (int k = 0; k < 4; k++)
-            v[k] = (uint8_t)(words.x >> 8 * k), v[k + 4] = (uint8_t)(words.y >> 8 * k);
-    } else {
-        v[0] = *from;
-    }
-}
-
-template <int W> __device__ void store_bytes(uint8_t *to, const int *v)
-{
-    if constexpr (W == PACK) {
-        uint32_t low = 0, high = 0;
-#pragma unroll
-        for (int k = 0; k < 4; k++)
-            low |= (uint32_t)v[k] << 8 * k, high |= (uint32_t)v[k + 4] << 8 * k;
-        *reinterpret_cast<uint2 *>(to) = make_uint2(low, high);
-    } else {
-        *to = (uint8_t)v[0];
-    }
-}
-
-/* ---- max ---- */
-
-template <typename T, int W> struct max_pixel {
-    struct cuda_shape in, out;
-    const T *x;
-    T *y;
-    uint8_t *which;
-
-    __device__ void operator()(int n, int oy, int ox, int c) const
-    {
-        float best[W] = {0};
-        int first[W] = {0};
-        bool any = false;
-        for (int tap = 0; tap < WINDOW * WINDOW; tap++) {
-            const int iy = oy * STRIDE - PADDING + tap / WINDOW, ix = ox * STRIDE - PADDING + tap % WINDOW;
-            if (iy < 0 || iy >= in.height || ix < 0 || ix >= in.width)
-                continue;
-            float v[W];
-            load_wide<W>(x + at(n, iy, ix, c, in), v);
-#pragma unroll
-            for (int k = 0; k < W; k++) {
-                /* Keep the first maximum, or the first NaN. */
-                if (!any || (!(v[k] <= best[k]) && !element_is_nan(best[k])))
-                    best[k] = v[k], first[k] = tap;
-            }
-            any = true;
-        }
-        const size_t to = at(n, oy, ox, c, out);
-        store_wide<W>(y + to, best);
-        store_bytes<W>(which + to, first);
-    }
-};
-
-/* An input pixel's gradient is the sum of dy over all windows in which that pixel was the maximum. */
-template <typename T, int W> struct max_gradient {
-    struct cuda_shape in, out;
-    const T *dy;
-    const uint8_t *which;
-    T *dx;
-
-    __device__ void operator()(int n, int iy, int ix, int c) const
-    {
-        float sum[W] = {0};
-        for (int oy = iy / STRIDE; oy <= (iy + PADDING) / STRIDE && oy < out.height; oy++) {
-            for (int ox = ix / STRIDE; ox <= (ix + PADDING) / STRIDE && ox < out.width; ox++) {
-                const int tap = (iy - oy * STRIDE + PADDING) * WINDOW + ix - ox * STRIDE + PADDING;
-                const size_t from = at(n, oy, ox, c, out);
-                float g[W];
-                uint8_t first[W];
-                load_wide<W>(dy + from, g);
-                load_bytes<W>(which + from, first);
-#pragma unroll
-                for (int k = 0; k < W; k++)
-                    sum[k] += first[k] == tap ? g[k] : 0;
-            }
-        }
-        store_wide<W>(dx + at(n, iy, ix, c, in), sum);
-    }
-};
-
-/* ---- average ---- */
 
 /* A block handles some channels of one image and splits the pixels over threadIdx.y. */
 template <typename T, int W>
@@ -194,34 +102,6 @@ template <typename T, int W> int launch_average(cuda_stream stream, const struct
 }
 
 } // namespace
-
-int cuda_max_pool_forward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *x,
-                          void *y, uint8_t *which)
-{
-    if (bad_shape(shape, x, y) || !aligned_16(which))
-        return CUDA_BAD_ARGUMENT;
-    return with_layout(storage, (size_t)shape->channels, [=](auto element, auto width) {
-        typedef decltype(element) T;
-        constexpr int W = decltype(width)::value;
-        return each_group<W>(
-            stream, pooled(shape),
-            max_pixel<T, W>{*shape, pooled(shape), static_cast<const T *>(x), static_cast<T *>(y), which});
-    });
-}
-
-int cuda_max_pool_backward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *dy,
-                           const uint8_t *which, void *dx)
-{
-    if (bad_shape(shape, dy, dx) || !aligned_16(which))
-        return CUDA_BAD_ARGUMENT;
-    return with_layout(storage, (size_t)shape->channels, [=](auto element, auto width) {
-        typedef decltype(element) T;
-        constexpr int W = decltype(width)::value;
-        return each_group<W>(
-            stream, *shape,
-            max_gradient<T, W>{*shape, pooled(shape), static_cast<const T *>(dy), which, static_cast<T *>(dx)});
-    });
-}
 
 int cuda_average_pool_forward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *x,
                               void *y)

@@ -33,15 +33,31 @@ __device__ size_t copy_offset(const struct cuda_tensor &tensor, size_t e)
     return tensor.copy + within / tensor.channels * tensor.padded + within % tensor.channels;
 }
 
+/* True if the copy of elements e to e + count - 1 is an aligned pack. */
+__device__ bool is_copy_a_pack(const struct cuda_tensor &tensor, size_t e, int count)
+{
+    return count == PACK && tensor.channels == tensor.padded && copy_offset(tensor, e) % PACK == 0;
+}
+
+template <typename T>
+__device__ void load_copy(const T *copy, const struct cuda_tensor &tensor, size_t e, int count, float *v)
+{
+    if (is_copy_a_pack(tensor, e, count)) {
+        load_pack(copy + copy_offset(tensor, e), v);
+        return;
+    }
+    for (int k = 0; k < count; k++)
+        v[k] = widen(copy[copy_offset(tensor, e + (size_t)k)]);
+}
+
 /* Write the values `v` of parameters e to e + count - 1 into `copy`, the weight buffer for cuDNN and cuBLAS. */
 template <typename T>
 __device__ void store_copy(T *copy, const struct cuda_tensor &tensor, size_t e, int count, const float *v)
 {
     if (tensor.copy == CUDA_NO_COPY)
         return;
-    const size_t to = copy_offset(tensor, e);
-    if (count == PACK && tensor.channels == tensor.padded && to % PACK == 0) {
-        store_pack(copy + to, v);
+    if (is_copy_a_pack(tensor, e, count)) {
+        store_pack(copy + copy_offset(tensor, e), v);
         return;
     }
     for (int k = 0; k < count; k++)
@@ -95,39 +111,23 @@ template <typename T> struct pack_copy {
     }
 };
 
-template <typename T> struct unpack {
-    const T *from;
-    float *to;
+template <typename T> struct unpack_copy {
+    const struct cuda_tensor *tensor;
+    const T *copy;
     float scale;
+    float *gradients;
 
-    __device__ void vector(size_t i) const
+    __device__ void some(int t, size_t e, int count) const
     {
+        if (tensor[t].copy == CUDA_NO_COPY)
+            return;
         float v[PACK];
-        load_pack(from + i, v);
-#pragma unroll
-        for (int k = 0; k < PACK; k++)
+        load_copy(copy, tensor[t], e, count, v);
+        for (int k = 0; k < count; k++)
             v[k] = scale * v[k];
-        store_pack(to + i, v);
-    }
-    __device__ void element(size_t i) const
-    {
-        to[i] = scale * widen(from[i]);
+        store(gradients + e, count, v);
     }
 };
-
-template <typename T> int unpack_same(cuda_stream stream, const T *from, float *to, size_t count, float scale)
-{
-    const struct array_ref arrays[] = {{from, sizeof *from}, {to, sizeof *to}};
-    return each_in_span<PACK>(stream, make_span<PACK>(count, arrays), unpack<T>{from, to, scale});
-}
-
-template <typename T>
-__global__ void __launch_bounds__(THREADS)
-    unpad_kernel(const T *from, float *to, size_t count, size_t channels, size_t padded, float scale)
-{
-    for (size_t i = thread_index(); i < count; i += thread_count())
-        to[i] = scale * widen(from[i / channels * padded + i % channels]);
-}
 
 /* ---- SGD and AdamW ---- */
 
@@ -274,21 +274,15 @@ int cuda_pack(cuda_stream stream, const struct cuda_arena *arena, const float *p
     });
 }
 
-int cuda_unpack_gradient(cuda_stream stream, enum dtype type, const void *from, float *to, size_t rows, int channels,
-                         int padded, float scale)
+int cuda_unpack(cuda_stream stream, const struct cuda_arena *arena, enum dtype storage, const void *copy, float scale,
+                float *gradients)
 {
-    if (channels < 1 || padded < channels)
+    if (!aligned_16(gradients) || !aligned_16(copy))
         return CUDA_BAD_ARGUMENT;
-    const size_t count = rows * (size_t)channels;
-    if (count == 0)
-        return 0;
-    return with_storage(type, [=](auto element) {
+    return with_storage(storage, [=](auto element) {
         typedef decltype(element) T;
-        const T *const packed = static_cast<const T *>(from);
-        if (channels == padded)
-            return unpack_same(stream, packed, to, count, scale);
-        return launch(unpad_kernel<T>, dim3(blocks_for(count, THREADS, PASS_BLOCKS)), dim3(THREADS), 0, stream, packed,
-                      to, count, (size_t)channels, (size_t)padded, scale);
+        return each_of_tensors(stream, arena,
+                               unpack_copy<T>{arena->tensor, static_cast<const T *>(copy), scale, gradients});
     });
 }
 

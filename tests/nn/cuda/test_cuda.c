@@ -320,9 +320,10 @@ Test(cuda, result_changes_when_a_wait_is_dropped)
     struct rig rig = rig_open(model, &request, true);
     const size_t velocity = model->parameters * sizeof(float);
     void *zeros = calloc(1, velocity);
-    fake_control()->configure("");
     const uint64_t bits = train(&rig);
-    cr_assert_eq(fake_control()->waits(), WAITS, "one wait per step");
+    fake_control()->configure("");
+    (void)train(&rig);
+    cr_assert_eq(fake_control()->waits(), WAITS, "one wait per step outside the graphs");
     for (int drop = 1; drop <= WAITS; drop++) {
         bool noticed = false;
         for (int seed = 1; seed < SEEDS && !noticed; seed++) {
@@ -335,6 +336,32 @@ Test(cuda, result_changes_when_a_wait_is_dropped)
         cr_expect(noticed, "dropping wait %d of %d had no effect", drop, WAITS);
     }
     free(zeros);
+    rig_close(&rig);
+    model_destroy(model);
+}
+
+/* ---- the work of a step ---- */
+
+/* The second step is not yet a graph, so the fake device sees each launch. A convolution counts as one kernel. */
+Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
+{
+    enum { BATCH = 2 };
+    struct model *model = NULL;
+    fake_control()->configure("idle");
+    OK(model_create("resnet50", 1000, 224, &model));
+    const struct backend_request request = request_of(BATCH, PRECISION_BF16);
+    struct rig rig = rig_open(model, &request, true);
+    const struct update update = {
+        .count = model->parameters, .gradient = rig.gradients, .parameters = rig.parameters, .momentum = rig.velocity};
+    uint64_t kernels = 0;
+    for (int k = 0; k < 2; k++) {
+        const uint64_t before = fake_control()->kernels();
+        (void)rig_step(&rig);
+        OK(rig.ops->update(rig.backend, &usual, &update));
+        kernels = fake_control()->kernels() - before;
+    }
+    cr_expect_gt(kernels, 3 * 53, "the convolutions must be counted");
+    cr_expect_leq(kernels, 380, "%lu kernels", (unsigned long)kernels);
     rig_close(&rig);
     model_destroy(model);
 }

@@ -65,6 +65,12 @@ static void check_lifetimes(const struct cuda_plan *plan)
             expect_alive(plan, plan->value[node->second].span, k, "the addend", k);
         if (again)
             expect_alive(plan, plan->value[node->input].span, backward, "the input", k);
+        if (node->second_norm >= 0)
+            expect_alive(plan, plan->value[node->second].span, backward, "the shortcut's input", k);
+        if (node->kind == CUDA_CONV) {
+            expect_alive(plan, plan->value[node->input].span, backward + CUDA_FILTER_LAG, "the filter's input", k);
+            expect_alive(plan, node->gradient, backward + CUDA_FILTER_LAG, "the filter's gradient", k);
+        }
         expect_alive(plan, node->kept, k, "the saved mask", k);
         expect_alive(plan, node->kept, backward, "the saved mask", k);
         cr_assert_neq(node->gradient, CUDA_NO_SPAN);
@@ -136,6 +142,11 @@ Test(cuda_plan, networks_that_can_not_run_are_refused_by_layer)
     expect_refusal(&build, "layer fc: the cuda backend supports a linear layer only after an average pool");
 
     build_begin(&build, "model", 10, 8, 3);
+    x = build_max_pool(&build, build_conv(&build, BUILD_IMAGES, "conv", 16, 3, 1), "max");
+    build_linear(&build, build_average_pool(&build, x, "pool"), "fc", 10);
+    expect_refusal(&build, "layer max: the cuda backend supports a max pool only as the sole consumer of a ReLU");
+
+    build_begin(&build, "model", 10, 8, 3);
     build_average_pool(&build, build_conv(&build, BUILD_IMAGES, "conv", 16, 3, 1), "pool");
     expect_refusal(&build, "model model: the cuda backend needs a linear layer at the end");
 
@@ -174,7 +185,7 @@ static void expect_moved(const struct moved *moved, const uint64_t *expected)
                      (unsigned long)moved->bytes[k], (unsigned long)expected[k]);
 }
 
-/* 2 images of 8x8 pixels; a: 3 (8 padded) -> 16 channels, b: 16 -> 16 with the addition of a's output. */
+/* 2 images of 8x8 pixels; a: 3 (8 padded) -> 16 channels with a max pool, b: 16 -> 16 with the addition of a's output. */
 static void moved_by(enum dtype storage, int image_channels, const uint64_t *expected)
 {
     struct build build;
@@ -184,9 +195,9 @@ static void moved_by(enum dtype storage, int image_channels, const uint64_t *exp
     build_begin(&build, "model", 10, 8, 3);
     int a = build_conv(&build, BUILD_IMAGES, "a", 16, 3, 1);
     a = build_relu(&build, build_batch_norm(&build, a, "an", false), "ar");
+    a = build_max_pool(&build, a, "pool");
     int b = build_conv(&build, a, "b", 16, 3, 1);
     b = build_add_relu(&build, build_batch_norm(&build, b, "bn", false), a, "br");
-    b = build_max_pool(&build, b, "pool");
     build_linear(&build, build_average_pool(&build, b, "average"), "fc", 10);
     OK(build_end(&build, &model));
     const struct cuda_plan_request request = {
@@ -202,25 +213,25 @@ Test(cuda_plan, counts_the_bytes_that_a_small_network_moves)
     /* Elements: images 128 pixels x 8, activations 128 x 16 = 2048, filters 16 x 9 x 8 = 1152 and 16 x 9 x 16 = 2304; after
      * the pool 2 x 4 x 4 x 16 = 512, then 32, then 20 logits. Parameters 432 + 32 + 2304 + 32 + 160 + 10 = 2970. */
     const uint64_t halves[MOVED_PARTS] = {
-        [MOVED_CONV_FORWARD] = 2 * (1024 + 1152 + 2048) + 2 * (2048 + 2304 + 2048),
-        [MOVED_CONV_DATA] = 2 * (2048 + 2304 + 2048),
-        [MOVED_CONV_WEIGHTS] = 2 * (1024 + 2048) + 4 * 432 + 2 * (2048 + 2048) + 4 * 2304,
+        [MOVED_CONV_FORWARD] = 2 * (1024 + 1152 + 2048) + 2 * (512 + 2304 + 512),
+        [MOVED_CONV_DATA] = 2 * (512 + 2304 + 512),
+        [MOVED_CONV_WEIGHTS] = 2 * (1024 + 2048) + 4 * 432 + 2 * (512 + 512) + 4 * 2304,
         [MOVED_LINEAR] = (64 + 320 + 40 + 80) + (64 + 40 + 80 + 640 + 40) + (40 + 320 + 64),
-        /* a: x, y; dy, the second dy, x, dx. b: x, addend, y, bits; dy, x, bits, dz, dx. Each 14 vectors of 16 floats. */
-        [MOVED_NORM] = 6 * 4096 + 14 * 64 + (3 * 4096 + 256) + (4 * 4096 + 256) + 14 * 64,
-        [MOVED_POOL] = 2 * (4096 + 1024 + 512) + 2 * (1024 + 64),
+        /* a: x, y, maxima; dy, the second dy, maxima, x, dx. b: x, addend, y, bits; dy, x, bits, dz, dx. Each 14 vectors of 16 floats. */
+        [MOVED_NORM] = 3 * 4096 + 3 * 1024 + 2 * 1536 + 14 * 64 + (3 * 1024 + 64) + (4 * 1024 + 64) + 14 * 64,
+        [MOVED_POOL] = 2 * (1024 + 64),
         [MOVED_LOSS] = 80 + 8 + 80 + 40,
         [MOVED_UPDATE] = 20 * 2970 + 2 * (1152 + 2304 + 160),
     };
     moved_by(DTYPE_BF16, 8, halves);
     moved_by(DTYPE_F16, 8, halves);
     const uint64_t floats[MOVED_PARTS] = {
-        [MOVED_CONV_FORWARD] = 4 * (512 + 576 + 2048) + 4 * (2048 + 2304 + 2048),
-        [MOVED_CONV_DATA] = 4 * (2048 + 2304 + 2048),
-        [MOVED_CONV_WEIGHTS] = 4 * (512 + 2048 + 432) + 4 * (2048 + 2048 + 2304),
+        [MOVED_CONV_FORWARD] = 4 * (512 + 576 + 2048) + 4 * (512 + 2304 + 512),
+        [MOVED_CONV_DATA] = 4 * (512 + 2304 + 512),
+        [MOVED_CONV_WEIGHTS] = 4 * (512 + 2048 + 432) + 4 * (512 + 512 + 2304),
         [MOVED_LINEAR] = (128 + 640 + 40 + 80) + (128 + 80 + 80 + 640 + 40) + (80 + 640 + 128),
-        [MOVED_NORM] = 6 * 8192 + 14 * 64 + (3 * 8192 + 256) + (4 * 8192 + 256) + 14 * 64,
-        [MOVED_POOL] = 2 * (8192 + 2048 + 512) + 2 * (2048 + 128),
+        [MOVED_NORM] = 3 * 8192 + 3 * 2048 + 2 * 2560 + 14 * 64 + (3 * 2048 + 64) + (4 * 2048 + 64) + 14 * 64,
+        [MOVED_POOL] = 2 * (2048 + 128),
         [MOVED_LOSS] = 80 + 8 + 80 + 80,
         [MOVED_UPDATE] = 20 * 2970,
     };

@@ -419,33 +419,38 @@ Test(kernels_update, lars_matches_the_reference)
 
 /* ---- gradients of filters ---- */
 
-static void check_unpack(enum dtype type, size_t rows, size_t channels, size_t padded, size_t skip)
-{
-    float *from = calloc(rows * padded, sizeof *from), *to = device((rows * channels + skip) * sizeof(float));
-    for (size_t i = 0; i < rows * padded; i++)
-        from[i] = storage_round(type, number(1, i));
-    to += skip;
-    for (size_t i = 0; i < rows * channels; i++)
-        to[i] = NAN;
-    DONE(cuda_unpack_gradient(NULL, type, device_storage(type, from, rows * padded), to, rows, (int)channels,
-                              (int)padded, 0.125F));
-    for (size_t i = 0; i < rows * channels; i++) {
-        const float want = 0.125F * from[i / channels * padded + i % channels];
-        cr_assert_eq(to[i], want, "element %zu", i);
-    }
-    free(from);
-    devices_release();
-}
-
+/* The tensors are padded, aligned, without a copy, and unaligned in either array. */
 Test(kernels_update, unpacks_filter_gradients)
 {
+    enum { COUNT = 1400, COPY = 2700 };
+    static const struct cuda_tensor tensors[] = {
+        {.offset = 0, .count = 735, .copy = 0, .channels = 3, .padded = 8},
+        {.offset = 736, .count = 576, .copy = 1960, .channels = 64, .padded = 64},
+        {.offset = 1312, .count = 13, .copy = CUDA_NO_COPY, .channels = 1, .padded = 1},
+        {.offset = 1325, .count = 63, .copy = 2560, .channels = 7, .padded = 7},
+        {.offset = 1399, .count = 1, .copy = 2699, .channels = 1, .padded = 1}};
+    static float packed[COPY], want[COUNT];
     EACH_ORDER(order)
     EACH_STORAGE(type)
     {
-        check_unpack(*type, 49 * 5, 3, 8, 0);
-        check_unpack(*type, 9, 64, 64, 0);
-        check_unpack(*type, 9, 7, 7, 5);
-        check_unpack(*type, 1, 1, 1, 1);
+        for (size_t i = 0; i < COPY; i++)
+            packed[i] = storage_round(*type, number(1, i));
+        for (size_t i = 0; i < COUNT; i++)
+            want[i] = (float)i;
+        float *gradients = device_f32(want, COUNT);
+        for (const struct cuda_tensor *tensor = tensors; tensor < tensors + COUNT_OF(tensors); tensor++) {
+            for (size_t i = 0; tensor->copy != CUDA_NO_COPY && i < tensor->count; i++)
+                want[tensor->offset + i] =
+                    0.125F * packed[tensor->copy + i / tensor->channels * tensor->padded + i % tensor->channels];
+        }
+        const struct cuda_arena arena = {.tensor = memcpy(device(sizeof tensors), tensors, sizeof tensors),
+                                         .tensors = COUNT_OF(tensors),
+                                         .end = COUNT};
+        const void *copy = device_storage(*type, packed, COPY);
+        DONE(cuda_unpack(NULL, &arena, *type, copy, 0.125F, gradients));
+        for (size_t i = 0; i < COUNT; i++)
+            cr_assert_eq(gradients[i], want[i], "element %zu", i);
+        REFUSED(cuda_unpack(NULL, &arena, *type, copy, 1, gradients + 1));
+        devices_release();
     }
-    REFUSED(cuda_unpack_gradient(NULL, DTYPE_F32, NULL, NULL, 1, 4, 3, 1));
 }

@@ -37,6 +37,7 @@ static cudaError_t set_error(cudaError_t code)
 static struct fake_settings settings;
 static uint64_t state, waits, graphs, stalls, executions, imports, launches;
 static uint64_t synchronisations;
+static _Atomic uint64_t kernels;
 static uint64_t pieces; /* of stream work, for the setting `idle` */
 enum call { CALL_WORK, CALL_GRAPH, CALL_RECORD, CALL_WAIT, CALL_QUERY, CALLS };
 static _Atomic uint64_t calls[CALLS];    /* see `report-calls` */
@@ -285,8 +286,10 @@ enum task_kind { CALL, RECORD, WAIT };
 /* One recording of an event. Waiters keep it even if the event is recorded again or destroyed. */
 struct recording {
     bool happened;
-    uint64_t time_ns; /* completion time */
-    int users;        /* reference count */
+    uint64_t time_ns;           /* completion time */
+    int users;                  /* reference count */
+    struct graph *capture;      /* the graph into which this recording was captured, or NULL */
+    struct recording *launched; /* of a captured recording: its counterpart in the graph's latest launch */
 };
 
 struct event {
@@ -305,6 +308,7 @@ struct task {
     enum task_kind kind;
     struct shared *shared;
     struct recording *recording;
+    bool aside; /* in a graph: the task was captured from the second stream */
     struct task *next;
 };
 
@@ -312,8 +316,11 @@ struct tasks {
     struct task *first, **end;
 };
 
+/* A capture can spread to a second stream, which joins it by waiting for one of its events. */
 struct graph {
-    struct tasks tasks;
+    struct tasks tasks; /* of both streams, in the order of their capture */
+    struct stream *origin, *second;
+    bool has_work;
 };
 
 struct stream {
@@ -323,6 +330,7 @@ struct stream {
     enum cudaStreamCaptureMode mode;
     bool invalid; /* an illegal call invalidated the capture */
     int gpu, priority;
+    struct stream *aside; /* a hidden stream for the second branch of graphs that are launched here, or NULL */
     struct stream *next;
 };
 
@@ -489,19 +497,41 @@ static void do_some(void)
     close_gates();
 }
 
+/* Make `stream` the second stream of a capture. Return false if that capture has ended or has one already. */
+static bool join_capture(struct stream *stream, struct graph *graph)
+{
+    const struct stream *origin = streams;
+    while (origin != NULL && origin->capture != graph)
+        origin = origin->next;
+    if (origin == NULL || graph->second != NULL)
+        return false;
+    graph->second = stream;
+    stream->capture = graph;
+    stream->capturer = origin->capturer;
+    stream->mode = origin->mode;
+    return true;
+}
+
 /* As in CUDA, an operation that can't be captured invalidates the capture. */
 static cudaError_t enqueue_task(struct stream *stream, struct task like)
 {
     if (!known(stream) || stream->gpu != current_gpu)
         return cudaErrorInvalidResourceHandle;
-    if (stream->capture == NULL)
+    struct graph *awaited = like.kind == WAIT ? like.recording->capture : NULL;
+    if (awaited != NULL && stream->capture == NULL && !join_capture(stream, awaited))
+        return cudaErrorStreamCaptureIsolation;
+    struct graph *graph = stream->capture;
+    if (graph == NULL)
         return append_new(&stream->tasks, like);
     /* CUDA would silently add another thread's work to the graph. That is always a bug here, so reject it. */
-    if (like.kind != CALL || pthread_equal(stream->capturer, pthread_self()) == 0) {
-        stream->invalid = true;
+    if ((like.kind == WAIT && awaited != graph) || pthread_equal(stream->capturer, pthread_self()) == 0) {
+        graph->origin->invalid = true;
         return cudaErrorStreamCaptureUnsupported;
     }
-    return append_new(&stream->capture->tasks, like);
+    if (like.kind == RECORD)
+        like.recording->capture = graph;
+    like.aside = stream != graph->origin;
+    return append_new(&graph->tasks, like);
 }
 
 static bool is_captured(const struct stream *stream)
@@ -520,11 +550,16 @@ static void count_call(enum call call)
         clock_sleep_ns(settings.call_us * 1000);
 }
 
+static void run_copy(void *argument);
+static void run_fill(void *argument);
+
 cudaError_t fake_enqueue(cudaStream_t stream, const struct fake_work *work)
 {
     const bool idle = fake_settings()->idle && __atomic_fetch_add(&pieces, 1, __ATOMIC_RELAXED) >= settings.idle_after;
     if (!is_captured(stream_of(stream)))
         count_call(CALL_WORK);
+    if (work->run != run_copy && work->run != run_fill)
+        kernels++;
     if (idle) {
         work->release(work->argument);
         return cudaSuccess;
@@ -547,7 +582,7 @@ static bool capturing(void)
     for (struct stream *stream = streams; stream != NULL; stream = stream->next) {
         const bool mine = pthread_equal(stream->capturer, pthread_self()) != 0;
         if (stream->capture != NULL && (mine || stream->mode == cudaStreamCaptureModeGlobal))
-            stream->invalid = any = true;
+            stream->capture->origin->invalid = any = true;
     }
     return any;
 }
@@ -593,6 +628,11 @@ static uint64_t count_graphs(void)
 static uint64_t count_stalls(void)
 {
     return stalls;
+}
+
+static uint64_t count_kernels(void)
+{
+    return kernels;
 }
 
 static uint64_t count_executions(void)
@@ -651,6 +691,7 @@ __attribute__((visibility("default"))) const struct fake_control chorale_fake = 
     .stalls = count_stalls,
     .allocated = count_bytes,
     .executions = count_executions,
+    .kernels = count_kernels,
     .priority = priority_of,
     .is_device = device_address,
     .at_capture = call_at_capture,
@@ -1058,6 +1099,18 @@ cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned flags, i
     return cudaSuccess;
 }
 
+static void remove_stream(struct stream *gone)
+{
+    if (gone == NULL)
+        return;
+    struct stream **at = &streams;
+    while (*at != gone)
+        at = &(*at)->next;
+    *at = gone->next;
+    release_tasks(&gone->tasks);
+    free(gone);
+}
+
 cudaError_t cudaStreamDestroy(cudaStream_t stream)
 {
     struct stream *gone = stream_of(stream);
@@ -1065,12 +1118,8 @@ cudaError_t cudaStreamDestroy(cudaStream_t stream)
     const bool good = known(gone) && gone->capture == NULL;
     if (good) {
         (void)drain(gone);
-        struct stream **at = &streams;
-        while (*at != gone)
-            at = &(*at)->next;
-        *at = gone->next;
-        release_tasks(&gone->tasks);
-        free(gone);
+        remove_stream(gone->aside);
+        remove_stream(gone);
     }
     (void)pthread_mutex_unlock(&lock);
     return good ? cudaSuccess : set_error(cudaErrorInvalidResourceHandle);
@@ -1086,7 +1135,7 @@ cudaError_t cudaStreamSynchronize(cudaStream_t stream)
     if (known(of) && of->capture == NULL) {
         code = drain(of);
     } else if (known(of)) {
-        of->invalid = true;
+        of->capture->origin->invalid = true;
         code = cudaErrorStreamCaptureUnsupported;
     }
     (void)pthread_mutex_unlock(&lock);
@@ -1098,7 +1147,10 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
     (void)flags;
     cudaError_t code = cudaSuccess;
     struct event *of = event_of(event);
-    count_call(CALL_WAIT);
+    const bool captured =
+        is_captured(stream_of(stream)) || (of != NULL && of->latest != NULL && of->latest->capture != NULL);
+    if (!captured)
+        count_call(CALL_WAIT);
     (void)pthread_mutex_lock(&lock);
     if (of == NULL)
         code = cudaErrorInvalidResourceHandle;
@@ -1167,7 +1219,8 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream)
         code = record(of, stream_of(stream));
     marks += of->marks_steps;
     (void)pthread_mutex_unlock(&lock);
-    count_call(CALL_RECORD);
+    if (!is_captured(stream_of(stream)))
+        count_call(CALL_RECORD);
     return set_error(code);
 }
 
@@ -1243,6 +1296,9 @@ cudaError_t cudaStreamBeginCapture(cudaStream_t stream, enum cudaStreamCaptureMo
     const bool good = known(of) && of->capture == NULL;
     if (good) {
         of->capture = calloc(1, sizeof *of->capture);
+        if (of->capture == NULL)
+            abort();
+        of->capture->origin = of;
         of->capturer = pthread_self();
         of->mode = mode;
         of->invalid = false;
@@ -1266,6 +1322,22 @@ static void destroy_graph(struct graph *graph)
     (void)pthread_mutex_unlock(&lock);
 }
 
+/* True if the second stream has no task, or if the first waits for its last one. */
+static bool is_joined(const struct graph *graph)
+{
+    const struct task *last = NULL;
+    bool joined = true;
+    for (const struct task *task = graph->tasks.first; task != NULL; task = task->next) {
+        if (task->aside) {
+            last = task;
+            joined = false;
+        } else if (task->kind == WAIT && last != NULL && last->kind == RECORD) {
+            joined = joined || task->recording == last->recording;
+        }
+    }
+    return joined;
+}
+
 cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t *graph)
 {
     struct stream *of = stream_of(stream);
@@ -1275,12 +1347,14 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t *graph)
     const bool invalid = made != NULL && of->invalid;
     if (made != NULL)
         of->capture = NULL;
+    if (made != NULL && made->second != NULL)
+        made->second->capture = NULL;
     (void)pthread_mutex_unlock(&lock);
     if (made == NULL)
         return set_error(cudaErrorInvalidResourceHandle);
-    if (invalid) {
+    if (invalid || !is_joined(made)) {
         destroy_graph(made);
-        return set_error(cudaErrorStreamCaptureInvalidated);
+        return set_error(invalid ? cudaErrorStreamCaptureInvalidated : cudaErrorStreamCaptureUnjoined);
     }
     *graph = (cudaGraph_t)(void *)made;
     return cudaSuccess;
@@ -1302,6 +1376,8 @@ cudaError_t cudaGraphInstantiate(cudaGraphExec_t *executable, cudaGraph_t graph,
         return set_error(cudaErrorMemoryAllocation);
     (void)pthread_mutex_lock(&lock);
     const cudaError_t code = copy_tasks(&made->tasks, &graph_of(graph)->tasks);
+    for (const struct task *task = made->tasks.first; task != NULL; task = task->next)
+        made->has_work = made->has_work || task->kind == CALL;
     marks_at_capture = marks;
     (void)pthread_mutex_unlock(&lock);
     *executable = (cudaGraphExec_t)(void *)made;
@@ -1331,14 +1407,43 @@ __attribute__((destructor)) static void report_calls(void)
                       (unsigned long long)calls[CALL_QUERY]);
 }
 
+static struct stream *aside_of(struct stream *stream)
+{
+    if (stream->aside != NULL)
+        return stream->aside;
+    stream->aside = malloc(sizeof *stream->aside);
+    if (stream->aside == NULL)
+        abort();
+    *stream->aside = (struct stream){.gpu = stream->gpu, .next = streams};
+    streams = stream->aside;
+    return stream->aside;
+}
+
+/* Each launch has its own recordings. They outlive the loop, because no task runs while the lock is held. */
+static cudaError_t launch_tasks(struct stream *stream, const struct tasks *tasks)
+{
+    cudaError_t code = cudaSuccess;
+    for (const struct task *task = tasks->first; task != NULL && code == cudaSuccess; task = task->next) {
+        struct task like = *task;
+        if (task->kind == RECORD)
+            task->recording->launched = calloc(1, sizeof *task->recording);
+        if (task->kind != CALL && task->recording->launched == NULL)
+            return cudaErrorMemoryAllocation;
+        if (task->kind != CALL)
+            like.recording = task->recording->launched;
+        code = append_new(task->aside ? &aside_of(stream)->tasks : &stream->tasks, like);
+    }
+    return code;
+}
+
 cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream)
 {
     struct stream *of = stream_of(stream);
     (void)pthread_mutex_lock(&lock);
     cudaError_t code =
         known(of) && of->gpu == current_gpu && of->capture == NULL ? cudaSuccess : cudaErrorInvalidResourceHandle;
-    if (code == cudaSuccess)
-        code = copy_tasks(&of->tasks, &graph_of(executable)->tasks);
+    if (code == cudaSuccess && graph_of(executable)->has_work)
+        code = launch_tasks(of, &graph_of(executable)->tasks);
     graphs++;
     (void)pthread_mutex_unlock(&lock);
     count_call(CALL_GRAPH);

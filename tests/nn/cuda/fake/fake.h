@@ -6,6 +6,7 @@
  * - Device memory starts as NaN and has guard pages. Any access outside stream work faults.
  * - Streams run only during waits and queries, in a random legal order. This exposes missing event waits.
  * - Copies are bounds-checked, and distinguish pinned from pageable memory.
+ * - A graph's two branches also run in a random legal order.
  * - Captures are tied to their thread; streams and events are tied to their GPU.
  * - For IPC, allocations that are not multiples of 2 MiB share a block.
  * - Plans come from the real cuDNN and run as plain loops that overwrite their workspace.
@@ -64,6 +65,7 @@ struct fake_control {
     uint64_t (*stalls)(void);             /* number of allocations, frees, pageable copies and stream syncs */
     size_t (*allocated)(void);            /* bytes of device and pinned memory in use */
     uint64_t (*executions)(void);         /* number of cuDNN executions */
+    uint64_t (*kernels)(void);            /* our launches, cuDNN executions and products, captured or not */
     int (*priority)(void *stream);        /* a lower value is a higher priority */
     bool (*is_device)(const void *address);
     void (*at_capture)(void (*call)(void *context), void *context);            /* call back when a capture begins */

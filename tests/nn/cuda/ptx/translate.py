@@ -63,11 +63,14 @@ EXPRESSIONS = {
     r"neg\.f32": "{bits[0]} ^ 0x80000000",
     rf"cvt\.{INT}\.{INT}|cvt\.rn\.{FLOAT}\.{INT}": "{0}",
     r"cvt\.(?:f64\.f32|f32\.f16|rn\.f32\.f64|rn\.b?f16\.f32)": "{0}",
+    r"cvt\.rn\.bf16x2\.f32": "ptx_to_bf16({0}) << 16 | ptx_to_bf16({1})",
+    r"cvt\.rn\.f16x2\.f32": "ptx_to_f16({0}) << 16 | ptx_to_f16({1})",
     r"cvt\.rmi\.f32\.f32": "floorf({0})",
     r"cvt\.rpi\.f32\.f32": "ceilf({0})",
     r"cvt\.rzi\.s32\.f32": "ptx_truncate({0})",
     r"cvt\.sat\.f32\.f32": "{0} > 0 ? fminf({0}, 1) : 0",
     rf"setp\.nan\.{FLOAT}": "isunordered({0}, {1})",
+    rf"setp\.num\.{FLOAT}": "!isunordered({0}, {1})",
     **{rf"setp\.{name}\.{INT}": f"{{0}} {sign} {{1}}" for name, sign in COMPARISONS.items()},
     **{
         rf"setp\.{name}\.{FLOAT}": f"!isunordered({{0}}, {{1}}) && {{0}} {sign} {{1}}"
@@ -106,7 +109,7 @@ def result_type(opcode: str) -> str:
     if name == "setp":
         return "pred"
     if name == "cvt":
-        return modifiers[-1]
+        return "b32" if modifiers[-1].endswith("x2") else modifiers[-1]
     if "wide" in modifiers:
         return f"{kind[0]}{2 * int(kind[1:])}"
     return kind.replace("f", "b") if name in KEEP_BITS else kind

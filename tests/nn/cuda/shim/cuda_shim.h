@@ -29,6 +29,7 @@ struct dim3 {
     }
 SHIM_VECTOR(uint2, unsigned, 8, x, y);
 SHIM_VECTOR(uint4, unsigned, 16, x, y, z, w);
+SHIM_VECTOR(float2, float, 8, x, y);
 SHIM_VECTOR(float4, float, 16, x, y, z, w);
 
 static inline uint2 make_uint2(unsigned x, unsigned y)
@@ -39,9 +40,18 @@ static inline uint4 make_uint4(unsigned x, unsigned y, unsigned z, unsigned w)
 {
     return {x, y, z, w};
 }
+static inline float2 make_float2(float x, float y)
+{
+    return {x, y};
+}
 static inline float4 make_float4(float x, float y, float z, float w)
 {
     return {x, y, z, w};
+}
+
+static inline float __saturatef(float x)
+{
+    return x > 0 ? fminf(x, 1) : 0;
 }
 
 /* ---- thread indices ---- */
