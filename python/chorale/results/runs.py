@@ -11,7 +11,7 @@ from chorale._common.errors import Failure
 from chorale.results import released, spreadsheet
 
 VERSION = 8  # of the layout, in the column table_version. Layouts 1 (40 columns) and 2 (49) lack that column.
-RELEASE = "0.9.0"  # in the column `defaults`, and in a sweep's job.json and commands.json
+RELEASE = "0.10.0"  # in the column `defaults`, and in a sweep's job.json and commands.json
 COLUMNS = (
     "key,allreduce,workers,mode,device,model,image_size,batch,steps,images_per_s,step_ms_p50,step_ms_p99,compute_ms,"
     "comm_ms,exposed_ms,bytes_sent_per_step,efficiency,baseline,loss,top1,consensus,seed,transport,platform,commit,"
@@ -182,7 +182,7 @@ def load(path):
     gossip_over         whether gossip runs between sites, nodes or workers; `gossip_exact` is yes if it gives the exact mean
     batch               the batch size per worker, also with strong scaling
     efficiency          against this row's own single-worker runs; tables use the median of a network's such runs
-    doubt               why the result is uncertain; `limited_by` is processors, images, host or fallback
+    doubt               why the result is uncertain; `limited_by` is processors, gpu, images, host or fallback
     host_ms             the time per step that the busiest real worker spent issuing messages
     predicted_step_ms   the simulated step time of a run between emulated hosts
     prediction_error    the expected relative error of a simulated time of communication
