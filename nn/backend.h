@@ -61,10 +61,13 @@ struct backend_request {
     enum precision precision; /* the cpu backend refuses all but PRECISION_F32 */
     float loss_scale;         /* a power of two, used with f16; 0 or 1 means no scaling */
     bool deterministic;       /* use only bit-reproducible kernels */
-    bool narrow_winograd;     /* cpu: use the AVX2 code for Winograd convolutions even with AVX-512 */
-    bool onednn_pointwise;    /* cpu: use oneDNN for 1x1 convolutions even with AVX-512 */
-    size_t workspace;         /* limit of the convolution workspace in bytes; 0: default */
-    double patience;          /* seconds that open() may spend on benchmarking kernels; 0: no limit */
+    /* A promise that nothing but update(), combine() and to_native() writes parameters once they have been updated.
+     * update() may then prepare the weights of the next step. */
+    bool only_updates;
+    bool narrow_winograd;  /* cpu: use the AVX2 code for Winograd convolutions even with AVX-512 */
+    bool onednn_pointwise; /* cpu: use oneDNN for 1x1 convolutions even with AVX-512 */
+    size_t workspace;      /* limit of the convolution workspace in bytes; 0: default */
+    double patience;       /* seconds that open() may spend on benchmarking kernels; 0: no limit */
     void (*note)(void *context, const char *line); /* prints a warning; may be NULL */
     void *note_context;
 };
@@ -142,7 +145,8 @@ struct backend_ops {
      * unbiased variance). A channel with only one value uses the biased variance. The replay backend ignores the batch.
      * A `partial` backend also accepts a smaller batch. An empty one gives zero gradients and adds no statistics.
      *
-     * A backend must not cache `parameters` between calls, because gossip changes them outside of update().
+     * Without request->only_updates, a backend must not cache `parameters` between calls, because gossip changes them
+     * outside of update().
      *
      * On a device, the arenas must stay valid until the step finishes. The batch must stay valid until collect(). A
      * device backend allows two uncollected steps, and a host backend allows one. Either step() or collect() reports an

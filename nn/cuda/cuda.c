@@ -8,8 +8,9 @@
  *
  * If the forward pass has to wait for its parameters, it is enqueued in parts, each with its own [begin] and [middle].
  *
- * Forward and backward run as CUDA graphs (graphs.h). The input conversion, the copy of the result and the update are
- * launched directly. A graph would freeze their arguments (addresses, learning rate), which change between steps.
+ * Forward and backward run as CUDA graphs (graphs.h). The conversions of the input and the weights, the copy of the
+ * result and the update are launched directly. A graph would freeze their arguments (addresses, learning rate), which
+ * change between steps.
  */
 #include <math.h>
 #include <nvtx3/nvToolsExt.h>
@@ -52,7 +53,7 @@ struct backend {
     int batch;
     enum precision precision;
     float loss_scale; /* the first one; `net` has the current one */
-    bool deterministic;
+    bool deterministic, only_updates;
     bool synchronous; /* CHORALE_CUDA_SYNC=1: wait after each layer */
     struct cuda_region region;
     struct dnn *dnn;
@@ -174,6 +175,7 @@ static enum status cuda_open(const struct backend_request *request, struct backe
     made->precision = request->precision;
     made->loss_scale = request->loss_scale > 0 ? request->loss_scale : 1;
     made->deterministic = request->deterministic;
+    made->only_updates = request->only_updates;
     const enum status status = open_rest(made, request);
     if (status < 0)
         backend_cuda.close(made);
@@ -223,6 +225,7 @@ static enum status cuda_to_native(struct backend *backend, const float *canonica
     void *between = NULL;
     TRY(memory_pages(&between, bytes));
     cuda_weights_reorder(backend->model, canonical, between, true);
+    cuda_weights_changed(cuda_net_weights(backend->net), native);
     const enum status status = copy_and_wait(backend, native, between, bytes);
     memory_pages_release(between, bytes);
     return status;
@@ -359,6 +362,7 @@ static enum status enqueue_forward_parts(struct launch *launch, const struct bat
         TRY(record(backend, slot->begin[slot->parts]));
         if (slot->parts == 0)
             TRY(cuda_input_convert(backend->input, input_slot(backend, 0), batch, &input));
+        TRY(cuda_weights_pack(cuda_net_weights(backend->net), launch->pass.parameters, launch->from, launch->to));
         TRY(launch_graph(launch, FORWARD));
         TRY(record(backend, slot->middle[slot->parts]));
     }
@@ -452,19 +456,24 @@ static enum status cuda_collect(struct backend *backend, struct step_result *res
 static int launch_update(struct backend *backend, const struct optimizer_settings *settings,
                          const struct update *update)
 {
-    const struct cuda_arena arena = cuda_weights_arena(cuda_net_weights(backend->net), update->offset, update->count);
-    const struct cuda_update with = {.gradients = update->gradient,
-                                     .parameters = update->parameters,
-                                     .momentum = update->momentum,
-                                     .predicted = update->predicted,
-                                     .gradient_scale = gradient_scale_of(settings),
-                                     .rate = (float)update->rate,
-                                     .momentum_factor = (float)settings->momentum,
-                                     .weight_decay = (float)settings->weight_decay,
-                                     .norm_decay = (float)settings->norm_decay,
-                                     .bias_decay = (float)settings->bias_decay,
-                                     .nesterov = settings->rule == UPDATE_NESTEROV,
-                                     .not_finite = backend->not_finite};
+    struct cuda_weights *weights = cuda_net_weights(backend->net);
+    const struct cuda_arena arena = cuda_weights_arena(weights, update->offset, update->count);
+    struct cuda_update with = {.gradients = update->gradient,
+                               .parameters = update->parameters,
+                               .momentum = update->momentum,
+                               .predicted = update->predicted,
+                               .gradient_scale = gradient_scale_of(settings),
+                               .rate = (float)update->rate,
+                               .momentum_factor = (float)settings->momentum,
+                               .weight_decay = (float)settings->weight_decay,
+                               .norm_decay = (float)settings->norm_decay,
+                               .bias_decay = (float)settings->bias_decay,
+                               .nesterov = settings->rule == UPDATE_NESTEROV,
+                               .not_finite = backend->not_finite};
+    if (update->predicted != NULL)
+        cuda_weights_changed(weights, update->predicted);
+    else if (backend->only_updates)
+        cuda_weights_pack_in(weights, &with, update->offset, update->offset + update->count);
     if (settings->rule == UPDATE_ADAMW) {
         const struct adamw_factors factors = adamw_factors_of(settings, update);
         return cuda_adamw(backend->stream, &arena, &with, &factors, update->squares);
@@ -501,6 +510,7 @@ static enum status cuda_update_parameters(struct backend *backend, const struct 
 static enum status cuda_combine_vectors(struct backend *backend, const struct combination *sum, bool checked)
 {
     TRY(cuda_device_use(backend->device));
+    cuda_weights_changed(cuda_net_weights(backend->net), sum->to);
     return check_launch(backend, cuda_combine(backend->stream, sum, checked ? backend->not_finite : NULL),
                         "adding vectors");
 }
@@ -561,6 +571,7 @@ static enum status cuda_evaluate(struct backend *backend, const float *parameter
     TRY(cuda_input_copy(backend->input, slot, batch));
     TRY(cuda_input_await(backend->input, slot));
     TRY(cuda_input_convert(backend->input, slot, batch, &to));
+    TRY(cuda_weights_pack(cuda_net_weights(backend->net), parameters, 0, backend->model->parameters));
     TRY(cuda_net_evaluate(backend->net, &pass, batch->count));
     TRY(copy_and_wait(backend, &report->loss, cuda_net_loss(backend->net), sizeof report->loss));
     *sum = (struct evaluation){.loss_sum = report->loss.sum, .top1 = report->loss.top1, .top5 = report->loss.top5};
@@ -615,6 +626,7 @@ static enum status profile_step(struct profiler *profiler)
     struct backend *backend = profiler->backend;
     struct cuda_pass pass = profiler->pass;
     pass.event = profiler->event;
+    TRY(cuda_weights_pack(cuda_net_weights(backend->net), pass.parameters, 0, backend->model->parameters));
     TRY(cuda_net_forward(backend->net, &pass, 0, backend->model->parameters));
     pass.event = profiler->event + cuda_net_nodes(backend->net) + 1;
     TRY(cuda_net_backward(backend->net, &pass, 0, cuda_net_nodes(backend->net)));

@@ -222,6 +222,8 @@ struct cuda_update {
     float weight_decay, norm_decay, bias_decay;
     uint32_t nesterov;    /* 1: Nesterov momentum; ignored by cuda_lars() */
     uint32_t *not_finite; /* set to 1 if a gradient is infinite or NaN, never cleared; may be NULL */
+    void *copy;           /* NULL, or receives what cuda_pack() would make of the new parameters */
+    enum dtype storage;   /* the type of `copy` */
 };
 
 /* Update the weights w and velocity u from the gradient g, with momentum factor m and weight decay d.

@@ -458,7 +458,6 @@ static enum status record(const struct cuda_net *net, const struct cuda_pass *pa
 static enum status forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to, bool training)
 {
     const int begin = from > 0 ? cuda_net_needs(net, from) : 0, end = cuda_net_needs(net, to);
-    TRY(cuda_weights_pack(net->weights, pass->parameters, from, to));
     TRY(record(net, pass, begin));
     for (int k = begin; k < end; k++) {
         TRY(after_node(net, k, forward_node(net, k, pass, training), "forward"));

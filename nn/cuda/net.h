@@ -53,7 +53,7 @@ struct cuda_net_input cuda_net_input(const struct cuda_net *net);
 struct cuda_weights *cuda_net_weights(const struct cuda_net *net);
 void cuda_net_set_loss_scale(struct cuda_net *net, float scale); /* for the passes that are enqueued later */
 
-/* The buffers of a forward or backward pass. `event` is NULL unless the pass is profiled. A profiled pass records one
+/* The buffers of a forward or backward pass. The caller must pack the weights of `parameters` (weights.h). `event` is NULL unless the pass is profiled. A profiled pass records one
  * event at its start and one after each node (a layer or fused layers). */
 struct cuda_pass {
     const float *parameters;

@@ -15,6 +15,7 @@ struct cuda_weights {
     enum dtype storage;
     struct cuda_tensor *table; /* one entry per tensor, in host memory */
     struct cuda_arena arena;   /* the table's copy on the device */
+    const float **source;      /* for each tensor: the parameters of which its copy is up to date, or NULL */
     unsigned char *copy;
     unsigned char *gradient; /* the filter gradients that cuDNN writes, in the layout of `copy` */
     size_t copy_elements, gradient_elements;
@@ -63,6 +64,7 @@ enum status cuda_weights_create(struct cuda_region *region, const struct model *
     struct cuda_weights *made = *weights;
     *made = (struct cuda_weights){.model = model, .stream = cuda_device_stream(region->device), .storage = storage};
     TRY(NEW_IN(&region->host, made->table, (size_t)model->tensors));
+    TRY(NEW_IN(&region->host, made->source, (size_t)model->tensors));
     for (int t = 0; t < model->tensors; t++)
         set_entry(made, t, image_channels);
     TRY(DEVICE_ALLOC(region, made->copy, made->copy_elements * dtype_size(storage)));
@@ -86,11 +88,49 @@ struct cuda_arena cuda_weights_arena(const struct cuda_weights *weights, size_t 
     return part;
 }
 
+static ptrdiff_t first_tensor(const struct cuda_weights *weights, const struct cuda_arena *part)
+{
+    return part->tensor - weights->arena.tensor;
+}
+
+static void set_source(struct cuda_weights *weights, const struct cuda_arena *part, const float *parameters)
+{
+    for (int t = 0; t < part->tensors; t++)
+        weights->source[first_tensor(weights, part) + t] = parameters;
+}
+
+void cuda_weights_pack_in(struct cuda_weights *weights, struct cuda_update *update, size_t from, size_t to)
+{
+    const struct cuda_arena part = cuda_weights_arena(weights, from, to - from);
+    update->copy = weights->copy;
+    update->storage = weights->storage;
+    set_source(weights, &part, update->parameters);
+}
+
+void cuda_weights_changed(struct cuda_weights *weights, const float *parameters)
+{
+    for (int t = 0; t < weights->arena.tensors; t++) {
+        if (weights->source[t] == parameters)
+            weights->source[t] = NULL;
+    }
+}
+
+static bool is_up_to_date(const struct cuda_weights *weights, const struct cuda_arena *part, const float *parameters)
+{
+    const ptrdiff_t first = first_tensor(weights, part);
+    for (ptrdiff_t t = first; t < first + part->tensors; t++) {
+        if (weights->table[t].copy != CUDA_NO_COPY && weights->source[t] != parameters)
+            return false;
+    }
+    return true;
+}
+
 enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters, size_t from, size_t to)
 {
-    if (weights->copy_elements == 0)
-        return STATUS_OK;
     const struct cuda_arena part = cuda_weights_arena(weights, from, to - from);
+    if (is_up_to_date(weights, &part, parameters))
+        return STATUS_OK;
+    set_source(weights, &part, NULL);
     return cuda_launched(cuda_pack(weights->stream, &part, parameters, weights->storage, weights->copy),
                          "converting weights");
 }
@@ -113,7 +153,7 @@ void *cuda_weights_gradient(const struct cuda_weights *weights, float *gradients
 
 static bool has_copies(const struct cuda_weights *weights, const struct cuda_arena *part)
 {
-    const struct cuda_tensor *entry = weights->table + (part->tensor - weights->arena.tensor);
+    const struct cuda_tensor *entry = weights->table + first_tensor(weights, part);
     for (int t = 0; t < part->tensors; t++) {
         if (entry[t].copy != CUDA_NO_COPY)
             return true;

@@ -2,8 +2,7 @@
  *
  * Parameters and gradients are f32, with filters as (outputs, height, width, inputs) and linear weights as (outputs,
  * inputs). A weight tensor gets a working copy if it needs another type, padded channels or 16-byte alignment. Other
- * tensors are read in place. Every pass refreshes the copies, so code that writes parameters need not update the
- * copies.
+ * tensors are read in place. Every pass refreshes the copies, unless an update has written them.
  */
 #ifndef CHORALE_NN_CUDA_WEIGHTS_H
 #define CHORALE_NN_CUDA_WEIGHTS_H
@@ -22,7 +21,12 @@ enum status cuda_weights_create(struct cuda_region *region, const struct model *
 /* Return the part of the tensor table that covers a range of whole tensors, for the optimizer kernels. */
 struct cuda_arena cuda_weights_arena(const struct cuda_weights *weights, size_t offset, size_t count);
 
-/* Convert the whole tensors in the range [from, to) into the working copies that cuDNN and cuBLAS read. */
+/* Make `update` write the working copies of the whole tensors in [from, to) too. They then count as up to date, until
+ * cuda_weights_changed() is called for its parameters, or until they are packed from other parameters. */
+void cuda_weights_pack_in(struct cuda_weights *weights, struct cuda_update *update, size_t from, size_t to);
+void cuda_weights_changed(struct cuda_weights *weights, const float *parameters);
+/* Convert the whole tensors in the range [from, to) into the working copies that cuDNN and cuBLAS read, unless these are
+ * up to date. That changes from call to call, so a graph must not capture this. */
 enum status cuda_weights_pack(struct cuda_weights *weights, const float *parameters, size_t from, size_t to) MUST_CHECK;
 /* Return the address from which cuDNN or cuBLAS reads tensor t: a converted copy, or else a part of `parameters`. */
 const void *cuda_weights_read(const struct cuda_weights *weights, const float *parameters, int t);

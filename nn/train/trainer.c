@@ -239,6 +239,14 @@ enum status trainer_plan_steps(struct trainer *trainer)
     return plan_ending(trainer->plan, trainer->steps, &trainer->ending);
 }
 
+/* True if the method changes its parameters only by the optimizer, and computes its gradients at them. */
+static bool only_updates(const struct method_plan *plan)
+{
+    if (plan == NULL || plan->gathering != NULL)
+        return false;
+    return plan->facts.replicated && !plan->facts.sends_models && plan->vectors == OWN;
+}
+
 enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **out)
 {
     const struct train_settings *settings = trainer->settings;
@@ -254,6 +262,7 @@ enum status trainer_open_backend(const struct trainer *trainer, int threads, str
                                       .precision = settings->precision,
                                       .loss_scale = (float)settings->loss_scale,
                                       .deterministic = settings->deterministic,
+                                      .only_updates = only_updates(trainer->plan),
                                       .narrow_winograd = settings->narrow_winograd,
                                       .onednn_pointwise = settings->onednn_pointwise,
                                       .workspace = settings->workspace,

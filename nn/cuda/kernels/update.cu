@@ -64,6 +64,17 @@ __device__ void store_copy(T *copy, const struct cuda_tensor &tensor, size_t e, 
         narrow(v[k], copy + copy_offset(tensor, e + (size_t)k));
 }
 
+__device__ void store_copy_as(enum dtype storage, void *copy, const struct cuda_tensor &tensor, size_t e, int count,
+                              const float *v)
+{
+    if (storage == DTYPE_BF16)
+        store_copy(static_cast<bf16 *>(copy), tensor, e, count, v);
+    else if (storage == DTYPE_F16)
+        store_copy(static_cast<f16 *>(copy), tensor, e, count, v);
+    else
+        store_copy(static_cast<float *>(copy), tensor, e, count, v);
+}
+
 /* Call f.some(tensor, start, count) for all parameters. `count` is 8 for an aligned group within one tensor, else 1. */
 template <typename F> struct by_tensor {
     struct cuda_arena arena;
@@ -162,6 +173,8 @@ template <enum update_rule RULE> struct update_step {
                 element_sgd(g[k], &w[k], &u[k], in.rate, in.momentum_factor, decay);
         }
         store((in.predicted ? in.predicted : in.parameters) + e, count, w);
+        if (in.copy)
+            store_copy_as(in.storage, in.copy, tensor[t], e, count, w);
         if (!in.predicted)
             store(in.momentum + e, count, u);
         if constexpr (RULE == UPDATE_ADAMW)
@@ -218,6 +231,8 @@ __global__ void rates_kernel(struct cuda_arena arena, struct cuda_update in, str
 
 bool bad_update(const struct cuda_update *update)
 {
+    if (update->copy && (!aligned_16(update->copy) || with_storage(update->storage, [](auto) { return 0; }) != 0))
+        return true;
     return !aligned_16(update->gradients) || !aligned_16(update->parameters) || !aligned_16(update->momentum) ||
            !aligned_16(update->predicted);
 }

@@ -349,7 +349,8 @@ Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
     struct model *model = NULL;
     fake_control()->configure("idle");
     OK(model_create("resnet50", 1000, 224, &model));
-    const struct backend_request request = request_of(BATCH, PRECISION_BF16);
+    struct backend_request request = request_of(BATCH, PRECISION_BF16);
+    request.only_updates = true;
     struct rig rig = rig_open(model, &request, true);
     const struct update update = {
         .count = model->parameters, .gradient = rig.gradients, .parameters = rig.parameters, .momentum = rig.velocity};
@@ -363,6 +364,56 @@ Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
     cr_expect_gt(kernels, 3 * 53, "the convolutions must be counted");
     cr_expect_leq(kernels, 380, "%lu kernels", (unsigned long)kernels);
     rig_close(&rig);
+    model_destroy(model);
+}
+
+enum interlude { NOTHING, A_SUM, A_PREDICTION, NEW_PARAMETERS, ANOTHER_EVALUATION, INTERLUDES };
+
+static void between_update_and_step(struct rig *rig, enum interlude interlude)
+{
+    const size_t count = rig->model->parameters;
+    const struct combination half = {
+        .count = count, .to = rig->parameters, .terms = 1, .factor = {0.5F}, .from = {rig->parameters}};
+    const struct update prediction = {.count = count,
+                                      .gradient = rig->gradients,
+                                      .parameters = rig->velocity,
+                                      .momentum = rig->squares,
+                                      .predicted = rig->parameters};
+    const struct batch batch = rig_batch(rig, rig->batch);
+    struct evaluation sum;
+    if (interlude == A_SUM)
+        OK(rig->ops->combine(rig->backend, &half, false));
+    else if (interlude == A_PREDICTION)
+        OK(rig->ops->update(rig->backend, &usual, &prediction));
+    else if (interlude == NEW_PARAMETERS)
+        rig_fill(rig, 9);
+    else if (interlude == ANOTHER_EVALUATION)
+        OK(rig->ops->evaluate(rig->backend, rig->velocity, rig->state, &batch, &sum));
+}
+
+/* The step after an update saves one kernel, unless the update's 16-bit weights have become stale. */
+Test(cuda, weights_from_the_update_change_no_loss)
+{
+    struct model *model = small_resnet(16);
+    for (enum interlude interlude = 0; interlude < INTERLUDES; interlude++) {
+        double loss[2];
+        uint64_t kernels[2] = {0, 0};
+        for (int only_updates = 0; only_updates < 2; only_updates++) {
+            struct backend_request request = request_of(2, PRECISION_F16);
+            request.only_updates = only_updates;
+            struct rig rig = rig_open(model, &request, true);
+            rig_fill(&rig, 3);
+            (void)rig_step(&rig);
+            rig_update(&rig, &usual, usual_rate);
+            between_update_and_step(&rig, interlude);
+            const uint64_t before = on_gpu() ? 0 : fake_control()->kernels();
+            loss[only_updates] = rig_step(&rig).loss;
+            kernels[only_updates] = on_gpu() ? 0 : fake_control()->kernels() - before;
+            rig_close(&rig);
+        }
+        cr_expect_eq(loss[1], loss[0], "interlude %d", (int)interlude);
+        cr_expect(on_gpu() || kernels[0] - kernels[1] == (interlude == NOTHING), "interlude %d", (int)interlude);
+    }
     model_destroy(model);
 }
 

@@ -227,6 +227,29 @@ static int update_by(enum update_rule rule, struct pair *pair, float *predicted)
     return cuda_sgd(NULL, &pair->table.arena, &pair->update);
 }
 
+Test(kernels_update, an_update_writes_the_working_copies)
+{
+    for (enum update_rule rule = UPDATE_SGD; rule <= UPDATE_ADAMW; rule++) {
+        EACH_STORAGE(storage)
+        {
+            struct pair pair;
+            pair_open(&pair);
+            const size_t bytes = pair.table.copy_elements * dtype_size(*storage), count = pair.model->parameters;
+            const struct adamw_factors factors = {.rest1 = 1, .rest2 = 1, .step = 0.1F, .unbias = 1};
+            pair.update.copy = memset(device(bytes), 0, bytes);
+            pair.update.storage = *storage;
+            DONE(rule == UPDATE_ADAMW
+                     ? cuda_adamw(NULL, &pair.table.arena, &pair.update, &factors, device_f32(pair.squares, count))
+                     : update_by(rule, &pair, NULL));
+            cr_assert_arr_neq(pair.update.parameters, pair.parameters, count * sizeof(float));
+            check_copy(&pair.table, pair.update.parameters, *storage, pair.update.copy);
+            pair.update.storage = DTYPE_I32;
+            REFUSED(cuda_sgd(NULL, &pair.table.arena, &pair.update));
+            pair_close(&pair);
+        }
+    }
+}
+
 Test(kernels_update, a_prediction_has_the_bits_of_an_update_and_changes_no_input)
 {
     for (enum update_rule rule = UPDATE_SGD; rule <= UPDATE_LARS; rule++) {
