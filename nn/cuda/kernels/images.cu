@@ -1,4 +1,4 @@
-/* images.cu - converts input images to padded NHWC in the storage type, one thread per pixel. */
+/* images.cu - converts input images to padded NHWC in the storage type. */
 #include "nn/cuda/kernels/device.h"
 
 namespace
@@ -53,47 +53,62 @@ struct three_channels {
     }
 };
 
-/* One channel of an image. */
-struct channel {
-    const uint8_t *first;
-    size_t stride; /* bytes between pixels */
-    int width;
-    float mean, deviation;
+enum { LEVELS = 256, RESIZED_ROWS = 8 };
+static_assert(THREADS == (int)LEVELS, "each thread normalises one level");
 
-    __device__ float at(int y, int x) const
-    {
-        const float grey = first[((size_t)y * (size_t)width + (size_t)x) * stride];
-        return (grey / 255.0F - mean) / deviation;
+/* Interpolate the normalised channels within row y of image n. */
+__device__ struct three_channels within_row(const struct cuda_resize &in, const float *normalised, int n, int y,
+                                            const struct element_tap &across)
+{
+    const size_t stride = (size_t)in.channels;
+    const uint8_t *const row = in.from + ((size_t)n * (size_t)in.height + (size_t)y) * (size_t)in.width * stride;
+    const uint8_t *const left = row + (size_t)across.low * stride, *const right = row + (size_t)across.high * stride;
+    struct three_channels pixel;
+#pragma unroll
+    for (int c = 0; c < 3; c++) {
+        const int from = stride == 1 ? 0 : c;
+        const float *const level = normalised + c * LEVELS;
+        pixel.v[c] = element_between(level[left[from]], level[right[from]], across.weight);
     }
-    __device__ float between(const struct element_tap &down, const struct element_tap &across) const
-    {
-        const float upper = element_between(at(down.low, across.low), at(down.low, across.high), across.weight);
-        const float lower = element_between(at(down.high, across.low), at(down.high, across.high), across.weight);
-        return element_between(upper, lower, down.weight);
-    }
-};
+    return pixel;
+}
 
+__device__ struct three_channels interpolate(const struct cuda_resize &in, const float *normalised, int n,
+                                             const struct element_tap &down, const struct element_tap &across)
+{
+    const struct three_channels upper = within_row(in, normalised, n, down.low, across);
+    const struct three_channels lower = within_row(in, normalised, n, down.high, across);
+    struct three_channels pixel;
+#pragma unroll
+    for (int c = 0; c < 3; c++)
+        pixel.v[c] = element_between(upper.v[c], lower.v[c], down.weight);
+    return pixel;
+}
+
+/* A block resizes RESIZED_ROWS rows, and a thread one column of them. Normalising the four source pixels of an output
+ * would take 24 divisions, so the block first tabulates the result for each channel and level. */
 template <typename T> __global__ void __launch_bounds__(THREADS) resize_kernel(struct cuda_resize in)
 {
-    const size_t plane = (size_t)in.out_height * (size_t)in.out_width, stride = (size_t)in.channels;
+    DYNAMIC_SHARED(float, normalised); /* shape (3, LEVELS) */
+#pragma unroll
+    for (int c = 0; c < 3; c++)
+        normalised[c * LEVELS + (int)threadIdx.x] = ((float)threadIdx.x / 255.0F - in.mean[c]) / in.deviation[c];
+    __syncthreads();
+    const int first_row = (int)blockIdx.x * RESIZED_ROWS;
+    const int end_row = in.out_height - first_row < RESIZED_ROWS ? in.out_height : first_row + RESIZED_ROWS;
     for (int n = (int)blockIdx.y; n < in.images; n += (int)gridDim.y) {
         struct cuda_crop crop = {0, 0, (float)in.height, (float)in.width, 0};
         if (in.crops)
             crop = in.crops[n];
-        const uint8_t *const image = in.from + (size_t)n * (size_t)in.height * (size_t)in.width * stride;
-        for (size_t p = thread_index(); p < plane; p += thread_count()) {
-            const int y = (int)(p / (size_t)in.out_width), x = (int)(p % (size_t)in.out_width);
+        for (int x = (int)threadIdx.x; x < in.out_width; x += THREADS) {
             const int column = crop.flip ? in.out_width - 1 - x : x;
-            const struct element_tap down = element_tap(y, in.out_height, crop.top, crop.height, in.height);
             const struct element_tap across = element_tap(column, in.out_width, crop.left, crop.width, in.width);
-            struct three_channels pixel;
-#pragma unroll
-            for (int c = 0; c < 3; c++) {
-                const struct channel from = {image + (stride == 1 ? 0 : c), stride, in.width, in.mean[c],
-                                             in.deviation[c]};
-                pixel.v[c] = from.between(down, across);
+            for (int y = first_row; y < end_row; y++) {
+                const struct element_tap down = element_tap(y, in.out_height, crop.top, crop.height, in.height);
+                const size_t pixel = ((size_t)n * (size_t)in.out_height + (size_t)y) * (size_t)in.out_width + (size_t)x;
+                store_pixel(static_cast<T *>(in.to) + pixel * (size_t)in.padded, in.padded,
+                            interpolate(in, normalised, n, down, across));
             }
-            store_pixel(static_cast<T *>(in.to) + ((size_t)n * plane + p) * (size_t)in.padded, in.padded, pixel);
         }
     }
 }
@@ -128,9 +143,10 @@ int cuda_images_resize(cuda_stream stream, enum dtype storage, const struct cuda
         return CUDA_BAD_ARGUMENT;
     if (resize->images == 0)
         return 0;
-    const size_t plane = (size_t)resize->out_height * (size_t)resize->out_width;
+    const dim3 grid((unsigned)ceil_div(resize->out_height, (int)RESIZED_ROWS),
+                    blocks_for((size_t)resize->images, 1, IMAGE_BLOCKS));
     return with_storage(storage, [=](auto element) {
-        return launch(resize_kernel<decltype(element)>, pixel_grid(plane, resize->images), dim3(THREADS), 0, stream,
+        return launch(resize_kernel<decltype(element)>, grid, dim3(THREADS), 3 * LEVELS * sizeof(float), stream,
                       *resize);
     });
 }
