@@ -153,31 +153,30 @@ int cuda_average_pool_backward(cuda_stream stream, enum dtype storage, const str
 
 /* ---- the linear layer's bias, and the loss ---- */
 
-/* Add `bias` to every row of the matrix y. */
-int cuda_bias_add(cuda_stream stream, enum dtype type, void *y, const float *bias, size_t rows,
-                  size_t columns) MUST_CHECK;
 /* gradient[o] = scale * sum over r of dy[r][o]. */
-int cuda_bias_gradient(cuda_stream stream, enum dtype type, const void *dy, float *gradient, size_t rows,
-                       size_t columns, float scale) MUST_CHECK;
+int cuda_bias_gradient(cuda_stream stream, const float *dy, float *gradient, size_t rows, size_t columns,
+                       float scale) MUST_CHECK;
 
 /* Totals over a batch. An image whose label is out of range counts only in bad_labels. */
 struct cuda_loss {
     double sum; /* sum of the cross-entropies */
     uint32_t top1, top5, bad_labels;
-    uint32_t reserved;
+    uint32_t arrived; /* counts the kernel's blocks, and is 0 between calls */
 };
 
 struct cuda_cross_entropy {
-    enum dtype type;       /* element type of logits and gradient */
-    const void *logits;    /* (rows, classes) */
+    const float *products; /* (rows, classes): the logits without their bias */
+    const float *bias;     /* (classes) */
     const int32_t *labels; /* one per row */
     size_t rows, classes;
-    float smoothing;        /* label smoothing: this fraction of the target is spread evenly over all classes */
-    float scale;            /* multiplies the gradient; pass the loss scale divided by the batch size */
-    void *gradient;         /* receives (softmax - target) * scale; may be NULL or alias logits */
+    float smoothing;       /* label smoothing: this fraction of the target is spread evenly over all classes */
+    float scale;           /* multiplies the gradient; pass the loss scale divided by the batch size */
+    float *gradient;       /* receives (softmax - target) * scale; may be NULL or alias `products` */
+    void *stored_gradient; /* receives the same in the type `storage`; needed with `gradient` */
+    enum dtype storage;
     float *row_loss;        /* one per row */
     uint32_t *row_rank;     /* output per row: how many classes beat the true class; UINT32_MAX for a bad label */
-    struct cuda_loss *loss; /* receives the batch totals */
+    struct cuda_loss *loss; /* receives the batch totals; must be zeroed before the first call */
 };
 
 int cuda_cross_entropy(cuda_stream stream, const struct cuda_cross_entropy *in) MUST_CHECK;
@@ -239,7 +238,7 @@ int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct 
 struct cuda_lars {
     float trust;     /* the trust coefficient eta */
     float *rates;    /* receives the learning rate of each tensor */
-    void *workspace; /* cuda_lars_workspace() bytes */
+    void *workspace; /* cuda_lars_workspace() bytes, zeroed before the first call */
 };
 
 size_t cuda_lars_workspace(int tensors);

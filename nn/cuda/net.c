@@ -394,17 +394,14 @@ static enum status forward_norm(struct cuda_net *net, int k, const struct cuda_p
                          "batch norm");
 }
 
+/* The loss kernel adds the bias. */
 static enum status forward_linear(struct cuda_net *net, const struct cuda_node *node, const float *parameters)
 {
     const struct layer *layer = layer_of(net, node);
     const struct cuda_linear_shape shape = product_of(net, layer);
-    const struct tensor *bias = &net->model->tensor[layer->first_tensor + 1];
-    float *logits = data_of(net, node->output);
-    TRY(cuda_linear_forward(net->linear, &shape, data_of(net, node->input),
-                            cuda_weights_read(net->weights, parameters, layer->first_tensor), logits));
-    return cuda_launched(cuda_bias_add(net->stream, DTYPE_F32, logits, parameters + bias->offset, (size_t)shape.rows,
-                                       (size_t)shape.outputs),
-                         "bias");
+    return cuda_linear_forward(net->linear, &shape, data_of(net, node->input),
+                               cuda_weights_read(net->weights, parameters, layer->first_tensor),
+                               data_of(net, node->output));
 }
 
 static enum status forward_node(struct cuda_net *net, int k, const struct cuda_pass *pass, bool training)
@@ -466,18 +463,22 @@ static enum status forward(struct cuda_net *net, const struct cuda_pass *pass, s
     return STATUS_OK;
 }
 
-static enum status loss(struct cuda_net *net, size_t rows, bool training)
+static enum status loss(struct cuda_net *net, const struct cuda_pass *pass, size_t rows, bool training)
 {
-    void *logits = data_of(net, net->model->layers);
+    const struct cuda_node *linear = &net->plan->node[net->plan->nodes - 1];
+    const struct tensor *bias = &net->model->tensor[layer_of(net, linear)->first_tensor + 1];
+    float *products = data_of(net, linear->output);
     const struct cuda_cross_entropy entropy = {
-        .type = DTYPE_F32,
-        .logits = logits,
+        .products = products,
+        .bias = pass->parameters + bias->offset,
         .labels = net->labels,
         .rows = rows,
         .classes = (size_t)net->model->classes,
         .smoothing = training ? net->request.label_smoothing : 0,
         .scale = net->request.loss_scale / (float)rows,
-        .gradient = training ? logits : NULL,
+        .gradient = training ? products : NULL,
+        .stored_gradient = address(net, linear->gradient),
+        .storage = net->request.storage,
         .row_loss = net->row_loss,
         .row_rank = net->row_rank,
         .loss = net->loss,
@@ -487,20 +488,14 @@ static enum status loss(struct cuda_net *net, size_t rows, bool training)
 
 enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to)
 {
-    const struct cuda_node *last = &net->plan->node[net->plan->nodes - 1];
     TRY(forward(net, pass, from, to, true));
-    if (to < net->model->parameters)
-        return STATUS_OK;
-    TRY(loss(net, (size_t)net->request.batch, true));
-    return cuda_launched(cuda_cast(net->stream, net->request.storage, address(net, last->gradient), DTYPE_F32,
-                                   data_of(net, last->output), output_of(net, last)->count),
-                         "converting the loss gradient");
+    return to < net->model->parameters ? STATUS_OK : loss(net, pass, (size_t)net->request.batch, true);
 }
 
 enum status cuda_net_evaluate(struct cuda_net *net, const struct cuda_pass *pass, int count)
 {
     TRY(forward(net, pass, 0, net->model->parameters, false));
-    return loss(net, (size_t)count, false);
+    return loss(net, pass, (size_t)count, false);
 }
 
 /* ---- backward ---- */
@@ -570,9 +565,8 @@ static enum status backward_linear(struct cuda_net *net, const struct cuda_node 
     const void *dy = address(net, node->gradient);
     TRY(cuda_linear_backward_weights(net->linear, &shape, dy, data_of(net, node->input), scale,
                                      pass->gradients + weight->offset));
-    TRY(cuda_launched(cuda_bias_gradient(net->stream, DTYPE_F32, data_of(net, node->output),
-                                         pass->gradients + bias->offset, (size_t)shape.rows, (size_t)shape.outputs,
-                                         scale),
+    TRY(cuda_launched(cuda_bias_gradient(net->stream, data_of(net, node->output), pass->gradients + bias->offset,
+                                         (size_t)shape.rows, (size_t)shape.outputs, scale),
                       "bias"));
     if (node->input_gradient == CUDA_NO_SPAN)
         return STATUS_OK;

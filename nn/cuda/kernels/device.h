@@ -399,6 +399,22 @@ template <typename N> __device__ static inline N block_sum(N value, N *shared)
     return sum;
 }
 
+/* Return true in the last of `blocks` blocks to call this. That block may then read through volatile pointers what the
+ * others wrote before their calls. No block waits. *arrived must be 0 at first, and is 0 again at the end. */
+__device__ static inline bool is_last_block(uint32_t *arrived, unsigned blocks, uint32_t *shared)
+{
+    __threadfence();
+    __syncthreads();
+    if (threadIdx.x == 0) {
+        *shared = atomicInc(arrived, blocks - 1);
+        __threadfence();
+    }
+    __syncthreads();
+    const bool is_last = *shared == blocks - 1;
+    __syncthreads();
+    return is_last;
+}
+
 /* ---- column sums: threadIdx.x selects W adjacent columns; rows are split over threadIdx.y, the lane ---- */
 
 struct columns_shape {

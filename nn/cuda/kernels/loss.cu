@@ -6,31 +6,15 @@ namespace
 
 /* ---- bias ---- */
 
-template <typename T> struct bias_add {
-    T *y;
-    const float *bias;
-    size_t columns;
-
-    __device__ void operator()(size_t e, int n) const
-    {
-        float v[PACK];
-        load(y + e, n, v);
-        for (int k = 0; k < n; k++)
-            v[k] += bias[(e + (size_t)k) % columns];
-        store(y + e, n, v);
-    }
-};
-
-template <typename T>
 __global__ void __launch_bounds__(THREADS)
-    bias_gradient_kernel(const T *dy, float *gradient, size_t rows, size_t columns, float scale)
+    bias_gradient_kernel(const float *dy, float *gradient, size_t rows, size_t columns, float scale)
 {
     DYNAMIC_SHARED(float, shared); /* shape (blockDim.y, blockDim.x) */
     const unsigned slot = threadIdx.y * blockDim.x + threadIdx.x;
     const size_t column = (size_t)blockIdx.x * blockDim.x + threadIdx.x;
     float sum = 0;
     for (size_t row = threadIdx.y; column < columns && row < rows; row += blockDim.y)
-        sum += widen(dy[row * columns + column]);
+        sum += dy[row * columns + column];
     shared[slot] = sum;
     add_lanes<1>(shared + slot);
     if (threadIdx.y == 0 && column < columns)
@@ -39,7 +23,7 @@ __global__ void __launch_bounds__(THREADS)
 
 /* ---- cross-entropy ---- */
 
-constexpr int ROW_WARPS = 4, LOSS_BLOCKS = 4096;
+constexpr int ROW_WARPS = 4, LOSS_THREADS = ROW_WARPS * FULL_WARP, LOSS_BLOCKS = 4096;
 #define BAD_LABEL UINT32_MAX
 
 __device__ float warp_max(float v)
@@ -64,34 +48,38 @@ __device__ bool ahead(float logit, size_t k, float labels, size_t label)
     return !(logit <= labels) || (logit == labels && k < label);
 }
 
+template <typename T> __device__ void store_gradient(const struct cuda_cross_entropy &in, size_t e, float value)
+{
+    in.gradient[e] = value;
+    narrow(value, static_cast<T *>(in.stored_gradient) + e);
+}
+
 template <typename T> __device__ void row_without_label(const struct cuda_cross_entropy &in, size_t row, unsigned lane)
 {
-    T *const gradient = static_cast<T *>(in.gradient);
-    for (size_t k = lane; gradient && k < in.classes; k += FULL_WARP)
-        narrow(0, gradient + row * in.classes + k);
+    for (size_t k = lane; in.gradient && k < in.classes; k += FULL_WARP)
+        store_gradient<T>(in, row * in.classes + k, 0);
     if (lane == 0)
         in.row_loss[row] = 0, in.row_rank[row] = BAD_LABEL;
 }
 
-/* Compute one row's loss and gradient with one warp. The gradient can safely overwrite the logits, because every thread
+/* Compute one row's loss and gradient with one warp. The gradient can safely overwrite the products, because every thread
  * reads the label's logit before the warp first synchronises. */
 template <typename T> __device__ void row_loss(const struct cuda_cross_entropy &in, size_t row, unsigned lane)
 {
-    const T *const logit = static_cast<const T *>(in.logits) + row * in.classes;
-    T *const gradient = static_cast<T *>(in.gradient);
+    const auto logit = [&](size_t k) { return in.products[row * in.classes + k] + in.bias[k]; };
     const size_t label = (size_t)in.labels[row];
-    const float labels = widen(logit[label]), classes = (float)in.classes;
+    const float labels = logit(label), classes = (float)in.classes;
 
     float most = labels, total = 0, sum = 0;
     uint32_t rank = 0;
     for (size_t k = lane; k < in.classes; k += FULL_WARP) {
-        const float v = widen(logit[k]);
+        const float v = logit(k);
         most = v > most || element_is_nan(v) ? v : most;
         rank += k != label && ahead(v, k, labels, label);
     }
     most = warp_max(most);
     for (size_t k = lane; k < in.classes; k += FULL_WARP) {
-        const float v = widen(logit[k]) - most;
+        const float v = logit(k) - most;
         total += v;
         sum += expf(v);
     }
@@ -104,31 +92,19 @@ template <typename T> __device__ void row_loss(const struct cuda_cross_entropy &
         in.row_rank[row] = rank;
     }
     const float share = 1 / sum, elsewhere = in.smoothing / classes, at_label = 1 - in.smoothing + elsewhere;
-    for (size_t k = lane; gradient && k < in.classes; k += FULL_WARP) {
-        const float probability = expf(widen(logit[k]) - most) * share;
-        narrow((probability - (k == label ? at_label : elsewhere)) * in.scale, gradient + row * in.classes + k);
+    for (size_t k = lane; in.gradient && k < in.classes; k += FULL_WARP) {
+        const float probability = expf(logit(k) - most) * share;
+        store_gradient<T>(in, row * in.classes + k, (probability - (k == label ? at_label : elsewhere)) * in.scale);
     }
 }
 
-template <typename T>
-__global__ void __launch_bounds__(ROW_WARPS *FULL_WARP) row_loss_kernel(struct cuda_cross_entropy in)
+__device__ void add_rows(const struct cuda_cross_entropy &in, double *shared)
 {
-    const unsigned lane = threadIdx.x % FULL_WARP, warp = threadIdx.x / FULL_WARP;
-    for (size_t row = (size_t)blockIdx.x * ROW_WARPS + warp; row < in.rows; row += (size_t)gridDim.x * ROW_WARPS) {
-        const int32_t label = in.labels[row];
-        if (label < 0 || (size_t)label >= in.classes)
-            row_without_label<T>(in, row, lane);
-        else
-            row_loss<T>(in, row, lane);
-    }
-}
-
-__global__ void loss_kernel(const float *row_loss, const uint32_t *row_rank, size_t rows, struct cuda_loss *loss)
-{
-    DYNAMIC_SHARED(double, shared);
+    const volatile float *const row_loss = in.row_loss;
+    const volatile uint32_t *const row_rank = in.row_rank;
     double sum = 0;
     uint32_t top1 = 0, top5 = 0, bad = 0;
-    for (size_t row = threadIdx.x; row < rows; row += blockDim.x) {
+    for (size_t row = threadIdx.x; row < in.rows; row += blockDim.x) {
         const uint32_t rank = row_rank[row];
         sum += (double)row_loss[row];
         top1 += rank < 1;
@@ -141,46 +117,43 @@ __global__ void loss_kernel(const float *row_loss, const uint32_t *row_rank, siz
     top5 = block_sum(top5, counts);
     bad = block_sum(bad, counts);
     if (threadIdx.x == 0)
-        *loss = {sum, top1, top5, bad, 0};
+        *in.loss = {sum, top1, top5, bad, 0};
+}
+
+template <typename T> __global__ void __launch_bounds__(LOSS_THREADS) loss_kernel(struct cuda_cross_entropy in)
+{
+    DYNAMIC_SHARED(double, shared);
+    const unsigned lane = threadIdx.x % FULL_WARP, warp = threadIdx.x / FULL_WARP;
+    for (size_t row = (size_t)blockIdx.x * ROW_WARPS + warp; row < in.rows; row += (size_t)gridDim.x * ROW_WARPS) {
+        const int32_t label = in.labels[row];
+        if (label < 0 || (size_t)label >= in.classes)
+            row_without_label<T>(in, row, lane);
+        else
+            row_loss<T>(in, row, lane);
+    }
+    if (is_last_block(&in.loss->arrived, gridDim.x, reinterpret_cast<uint32_t *>(shared + LOSS_THREADS)))
+        add_rows(in, shared);
 }
 
 } // namespace
 
-int cuda_bias_add(cuda_stream stream, enum dtype type, void *y, const float *bias, size_t rows, size_t columns)
-{
-    if (!aligned_16(y))
-        return CUDA_BAD_ARGUMENT;
-    return with_storage(type, [=](auto element) {
-        typedef decltype(element) T;
-        return each_pack(stream, rows * columns, bias_add<T>{static_cast<T *>(y), bias, columns});
-    });
-}
-
-int cuda_bias_gradient(cuda_stream stream, enum dtype type, const void *dy, float *gradient, size_t rows,
-                       size_t columns, float scale)
+int cuda_bias_gradient(cuda_stream stream, const float *dy, float *gradient, size_t rows, size_t columns, float scale)
 {
     if (columns == 0)
         return 0;
     const struct columns_shape block = columns_shape(columns, 1);
     const unsigned blocks = (unsigned)ceil_div(columns, (size_t)block.across);
-    return with_storage(type, [=](auto element) {
-        typedef decltype(element) T;
-        return launch(bias_gradient_kernel<T>, dim3(blocks), dim3(block.across, block.lanes), THREADS * sizeof(float),
-                      stream, static_cast<const T *>(dy), gradient, rows, columns, scale);
-    });
+    return launch(bias_gradient_kernel, dim3(blocks), dim3(block.across, block.lanes), THREADS * sizeof(float), stream,
+                  dy, gradient, rows, columns, scale);
 }
 
 int cuda_cross_entropy(cuda_stream stream, const struct cuda_cross_entropy *in)
 {
-    if (in->classes == 0 || in->classes > INT32_MAX)
+    if (in->classes == 0 || in->classes > INT32_MAX || (in->gradient && !in->stored_gradient))
         return CUDA_BAD_ARGUMENT;
-    if (in->rows > 0) {
-        const unsigned blocks = blocks_for(in->rows, ROW_WARPS, LOSS_BLOCKS);
-        LAUNCHED(with_storage(in->type, [=](auto element) {
-            return launch(row_loss_kernel<decltype(element)>, dim3(blocks), dim3(ROW_WARPS * FULL_WARP), 0, stream,
-                          *in);
-        }));
-    }
-    return launch(loss_kernel, dim3(1), dim3(THREADS), THREADS * sizeof(double), stream, in->row_loss, in->row_rank,
-                  in->rows, in->loss);
+    const unsigned blocks = in->rows > 0 ? blocks_for(in->rows, ROW_WARPS, LOSS_BLOCKS) : 1;
+    return with_storage(in->storage, [=](auto element) {
+        return launch(loss_kernel<decltype(element)>, dim3(blocks), dim3(LOSS_THREADS),
+                      (LOSS_THREADS + 1) * sizeof(double), stream, *in);
+    });
 }

@@ -188,15 +188,32 @@ template <enum update_rule RULE> struct update_step {
 
 enum { NORM_PARTS = 64 };
 
-/* Each block sums the squared parameters and squared gradients of one part of a tensor. The results are stored in
- * `partial`, an array of shape (tensors, NORM_PARTS, 2). */
+/* The workspace has one of these for each tensor. */
+struct squares {
+    double parameters[NORM_PARTS], gradients[NORM_PARTS];
+    uint32_t arrived;
+};
+
+/* Return the Euclidean norm from the sums of squares of all parts. */
+__device__ double norm_of(const volatile double *part, double *shared)
+{
+    return sqrt(block_sum(threadIdx.x < NORM_PARTS ? part[threadIdx.x] : 0.0, shared));
+}
+
+/* Each block sums the squared parameters and squared gradients of one part of a tensor. The tensor's last block then
+ * computes its rate. */
 __global__ void __launch_bounds__(THREADS)
-    squares_kernel(struct cuda_arena arena, struct cuda_update in, double *partial)
+    rates_kernel(struct cuda_arena arena, struct cuda_update in, struct cuda_lars lars)
 {
     DYNAMIC_SHARED(double, shared);
     const struct cuda_tensor tensor = arena.tensor[blockIdx.y];
-    if (!tensor.decays)
+    struct squares *const squares = static_cast<struct squares *>(lars.workspace) + blockIdx.y;
+    float *const rate = lars.rates + blockIdx.y;
+    if (!tensor.decays) {
+        if (thread_index() == 0)
+            *rate = in.rate;
         return;
+    }
     float w2 = 0, g2 = 0;
     for (size_t i = thread_index(); i < tensor.count; i += thread_count()) {
         const float w = in.parameters[tensor.offset + i], g = in.gradients[tensor.offset + i];
@@ -205,27 +222,16 @@ __global__ void __launch_bounds__(THREADS)
     }
     const double w_sum = block_sum((double)w2, shared), g_sum = block_sum((double)g2, shared);
     if (threadIdx.x == 0) {
-        double *const to = partial + ((size_t)blockIdx.y * NORM_PARTS + blockIdx.x) * 2;
-        to[0] = w_sum, to[1] = g_sum;
+        squares->parameters[blockIdx.x] = w_sum;
+        squares->gradients[blockIdx.x] = g_sum;
     }
-}
-
-/* Compute the LARS rates, with one block per tensor and one thread per partial sum. */
-__global__ void rates_kernel(struct cuda_arena arena, struct cuda_update in, struct cuda_lars lars)
-{
-    DYNAMIC_SHARED(double, shared);
-    const unsigned t = blockIdx.x;
-    if (!arena.tensor[t].decays) {
-        if (threadIdx.x == 0)
-            lars.rates[t] = in.rate;
+    if (!is_last_block(&squares->arrived, NORM_PARTS, reinterpret_cast<uint32_t *>(shared + THREADS)))
         return;
-    }
-    const double *const part = static_cast<const double *>(lars.workspace) + ((size_t)t * NORM_PARTS + threadIdx.x) * 2;
-    const double w = sqrt(block_sum(part[0], shared));
-    const double g = (double)in.gradient_scale * sqrt(block_sum(part[1], shared));
+    const double w = norm_of(squares->parameters, shared);
+    const double g = (double)in.gradient_scale * norm_of(squares->gradients, shared);
     if (threadIdx.x == 0) {
         const double local = (double)lars.trust * w / (g + (double)in.weight_decay * w);
-        lars.rates[t] = w > 0 && g > 0 ? (float)((double)in.rate * local) : in.rate;
+        *rate = w > 0 && g > 0 ? (float)((double)in.rate * local) : in.rate;
     }
 }
 
@@ -318,7 +324,7 @@ int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct 
 
 size_t cuda_lars_workspace(int tensors)
 {
-    return (size_t)tensors * NORM_PARTS * 2 * sizeof(double);
+    return (size_t)tensors * sizeof(struct squares);
 }
 
 int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
@@ -329,10 +335,8 @@ int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct c
     if (arena->tensors < 1)
         return 0;
     const unsigned tensors = (unsigned)arena->tensors;
-    LAUNCHED(launch(squares_kernel, dim3(NORM_PARTS, tensors), dim3(THREADS), THREADS * sizeof(double), stream, *arena,
-                    *update, static_cast<double *>(lars->workspace)));
-    LAUNCHED(launch(rates_kernel, dim3(tensors), dim3(NORM_PARTS), NORM_PARTS * sizeof(double), stream, *arena, *update,
-                    *lars));
+    LAUNCHED(launch(rates_kernel, dim3(NORM_PARTS, tensors), dim3(THREADS), (THREADS + 1) * sizeof(double), stream,
+                    *arena, *update, *lars));
     return each_of_tensors(stream, arena, update_step<UPDATE_LARS>{arena->tensor, *update, lars->rates, {}, NULL});
 }
 

@@ -22,23 +22,20 @@ trap 'exit 130' INT TERM
 # Defects in headers come last, because they rebuild all kernels.
 defects() {
     cat <<'LIST'
-statistics-barrier@kernels/norm.cu@/^    statistics_kernel(/,/^}/{/^    __syncthreads();/d}@norm
-row-too-many@kernels/norm.cu@s/^    for (; inside && row < end; row += lanes)/    for (; inside \&\& row <= end; row += lanes)/@norm
-part-too-short@kernels/norm.cu@s/return left < per ? left : per;/return left < per ? left : per - (per > 4);/@norm
-biased-variance@kernels/norm.cu@s/variance \* in.unbias/variance/@norm
-addend-forgotten@kernels/norm.cu@s/v\[k\] += z\[k\];/v[k] += z[k] * (k != 5);/@norm
-last-part-too-heavy@kernels/norm.cu@s/part + 1 < parts ? part_share : last_share/part < parts ? part_share : last_share/@norm
-second-gradient-lost@kernels/norm.cu@s/g\[k\] += more\[k\];/g[k] += k < 7 ? more[k] : 0;/@norm
-mask-bit-shifted@kernels/norm.cu@/ mask_of(const/,/^}/s/<< k;/<< (k ^ 1);/@norm
-mask-beyond-the-end@kernels/norm.cu@s/(k < n \&\& element_open/(element_open/@norm
-last-maximum@kernels/pool.cu@s/!(v\[k\] <= best\[k\])/v[k] >= best[k]/@pool
-window-left-out@kernels/pool.cu@s/oy <= (iy + PADDING) \/ STRIDE/oy <= iy \/ STRIDE/@pool
+biased-variance@kernels/norm.cu@s/variance \* pass.unbias/variance/@norm
+addend-forgotten@kernels/norm.cu@s/(z\[k\]) : z\[k\];/(z[k]) : z[k] * (k != 5);/@norm
+parts-alike@kernels/norm.cu@s/(float)grid.rest \/ (float)grid.lanes/(float)(grid.rest \/ grid.lanes)/@norm
+mask-bit-shifted@kernels/norm.cu@s/element_open(v\[k\]) << k;/element_open(v[k]) << (k ^ 1);/@norm
+last-maximum@kernels/norm.cu@s/y >= best.y\[k\]/y > best.y[k]/@norm
+second-gradient-lost@kernels/norm_backward.cu@/void gradient_of/,/^}/s/g\[k\] += v\[k\];/g[k] += k < 7 ? v[k] : 0;/@norm
+window-left-out@kernels/norm_backward.cu@s/window \/ 2 > down/window \/ 2 > 0/@norm
 half-a-warp-summed@kernels/loss.cu@/^template <typename N> __device__ N warp_sum/,/^}/s/FULL_WARP \/ 2/FULL_WARP \/ 4/@loss
 no-smoothing@kernels/loss.cu@s/ - smooth;/;/@loss
 tie-for-the-label@kernels/loss.cu@s/k < label)/k > label)/@loss
 copy-not-padded@kernels/update.cu@s/within \/ tensor.channels \* tensor.padded/within/@update
 entry-too-far@kernels/update.cu@s/e + count <= tensor.offset + tensor.count/e <= tensor.offset + tensor.count/@update
 squares-not-stored@kernels/update.cu@s/store(squares + e, count, v);/{}/@update
+copy-not-updated@kernels/update.cu@s/if (in.copy)/if (in.copy \&\& t > 0)/@update@an_update_writes
 prediction-stores-momentum@kernels/update.cu@s/if (!in.predicted)/if (true)/@update
 last-term-lost@kernels/update.cu@s/t = 1; t < COMBINATION_TERMS;/t = 1; t < 3;/@update
 not-rounded-between@kernels/collective.cu@s/result.element\[k\] = last ? finish(v) : as::put(v);/result.element[k] = finish(v);/@collective
@@ -52,28 +49,36 @@ slots-shared@cuda.c@s/(int)(backend->enqueued % CUDA_SLOTS)/0/@host@allows_at_mo
 evaluation-in-next-slot@cuda.c@s/input_slot(backend, 1)/input_slot(backend, 0)/@host@uploading
 padding-forgotten@net.c@s/\.padding = layer->padding,/.padding = layer->kernel > 3 ? layer->padding : layer->padding * (layer->stride == 1),/@host@gradients_match
 workspace-short@net.c@/^static enum status allocate/,/^}/s/net->workspace_bytes/& \/ 2/@host@gradients_match
-norm-workspace-forgotten@net.c@s/bytes = cuda_norm_workspace/bytes = 0 * cuda_norm_workspace/@host@f16_and_bf16
-stale-working-copies@net.c@s/TRY(cuda_weights_pack(net->weights, pass->parameters, from, to));/static int packed; if (packed++ < 1) TRY(cuda_weights_pack(net->weights, pass->parameters, from, to));/@host@twenty
+norm-workspace-forgotten@net.c@s/cuda_norm_workspace(&shape)/0 * &/@host@f16_and_bf16
+stale-working-copies@weights.c@s/set_source(weights, &part, NULL);/set_source(weights, \&part, parameters);/@host@twenty
+stale-after-a-sum@cuda.c@/cuda_weights_changed(.*sum->to/d@host@weights_from
+filter-starts-early@net.c@/TRY(await(stream, net->fork));/d@host@gradients_match
+filter-not-awaited@net.c@s/if (k == begin && backward.first_convolution >= 0)/if (false)/@host@gradients_are_complete
+operands-reused-early@net.c@s/if (overdue < end && /if (false \&\& /@host@bits_do_not
 beta-not-zero@linear.c@s/const float zero = 0;/const float zero = 1;/@host@twenty
 convolution-beta@dnn_graph.c@s/const float one = 1, zero = 0;/const float one = 1, zero = 1;/@host@twenty
 failing-engine-kept@dnn_convolution.c@s/keep_only(direction, best);/keep_only(direction, measure ? best : direction->plan);/@engines@uses_the_first
-loss-scale-stays@net.c@s/cuda_weights_unpack(net->weights, pass->gradients, filter, 1 \/ net->request.loss_scale)/cuda_weights_unpack(net->weights, pass->gradients, filter, 1)/@host@f16_gradients
+loss-scale-stays@net.c@/TRY(cuda_weights_unpack/,/;/s/1 \/ net->request.loss_scale/1/@host@f16_gradients
 graphs-keep-the-scale@cuda.c@s/cuda_graphs_forget(backend->graphs);//@host@a_new_loss_scale
 second-gradient-lost@net.c@s/\.more = address(net, node->more),//@host@gradients_match
 input-overwritten@plan.c@s/keep_until(plan, plan->value\[node->input\].span, again ? backward : k);/keep_until(plan, plan->value[node->input].span, k);/@host@gradients_match
-gradient-overwritten@plan.c@s/    keep_until(plan, node->gradient, moment);//@host@gradients_match
+gradient-overwritten@plan.c@/    keep_until(plan, node->gradient, /d@host@gradients_match
 mask-overwritten@plan.c@s/    keep_until(plan, node->kept, backward);//@host@gradients_match
 swapped-product@linear.c@/^enum status cuda_linear_backward_data/,/^}/s/\.of_a = CUBLAS_OP_N/.of_a = CUBLAS_OP_T/@host@gradients_match
 graph-of-other-state@graphs.c@s/memcmp(a->address, b->address, sizeof a->address) == 0;/true;/@host@keeps_separate
 forward-order@weights.c@s/to_native ? channels : taps, to_native ? taps : channels/channels, taps/@host@reordering
 flag-forgotten@cuda.c@s/\.not_finite = backend->not_finite};/};/@host@the_update
-no-running-statistics@net.c@s/\.running_mean = state,/.running_mean = training ? state : net->work[k].mean,/@host@evaluation
+no-running-statistics@net.c@s/\.running_mean = pass->state + layer->state_offset,/.running_mean = statistics,/@host@evaluation
 labels-not-copied@input.c@/^enum status cuda_input_convert/,/^}/{/TRY(input->ops->copy/,/\*batch->labels));/d}@host@gradients_match
 boxes-forgotten@input.c@s/TRY(copy_boxes(input, to, batch));/;/@host@stored_images
 leak@net.c@s/DEVICE_ALLOC(net->region, net->loss,/DEVICE_ALLOC(\&(struct cuda_region){.device = net->region->device}, net->loss,/@host@frees_everything_on
 smoothing-in-evaluation@net.c@s/training ? net->request.label_smoothing : 0/net->request.label_smoothing/@host@evaluation
 profile-disturbs@cuda.c@s/profiler->pass.parameters = .*/& profiler->pass.state = backend->latest.state;/@host@profiling
-tree-barrier@kernels/device.h@/void add_lanes/,/^}/{/^        __syncthreads();/d}@norm
+lanes-barrier@kernels/norm.h@/terms terms_of_lanes/,/^}/{/__syncthreads/d}@norm
+coefficients-barrier@kernels/norm.h@/void share_coefficients/,/^}/{/__syncthreads/d}@norm
+row-too-many@kernels/norm.h@s/(lane < grid.rest)/(lane <= grid.rest)/@norm
+first-block-finishes@kernels/device.h@s/\*shared == blocks - 1/*shared == 0/@loss
+tree-barrier@kernels/device.h@/void add_lanes/,/^}/{/^        __syncthreads();/d}@pool
 block-sum-barrier@kernels/device.h@/block_sum(N value/,/^}/{/const N sum/,/return/{/__syncthreads/d}}@loss
 relu-hides-nan@element.h@s/return !(y <= 0);/return y > 0;/@norm
 no-welford@element.h@s/\*squares = fmaf(before, value - \*mean, \*squares);/*squares = fmaf(before, before, *squares);/@norm

@@ -7,43 +7,38 @@
 
 /* ---- bias ---- */
 
-static void check_bias(enum dtype type, size_t rows, size_t columns)
+static void check_bias(size_t rows, size_t columns)
 {
-    const size_t count = rows * columns;
-    float *y = calloc(count + 1, sizeof *y), *bias = device(columns * sizeof *bias);
-    float *gradient = device(columns * sizeof *gradient);
-    for (size_t i = 0; i < count; i++)
-        y[i] = storage_round(type, number(1, i));
-    for (size_t o = 0; o < columns; o++)
-        bias[o] = number(2, o), gradient[o] = NAN;
-    void *got = device_storage(type, y, count);
-    DONE(cuda_bias_gradient(NULL, type, got, gradient, rows, columns, 0.5F));
+    float *dy = device(rows * columns * sizeof *dy), *gradient = device(columns * sizeof *gradient);
+    for (size_t i = 0; i < rows * columns; i++)
+        dy[i] = number(1, i);
+    DONE(cuda_bias_gradient(NULL, dy, gradient, rows, columns, 0.5F));
     for (size_t o = 0; o < columns; o++) {
         double sum = 0;
         for (size_t r = 0; r < rows; r++)
-            sum += (double)y[r * columns + o];
+            sum += (double)dy[r * columns + o];
         expect_near((double)gradient[o], sum / 2, 1e-6, 1e-6 * (1 + (double)rows), "bias gradient", o);
     }
-    DONE(cuda_bias_add(NULL, type, got, bias, rows, columns));
-    for (size_t i = 0; i < count; i++)
-        cr_assert_eq(storage_at(type, got, i), storage_round(type, y[i] + bias[i % columns]));
-    free(y);
     devices_release();
 }
 
-Test(kernels_loss, adds_bias_and_sums_its_gradient)
+Test(kernels_loss, sums_the_gradient_of_the_bias)
 {
     EACH_ORDER(order)
-    EACH_STORAGE(type)
     {
-        check_bias(*type, 1, 1);
-        check_bias(*type, 3, 10);
-        check_bias(*type, 65, 8);
-        check_bias(*type, 7, 1000);
+        check_bias(1, 1);
+        check_bias(3, 10);
+        check_bias(65, 8);
+        check_bias(7, 1000);
     }
 }
 
 /* ---- cross-entropy ---- */
+
+static void *zeroed(size_t bytes)
+{
+    return memset(device(bytes), 0, bytes);
+}
 
 struct want {
     double loss;
@@ -80,24 +75,30 @@ static void check_cross_entropy(enum dtype type, size_t rows, size_t classes, fl
     float *logits = calloc(count + 1, sizeof *logits);
     double *gradient = calloc(classes, sizeof *gradient);
     for (size_t i = 0; i < count; i++)
-        logits[i] = storage_round(type, 6 * floorf(8 * number(1, i)) / 8); /* quantised to produce ties */
+        logits[i] = 6 * floorf(8 * number(1, i)) / 8; /* quantised to produce ties */
     int32_t *labels = device(rows * sizeof *labels);
     for (size_t r = 0; r < rows; r++)
         labels[r] = (int32_t)((r * 7 + 3) % classes);
     if (bad_labels)
         labels[0] = -1, labels[rows - 1] = (int32_t)classes;
-    void *at = device_storage(type, logits, count);
-    const struct cuda_cross_entropy in = {.type = type,
-                                          .logits = at,
+    float *products = device(count * sizeof *products), *bias = device(classes * sizeof *bias);
+    for (size_t k = 0; k < classes; k++)
+        bias[k] = floorf(8 * number(2, k)) / 4; /* so that no sum is rounded */
+    for (size_t i = 0; i < count; i++)
+        products[i] = logits[i] - bias[i % classes];
+    const struct cuda_cross_entropy in = {.products = products,
+                                          .bias = bias,
                                           .labels = labels,
                                           .rows = rows,
                                           .classes = classes,
                                           .smoothing = smoothing,
                                           .scale = 128.0F / (float)(rows + 1),
-                                          .gradient = in_place ? at : device(count * dtype_size(type)),
+                                          .gradient = in_place ? products : device(count * sizeof(float)),
+                                          .stored_gradient = device(count * dtype_size(type)),
+                                          .storage = type,
                                           .row_loss = device(rows * sizeof(float)),
                                           .row_rank = device(rows * sizeof(uint32_t)),
-                                          .loss = device(sizeof(struct cuda_loss))};
+                                          .loss = zeroed(sizeof(struct cuda_loss))};
     DONE(cuda_cross_entropy(NULL, &in));
     struct cuda_loss sum = {0};
     for (size_t r = 0; r < rows; r++) {
@@ -108,14 +109,17 @@ static void check_cross_entropy(enum dtype type, size_t rows, size_t classes, fl
         sum.top1 += want.rank == 0;
         sum.top5 += want.rank < 5;
         sum.bad_labels += want.rank == UINT32_MAX;
-        for (size_t k = 0; k < classes; k++)
-            expect_near((double)storage_at(type, in.gradient, r * classes + k), gradient[k] * (double)in.scale,
-                        storage_epsilon(type) + 2e-6, 1e-6 * (double)in.scale, "gradient", r * classes + k);
+        for (size_t k = 0, i = r * classes; k < classes; k++, i++) {
+            expect_near((double)in.gradient[i], gradient[k] * (double)in.scale, storage_epsilon(DTYPE_F32) + 2e-6,
+                        1e-6 * (double)in.scale, "gradient", i);
+            cr_assert_eq(storage_at(type, in.stored_gradient, i), storage_round(type, in.gradient[i]));
+        }
     }
     expect_near(in.loss->sum, sum.sum, 2e-6, 1e-6, "sum", 0);
     cr_assert_eq(in.loss->top1, sum.top1);
     cr_assert_eq(in.loss->top5, sum.top5);
     cr_assert_eq(in.loss->bad_labels, sum.bad_labels);
+    cr_assert_eq(in.loss->arrived, 0);
     free(logits);
     free(gradient);
     devices_release();
@@ -146,9 +150,10 @@ Test(kernels_loss, computes_the_loss_without_a_gradient)
         int32_t *labels = device(70 * sizeof *labels);
         for (int r = 0; r < 70; r++)
             labels[r] = r % 10;
-        struct cuda_loss *loss = device(sizeof *loss);
-        const struct cuda_cross_entropy in = {.type = DTYPE_F32,
-                                              .logits = device_f32(logits, COUNT_OF(logits)),
+        struct cuda_loss *loss = zeroed(sizeof *loss);
+        const struct cuda_cross_entropy in = {.storage = DTYPE_F32,
+                                              .products = device_f32(logits, COUNT_OF(logits)),
+                                              .bias = zeroed(10 * sizeof(float)),
                                               .labels = labels,
                                               .rows = 70,
                                               .classes = 10,
@@ -168,11 +173,12 @@ Test(kernels_loss, handles_extreme_logits)
     float logits[2 * 4] = {1e4F, 1e4F, -INFINITY, 0, 0, NAN, 1, 2}, *loss_of = device(2 * sizeof *loss_of);
     int32_t *labels = device(2 * sizeof *labels);
     uint32_t *rank = device(2 * sizeof *rank);
-    struct cuda_loss *loss = device(sizeof *loss);
+    struct cuda_loss *loss = zeroed(sizeof *loss);
     labels[0] = 1;
     labels[1] = 3;
-    const struct cuda_cross_entropy in = {.type = DTYPE_F32,
-                                          .logits = device_f32(logits, 8),
+    const struct cuda_cross_entropy in = {.storage = DTYPE_F32,
+                                          .products = device_f32(logits, 8),
+                                          .bias = zeroed(4 * sizeof(float)),
                                           .labels = labels,
                                           .rows = 2,
                                           .classes = 4,

@@ -214,12 +214,17 @@ Test(kernels_update, adamw_has_the_bits_of_the_optimizer)
     expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F, 3);
 }
 
+static void *lars_workspace(int tensors)
+{
+    return memset(device(cuda_lars_workspace(tensors)), 0, cuda_lars_workspace(tensors));
+}
+
 static int update_by(enum update_rule rule, struct pair *pair, float *predicted)
 {
     const int tensors = pair->table.arena.tensors;
     const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
                                    .rates = device((size_t)tensors * sizeof(float)),
-                                   .workspace = device(cuda_lars_workspace(tensors))};
+                                   .workspace = lars_workspace(tensors)};
     pair->update.nesterov = rule == UPDATE_NESTEROV;
     pair->update.predicted = predicted;
     if (rule == UPDATE_LARS)
@@ -325,7 +330,7 @@ Test(kernels_update, lars_is_close_to_the_host_optimizer)
     const int tensors = pair.table.arena.tensors;
     const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
                                    .rates = device((size_t)tensors * sizeof(float)),
-                                   .workspace = device(cuda_lars_workspace(tensors))};
+                                   .workspace = lars_workspace(tensors)};
     pair.update.gradient_scale = 1 / 3.0F;
     pair.update.weight_decay = 5e-3F;
     pair.update.norm_decay = 1e-3F;
@@ -418,9 +423,8 @@ Test(kernels_update, lars_matches_the_reference)
         const int tensors = pair.table.arena.tensors;
         pair.update.rate = 4;
         pair.update.weight_decay = 5e-3F;
-        const struct cuda_lars lars = {.trust = 0.001F,
-                                       .rates = device((size_t)tensors * sizeof(float)),
-                                       .workspace = device(cuda_lars_workspace(tensors))};
+        const struct cuda_lars lars = {
+            .trust = 0.001F, .rates = device((size_t)tensors * sizeof(float)), .workspace = lars_workspace(tensors)};
         DONE(cuda_lars(NULL, &pair.table.arena, &pair.update, &lars));
         for (int t = 0; t < tensors; t++) {
             const struct cuda_tensor *tensor = &pair.table.arena.tensor[t];

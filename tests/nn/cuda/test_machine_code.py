@@ -5,6 +5,7 @@ f64 arithmetic.
 """
 
 import functools
+import itertools
 import re
 import shutil
 import subprocess
@@ -16,9 +17,10 @@ from tests.running import BUILD
 
 ROOT = Path(__file__).resolve().parents[3]
 TOOLS = ("nvcc", "cuobjdump", "nvdisasm")
-MOST_IN_THE_LOOP = 150
+MOST_PER_PACK = 150  # instructions for the 8 elements of one store
+SOURCES = ("norm.cu", "norm_backward.cu")
 # The default type of activations on a T4 and on an H100, as it appears in a kernel's mangled name.
-STORAGE = {75: "I3f16E", 90: "I4bf16E"}
+STORAGE = {75: "I3f16", 90: "I4bf16"}
 
 
 def setUpModule():
@@ -28,7 +30,7 @@ def setUpModule():
 
 
 @functools.cache
-def kernels(architecture):
+def kernels(source, architecture):
     """Return the instructions of each kernel by its name, as pairs of address and text."""
     with tempfile.TemporaryDirectory(prefix="chorale-cubin-") as folder:
         cubin = Path(folder, "norm.cubin")
@@ -36,9 +38,8 @@ def kernels(architecture):
         cache = (BUILD / "CMakeCache.txt").read_text()
         hosts = re.findall(r"(?m)^CMAKE_CUDA_HOST_COMPILER:\w+=(.+)", cache)
         options += [f"-ccbin={host}" for host in hosts]
-        subprocess.run(
-            ["nvcc", *options, "-o", cubin, ROOT / "nn/cuda/kernels/norm.cu"], check=True
-        )
+        path = ROOT / "nn/cuda/kernels" / source
+        subprocess.run(["nvcc", *options, "-o", cubin, path], check=True)
         listing = subprocess.check_output(["cuobjdump", "-sass", cubin], text=True)
     return parse(listing)
 
@@ -59,10 +60,8 @@ def loops(code):
             yield [text for address, text in code if int(target[1], 16) <= address <= end]
 
 
-def is_for_whole_packs(loop):
-    """The other loop, for channels that are no multiple of 8, also stores single elements."""
-    stores = " ".join(text for text in loop if "STG" in text)
-    return ".128" in stores and ".U16" not in stores
+def stored_packs(loop):
+    return sum("STG" in text and ".128" in text for text in loop)
 
 
 class BatchNorm(unittest.TestCase):
@@ -71,15 +70,15 @@ class BatchNorm(unittest.TestCase):
             with self.subTest(architecture):
                 (code,) = (
                     code
-                    for name, code in kernels(architecture).items()
-                    if f"result_kernel{storage}" in name
+                    for name, code in kernels("norm.cu", architecture).items()
+                    if f"result_kernel{storage}Li1E" in name
                 )
-                (loop,) = filter(is_for_whole_packs, loops(code))
-                self.assertLessEqual(len(loop), MOST_IN_THE_LOOP)
+                (loop,) = filter(stored_packs, loops(code))
+                self.assertLessEqual(len(loop), MOST_PER_PACK * stored_packs(loop))
 
     def test_no_kernel_computes_in_f64(self):
-        for architecture in STORAGE:
-            self.assertEqual(sum("finish_kernel" in name for name in kernels(architecture)), 2)
-            for name, code in kernels(architecture).items():
+        for source, architecture in itertools.product(SOURCES, STORAGE):
+            self.assertTrue(kernels(source, architecture))
+            for name, code in kernels(source, architecture).items():
                 slow = [text for _, text in code if re.search(r"\bD(ADD|MUL|FMA)\b|\.F64", text)]
                 self.assertEqual(slow, [], name)

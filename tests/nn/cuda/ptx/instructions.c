@@ -97,6 +97,13 @@ float ptx_exp2(float x)
     return power < FLT_MIN ? 0 : power;
 }
 
+uint32_t ptx_increment(uint32_t *counter, uint32_t most)
+{
+    const uint32_t before = *counter;
+    *counter = before >= most ? 0 : before + 1;
+    return before;
+}
+
 float ptx_max(float a, float b)
 {
     return a == b ? (signbit(a) ? b : a) : fmaxf(a, b); /* C leaves the order of the two zeros open. */

@@ -55,6 +55,7 @@ uint32_t ptx_insert(uint32_t field, uint32_t into, uint32_t position, uint32_t l
 uint32_t ptx_permute(uint32_t low, uint32_t high, uint32_t selectors);                  /* prmt */
 float ptx_fma_down(float a, float b, float c);                                          /* fma.rm */
 float ptx_exp2(float x);                                                                /* ex2.approx.ftz */
+uint32_t ptx_increment(uint32_t *counter, uint32_t most);                               /* atom.inc */
 float ptx_max(float a, float b);
 int32_t ptx_truncate(float x); /* cvt.rzi */
 

@@ -81,6 +81,7 @@ EXPRESSIONS = {
         for name, sign in COMPARISONS.items()
     },
 }
+ATOMICS = {"atom.global.or.b32": "__sync_fetch_and_or", "atom.global.inc.u32": "ptx_increment"}
 # All other f32 results replace a NaN with the GPU's only one.
 KEEP_BITS = (
     "mov",
@@ -185,19 +186,19 @@ class Kernel:
             return "return;"
         if opcode in ("bra", "bra.uni"):
             return f"goto {operands[0].lstrip('$')};"
+        if opcode == "membar.gl":  # Blocks run one after another.
+            return ""
+        opcode = opcode.replace("ld.volatile.", "ld.")
         if opcode == "bar.sync" and operands == ["0"]:
             return f"ptx_barrier(thread, {number});"
         if re.fullmatch(
             rf"(?:ld|st)\.(?:global|shared|param)(?:\.v[24])?\.(?:{INT}|[bsu]8|{FLOAT})", opcode
         ):
             return self.transfer(opcode, operands)
-        if opcode == "atom.global.or.b32":
+        if opcode in ATOMICS:
             address = self.address(operands[1], "global", 4)
-            return self.assign(
-                operands[0],
-                kind,
-                f"__sync_fetch_and_or((uint32_t *){address}, {self.bits(operands[2])})",
-            )
+            call = f"{ATOMICS[opcode]}((uint32_t *){address}, {self.bits(operands[2])})"
+            return self.assign(operands[0], kind, call)
         if opcode == "shfl.sync.bfly.b32" and "|" in operands[0]:
             result, valid = operands[0].split("|")
             call = f"ptx_butterfly(thread, {', '.join(map(self.bits, operands[1:]))}, {number})"

@@ -100,6 +100,17 @@ static inline unsigned atomicOr(unsigned *at, unsigned bits)
     return was;
 }
 
+static inline unsigned atomicInc(unsigned *at, unsigned most)
+{
+    const unsigned was = *at;
+    *at = was >= most ? 0 : was + 1;
+    return was;
+}
+
+static inline void __threadfence()
+{
+}
+
 /* ---- launches ---- */
 
 struct shim_kernel {
