@@ -363,6 +363,10 @@ Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
     }
     cr_expect_gt(kernels, 3 * 53, "the convolutions must be counted");
     cr_expect_leq(kernels, 380, "%lu kernels", (unsigned long)kernels);
+    /* Per image, the norms and pools move 152 MB if the max pool and the shortcuts' norms are not fused. */
+    struct moved moved;
+    rig.ops->moved(rig.backend, &moved);
+    cr_expect_lt((moved.bytes[MOVED_NORM] + moved.bytes[MOVED_POOL]) / BATCH, 134000000);
     rig_close(&rig);
     model_destroy(model);
 }
