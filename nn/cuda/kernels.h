@@ -6,8 +6,8 @@
  *
  * Pointers are device addresses unless noted. A "working copy" holds weights converted for cuDNN or cuBLAS.
  * Activations and working copies use the "storage type": f32, bf16 or f16. Arithmetic is f32, but the sums of the loss and
- * of LARS finish in f64. Activations, working copies, masks and whole parameter, gradient or momentum arrays must be 16-byte aligned.
- * Buffers of collectives and single tensors need only element alignment.
+ * of LARS finish in f64. Activations, working copies, `saved` and whole parameter, gradient or momentum arrays must be
+ * 16-byte aligned. Buffers of collectives and single tensors need only element alignment.
  *
  * Activations are NHWC: images * height * width rows of `channels` elements. ReLU treats NaN as positive, so that a
  * NaN propagates to the loss.

@@ -56,14 +56,19 @@ __device__ float2 merge(const struct terms &terms, const struct shares &share_of
     return make_float2(origin + offset, channel_sum(variance));
 }
 
-/* Write the mean and the variance of each part. blockIdx.z selects the input. */
+/* Write the mean and the variance of each part. blockIdx.z selects the input.
+ *
+ * A thread rounds its running mean at each row. For f32, it therefore first subtracts a row of its part, which removes a
+ * large mean. With 16 bits, x itself is far coarser than that rounding. */
 template <typename T>
 __global__ void __launch_bounds__(THREADS, RESIDENT_BLOCKS) statistics_kernel(struct forward_pass pass)
 {
     DYNAMIC_SHARED(float2, shared);
     const struct norm_grid &grid = pass.grid;
     const T *const x = static_cast<const T *>(blockIdx.z == 0 ? pass.norm.input[0].x : pass.norm.input[1].x);
-    float count = 0, share = 0, mean[PACK] = {}, squares[PACK] = {}, variance[PACK];
+    float count = 0, share = 0, mean[PACK] = {}, squares[PACK] = {}, variance[PACK], origin[PACK] = {};
+    if constexpr (std::is_same_v<T, float>)
+        load_pack(x + grid.element(blockIdx.y * grid.lanes), origin);
     each_row<BACKWARDS, 128>(
         grid, [&](unsigned row) { return load_packed(x + grid.element(row)); }, [] {},
         [&](unsigned, const struct packed<T> &pack) {
@@ -72,11 +77,13 @@ __global__ void __launch_bounds__(THREADS, RESIDENT_BLOCKS) statistics_kernel(st
             share = 1 / ++count;
 #pragma unroll
             for (int k = 0; k < PACK; k++)
-                element_welford(v[k], share, &mean[k], &squares[k]);
+                element_welford(v[k] - origin[k], share, &mean[k], &squares[k]);
         });
 #pragma unroll
-    for (int k = 0; k < PACK; k++)
+    for (int k = 0; k < PACK; k++) {
+        mean[k] += origin[k];
         variance[k] = share * squares[k];
+    }
     const float2 of_part = merge(terms_of_lanes(mean, variance, shared), shares_of_lanes(grid));
     if (writes_own_channel())
         terms_of_parts(grid, pass.norm.workspace, blockIdx.z)[blockIdx.y] = of_part;

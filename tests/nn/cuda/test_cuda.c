@@ -17,6 +17,7 @@
 #include "base/half.h"
 #include "base/rng.h"
 #include "comm/kernels/kernels.h"
+#include "nn/models/build.h"
 #include "nn/train/step/optimizer.h"
 #include "support_cuda.h"
 
@@ -155,6 +156,33 @@ Test(cuda, f16_gradients_are_more_accurate_than_bf16)
     }
     cr_expect(off[0] < 3e-2 && off[1] < off[0] / 4, "bf16 %g, f16 %g off", off[0], off[1]);
     free(theirs);
+    rig_close(&cpu);
+    model_destroy(model);
+}
+
+/* Three filters of 2.4 million elements are converted in two groups. A gradient that is left out stays 0. */
+Test(cuda, large_filter_gradients_are_all_converted)
+{
+    struct model *model = NULL;
+    struct build build;
+    build_begin(&build, "wide", 10, 2, 3);
+    int x = BUILD_IMAGES;
+    for (const char *name = "abcd"; *name != '\0'; name++)
+        x = build_conv(&build, x, name, 512, 3, 1);
+    x = build_batch_norm(&build, x, "norm", false);
+    build_linear(&build, build_average_pool(&build, x, "average"), "fc", 10);
+    OK(build_end(&build, &model));
+    struct backend_request request = request_of(2, PRECISION_F32);
+    struct rig cpu = rig_open(model, &request, false);
+    request.precision = PRECISION_F16;
+    request.loss_scale = 16;
+    struct rig cuda = rig_open(model, &request, true);
+    rig_fill(&cpu, 3);
+    rig_fill(&cuda, 3);
+    (void)rig_step(&cpu);
+    (void)rig_step(&cuda);
+    expect_near(&cuda, &cpu, 1e-2);
+    rig_close(&cuda);
     rig_close(&cpu);
     model_destroy(model);
 }

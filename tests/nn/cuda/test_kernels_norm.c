@@ -359,7 +359,7 @@ Test(kernels_norm, matches_the_reference_when_threads_have_many_rows)
                                      POOL | RELU | MORE};
     for (size_t v = 0; v < COUNT_OF(fused); v++) {
         struct test test;
-        set_up(&test, &(struct cuda_shape){1, 35, 37, 8 * 133}, DTYPE_BF16, fused[v], 0.5F);
+        set_up(&test, &(struct cuda_shape){1, fused[v] & ADDEND ? 57 : 29, 37, 8 * 133}, DTYPE_BF16, fused[v], 0.5F);
         check_forward(&test, 1e-5);
         check_backward(&test);
         tear_down(&test);
@@ -394,7 +394,7 @@ static void redraw(struct test *test, const struct distribution *of_channel)
     test->norm.input[0].x = device_f32(test->x[0], test->count);
 }
 
-/* The mean must be right to its last bit or two. Each thread rounds its running mean, which limits the variance's
+/* The mean must be right to its last bit or two. The partial means are rounded, which limits the variance's
  * accuracy in proportion to mean / deviation. */
 static void check_statistics(const struct test *test)
 {
