@@ -103,8 +103,9 @@ static int halved(int side)
 static void set_up(struct test *test, const struct cuda_shape *shape, enum dtype storage, unsigned variant,
                    float center)
 {
-    const size_t rows = (size_t)(shape->images * shape->height * shape->width), channels = (size_t)shape->channels;
-    const size_t pooled_rows = (size_t)(shape->images * halved(shape->height) * halved(shape->width));
+    const size_t images = (size_t)shape->images, channels = (size_t)shape->channels;
+    const size_t rows = images * (size_t)shape->height * (size_t)shape->width;
+    const size_t pooled_rows = images * (size_t)halved(shape->height) * (size_t)halved(shape->width);
     const size_t out_count = (variant & POOL ? pooled_rows : rows) * channels;
     const bool saves = variant & RELU && variant & (ADDEND | PAIR | POOL);
     *test = (struct test){.storage = storage,
