@@ -33,19 +33,46 @@ __device__ size_t copy_offset(const struct cuda_tensor &tensor, size_t e)
     return tensor.copy + within / tensor.channels * tensor.padded + within % tensor.channels;
 }
 
+/* True if the copy of elements e to e + count - 1 is an aligned pack. */
+__device__ bool is_copy_a_pack(const struct cuda_tensor &tensor, size_t e, int count)
+{
+    return count == PACK && tensor.channels == tensor.padded && copy_offset(tensor, e) % PACK == 0;
+}
+
+template <typename T>
+__device__ void load_copy(const T *copy, const struct cuda_tensor &tensor, size_t e, int count, float *v)
+{
+    if (is_copy_a_pack(tensor, e, count)) {
+        load_pack(copy + copy_offset(tensor, e), v);
+        return;
+    }
+    for (int k = 0; k < count; k++)
+        v[k] = widen(copy[copy_offset(tensor, e + (size_t)k)]);
+}
+
 /* Write the values `v` of parameters e to e + count - 1 into `copy`, the weight buffer for cuDNN and cuBLAS. */
 template <typename T>
 __device__ void store_copy(T *copy, const struct cuda_tensor &tensor, size_t e, int count, const float *v)
 {
     if (tensor.copy == CUDA_NO_COPY)
         return;
-    const size_t to = copy_offset(tensor, e);
-    if (count == PACK && tensor.channels == tensor.padded && to % PACK == 0) {
-        store_pack(copy + to, v);
+    if (is_copy_a_pack(tensor, e, count)) {
+        store_pack(copy + copy_offset(tensor, e), v);
         return;
     }
     for (int k = 0; k < count; k++)
         narrow(v[k], copy + copy_offset(tensor, e + (size_t)k));
+}
+
+__device__ void store_copy_as(enum dtype storage, void *copy, const struct cuda_tensor &tensor, size_t e, int count,
+                              const float *v)
+{
+    if (storage == DTYPE_BF16)
+        store_copy(static_cast<bf16 *>(copy), tensor, e, count, v);
+    else if (storage == DTYPE_F16)
+        store_copy(static_cast<f16 *>(copy), tensor, e, count, v);
+    else
+        store_copy(static_cast<float *>(copy), tensor, e, count, v);
 }
 
 /* Call f.some(tensor, start, count) for all parameters. `count` is 8 for an aligned group within one tensor, else 1. */
@@ -95,39 +122,23 @@ template <typename T> struct pack_copy {
     }
 };
 
-template <typename T> struct unpack {
-    const T *from;
-    float *to;
+template <typename T> struct unpack_copy {
+    const struct cuda_tensor *tensor;
+    const T *copy;
     float scale;
+    float *gradients;
 
-    __device__ void vector(size_t i) const
+    __device__ void some(int t, size_t e, int count) const
     {
+        if (tensor[t].copy == CUDA_NO_COPY)
+            return;
         float v[PACK];
-        load_pack(from + i, v);
-#pragma unroll
-        for (int k = 0; k < PACK; k++)
+        load_copy(copy, tensor[t], e, count, v);
+        for (int k = 0; k < count; k++)
             v[k] = scale * v[k];
-        store_pack(to + i, v);
-    }
-    __device__ void element(size_t i) const
-    {
-        to[i] = scale * widen(from[i]);
+        store(gradients + e, count, v);
     }
 };
-
-template <typename T> int unpack_same(cuda_stream stream, const T *from, float *to, size_t count, float scale)
-{
-    const struct array_ref arrays[] = {{from, sizeof *from}, {to, sizeof *to}};
-    return each_in_span<PACK>(stream, make_span<PACK>(count, arrays), unpack<T>{from, to, scale});
-}
-
-template <typename T>
-__global__ void __launch_bounds__(THREADS)
-    unpad_kernel(const T *from, float *to, size_t count, size_t channels, size_t padded, float scale)
-{
-    for (size_t i = thread_index(); i < count; i += thread_count())
-        to[i] = scale * widen(from[i / channels * padded + i % channels]);
-}
 
 /* ---- SGD and AdamW ---- */
 
@@ -162,6 +173,8 @@ template <enum update_rule RULE> struct update_step {
                 element_sgd(g[k], &w[k], &u[k], in.rate, in.momentum_factor, decay);
         }
         store((in.predicted ? in.predicted : in.parameters) + e, count, w);
+        if (in.copy)
+            store_copy_as(in.storage, in.copy, tensor[t], e, count, w);
         if (!in.predicted)
             store(in.momentum + e, count, u);
         if constexpr (RULE == UPDATE_ADAMW)
@@ -175,15 +188,32 @@ template <enum update_rule RULE> struct update_step {
 
 enum { NORM_PARTS = 64 };
 
-/* Each block sums the squared parameters and squared gradients of one part of a tensor. The results are stored in
- * `partial`, an array of shape (tensors, NORM_PARTS, 2). */
+/* The workspace has one of these for each tensor. */
+struct squares {
+    double parameters[NORM_PARTS], gradients[NORM_PARTS];
+    uint32_t arrived;
+};
+
+/* Return the Euclidean norm from the sums of squares of all parts. */
+__device__ double norm_of(const volatile double *part, double *shared)
+{
+    return sqrt(block_sum(threadIdx.x < NORM_PARTS ? part[threadIdx.x] : 0.0, shared));
+}
+
+/* Each block sums the squared parameters and squared gradients of one part of a tensor. The tensor's last block then
+ * computes its rate. */
 __global__ void __launch_bounds__(THREADS)
-    squares_kernel(struct cuda_arena arena, struct cuda_update in, double *partial)
+    rates_kernel(struct cuda_arena arena, struct cuda_update in, struct cuda_lars lars)
 {
     DYNAMIC_SHARED(double, shared);
     const struct cuda_tensor tensor = arena.tensor[blockIdx.y];
-    if (!tensor.decays)
+    struct squares *const squares = static_cast<struct squares *>(lars.workspace) + blockIdx.y;
+    float *const rate = lars.rates + blockIdx.y;
+    if (!tensor.decays) {
+        if (thread_index() == 0)
+            *rate = in.rate;
         return;
+    }
     float w2 = 0, g2 = 0;
     for (size_t i = thread_index(); i < tensor.count; i += thread_count()) {
         const float w = in.parameters[tensor.offset + i], g = in.gradients[tensor.offset + i];
@@ -192,32 +222,23 @@ __global__ void __launch_bounds__(THREADS)
     }
     const double w_sum = block_sum((double)w2, shared), g_sum = block_sum((double)g2, shared);
     if (threadIdx.x == 0) {
-        double *const to = partial + ((size_t)blockIdx.y * NORM_PARTS + blockIdx.x) * 2;
-        to[0] = w_sum, to[1] = g_sum;
+        squares->parameters[blockIdx.x] = w_sum;
+        squares->gradients[blockIdx.x] = g_sum;
     }
-}
-
-/* Compute the LARS rates, with one block per tensor and one thread per partial sum. */
-__global__ void rates_kernel(struct cuda_arena arena, struct cuda_update in, struct cuda_lars lars)
-{
-    DYNAMIC_SHARED(double, shared);
-    const unsigned t = blockIdx.x;
-    if (!arena.tensor[t].decays) {
-        if (threadIdx.x == 0)
-            lars.rates[t] = in.rate;
+    if (!is_last_block(&squares->arrived, NORM_PARTS, reinterpret_cast<uint32_t *>(shared + THREADS)))
         return;
-    }
-    const double *const part = static_cast<const double *>(lars.workspace) + ((size_t)t * NORM_PARTS + threadIdx.x) * 2;
-    const double w = sqrt(block_sum(part[0], shared));
-    const double g = (double)in.gradient_scale * sqrt(block_sum(part[1], shared));
+    const double w = norm_of(squares->parameters, shared);
+    const double g = (double)in.gradient_scale * norm_of(squares->gradients, shared);
     if (threadIdx.x == 0) {
         const double local = (double)lars.trust * w / (g + (double)in.weight_decay * w);
-        lars.rates[t] = w > 0 && g > 0 ? (float)((double)in.rate * local) : in.rate;
+        *rate = w > 0 && g > 0 ? (float)((double)in.rate * local) : in.rate;
     }
 }
 
 bool bad_update(const struct cuda_update *update)
 {
+    if (update->copy && (!aligned_16(update->copy) || with_storage(update->storage, [](auto) { return 0; }) != 0))
+        return true;
     return !aligned_16(update->gradients) || !aligned_16(update->parameters) || !aligned_16(update->momentum) ||
            !aligned_16(update->predicted);
 }
@@ -274,21 +295,15 @@ int cuda_pack(cuda_stream stream, const struct cuda_arena *arena, const float *p
     });
 }
 
-int cuda_unpack_gradient(cuda_stream stream, enum dtype type, const void *from, float *to, size_t rows, int channels,
-                         int padded, float scale)
+int cuda_unpack(cuda_stream stream, const struct cuda_arena *arena, enum dtype storage, const void *copy, float scale,
+                float *gradients)
 {
-    if (channels < 1 || padded < channels)
+    if (!aligned_16(gradients) || !aligned_16(copy))
         return CUDA_BAD_ARGUMENT;
-    const size_t count = rows * (size_t)channels;
-    if (count == 0)
-        return 0;
-    return with_storage(type, [=](auto element) {
+    return with_storage(storage, [=](auto element) {
         typedef decltype(element) T;
-        const T *const packed = static_cast<const T *>(from);
-        if (channels == padded)
-            return unpack_same(stream, packed, to, count, scale);
-        return launch(unpad_kernel<T>, dim3(blocks_for(count, THREADS, PASS_BLOCKS)), dim3(THREADS), 0, stream, packed,
-                      to, count, (size_t)channels, (size_t)padded, scale);
+        return each_of_tensors(stream, arena,
+                               unpack_copy<T>{arena->tensor, static_cast<const T *>(copy), scale, gradients});
     });
 }
 
@@ -309,7 +324,7 @@ int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct 
 
 size_t cuda_lars_workspace(int tensors)
 {
-    return (size_t)tensors * NORM_PARTS * 2 * sizeof(double);
+    return (size_t)tensors * sizeof(struct squares);
 }
 
 int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
@@ -320,10 +335,8 @@ int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct c
     if (arena->tensors < 1)
         return 0;
     const unsigned tensors = (unsigned)arena->tensors;
-    LAUNCHED(launch(squares_kernel, dim3(NORM_PARTS, tensors), dim3(THREADS), THREADS * sizeof(double), stream, *arena,
-                    *update, static_cast<double *>(lars->workspace)));
-    LAUNCHED(launch(rates_kernel, dim3(tensors), dim3(NORM_PARTS), NORM_PARTS * sizeof(double), stream, *arena, *update,
-                    *lars));
+    LAUNCHED(launch(rates_kernel, dim3(NORM_PARTS, tensors), dim3(THREADS), (THREADS + 1) * sizeof(double), stream,
+                    *arena, *update, *lars));
     return each_of_tensors(stream, arena, update_step<UPDATE_LARS>{arena->tensor, *update, lars->rates, {}, NULL});
 }
 

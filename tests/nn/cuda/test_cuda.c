@@ -17,6 +17,7 @@
 #include "base/half.h"
 #include "base/rng.h"
 #include "comm/kernels/kernels.h"
+#include "nn/models/build.h"
 #include "nn/train/step/optimizer.h"
 #include "support_cuda.h"
 
@@ -155,6 +156,33 @@ Test(cuda, f16_gradients_are_more_accurate_than_bf16)
     }
     cr_expect(off[0] < 3e-2 && off[1] < off[0] / 4, "bf16 %g, f16 %g off", off[0], off[1]);
     free(theirs);
+    rig_close(&cpu);
+    model_destroy(model);
+}
+
+/* Three filters of 2.4 million elements are converted in two groups. A gradient that is left out stays 0. */
+Test(cuda, large_filter_gradients_are_all_converted)
+{
+    struct model *model = NULL;
+    struct build build;
+    build_begin(&build, "wide", 10, 2, 3);
+    int x = BUILD_IMAGES;
+    for (const char *name = "abcd"; *name != '\0'; name++)
+        x = build_conv(&build, x, name, 512, 3, 1);
+    x = build_batch_norm(&build, x, "norm", false);
+    build_linear(&build, build_average_pool(&build, x, "average"), "fc", 10);
+    OK(build_end(&build, &model));
+    struct backend_request request = request_of(2, PRECISION_F32);
+    struct rig cpu = rig_open(model, &request, false);
+    request.precision = PRECISION_F16;
+    request.loss_scale = 16;
+    struct rig cuda = rig_open(model, &request, true);
+    rig_fill(&cpu, 3);
+    rig_fill(&cuda, 3);
+    (void)rig_step(&cpu);
+    (void)rig_step(&cuda);
+    expect_near(&cuda, &cpu, 1e-2);
+    rig_close(&cuda);
     rig_close(&cpu);
     model_destroy(model);
 }
@@ -320,9 +348,10 @@ Test(cuda, result_changes_when_a_wait_is_dropped)
     struct rig rig = rig_open(model, &request, true);
     const size_t velocity = model->parameters * sizeof(float);
     void *zeros = calloc(1, velocity);
-    fake_control()->configure("");
     const uint64_t bits = train(&rig);
-    cr_assert_eq(fake_control()->waits(), WAITS, "one wait per step");
+    fake_control()->configure("");
+    (void)train(&rig);
+    cr_assert_eq(fake_control()->waits(), WAITS, "one wait per step outside the graphs");
     for (int drop = 1; drop <= WAITS; drop++) {
         bool noticed = false;
         for (int seed = 1; seed < SEEDS && !noticed; seed++) {
@@ -336,6 +365,87 @@ Test(cuda, result_changes_when_a_wait_is_dropped)
     }
     free(zeros);
     rig_close(&rig);
+    model_destroy(model);
+}
+
+/* ---- the work of a step ---- */
+
+/* The second step is not yet a graph, so the fake device sees each launch. A convolution counts as one kernel. */
+Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
+{
+    enum { BATCH = 2 };
+    struct model *model = NULL;
+    fake_control()->configure("idle");
+    OK(model_create("resnet50", 1000, 224, &model));
+    struct backend_request request = request_of(BATCH, PRECISION_BF16);
+    request.only_updates = true;
+    struct rig rig = rig_open(model, &request, true);
+    const struct update update = {
+        .count = model->parameters, .gradient = rig.gradients, .parameters = rig.parameters, .momentum = rig.velocity};
+    uint64_t kernels = 0;
+    for (int k = 0; k < 2; k++) {
+        const uint64_t before = fake_control()->kernels();
+        (void)rig_step(&rig);
+        OK(rig.ops->update(rig.backend, &usual, &update));
+        kernels = fake_control()->kernels() - before;
+    }
+    cr_expect_gt(kernels, 3 * 53, "the convolutions must be counted");
+    cr_expect_leq(kernels, 380, "%lu kernels", (unsigned long)kernels);
+    /* Per image, the norms and pools move 152 MB if the max pool and the shortcuts' norms are not fused. */
+    struct moved moved;
+    rig.ops->moved(rig.backend, &moved);
+    cr_expect_lt((moved.bytes[MOVED_NORM] + moved.bytes[MOVED_POOL]) / BATCH, 134000000);
+    rig_close(&rig);
+    model_destroy(model);
+}
+
+enum interlude { NOTHING, A_SUM, A_PREDICTION, NEW_PARAMETERS, ANOTHER_EVALUATION, INTERLUDES };
+
+static void between_update_and_step(struct rig *rig, enum interlude interlude)
+{
+    const size_t count = rig->model->parameters;
+    const struct combination half = {
+        .count = count, .to = rig->parameters, .terms = 1, .factor = {0.5F}, .from = {rig->parameters}};
+    const struct update prediction = {.count = count,
+                                      .gradient = rig->gradients,
+                                      .parameters = rig->velocity,
+                                      .momentum = rig->squares,
+                                      .predicted = rig->parameters};
+    const struct batch batch = rig_batch(rig, rig->batch);
+    struct evaluation sum;
+    if (interlude == A_SUM)
+        OK(rig->ops->combine(rig->backend, &half, false));
+    else if (interlude == A_PREDICTION)
+        OK(rig->ops->update(rig->backend, &usual, &prediction));
+    else if (interlude == NEW_PARAMETERS)
+        rig_fill(rig, 9);
+    else if (interlude == ANOTHER_EVALUATION)
+        OK(rig->ops->evaluate(rig->backend, rig->velocity, rig->state, &batch, &sum));
+}
+
+/* The step after an update saves one kernel, unless the update's 16-bit weights have become stale. */
+Test(cuda, weights_from_the_update_change_no_loss)
+{
+    struct model *model = small_resnet(16);
+    for (enum interlude interlude = 0; interlude < INTERLUDES; interlude++) {
+        double loss[2];
+        uint64_t kernels[2] = {0, 0};
+        for (int only_updates = 0; only_updates < 2; only_updates++) {
+            struct backend_request request = request_of(2, PRECISION_F16);
+            request.only_updates = only_updates;
+            struct rig rig = rig_open(model, &request, true);
+            rig_fill(&rig, 3);
+            (void)rig_step(&rig);
+            rig_update(&rig, &usual, usual_rate);
+            between_update_and_step(&rig, interlude);
+            const uint64_t before = on_gpu() ? 0 : fake_control()->kernels();
+            loss[only_updates] = rig_step(&rig).loss;
+            kernels[only_updates] = on_gpu() ? 0 : fake_control()->kernels() - before;
+            rig_close(&rig);
+        }
+        cr_expect_eq(loss[1], loss[0], "interlude %d", (int)interlude);
+        cr_expect(on_gpu() || kernels[0] - kernels[1] == (interlude == NOTHING), "interlude %d", (int)interlude);
+    }
     model_destroy(model);
 }
 

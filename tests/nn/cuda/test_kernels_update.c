@@ -214,17 +214,45 @@ Test(kernels_update, adamw_has_the_bits_of_the_optimizer)
     expect_bits_of_the_optimizer(UPDATE_ADAMW, 0.03F, 0.25F, 3);
 }
 
+static void *lars_workspace(int tensors)
+{
+    return memset(device(cuda_lars_workspace(tensors)), 0, cuda_lars_workspace(tensors));
+}
+
 static int update_by(enum update_rule rule, struct pair *pair, float *predicted)
 {
     const int tensors = pair->table.arena.tensors;
     const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
                                    .rates = device((size_t)tensors * sizeof(float)),
-                                   .workspace = device(cuda_lars_workspace(tensors))};
+                                   .workspace = lars_workspace(tensors)};
     pair->update.nesterov = rule == UPDATE_NESTEROV;
     pair->update.predicted = predicted;
     if (rule == UPDATE_LARS)
         return cuda_lars(NULL, &pair->table.arena, &pair->update, &lars);
     return cuda_sgd(NULL, &pair->table.arena, &pair->update);
+}
+
+Test(kernels_update, an_update_writes_the_working_copies)
+{
+    for (enum update_rule rule = UPDATE_SGD; rule <= UPDATE_ADAMW; rule++) {
+        EACH_STORAGE(storage)
+        {
+            struct pair pair;
+            pair_open(&pair);
+            const size_t bytes = pair.table.copy_elements * dtype_size(*storage), count = pair.model->parameters;
+            const struct adamw_factors factors = {.rest1 = 1, .rest2 = 1, .step = 0.1F, .unbias = 1};
+            pair.update.copy = memset(device(bytes), 0, bytes);
+            pair.update.storage = *storage;
+            DONE(rule == UPDATE_ADAMW
+                     ? cuda_adamw(NULL, &pair.table.arena, &pair.update, &factors, device_f32(pair.squares, count))
+                     : update_by(rule, &pair, NULL));
+            cr_assert_arr_neq(pair.update.parameters, pair.parameters, count * sizeof(float));
+            check_copy(&pair.table, pair.update.parameters, *storage, pair.update.copy);
+            pair.update.storage = DTYPE_I32;
+            REFUSED(cuda_sgd(NULL, &pair.table.arena, &pair.update));
+            pair_close(&pair);
+        }
+    }
 }
 
 Test(kernels_update, a_prediction_has_the_bits_of_an_update_and_changes_no_input)
@@ -302,7 +330,7 @@ Test(kernels_update, lars_is_close_to_the_host_optimizer)
     const int tensors = pair.table.arena.tensors;
     const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
                                    .rates = device((size_t)tensors * sizeof(float)),
-                                   .workspace = device(cuda_lars_workspace(tensors))};
+                                   .workspace = lars_workspace(tensors)};
     pair.update.gradient_scale = 1 / 3.0F;
     pair.update.weight_decay = 5e-3F;
     pair.update.norm_decay = 1e-3F;
@@ -395,9 +423,8 @@ Test(kernels_update, lars_matches_the_reference)
         const int tensors = pair.table.arena.tensors;
         pair.update.rate = 4;
         pair.update.weight_decay = 5e-3F;
-        const struct cuda_lars lars = {.trust = 0.001F,
-                                       .rates = device((size_t)tensors * sizeof(float)),
-                                       .workspace = device(cuda_lars_workspace(tensors))};
+        const struct cuda_lars lars = {
+            .trust = 0.001F, .rates = device((size_t)tensors * sizeof(float)), .workspace = lars_workspace(tensors)};
         DONE(cuda_lars(NULL, &pair.table.arena, &pair.update, &lars));
         for (int t = 0; t < tensors; t++) {
             const struct cuda_tensor *tensor = &pair.table.arena.tensor[t];
@@ -419,33 +446,38 @@ Test(kernels_update, lars_matches_the_reference)
 
 /* ---- gradients of filters ---- */
 
-static void check_unpack(enum dtype type, size_t rows, size_t channels, size_t padded, size_t skip)
-{
-    float *from = calloc(rows * padded, sizeof *from), *to = device((rows * channels + skip) * sizeof(float));
-    for (size_t i = 0; i < rows * padded; i++)
-        from[i] = storage_round(type, number(1, i));
-    to += skip;
-    for (size_t i = 0; i < rows * channels; i++)
-        to[i] = NAN;
-    DONE(cuda_unpack_gradient(NULL, type, device_storage(type, from, rows * padded), to, rows, (int)channels,
-                              (int)padded, 0.125F));
-    for (size_t i = 0; i < rows * channels; i++) {
-        const float want = 0.125F * from[i / channels * padded + i % channels];
-        cr_assert_eq(to[i], want, "element %zu", i);
-    }
-    free(from);
-    devices_release();
-}
-
+/* The tensors are padded, aligned, without a copy, and unaligned in either array. */
 Test(kernels_update, unpacks_filter_gradients)
 {
+    enum { COUNT = 1400, COPY = 2700 };
+    static const struct cuda_tensor tensors[] = {
+        {.offset = 0, .count = 735, .copy = 0, .channels = 3, .padded = 8},
+        {.offset = 736, .count = 576, .copy = 1960, .channels = 64, .padded = 64},
+        {.offset = 1312, .count = 13, .copy = CUDA_NO_COPY, .channels = 1, .padded = 1},
+        {.offset = 1325, .count = 63, .copy = 2560, .channels = 7, .padded = 7},
+        {.offset = 1399, .count = 1, .copy = 2699, .channels = 1, .padded = 1}};
+    static float packed[COPY], want[COUNT];
     EACH_ORDER(order)
     EACH_STORAGE(type)
     {
-        check_unpack(*type, 49 * 5, 3, 8, 0);
-        check_unpack(*type, 9, 64, 64, 0);
-        check_unpack(*type, 9, 7, 7, 5);
-        check_unpack(*type, 1, 1, 1, 1);
+        for (size_t i = 0; i < COPY; i++)
+            packed[i] = storage_round(*type, number(1, i));
+        for (size_t i = 0; i < COUNT; i++)
+            want[i] = (float)i;
+        float *gradients = device_f32(want, COUNT);
+        for (const struct cuda_tensor *tensor = tensors; tensor < tensors + COUNT_OF(tensors); tensor++) {
+            for (size_t i = 0; tensor->copy != CUDA_NO_COPY && i < tensor->count; i++)
+                want[tensor->offset + i] =
+                    0.125F * packed[tensor->copy + i / tensor->channels * tensor->padded + i % tensor->channels];
+        }
+        const struct cuda_arena arena = {.tensor = memcpy(device(sizeof tensors), tensors, sizeof tensors),
+                                         .tensors = COUNT_OF(tensors),
+                                         .end = COUNT};
+        const void *copy = device_storage(*type, packed, COPY);
+        DONE(cuda_unpack(NULL, &arena, *type, copy, 0.125F, gradients));
+        for (size_t i = 0; i < COUNT; i++)
+            cr_assert_eq(gradients[i], want[i], "element %zu", i);
+        REFUSED(cuda_unpack(NULL, &arena, *type, copy, 1, gradients + 1));
+        devices_release();
     }
-    REFUSED(cuda_unpack_gradient(NULL, DTYPE_F32, NULL, NULL, 1, 4, 3, 1));
 }

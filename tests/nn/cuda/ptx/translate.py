@@ -63,11 +63,14 @@ EXPRESSIONS = {
     r"neg\.f32": "{bits[0]} ^ 0x80000000",
     rf"cvt\.{INT}\.{INT}|cvt\.rn\.{FLOAT}\.{INT}": "{0}",
     r"cvt\.(?:f64\.f32|f32\.f16|rn\.f32\.f64|rn\.b?f16\.f32)": "{0}",
+    r"cvt\.rn\.bf16x2\.f32": "ptx_to_bf16({0}) << 16 | ptx_to_bf16({1})",
+    r"cvt\.rn\.f16x2\.f32": "ptx_to_f16({0}) << 16 | ptx_to_f16({1})",
     r"cvt\.rmi\.f32\.f32": "floorf({0})",
     r"cvt\.rpi\.f32\.f32": "ceilf({0})",
     r"cvt\.rzi\.s32\.f32": "ptx_truncate({0})",
     r"cvt\.sat\.f32\.f32": "{0} > 0 ? fminf({0}, 1) : 0",
     rf"setp\.nan\.{FLOAT}": "isunordered({0}, {1})",
+    rf"setp\.num\.{FLOAT}": "!isunordered({0}, {1})",
     **{rf"setp\.{name}\.{INT}": f"{{0}} {sign} {{1}}" for name, sign in COMPARISONS.items()},
     **{
         rf"setp\.{name}\.{FLOAT}": f"!isunordered({{0}}, {{1}}) && {{0}} {sign} {{1}}"
@@ -78,6 +81,7 @@ EXPRESSIONS = {
         for name, sign in COMPARISONS.items()
     },
 }
+ATOMICS = {"atom.global.or.b32": "__sync_fetch_and_or", "atom.global.inc.u32": "ptx_increment"}
 # All other f32 results replace a NaN with the GPU's only one.
 KEEP_BITS = (
     "mov",
@@ -106,7 +110,7 @@ def result_type(opcode: str) -> str:
     if name == "setp":
         return "pred"
     if name == "cvt":
-        return modifiers[-1]
+        return "b32" if modifiers[-1].endswith("x2") else modifiers[-1]
     if "wide" in modifiers:
         return f"{kind[0]}{2 * int(kind[1:])}"
     return kind.replace("f", "b") if name in KEEP_BITS else kind
@@ -182,19 +186,19 @@ class Kernel:
             return "return;"
         if opcode in ("bra", "bra.uni"):
             return f"goto {operands[0].lstrip('$')};"
+        if opcode == "membar.gl":  # Blocks run one after another.
+            return ""
+        opcode = opcode.replace("ld.volatile.", "ld.")
         if opcode == "bar.sync" and operands == ["0"]:
             return f"ptx_barrier(thread, {number});"
         if re.fullmatch(
             rf"(?:ld|st)\.(?:global|shared|param)(?:\.v[24])?\.(?:{INT}|[bsu]8|{FLOAT})", opcode
         ):
             return self.transfer(opcode, operands)
-        if opcode == "atom.global.or.b32":
+        if opcode in ATOMICS:
             address = self.address(operands[1], "global", 4)
-            return self.assign(
-                operands[0],
-                kind,
-                f"__sync_fetch_and_or((uint32_t *){address}, {self.bits(operands[2])})",
-            )
+            call = f"{ATOMICS[opcode]}((uint32_t *){address}, {self.bits(operands[2])})"
+            return self.assign(operands[0], kind, call)
         if opcode == "shfl.sync.bfly.b32" and "|" in operands[0]:
             result, valid = operands[0].split("|")
             call = f"ptx_butterfly(thread, {', '.join(map(self.bits, operands[1:]))}, {number})"
