@@ -26,6 +26,7 @@ LAYERS = [
     ["chorale._training.model"],
     ["chorale._training.exchanging"],
     ["chorale._training.engines"],
+    ["chorale._training.reads"],
     ["chorale._training.checks"],
     ["chorale._training.stepping"],
     ["chorale._training.checkpoints"],

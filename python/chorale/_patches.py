@@ -9,7 +9,7 @@ line that names it. Importing this module does not import torch.
 
 Besides patching, the package looks into the running script in four ways:
 
-- It inspects the call stack where torch offers no hook.
+- It inspects the call stack where torch offers no hook, and for the line that a message names.
 - It reads the tensors of modules that the script trains, calls, saves, loads or evaluates, and of
   no others.
 - It searches Python's objects for schedulers, for residuals that were loaded early, and for a name
@@ -54,7 +54,7 @@ _BACKEND = "With the backend `chorale`, from torch 2.14 on"
 _DDP = "torch.nn.parallel:DistributedDataParallel"
 _DCP = "torch.distributed.checkpoint"
 _FSDP = "torch.distributed.fsdp"
-_WITHOUT_EVAL = "find an evaluation that does not call `eval()`"
+_WITHOUT_EVAL = "end an evaluation that does not call `eval()`"
 
 PATCHES = (
     Patch(_DDP, ("__init__", "__setstate__"), "find each DDP model and each copy", _IMPORT),
@@ -136,6 +136,12 @@ PATCHES = (
     ),
     Patch("torch", ("save",), "save the common model", _DIFFERING),
     Patch("safetensors.torch", ("save_file",), "save the common model", _DIFFERING),
+    Patch("numpy", ("save", "savez", "savez_compressed"), "save the common model", _DIFFERING),
+    Patch("torch.jit", ("save",), "export the common model, in an older torch", _DIFFERING),
+    Patch("torch.jit:ScriptModule", ("save",), "export the common model", _DIFFERING),
+    Patch("torch.jit:RecursiveScriptModule", ("save",), "export the common model", _DIFFERING),
+    Patch("torch.onnx", ("export",), "export the common model", _DIFFERING),
+    Patch("torch.export", ("save",), "export the common model", _DIFFERING),
     Patch("torch:set_grad_enabled", ("__init__", "__exit__"), _WITHOUT_EVAL, _DIFFERING),
     Patch("torch:inference_mode", ("__enter__", "__exit__"), _WITHOUT_EVAL, _DIFFERING),
     Patch(f"{_DCP}.utils:_DistWrapper", ("reduce_scatter",), "store one replica", _DIFFERING),

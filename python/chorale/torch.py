@@ -15,14 +15,14 @@ from torch import Tensor
 import chorale
 from . import _backend
 from ._backend._calls import Options, counts
-from ._training._common_model import common_model
+from ._training._blocks import common_model, own_model
 from ._training._method import Method
 from ._training.exchanging import _backend_buckets
 from ._training.patches import _ddp
 from ._backend._process_group import ProcessGroup, calls_of
 from ._backend._work import Work, never_compiled
 
-__all__ = ["Method", "Options", "ProcessGroup", "Work", "allreduce_hook", "common_model", "counts"]
+__all__ = ["Method", "Options", "ProcessGroup", "Work", "allreduce_hook", "common_model", "counts", "own_model"]
 
 
 @never_compiled

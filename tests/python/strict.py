@@ -22,9 +22,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from chorale import _patches
 from chorale._bindings import _turns
-from chorale._training.checks._origin import Origin
 from chorale._training.context import _background, _host
 from chorale._training.engines import _exchanges
+from chorale._training.reads._origin import Origin
 
 needs_strict_device = unittest.skipUnless(
     _patches.torch_version() >= (2, 4), "this torch cannot follow the lives of its storages"

@@ -74,8 +74,9 @@ class FixedPartners(unittest.TestCase):
                 own = simulated(WORKERS, evaluates_on_rank_0, method, steps, "--own-model")
                 average = simulated(WORKERS, evaluates_on_rank_0, method, steps)
                 self.assertEqual(average.results, own.results)
-                for column in "simulated_s", "bytes_per_worker", "training_loss":
-                    self.assertEqual(average.column(column), own.column(column))
+                self.assertEqual(average.column("training_loss"), own.column("training_loss"))
+                for cost in "simulated_s", "bytes_per_worker":
+                    self.assertGreater(average.column(cost)[STEPS], own.column(cost)[STEPS])
 
                 scores = average.column("log_score")
                 self.assertEqual(list(scores), list(range(1, STEPS + 1)))

@@ -33,6 +33,7 @@ from chorale._training.engines._builtin import Builtin
 from chorale._training.engines._exchanges import Exchanges
 from chorale._training.engines._plugin_engine import Plugin
 from chorale._training.exchanging._roll_call import RollCall
+from chorale._training.reads._common import CommonModel
 from chorale.torch import Method
 from tests.python import support
 from tests.python.launchers import launched, simulated
@@ -276,6 +277,7 @@ class Meter:
         self._leave_out(Exchanges, "broadcast")
         self._leave_out(Builtin, "average")
         self._leave_out(Plugin, "average")
+        self._leave_out(CommonModel, "average_followers")
         # The summary's last comparisons send more if the workers differ.
         self._leave_out(_last_facts, "compare_buffers")
         self._leave_out(_last_facts, "compare_passes")

@@ -80,7 +80,8 @@ class Patches(unittest.TestCase):
             for name in set(patch.names) - {"*", "require_backward_grad_sync"}:
                 label = f"{_patches.short_name(patch.owner)}.{name}"
                 is_added = "add " in patch.purpose or name == "gradient_divide_factor"
-                self.assertTrue(is_added or _patches.is_present(label), label)
+                is_gone = "older torch" in patch.purpose
+                self.assertTrue(is_added or is_gone or _patches.is_present(label), label)
 
         def work(*_):
             del importlib.import_module("torch.distributed.checkpoint.utils")._DistWrapper

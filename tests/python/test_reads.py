@@ -214,7 +214,7 @@ class Reads(unittest.TestCase):
                 return saved, live(model)
 
         run = self.after_three_steps(action)
-        self.assertIn("averaged the models 1 time,", run.output)
+        self.assertIn("averaged the models 2 times,", run.output)
         _, (saved, common) = run.results[0]
         self.assertEqual(saved, common)
 
@@ -231,7 +231,9 @@ class Reads(unittest.TestCase):
             with torch.no_grad():
                 model.eval()(torch.ones(2, 4))
             model(torch.ones(2, 4)).sum().backward()
-            return live(model)
+            at_next_pass = live(model)
+            optimizer.step()
+            return at_next_pass
 
         for own, at_next_pass in self.after_three_steps(action).results:
             self.assertEqual(at_next_pass, own)
@@ -288,6 +290,17 @@ class ByStateDict(ByParameters):
                 average.lerp_(value, 1 - DECAY)
 
 
+class ByLoading(ByParameters):
+    """The soft update of a target network."""
+
+    def update(self, model):
+        state = self.module.state_dict()
+        for name, value in model.state_dict().items():
+            if value.is_floating_point():
+                state[name] = state[name].lerp(value, 1 - DECAY)
+        self.module.load_state_dict(state)
+
+
 class ByTorch:
     def __init__(self, model):
         self._average = AveragedModel(model, avg_fn=lambda old, new, _: old.lerp(new, 1 - DECAY))
@@ -323,7 +336,7 @@ class MovingAverages(unittest.TestCase):
         assert_close(list(seen.values()), [right[number + 1] for number in seen], 1e-5)
 
     def test_a_saved_ema_is_that_of_the_average_model(self):
-        for kind in ByParameters, ByStateDict, ByTorch:
+        for kind in ByParameters, ByStateDict, ByLoading, ByTorch:
             with self.subTest(kind):
                 self.check(kind, range(3))
         self.check(ByParameters, range(3), f"--steps={STEPS}")
@@ -354,6 +367,19 @@ class MovingAverages(unittest.TestCase):
 
         assert_close(*launched(3, work, DILOCO).results[0], 1e-6)
 
+    def test_an_ema_in_a_buffer_is_saved_as_the_mean(self):
+        def work(rank, size):
+            model, optimizer = start()
+            layer = model.module[0]
+            layer.register_buffer("shadow", layer.weight.detach().clone())
+            for number in range(4):
+                step(model, optimizer, rank, number)
+                layer.shadow.lerp_(layer.weight.detach(), 1 - DECAY)
+            return floats([layer.shadow]), floats([layer.state_dict()["shadow"]])
+
+        results = launched(3, work, DILOCO).results
+        assert_close(results[0][1], means_of(results), 1e-6)
+
     def test_an_ema_may_be_read_after_its_first_update(self):
         self.check(ByParameters, range(3), read_after=(0, 2))
 
@@ -366,9 +392,9 @@ class MovingAverages(unittest.TestCase):
                 keeps_average(rank, size, kind, range(size), read_after=())
                 return calls.call_count
 
-        for kind in ByParameters, ByStateDict, ByTorch:
+        for kind, most in (ByParameters, 2), (ByStateDict, 2), (ByTorch, 2), (ByLoading, 3):
             results = launched(2, functools.partial(work, kind=kind), DILOCO).results
-            self.assertLessEqual(max(results), 2, kind)
+            self.assertLessEqual(max(results), most, kind)
 
 
 def resumes(rank, size, saver, loads=("model", "optimizer")):

@@ -104,6 +104,7 @@ class Released(unittest.TestCase):
     def test_optimizer_states_of_0_9_0_resume(self):
         for entry, stored in self.resume("0.9.0"):
             self.assertEqual((stored.pop("layout"), stored["steps"]), (6, 7))
+            self.assertEqual(stored.pop("feeding"), [])
             self.expect_upgraded(entry, stored, 5)
 
     def test_optimizer_states_of_0_8_0_resume(self):
@@ -140,17 +141,17 @@ class Released(unittest.TestCase):
 
     def test_optimizer_states_of_0_6_0_resume(self):
         for entry, stored in self.resume("0.6.0"):
-            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (4, 6, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (4, 7, 7))
             self.expect_upgraded(entry, stored, 4)
 
     def test_optimizer_states_of_0_4_0_and_0_5_0_resume(self):
         for entry, stored in self.resume("0.4.0") + self.resume("0.5.0"):
-            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (3, 6, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (3, 7, 7))
             self.expect_upgraded(entry, stored, 3)
 
     def test_optimizer_states_of_0_3_0_resume(self):
         for entry, stored in self.resume("0.3.0"):
-            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 6, 7))
+            self.assertEqual((stored.pop("layout"), entry["layout"], stored["steps"]), (2, 7, 7))
             # Layout 3 has the vectors apart, and lacks the last one, which no later step reads.
             live = [
                 byte
@@ -226,10 +227,16 @@ class Released(unittest.TestCase):
             new, old = rows(folder), rows(released)
         settled = old[0].index("log_own")  # The script's own columns follow all others.
         self.assertEqual((len(new), new[0][:settled]), (len(old), old[0][:settled]))
+        # Those releases did not charge the save after step 7, which is a ring of one float64.
         for found, stored in zip(new[1:], old[1:]):
             cells = dict(zip(new[0], found))
+            has_saved = int(cells["step"]) >= 7
             for name, text in zip(old[0], stored):
-                if text and name in ("simulated_s", "training_loss", "evaluation"):
+                if name == "bytes_per_worker" and has_saved:
+                    self.assertAlmostEqual(int(cells[name]) - int(text), 4 / 3 * 8, delta=1)
+                elif name == "simulated_s" and has_saved:  # It has four latencies of 12 us.
+                    self.assertAlmostEqual(float(cells[name]) - float(text), 48e-6, delta=12e-6)
+                elif text and name in ("simulated_s", "training_loss", "evaluation"):
                     self.assertAlmostEqual(
                         float(cells[name]) / (float(text) or 1), bool(float(text)), 6, name
                     )

@@ -417,7 +417,10 @@ class Outputs(unittest.TestCase):
             optimizer = RULE(model.parameters())
             steps(model, optimizer, 0, 5)
             with torch.no_grad():
+                without_eval = loss_of(model, 0, 0).item()
+            with torch.no_grad():
                 loss = loss_of(model.eval(), 0, 0).item()
+            assert loss == without_eval
             steps(model.train(), optimizer, 5, STEPS)
             return loss, flat(model.parameters())
 

@@ -69,7 +69,8 @@ class Command(unittest.TestCase):
             output = self.launch(f"-n {n} --method=ring --method=local:period=3 --platform=slow.txt,fast.txt "
                                  "--pass=10ms --jobs=2 s.py -n x")
             self.assertEqual(re.findall("trained.*", output), ["trained 0 ['-n', 'x']"] * 2)
-            for method, means in ("ring", 6), ("local:period=3", 2):
+            # Local SGD also averages for the evaluations after steps 2 and 4, in float64.
+            for method, means in ("ring", 6), ("local:period=3", 2 + 2 * 2):
                 for platform, rate in ("slow.txt", 1e6), ("fast.txt", 1e7):
                     key, sent = dict(method=method, platform=platform), means * 4200 * 2 * (n - 1) / n
                     self.assertEqual([round(value, 3) for value in self.column("evaluation", **key)],

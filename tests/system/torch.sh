@@ -36,7 +36,7 @@ if [[ ${2-} == methods ]]; then
         test_late_weights test_wire_report test_int8_weights test_programs test_matrix test_precision test_views \
         test_job_ranks test_papers test_average_model test_sites.WithoutFaults scheduler_catches_up loss_of_all_sites \
         test_site_recovery.Stops.test_a_planned test_feedback test_rules test_generated test_summary test_common_model \
-        test_reads
+        test_reads test_read_rule test_hidden_reads test_textbook_scripts
     exit
 fi
 if [[ -n ${2-} ]]; then

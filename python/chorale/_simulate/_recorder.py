@@ -231,6 +231,9 @@ class Record(Recorder):
         else:
             self.write("call", self.steps, event)
 
+    def averaged(self, steps: int, call: Call) -> None:
+        self.write("call", steps, call)
+
     def evaluated(self, steps: int, value: float) -> None:
         self.write("evaluation", steps, value)
 

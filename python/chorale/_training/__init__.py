@@ -6,7 +6,7 @@ all state:
     _method      The script wraps its optimizer in chorale.torch.Method.
     _launcher    A launcher runs an unchanged DDP or FSDP2 script, and intercepts its optimizers.
 
-Either kind of script may call _common_model to evaluate or save.
+Either kind of script may call the functions of _blocks to say which model it needs.
 
 Each folder has one job, and may import only from those above it in this list:
 
@@ -14,6 +14,7 @@ Each folder has one job, and may import only from those above it in this list:
     model        one worker's model and optimizer
     exchanging   sending tensors, by the library or by the script's backend of torch
     engines      the engines, which perform the step of a method
+    reads        giving the script's saves and evaluations the common model
     checks       finding what a script does that a method would spoil
     stepping     a Training, which takes one optimizer from its first step to its last
     checkpoints  saving and resuming a training

@@ -81,7 +81,7 @@ class Session:
 
     def log(self, values: dict[str, Any]) -> None:
         """chorale.log() calls this."""
-        watch = self.trainings.output_watch
+        watch = self.trainings.watch
         results = self.trainings.idle_steps.results_among(values, watch.has_evaluated())
         self.context.record.log(results, watch.scored_model())
 

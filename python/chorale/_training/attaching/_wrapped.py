@@ -191,9 +191,9 @@ class WrappedTraining(Training):
             has_relied_on_ddp = other.engine is not None and other.engine.is_plain
             if has_relied_on_ddp and not other.is_averaged():
                 other.close()  # Its next step opens an engine that exchanges.
-        if self.outputs.after_load and self.engine is not None and not self.is_averaged():
+        if self.reads.after_load and self.engine is not None and not self.is_averaged():
             # DDP has just given all workers rank 0's model, but a resumed worker has its own.
-            self.outputs.after_load()
+            self.reads.after_load()
 
     # ---- checkpoints ----
 

@@ -18,7 +18,7 @@ plain Python values, which torch.load() accepts by default:
     weights     the checksum of each trained parameter
     statistics  the model's floating-point buffers
     shared      like "weights", for the common model if the script saves that
-    feeding     the keys of the script's calls that feed its training (checks/_passes.py)
+    passes      in which steps each kind of pass has come (reads/_rule.py)
 
 A method of the catalogue adds "live", "live_sum", "equal" and "withheld"
 (engines/_builtin_state.py). A method in Python adds "python" and "pending"
@@ -30,7 +30,8 @@ Layout 1 has no number, is under the state's key "chorale", and has only "steps"
 "vectors". Layout 2 lacks "moments", "shared" and "live": its "vectors" are the library's whole
 state. Layout 3 lacks "pending". Layout 4 lacks "trained", "residuals", "means", "withheld", "job",
 "rounds" and "outer". Up to layout 5, a resume from one rank's entry gives all workers that rank's
-own model, and not the common one.
+own model, and not the common one. Layout 6 has "feeding" instead of "passes". Its numbers stand for
+lines of the script, and are ignored.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ from ..model._replica import checksum, host_copies, optimized
 from ..model._sharded import local
 from ..stepping._training import Training
 
-LAYOUT = 6
+LAYOUT = 7
 METHOD = "chorale"  # An entry's key is one of these two kinds, a space and the rank.
 RESIDUALS = "chorale-residuals"  # patches/_feedback.py describes these entries.
 
@@ -106,7 +107,7 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
     engine = training.engine
     moments = moments_of(training, optimizer)
     entry.update(steps=training.steps, rates=replica.rates)
-    with training.outputs.own_model():
+    with training.reads.own_values():
         if training.last_state:  # The training is finished, and a longer run may resume it.
             entry.update(training.last_state)
         elif engine is not None:
@@ -124,8 +125,8 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
         trained=[index for index, p in enumerate(optimized(optimizer)) if replica.has(p)],
         weights=weights,
         statistics=statistics,
-        shared=[checksum(value) for value in training.outputs.saved_values()],
-        feeding=sorted(training.passes.feeding),
+        shared=[checksum(value) for value in training.reads.saved_values()],
+        passes=training.reads.passes.save(),
     )
     return entry
 

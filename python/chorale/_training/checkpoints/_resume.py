@@ -17,7 +17,6 @@ under --replica.
 
 from __future__ import annotations
 
-import contextlib
 import sys
 
 from ... import Error
@@ -28,7 +27,7 @@ from ..context._findings import Rule
 from ..engines._engines import Engine
 from ..exchanging._feedback import LOST_RESIDUALS, holds_back_updates
 from ..exchanging._slices import replica_ranks
-from ..model._replica import assign, checksum
+from ..model._replica import assign, checksum, host_copies
 from ..stepping._training import Training
 from ._checkpoint import Entry, Moments, has_vectors, moments_checksum, moments_of
 
@@ -59,11 +58,11 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
 
     If `strict`, an unfit state of this rank raises Error, and a fit one sets the weights.
     """
-    training.outputs.begin_resume()  # This entry supersedes any that awaits its weights.
+    training.reads.begin_resume()  # This entry supersedes any that awaits its weights.
     if not has_vectors(entry) or training.is_averaged():
         _resume_without_vectors(training, entry)
         return
-    training.passes.feeding.update(entry.get("feeding", []))
+    training.reads.passes.load(entry.get("passes", []))
     engine = training.open()
     writer = _writer_of(entry)
     context = training.context
@@ -310,9 +309,11 @@ class _LateWeights:
         self._has_restored = True
         if is_common and self._as_copies:
             return
-        with training.outputs.leaving_common_model() if is_common else contextlib.nullcontext():
-            training.open().restore_model()
-            assign(training.replica.statistics(), self._entry.get("statistics", []))
+        common = host_copies(training.reads.common.tensors()) if is_common else []
+        training.open().restore_model()
+        assign(training.replica.statistics(), self._entry.get("statistics", []))
+        if common:
+            training.reads.common.resume_from(common)
 
     def after_model_load(self) -> None:
         """This must not communicate, because one worker may load a module alone.
@@ -326,7 +327,7 @@ class _LateWeights:
     def check_before_step(self) -> None:
         """This is collective. It restores nothing, because the pass has used the weights."""
         training = self._training
-        is_superseded = training.outputs.after_load != self.after_model_load
+        is_superseded = training.reads.after_load != self.after_model_load
         if is_superseded:
             return
         if not self.fits_on_all_workers():
@@ -350,7 +351,7 @@ def _restore_model_if_it_fits(
 ) -> None:
     """Step 3 of the module's docstring. This is collective, so all workers pass one `strict`."""
     weights = _LateWeights(training, entry, as_copies)
-    training.outputs.await_weights(weights.after_model_load)
+    training.reads.after_load = weights.after_model_load
     if strict or weights.fits_on_all_workers():
         weights.restore()
     else:

@@ -16,6 +16,4 @@ The other modules also act on the script's tensors:
 
 _buffers   keeps the buffers of synchronous workers equal
 _copies    lets an optimizer's master weights follow the exchanges
-_outputs   gives a save or an evaluation the common model, with _averages, _origin and _passes
-_output_watch  tells _outputs of the script's reads, with _tracing
 """

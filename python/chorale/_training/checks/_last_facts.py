@@ -7,8 +7,6 @@ functions are collective. They send only a few numbers unless the workers differ
 from __future__ import annotations
 
 import array
-import zlib
-from typing import Sequence
 
 import torch
 from torch import Tensor
@@ -17,30 +15,17 @@ from torch.nn import Module
 import chorale
 
 from ... import _patches
+from ..context import _host
 from ..context._context import Context
 from ..model._replica import checksum, digest
 from ..model._tensors import can_hash
 
 
-def _differ(group: chorale.Group, numbers: Sequence[int]) -> list[bool]:
-    """Return for each number whether the workers differ. All must pass equally many."""
-    own = array.array("q", (signed for each in numbers for signed in (-each, each)))
-    extremes = group.allreduce(own, op="max")
-    return [-negated != most for negated, most in zip(extremes[::2], extremes[1::2])]
-
-
 def _differences(
     context: Context, group: chorale.Group, layout: int, numbers: array.array
 ) -> list[bool] | None:
-    """Like _differ(), but return None if the workers' `layout` of the numbers is not the same."""
     with context.record.waiting(), context.tally.left_out(group):
-        shape_and_content = [len(numbers), layout, zlib.crc32(numbers)]
-        lengths_differ, layouts_differ, contents_differ = _differ(group, shape_and_content)
-        if lengths_differ or layouts_differ:
-            return None
-        if not contents_differ:
-            return [False] * len(numbers)
-        return _differ(group, numbers)
+        return _host.differences(group, layout, numbers)
 
 
 def _buffers_of(model: Module) -> dict[str, Tensor]:

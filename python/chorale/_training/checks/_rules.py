@@ -22,9 +22,9 @@ from ..exchanging._roll_call import Range, RollCall
 from ..model._probe import Probe
 from ..model._replica import Replica
 from ..model._tensors import can_hash
+from ..reads._rule import Passes
 from ._agreement import RankAgreement, ReplicaAgreement
 from ._idle import Idle
-from ._passes import Passes
 from ._rates import Rates
 from ._undoing import Undoing
 
@@ -153,16 +153,16 @@ class Rules:
             if engine.replicated:
                 wait()
 
-    def question(self, engine: Engine, step: int, is_last: bool = False) -> tuple:
+    def question(self, engine: Engine, step: int) -> tuple:
         """Return the numbers and the receiver for a roll call."""
         weights, judge_weights = self.agreement.question(engine, step)
+        passes, judge_passes = self._passes.question()
 
         def judge(ranges: Sequence[Range]) -> None:
             suspects, readings, history, own_passes, *rates = ranges
             self.idle.judge(suspects, step, f"{engine.name} with wire={engine.wire}")
             self._rates.judge(rates, step, is_exact=engine.replicated)
             judge_weights([readings, history])
-            self._passes.judge(own_passes, is_last)
+            judge_passes(own_passes)
 
-        passes = self._passes.number(is_last)
         return [self.idle.suspect(), *weights, passes, *self._rates.numbers()], judge

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import array
 import ctypes
+import zlib
 from typing import Any, Sequence
 
 from torch import Tensor
@@ -47,6 +48,23 @@ def differ(values: Sequence[int]) -> bool:
 def all_differ(values: Sequence[int]) -> bool:
     """Return whether no two of the gathered values are equal."""
     return len(set(values)) == len(values)
+
+
+def _differ_among(group: chorale.Group, numbers: Sequence[int]) -> list[bool]:
+    own = array.array("q", (signed for each in numbers for signed in (-each, each)))
+    extremes = group.allreduce(own, op="max")
+    return [-negated != most for negated, most in zip(extremes[::2], extremes[1::2])]
+
+
+def differences(group: chorale.Group, layout: int, numbers: array.array) -> list[bool] | None:
+    """Return for each number whether the workers differ, or None if their `layout` does."""
+    shape_and_content = [len(numbers), layout, zlib.crc32(numbers)]
+    lengths_differ, layouts_differ, contents_differ = _differ_among(group, shape_and_content)
+    if lengths_differ or layouts_differ:
+        return None
+    if not contents_differ:
+        return [False] * len(numbers)
+    return _differ_among(group, numbers)
 
 
 def broadcast(group: chorale.Group, tensor: Tensor) -> None:

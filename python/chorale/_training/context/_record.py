@@ -117,6 +117,7 @@ class Recorder:
     """The recorder of a real worker. Only the script's thread may use a recorder."""
 
     simulates = False
+    steps = 0  # those of a simulated run
 
     def __init__(self) -> None:
         # The nesting depth of waiting(). On a real worker it is always 0, so it cannot show there
@@ -158,6 +159,9 @@ class Recorder:
     def bucket(self, elements: int, last: bool) -> ContextManager[None]:
         """The calls in this context send one of DDP's buckets, which backward has just computed."""
         return contextlib.nullcontext()
+
+    def averaged(self, steps: int, call: Call) -> None:
+        """The workers have averaged their models by this call, for a read after so many steps."""
 
     def evaluated(self, steps: int, value: float) -> None:
         """The average model has this score after so many steps."""

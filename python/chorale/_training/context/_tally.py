@@ -5,11 +5,20 @@ from __future__ import annotations
 import array
 import collections
 import contextlib
-from typing import Iterator
+from typing import Iterator, NamedTuple
 
 import chorale
 
 from ..._bindings import _traffic
+from ._record import Call
+
+
+class Average(NamedTuple):
+    """An allreduce of the workers' models, for a read by any of them."""
+
+    step: int  # of the simulated run
+    call: Call
+    bytes_sent: int
 
 
 class Tally:
@@ -30,7 +39,8 @@ class Tally:
         self.passes = 0  # the script's calls of backward()
         self.passes_before_steps = array.array("q")  # that count in each of the steps
         self.uneven_steps: int | None = None  # those in which the workers' counts differed
-        self.averages = 0  # of the models, for the reads of any worker
+        self.averages: list[Average] = []
+        self.own_passes: set[str] = set()  # the lines of those that recur without a gradient
         self.read_model: str | None = None  # what saves get, if the workers have no common step
         self.effects: collections.Counter[str] = collections.Counter()  # by the option's flag
         self._library_bytes: dict[chorale.Group, int] = {}  # each group's latest reading

@@ -30,13 +30,13 @@ from torch import Tensor
 from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit
 from ..._common.memory import free_bytes
-from ..context import _host
 from ..context._background import JobThread
 from ..context._context import Context
 from ..context._groups import deadline_s
 from ..context._ranks import Ranks
 from ..context._record import IN_METHOD
-from ..model._replica import flatten, unflatten
+from ..model._replica import flatten
+from . import _means
 
 _SHARE_OF_MEMORY = 0.25
 _URGENT_BYTES = 256 << 20  # With more, the thread does not pause.
@@ -77,8 +77,8 @@ class Snapshot:
         """The memory of a `spare` snapshot is used again."""
         self.layout = _layout(models)
         self.is_alive = True  # Otherwise the average leaves it out.
-        # The averages, in host memory. There is only one if the workers' moving averages differ in
-        # their number.
+        self.step = 0  # the recorder's
+        # The averages, in host memory. That of the followers is missing if the workers have others.
         self.means: list[Model] = []
         if spare is not None and spare.layout == self.layout:
             self.models: list[Model] = spare.models
@@ -86,7 +86,7 @@ class Snapshot:
             device = "cpu" if on_host else None
             self.models = [[torch.empty_like(t, device=device) for t in model] for model in models]
         for copies, model in zip(self.models, models):
-            if on_host or not hasattr(torch, "_foreach_copy_"):
+            if on_host or not model or not hasattr(torch, "_foreach_copy_"):
                 for copy, tensor in zip(copies, model):
                     copy.copy_(tensor.data)
             else:  # This is a single launch.
@@ -100,7 +100,7 @@ class Snapshot:
         model = self.models[index]
         if self._copied is None:
             return flatten(model, torch.float32)
-        device = model[0].device
+        device = self.models[0][0].device
         torch.cuda.set_device(device)  # A new thread is on GPU 0, and would create a context there.
         stream = _stream_of_reads(device)
         stream.wait_event(self._copied)
@@ -121,11 +121,14 @@ class Snapshots:
     """Those of one training on the workers with these `ranks`. Creating it is collective."""
 
     def __init__(
-        self, context: Context, ranks: Ranks, on_host: bool, note_mean: Callable[[Model], None]
+        self,
+        context: Context,
+        ranks: Ranks,
+        on_host: bool,
+        on_average: Callable[[int, list[_means.Mean]], None],
     ) -> None:
-        self._note_mean = note_mean  # The thread calls it for each mean.
+        self._on_average = on_average  # The thread calls it with a snapshot's step and means.
         self._record = context.record
-        self._tally = context.tally
         self._on_host = on_host
         with self._record.waiting(IN_METHOD), context.tally.left_out(context.group(ranks)):
             self._group = context.groups.separate(ranks)
@@ -156,6 +159,7 @@ class Snapshots:
         spare = self._spares.pop() if self._spares else None
         snapshot = Snapshot(models, self._on_host, spare)
         snapshot.is_alive = is_alive
+        snapshot.step = self._record.steps
         if spare is None or spare.models is not snapshot.models:
             self._size_bytes = sum(t.numel() * t.element_size() for each in models for t in each)
             self._budget_bytes = self._budget_bytes or _budget_bytes(snapshot.models[0][0].device)
@@ -253,12 +257,13 @@ class Snapshots:
             self._changed.notify_all()
 
     def _average(self, snapshot: Snapshot) -> None:
-        counts = _host.gather_one(self._group, len(snapshot.models))
         means = []
-        for index in range(1 if _host.differ(counts) else counts[0]):
-            flat = snapshot.on_host(index)
-            _host.exact_mean(self._group, flat, snapshot.is_alive)
-            means.append(unflatten(flat, [shape for shape, _ in snapshot.layout[index]]))
-            self._note_mean(means[-1])
-        self._tally.averages += 1
-        snapshot.means = means
+        for index, layout in enumerate(snapshot.layout):
+            shapes = [shape for shape, _ in layout]
+            mean = _means.mean_of(self._group, snapshot.on_host(index), shapes, snapshot.is_alive)
+            if mean is not None:
+                means.append(mean)
+            elif index == 0:
+                raise Mismatch(_means.OTHER_SHAPES, "mismatch")
+        self._on_average(snapshot.step, means)
+        snapshot.means = [mean.tensors for mean in means]

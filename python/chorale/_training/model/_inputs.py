@@ -3,41 +3,22 @@
 from __future__ import annotations
 
 import inspect
-from typing import Any, Callable, NamedTuple
+import traceback
+from typing import Any, Callable
 
 import torch
 from torch import Tensor
 
 from ... import _patches
-from ._replica import digest
 
 
-class Place(NamedTuple):
-    """A call in the script, with all calls that lead to it."""
-
-    key: int  # the same in each process that runs this script
-    line: str  # FILE:LINE of the innermost one
-
-
-def script_place() -> Place:
-    """The functions of chorale and of torch do not count."""
-    frames = []
-    frame = inspect.currentframe()
-    while frame is not None:
+def script_line() -> str:
+    """Return FILE:LINE of the script's running call, for a message."""
+    for frame, line in traceback.walk_stack(inspect.currentframe()):
         package = frame.f_globals.get("__name__", "").partition(".")[0]
-        if package not in ("chorale", "torch", "runpy", "contextlib"):
-            frames.append(frame)
-        frame = frame.f_back
-    key = digest([(each.f_code.co_name, each.f_lineno) for each in frames])
-    return Place(key, "".join(f"{each.f_code.co_filename}:{each.f_lineno}" for each in frames[:1]))
-
-
-def is_within_pass() -> bool:
-    """Return whether the forward pass of a module or a backward pass is running."""
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_code.co_name not in ("_call_impl", "backward"):
-        frame = frame.f_back
-    return frame is not None
+        if package not in ("chorale", "torch", "contextlib"):
+            return f"{frame.f_code.co_filename}:{line}"
+    return "the script"
 
 
 def hook_all_modules(method: Any, precedes_pass: bool) -> Callable[[], Any]:

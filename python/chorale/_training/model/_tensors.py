@@ -6,10 +6,10 @@ from typing import Any, Sequence
 
 import torch
 from torch import Tensor
-from torch.nn import Parameter
+from torch.nn import Module, Parameter
 from torch.optim import Optimizer
 
-from ._replica import optimized
+from ._replica import optimized, statistics_of
 from ._sharded import local
 
 SAMPLE_SIZE = 64  # A sample has about so many elements of a tensor.
@@ -30,6 +30,23 @@ def has_memory(tensor: Tensor) -> bool:
 def can_hash(tensor: Tensor) -> bool:
     """Subclasses, such as quantized weights, need not have their values in plain memory."""
     return type(local(tensor)) in (Tensor, Parameter) and has_memory(local(tensor))
+
+
+def floats_of(module: Module, recurse: bool = True) -> list[Tensor]:
+    """Return this worker's part of a module's floating-point parameters and statistics."""
+    statistics = statistics_of(module.modules() if recurse else [module])
+    tensors = [*module.parameters(recurse), *statistics]
+    return [local(each) for each in tensors if can_hash(each) and each.is_floating_point()]
+
+
+def is_in_eval_mode(module: Module) -> bool:
+    """Layers without parameters do not count, such as DDP's wrapper or a dropout that stays on."""
+    return not any(each.training and list(each.parameters(False)) for each in module.modules())
+
+
+def equal(tensor: Tensor, other: Tensor) -> bool:
+    """Compare on the device and in the type of the first tensor."""
+    return torch.equal(tensor, other.to(tensor))
 
 
 def checksum_on_device(tensor: Tensor) -> Tensor:

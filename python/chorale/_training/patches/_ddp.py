@@ -21,11 +21,11 @@ from torch.nn.parallel import DistributedDataParallel as DDP
 from ... import Error, _patches
 from .. import _session
 from ..attaching._ddp import BY_SCRIPTS_HOOK, own_hook_error
-from ..checks._averages import following_broadcast
 from ..context._claims import Claim, CommHook, parameters_of
 from ..context._collectives import uncounted
 from ..context._settings import SYNCHRONOUS_NAMES
 from ..exchanging import _backend_buckets, _reducer
+from ..reads._followers import following_broadcast
 from . import _feedback
 
 # The models of this process in their order, each with the id() of the parameters that it averages.
@@ -72,7 +72,7 @@ def _create(original: Callable, model: DDP, *arguments: Any, **named: Any) -> No
         following: ContextManager = contextlib.nullcontext()
         reads_own_model = session.context.settings.reads_own_model()
         if isinstance(module, Module) and not session.trainings.any_began and not reads_own_model:
-            following = following_broadcast(module, session.trainings.output_watch.modules.values())
+            following = following_broadcast(module, session.trainings.watch.modules.values())
         with session.context.record.waiting(), uncounted, following:
             original(model, *arguments, **named)
         session.add_model(model)

@@ -52,6 +52,7 @@ def for_method(session: Session, spec: str) -> None:
     session.models_can_differ = True
     _dcp.install()
     _modules.install()
+    session.trainings.watch.start()
 
 
 def for_fsdp(session: Session, spec: str) -> None:

@@ -11,12 +11,14 @@ from ..model._inputs import may_be_compiling
 
 
 def _backward(original: Callable, *arguments: Any, **named: Any) -> Any:
-    if not may_be_compiling():  # Each new count would compile the function again.
-        session = _session.current()
-        session.context.tally.passes += 1
-        if session.takeover and session.models_can_differ and not session.trainings.any_began:
-            session.takeover.check_pass_before_steps()
-    return original(*arguments, **named)
+    if may_be_compiling():  # Each new count would compile the function again.
+        return original(*arguments, **named)
+    session = _session.current()
+    session.context.tally.passes += 1
+    if session.takeover and session.models_can_differ and not session.trainings.any_began:
+        session.takeover.check_pass_before_steps()
+    with session.trainings.watch.unwatched():  # checkpoint() repeats passes in here.
+        return original(*arguments, **named)
 
 
 @functools.lru_cache(maxsize=None)

@@ -14,13 +14,15 @@ from typing import Any, Callable, Iterator
 import torch
 from torch import Tensor
 
-from ..checks._output_watch import OutputWatch
+from ... import Mismatch
 from ..context import _console, _host
 from ..context._context import Context
 from ..context._ranks import Ranks
 from ..context._record import IN_METHOD
 from ..engines._engines import Engine
+from ..exchanging import _means
 from ..model._replica import Replica, clones, flatten, unflatten
+from ..reads._watch import Watch
 
 
 class AverageModel:
@@ -33,7 +35,7 @@ class AverageModel:
     def __init__(
         self,
         context: Context,
-        watch: OutputWatch,
+        watch: Watch,
         replica: Replica,
         ranks: Ranks,
         evaluate: Callable[[], Any] | None,
@@ -70,17 +72,25 @@ class AverageModel:
     def evaluate_if_due(self, engine: Engine, steps: int) -> None:
         if self.every and steps % self.every == 0:
             with self._context.record.waiting():
-                self._evaluate(steps, self._compute(engine))
+                self._evaluate(steps, self.of_this_moment(engine))
 
     def of_this_moment(self, engine: Engine) -> list[Tensor]:
-        """Return the average. That takes no simulated time, and changes no worker's model."""
-        with self._context.record.waiting(IN_METHOD):
+        """Return the average, which counts as a read. This changes no worker's model."""
+        context = self._context
+        with context.record.waiting(IN_METHOD):
             if engine.exact or engine.asynchronous:
                 return self._compute(engine)
             # These are the bits that a save gets.
-            with self._context.tally.left_out(self._context.group(self._ranks)):
-                tensors = self._replica.values + self._replica.statistics()
-                return self._mean(tensors, torch.float32, engine)
+            group = context.group(self._ranks)
+            tensors = self._replica.values + self._replica.statistics()
+            shapes = [tensor.shape for tensor in tensors]
+            with context.tally.left_out(group):
+                flat = flatten(tensors, torch.float32)
+                mean = _means.mean_of(group, flat, shapes, engine.is_alive())
+        if mean is None:
+            raise Mismatch(_means.OTHER_SHAPES, "mismatch")
+        _means.count(context, self._ranks, context.record.steps, [mean])
+        return mean.tensors
 
     def become_final(self, engine: Engine, steps: int) -> None:
         """Evaluate the last average, and put it into the model.
@@ -106,13 +116,14 @@ class AverageModel:
         if engine.is_plain and not self._replica.statistics():
             return self._replica.values
         with self._context.tally.left_out(self._context.group(self._ranks)):
-            statistics = self._mean(self._replica.statistics(), torch.float64, engine)
+            statistics = self._mean_statistics(engine)
             if engine.is_plain:  # The models are equal, and a float32 copy could round them.
                 return self._replica.values + statistics
             return unflatten(engine.average(), self._replica.shapes) + statistics
 
-    def _mean(self, tensors: list[Tensor], dtype: torch.dtype, engine: Engine) -> list[Tensor]:
-        flat = flatten(tensors, dtype)
+    def _mean_statistics(self, engine: Engine) -> list[Tensor]:
+        tensors = self._replica.statistics()
+        flat = flatten(tensors, torch.float64)
         if tensors:
             _host.exact_mean(self._context.group(self._ranks), flat, engine.is_alive())
         return unflatten(flat, [tensor.shape for tensor in tensors])

@@ -10,6 +10,7 @@ from typing import Any
 from ..._common.text import plural
 from ..context._console import say
 from ..context._context import Context
+from ..context._findings import listed
 
 _DURING = {
     True: "differed between exchanges",
@@ -46,6 +47,8 @@ def facts_of(context: Context) -> dict[str, Any]:
         "exchanges": tally.exchanges if is_counted else None,
         "bytes_sent": tally.bytes_sent() if is_counted else None,
         "backend_bytes": tally.backend_bytes if is_counted else None,
+        "averages": len(tally.averages),
+        "average_bytes": sum(each.bytes_sent for each in tally.averages),
         "script_collectives": context.collectives.in_training.calls,
         "script_bytes": context.collectives.in_training.size_bytes,
         "differed": tally.differed,
@@ -92,10 +95,15 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
             "the workers have no common step, so saves and evaluations during the training got "
             + _READ_MODELS[context.tally.read_model]
         )
-    if context.tally.averages:
-        times = plural(context.tally.averages, "time")
+    if facts["averages"]:
         lines.append(
-            f"saves and evaluations averaged the models {times}, which is not counted above"
+            f"saves and evaluations averaged the models {plural(facts['averages'], 'time')}, "
+            f"for which rank 0 sent another {plural(facts['average_bytes'], 'byte')}"
+        )
+    if context.tally.own_passes:
+        lines.append(
+            "passes without a gradient came in every step, so they got each worker's own model: "
+            + listed(sorted(context.tally.own_passes))
         )
     if facts["uneven_steps"]:
         lines.append(
@@ -111,5 +119,7 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
 def report(context: Context) -> None:
     """Print the summary. Only rank 0 calls this."""
     facts = facts_of(context)
+    for step, call, _ in context.tally.averages:
+        context.record.averaged(step, call)
     context.record.summarized(facts)
     say(*(f"summary: {line}" for line in _lines(context, facts)))

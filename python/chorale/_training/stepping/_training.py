@@ -35,7 +35,6 @@ from ..._bindings import _exit, _turns
 from ...results.training.scored_models import AVERAGE
 from ..checks import _last_facts, _sameness
 from ..checks._buffers import EqualBuffers
-from ..checks._outputs import Outputs
 from ..checks._rules import Rules, is_audit_due
 from ..context import _host, _record
 from ..context._context import Context, allreduce_of
@@ -50,6 +49,7 @@ from ..exchanging._peers import Peers
 from ..model._inputs import is_capturing
 from ..model._replica import Replica, checksum, host_copies
 from ..model._sharded import is_sharded
+from ..reads._reads import Reads
 from ._announce import Announcer
 from ._average_model import AverageModel
 from ._pace import Pace
@@ -114,15 +114,14 @@ class Training:
         self.lane = self.number
         self.inherited_steps = 0  # those that the lane's earlier trainings have made
 
-        watch = trainings.output_watch
-        self.outputs = Outputs(context, self, watch.modules)
-        watch.add(self.outputs)
-        self.passes = watch.passes
+        watch = trainings.watch
+        self.reads = Reads(context, self, watch.modules)
+        watch.add(self.reads)
         self.average = AverageModel(
             context, watch, replica, self.ranks, choices.evaluate, trains_alone=not self.spec
         )
         self._update = Update(context, self)
-        self.rules = Rules(context, replica, self.passes)
+        self.rules = Rules(context, replica, self.reads.passes)
         self._buffers = EqualBuffers(context, replica, self.spec)
 
     @property
@@ -230,7 +229,9 @@ class Training:
 
     def _check_has_effect(self, engine: Engine) -> None:
         """One replica of several ranks exchanges nothing, but an outer step still changes it."""
-        lacks_shared_model = self.context.settings.shared_model and self.outputs.kind() == AVERAGE
+        lacks_shared_model = (
+            self.context.settings.shared_model and self.reads.common.kind() == AVERAGE
+        )
         # All methods of a simulation share the option, and its results name each one's model.
         if lacks_shared_model and not self.context.record.simulates:
             raise Error(
@@ -268,9 +269,9 @@ class Training:
             self._report_beginning(engine, self.spec, prints_banner=is_first_training)
             self._begin_measuring(engine, self.spec)
         self.average.evaluate_start(self.steps)
-        if self.outputs.needs_averages():
+        if self.reads.common.needs_averages():
             # A fast worker can evaluate before the run's first step has ended.
-            self.outputs.average = host_copies(self.replica.values + self.replica.statistics())
+            self.reads.common.average = host_copies(self.replica.values + self.replica.statistics())
 
     def _begin_measuring(self, engine: Engine, spec: str) -> None:
         context = self.context
@@ -372,14 +373,14 @@ class Training:
                 self._peers.roll_call.step = self.steps + 1
             engine.begin()  # A resume may have replaced the engine.
             with self.context.record.stepping():
-                self.outputs.begin_step()
+                self.reads.begin_step()
                 result = self._step_engine(engine, skips, call, closure)
                 if not engine.asynchronous:  # An asynchronous engine makes this call itself.
                     self._step_ended(self.steps + 1)
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._take_final_average(engine)
                     self._note_idle_step(engine)
-                self._trainings.output_watch.end_step(self.outputs)
+                self._trainings.watch.end_step(self.reads)
         _run_and_clear(self.after_this_step)
         self._count_step()
         self._trainings.note_step(self)
@@ -486,8 +487,8 @@ class Training:
             self._trainings.coverage.check_no_averaging(steps)
         # Only in a simulation can each step afford to wait for all workers.
         engine.compare_models(is_due=self.context.record.simulates or is_audit_due(steps))
-        if self.outputs.needs_averages():
-            self.outputs.average = self.average.of_this_moment(engine)
+        if self.reads.common.needs_averages():
+            self.reads.common.average = self.average.of_this_moment(engine)
         self.average.evaluate_if_due(engine, steps)
         self._report_new_routes(engine, steps)
         self.context.record.end_step(steps if engine.asynchronous else None)
@@ -502,7 +503,7 @@ class Training:
         """
         if self.finished:
             return
-        self.outputs.end_training(script_goes_on=extensible)
+        self.reads.end_training()
         self.leave()
         if self.engine is None and not self.began:
             return
@@ -526,6 +527,8 @@ class Training:
             self.rules.judge_own(engine)
             self.context.readings.deliver(waits=True)
             self.average.become_final(engine, self.steps)
+            if extensible:
+                self.reads.common.average_followers()
             with self.context.findings.deferred():
                 _run_and_clear(self.before_finish)
             if self.spec:
@@ -537,7 +540,7 @@ class Training:
             if compares:
                 self._note_end(self._weights_differ() if extensible else differed)
         self.average.drop_final()
-        self.outputs.close()
+        self.reads.common.close()
 
     def _note_end(self, weights_differ: bool) -> None:
         if len(self.ranks) > 1:
@@ -562,7 +565,7 @@ class Training:
     def leave(self) -> None:
         """Mark the training as finished, without the final acts and without communication."""
         self.finished = True
-        self.outputs.leave()
+        self.reads.leave()
         if self.engine and self.engine.prediction:
             self.engine.prediction.close()
         if self._at_exit is not None:
@@ -582,9 +585,7 @@ class Training:
         assert self._peers
         with self._guarded(), self.context.record.waiting(_record.IN_METHOD):
             self.context.readings.deliver(waits=True)
-            self._peers.roll_call.end(
-                self.steps, *self.rules.question(self.open(), self.steps, True)
-            )
+            self._peers.roll_call.end(self.steps, *self.rules.question(self.open(), self.steps))
             return self._weights_differ()
 
     def _weights_differ(self) -> bool:

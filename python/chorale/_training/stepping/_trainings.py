@@ -13,9 +13,9 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from ... import Error
 from ..checks._coverage import Coverage
-from ..checks._output_watch import OutputWatch
 from ..context._context import Context
 from ..engines._engines import Engine
+from ..reads._watch import Watch
 from ._idle_steps import IdleSteps
 from ._pace import Pace
 
@@ -45,7 +45,7 @@ class Trainings(Generic[Member]):
     def __init__(self, context: Context) -> None:
         self.unfinished: list[Member] = []  # These have made a step, and need finish().
         self.any_began = False
-        self.output_watch = OutputWatch(context)
+        self.watch = Watch()
         self.coverage = Coverage(context)
         self.is_busy = False  # Some training is within a step, or within its final acts.
         self.idle_steps = IdleSteps(context)
@@ -111,3 +111,4 @@ class Trainings(Generic[Member]):
         """End all trainings as the end of the process would. This is collective."""
         for training in [*self.unfinished, *self._by_number.values()]:
             training.shut_down()
+        self.watch.stop()

@@ -40,10 +40,10 @@ class Origin:
 
     def __init__(self, context: Context, replica: Replica) -> None:
         self._context = context
-        self._position = replica.sizes.index(max(replica.sizes))
-        self._parameter = replica.trained[self._position]
-        self._shape = replica.shapes[self._position]
-        own = replica.values[self._position].data
+        self.position = replica.sizes.index(max(replica.sizes))
+        self._parameter = replica.trained[self.position]
+        self._shape = replica.shapes[self.position]
+        own = replica.values[self.position].data
         self._indices = _indices_in(own)
         # The lowest and the highest values so far, and then the samples of the latest steps.
         self._own = own.take(self._indices).float().repeat(_ROWS, 1)
@@ -52,6 +52,8 @@ class Origin:
         self._common: list[Tensor] = []
         self._has_differed = False
         self.is_broken = False
+        self.is_superseded = False  # A model of the same shapes has made a later step.
+        self.cleared: list[Tensor] = []  # the moving averages that have got their final means
 
     def _sample(self, tensor: Tensor) -> Tensor:
         return tensor.data.take(_indices_in(tensor)).to("cpu", torch.float64)
@@ -62,22 +64,29 @@ class Origin:
         if self._row == _ROWS:
             self._own[:2] = torch.stack(self._own.aminmax(dim=0))
             self._row = 2
-        self._own[self._row] = model[self._position].data.take(self._indices)
+        self._own[self._row] = model[self.position].data.take(self._indices)
         self._has_differed |= not is_common
 
     def note_common(self, model: Sequence[Tensor]) -> None:
         """Any thread may call this for a model in host memory."""
+        self.note_parameter(model[self.position])
+
+    def note_parameter(self, common: Tensor) -> None:
+        """Note a common value of the parameter at `position`."""
         if len(self._common) < _MOST_MODELS:
-            values = self._sample(model[self._position])
+            values = self._sample(common)
             if not self._common or not torch.equal(values, self._common[-1]):
                 self._common.append(values)
 
     def check(self, tensors: Sequence[Tensor]) -> None:
         """The script may still save its work, so only the next step or the end raises an error."""
         can_tell = self._has_differed and self._context.tally.differed is not False
-        if self.is_broken or not can_tell or len(self._common) == _MOST_MODELS:
+        is_over = self.is_broken or self.is_superseded or len(self._common) == _MOST_MODELS
+        if is_over or not can_tell:
             return
-        if any(self._is_own(each) for each in tensors if each.shape == self._shape):
+        alike = [each for each in tensors if each.shape == self._shape]
+        cleared = {each.data_ptr() for each in self.cleared}
+        if any(self._is_own(each) for each in alike if each.data_ptr() not in cleared):
             self.is_broken = True
             with self._context.findings.deferred():
                 self._context.findings.stop(
