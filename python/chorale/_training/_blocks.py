@@ -47,7 +47,7 @@ def common_model(model: torch.nn.Module, shared: bool = False) -> Iterator[None]
                 if engine.prediction:
                     engine.prediction.suspend()
                     stack.callback(engine.prediction.resume)
-                if shared and engine.exact:
+                if shared and engine.traits.exact:
                     continue
                 compute = functools.partial(_shared_model if shared else _average_model, training)
             elif not training.reads.has_follower(model):
@@ -104,7 +104,7 @@ def _average_model(training: Training) -> list[torch.Tensor]:
     engine = training.open()
     if training.reads.common.needs_averages():
         return training.reads.common.average
-    if engine.asynchronous or training.context.settings.sites:
+    if engine.traits.asynchronous or training.context.settings.sites:
         raise Error(
             "common_model: sites and asynchronous workers are at different steps: "
             "pass shared=True, or use the model after the last step"

@@ -42,8 +42,8 @@ class FirstPasses:
         hooks = contextlib.ExitStack()
         with contextlib.suppress(RuntimeError):  # A TorchScript module accepts no hooks.
             hooks.enter_context(model.register_forward_pre_hook(_note_inputs))
-        self._training.call_after_next_pass(hooks.close)
-        self._training.call_after_next_pass(self._check_pass)
+        self._training.callbacks.after_next_pass.append(hooks.close)
+        self._training.callbacks.after_next_pass.append(self._check_pass)
 
     def _check_pass(self) -> None:
         training = self._training
@@ -53,11 +53,11 @@ class FirstPasses:
             _check_all_are_stepped(training.replica, self._session.wrappers.optimized_ids())
             if not any(self._compare()):
                 return
-            training.before_finish.append(self._judge)
+            training.callbacks.before_finish.append(self._judge)
         if len(self._inputs) < _COMPARED_PASSES:
-            training.after_this_step.append(self._await_pass)
-        elif not training.open().asynchronous:  # Otherwise the workers meet only at the end.
-            training.before_finish.remove(self._judge)
+            training.callbacks.after_this_step.append(self._await_pass)
+        elif not training.open().traits.asynchronous:  # Otherwise the workers meet only at the end.
+            training.callbacks.before_finish.remove(self._judge)
             self._judge()
 
     def _compare(self) -> list[bool]:

@@ -91,7 +91,7 @@ def _run_script(command: Sequence[str], module: bool) -> None:
 
 
 def _finish_all(session: Session) -> None:
-    for training in [each for each in session.trainings.unfinished if not each.failed]:
+    for training in [each for each in session.trainings.unfinished if not each.phase.failed]:
         # The script's work is done, and rank 0 may go on alone for long.
         with contextlib.suppress(Timeout):
             training.finish()

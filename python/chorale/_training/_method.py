@@ -272,7 +272,7 @@ def _start_training(
     if replica.has_shards:
         _install.for_fsdp(session, choices.spec)
     running = list(session.trainings.unfinished)
-    training.call_before_next_step(lambda: training.check_for_restart(running))
+    training.callbacks.before_next_step.append(lambda: training.check_for_restart(running))
     training.start_together(entry, every, session.wrappers.ids_in_training())
     _first_pass.FirstPasses(session, training)
     return training

@@ -24,8 +24,6 @@ class TakenTraining(Training):
     without an optimizer.
     """
 
-    spec: str
-
     def __init__(
         self,
         context: Context,
@@ -43,7 +41,12 @@ class TakenTraining(Training):
         self._check_orphans = check_orphans
         # A later training with all its parameters has begun after so many of its steps.
         self._covered_after: int | None = None
-        self.call_before_next_step(lambda: _ddp.check_no_join(context))
+        self.callbacks.before_next_step.append(lambda: _ddp.check_no_join(context))
+
+    @property
+    def spec(self) -> str:
+        assert self.choices.spec
+        return self.choices.spec
 
     def use_optimizer(self, optimizer: Any) -> None:
         """Make later updates by this optimizer, which replaces or wraps the last one.
@@ -55,7 +58,7 @@ class TakenTraining(Training):
         is_new = optimizer not in self._optimizers
         self._optimizers.add(optimizer)
         has_state = engine and engine.group and engine.remembers_weights()
-        if is_new and engine and has_state and not engine.asynchronous:
+        if is_new and engine and has_state and not engine.traits.asynchronous:
             with self.context.record.waiting():
                 is_reset = engine.weight_watch.has_new_weights()
                 if all(_host.gather_one(self.group, is_reset)):

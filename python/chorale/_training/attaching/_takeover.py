@@ -236,7 +236,7 @@ class Takeover:
                 continue
             has_all = shared.issuperset(earlier_shared)
             has_same_optimizer = earlier.replica.optimizer is training.replica.optimizer
-            can_hand_over = earlier.engine is not None and not earlier.engine.asynchronous
+            can_hand_over = earlier.engine is not None and not earlier.engine.traits.asynchronous
             is_successor = can_hand_over and training.replica.optimizer in self._late
             is_next_stage = has_all and (has_unfrozen or is_successor) and training.engine is None
             if not earlier.finished and (has_same_optimizer or is_next_stage):

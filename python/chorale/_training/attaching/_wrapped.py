@@ -94,7 +94,7 @@ class WrappedTraining(Training):
         successor.ids = ids
         successor.average.evaluations = self.average.evaluations
         successor.average.plan_evaluations(self.average.every)
-        successor._after_next_pass = self._after_next_pass
+        successor.callbacks.after_next_pass = self.callbacks.after_next_pass
         with self.context.record.waiting(), self.context.tally.left_out(self.group):
             for parameter in replica.trained:
                 if not old.has(parameter):  # The script may have created it just now.
@@ -148,7 +148,7 @@ class WrappedTraining(Training):
             engine = other.engine
             if not names or engine is None or other.spec != self.spec or self.steps > 0:
                 continue
-            if engine.keeps_state or engine.has_warmup or not engine.agrees:
+            if engine.traits.keeps_state or engine.traits.has_warmup or not engine.agrees:
                 text = (
                     f"after step {other.steps}, {listed(names)} get another optimizer with a new "
                     f"Method, so {self.spec} starts anew: call finish() on the old Method first"

@@ -108,8 +108,8 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
     moments = moments_of(training, optimizer)
     entry.update(steps=training.steps, rates=replica.rates)
     with training.reads.own_values():
-        if training.last_state:  # The training is finished, and a longer run may resume it.
-            entry.update(training.last_state)
+        if training.phase.last_state:  # The training is finished, and a longer run may resume it.
+            entry.update(training.phase.last_state)
         elif engine is not None:
             entry.update(engine.save())
         if engine is None or not has_vectors(entry):
@@ -117,11 +117,11 @@ def entry_of(training: Training | None, optimizer: Optimizer) -> Entry:
         weights = [checksum(value) for value in replica.values]
         statistics = host_copies(replica.statistics())
     entry.update(
-        method=engine.name,
+        method=engine.traits.name,
         ranks=list(training.ranks),
         rank=training.context.rank(),
         optimizer=moments_checksum(moments),
-        moments=[] if engine.replicated else moments,
+        moments=[] if engine.traits.replicated else moments,
         trained=[index for index, p in enumerate(optimized(optimizer)) if replica.has(p)],
         weights=weights,
         statistics=statistics,

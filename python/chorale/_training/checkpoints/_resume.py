@@ -44,13 +44,13 @@ def expect_loss(training: Training) -> None:
 
     def check() -> None:
         engine = training.open()
-        if engine.keeps_state and training.steps == 0:
+        if engine.traits.keeps_state and training.steps == 0:
             training.context.warn(
-                f"the checkpoint has no state of {engine.name}: "
+                f"the checkpoint has no state of {engine.traits.name}: "
                 "its own vectors start anew from the loaded weights"
             )
 
-    training.call_before_next_step(check)
+    training.callbacks.before_next_step.append(check)
 
 
 def resume(training: Training, entry: Entry, strict: bool) -> None:
@@ -92,16 +92,20 @@ def resume(training: Training, entry: Entry, strict: bool) -> None:
             _start_anew(training, entry, cause)
         return
 
-    if any(has_others_entry) and engine.has_residuals and holds_back_updates(engine.wire):
-        context.findings.stop(Rule.KEEPS_RESIDUALS, f"load: {engine.wire}: {LOST_RESIDUALS}")
+    if (
+        any(has_others_entry)
+        and engine.traits.has_residuals
+        and holds_back_updates(engine.traits.wire)
+    ):
+        context.findings.stop(Rule.KEEPS_RESIDUALS, f"load: {engine.traits.wire}: {LOST_RESIDUALS}")
     training.continue_from(entry["steps"])
     training.replica.rates = entry["rates"]
     if as_copies and not _has_equal_states(engine):
         if context.rank() == 0:
             model = "the saved common model" if _common_checksums(entry) else "its model"
             say(
-                f"the checkpoint has only rank {writer}'s state of {engine.name}, so all workers "
-                f"continue from {model}, with that rank's optimizer state"
+                f"the checkpoint has only rank {writer}'s state of {engine.traits.name}, so "
+                f"all workers continue from {model}, with that rank's optimizer state"
             )
     elif "optimizer" in entry:
         _restore_moments(training, entry)
@@ -124,8 +128,8 @@ def roll_back(training: Training) -> None:
     if (
         engine
         and engine.group
-        and training.began
-        and not (training.finished or engine.asynchronous)
+        and training.phase.began
+        and not (training.finished or engine.traits.asynchronous)
     ):
         training.close()
         training.continue_from(0)
@@ -142,10 +146,10 @@ def _has_equal_states(engine: Engine) -> bool:
     """Return whether one worker's state serves all.
 
     A lossy wire format can leave each worker its own errors. They are in the library's residuals or
-    in the method's own vectors, and engine.has_residuals tells only of the former.
+    in the method's own vectors, and engine.traits.has_residuals tells only of the former.
     """
-    may_keep_errors = engine.wire != "f32" and engine.keeps_state
-    return engine.replicated and not may_keep_errors and not engine.prediction
+    may_keep_errors = engine.traits.wire != "f32" and engine.traits.keeps_state
+    return engine.traits.replicated and not may_keep_errors and not engine.prediction
 
 
 def _is_of_another_shard(training: Training, entry: Entry) -> bool:
@@ -175,7 +179,7 @@ def _keep_outer_state(training: Training, entry: Entry) -> bool:
 
     That serves another period or worker count. This is collective.
     """
-    if not training.open().has_shared_model:
+    if not training.open().traits.has_shared_model:
         return False
     training.close()
     engine = training.open()
@@ -184,7 +188,7 @@ def _keep_outer_state(training: Training, entry: Entry) -> bool:
         return False
     training.context.warn(
         f"the checkpoint is of {entry['method']} on {len(entry['ranks'])} workers: "
-        f"{engine.name} keeps its shared model and outer momentum, and begins a new round"
+        f"{engine.traits.name} keeps its shared model and outer momentum, and begins a new round"
     )
     _restore_model_if_it_fits(training, entry, strict=False, as_copies=True)
     return True
@@ -193,17 +197,17 @@ def _keep_outer_state(training: Training, entry: Entry) -> bool:
 def _start_anew(training: Training, entry: Entry, cause: str) -> None:
     engine = training.open()
     training.close()
-    saved_method = entry.get("method", engine.name)
-    has_same_method = spec.parse(saved_method)[0] == spec.parse(engine.name)[0]
-    if has_same_method and engine.keeps_state:
+    saved_method = entry.get("method", engine.traits.name)
+    has_same_method = spec.parse(saved_method)[0] == spec.parse(engine.traits.name)[0]
+    if has_same_method and engine.traits.keeps_state:
         raise Error(
-            f"{engine.name} cannot continue from this checkpoint: {cause}; "
+            f"{engine.traits.name} cannot continue from this checkpoint: {cause}; "
             "to start the method anew instead, load only the model",
             "refused",
         )
     training.context.warn(
-        f"the checkpoint is of {saved_method}, and {engine.name} starts anew from the loaded "
-        f"weights: {cause}"
+        f"the checkpoint is of {saved_method}, and {engine.traits.name} starts anew from "
+        f"the loaded weights: {cause}"
     )
 
 
@@ -239,7 +243,7 @@ def _restore_moments(training: Training, entry: Entry) -> None:
         return
     warning = (
         "the checkpoint has merged the workers' optimizer states, which differ under "
-        f"{training.open().name}: the method's own state is complete"
+        f"{training.open().traits.name}: the method's own state is complete"
     )
     if entry["layout"] < _FIRST_LAYOUT_WITH_MOMENTS:
         # Such a checkpoint mixes the workers' tensors. One worker's first moment over another's
@@ -255,7 +259,7 @@ def _restore_moments(training: Training, entry: Entry) -> None:
             training.context.warn(warning)
 
     # torch rounds a loaded state to the parameters' type, which a subclass may undo afterwards.
-    training.call_before_next_step(check_again)
+    training.callbacks.before_next_step.append(check_again)
 
 
 # ---- the model ----
@@ -355,4 +359,4 @@ def _restore_model_if_it_fits(
     if strict or weights.fits_on_all_workers():
         weights.restore()
     else:
-        training.call_before_next_step(weights.check_before_step)
+        training.callbacks.before_next_step.append(weights.check_before_step)

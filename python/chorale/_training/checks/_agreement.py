@@ -101,18 +101,18 @@ class ReplicaAgreement:
         if self._has_differed or not are_comparable:
             return
         self._has_differed = history.least != history.most
-        self._context.tally.note_comparison(self._has_differed)
+        self._context.tally.replicas.note_comparison(self._has_differed)
         findings = self._context.findings
-        if self._has_differed and engine.replicated and engine.exact:
+        if self._has_differed and engine.traits.replicated and engine.traits.exact:
             findings.stop(
                 Rule.SAME_MODEL,
-                f"the workers' weights differ after step {step}, although {engine.name} gives all "
-                "the same gradient: let all ranks load and change their weights alike",
+                f"the workers' weights differ after step {step}, although {engine.traits.name} "
+                "gives all the same gradient: let all ranks load and change their weights alike",
             )
         elif must_differ and not self._has_differed:
             text = (
-                f"the workers' weights never differed, so the steps of {engine.name} are not "
-                "local: remove the script's own averaging of gradients, "
+                f"the workers' weights never differed, so the steps of {engine.traits.name} "
+                "are not local: remove the script's own averaging of gradients, "
                 "or give each worker its own batches"
             )
             sends_model = self._sent_bytes >= self._steps * sum(self._replica.sizes)
@@ -206,9 +206,9 @@ class RankAgreement:
         if have_other_parameters:
             return
         if is_last and self._are_replicas:
-            self._context.tally.note_last_comparison(differ)
+            self._context.tally.replicas.note_last_comparison(differ)
         if step is not None and self._are_replicas:
-            self._context.tally.note_comparison(differ)
+            self._context.tally.replicas.note_comparison(differ)
         if not differ or self._has_joined:
             return
         report = self._context.findings.report

@@ -42,11 +42,13 @@ def compare_buffers(context: Context, group: chorale.Group, model: Module) -> No
     layout = digest(list(buffers))
     differences = _differences(context, group, layout, checksums)
     if differences is not None:
-        context.tally.note_buffers([name for name, differs in zip(buffers, differences) if differs])
+        context.tally.replicas.note_buffers(
+            [name for name, differs in zip(buffers, differences) if differs]
+        )
 
 
 def compare_passes(context: Context, group: chorale.Group) -> None:
     tally = context.tally
     differences = _differences(context, group, 0, tally.passes_before_steps)
     if differences is not None and (tally.passes > 0 or any(differences)):
-        tally.uneven_steps = sum(differences)
+        tally.replicas.uneven_steps = sum(differences)

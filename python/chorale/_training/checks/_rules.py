@@ -24,6 +24,7 @@ from ..model._replica import Replica
 from ..model._tensors import can_hash
 from ..reads._rule import Passes
 from ._agreement import RankAgreement, ReplicaAgreement
+from ._buffers import EqualBuffers
 from ._idle import Idle
 from ._rates import Rates
 from ._undoing import Undoing
@@ -43,11 +44,14 @@ def is_audit_due(steps: int) -> bool:
 class Rules:
     """The rules of one training."""
 
-    def __init__(self, context: Context, replica: Replica, passes: Passes) -> None:
+    def __init__(
+        self, context: Context, replica: Replica, passes: Passes, spec: str | None
+    ) -> None:
         self._context = context
         self._passes = passes
         self._replica = replica
         self._rates = Rates(context)
+        self.buffers = EqualBuffers(context, replica, spec)
         self.idle = Idle(context, replica)
         self.undoing = Undoing(context, replica)
         self.agreement = ReplicaAgreement(context, replica)
@@ -130,11 +134,11 @@ class Rules:
             if self._context.tally.exchanges > self._exchanges:
                 engine.weight_watch.report()
             engine.weight_watch.remember()
-        if roll_call is not None and not engine.replicated:
+        if roll_call is not None and not engine.traits.replicated:
             roll_call.collect()
-        skips_alone = skips and not engine.replicated
-        self._rates.note_step(self._replica, skips_alone, waits=engine.replicated)
-        if is_audit_due(step) and (engine.replicated or step >= _FIRST_BACKGROUND_AUDIT):
+        skips_alone = skips and not engine.traits.replicated
+        self._rates.note_step(self._replica, skips_alone, waits=engine.traits.replicated)
+        if is_audit_due(step) and (engine.traits.replicated or step >= _FIRST_BACKGROUND_AUDIT):
             self.audit(engine, roll_call, step)
 
     def judge_own(self, engine: Engine | None) -> None:
@@ -146,11 +150,11 @@ class Rules:
     def audit(self, engine: Engine, roll_call: RollCall | None, step: int) -> None:
         """Sites have no roll call, and asynchronous workers are at different steps."""
         self.judge_own(engine)
-        if roll_call is None or engine.asynchronous:
+        if roll_call is None or engine.traits.asynchronous:
             return
         with self._context.record.waiting(IN_METHOD):
             wait = roll_call.announce(*self.question(engine, step))
-            if engine.replicated:
+            if engine.traits.replicated:
                 wait()
 
     def question(self, engine: Engine, step: int) -> tuple:
@@ -160,8 +164,8 @@ class Rules:
 
         def judge(ranges: Sequence[Range]) -> None:
             suspects, readings, history, own_passes, *rates = ranges
-            self.idle.judge(suspects, step, f"{engine.name} with wire={engine.wire}")
-            self._rates.judge(rates, step, is_exact=engine.replicated)
+            self.idle.judge(suspects, step, f"{engine.traits.name} with wire={engine.traits.wire}")
+            self._rates.judge(rates, step, is_exact=engine.traits.replicated)
             judge_weights([readings, history])
             judge_passes(own_passes)
 

@@ -21,30 +21,24 @@ class Average(NamedTuple):
     bytes_sent: int
 
 
-class Tally:
-    """The totals of all trainings of one session. None stands for something not measured."""
+class ReadTotals:
+    """What the script's saves and evaluations have got."""
 
     def __init__(self) -> None:
-        self.methods: list[str] = []
-        self.steps = 0  # those of all optimizers in this process
-        self.position = 0  # the number of the latest step, which includes those before a resume
-        self.exchanges = 0
-        self.has_unseen_exchanges = False  # DDP, its hook or FSDP2 averages without chorale.
-        self.message_bytes = 0  # sent by torch's isend(), or between sites
-        self.backend_bytes = 0  # passed to torch's collectives, which do not tell what they send
-        self.has_several_replicas = False
+        self.averages: list[Average] = []
+        self.own_passes: set[str] = set()  # the lines of those that recur without a gradient
+        self.model: str | None = None  # what saves get, if the workers have no common step
+
+
+class Comparisons:
+    """How the replicas have differed. None stands for something not measured."""
+
+    def __init__(self) -> None:
+        self.are_several = False
         self.differed: bool | None = None
         self.equal_at_end: bool | None = None
         self.differing_buffers: list[str] | None = None
-        self.passes = 0  # the script's calls of backward()
-        self.passes_before_steps = array.array("q")  # that count in each of the steps
-        self.uneven_steps: int | None = None  # those in which the workers' counts differed
-        self.averages: list[Average] = []
-        self.own_passes: set[str] = set()  # the lines of those that recur without a gradient
-        self.read_model: str | None = None  # what saves get, if the workers have no common step
-        self.effects: collections.Counter[str] = collections.Counter()  # by the option's flag
-        self._library_bytes: dict[chorale.Group, int] = {}  # each group's latest reading
-        self._left_out_bytes = 0
+        self.uneven_steps: int | None = None  # those in which their counts of passes differed
 
     def note_comparison(self, differ: bool) -> None:
         self.differed = bool(self.differed) or differ
@@ -54,6 +48,26 @@ class Tally:
 
     def note_buffers(self, differing: list[str]) -> None:
         self.differing_buffers = list(dict.fromkeys([*(self.differing_buffers or []), *differing]))
+
+
+class Tally:
+    """The totals of all trainings of one session."""
+
+    def __init__(self) -> None:
+        self.methods: list[str] = []
+        self.steps = 0  # those of all optimizers in this process
+        self.position = 0  # the number of the latest step, which includes those before a resume
+        self.exchanges = 0
+        self.has_unseen_exchanges = False  # DDP, its hook or FSDP2 averages without chorale.
+        self.message_bytes = 0  # sent by torch's isend(), or between sites
+        self.backend_bytes = 0  # passed to torch's collectives, which do not tell what they send
+        self.replicas = Comparisons()
+        self.passes = 0  # the script's calls of backward()
+        self.passes_before_steps = array.array("q")  # that count in each of the steps
+        self.reads = ReadTotals()
+        self.effects: collections.Counter[str] = collections.Counter()  # by the option's flag
+        self._library_bytes: dict[chorale.Group, int] = {}  # each group's latest reading
+        self._left_out_bytes = 0
 
     def add_group(self, group: chorale.Group) -> None:
         """Count what the group sends from now on, which includes the small messages of checks."""

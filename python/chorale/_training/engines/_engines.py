@@ -31,34 +31,40 @@ class Handover(NamedTuple):
     equal: set[int]  # the vectors that are known to be the same on all workers
 
 
+class Traits(NamedTuple):
+    """Describes an engine's method."""
+
+    name: str = "synchronous"  # the spec with all its options
+    wire: str = "f32"  # the format of its exchanges
+    # The simulator times the exchanges of this method of the catalogue. "none" has no exchanges,
+    # and suits the engines whose exchanges are reported to the record one by one.
+    clock: str = "none"
+    allreduce: str = "ring"  # the algorithm of its means, even if it computes none
+    exact: bool = True  # All workers end each step with the same model.
+    replicated: bool = True  # Their updates are equal too.
+    keeps_state: bool = False  # The method has state besides the model and the optimizer's.
+    ends_from_own_state: bool = False  # finish() may compute the weights from the method's state.
+    has_warmup: bool = False  # The method begins with synchronous steps.
+    has_residuals: bool = False  # The wire format keeps errors for later exchanges.
+    has_shared_model: bool = False  # shared() returns a model.
+    asynchronous: bool = False  # Partners meet by time, so workers make different numbers of steps.
+    meetings: str | None = None  # the meetings of a simulated asynchronous run
+
+
 class Engine:
     """Only calls the optimizer, by the function `update`.
 
     That suffices for a single worker, and when DDP or FSDP has averaged the gradients. Such a
-    plain engine has no `group`. Subclasses set the attributes below to describe their method.
+    plain engine has no `group`. Subclasses set the attributes below.
     """
 
-    name = "synchronous"  # the spec with all its options
-    wire = "f32"  # the format of its exchanges
-    # The simulator times the exchanges of this method of the catalogue. "none" has no exchanges,
-    # and suits the engines whose exchanges are reported to the record one by one.
-    clock = "none"
-    allreduce = "ring"  # the algorithm of its means, even if it computes none
-    exact = True  # All workers end each step with the same model.
-    replicated = True  # Their updates are equal too.
+    traits = Traits()
     agrees = True  # All workers have the same model at this moment.
-    keeps_state = False  # The method has state besides the model and the optimizer's.
     update_is_local = False  # The present update applies a gradient that is the worker's own.
-    ends_from_own_state = False  # finish() may compute the weights from the method's state.
     weight_watch: WeightWatch  # An engine needs one if it ever remembers_weights().
-    has_warmup = False  # The method begins with synchronous steps.
-    has_residuals = False  # The wire format keeps errors for later exchanges.
-    has_shared_model = False  # shared() returns a model.
-    asynchronous = False  # Partners meet by time, so workers make different numbers of steps.
     over = False  # The final acts are complete.
     passes = 0  # the calls of step(), which only an asynchronous engine must count
     prediction: Prediction | None = None  # the weights of the passes, if they are not the model
-    meetings: str | None = None  # the meetings of a simulated asynchronous run
 
     def __init__(
         self, replica: Replica, update: Callable[[], Any], group: chorale.Group | None = None

@@ -17,7 +17,7 @@ from ..context._context import Context
 from ..exchanging._peers import Peers
 from ..model._replica import Replica, assign, checksum, flatten, unflatten
 from . import _plugin, _worker_state
-from ._engines import Engine, Handover
+from ._engines import Engine, Handover, Traits
 from ._weight_watch import WeightWatch
 from ._worker import Worker
 from ._worker_exchanges import WorkerExchanges
@@ -26,8 +26,6 @@ from ._worker_exchanges import WorkerExchanges
 class Plugin(Engine):
     """Each step is the file's before_step(), the optimizer's update, and the file's step()."""
 
-    exact = False
-    replicated = False
     agrees = False
 
     def __init__(
@@ -40,17 +38,21 @@ class Plugin(Engine):
     ) -> None:
         super().__init__(replica, update, peers.group)
         method = _plugin.read(spec)
-        self.name = method.name
-        self.wire = context.settings.chosen_wire() or "f32"
-        self.keeps_state = "start" in method.functions
         self.update_is_local = "before_step" not in method.functions
-        self.ends_from_own_state = "finish" in method.functions
-        self.weight_watch = WeightWatch(context, replica, self.name)
+        self.weight_watch = WeightWatch(context, replica, method.name)
         self._slices = peers.slices
         self._functions = method.functions
         self._residuals = method.residuals
         self._exchanges = WorkerExchanges(context, replica, peers, self.routes)
-        self.has_residuals = self._exchanges.has_residuals
+        self.traits = Traits(
+            name=method.name,
+            wire=context.settings.chosen_wire() or "f32",
+            exact=False,
+            replicated=False,
+            keeps_state="start" in method.functions,
+            ends_from_own_state="finish" in method.functions,
+            has_residuals=self._exchanges.has_residuals,
+        )
         group = peers.group
         self._worker = Worker(group.rank, group.size, context.record, replica, self._exchanges)
         self._record = context.record
@@ -119,7 +121,7 @@ class Plugin(Engine):
         }
 
     def load(self, entry: dict[str, Any], as_copy: bool) -> None:
-        has_same_method = "python" in entry and entry["method"] == self.name
+        has_same_method = "python" in entry and entry["method"] == self.traits.name
         if not has_same_method or len(entry["vectors"]) != sum(self.replica.sizes):
             raise Error("load: the state has another method or model: resume with the same ones")
         self._worker.state = _worker_state.state_of(entry, self._exchanges.device)

@@ -69,6 +69,26 @@ def _sgd_updates(
     return updates
 
 
+class _Edits:
+    """A write to a parameter's `data` changes no version, so this compares a sample."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.found: Tensor | None = None  # a truth value on the device
+        self._probe = Probe(replica.trained)
+        self._sample: Tensor | None = None
+
+    def _bits(self) -> Tensor:
+        """As an integer, a NaN equals itself."""
+        return self._probe.read().view(torch.int32)
+
+    def remember(self) -> None:
+        self._sample = self._bits()
+
+    def compare(self) -> None:
+        has_changed = (self._bits() != self._sample).any()
+        self.found = has_changed if self.found is None else has_changed | self.found
+
+
 class Prediction:
     """The predicted weights of one replica. It watches all forward passes until close()."""
 
@@ -88,10 +108,7 @@ class Prediction:
         self._is_in_pass = False  # A forward pass has begun since the last step.
         self.is_in_model = False
         self._versions: list[int] = []  # of the parameters, when they got the prediction
-        # A write to a parameter's `data` changes no version, so a sample is compared too.
-        self._probe = Probe(replica.trained)
-        self._sample: Tensor | None = None
-        self._sample_has_changed: Tensor | None = None  # a truth value on the device
+        self._edits = _Edits(replica)
         self._has_missed_gradient = False
         # The parameters that the script has written in this pass, with their common weights.
         self._overwritten: list[tuple[Tensor, Tensor]] = []
@@ -153,21 +170,13 @@ class Prediction:
         if self._is_in_pass and not self.is_in_model and self._vectors.exists(self._vector):
             self._versions = [private(each, "_version") for each in self._replica.trained]
             self._swap()
-            self._sample = self._sampled_bits()
+            self._edits.remember()
 
     def suspend(self) -> None:
         """Put the common weights into the model."""
-        if not self.is_in_model:
-            return
-        has_changed = (self._sampled_bits() != self._sample).any()
-        if self._sample_has_changed is not None:
-            has_changed |= self._sample_has_changed
-        self._sample_has_changed = has_changed
-        self._swap()
-
-    def _sampled_bits(self) -> Tensor:
-        """As an integer, a NaN equals itself."""
-        return self._probe.read().view(torch.int32)
+        if self.is_in_model:
+            self._edits.compare()
+            self._swap()
 
     def drop_pass(self) -> None:
         """Forget the current pass, because a checkpoint is loaded."""
@@ -175,7 +184,7 @@ class Prediction:
         self._is_in_pass = False
         self._has_missed_gradient = False
         self._overwritten = []
-        self._sample_has_changed = None
+        self._edits.found = None
 
     def end_pass(self) -> None:
         self.suspend()
@@ -195,9 +204,9 @@ class Prediction:
         while self._overwritten:  # Each worker has changed its own prediction.
             value, common = self._overwritten.pop()
             value.copy_(common)
-        if self._sample_has_changed is not None:  # On a GPU, a later step gets the answer.
-            self._context.readings.read(self._sample_has_changed, functools.partial(judge, change))
-            self._sample_has_changed = None
+        if self._edits.found is not None:  # On a GPU, a later step gets the answer.
+            self._context.readings.read(self._edits.found, functools.partial(judge, change))
+            self._edits.found = None
 
     def _judge(self, may_give_up: bool, cause: str, has_happened: bool) -> None:
         if has_happened and not self._has_given_up:

@@ -132,7 +132,6 @@ class Vectors:
         self._facts = facts
         self.offloads = offloads
         self._scratch_vectors = members(facts.scratch_vectors)
-        self._model_vectors = members(facts.model_vectors)
         self._saved_moments = [each for each in _MOMENTS if each in members(facts.saved_vectors)]
         if facts.pass_vector != PARAMETERS:  # _prediction.py needs no momentum.
             self._saved_moments = []
@@ -243,7 +242,7 @@ class Vectors:
             flat.copy_(self._parked.pop(vector))
         elif vector == GRADIENT:
             self._take_gradients(flat)
-        elif vector in self._model_vectors:
+        elif vector in members(self._facts.model_vectors):
             assign(self.split(flat), self._replica.values)
         elif vector not in self._scratch_vectors:
             flat.zero_()

@@ -77,10 +77,8 @@ class WorkerExchanges:
     ) -> None:
         self.device = torch.device("cpu") if peers.open_backend() is None else replica.device
         self._context = context
-        self._record = context.record
         self._elements = sum(replica.sizes)
         self._peers = peers
-        self._slices = peers.slices
         self._wire = context.settings.chosen_wire() or "f32"
         self._usual_allreduce = allreduce_of("synchronous", len(peers.ranks), self._wire) or "ring"
         self._group = context.groups.with_chosen_wire(peers.ranks)
@@ -124,7 +122,7 @@ class WorkerExchanges:
                 call = _host.allreduce(
                     self._group, schedule, own, _library.F32, "avg", blocks, *feedback
                 )
-                return self._slices.then_spread(_end_of(call, blocks), sliced)
+                return self._peers.slices.then_spread(_end_of(call, blocks), sliced)
             if is_backends_own:
                 return backend.start(backend.mean(own), sliced, by_all=True)
             return self._start_program(backend, _record.ALLREDUCE, schedule, own, sliced, op="avg")
@@ -145,7 +143,7 @@ class WorkerExchanges:
                 return self._start_program(backend, _record.MIX, graph, own, sliced, turn=turn)
             floats = _host.memory(own).cast("B").cast("f")
             call = self._group.mix(floats, turn, graph, wait=blocks)
-            return self._slices.then_spread(_end_of(call, blocks), sliced)
+            return self._peers.slices.then_spread(_end_of(call, blocks), sliced)
 
         call = self._call(_record.MIX, graph, len(own), turn=turn)
         output = functools.partial(flat.view(tensor.shape).to, tensor.device, tensor.dtype)
@@ -170,7 +168,7 @@ class WorkerExchanges:
         return self._perform(_Exchange(call, start, output), waits)
 
     def find_unused(self, has_gradient: list[bool]) -> list[int]:
-        with self._record.waiting(_record.IN_METHOD):
+        with self._context.record.waiting(_record.IN_METHOD):
             return _usage.find_unused(self._group, has_gradient)
 
     # ---- starting and waiting ----
@@ -180,25 +178,25 @@ class WorkerExchanges:
         self._context.tally.exchanges += 1
         if waits:
             self.wait_for_all()
-            self._record.call(exchange.call)
+            self._context.record.call(exchange.call)
             return self._complete(exchange, self._start(exchange, blocks=True))
-        number = self._record.start(exchange.call)
+        number = self._context.record.start(exchange.call)
         end = self._start(exchange, blocks=False)
         key = object()
 
         def report_wait() -> None:
-            self._record.wait_for(number)
+            self._context.record.wait_for(number)
             del self._pending[key]
 
         self._pending[key] = Pending(functools.partial(self._complete, exchange, end), report_wait)
         return self._pending[key]
 
     def _start(self, exchange: _Exchange, blocks: bool) -> End:
-        with self._record.waiting(_record.IN_METHOD):
+        with self._context.record.waiting(_record.IN_METHOD):
             return exchange.start(blocks)
 
     def _complete(self, exchange: _Exchange, end: End) -> Tensor:
-        with self._record.waiting(_record.IN_METHOD):
+        with self._context.record.waiting(_record.IN_METHOD):
             end()
         if self._report is not None:
             self._report.check()
@@ -274,10 +272,10 @@ class WorkerExchanges:
 
         The ranks of a replica have equal vectors of the model's size. Other tensors may differ.
         """
-        if self._slices.count == 1 or len(flat) != self._elements:
+        if self._peers.slices.count == 1 or len(flat) != self._elements:
             return flat, []
-        self._slices.report(len(flat))
-        return self._slices.own(flat), [flat]
+        self._peers.slices.report(len(flat))
+        return self._peers.slices.own(flat), [flat]
 
     # ---- reports ----
 

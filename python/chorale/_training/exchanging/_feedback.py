@@ -81,6 +81,15 @@ def _is_finite(flat: Tensor) -> bool:
     return flat.numel() == 0 or bool(torch.stack(flat.float().aminmax()).isfinite().all())
 
 
+class _Pass:
+    """What a backward pass has sent so far."""
+
+    def __init__(self) -> None:
+        self.versions: dict[int, int] = {}  # of the gradients, when they were sent
+        self.regroups = False  # It sends the buckets of a checkpoint instead of DDP's.
+        self.unsent: dict[int, Tensor] = {}  # the gradients that wait for that
+
+
 class Feedback:
     """The residuals of one model. All dictionaries have the id() of a parameter as their key."""
 
@@ -89,12 +98,8 @@ class Feedback:
         self._group = group
         self._module = weakref.ref(model.module)
         self._format = _traffic.format_name(group)
-        # Every other format always sends a value that is not finite.
-        self._may_hide_overflow = self._format == "random-k"
-        self._omits_values = self._format in ("random-k", "top-k")
         self._may_skip_copies = model.find_unused_parameters and not model.gradient_as_bucket_view
         self._rebuilds_buckets = model.static_graph or not model.find_unused_parameters
-        self._versions: dict[int, int] = {}  # of the gradients, when they were sent in this pass
         self._latest: dict[int, Tensor] = {}  # No tensor changes once it is in here.
         self._applied: dict[int, Tensor] = {}  # as of the last update
         self._places: dict[int, tuple[int, int]] = {}  # the fields bucket and position
@@ -106,8 +111,7 @@ class Feedback:
         self._discarded: set[int] = set()
 
         self._last_bucket: int | None = None
-        self._regroups = False  # This pass sends the buckets of a checkpoint instead of DDP's.
-        self._unsent: dict[int, Tensor] = {}  # the gradients that wait for that
+        self._pass = _Pass()
         of_model[model] = self
 
     # ---- between passes ----
@@ -184,8 +188,8 @@ class Feedback:
         has_lost = any(each.values is None for each in taken.values())
         losses, layouts = _host.gather(self._group, has_lost, digest(places))
         knows_buckets = not _host.differ(layouts) and any(each.calls for each in residuals)
-        self._regroups = knows_buckets and self._rebuilds_buckets
-        if self._regroups:
+        self._pass.regroups = knows_buckets and self._rebuilds_buckets
+        if self._pass.regroups:
             self._places = dict(zip(self.parameters, places))
         if any(losses) and holds_back_updates(self._format):
             after_reducer(self._report_loss)  # DDP would wrap a hook's error in a RuntimeError.
@@ -201,8 +205,7 @@ class Feedback:
 
     def _begin_pass(self, is_first: bool) -> None:
         self._settle()
-        self._regroups = False
-        self._versions = {}
+        self._pass = _Pass()
         if is_first:
             self._take_from_earlier_wrapper()
         taken = self._take_loaded()
@@ -214,7 +217,7 @@ class Feedback:
     def _was_dropped(self, key: int) -> bool:
         """If no worker has used a parameter, DDP does not copy what was sent into its gradient."""
         gradient = self.parameters[key].grad
-        return gradient is None or gradient._version == self._versions.get(key)
+        return gradient is None or gradient._version == self._pass.versions.get(key)
 
     def start(self, bucket: dist.GradBucket, gradients: Tensor, send: Send) -> End:
         """Begin to sum a bucket's `gradients` over all workers. This is collective."""
@@ -224,15 +227,15 @@ class Feedback:
         keys = [id(parameter) for parameter in bucket.parameters()]
         if self._may_skip_copies:
             with_gradient = [p for p in bucket.parameters() if p.grad is not None]
-            self._versions.update({id(p): p.grad._version for p in with_gradient})
-        if self._regroups:
-            self._unsent.update(self._split(gradients, keys))
+            self._pass.versions.update({id(p): p.grad._version for p in with_gradient})
+        if self._pass.regroups:
+            self._pass.unsent.update(self._split(gradients, keys))
             return lambda: self._send_regrouped(send)
         self._places.update({key: (bucket.index(), place) for place, key in enumerate(keys)})
         return self._send(keys, gradients, send)
 
     def _send_regrouped(self, send: Send) -> None:
-        unsent, self._unsent = self._unsent, {}
+        unsent, self._pass.unsent = self._pass.unsent, {}
         buckets = collections.defaultdict(list)
         for key in sorted(unsent, key=self._places.__getitem__):
             buckets[self._places[key][0], unsent[key].dtype, unsent[key].device].append(key)
@@ -252,7 +255,8 @@ class Feedback:
                 trained[key] = part
             else:
                 part.zero_()
-        if self._may_hide_overflow and not _is_finite(gradients):
+        # Every other format always sends a value that is not finite.
+        if self._format == "random-k" and not _is_finite(gradients):
             gradients.fill_(math.inf)
         wait = send(gradients, residual, self._calls % _SEED_LIMIT)
         self._calls += 1
@@ -261,7 +265,8 @@ class Feedback:
             wait()
             if not _is_finite(gradients):
                 self._has_overflowed = True
-                if self._omits_values:  # A GradScaler looks at each optimizer's gradients alone.
+                # These omit values, and a GradScaler looks at each optimizer's gradients alone.
+                if self._format in ("random-k", "top-k"):
                     gradients.fill_(math.inf)
             residual.div_(scale)
             self._latest.update(trained)

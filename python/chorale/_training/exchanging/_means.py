@@ -52,4 +52,6 @@ def count(context: Context, ranks: Ranks, step: int, means: Sequence[Mean]) -> N
         call = _record.Call(
             _record.ALLREDUCE, "ring", _library.F64, elements, len(ranks), spacing(ranks)
         )
-        context.tally.averages.append(Average(step, call, sum(mean.bytes_sent for mean in means)))
+        context.tally.reads.averages.append(
+            Average(step, call, sum(mean.bytes_sent for mean in means))
+        )

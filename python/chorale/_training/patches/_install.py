@@ -75,7 +75,9 @@ def _separate_replicas(session: Session, spec: str) -> None:
     """An earlier synchronous Method may be over without finish(), so only its next step fails."""
     for training in _sharded_trainings(session):
         if training.is_averaged() and len(training.ranks) > 1:
-            training.call_before_next_step(functools.partial(_check_joined, session, spec))
+            training.callbacks.before_next_step.append(
+                functools.partial(_check_joined, session, spec)
+            )
     session.separates_fsdp_replicas = True
     _fsdp.install()
 

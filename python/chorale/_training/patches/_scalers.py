@@ -67,7 +67,7 @@ def _agree_on_skipping(training: Training, has_overflow: bool) -> bool:
     if training.is_averaged():
         return has_overflow
     engine = training.open()
-    if not engine.replicated:
+    if not engine.traits.replicated:
         return has_overflow
     with training.context.record.waiting():
         return any(_host.gather_one(training.group, has_overflow))

@@ -33,10 +33,14 @@ class Training(Protocol):
     """The part of a Training that its reads use."""
 
     replica: Replica
-    ranks: Ranks
     engine: Engine | None
     steps: int
-    finished: bool
+
+    @property
+    def ranks(self) -> Ranks: ...
+
+    @property
+    def finished(self) -> bool: ...
 
     @property
     def offloads(self) -> bool: ...
@@ -91,17 +95,17 @@ class CommonModel:
         """Return which model the script's reads get."""
         engine = self._training.engine
         settings = self._context.settings
-        if engine is None or engine.exact or settings.reads_own_model():
+        if engine is None or engine.traits.exact or settings.reads_own_model():
             return OWN
-        prefers_shared = settings.shared_model or settings.sites or engine.asynchronous
-        if prefers_shared and engine.has_shared_model:
+        prefers_shared = settings.shared_model or settings.sites or engine.traits.asynchronous
+        if prefers_shared and engine.traits.has_shared_model:
             return SHARED
         return AVERAGE if len(self._training.ranks) > 1 else OWN
 
     def needs_averages(self) -> bool:
         """Return whether the training must set `average`."""
         engine = self._training.engine
-        return engine is not None and engine.asynchronous and self.kind() == AVERAGE
+        return engine is not None and engine.traits.asynchronous and self.kind() == AVERAGE
 
     def is_apart(self) -> bool:
         """Return whether the latest step has left this worker other weights than reads get."""
@@ -138,10 +142,10 @@ class CommonModel:
             self._begin_interval(None)
             return
         self.origin.note_own(training.replica.values, engine.agrees)
-        if engine.asynchronous or self._context.settings.sites:
-            self._context.tally.read_model = self.kind()
+        if engine.traits.asynchronous or self._context.settings.sites:
+            self._context.tally.reads.model = self.kind()
         own = self.tensors()
-        if self.kind() == SHARED or engine.asynchronous:
+        if self.kind() == SHARED or engine.traits.asynchronous:
             self._begin_interval(Snapshot([own], training.offloads, self._spare))
         else:
             self._snapshots = self._snapshots or Snapshots(

@@ -80,7 +80,7 @@ class Origin:
 
     def check(self, tensors: Sequence[Tensor]) -> None:
         """The script may still save its work, so only the next step or the end raises an error."""
-        can_tell = self._has_differed and self._context.tally.differed is not False
+        can_tell = self._has_differed and self._context.tally.replicas.differed is not False
         is_over = self.is_broken or self.is_superseded or len(self._common) == _MOST_MODELS
         if is_over or not can_tell:
             return

@@ -108,7 +108,7 @@ class Reads:
 
     def models_can_differ(self) -> bool:
         engine = self._training.engine
-        return engine is not None and (not engine.exact or engine.prediction is not None)
+        return engine is not None and (not engine.traits.exact or engine.prediction is not None)
 
     @property
     def _prediction(self) -> Prediction | None:
@@ -224,7 +224,11 @@ class Reads:
         # Where eval mode is that of the training, only a repeated eval() belongs to the training.
         switches_mode = kind.first == COPY or not self._trains_in_eval_mode
         is_repeated = self.passes.came(kind, 1)
-        if may_precede_own or (trains and switches_mode) or (is_repeated and (trains or is_in_pass)):
+        if (
+            may_precede_own
+            or (trains and switches_mode)
+            or (is_repeated and (trains or is_in_pass))
+        ):
             return  # The passes decide.
         if kind.first == COPY:
             self._lend_for_block(module)

@@ -119,7 +119,7 @@ class Passes:
         self._recurring.intersection_update(self._histories)
         self._lines = {kind: line for kind, line in self._lines.items() if self.is_training(kind)}
         self.has_eval_gradient = False
-        self._context.tally.own_passes.update(self._lines_beside_training())
+        self._context.tally.reads.own_passes.update(self._lines_beside_training())
 
     def _lines_beside_training(self) -> list[str]:
         """Return those of the model's recurring passes that an evaluation could hide among."""

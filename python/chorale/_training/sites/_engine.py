@@ -11,7 +11,7 @@ from torch.optim import Optimizer
 from ..checkpoints._checkpoint import Entry
 from ..context._context import Context
 from ..context._findings import Rule
-from ..engines._engines import MOVED_BY_MOMENTUM, Engine
+from ..engines._engines import MOVED_BY_MOMENTUM, Engine, Traits
 from ..engines._weight_watch import WeightWatch
 from ..model._replica import Replica, checksum, host_copies, optimized
 from ..stepping._update import Update
@@ -21,16 +21,12 @@ from ._site import Site
 class SiteEngine(Engine):
     """One optimizer's share in the `site`, which does all exchanges."""
 
-    exact = False
-    replicated = False
-    has_shared_model = True
-
     def __init__(
         self, context: Context, replica: Replica, update: Update, site: Site, spec: str
     ) -> None:
         super().__init__(replica, update)
         self.is_plain = False
-        self.name = spec
+        self.traits = Traits(spec, exact=False, replicated=False, has_shared_model=True)
         self._update = update
         self._findings = context.findings
         self._site = site
@@ -57,7 +53,7 @@ class SiteEngine(Engine):
                     Rule.NO_GRADIENT,
                     self._site.progress().job_steps,
                     [self.replica.name(self.replica.trained[index]) for index in moved],
-                    MOVED_BY_MOMENTUM.format(method=self.name),
+                    MOVED_BY_MOMENTUM.format(method=self.traits.name),
                 )
 
     def _note_shared_model(self) -> None:

@@ -142,7 +142,7 @@ class Envoy:
         )
         self.has_state = self._handle.state_count() > 0
         self._lacks_state = start.step > 0 and state is None and self.has_state
-        context.tally.has_several_replicas = sites.count > 1
+        context.tally.replicas.are_several = sites.count > 1
         self._living: list[int] | None = None  # None before the first round
         self._told_wait = ""
         self._rounds = 0
@@ -235,8 +235,8 @@ class Envoy:
         tally.exchanges += has_exchanged
         tally.message_bytes = round_.bytes_sent
         all_have_final_model = round_.steps == 0 and len(round_.living_sites()) == self._sites.count
-        if all_have_final_model and tally.has_several_replicas:
-            tally.note_last_comparison(differ=False)
+        if all_have_final_model and tally.replicas.are_several:
+            tally.replicas.note_last_comparison(differ=False)
 
     def _reference_among(self, living: dict[int, Note], has_joined: bool) -> Reference:
         """The script that has missed the fewest steps defines the job's learning rate."""

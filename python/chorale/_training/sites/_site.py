@@ -55,6 +55,18 @@ class Progress(NamedTuple):
         return cls(steps, job_steps=steps, position=steps)._replace(**stored)
 
 
+class _Optimizers:
+    """The script's optimizers, and their share in the present step, by their parameters' id()."""
+
+    def __init__(self, replica: Replica, optimizers: list[Optimizer]) -> None:
+        self.references = [weakref.ref(each) for each in optimizers]
+        self.state_keeper = next((id(p) for p in optimized(optimizers[0]) if replica.has(p)), 0)
+        # A step ends when the parameters that it has updated include the awaited ones.
+        self.awaited = {id(p) for each in optimizers for p in optimized(each) if replica.has(p)}
+        self.updated: set[int] = set()
+        self.stale: set[int] = set()  # Their gradients belong to the weights from before the join.
+
+
 class Site:
     """This process's part in one site. Creating it sends nothing.
 
@@ -70,14 +82,11 @@ class Site:
         first_pass: FirstPass,
         progress: Progress,
     ) -> None:
-        assert context.settings.steps
         self.replica = replica
-        self.is_over = False
         # One optimizer's step changes the weights of all, whose master weights must follow.
         self.after_exchange: dict[AbstractSet[int], Callable[[], None]] = {}
         self._context = context
         self._first_pass = first_pass
-        self._length = context.settings.steps
         self._model = Model(replica, list(context.claims.by_model))
         is_ahead = progress.position > progress.steps
         self._rates = Rates(optimizers[0], progress.position, is_ahead, self._warn_of_rate)
@@ -85,36 +94,35 @@ class Site:
         self._envoy: Envoy | None = None  # Only rank 0 has these two.
         self._fixed = FixedTensors(replica, self._model) if context.rank() == 0 else None
 
-        self._steps = progress.steps  # those of the script's loop
-        self._job_steps = progress.job_steps
-        self._job = progress.job
-        self._rounds = progress.rounds
-        self._outer = progress.outer  # until the library has it
+        # The rates have the present position, and `outer` stays only until the library has it.
+        self._progress = progress
         self._sigterm = SigtermWatch()
-        self._steps_left = 0  # of the present round
-        self._optimizers = [weakref.ref(each) for each in optimizers]
-        self._needs_round = True  # The next update must first wait for a round.
-        # A step ends when the parameters that it has updated include the awaited ones.
-        self._awaited = {id(p) for each in optimizers for p in optimized(each) if replica.has(p)}
-        self._state_keeper = next((id(p) for p in optimized(optimizers[0]) if replica.has(p)), 0)
-        self._updated: set[int] = set()
-        self._stale: set[int] = set()  # Their gradients belong to the weights from before the join.
+        self._steps_left: int | None = None  # of the present round; None until there is a round
+        self._optimizers = _Optimizers(replica, optimizers)
         self._has_step_to_spare = False  # The script is behind the job that it has just joined.
-        self._final_statistics: list[Tensor] = []
-        self._has_warned_of_rate = False
+        self._final_statistics: list[Tensor] | None = None  # once the job is over
         self._has_saved = False
+
+    @property
+    def is_over(self) -> bool:
+        return self._final_statistics is not None
+
+    @property
+    def _length(self) -> int:
+        assert self._context.settings.steps
+        return self._context.settings.steps
 
     def progress(self) -> Progress:
         rates = self._rates
-        return Progress(
-            self._steps, self._job_steps, rates.position, rates.borrowed(), self._job, self._rounds
+        return self._progress._replace(
+            position=rates.position, borrowed=rates.borrowed(), outer=None
         )
 
     def entry_for(self, ids: AbstractSet[int]) -> Entry:
         """Of several optimizers, only the one that has stepped first stores the method's state."""
         self._has_saved = True
         progress = self.progress()
-        if self._envoy is not None and self._state_keeper in ids:
+        if self._envoy is not None and self._optimizers.state_keeper in ids:
             progress = progress._replace(outer=self._envoy.outer_state())
         return progress._asdict()
 
@@ -125,69 +133,72 @@ class Site:
         return self._envoy is not None and self._envoy.has_state and not self.is_over
 
     def has_stale_gradient(self, ids: AbstractSet[int]) -> bool:
-        return not self._stale.isdisjoint(ids)
+        return not self._optimizers.stale.isdisjoint(ids)
 
     # ---- steps ----
 
     def prepare_update(self, optimizer: Optimizer, ids: AbstractSet[int]) -> None:
         """This is collective. Further calls before the update do nothing."""
-        if self._updated and self._updated >= ids:
-            self._awaited = self._updated
+        if self._optimizers.updated and self._optimizers.updated >= ids:
+            self._optimizers.awaited = self._optimizers.updated
             self._end_step()
-        if self._needs_round:
+        if self._steps_left is None:
             self._join()
         self._rates.add(optimizer)
 
     def _join(self) -> None:
         whole = self.replica
         with contextlib.ExitStack() as stack:
-            for optimizer in filter(None, (each() for each in self._optimizers)):
-                replica = Replica(whole.model, optimizer, clip=None, shared=self._awaited)
+            for optimizer in filter(None, (each() for each in self._optimizers.references)):
+                replica = Replica(
+                    whole.model, optimizer, clip=None, shared=self._optimizers.awaited
+                )
                 stack.enter_context(Copies(self._context, replica).replaced_weights())
-            self._needs_round = False
+            self._steps_left = 0
             news = self._await_news(lets_script_save=False)
             assert news
             self._begin_round(news)
         self._has_step_to_spare = self._rates.position < news.step
         if not news.keeps_gradient:
-            self._stale = {id(p) for p in whole.trained if p.grad is not None}
+            self._optimizers.stale = {id(p) for p in whole.trained if p.grad is not None}
 
     def update(
         self, optimizer: Optimizer, ids: AbstractSet[int], update: Callable[[], Any] | None
     ) -> Any:
         """Return the result of the `update`, of which a skipped step has none."""
-        if not self._updated:
-            self._rates.begin_step(self._job_steps)
+        if not self._optimizers.updated:
+            self._rates.begin_step(self._progress.job_steps)
         if self.is_training():
             self._rates.note_update(optimizer, ids)
         result = None
         if update is not None and self.is_training():
             with self._rates.of_the_job(optimizer):
                 result = update()
-        self._updated |= ids
-        if self._updated >= self._awaited:
+        self._optimizers.updated |= ids
+        if self._optimizers.updated >= self._optimizers.awaited:
             self._end_step()
-        if self.is_over:
+        if self._final_statistics is not None:
             assign(self._model.statistics(), self._final_statistics)
         return result
 
     def _end_step(self) -> None:
         was_training = self.is_training()
-        if self._steps >= self._length and not was_training:
+        if self._progress.steps >= self._length and not was_training:
             raise Error(
                 f"step: the script goes on after --steps={self._length}: "
                 "pass the exact length of its loop"
             )
         self._first_pass.end_step()
-        self._updated = set()
-        self._stale = set()
+        self._optimizers.updated = set()
+        self._optimizers.stale = set()
         self._has_step_to_spare = False
-        self._steps += 1
+        self._progress = self._progress._replace(steps=self._progress.steps + 1)
         if self._rates.position < self._length:
             self._rates.note_step()
         if not was_training:
             return
-        self._job_steps += 1
+        self._progress = self._progress._replace(job_steps=self._progress.job_steps + 1)
+        assert self._steps_left is not None
         self._steps_left -= 1
         if self._envoy is not None:
             self._envoy.beat()
@@ -195,7 +206,7 @@ class Site:
             return
         news = self._await_news(lets_script_save=True)
         if news is None:
-            self._needs_round = True
+            self._steps_left = None
         else:
             self._begin_round(news)
 
@@ -204,12 +215,12 @@ class Site:
     def _ask_envoy(self, ends_round: bool) -> News | None:
         fixed = self._fixed
         assert fixed
-        if ends_round and self._job_steps >= self._length:
+        if ends_round and self._progress.job_steps >= self._length:
             fixed.read_again()
         note = Note(
-            steps=self._steps,
+            steps=self._progress.steps,
             inputs=self._first_pass.inputs(),
-            missed=max(0, self._job_steps - self._steps),
+            missed=max(0, self._progress.job_steps - self._progress.steps),
             initial_rate=self._rates.initial_rate,
             rates=self._rates.checksum_for_sites(),
             fixed=fixed.digest(),
@@ -217,7 +228,12 @@ class Site:
         )
         if self._envoy is None:
             first_note = note._replace(furthest=self._rates.resumed_point())
-            start = Start(self._job_steps, self._job, self._rounds, self._outer)
+            start = Start(
+                self._progress.job_steps,
+                self._progress.job,
+                self._progress.rounds,
+                self._progress.outer,
+            )
             self._envoy = Envoy(self._context, self._model, fixed, start, first_note)
         elif ends_round:
             self._envoy.end_round()
@@ -233,7 +249,7 @@ class Site:
                 news = self._ask_envoy(ends_round)
             except Error as raised:
                 error = raised
-        self._outer = None
+        self._progress = self._progress._replace(outer=None)
         waits = _LETS_SCRIPT_SAVE if self._sigterm.take() else _WAITS
         state = _HAS_FAILED if error else _HAS_NEWS if news else waits
         told = self._model.broadcast_numbers([state, *(news or News()).numbers()])
@@ -259,9 +275,9 @@ class Site:
         for follow in self.after_exchange.values():
             follow()
         self._steps_left = news.steps
-        self._job_steps = news.step
-        self._job = news.job
-        self._rounds = news.rounds
+        self._progress = self._progress._replace(
+            job_steps=news.step, job=news.job, rounds=news.rounds
+        )
         self._check_rates_of_round(news)
         if news.steps == 0:
             self._end_job()
@@ -287,7 +303,7 @@ class Site:
 
     def _report_rate(self, text: str) -> None:
         name = self.replica.name(self.replica.trained[0])
-        self._context.findings.report(Rule.SAME_RATE, self._job_steps, [name], text)
+        self._context.findings.report(Rule.SAME_RATE, self._progress.job_steps, [name], text)
 
     def _warn_of_rate(self, text: str) -> None:
         """A restart can shift a right schedule, and must not end the site."""
@@ -295,19 +311,18 @@ class Site:
 
     def _warn_if_rate_is_held(self, news: News) -> None:
         reached = news.furthest.position if self._rates.borrows() else self._rates.position
-        if news.step - reached > _FAR_BEHIND * self._length and not self._has_warned_of_rate:
-            self._has_warned_of_rate = True
-            self._context.warn(
+        if news.step - reached > _FAR_BEHIND * self._length:
+            self._context.findings.warn_once(
+                "held rate",
                 f"the job is at step {news.step}, but no site's script has got beyond step "
                 f"{reached}, so the learning rate does not follow its schedule: let the script "
-                "resume from checkpoints, or step a scheduler of torch after each update"
+                "resume from checkpoints, or step a scheduler of torch after each update",
             )
 
     # ---- the end ----
 
     def _end_job(self) -> None:
         self._final_statistics = clones(self._model.statistics())
-        self.is_over = True
         self._context.tally.effects["--steps"] += 1
         self._rates.end()
         self.close()
@@ -325,8 +340,8 @@ class Site:
         if self.is_over:
             return
         text = (
-            f"the script has ended after {self._steps} of {self._length} steps while the job "
-            "was running, so its model is not the job's final one: check --steps"
+            f"the script has ended after {self._progress.steps} of {self._length} steps "
+            "while the job was running, so its model is not the job's final one: check --steps"
         )
         if self._envoy is not None and not self._has_saved:
             with self._context.findings.deferred():

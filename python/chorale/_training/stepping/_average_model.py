@@ -78,7 +78,7 @@ class AverageModel:
         """Return the average, which counts as a read. This changes no worker's model."""
         context = self._context
         with context.record.waiting(IN_METHOD):
-            if engine.exact or engine.asynchronous:
+            if engine.traits.exact or engine.traits.asynchronous:
                 return self._compute(engine)
             # These are the bits that a save gets.
             group = context.group(self._ranks)

@@ -47,14 +47,14 @@ def facts_of(context: Context) -> dict[str, Any]:
         "exchanges": tally.exchanges if is_counted else None,
         "bytes_sent": tally.bytes_sent() if is_counted else None,
         "backend_bytes": tally.backend_bytes if is_counted else None,
-        "averages": len(tally.averages),
-        "average_bytes": sum(each.bytes_sent for each in tally.averages),
+        "averages": len(tally.reads.averages),
+        "average_bytes": sum(each.bytes_sent for each in tally.reads.averages),
         "script_collectives": context.collectives.in_training.calls,
         "script_bytes": context.collectives.in_training.size_bytes,
-        "differed": tally.differed,
-        "equal_at_end": tally.equal_at_end,
-        "differing_buffers": tally.differing_buffers,
-        "uneven_steps": tally.uneven_steps,
+        "differed": tally.replicas.differed,
+        "equal_at_end": tally.replicas.equal_at_end,
+        "differing_buffers": tally.replicas.differing_buffers,
+        "uneven_steps": tally.replicas.uneven_steps,
         "options": _effects(context),
     }
 
@@ -83,27 +83,27 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
         f"the script made {plural(facts['script_collectives'], 'collective')} of its own "
         f"with {plural(facts['script_bytes'], 'byte')} during the training",
     ]
-    if context.tally.has_several_replicas:
+    if context.tally.replicas.are_several:
         owners = "sites'" if context.settings.sites else "workers'"
         during = _DURING[facts["differed"]]
         weights = f"the {owners} weights {during}, and {_AT_END[facts['equal_at_end']]}"
         lines.append(weights + _buffers_clause(facts["differing_buffers"]))
     else:
         lines.append("the model has one replica")
-    if context.tally.read_model:
+    if context.tally.reads.model:
         lines.append(
             "the workers have no common step, so saves and evaluations during the training got "
-            + _READ_MODELS[context.tally.read_model]
+            + _READ_MODELS[context.tally.reads.model]
         )
     if facts["averages"]:
         lines.append(
             f"saves and evaluations averaged the models {plural(facts['averages'], 'time')}, "
             f"for which rank 0 sent another {plural(facts['average_bytes'], 'byte')}"
         )
-    if context.tally.own_passes:
+    if context.tally.reads.own_passes:
         lines.append(
             "passes without a gradient came in every step, so they got each worker's own model: "
-            + listed(sorted(context.tally.own_passes))
+            + listed(sorted(context.tally.reads.own_passes))
         )
     if facts["uneven_steps"]:
         lines.append(
@@ -119,7 +119,7 @@ def _lines(context: Context, facts: dict[str, Any]) -> list[str]:
 def report(context: Context) -> None:
     """Print the summary. Only rank 0 calls this."""
     facts = facts_of(context)
-    for step, call, _ in context.tally.averages:
+    for step, call, _ in context.tally.reads.averages:
         context.record.averaged(step, call)
     context.record.summarized(facts)
     say(*(f"summary: {line}" for line in _lines(context, facts)))

@@ -34,7 +34,6 @@ from ... import Error, Mismatch, Timeout
 from ..._bindings import _exit, _turns
 from ...results.training.scored_models import AVERAGE
 from ..checks import _last_facts, _sameness
-from ..checks._buffers import EqualBuffers
 from ..checks._rules import Rules, is_audit_due
 from ..context import _host, _record
 from ..context._context import Context, allreduce_of
@@ -42,7 +41,7 @@ from ..context._findings import Rule, listed
 from ..context._ranks import Ranks, spacing
 from ..context._settings import python_file
 from ..engines import _exchanges
-from ..engines._builtin import Builtin
+from ..engines._builtin import Builtin, Setup
 from ..engines._engines import Engine
 from ..engines._plugin_engine import Plugin
 from ..exchanging._peers import Peers
@@ -71,6 +70,38 @@ class Choices:
     evaluate: Callable[[], Any] | None = None  # returns one number for the average model
 
 
+@dataclasses.dataclass
+class Phase:
+    """Where a training stands. The module's docstring has the phases."""
+
+    began: bool = False  # It has begun a step in this process.
+    finished: bool = False
+    failed: bool = False
+    has_finished_with_another: bool = False
+    has_final_average: bool = False  # of an asynchronous run
+    last_state: dict[str, Any] | None = None  # the engine's state before the final acts
+    at_exit: multiprocessing.util.Finalize | None = None  # set while it is unfinished
+
+
+@dataclasses.dataclass
+class Lane:
+    """A sequence of trainings that replace each other, which the simulator counts as one."""
+
+    training: int  # the number of the present one
+    number: int  # that of the first
+    inherited_steps: int = 0  # those that the earlier ones have made
+
+
+class Callbacks:
+    """Each of these functions runs once."""
+
+    def __init__(self) -> None:
+        self.before_next_step: list[Callable[[], None]] = []  # and before the engine opens
+        self.after_next_pass: list[Callable[[], None]] = []  # The parameters then have gradients.
+        self.after_this_step: list[Callable[[], None]] = []
+        self.before_finish: list[Callable[[], None]] = []
+
+
 def _run_and_clear(callbacks: list[Callable[[], None]]) -> None:
     while callbacks:
         callback = callbacks.pop(0)
@@ -86,8 +117,6 @@ class Training:
         self.context = context
         self.replica = replica
         self.choices = choices
-        self.spec = choices.spec
-        self.ranks = choices.ranks
         self._trainings = trainings
 
         self.engine: Engine | None = None
@@ -95,24 +124,11 @@ class Training:
         self._announcer: Announcer | None = None  # It exists once a method has begun.
 
         self.steps = 0  # including those before a resume
-        self.began = False  # It has begun a step in this process.
-        self.finished = False
-        self.failed = False
+        self.phase = Phase()
         self.pace = Pace()
-        self.last_state: dict[str, Any] | None = None  # the engine's state before the final acts
-        self._has_finished_with_another = False
-        self._has_final_average = False  # of an asynchronous run
-        self._before_next_step: list[Callable[[], None]] = []
-        self._after_next_pass: list[Callable[[], None]] = []
-        self.after_this_step: list[Callable[[], None]] = []  # Each function runs once.
-        self.before_finish: list[Callable[[], None]] = []
-        self._at_exit: multiprocessing.util.Finalize | None = None  # set while it is unfinished
-
-        # A lane is a sequence of trainings that replace each other, which the simulator counts as
-        # one. It has the number of the first. follow() continues a lane.
-        self.number = trainings.add(self, replica.optimizer)
-        self.lane = self.number
-        self.inherited_steps = 0  # those that the lane's earlier trainings have made
+        self.callbacks = Callbacks()
+        number = trainings.add(self, replica.optimizer)
+        self.lane = Lane(training=number, number=number)
 
         watch = trainings.watch
         self.reads = Reads(context, self, watch.modules)
@@ -121,8 +137,19 @@ class Training:
             context, watch, replica, self.ranks, choices.evaluate, trains_alone=not self.spec
         )
         self._update = Update(context, self)
-        self.rules = Rules(context, replica, self.reads.passes)
-        self._buffers = EqualBuffers(context, replica, self.spec)
+        self.rules = Rules(context, replica, self.reads.passes, self.spec)
+
+    @property
+    def spec(self) -> str | None:
+        return self.choices.spec
+
+    @property
+    def ranks(self) -> Ranks:
+        return self.choices.ranks
+
+    @property
+    def finished(self) -> bool:
+        return self.phase.finished
 
     @property
     def group(self) -> chorale.Group:
@@ -145,14 +172,6 @@ class Training:
         """Take the count of steps from a checkpoint."""
         self.steps = steps
         self.rules.idle.stop()
-
-    def call_before_next_step(self, function: Callable[[], None]) -> None:
-        """The function runs once, before the engine opens."""
-        self._before_next_step.append(function)
-
-    def call_after_next_pass(self, function: Callable[[], None]) -> None:
-        """The function runs once, when the parameters have their gradients."""
-        self._after_next_pass.append(function)
 
     # ---- the beginning ----
 
@@ -177,34 +196,29 @@ class Training:
         self._peers = Peers(context, self.replica, self.ranks, carrier)
         if python_file(self.spec):
             return Plugin(context, self.replica, self._update, self._peers, self.spec)
-        return Builtin(
-            context,
-            self.replica,
-            self._update,
-            self._peers,
-            self.spec,
-            length=self.choices.length or context.settings.length,
-            step_ended=self._step_ended,
-            offloads=self.offloads,
-        )
+        length = self.choices.length or context.settings.length
+        setup = Setup(self.spec, self._peers, length, self._step_ended, self.offloads)
+        return Builtin(context, self.replica, self._update, setup)
 
     def follow(self, earlier: Training) -> None:
         """Continue the count of a training that has some of the same parameters."""
-        self.lane = earlier.lane
-        self.inherited_steps = earlier.steps if earlier.began else earlier.inherited_steps
+        self.lane.number = earlier.lane.number
+        self.lane.inherited_steps = (
+            earlier.steps if earlier.phase.began else earlier.lane.inherited_steps
+        )
         if earlier.steps > self.steps:
             self.continue_from(earlier.steps)
 
     def replace(self, earlier: Training) -> None:
         """End that training, and go on from its state as far as possible. This is collective."""
         self.follow(earlier)
-        _run_and_clear(earlier._before_next_step)
+        _run_and_clear(earlier.callbacks.before_next_step)
         old = earlier.engine
         added = [self.replica.name(p) for p in self.replica.trained if not earlier.replica.has(p)]
         change = f"the trained parameters change after step {self.steps}"
         if added:
             change += f", by {listed(added)}"
-        if old is not None and old.asynchronous:
+        if old is not None and old.traits.asynchronous:
             raise Error(f"{self.spec}: {change}: use a method that is not asynchronous")
         keeps_all = self.ranks == earlier.ranks and all(
             map(self.replica.has, earlier.replica.trained)
@@ -214,15 +228,15 @@ class Training:
         earlier.close()
         goes_on = handover is not None and self.open().take_over(handover)
         cure = "let DDP and the optimizer have all parameters from the start, and then freeze"
-        if old is not None and old.keeps_state and not goes_on:
+        if old is not None and old.traits.keeps_state and not goes_on:
             self.report_restart(old, f"{change}: {self.spec} starts anew: {cure}")
-        elif old is not None and old.has_residuals:
-            text = f"{change}: the residuals of {old.wire} would start at 0: {cure}"
+        elif old is not None and old.traits.has_residuals:
+            text = f"{change}: the residuals of {old.traits.wire} would start at 0: {cure}"
             self.context.findings.stop(Rule.KEEPS_RESIDUALS, text)
 
     def report_restart(self, engine: Engine, text: str) -> None:
         """The method starts anew. Without a state of its own, it loses only its phase."""
-        if engine.keeps_state:
+        if engine.traits.keeps_state:
             self.context.findings.stop(Rule.KEEPS_STATE, text)
         else:
             self.context.warn(text)
@@ -240,7 +254,7 @@ class Training:
             )
         if engine.group is None or len(self.ranks) > 1 or self.context.world_size() == 1:
             return
-        if not engine.keeps_state:
+        if not engine.traits.keeps_state:
             raise Error(
                 f"{self.spec}: the model has one replica, so the method would never take effect: "
                 "use a smaller --replica, or give fully_shard() a mesh of replicas x shards"
@@ -249,20 +263,20 @@ class Training:
     def _begin(self) -> None:
         trainings = self._trainings
         trainings.any_began = True
-        self.began = True
+        self.phase.began = True
         if self.is_averaged():
             self.close()  # A checkpoint may have opened the method before DDP came.
         engine = self.open()
         self._check_has_effect(engine)
         engine.begin()
         trainings.check_can_begin(engine)
-        if engine.group is None or engine.asynchronous:  # No audit can compare the workers.
+        if engine.group is None or engine.traits.asynchronous:  # No audit can compare the workers.
             self.rules.idle.stop()
-        is_first_training = not trainings.unfinished and self.inherited_steps == 0
+        is_first_training = not trainings.unfinished and self.lane.inherited_steps == 0
         needs_finish = bool(self.spec) or self.average.every > 0
         if needs_finish:
             trainings.unfinished.append(self)
-            self._at_exit = multiprocessing.util.Finalize(
+            self.phase.at_exit = multiprocessing.util.Finalize(
                 None, self._finish_at_exit, exitpriority=_EXIT_PRIORITY
             )
         if self.spec:
@@ -277,9 +291,11 @@ class Training:
         context = self.context
         context.tally.methods.append(spec)
         context.tally.position = self.steps
-        context.tally.has_several_replicas |= len(self.ranks) > 1
+        context.tally.replicas.are_several |= len(self.ranks) > 1
         context.collectives.note_step()
-        self.rules.compare_ranks(self._ranks_kept_equal(engine), self.number, engine.is_plain)
+        self.rules.compare_ranks(
+            self._ranks_kept_equal(engine), self.lane.training, engine.is_plain
+        )
         if not context.is_synchronous(spec):
             self.rules.check_layers(spec, self.ranks)
 
@@ -290,8 +306,8 @@ class Training:
     def _report_beginning(self, engine: Engine, spec: str, prints_banner: bool) -> None:
         record = self.context.record
         replicas = len(self.ranks)
-        name = engine.name
-        wire: str | None = engine.wire
+        name = engine.traits.name
+        wire: str | None = engine.traits.wire
         if engine.is_plain:  # Only DDP's hook exchanges, if anything of chorale's does.
             with _turns.Loop(None, [1], method=spec, workers=replicas) as loop:
                 name = loop.facts.method
@@ -301,18 +317,18 @@ class Training:
         opening = _record.Opening(
             name=name,
             wire=wire,
-            clock=engine.clock,
-            allreduce=allreduce_of(spec, replicas) or engine.allreduce,
+            clock=engine.traits.clock,
+            allreduce=allreduce_of(spec, replicas) or engine.traits.allreduce,
             sizes=sizes if self._peers is None else self._peers.slices.sizes(sizes),
             replicas=replicas,
             spacing=spacing(self.ranks),
             start=checksum(*self.replica.values) if record.simulates else 0,
-            meetings=engine.meetings,
+            meetings=engine.traits.meetings,
             declared=self.choices.length,
-            first_step=self.steps - self.inherited_steps,
+            first_step=self.steps - self.lane.inherited_steps,
         )
-        record.opened(self.number, opening, self.replica.trained, self.replica.model)
-        self._announcer = Announcer(self.context, self.replica, self.number)
+        record.opened(self.lane.training, opening, self.replica.trained, self.replica.model)
+        self._announcer = Announcer(self.context, self.replica, self.lane.training)
         if prints_banner:
             self._announcer.print_banner(engine, name, replicas)
 
@@ -325,7 +341,7 @@ class Training:
     @contextlib.contextmanager
     def _guarded(self) -> Iterator[None]:
         """Surround exchanges. After an exception in one, the workers are out of step for good."""
-        if self.failed:
+        if self.phase.failed:
             raise Error(
                 "cannot continue the training: an earlier step failed: restart from a checkpoint"
             )
@@ -335,7 +351,7 @@ class Training:
             yield
         except BaseException as error:
             # Without a group, no worker is left waiting, so the script may catch this and go on.
-            self.failed = self.engine is None or self.engine.group is not None
+            self.phase.failed = self.engine is None or self.engine.group is not None
             if isinstance(error, (Mismatch, Timeout)) and not self.context.settings.sites:
                 message = f"{error}: give all workers the same number of batches and steps"
                 raise type(error)(message, error.status) from None
@@ -365,8 +381,8 @@ class Training:
                 self.context.readings.deliver()
             if self.engine and self.engine.prediction:
                 self.engine.prediction.suspend()
-            _run_and_clear(self._before_next_step)
-            if not self.began:
+            _run_and_clear(self.callbacks.before_next_step)
+            if not self.phase.began:
                 self._begin()
             engine = self.open()
             if self._peers is not None:
@@ -375,16 +391,16 @@ class Training:
             with self.context.record.stepping():
                 self.reads.begin_step()
                 result = self._step_engine(engine, skips, call, closure)
-                if not engine.asynchronous:  # An asynchronous engine makes this call itself.
+                if not engine.traits.asynchronous:  # An asynchronous engine makes this call itself.
                     self._step_ended(self.steps + 1)
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._take_final_average(engine)
                     self._note_idle_step(engine)
                 self._trainings.watch.end_step(self.reads)
-        _run_and_clear(self.after_this_step)
+        _run_and_clear(self.callbacks.after_this_step)
         self._count_step()
         self._trainings.note_step(self)
-        if not engine.asynchronous:
+        if not engine.traits.asynchronous:
             self._trainings.finish_those_due(self)
         return result
 
@@ -401,13 +417,13 @@ class Training:
     def _take_final_average(self, engine: Engine) -> None:
         """Asynchronous workers meet only in their first call, so they are compared there."""
         tally = self.context.tally
-        compares = not self._has_final_average
-        self._has_final_average = True
+        compares = not self.phase.has_final_average
+        self.phase.has_final_average = True
         if compares:
-            tally.note_comparison(self._weights_differ())
+            tally.replicas.note_comparison(self._weights_differ())
         self.average.become_final(engine, self.steps)
         if compares:
-            tally.note_last_comparison(self._weights_differ())
+            tally.replicas.note_last_comparison(self._weights_differ())
             self._compare_buffers()
             tally.effects["--steps"] += 1
 
@@ -426,7 +442,7 @@ class Training:
     def _check_not_finished(self) -> None:
         if not self.finished:
             return
-        if self._has_finished_with_another:
+        if self.phase.has_finished_with_another:
             self._start_anew()
             return
         if self.steps == self.context.settings.steps:
@@ -445,17 +461,19 @@ class Training:
         self.report_restart(self.open(), text)
         self.close()
         # The simulator times the earlier steps under the old number.
-        self.number = self._trainings.add(self, self.replica.optimizer)
-        self.inherited_steps = self.steps
-        self.last_state = None
-        self.began = False
-        self.finished = False
-        self._has_finished_with_another = False
+        self.lane.training = self._trainings.add(self, self.replica.optimizer)
+        self.lane.inherited_steps = self.steps
+        self.phase.last_state = None
+        self.phase.began = False
+        self.phase.finished = False
+        self.phase.has_finished_with_another = False
 
     def _step_engine(
         self, engine: Engine, skips: bool, call: Callable[..., Any] | None, closure: Closure | None
     ) -> Any:
-        updates_first = not skips and not engine.asynchronous and engine.updates_first(self.steps)
+        updates_first = (
+            not skips and not engine.traits.asynchronous and engine.updates_first(self.steps)
+        )
         # Only then does the optimizer itself make the pass. Otherwise the pass precedes the step.
         passes_inside = updates_first and closure is not None
         self._update.prepare(call, closure, passes_inside)
@@ -474,15 +492,17 @@ class Training:
     def _pass_ended(self, engine: Engine) -> None:
         if engine.prediction:
             engine.prediction.end_pass()
-        _run_and_clear(self._after_next_pass)
+        _run_and_clear(self.callbacks.after_next_pass)
         self.rules.idle.note_gradients()
-        self.context.record.begin_step(self.number, self.lane, self.steps, engine.asynchronous)
+        self.context.record.begin_step(
+            self.lane.training, self.lane.number, self.steps, engine.traits.asynchronous
+        )
 
     def _step_ended(self, steps: int) -> None:
         self.steps = steps
         engine = self.open()
-        if engine.replicated and not engine.is_plain:
-            self._buffers.keep_equal(engine, compares=is_audit_due(steps))
+        if engine.traits.replicated and not engine.is_plain:
+            self.rules.buffers.keep_equal(engine, compares=is_audit_due(steps))
         if is_audit_due(steps):
             self._trainings.coverage.check_no_averaging(steps)
         # Only in a simulation can each step afford to wait for all workers.
@@ -491,7 +511,7 @@ class Training:
             self.reads.common.average = self.average.of_this_moment(engine)
         self.average.evaluate_if_due(engine, steps)
         self._report_new_routes(engine, steps)
-        self.context.record.end_step(steps if engine.asynchronous else None)
+        self.context.record.end_step(steps if engine.traits.asynchronous else None)
 
     # ---- the end ----
 
@@ -505,23 +525,23 @@ class Training:
             return
         self.reads.end_training()
         self.leave()
-        if self.engine is None and not self.began:
+        if self.engine is None and not self.phase.began:
             return
         engine = self.open()
         self.compare_ranks(follows_step=False)
-        compares = not engine.is_plain and not engine.asynchronous
+        compares = not engine.is_plain and not engine.traits.asynchronous
         differed = compares and self._compare_workers()
-        if differed and not engine.exact:
-            self.context.tally.note_comparison(differ=True)
+        if differed and not engine.traits.exact:
+            self.context.tally.replicas.note_comparison(differ=True)
         with self._guarded():
             if compares and not extensible:  # The script has ended with these buffers.
                 self._compare_buffers()
             engine.begin()
-            if engine.replicated and not engine.is_plain:
-                self._buffers.keep_equal(engine, compares=True)
-            if extensible and engine.ends_from_own_state:
+            if engine.traits.replicated and not engine.is_plain:
+                self.rules.buffers.keep_equal(engine, compares=True)
+            if extensible and engine.traits.ends_from_own_state:
                 engine.weight_watch.compare()
-            self.last_state = engine.save_last() if extensible else None
+            self.phase.last_state = engine.save_last() if extensible else None
             engine.finish(self.steps)
             self._report_new_routes(engine, self.steps)
             self.rules.judge_own(engine)
@@ -530,7 +550,7 @@ class Training:
             if extensible:
                 self.reads.common.average_followers()
             with self.context.findings.deferred():
-                _run_and_clear(self.before_finish)
+                _run_and_clear(self.callbacks.before_finish)
             if self.spec:
                 self.rules.check_finite(self.steps)
             if extensible and self.spec:  # Otherwise the script has ended, and gets no model.
@@ -544,7 +564,7 @@ class Training:
 
     def _note_end(self, weights_differ: bool) -> None:
         if len(self.ranks) > 1:
-            self.context.tally.note_last_comparison(weights_differ)
+            self.context.tally.replicas.note_last_comparison(weights_differ)
             _last_facts.compare_passes(self.context, self.group)
 
     def _compare_buffers(self) -> None:
@@ -560,22 +580,22 @@ class Training:
     def finish_with_another(self) -> None:
         """Finish because another optimizer has reached --steps. A further step starts anew."""
         self.finish(extensible=True)
-        self._has_finished_with_another = True
+        self.phase.has_finished_with_another = True
 
     def leave(self) -> None:
         """Mark the training as finished, without the final acts and without communication."""
-        self.finished = True
+        self.phase.finished = True
         self.reads.leave()
         if self.engine and self.engine.prediction:
             self.engine.prediction.close()
-        if self._at_exit is not None:
-            self._at_exit.cancel()
+        if self.phase.at_exit is not None:
+            self.phase.at_exit.cancel()
             self._trainings.unfinished.remove(self)
-        self._at_exit = None
+        self.phase.at_exit = None
 
     def shut_down(self) -> None:
         """Finish if that is still due, and free the engine. The session's groups close next."""
-        if self._at_exit is not None:
+        if self.phase.at_exit is not None:
             self._finish_at_exit()
         self.leave()
         self.close()
@@ -604,7 +624,7 @@ class Training:
                 self.group.barrier()  # Rank 0 may host the store.
 
     def _finish_at_exit(self) -> None:
-        if self.failed or _exit.closer()._cause():
+        if self.phase.failed or _exit.closer()._cause():
             return
         try:
             self.finish()

@@ -77,9 +77,9 @@ class Trainings(Generic[Member]):
     def check_can_begin(self, engine: Engine) -> None:
         """Raise Error if a training with this engine cannot run beside the unfinished ones."""
         others = [other.engine for other in self.unfinished if other.engine is not None]
-        if others and any(each.asynchronous for each in (engine, *others)):
+        if others and any(each.traits.asynchronous for each in (engine, *others)):
             raise Error(
-                f"{engine.name}: the exchanges of two optimizers would wait for each other: "
+                f"{engine.traits.name}: the exchanges of two optimizers would wait for each other: "
                 "use one optimizer, or a method that is not asynchronous"
             )
 

@@ -48,9 +48,11 @@ class _Training(Protocol):
     """The part of a Training that an Update uses."""
 
     replica: Replica
-    ranks: Ranks
     rules: Rules
     steps: int
+
+    @property
+    def ranks(self) -> Ranks: ...
 
     @property
     def group(self) -> chorale.Group: ...
@@ -125,7 +127,9 @@ class Update:
     def _call_optimizer(self) -> Any:
         # Method.step() without a closure stores no call, and neither do the final acts.
         call = self._call or self._training.plain_update
-        if self._training.open().replicated:  # The optimizer gets the mean gradient, as under DDP.
+        if (
+            self._training.open().traits.replicated
+        ):  # The optimizer gets the mean gradient, as under DDP.
             return call()
         self._updates += 1
         collectives = self._context.collectives
@@ -158,7 +162,7 @@ class Update:
         self._loss = None
         self.passes_inside = False
         # Asynchronous workers cannot call together, and replicated ones examine no copies.
-        shares_findings = not engine.asynchronous and not engine.replicated
+        shares_findings = not engine.traits.asynchronous and not engine.traits.replicated
         with self._record.waiting():
             self._copies.end_step(engine.group if shares_findings else None)
         return loss if result is None else result
@@ -188,7 +192,7 @@ class Update:
     def _agree_on_pass(self, wants_another: bool) -> None:
         """Raise Error instead of waiting in a collective that another worker will not call."""
         engine = self._training.open()
-        if self._collective_in_pass is None or engine.replicated:
+        if self._collective_in_pass is None or engine.traits.replicated:
             return
         with self._record.waiting(IN_METHOD):
             own = array.array("q", [wants_another])
@@ -197,8 +201,9 @@ class Update:
                 return
         raise Error(
             f"step {self._training.steps + 1}: the closure calls {self._collective_in_pass}, but "
-            f"under {engine.name} the workers' gradients differ, so {self._optimizer_name} calls "
-            "it unequally often: let the closure return the worker's own loss"
+            f"under {engine.traits.name} the workers' gradients differ, "
+            f"so {self._optimizer_name} calls it unequally often: "
+            "let the closure return the worker's own loss"
         )
 
     def _replaying_closure(self) -> Closure:
@@ -216,8 +221,9 @@ class Update:
             nonlocal was_called
             if was_called or weights_have_changed():
                 raise Error(
-                    f"{self._training.open().name}: {self._optimizer_name} calls its closure at "
-                    "other weights, but this method needs the gradient before the update: "
+                    f"{self._training.open().traits.name}: {self._optimizer_name} calls "
+                    "its closure at other weights, "
+                    "but this method needs the gradient before the update: "
                     "use local, diloco or gossip, or DDP with synchronous"
                 )
             was_called = True
@@ -270,7 +276,7 @@ class Update:
                 common_elements += size
         if common_elements > _REFUSED_SHARE * sum(replica.sizes):
             raise Error(
-                f"{self._training.open().name}: {self._optimizer_name}.step() gives all replicas "
-                "the same weights, which needs DDP's mean gradient: "
+                f"{self._training.open().traits.name}: {self._optimizer_name}.step() gives "
+                "all replicas the same weights, which needs DDP's mean gradient: "
                 "use the optimizer's form for a single device, or synchronous"
             )
