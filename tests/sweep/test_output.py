@@ -36,11 +36,11 @@ class Output(SweepCase):
         self.assertEqual([line for line in screen if "/7]" in line], [])
         self.assertTrue(any("Fastest exact" in line for line in screen))
 
-    def test_the_default_simulations_tell_the_choice_in_17_of_31_lines(self):
+    def test_the_default_simulations_tell_the_choice_in_16_of_30_lines(self):
         """The check on real sockets has nine lines, and the notes and messages have five."""
         said = self.chorale("sweep --modes=simulated").stdout
         tables, _ = said.split("\n* changes")
-        self.assertLessEqual(len(tables.splitlines()), 17)
+        self.assertLessEqual(len(tables.splitlines()), 16)
         for name in (
             "double-buffered",
             "gossip",

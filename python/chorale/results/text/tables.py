@@ -152,6 +152,20 @@ def parts_of(table: Table, characters: float = WIDTH) -> list[Table]:
     return [table._replace(columns=part) for part in parts]
 
 
+def _with_one_heading(table: Table) -> Table:
+    """If several networks have one and the same worker count, name it once, in the corner."""
+    labels, *columns = table.columns
+    counts = {column.head for column in columns} - {ERROR_HEAD}
+    if len(table.networks) == 1 or len(counts) > 1:
+        return table
+    renamed = [Column("", f"efficiency of {counts.pop()} workers, %", labels.fields)]
+    for column in columns:
+        head = column.head if column.head == ERROR_HEAD else column.group
+        renamed.append(Column("", head, column.fields))
+    return table._replace(columns=renamed)
+
+
 def aligned(table: Table) -> list[str]:
     """Return the lines without the caption. Columns that do not fit continue below."""
-    return [line for part in parts_of(table) for line in _side_by_side(part)]
+    parts = parts_of(_with_one_heading(table))
+    return [line for part in parts for line in _side_by_side(part) if line]
