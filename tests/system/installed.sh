@@ -193,10 +193,11 @@ use_gpu() {
     install -D --target-directory="$bare$run/checkout/tests/nn/cuda" fake/*.json
     install -m 755 /dev/stdin "$bare/usr/bin/nvidia-smi" <<<$'#!/bin/sh\necho GPU 0: fake; echo GPU 1: fake'
     local site
-    site=$(in_bare sh -c 'echo /tmp/venv/lib/*/site-packages/nvidia')
+    site=$(in_bare sh -c 'echo /tmp/venv/lib/*/site-packages')
+    in_bare ln -s "$site/chorale/lib/chorale/chorale-libfabric.so" "$site/chorale.libs" fake/
     local on_fake=(in_bare "${nobody[@]}" env PATH=/tmp/venv/bin:/usr/bin CHORALE_MODULES=/tmp/fake 'CHORALE_FAKE=gpus=2 clobber=0'
-        "LD_LIBRARY_PATH=/tmp/fake:$site/cu13/lib:$site/cudnn/lib")
-    "${on_fake[@]}" sh -ec 'python3 -m tarfile -e dist/card.tar.xz && chorale-card/card.sh --small'
+        "LD_LIBRARY_PATH=/tmp/fake:$site/nvidia/cu13/lib:$site/nvidia/cudnn/lib")
+    "${on_fake[@]}" sh -ec 'python3 -m tarfile -e dist/card.tar.xz && chorale-card/card.sh --small --seconds=3600'
     "${on_fake[@]}" PIP_NO_INDEX=1 PIP_FIND_LINKS=/tmp/dist python3 - <<'PYTHON'
 import json, os, subprocess
 os.environ.update(UPLOAD="/tmp/dist", CARD="--small versions nccl")

@@ -12,6 +12,8 @@ from __future__ import annotations
 import os
 from typing import Mapping
 
+from chorale._places import EXPERIMENTS
+
 from ..command_line import scopes
 from ..command_line.defaults import Steps
 from . import connections
@@ -20,7 +22,8 @@ from .describe import describe, folder_of
 from .settings import Settings
 
 LAYOUT_OPTIONS = ("nodes", "platform")
-FAST_PROFILE = "h100-amp"  # of the default profile's model
+# It has the default profile's model. The sweep's copy of the program knows no bundled names.
+FAST_PROFILE = str(EXPERIMENTS / "profiles/h100-amp.txt")
 
 
 def _words(options: Mapping[str, object]) -> list[str]:
