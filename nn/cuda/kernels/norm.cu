@@ -125,16 +125,21 @@ template <typename T> struct summands {
     struct packed<T> x, addend;
 };
 
-/* Apply the ReLU to a pack, and return one bit for each element that it lets pass. */
-__device__ uint8_t rectify(float *v)
+/* Return one bit for each element of a pack that the ReLU lets pass. */
+__device__ uint8_t open_bits(const float *v)
 {
     unsigned open = 0;
 #pragma unroll
-    for (int k = 0; k < PACK; k++) {
+    for (int k = 0; k < PACK; k++)
         open |= (unsigned)element_open(v[k]) << k;
-        v[k] = element_relu(v[k]);
-    }
     return (uint8_t)open;
+}
+
+__device__ void rectify(float *v)
+{
+#pragma unroll
+    for (int k = 0; k < PACK; k++)
+        v[k] = element_relu(v[k]);
 }
 
 template <typename T, int INPUTS>
@@ -174,9 +179,9 @@ __global__ void __launch_bounds__(THREADS, RESIDENT_BLOCKS) result_kernel(struct
                 v[k] += INPUTS == 2 ? norm[INPUTS - 1][k](z[k]) : z[k];
         }
         if (mask)
-            mask[grid.mask_byte(row)] = rectify(v);
-        else if (pass.norm.relu)
-            (void)rectify(v);
+            mask[grid.mask_byte(row)] = open_bits(v);
+        if (pass.norm.relu)
+            rectify(v);
         store_pack(static_cast<T *>(pass.forward.y) + grid.element(row), v);
     });
 }
@@ -253,7 +258,7 @@ __global__ void __launch_bounds__(THREADS, sizeof(T) == 2 ? RESIDENT_BLOCKS : 1)
         [&](unsigned row, const struct window<T> &window) {
             const size_t e = grid.element(row);
             struct maxima best = maxima_of(window, norm);
-            (void)rectify(best.y);
+            rectify(best.y);
             store_pack(static_cast<T *>(pass.forward.y) + e, best.y);
             if (!pass.training)
                 return;
