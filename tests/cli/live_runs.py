@@ -45,7 +45,7 @@ class LiveRuns(InFolder):
         super().setUp()
         labels = np.arange(IMAGES) % 3
         write_idx("set", "train", images_of(labels), labels)
-        write_idx("set", "t10k", images_of(labels[:9]), labels[:9])
+        write_idx("set", "t10k", images_of(labels[:9], seed=2), labels[:9])
         self.use(CHORALE_MODULES=str(Path(PROGRAM).with_name("toy")), OMP_NUM_THREADS="1")
 
     def use(self, **variables):

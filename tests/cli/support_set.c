@@ -12,15 +12,21 @@
 enum { SIDE = 9, PIXELS = SIDE * SIDE };
 
 /* The class determines which rows of an image are brighter. */
-void put_images(const char *name, unsigned char count, int shift)
+static void write_images(const char *name, unsigned char count, int shift, int brighter)
 {
     static unsigned char file[16 + SET_TRAIN * PIXELS];
     const unsigned char header[16] = {0, 0, 8, 3, 0, 0, 0, count, 0, 0, 0, SIDE, 0, 0, 0, SIDE};
     memcpy(file, header, sizeof header);
     for (int n = 0; n < count; n++)
         for (int i = 0; i < PIXELS; i++)
-            file[16 + n * PIXELS + i] = (unsigned char)((n * 37 + i * 11 + shift) % 97 + (i / SIDE == n % 3 ? 120 : 0));
+            file[16 + n * PIXELS + i] =
+                (unsigned char)((n * 37 + i * 11 + shift) % 97 + (i / SIDE == n % 3 ? brighter : 0));
     EXPECT_OK(file_write_atomic(name, file, 16 + (size_t)count * PIXELS));
+}
+
+void put_images(const char *name, unsigned char count, int shift)
+{
+    write_images(name, count, shift, 120);
 }
 
 void put_labels(const char *name, unsigned char count, int shift)
@@ -35,7 +41,7 @@ void put_set(void)
 {
     put_images("train-images-idx3-ubyte", SET_TRAIN, 0);
     put_labels("train-labels-idx1-ubyte", SET_TRAIN, 0);
-    put_images("t10k-images-idx3-ubyte", SET_TEST, 0);
+    write_images("t10k-images-idx3-ubyte", SET_TEST, 0, 121); /* Copies of training images would be refused. */
     put_labels("t10k-labels-idx1-ubyte", SET_TEST, 0);
 }
 

@@ -74,7 +74,7 @@ def control_bytes(workers, options):
         folder = Path(name)
         labels = np.arange(workers * (STEPS + MORE_STEPS + 1)) % 3  # no epoch ends
         write_idx(folder / "set", "train", images_of(labels), labels)
-        write_idx(folder / "set", "t10k", images_of(labels[:3]), labels[:3])
+        write_idx(folder / "set", "t10k", images_of(labels[:3], seed=2), labels[:3])
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         launch = [PROGRAM, "run", "-n", str(workers), "--deadline=3000", "--"]
         worker = ["sh", "-c", REDIRECT, address, PROGRAM, *f"{TRAIN} {options}".split()]

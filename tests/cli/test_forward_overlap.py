@@ -58,7 +58,7 @@ class ForwardOverlap(InFolder):
         super().setUp()
         labels = np.arange(42) % 3  # Epochs end within the run.
         write_idx("set", "train", images_of(labels), labels)
-        write_idx("set", "t10k", images_of(labels[:9]), labels[:9])
+        write_idx("set", "t10k", images_of(labels[:9], seed=2), labels[:9])
         toy = {"CHORALE_MODULES": str(Path(PROGRAM).parent / "toy"), "CHORALE_TOY": f"seed={SEED}"}
         variables = mock.patch.dict(os.environ, toy)
         variables.start()

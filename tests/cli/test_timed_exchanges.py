@@ -69,7 +69,7 @@ class TimedExchanges(InFolder):
         super().setUp()
         labels = np.arange(WORKERS * 2 * EPOCH_STEPS) % 3
         write_idx("set", "train", images_of(labels), labels)
-        write_idx("set", "t10k", images_of(labels[:9]), labels[:9])
+        write_idx("set", "t10k", images_of(labels[:9], seed=2), labels[:9])
 
     def result(self, words):
         """Each run writes its timelines to the same folder."""

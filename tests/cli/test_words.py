@@ -169,8 +169,8 @@ class Words(unittest.TestCase):
     def test_a_sweep_with_data_writes_nowhere_else(self):
         data = self.folder / "data"
         data.mkdir()
-        for part in "train", "t10k":
-            images = struct.pack(">4I", 0x803, 8, 16, 16) + bytes(range(256)) * 8
+        for part, direction in ("train", 1), ("t10k", -1):
+            images = struct.pack(">4I", 0x803, 8, 16, 16) + bytes(range(256))[::direction] * 8
             (data / f"{part}-images-idx3-ubyte").write_bytes(images)
             labels = struct.pack(">2I", 0x801, 8) + bytes(range(8))
             (data / f"{part}-labels-idx1-ubyte").write_bytes(labels)
