@@ -4,6 +4,7 @@
 #include <criterion/criterion.h>
 #include <pthread.h>
 #include <sys/syscall.h>
+#include <zlib.h>
 
 #include "tests/base/expect.h"
 
@@ -136,7 +137,10 @@ static pthread_mutex_t watch = PTHREAD_MUTEX_INITIALIZER;
 ssize_t send(int fd, const void *data, size_t bytes, int flags)
 {
     const bool of_rank_0 = memmem(data, bytes, marks[0], MARK_BYTES) != NULL;
-    const bool is_result = memmem(data, bytes, marks, sizeof marks) != NULL;
+    unsigned char result[2 * sizeof marks]; /* It travels compressed. */
+    uLongf result_bytes = sizeof result;
+    const bool is_result = compress(result, &result_bytes, (const Bytef *)marks, sizeof marks) == Z_OK &&
+                           memmem(data, bytes, result, result_bytes) != NULL;
     pthread_mutex_lock(&watch);
     if (is_result && results < WORKERS)
         address_of(fd, true, receivers[results++]);
