@@ -92,7 +92,8 @@ static enum status list_products(const struct flow_graph *graph, struct product 
             begin = run->end;
         }
     }
-    qsort(*product, *count, sizeof **product, by_workers_and_step);
+    if (*product != nullptr)
+        qsort(*product, *count, sizeof **product, by_workers_and_step);
     return STATUS_OK;
 }
 

@@ -47,7 +47,9 @@ static void take_sample(struct search *search, bool test, int32_t label, struct 
     sample->count = sample->all = 0;
     for (size_t index = 0; index < count; index++)
         sample->all += data_label(search->data, test, index) == label;
-    const size_t stride = (sample->all + OF_CLASS - 1) / OF_CLASS;
+    if (sample->all == 0)
+        return;
+    const size_t stride = 1 + (sample->all - 1) / OF_CLASS;
     for (size_t index = 0, seen = 0; index < count; index++) {
         struct hashed image = {.index = index};
         size_t bytes = 0;

@@ -222,7 +222,8 @@ Test(control, an_all_gather_costs_about_what_differs_between_the_workers)
     size_t length = 0;
     for (uint32_t rank = 0; rank < CONTROL_WORKERS; rank++) {
         control_put_u32(all[rank], rank * 7919 % 65536);
-        strcpy((char *)all[rank] + 4, "tcp;ofi_rxm on eth0");
+        static const char network[] = "tcp;ofi_rxm on eth0";
+        memcpy(all[rank] + 4, network, sizeof network);
     }
     cr_assert_eq(pattern_compress(all[0], sizeof all, &compressed, &length), STATUS_OK);
     cr_expect_lt(length, 20 * CONTROL_WORKERS);
