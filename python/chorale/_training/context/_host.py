@@ -19,6 +19,7 @@ from ..._backend._memory import Host
 from ..._bindings import _library
 
 _AVERAGED_AT_ONCE = 1 << 23  # elements
+_NEVER_SPLIT = 1 << 18  # elements
 
 
 def memory(tensor: Tensor) -> memoryview:
@@ -83,9 +84,11 @@ def broadcast(group: chorale.Group, tensor: Tensor) -> None:
 def exact_mean(group: chorale.Group, flat: Tensor, is_alive: bool = True) -> None:
     """Replace a flat tensor by its mean over the living workers, which is rounded only once."""
     living = sum(gather_one(group, is_alive))
-    for piece in flat.split(_AVERAGED_AT_ONCE):
+    half = (len(flat) + 1) // 2  # In float64, it needs no more memory than the whole in float32.
+    for piece in flat.split(min(_AVERAGED_AT_ONCE, max(_NEVER_SPLIT, half))):
         exact = piece.double() if is_alive else piece.double().zero_()
-        piece.copy_(allreduce(group, "ring", exact, _library.F64, "sum") / living)
+        piece.copy_(allreduce(group, "ring", exact, _library.F64, "sum").div_(living))
+        del exact
 
 
 def allreduce(
