@@ -25,7 +25,7 @@ from ..context._context import Context
 from ..context._findings import Rule, is_personal
 from ..model._replica import checksum, digest, optimized
 from ..model._sharded import local
-from ..model._tensors import can_hash, checksum_on_device
+from ..model._tensors import OwnModuleList, can_hash, checksum_on_device
 from ._rules import is_audit_due
 
 
@@ -35,7 +35,7 @@ def _names_in_all_modules() -> dict[int, str]:
     for each in gc.get_objects():
         # isinstance() would run the code of proxy objects.
         is_module = issubclass(type(each), Module) and "_modules" in vars(each)
-        if is_module and not issubclass(type(each), DDP):
+        if is_module and not issubclass(type(each), (DDP, OwnModuleList)):
             for name, parameter in Module.named_parameters(each):
                 names[id(parameter)] = max(name, names.get(id(parameter), ""), key=len)
     return names

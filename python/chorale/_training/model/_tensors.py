@@ -6,7 +6,7 @@ from typing import Any, Sequence
 
 import torch
 from torch import Tensor
-from torch.nn import Module, Parameter
+from torch.nn import Module, ModuleList, Parameter
 from torch.optim import Optimizer
 
 from ._replica import optimized, statistics_of
@@ -16,6 +16,10 @@ SAMPLE_SIZE = 64  # A sample has about so many elements of a tensor.
 # This reaches the tensors of a checkpoint such as {"models": [state_dict]}. Without a limit, a
 # container that holds itself would never end.
 _DEEPEST_NESTING = 3
+
+
+class OwnModuleList(ModuleList):
+    """A list of chorale's own, whose indices are no part of a parameter's name."""
 
 
 def has_memory(tensor: Tensor) -> bool:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Iterable
 
-from torch.nn import Module, ModuleList
+from torch.nn import Module
 
 from ..context._context import Context
 from ..model._replica import Replica
+from ..model._tensors import OwnModuleList
 from ._rule import COPY, Call, Kind
 
 
@@ -18,7 +19,7 @@ class Layers:
         self._claims = context.claims
         self._replica = replica
         # A launcher knows no model of FSDP2, so this also gets each module that has shards.
-        self.model = ModuleList([replica.model])
+        self.model = OwnModuleList([replica.model])
         # Their layers' parameters, by id(). FSDP2 shows others while it holds gathered weights.
         self._shards: dict[int, set[int]] = {}
         for module in modules if replica.has_shards else ():
