@@ -56,7 +56,7 @@ struct codec {
     /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`. */
     enum status (*decode_add)(const struct option_values *o, const unsigned char *bytes, size_t length,
                               const float *addends, float *sums, size_t count);
-    /* The speeds of one CPU core, in bytes of f32 values per second. The simulator charges them. */
+    /* The speeds of one CPU core, in bytes of f32 values per second, for a format that sim/platform/coding.c lacks. */
     double encode_bytes_per_s, decode_bytes_per_s;
 };
 

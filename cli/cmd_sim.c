@@ -22,7 +22,6 @@
 #include "cli/common/workload.h"
 #include "cli/train/times.h"
 #include "comm/exchange/timeline_files.h"
-#include "comm/machine/device.h"
 #include "sim/platform/nccl_mpi.h"
 #include "sim/work.h"
 
@@ -125,8 +124,8 @@ static const struct option options_table[] = {
      .choices = STAGING_NAMES,
      .help = "in training, add the time that chorale's own algorithms need to copy gradients between GPU and host "
              "memory: vector = each bucket is copied whole, as in chorale.launch; segments = it is copied in pieces "
-             "while other pieces are sent, as in chorale train. The default is segments for a GPU, but none with "
-             "--as-library or a profile of DDP"},
+             "while other pieces are sent, as in chorale train. On a GPU, the default is that of the program that can "
+             "train the model, and none with --as-library"},
     {.key = "overlap",
      .group = "exchange",
      .type = OPTION_CHOICE,
@@ -144,7 +143,7 @@ static const struct option options_table[] = {
     {.key = "wire",
      .group = "exchange",
      .type = OPTION_STRING,
-     .help = "wire format (see chorale list); the platform file states the cost of encoding (default f32, or the "
+     .help = "wire format (see chorale list); a platform file can replace its measured cost (default f32, or the "
              "method's own)"},
     {.key = "overlap-reduction",
      .group = "costs",
@@ -170,9 +169,10 @@ enum { TARGETS_MOST = 32 };
 struct run {
     const struct option_values *options;
     struct platform *platforms, *given; /* all of --platform, and the current one */
-    struct platform platform;           /* the same after --reduce-on and --shards */
+    struct platform platform;           /* the same after --shards */
     size_t platform_count;
     struct workload model;
+    struct path_request path; /* only for a training */
     size_t bucket;
     struct wire_format wire;
     struct inject inject;
@@ -191,35 +191,26 @@ struct run {
     struct text refused; /* error message of the first unsupported combination of algorithm and worker count */
 };
 
-/* True if the gradients lie on a GPU, whose costs the platform has not measured. */
-static bool models_gpu(const struct run *run)
+static struct path_request path_request_of(const struct run *run)
 {
-    const char *reducer = option_text(run->options, "reduce-on");
-    return run->train && run->model.gpu && workload_adds_on_gpu(reducer, &run->model.profile, run->given);
-}
-
-static enum staging staging_of(const struct run *run)
-{
-    if (option_given(run->options, "staging"))
-        return (enum staging)choice_index(STAGING_NAMES, option_text(run->options, "staging"));
-    const bool is_pytorch = option_flag(run->options, "as-library") || run->model.profile.ddp;
-    return models_gpu(run) && !is_pytorch ? STAGING_SEGMENTS : STAGING_NONE;
-}
-
-/* A GPU's time per message holds for its own, longer segments. */
-static size_t segment_of(const struct run *run)
-{
-    const enum staging staging = staging_of(run);
-    const bool has_overhead = staging == STAGING_NONE && option_real(run->options, "host-overhead") > 0;
-    const bool is_device = staging == STAGING_SEGMENTS || (has_overhead && models_gpu(run));
-    return is_device && !option_given(run->options, "segment") ? DEVICE_SEGMENT : option_size(run->options, "segment");
+    const struct option_values *options = run->options;
+    struct path_request request = workload_path(&run->model);
+    request.has_staging = option_given(options, "staging");
+    if (request.has_staging)
+        request.staging = (enum staging)choice_index(STAGING_NAMES, option_text(options, "staging"));
+    request.has_segment = option_given(options, "segment");
+    request.has_overlap = option_given(options, "overlap");
+    request.as_library = option_flag(options, "as-library");
+    request.has_message_s = option_given(options, "host-overhead");
+    request.message_s = option_real(options, "host-overhead");
+    return request;
 }
 
 /* Return the compressed size of a message segment divided by its f32 size. If messages are not split into segments
  * (--segment=0), compute the ratio for 2^20 elements. */
 static double wire_ratio(const struct run *run)
 {
-    const size_t segment = segment_of(run) / 4;
+    const size_t segment = option_size(run->options, "segment") / 4;
     return wire_format_ratio(&run->wire, segment > 0 ? segment : 1 << 20);
 }
 
@@ -227,7 +218,7 @@ static struct sim_request network_of(const struct run *run, const struct layout 
 {
     return (struct sim_request){.platform = &run->platform,
                                 .layout = layout,
-                                .segment = segment_of(run),
+                                .segment = option_size(run->options, "segment"),
                                 .window = (unsigned)option_int(run->options, "window"),
                                 .overlap_reduction = strcmp(option_text(run->options, "overlap-reduction"), "yes") == 0,
                                 .wire = &run->wire,
@@ -238,16 +229,6 @@ static struct sim_request network_of(const struct run *run, const struct layout 
 static enum overlap overlap_of(const struct run *run)
 {
     return (enum overlap)choice_index(OVERLAP_CHOICES, option_text(run->options, "overlap"));
-}
-
-/* An allreduce alone has no device, and a staged vector is added on the host. Only --reduce-on changes these. */
-static bool adds_on_gpu(const struct run *run)
-{
-    const char *reducer = option_text(run->options, "reduce-on");
-    const bool follows_profile = run->train && staging_of(run) != STAGING_VECTOR;
-    if (reducer == NULL && !follows_profile)
-        return false;
-    return workload_adds_on_gpu(reducer, &run->model.profile, run->given);
 }
 
 /* ---- notes ---- */
@@ -273,6 +254,16 @@ static void note_drift(struct run *run, const char *name)
 {
     struct text line = {0};
     text_addf(&line, "# chorale train would reject %s, because its sums can round differently on each worker\n", name);
+    note_once(run, &line);
+}
+
+static void note_path(struct run *run, const char *name, const struct path *path)
+{
+    struct text line = {0};
+    if (path->obstacle != nullptr)
+        text_addf(&line, "# %s cannot run: %s\n", name, path->obstacle);
+    else if (path->by_backend)
+        text_addf(&line, "# %s is timed as a PyTorch script whose exchanges NCCL sends\n", name);
     note_once(run, &line);
 }
 
@@ -378,7 +369,6 @@ static struct sim_train_request training_of(const struct run *run, const struct 
     if (option_given(run->options, "tiny-buckets"))
         request.joins_tiny = strcmp(option_text(run->options, "tiny-buckets"), "join") == 0;
     request.overlap = overlap_of(run);
-    request.as_library = option_flag(run->options, "as-library");
     request.inject = &run->inject;
     return request;
 }
@@ -423,10 +413,12 @@ static bool is_synchronous(const struct spec *spec)
     return spec_is_exact(spec) && (spec->kind != SPEC_METHOD || spec->method == method_find("synchronous"));
 }
 
-static enum status sim_training(struct run *run, const struct spec *spec, const char *name, const struct layout *layout)
+static enum status sim_routed(struct run *run, const struct spec *spec, const char *name,
+                              const struct routed_training *routed)
 {
     struct sim_train_result result = {.step_s = 0};
-    const struct sim_train_request request = training_of(run, spec, layout);
+    const struct sim_train_request request = routed->request;
+    const struct layout *layout = request.network.layout;
     double gbit_per_s[TARGETS_MOST] = {0};
     TRY(find_bandwidths(run, &request, gbit_per_s));
     const char *trace = option_text(run->options, "trace");
@@ -439,8 +431,10 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
         note_trust(run, result.library, &trust);
         if (result.could_drift)
             note_drift(run, name);
+        note_path(run, name, &routed->path);
         const bool is_fastest = layout->workers == run->hinted && result.step_s < run->hinted_result.step_s;
-        if (is_synchronous(spec) && run->model.shards == 1 && (layout->workers > run->hinted || is_fastest)) {
+        const bool gets_hint = is_synchronous(spec) && run->model.shards == 1 && routed->path.obstacle == nullptr;
+        if (gets_hint && (layout->workers > run->hinted || is_fastest)) {
             run->hinted_result = result;
             run->hinted_spec = spec;
             run->hinted = layout->workers;
@@ -452,8 +446,25 @@ static enum status sim_training(struct run *run, const struct spec *spec, const 
     json_t *row = JSON_EXTEND(training_json(&request, name, &result),
                               {"inject", json_name(run->injected.length > 0 ? text_string(&run->injected) : NULL)},
                               {"bandwidth", bandwidths_json(run, gbit_per_s)});
-    json_array_append_new(run->rows, links_json(row, run->given));
+    json_array_append_new(run->rows, path_json(links_json(row, run->given), &routed->path));
     return STATUS_OK;
+}
+
+static enum status route(const struct run *run, const struct spec *spec, const struct layout *layout,
+                         struct routed_training *routed)
+{
+    const struct sim_train_request training = training_of(run, spec, layout);
+    return path_route(&run->path, &training, routed);
+}
+
+static enum status sim_training(struct run *run, const struct spec *spec, const char *name, const struct layout *layout)
+{
+    struct routed_training routed;
+    enum status status = route(run, spec, layout, &routed);
+    if (status >= 0)
+        status = sim_routed(run, spec, name, &routed);
+    path_release(&routed);
+    return status;
 }
 
 /* Report an unsupported algorithm in a result row instead of failing, so that the remaining algorithms still run. */
@@ -482,39 +493,44 @@ static enum status check_wire(const struct run *run, const struct spec *spec, co
     return status;
 }
 
-/* --reduce-on comes last, so that it also holds for sums on the host. */
-static void apply_path(struct run *run, const struct layout *layout)
+static struct advice_request search_of(const struct run *run, const struct routed_training *routed)
 {
-    struct host_costs host = host_costs_of(&run->model.profile);
-    if (option_given(run->options, "host-overhead"))
-        host.message_s = option_real(run->options, "host-overhead");
-    costs_staged(staging_of(run), host, layout, &run->platform);
-    if (adds_on_gpu(run))
-        (void)costs_on_gpu(&run->platform);
-}
-
-static struct advice_request search_of(const struct run *run, const struct spec *spec, const struct layout *layout)
-{
-    struct advice_request request = {.train = training_of(run, spec, layout),
-                                     .wire = traffic_wire(spec, option_text(run->options, "wire")),
-                                     .from_gpu = workload_is_on_gpu(&run->model)};
+    struct advice_request request = {.train = routed->request,
+                                     .wire = traffic_wire(routed->request.spec, option_text(run->options, "wire")),
+                                     .from_gpu = path_is_on_gpu(&run->path)};
     request.train.network.progress = (struct sim_progress){0};
     return request;
 }
 
-static enum status sim_fastest_form(struct run *run, const struct spec *spec, const struct layout *layout)
+/* NCCL chooses its own algorithm, so a method that it sends keeps its spec. */
+static enum status choose_form(struct run *run, const struct routed_training *routed, const struct spec *given,
+                               struct spec *chosen)
 {
     const bool keeps_bucket = strcmp(option_text(run->options, "choose"), "bucket") != 0;
+    struct advice_request request = search_of(run, routed);
+    request.keeps = KEEPS_OVERLAP | (keeps_bucket ? KEEPS_BUCKET : 0);
+    TRY(better_form(&request, chosen, &run->bucket));
+    if (!routed->path.by_backend)
+        return STATUS_OK;
+    spec_release(chosen);
+    return spec_copy(given, chosen);
+}
+
+static enum status sim_fastest_form(struct run *run, const struct spec *spec, const struct layout *layout)
+{
     const size_t given_bucket = run->bucket;
-    struct advice_request request = search_of(run, spec, layout);
+    struct routed_training routed;
     struct text name = {0};
     struct spec chosen;
-    request.keeps = KEEPS_OVERLAP | (keeps_bucket ? KEEPS_BUCKET : 0);
-    TRY(better_form(&request, &chosen, &run->bucket));
+    enum status status = route(run, spec, layout, &routed);
+    if (status >= 0)
+        status = choose_form(run, &routed, spec, &chosen);
+    path_release(&routed);
+    TRY(status);
     spec_canonical(&chosen, &name);
     if (run->bucket != given_bucket && !run->json)
         printf("# %s on %d workers uses --bucket=%zu\n", text_string(&name), layout->workers, run->bucket);
-    const enum status status = sim_training(run, &chosen, text_string(&name), layout);
+    status = sim_training(run, &chosen, text_string(&name), layout);
     run->bucket = given_bucket;
     run->hinted_spec = nullptr; /* It may point to `chosen`, and --choose gets no hint. */
     text_release(&name);
@@ -533,8 +549,8 @@ static enum status sim_one(struct run *run, const struct spec *spec, int workers
     run->platform = *run->given;
     if (status >= 0 && run->model.shards > 1)
         status = costs_of_shard(run->model.shards, &layout, &run->platform);
-    if (status >= 0)
-        apply_path(run, &layout);
+    if (!run->train && reducer_of(option_text(run->options, "reduce-on")) == REDUCER_GPU)
+        costs_on_gpu(&run->platform);
     if (status >= 0 && !run->train && spec->kind != SPEC_EXTERNAL)
         status = check_wire(run, spec, &layout);
     if (status >= 0 && option_given(run->options, "choose"))
@@ -581,8 +597,8 @@ static void print_head(const struct run *run)
                wire_format_has_pages(&run->wire) ? " between nodes; f32 within a node" : "");
     if (run->train) {
         if (option_given(run->options, "profile"))
-            printf(", %s with the profile of %s, batch %lld per worker", run->model.profile.model,
-                   run->model.profile.device, (long long)option_int(run->options, "batch"));
+            printf(", %s with the profile of %s, batch %d per worker", run->model.profile.model,
+                   run->model.profile.device, run->model.batch);
         else
             printf(", %zu parameters", run->model.parameters);
         if (option_int(run->options, "accumulate") > 1)
@@ -591,10 +607,11 @@ static void print_head(const struct run *run)
             printf(", --bucket=tensor");
         else
             printf(", --bucket=%zu", run->bucket);
+        const struct path path = path_of_schedules(&run->path, run->given);
         printf(" --overlap=%s --seed=%lld --reduce-on=%s", option_text(run->options, "overlap"),
-               (long long)option_int(run->options, "seed"), adds_on_gpu(run) ? "gpu" : "platform");
-        if (staging_of(run) == STAGING_SEGMENTS)
-            printf(" --staging=segments");
+               (long long)option_int(run->options, "seed"), path.adds_on_gpu ? "gpu" : "platform");
+        if (path.staging != STAGING_NONE)
+            printf(" --staging=%s", staging_name(path.staging));
         print_training_columns(run);
     } else {
         printf("\n# %-34s %6s %12s %14s %12s %8s %14s  %s\n", "allreduce", "n", "bytes", "time us", "events", "wall s",
@@ -641,7 +658,7 @@ static enum status adjust_costs(const struct run *run, struct platform *platform
     platform->measured.charges |= option_flag(options, "library-overhead");
     costs_of_host(option_real(options, "host-overhead"), platform);
     platform_speed_up_network(platform, option_real(options, "network-speed"));
-    return prediction_set_links(options, run->train ? workload_intra_rate(&run->model) : 0, platform);
+    return prediction_set_links(options, run->train ? path_intra_rate(&run->path) : 0, platform);
 }
 
 static enum status read_files(struct run *run)
@@ -658,6 +675,7 @@ static enum status read_files(struct run *run)
     if (!run->train)
         return STATUS_OK;
     TRY(workload_read(run->options, run->bucket == BUCKET_TENSOR, &run->model));
+    run->path = path_request_of(run);
     if (!option_given(run->options, "bucket"))
         run->bucket = bucket_default(overlap_of(run), run->model.gpu);
     return STATUS_OK;
@@ -711,12 +729,11 @@ static enum status read_grid(const struct run *run, struct grid *grid)
     return STATUS_OK;
 }
 
-static enum status note_better(struct run *run, const struct layout *layout)
+static enum status note_better(struct run *run, const struct routed_training *routed)
 {
-    struct advice_request request = search_of(run, run->hinted_spec, layout);
+    struct advice_request request = search_of(run, routed);
     struct candidate best = advice_given(&request);
-    const bool is_pytorch = request.train.as_library || run->model.profile.ddp || staging_of(run) == STAGING_VECTOR;
-    request.forward = !is_pytorch;
+    request.forward = !routed->path.is_script && !request.train.as_library;
     request.clear_gain = BETTER_CLEAR_GAIN;
     best.result = run->hinted_result;
     best.simulated = true;
@@ -740,8 +757,11 @@ static enum status note_hint(struct run *run)
     struct layout layout = {0};
     run->platform = *run->given;
     TRY(program_layout(run->options, &run->platform, run->hinted, &layout));
-    apply_path(run, &layout);
-    const enum status status = note_better(run, &layout);
+    struct routed_training routed;
+    enum status status = route(run, run->hinted_spec, &layout, &routed);
+    if (status >= 0)
+        status = note_better(run, &routed);
+    path_release(&routed);
     layout_release(&layout);
     return status;
 }

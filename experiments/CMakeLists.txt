@@ -5,8 +5,6 @@ target_link_libraries(bench_bare_exchange PRIVATE chorale_flags)
 # bits.py runs these two programs.
 add_executable(bench_sum_error bench/sum_error.c)
 target_link_libraries(bench_sum_error PRIVATE chorale_flags chorale_comm)
-add_executable(bench_coder_speed bench/coder_speed.c)
-target_link_libraries(bench_coder_speed PRIVATE chorale_flags chorale_algos)
 
 # tests/system/card.sh runs this program.
 add_executable(bench_device_costs bench/device_costs.c)

@@ -190,21 +190,19 @@ static double wire_bytes_of(const struct engine *engine, const struct action *se
     return exchange_message_bytes(engine->exchange, &send->op, send->src.count);
 }
 
-/* Return the host's time for encoding and decoding a segment in pages. Forwarding bytes and measuring cost nothing. */
-static double paging_s(const struct engine *engine, const struct action *action)
+/* Return the processor's time per byte for the wire format's part in an action. Forwarding pages costs nothing. */
+static double coding_s_per_byte(const struct exchange *exchange, const struct action *action)
 {
     const struct op *op = &action->op;
-    const bool carries_bytes = (op->coding & CODING_BYTES) != 0, keeps = (op->coding & CODING_KEEPS) != 0;
-    const bool rounds = op->kind == OP_SCALE && keeps;
-    const bool encodes = rounds || (op->kind == OP_SEND && carries_bytes && !keeps);
-    const bool decodes = rounds || (op->kind != OP_SEND && carries_bytes);
-    if (!encodes && !decodes)
-        return 0;
-    const struct codec *codec = engine->exchange->wire->codec;
-    const double bytes = bytes_of(engine, op->kind == OP_SEND ? &action->src : &action->dst);
-    const double encoding_s = encodes && codec->encode_bytes_per_s > 0 ? bytes / codec->encode_bytes_per_s : 0;
-    const double decoding_s = decodes && codec->decode_bytes_per_s > 0 ? bytes / codec->decode_bytes_per_s : 0;
-    return encoding_s + decoding_s;
+    const struct coding_costs *costs = &exchange->coding;
+    const bool keeps_bytes = (op->coding & CODING_KEEPS) != 0;
+    const bool is_encoded = wire_format_encodes(exchange->wire, op);
+    if (action->kind == ACTION_SEND)
+        return is_encoded && !keeps_bytes ? costs->send_s_per_byte : 0;
+    if (action->kind == ACTION_POST)
+        return is_encoded ? costs->receive_s_per_byte : 0;
+    const bool rounds = (op->flags & OP_ROUND_SOURCE) != 0 || (op->kind == OP_SCALE && keeps_bytes);
+    return rounds || op_keeps_error(op) ? costs->round_s_per_byte : 0;
 }
 
 /* Occupy the worker's processor for `seconds`, starting no earlier than `from_s`. Returns the end time. */
@@ -294,11 +292,13 @@ static bool begins_message(const struct action *action)
 }
 
 /* Return the processor time for sending or receiving a segment: the overhead, and encoding or decoding. */
-static double handling_s(const struct engine *engine, const struct action *action, double overhead_s)
+static double handling_s(const struct engine *engine, int worker, const struct action *action, double overhead_s)
 {
-    const double bytes = bytes_of(engine, action->kind == ACTION_SEND ? &action->src : &action->dst);
-    return (begins_message(action) ? overhead_s : 0) + bytes * engine->exchange->encode_s_per_byte +
-           paging_s(engine, action);
+    const struct exchange *exchange = engine->exchange;
+    const struct span *span = action->kind == ACTION_SEND ? &action->src : &action->dst;
+    const bool leaves_node = exchange->layout->node_of[worker] != exchange->layout->node_of[action->op.peer];
+    return (begins_message(action) ? overhead_s : 0) + bytes_of(engine, span) * coding_s_per_byte(exchange, action) +
+           (leaves_node ? exchange_network_s(exchange, span->count) : 0);
 }
 
 static enum status book_flow(struct engine *engine, uint32_t send, double from_s)
@@ -341,7 +341,7 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     engine->flight[send].number = engine->worker[worker].sends++;
     engine->result->messages += action->first;
     engine->result->bytes += (size_t)wire_bytes_of(engine, action);
-    const double busy_s = handling_s(engine, action, engine->platform->send_overhead_s);
+    const double busy_s = handling_s(engine, worker, action, engine->platform->send_overhead_s);
     const double ready_s = busy_s > 0 ? use_processor(engine, worker, now_s, busy_s) : now_s;
     engine->flight[send].ready_s = ready_s;
     if (!engine->rendezvous)
@@ -364,7 +364,8 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
  * completes later and *completed is false. */
 static enum status receive(struct engine *engine, uint32_t post, double now_s, bool *completed)
 {
-    const double overhead_s = handling_s(engine, &engine->flight[post].action, engine->platform->receive_overhead_s);
+    const double overhead_s = handling_s(engine, engine->flight[post].worker, &engine->flight[post].action,
+                                         engine->platform->receive_overhead_s);
     *completed = overhead_s <= 0;
     if (*completed) {
         complete(engine, post);
@@ -412,9 +413,11 @@ static enum status start(struct engine *engine, int worker, const struct action 
     /* Reductions, copies and scalings cost the same per byte. */
     uint32_t index;
     TRY(flight_new(engine, action, worker, &index));
-    const bool is_paging = action->op.kind == OP_SCALE && action->op.coding != 0;
+    const bool only_codes =
+        action->op.kind == OP_SCALE && (action->op.coding != 0 || action->op.flags & OP_ROUND_SOURCE);
+    const double sum_s_per_byte = only_codes ? 0 : engine->exchange->reduce_s_per_byte;
     const double seconds =
-        is_paging ? paging_s(engine, action) : bytes_of(engine, &action->dst) * engine->exchange->reduce_s_per_byte;
+        bytes_of(engine, &action->dst) * (sum_s_per_byte + coding_s_per_byte(engine->exchange, action));
     return push(engine, use_processor(engine, worker, now_s, seconds), EVENT_COMPLETE, index);
 }
 

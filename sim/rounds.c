@@ -101,7 +101,7 @@ struct sweep {
     struct transit *transit;
     size_t transits, transit_capacity;
     size_t unmatched, times;
-    bool declined;
+    bool declined, has_overhead;
     double bytes;
     struct sim_result result;
 };
@@ -279,9 +279,26 @@ static bool in_order(struct server *server, int64_t channel, double asked_s)
     return ordered;
 }
 
-static bool has_overhead(const struct platform *platform)
+/* True if sending or receiving takes the processor's time. */
+static bool has_overhead(const struct sim_request *request)
 {
-    return platform->send_overhead_s > 0 || platform->receive_overhead_s > 0;
+    const struct platform *platform = request->platform;
+    if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0)
+        return true;
+    if (!wire_format_changes(request->wire, DTYPE_F32) || wire_format_has_pages(request->wire))
+        return false;
+    const struct coding_costs costs = codings_find(&platform->codings, request->wire);
+    return costs.send_s_per_byte + costs.receive_s_per_byte + costs.round_s_per_byte > 0 ||
+           codings_network_s_per_byte(&platform->codings, request->wire) > 0;
+}
+
+/* Return the processor's time for sending or receiving a segment of `count` elements. */
+static double handling_s(const struct exchange *exchange, const struct sim_route *route, bool sends, size_t count)
+{
+    const double overhead_s = sends ? exchange->platform->send_overhead_s : exchange->platform->receive_overhead_s;
+    const double s_per_byte = sends ? exchange->coding.send_s_per_byte : exchange->coding.receive_s_per_byte;
+    return overhead_s + (double)count * (double)exchange->size * s_per_byte +
+           (route->leaves_node ? exchange_network_s(exchange, count) : 0);
 }
 
 /* Return when the processor has issued a message that is due at `due_s`. */
@@ -320,7 +337,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
         CERTIFY(other->kind == OP_SEND || other->offset >= item->offset + item->elements ||
                 item->offset >= other->offset + other->elements);
     CERTIFY(!(exchange->platform->fair && route.leaves_node) || port->channel == 0 || port->channel == channel);
-    CERTIFY(!has_overhead(exchange->platform) || item->elements <= exchange->params.segment);
+    CERTIFY(!sweep->has_overhead || item->elements <= exchange->params.segment);
     STEP(find_peer(sweep, worker, item->peer, &peer));
     STEP(past_open(sweep, rank, item, &past));
     const double segment_bytes = exchange_wire_bytes(exchange, exchange->params.segment);
@@ -333,7 +350,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
             STEP(find_clear(sweep, rank, begin, begin + count, false, peer->sent_s, &clear_s));
         if (k >= PROGRESSION_OUTSTANDING)
             clear_s = later(clear_s, past->done_s[k - PROGRESSION_OUTSTANDING]);
-        peer->sent_s = issue(sweep, rank, later(peer->sent_s, clear_s), exchange->platform->send_overhead_s);
+        peer->sent_s = issue(sweep, rank, later(peer->sent_s, clear_s), handling_s(exchange, &route, true, count));
         CERTIFY(in_order(port, channel, peer->sent_s));
         const double bytes = exchange_wire_bytes(exchange, count), begin_s = later(peer->sent_s, port->free_s);
         const double occupies_s = hop_occupies_s(exchange, route.hop, (double)k * segment_bytes, bytes);
@@ -385,7 +402,7 @@ static enum status reduce(const struct sweep *sweep, struct worker *worker, int6
     const bool unclear = k == 0 && worker->held && ready_s == processor->asked_s;
     const bool ordered = in_order(processor, channel, ready_s);
     worker->held = clear_s >= *time_s || ready_s > *time_s;
-    CERTIFY(cost == 0 || (ordered && !unclear) || has_overhead(sweep->exchange->platform));
+    CERTIFY(cost == 0 || (ordered && !unclear) || sweep->has_overhead);
     const double seconds = (double)count * (double)sweep->exchange->size * cost;
     *time_s = processor->free_s = cost == 0 ? ready_s : later(ready_s, processor->free_s) + seconds;
     usage_log_worker(sweep->exchange->request->usage, USAGE_PROCESSOR, (int)(worker - sweep->worker), *time_s - seconds,
@@ -422,7 +439,7 @@ static enum status sweep_receive(struct sweep *sweep, int rank, const struct ite
         if (item->kind == OP_RECV)
             peer->posted_s = later(peer->posted_s, clear_s);
         done_s = later(later(port->free_s, transit->earliest_s), peer->posted_s);
-        done_s = issue(sweep, rank, done_s, exchange->platform->receive_overhead_s);
+        done_s = issue(sweep, rank, done_s, handling_s(exchange, &route, false, count));
         if (item->kind == OP_RECV_REDUCE)
             STEP(reduce(sweep, worker, channel, k, count, clear_s, &done_s));
         latest_add(&peer->received, done_s);
@@ -511,7 +528,7 @@ static void store(const struct sweep *sweep, struct sim_result *result)
 bool rounds_is_possible(const struct sim_request *request, const struct shape *shape)
 {
     const bool is_long_ring = shape->workers >= OVERHEAD_FROM && shape_rotates(shape);
-    if (has_overhead(request->platform) && !is_long_ring)
+    if (has_overhead(request) && !is_long_ring)
         return false;
     return !request->events_only && request->overlap_reduction && shape->lanes == 1 && shape->rounds > 0 &&
            request->window <= PROGRESSION_OUTSTANDING && !unequal_any(&request->platform->unequal);
@@ -520,9 +537,10 @@ bool rounds_is_possible(const struct sim_request *request, const struct shape *s
 enum status rounds_run(const struct exchange *exchange, struct sim_result *result)
 {
     const struct shape *shape = exchange->shape;
-    CERTIFY(rounds_is_possible(exchange->request, shape) && exchange->encode_s_per_byte == 0);
+    CERTIFY(rounds_is_possible(exchange->request, shape));
     CERTIFY(!wire_format_has_pages(exchange->wire));
     struct sweep sweep = {.exchange = exchange,
+                          .has_overhead = has_overhead(exchange->request),
                           .period = fold_exchange(exchange),
                           .chunk_elements = exchange->params.count / shape->chunks,
                           .longer = exchange->params.count % shape->chunks};

@@ -7,7 +7,7 @@
  * name it "sweep".
  *
  * There is one approximation. A ring of 64 or more workers, whose messages are single segments, pays the processor time
- * per message in the order of its rounds, without a certificate. That changes its time by less than 1 %. */
+ * per message in the order of its rounds, without a certificate, and does not round its own chunk. That changes its time by less than 1 %. */
 #ifndef CHORALE_SIM_ROUNDS_H
 #define CHORALE_SIM_ROUNDS_H
 

@@ -22,7 +22,8 @@ struct exchange {
     size_t size;                    /* bytes of an element */
     const struct wire_format *wire; /* NULL if the elements are not encoded */
     double reduce_s_per_byte;       /* for a vector of this size */
-    double encode_s_per_byte;       /* 0 without a wire format, and for one with pages */
+    struct coding_costs coding;     /* of `wire`; all 0 without one */
+    double network_s_per_byte;      /* the processor's time for each byte of `wire` between nodes */
     double fanout_s_per_byte;       /* see sim_extra_cost() */
     double due_bytes;               /* an estimate of all messages, for progress reports */
     const double *start_s;          /* may be NULL */
@@ -69,6 +70,13 @@ static inline double exchange_message_bytes(const struct exchange *exchange, con
 {
     return wire_format_encodes(exchange->wire, op) ? exchange_wire_bytes(exchange, elements)
                                                    : (double)elements * (double)exchange->size;
+}
+
+/* Return the processor's time for the bytes of a segment that leaves or reaches its node. */
+static inline double exchange_network_s(const struct exchange *exchange, size_t elements)
+{
+    return exchange->network_s_per_byte > 0 ? exchange->network_s_per_byte * exchange_wire_bytes(exchange, elements)
+                                            : 0;
 }
 
 /* Return how long a segment of `bytes` on the wire occupies a hop. It follows `before` bytes of its message. */

@@ -2,6 +2,7 @@
 #include "sim/sim.h"
 
 #include "algos/interpreter/paging.h"
+#include "algos/interpreter/rounding.h"
 #include "base/clock.h"
 #include "sim/engine.h"
 #include "sim/platform/nccl_mpi.h"
@@ -78,6 +79,21 @@ static struct progression_params params_of(const struct sim_request *request, si
     };
 }
 
+/* A format without pages makes a worker round its own values too. The schedule gets those ops, as a real one does. */
+static enum status run_events(const struct exchange *exchange, struct sim_result *result)
+{
+    if (exchange->coding.round_s_per_byte == 0 || wire_format_has_pages(exchange->wire))
+        return engine_events(exchange, result);
+    const enum rounding kind = wire_format_by_element(exchange->wire) ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS;
+    struct exchange with_rounding = *exchange;
+    struct shape *rounded = nullptr;
+    TRY(rounding_shape(exchange->shape, ROUNDING_ALL_RANKS, kind, &rounded));
+    with_rounding.shape = rounded;
+    const enum status status = engine_events(&with_rounding, result);
+    shape_destroy(rounded);
+    return status;
+}
+
 static enum status run(const struct exchange *exchange, const struct sim_work *work, struct sim_result *result)
 {
     const struct sim_request *request = exchange->request;
@@ -87,7 +103,7 @@ static enum status run(const struct exchange *exchange, const struct sim_work *w
     usage_log_clear(request->usage);
     if (request->progress.expect != NULL)
         request->progress.expect(request->progress.context, work->segments);
-    return engine_events(exchange, result);
+    return run_events(exchange, result);
 }
 
 static void add_staging(const struct exchange *exchange, double seconds, struct sim_result *result)
@@ -120,8 +136,8 @@ static enum status choose_encoding(struct exchange *exchange, struct shape **pag
     exchange->wire = request->wire;
     if (sim_segment(request) > 0)
         exchange->params.segment = wire_format_segment(exchange->wire, request->segment);
-    if (page == 0)
-        exchange->encode_s_per_byte = exchange->platform->encode_s_per_byte;
+    exchange->coding = codings_find(&exchange->platform->codings, exchange->wire);
+    exchange->network_s_per_byte = codings_network_s_per_byte(&exchange->platform->codings, exchange->wire);
     if (!needs_adapting)
         return STATUS_OK;
     TRY(wire_format_check(exchange->wire, DTYPE_F32, REDUCE_SUM, exchange->shape));

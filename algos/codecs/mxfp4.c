@@ -175,6 +175,4 @@ const struct codec codec_mxfp4 = {
     .decode_add = mxfp4_decode_add,
     .error = mxfp4_error,
     /* These are the speeds of `quantized`, so that a comparison does not depend on which coder is better tuned. */
-    .encode_bytes_per_s = 3.3e9,
-    .decode_bytes_per_s = 7e9,
 };

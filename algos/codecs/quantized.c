@@ -268,6 +268,4 @@ const struct codec codec_quantized = {
     .decode_add = quantized_decode_add,
     .error = quantized_error,
     /* An AMD Zen 5 core reaches these speeds. docs/results/speed.md has those of an older core. */
-    .encode_bytes_per_s = 3.3e9,
-    .decode_bytes_per_s = 7e9,
 };

@@ -16,6 +16,10 @@ struct spec;
 
 #define DEFAULT_SEGMENT 262144 /* bytes; real and simulated workers need equal segments for equal bits */
 #define DEFAULT_SEGMENT_TEXT "256K"
+/* The default on a GPU, where each segment costs a kernel launch and an event. It changes no bit of the formats that a
+ * GPU accepts. */
+#define DEVICE_SEGMENT 2097152
+#define DEVICE_SEGMENT_TEXT "2M"
 #define SLICES_SCRATCH ((size_t)64 << 20) /* the default limit on the scratch memory of a collective */
 #define SLICES_MOST 1024                  /* message tags have 10 bits for the slice number */
 

@@ -30,7 +30,7 @@ struct reading {
     struct profile *profile;
     size_t capacity; /* allocated length of profile->layer */
     bool has_batch;
-    int model_line, device_line, kind_line, step_line, scaling_line, intra_line, host_line;
+    int model_line, device_line, kind_line, step_line, scaling_line, intra_line, host_line, usual_line;
     int layer_line, work_line; /* of the first layer with times, and of the first with work= */
 };
 
@@ -185,6 +185,15 @@ static enum status read_intra(struct reading *reading)
     return STATUS_OK;
 }
 
+static enum status read_usual(struct reading *reading)
+{
+    struct field field = {.key = "batch", .dimension = "", .min = 1, .max = 65536, .whole = true};
+    TRY(lines_once(&reading->lines, &reading->usual_line, "usual"));
+    TRY(lines_fields(&reading->lines, 1, &field, 1));
+    reading->profile->usual_batch = (int)field.value;
+    return STATUS_OK;
+}
+
 static enum status read_host(struct reading *reading)
 {
     struct field fields[] = {
@@ -209,16 +218,17 @@ static enum status read_buckets(struct reading *reading)
 static enum status read_line(struct reading *reading)
 {
     static const char *const words[] = {"model",   "device",  "kind",  "step", "layer",
-                                        "scaling", "buckets", "intra", "host"};
-    static enum status (*const readers[])(struct reading *) = {
-        read_model, read_device, read_kind, read_step, read_layer, read_scaling, read_buckets, read_intra, read_host};
+                                        "scaling", "buckets", "intra", "host", "usual"};
+    static enum status (*const readers[])(struct reading *) = {read_model, read_device,  read_kind,    read_step,
+                                                               read_layer, read_scaling, read_buckets, read_intra,
+                                                               read_host,  read_usual};
     const char *word = reading->lines.word[0];
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
     return lines_fail(&reading->lines,
                       "unknown word \"%s\": a profile has lines of model, device, kind, step, layer, scaling, intra, "
-                      "host and buckets",
+                      "host, usual and buckets",
                       word);
 }
 

@@ -22,6 +22,7 @@ struct profile {
     bool cpu;         /* The device is a CPU and not a GPU. The line `kind cpu` or `kind gpu` sets this. */
     size_t parameters;
     int classes, image_size, batch; /* 0 = not given; layer times then hold for any batch size */
+    int usual_batch;                /* the default of a prediction; 0 = not given */
     /* If true, the step time is fixed_s + batch * per_image_s, and layers are optional. If false, it is the sum of the
      * layer times. */
     bool affine;

@@ -14,7 +14,8 @@
 
 struct stopwatch {
     struct worker worker;
-    float *vector; /* zeros, as long as the largest call */
+    float *vector;                  /* zeros, as long as the largest call */
+    const struct wire_format *wire; /* of the calls; NULL for f32 */
 };
 
 /* The workers that make a call. Disjoint groups can be timed at once. */
@@ -64,6 +65,15 @@ enum status limits_measure(const struct stopwatch *watch, const struct option_va
 /* Enter the limits that the rates show into the platform. With a limit, also enter the rate of the whole link. */
 void limits_enter(const struct flow_rates *rates, struct platform *platform);
 void limits_report(const struct flow_rates *rates, struct text *report);
+
+/* ---- formats.c ---- */
+
+/* Time every lossy wire format on this core, with a vector of at least DEFAULT_SEGMENT `bytes`, and add its costs. */
+enum status formats_measure(size_t bytes, struct codings *codings) MUST_CHECK;
+
+/* Time a ring with f16 on vectors of `bytes`. On rank 0, whose platform must be complete, store the share of the
+ * processor that the network takes, if that shows. */
+enum status formats_measure_network(struct stopwatch *watch, size_t bytes, struct platform *platform) MUST_CHECK;
 
 /* ---- pairs.c ---- */
 

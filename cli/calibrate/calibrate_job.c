@@ -16,12 +16,13 @@
 
 #define LARGEST ((size_t)32 << 20) /* bytes; beyond the cache */
 #define STREAM ((size_t)256 << 10) /* bytes; such a vector outlasts the burst that a rate limiter lets pass */
-#define ROW_S 0.015                /* for each row in each pass */
-#define LONG_S 0.03                /* No larger vector follows a call whose bytes take this long. */
-#define PAIR_S 0.02                /* A pair's vector takes the job's ring this long. */
-#define RACE_S 0.15                /* The race's vector takes the job's ring this long. */
-#define STABLE 0.05                /* A pass may change the predicted times by this fraction on average. */
-#define DEADLINE_S 20.0            /* No pass after the first PASSES_LEAST starts later than this. */
+#define FORMAT_BYTES ((size_t)16 << 20)
+#define ROW_S 0.015     /* for each row in each pass */
+#define LONG_S 0.03     /* No larger vector follows a call whose bytes take this long. */
+#define PAIR_S 0.02     /* A pair's vector takes the job's ring this long. */
+#define RACE_S 0.15     /* The race's vector takes the job's ring this long. */
+#define STABLE 0.05     /* A pass may change the predicted times by this fraction on average. */
+#define DEADLINE_S 20.0 /* No pass after the first PASSES_LEAST starts later than this. */
 enum { SIZES_MOST = 24, PASSES_LEAST = 3 };
 
 /* ring separates latency and bandwidth, rd adds reductions, and circulant sends to several nodes. A slow network hides
@@ -160,6 +161,10 @@ static enum status measure(struct calibration *c, struct measurements *list, str
               change <= STABLE ? "" : "; calibrate again when hosts and network are idle", text_string(&c->slow));
     if (nodes > 1 && streams)
         TRY(race_run(&c->watch, bytes_for(c, RACE_S), platform, report));
+    if (streams) /* All workers do this at once, as they do in a collective. */
+        TRY(formats_measure(c->largest < FORMAT_BYTES ? c->largest : FORMAT_BYTES, &platform->codings));
+    if (nodes > 1 && streams)
+        TRY(formats_measure_network(&c->watch, bytes_for(c, RACE_S), platform));
     return text_check(report);
 }
 

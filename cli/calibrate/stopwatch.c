@@ -13,7 +13,8 @@ struct sim_request stopwatch_network(const struct stopwatch *watch, const struct
     return (struct sim_request){.platform = platform,
                                 .layout = &watch->worker.layout,
                                 .segment = comm_segment(watch->worker.comm),
-                                .overlap_reduction = true};
+                                .overlap_reduction = true,
+                                .wire = watch->wire};
 }
 
 /* The first element carries each worker's vote to stop, so that all make the same number of calls. */
@@ -48,7 +49,8 @@ static enum status time_lap(const struct stopwatch *watch, struct group group, c
                                          .name = spec,
                                          .count = (bytes + sizeof(float) - 1) / sizeof(float),
                                          .dtype = DTYPE_F32,
-                                         .op = REDUCE_SUM};
+                                         .op = REDUCE_SUM,
+                                         .wire = watch->wire};
     struct collective *collective = NULL;
     struct shape *shape = NULL;
     struct layout flat = {0};

@@ -52,9 +52,9 @@ const struct option simulator_options[] = {
      .group = "costs",
      .type = OPTION_CHOICE,
      .choices = "platform|gpu",
-     .help = "speed at which the simulator assumes that gradients are summed, compressed and averaged: platform = the "
-             "speeds in the platform file; gpu = at least a GPU's speed of 100 GB/s. The default is gpu if you give "
-             "--parameters or a GPU's profile, unless chorale calibrate has measured the platform's own speed"},
+     .help = "speed at which the simulator assumes that gradients are summed, averaged and converted to 16 bits: "
+             "platform = the speeds in the platform file; gpu = at least a GPU's speed of 100 GB/s. The default is gpu "
+             "where the program adds on a GPU, unless chorale calibrate has measured the platform's own speed"},
     {.key = "intra-rate",
      .type = OPTION_STRING,
      .help = "bandwidth within a node, such as 230GB/s: the bus bandwidth of nccl-tests on one node. The default is "
@@ -70,7 +70,7 @@ const struct option simulator_options[] = {
      .unit = "images",
      .min = 1,
      .max = 65536,
-     .help = "batch size per worker in training"},
+     .help = "batch size per worker in training; a profile's line `usual` replaces the default"},
     {.key = "accumulate",
      .group = "model",
      .type = OPTION_INT,
@@ -99,8 +99,8 @@ enum status prediction_set_links(const struct option_values *options, double usu
     const char *text = option_text(options, "intra-rate");
     double rate = 0;
     TRY(platform_set_connections(platform, option_text(options, "connections")));
-    if (text == NULL && usual_intra_rate > 0 && platform->intra_source == INTRA_ASSUMED)
-        platform_set_intra_rate(platform, usual_intra_rate, INTRA_PROFILE);
+    if (text == NULL)
+        platform_use_intra_rate(platform, usual_intra_rate);
     if (text == NULL || name_same(text, "platform"))
         return STATUS_OK;
     if (parse_quantity(text, "B/s", &rate) < 0 || !(rate >= 1 && rate <= FASTEST_RATE))
@@ -164,6 +164,12 @@ json_t *links_json(json_t *row, const struct platform *platform)
     return JSON_EXTEND(row, {"intra_rate", json_number(1 / platform->intra.seconds_per_byte)},
                        {"intra_source", json_string(sources[platform->intra_source])},
                        {"inter_rate", has_one_rate ? json_number(1 / platform->inter.seconds_per_byte) : json_null()});
+}
+
+json_t *path_json(json_t *row, const struct path *path)
+{
+    return JSON_EXTEND(row, {"trained_by", json_string(path->is_script ? "chorale.launch" : "chorale train")},
+                       {"staging", json_string(staging_name(path->staging))}, {"obstacle", json_name(path->obstacle)});
 }
 
 /* The simulator resolves open options for the default optimizer, SGD. */

@@ -3,6 +3,7 @@
 #define CHORALE_CLI_COMMON_PREDICTIONS_H
 
 #include "base/formats/json.h"
+#include "sim/advice/path.h"
 #include "sim/advice/trust.h"
 #include "sim/sim.h"
 
@@ -24,5 +25,7 @@ json_t *trust_json(const struct trust *trust);
 json_t *training_json(const struct sim_train_request *request, const char *name, const struct sim_train_result *result);
 /* Extend `row`, whose reference this takes, by the platform's bandwidths. */
 json_t *links_json(json_t *row, const struct platform *platform);
+/* The same for the program that the row times. `obstacle` is null, or says why that program would refuse the row. */
+json_t *path_json(json_t *row, const struct path *path);
 
 #endif

@@ -22,6 +22,11 @@ static void keep_one_shard(struct profile *profile, int shards)
     }
 }
 
+bool profile_is_built_in(const struct profile *profile)
+{
+    return choice_index(MODEL_CHOICES, profile->model) >= 0 && !profile->ddp;
+}
+
 enum status workload_read(const struct option_values *options, bool tensors, struct workload *workload)
 {
     const char *name = option_text(options, "profile");
@@ -43,8 +48,10 @@ enum status workload_read(const struct option_values *options, bool tensors, str
         TRY(program_find("profiles", name, path));
         TRY(profile_read(path, profile));
     }
+    const bool takes_usual = !option_given(options, "batch") && profile->usual_batch > 0;
+    workload->batch = takes_usual ? profile->usual_batch : (int)option_int(options, "batch");
     workload->parameters = profile->parameters;
-    workload->built_in = choice_index(MODEL_CHOICES, profile->model) >= 0 && !profile->ddp && workload->shards == 1;
+    workload->built_in = profile_is_built_in(profile) && workload->shards == 1;
     workload->gpu = !profile->cpu;
     if (workload->shards > 1)
         keep_one_shard(profile, workload->shards);
@@ -71,29 +78,17 @@ struct sim_train_request workload_request(const struct workload *workload, struc
                                       .tensor = workload->tensors.size,
                                       .tensors = workload->tensors.count,
                                       .workers = network.layout->workers,
-                                      .batch = (int)option_int(workload->options, "batch"),
+                                      .batch = workload->batch,
                                       .accumulate = (int)option_int(workload->options, "accumulate"),
                                       .joins_tiny = workload->gpu,
                                       .seed = 1};
 }
 
-bool workload_is_on_gpu(const struct workload *workload)
+struct path_request workload_path(const struct workload *workload)
 {
-    const char *reducer = option_text(workload->options, "reduce-on");
-    return workload->gpu && (reducer == NULL || strcmp(reducer, "gpu") == 0);
-}
-
-double workload_intra_rate(const struct workload *workload)
-{
-    return workload_is_on_gpu(workload) ? workload->profile.intra_rate : 0;
-}
-
-bool workload_adds_on_gpu(const char *reducer, const struct profile *profile, const struct platform *platform)
-{
-    const bool is_fitted = platform->measured.schedules.nodes > 0;
-    if (reducer != NULL)
-        return strcmp(reducer, "gpu") == 0;
-    return !profile->cpu && !is_fitted;
+    return (struct path_request){.profile = &workload->profile,
+                                 .built_in = workload->built_in,
+                                 .reducer = reducer_of(option_text(workload->options, "reduce-on"))};
 }
 
 /* Return the gigabytes in a name such as "A100-SXM4-40GB", or `otherwise`. */

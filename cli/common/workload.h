@@ -4,14 +4,14 @@
 
 #include "base/option.h"
 #include "cli/common/tensors.h"
-#include "sim/sim.h"
+#include "sim/advice/path.h"
 
 struct workload {
     const struct option_values *options; /* they include simulator_options and prediction_options */
     struct profile profile;              /* of one shard */
     struct tensors tensors;
     size_t parameters; /* of the whole model */
-    int shards;
+    int shards, batch;
     bool built_in; /* chorale train has this model */
     bool gpu;      /* the profile's device is no CPU */
 };
@@ -21,14 +21,10 @@ enum status workload_read(const struct option_values *options, bool tensors, str
 void workload_release(struct workload *workload);
 /* Return a request with the model, the batch and the workers of network.layout. */
 struct sim_train_request workload_request(const struct workload *workload, struct sim_request network);
-/* True if the gradients lie in a GPU's memory. --reduce-on=platform denies that. */
-bool workload_is_on_gpu(const struct workload *workload);
-/* Return the bytes per second between the profile's GPUs within a node, or 0 if that does not apply. */
-double workload_intra_rate(const struct workload *workload);
-/* True if sums, encoding and mixing cost at most a GPU's time. `reducer` is the value of --reduce-on, or NULL. The
- * default follows the profile's device, unless the platform was fitted to chorale's schedules, which has measured the
- * sums. All commands decide by this function. */
-bool workload_adds_on_gpu(const char *reducer, const struct profile *profile, const struct platform *platform);
+/* Return what the model and --reduce-on say about the path. It points to the workload's profile. */
+struct path_request workload_path(const struct workload *workload);
+/* True if chorale train has the profile's model. */
+bool profile_is_built_in(const struct profile *profile);
 /* Append a line that begins with `prefix` if the model and its optimizer cannot fit a GPU. */
 void workload_check_memory(const struct workload *workload, const struct platform *platform, const char *prefix,
                            struct text *text);

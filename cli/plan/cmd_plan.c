@@ -1,11 +1,11 @@
 /* cmd_plan.c - chorale plan: ranks the ways to train one model on one platform. */
 #include <string.h>
 
+#include "algos/plan/traffic.h"
 #include "cli/common/predictions.h"
 #include "cli/common/program.h"
 #include "cli/common/progress.h"
 #include "cli/plan/planning.h"
-#include "comm/machine/device.h"
 #include "sim/work.h"
 
 #define ROUNDING 1e-9
@@ -43,22 +43,10 @@ static const struct option options_table[] = {
     {.key = NULL},
 };
 
-/* The script's backend and chorale's own schedules each get a platform. chorale.launch adds on the host, unless
- * --reduce-on=gpu says otherwise. */
-static void choose_paths(struct planning *planning)
+static void charge(const struct planning *planning, struct path path, struct charged_path *charged)
 {
-    const struct workload *model = &planning->model;
-    const char *reducer = option_text(planning->options, "reduce-on");
-    const bool gpu_adds = workload_adds_on_gpu(reducer, &model->profile, &planning->platform);
-    struct path *backend = &planning->backend;
-    struct path *own = &planning->own;
-    backend->platform = planning->platform;
-    backend->adds_on_gpu = gpu_adds && costs_on_gpu(&backend->platform);
-    own->platform = planning->platform;
-    if (workload_is_on_gpu(model))
-        own->staging = model->built_in ? STAGING_SEGMENTS : STAGING_VECTOR;
-    costs_staged(own->staging, host_costs_of(&model->profile), &planning->layout, &own->platform);
-    own->adds_on_gpu = gpu_adds && (reducer != NULL || model->built_in) && costs_on_gpu(&own->platform);
+    *charged = (struct charged_path){.path = path, .platform = planning->platform};
+    path_charge(&planning->path, &path, &planning->layout, &charged->platform);
 }
 
 static enum status make_request(struct planning *planning)
@@ -74,9 +62,9 @@ static enum status make_request(struct planning *planning)
                                        .forward = planning->model.built_in,
                                        .script = !planning->model.built_in,
                                        .gpu = planning->model.gpu,
-                                       .from_gpu = workload_is_on_gpu(&planning->model),
+                                       .from_gpu = path_is_on_gpu(&planning->path),
                                        .ddp = &planning->backend.platform};
-    if (planning->own.staging == STAGING_SEGMENTS && !option_given(options, "segment"))
+    if (planning->own.path.staging == STAGING_SEGMENTS && !option_given(options, "segment"))
         request->own_segment = DEVICE_SEGMENT;
     if (option_given(options, "allreduce"))
         TRY(program_specs(option_text(options, "allreduce"), &planning->named, &request->named_count));
@@ -107,12 +95,14 @@ static enum status read_inputs(struct planning *planning)
     TRY(program_platform(option_text(options, "platform"), &planning->platform));
     planning->platform.measured.charges = true;
     TRY(workload_read(options, false, &planning->model));
-    TRY(prediction_set_links(options, workload_intra_rate(&planning->model), &planning->platform));
+    planning->path = workload_path(&planning->model);
+    TRY(prediction_set_links(options, path_intra_rate(&planning->path), &planning->platform));
     TRY(program_layout(options, &planning->platform, (int)option_int(options, "workers"), &planning->layout));
     layout_describe(&planning->layout, &planning->nodes);
     if (planning->model.shards > 1)
         TRY(costs_of_shard(planning->model.shards, &planning->layout, &planning->platform));
-    choose_paths(planning);
+    charge(planning, path_of_backend(&planning->path, &planning->platform), &planning->backend);
+    charge(planning, path_of_schedules(&planning->path, &planning->platform), &planning->own);
     TRY(make_request(planning));
     return check_measured_step(planning);
 }

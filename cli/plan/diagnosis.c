@@ -188,7 +188,7 @@ static void add_serial_step(const struct planning *planning, struct text *text)
 static const char *cure_of_assumption(const struct planning *planning)
 {
     const struct advice *advice = &planning->advice;
-    const bool is_staged = candidate_is_own(advice_winner(advice)) && planning->own.staging != STAGING_NONE;
+    const bool is_staged = candidate_is_own(advice_winner(advice)) && planning->own.path.staging != STAGING_NONE;
     return is_staged ? "time the best row on your cluster" : costs[advice->limit].cure;
 }
 

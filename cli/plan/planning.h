@@ -12,19 +12,19 @@
 
 #define PLANNING_CLEAR_SHARE 0.05 /* A smaller part of a step needs no explanation. */
 
-/* The costs that a row pays, and the options with which chorale sim train charges them too. */
-struct path {
+/* The costs that a row pays. */
+struct charged_path {
+    struct path path;
     struct platform platform;
-    enum staging staging;
-    bool adds_on_gpu; /* --reduce-on=gpu has lowered a cost */
 };
 
 struct planning {
     const struct option_values *options;
     struct platform platform;
-    struct path backend, own; /* of the script's backend, and of chorale's own schedules */
-    struct spec *named;       /* those of --allreduce */
+    struct charged_path backend, own; /* of the script's backend, and of chorale's own schedules */
+    struct spec *named;               /* those of --allreduce */
     struct workload model;
+    struct path_request path;
     struct layout layout; /* with --shards, that of the workers that hold the same shard */
     struct text nodes;    /* the layout of all workers */
     struct advice_request request;

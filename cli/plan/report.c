@@ -97,7 +97,7 @@ static void add_stand_in(const struct planning *planning, struct text *text)
 
 static void add_paths(const struct planning *planning, struct shown_rows shown, struct text *text)
 {
-    const enum staging staging = shown.own ? planning->own.staging : STAGING_NONE;
+    const enum staging staging = shown.own ? planning->own.path.staging : STAGING_NONE;
     if (planning->request.from_gpu)
         text_add(text, "# The gradients are assumed to be on GPUs. If you train on CPUs, pass --reduce-on=platform.\n");
     if (staging == STAGING_VECTOR)

@@ -157,8 +157,7 @@ static void add_simulation(const struct planning *planning, const struct candida
 {
     static const char *const kept[] = {"platform", "workers", "nodes",      "profile",     "parameters", "step",
                                        "shards",   "batch",   "intra-rate", "connections", NULL};
-    static const char *const stagings[] = {[STAGING_VECTOR] = "vector", [STAGING_SEGMENTS] = "segments"};
-    const struct path *path = candidate_is_own(row) ? &planning->own : &planning->backend;
+    const struct path *path = candidate_is_own(row) ? &planning->own.path : &planning->backend.path;
     text_add(text, "chorale sim train");
     shell_add_given(planning->options, kept, text);
     add_exchange(planning, row, text);
@@ -171,7 +170,7 @@ static void add_simulation(const struct planning *planning, const struct candida
     if (candidate_request(&planning->request, row).as_library && !candidate_uses_library(row))
         text_add(text, " --as-library");
     if (path->staging != STAGING_NONE)
-        shell_add_option(text, "staging", stagings[path->staging]);
+        shell_add_option(text, "staging", staging_name(path->staging));
     if (path->adds_on_gpu)
         text_add(text, " --reduce-on=gpu");
     else if (planning->model.gpu && !planning->request.from_gpu)

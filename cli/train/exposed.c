@@ -53,10 +53,9 @@ static enum status describe_cluster(const struct train_settings *settings, struc
     const struct layout *real = settings->layout;
     TRY(real->nodes > 1 ? layout_copy(real, &twin->layout) : layout_groups(real->workers, 1, &twin->layout));
     TRY(platform_read("1Tbit/s", &twin->platform));
-    twin->platform.encode_s_per_byte = twin->platform.reduce_s_per_byte;
     if (settings->on_device) {
         costs_of_host(GPU_MESSAGE_S, &twin->platform);
-        (void)costs_on_gpu(&twin->platform);
+        costs_on_gpu(&twin->platform);
     }
     return STATUS_OK;
 }

@@ -7,6 +7,7 @@
 
 #include "algos/plan/bucket.h"
 #include "algos/plan/plan_hash.h"
+#include "algos/plan/traffic.h"
 #include "base/file.h"
 #include "base/hash.h"
 #include "cli/common/program.h"
@@ -147,13 +148,16 @@ enum status times_check_nodes(struct times *times, const struct method_plan *pla
 
 /* ---- simulating ---- */
 
-/* These times do not depend on a profile's line `intra`, and stored runs have hashed the bundled profiles without it. */
+/* Stored runs have hashed the bundled profiles without the lines `intra` and `usual`. */
 static uint64_t hash_of_profile(char *text)
 {
-    char *intra = strstr(text, "\nintra ");
-    const char *next = intra != NULL ? strchr(intra + 1, '\n') : NULL;
-    if (next != NULL)
-        memmove(intra, next, strlen(next) + 1);
+    static const char *const left_out[] = {"\nintra ", "\nusual "};
+    for (size_t i = 0; i < sizeof left_out / sizeof *left_out; i++) {
+        char *line = strstr(text, left_out[i]);
+        const char *next = line != NULL ? strchr(line + 1, '\n') : NULL;
+        if (next != NULL)
+            memmove(line, next, strlen(next) + 1);
+    }
     return hash_bytes(HASH_START, text, strlen(text));
 }
 
@@ -252,6 +256,27 @@ static enum status time_steps(const struct sim_train_request *request, struct ti
     return STATUS_OK;
 }
 
+/* The column keeps the platform as it was simulated. */
+static enum status time_column(struct times *times, const struct sim_train_request *request, struct time_column *column)
+{
+    const struct path_request path = {.profile = &times->profile,
+                                      .built_in = profile_is_built_in(&times->profile),
+                                      .reducer = reducer_of(times->reducer),
+                                      .has_staging = times->is_unstaged,
+                                      .has_segment = request->network.segment != DEFAULT_SEGMENT,
+                                      .has_overlap = request->overlap != OVERLAP_BUCKET};
+    struct routed_training routed;
+    if (!times->is_unstaged)
+        platform_use_intra_rate(&column->platform, path_intra_rate(&path));
+    enum status status = path_route(&path, request, &routed);
+    if (status >= 0)
+        status = time_steps(&routed.request, column, &times->meetings);
+    column->path = routed.path;
+    column->platform = routed.platform;
+    path_release(&routed);
+    return status;
+}
+
 enum status times_simulate(struct times *times, struct sim_train_request request, uint64_t steps)
 {
     TRY(allocate_columns(times, steps));
@@ -264,12 +289,9 @@ enum status times_simulate(struct times *times, struct sim_train_request request
         request.tensors = times->tensors.count;
     }
     for (struct time_column *column = times->column; column < times->column + times->columns; column++) {
-        column->adds_on_gpu = workload_adds_on_gpu(times->reducer, &times->profile, &column->platform);
-        if (column->adds_on_gpu)
-            (void)costs_on_gpu(&column->platform);
         request.network.platform = &column->platform;
         request.network.layout = &column->layout;
-        TRY(time_steps(&request, column, &times->meetings));
+        TRY(time_column(times, &request, column));
     }
     return STATUS_OK;
 }

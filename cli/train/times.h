@@ -7,7 +7,7 @@
 #include "algos/plan/meetings.h"
 #include "base/formats/json.h"
 #include "cli/common/tensors.h"
-#include "sim/sim.h"
+#include "sim/advice/path.h"
 
 enum { TIMES_PLATFORMS = 32 };
 #define TIMES_NO_RESTART "--inject: restart= has no effect on an asynchronous method: its survivors continue"
@@ -15,7 +15,7 @@ enum { TIMES_PLATFORMS = 32 };
 struct time_column {
     struct text key; /* the platform's name, then "+" and the injection if there is one */
     struct platform platform;
-    bool adds_on_gpu; /* times_simulate() has lowered the platform's costs to a GPU's */
+    struct path path; /* times_simulate() has given the platform its costs */
     struct layout layout;
     double *seconds, *bytes; /* until the end of each step; the last step includes the method's final acts */
     int restarts;
@@ -32,6 +32,7 @@ struct times {
 
     json_t *timed;       /* describes the timed model; NULL if the times come from a stored list */
     const char *reducer; /* the value of --reduce-on, or NULL for the default */
+    bool is_unstaged;    /* The times join earlier ones that left out a GPU's copies and its link within a node. */
     struct profile profile;
     struct tensors tensors;
     struct region memory;

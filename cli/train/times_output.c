@@ -5,7 +5,7 @@
  *   simulated_s       seconds since the start, keyed by PLATFORM or PLATFORM+INJECTION
  *   simulated_bytes   what one worker would have sent of the profile's model, on the first platform
  *   timed, limits     the model whose times were used, and notes on how to read them
- *   simulations       for each key: the platform as simulated, the nodes, restarts, bytes and reduce_on
+ *   simulations       for each key: the platform as simulated, the nodes, restarts, bytes, reduce_on and staging
  *
  * --add-times keeps the first metrics.jsonl as metrics.original.jsonl, for resuming. Its times join earlier ones of
  * the same profile, and replace those of another. */
@@ -119,7 +119,8 @@ static json_t *simulation_json(const struct times *times, const struct time_colu
     json_t *object = JSON_EXTEND(
         json_object(), {"platform", json_name(text_string(&platform))}, {"nodes", json_name(text_string(&nodes))},
         {"restarts", json_integer(column->restarts)}, {"bytes", json_integer(llround(column->bytes[times->steps - 1]))},
-        {"reduce_on", json_string(column->adds_on_gpu ? "gpu" : "platform")},
+        {"reduce_on", json_string(column->path.adds_on_gpu ? "gpu" : "platform")},
+        {"staging", json_string(staging_name(column->path.staging))},
         {"connections", json_integer(times_connections(column))});
     text_release(&platform);
     text_release(&nodes);
@@ -131,13 +132,16 @@ static json_t *limits_json(const struct times *times, const json_t *summary)
     const bool own = json_equal(json_object_get(times->timed, "parameters"), json_object_get(summary, "parameters"));
     const bool meets = times->timed == NULL || times->meetings != NULL;
     return json_pack(
-        "[s* s s*]",
+        "[s* s s* s*]",
         own ? NULL
             : "Times and bytes belong to the timed model. The steps to an accuracy hold only for the trained model.",
         "Evaluation, checkpoints and data loading cost no simulated time. Message sizes do not depend on data.",
         meets ? "The simulator selects the partners. Steps and throughput count the iterations of all workers, not "
                 "staleness."
-              : NULL);
+              : NULL,
+        times->column->path.obstacle != NULL
+            ? "chorale train cannot run this setting on the timed GPU, so the times are those of the nearest program."
+            : NULL);
 }
 
 static enum status extend_summary(const struct times *times, bool keeps, json_t *summary)
@@ -147,6 +151,7 @@ static enum status extend_summary(const struct times *times, bool keeps, json_t 
         TRY(put(simulations, text_string(&times->column[c].key), simulation_json(times, &times->column[c])));
     if (times->timed != NULL) {
         TRY(put(times->timed, "reduce_on", json_name(times->reducer)));
+        TRY(put(times->timed, "staged", json_boolean(!times->is_unstaged)));
         TRY(put(times->timed, "connections", json_name(times->connections)));
     }
     TRY(put(summary, "timed", times->timed != NULL ? json_incref(times->timed) : json_null()));

@@ -125,12 +125,16 @@ static enum status check_same_profile(const struct finished_run *run)
         "--add-times: the run's profile has changed: restore it, or pass --profile to replace all earlier times");
 }
 
-/* New times that join earlier ones get their --reduce-on. Up to release 0.5.0, which stored none, it was `platform`. */
-static void inherit_reducer(struct finished_run *run)
+/* New times that join earlier ones get their path. Summaries up to release 0.5.0 lack reduce_on, which was `platform`,
+ * and those up to 0.9.0 were not staged. */
+static void inherit_path(struct finished_run *run)
 {
-    const json_t *earlier = earlier_timed(run, "reduce_on");
-    if (run->times.reducer == NULL && has_earlier_profile(run))
-        run->times.reducer = earlier != NULL ? json_string_value(earlier) : "platform";
+    const json_t *reducer = earlier_timed(run, "reduce_on");
+    if (!has_earlier_profile(run))
+        return;
+    if (run->times.reducer == NULL)
+        run->times.reducer = reducer != NULL ? json_string_value(reducer) : "platform";
+    run->times.is_unstaged = !json_is_true(earlier_timed(run, "staged"));
 }
 
 /* A simulated run has stored its option, which may be `auto`. A real run has only the number that it used. */
@@ -166,7 +170,7 @@ static enum status add_times(const struct option_values *options, struct finishe
     TRY(read_profile(run, option_text(options, "profile")));
     if (!option_given(options, "profile"))
         TRY(check_same_profile(run));
-    inherit_reducer(run);
+    inherit_path(run);
     TRY(times_simulate(&run->times, run->request, (uint64_t)run->steps));
     if (prints) {
         times_print_models(&run->times, run->model, (size_t)run->parameters);

@@ -401,18 +401,22 @@ static enum status enqueue_in_f32(const struct exchanges *exchanges, const float
     return request->device->ops->scale(queue, DTYPE_F32, to, to, 1.0 / comm_size(request->comm), count);
 }
 
-/* The division precedes the sum, which could otherwise overflow. PyTorch's fp16_compress_hook does the same. */
+/* Dividing before the sum would flush small gradients to zero, so it comes last, as in ChainerMN. Only the gradients of
+ * a scaled loss are large enough to need it first. */
 static enum status enqueue_in_half(const struct exchanges *exchanges, const float *from, float *to, size_t count)
 {
     const struct exchange_request *request = &exchanges->request;
     const struct device_ops *ops = request->device->ops;
     struct device_queue *queue = exchanges->library_queue;
     const enum dtype type = exchanges->half_type;
+    const double share = 1.0 / comm_size(request->comm);
     void *half = exchanges->half;
     TRY(ops->convert(queue, type, half, DTYPE_F32, from, count));
-    TRY(ops->scale(queue, type, half, half, 1.0 / comm_size(request->comm), count));
+    if (request->has_scaled_loss)
+        TRY(ops->scale(queue, type, half, half, share, count));
     TRY(external_allreduce(request->library, half, half, count, type, REDUCE_SUM, queue));
-    return ops->convert(queue, DTYPE_F32, to, type, half, count);
+    TRY(ops->convert(queue, DTYPE_F32, to, type, half, count));
+    return request->has_scaled_loss ? STATUS_OK : ops->scale(queue, DTYPE_F32, to, to, share, count);
 }
 
 static enum status call_library(struct exchanges *exchanges, struct flight *flight, const float *from, float *to,

@@ -30,6 +30,7 @@ struct exchange_request {
     struct device *device;            /* NULL if the vectors are in host memory */
     struct external_library *library; /* NULL unless the main exchange is by MPI or NCCL */
     bool sums;                        /* enables exchanges_add() */
+    bool has_scaled_loss;             /* the gradients are multiplied to fill the range of f16 */
     struct timeline *timeline;        /* may be NULL */
     bool emulated;                    /* true if the backend only sleeps to mimic a GPU (--device=replay) */
     bool residual_per_turn;           /* each turn of a graph has its own error feedback */

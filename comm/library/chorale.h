@@ -361,8 +361,8 @@ typedef struct {
     double pass_seconds;  /* the time of a forward and backward pass; gradients are sent only after the whole pass */
     const char *inject;   /* stragglers and failures, as in "straggler=2:1.5,vary=0.1" or "die=3@20s,restart=30s:100" */
     const char *meetings; /* `facts.meetings` of an earlier asynchronous run, to replay it and its times; or NULL */
-    /* If not 0, the simulator assumes that a GPU adds, compresses and averages the vectors, unless the platform's own
-     * speed for that work is higher. This corresponds to `chorale sim --reduce-on=gpu`. Since 0.6.0. */
+    /* If not 0, the simulator assumes that a GPU adds and averages the vectors, unless the platform's own speed for
+     * that work is higher. Wire formats other than f32, f16 and bf16 then pass through host memory. Since 0.6.0. */
     int64_t reduces_on_gpu;
     /* Set this to 1 if your optimizer is SGD, and keeps its momentum in the turn's `momentum` when the method uses it.
      * `double-buffered` then means `predict=local`, which tolerates much higher learning rates, and otherwise it means

@@ -81,7 +81,9 @@ struct chorale_method {
 
     struct program_cache programs; /* of chorale_method_program(); its entries live in `memory` */
 
-    struct platform platform;
+    struct platform platform; /* as it was read */
+    struct platform charged;  /* method_platform() for the method's own exchanges */
+    bool reduces_on_gpu;
     struct inject inject;
     double pass_s;
     struct sim_clock clock; /* empty until it is needed */
@@ -145,6 +147,8 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
 /* Continue with the schedules and the name of `twin`, and take ownership of it. Call this after ops->restart(). */
 enum status method_adopt(chorale_method *method, chorale_method *twin) MUST_CHECK;
 
+/* Return the platform with the costs of the path of the method's wire format, or of uncompressed calls. */
+struct platform method_platform(const chorale_method *method, bool compressed);
 enum status method_read_platform(const char *name, struct platform *platform) MUST_CHECK;
 /* Describe a simulation of `steps` steps, which refers to `method` and *profile. */
 enum status method_request(const chorale_method *method, uint64_t steps, struct profile *profile,

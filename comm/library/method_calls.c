@@ -44,7 +44,7 @@ static struct platform share_of(struct platform platform, int spacing)
 static enum status simulate(const struct calls *calls, const chorale_call *own, const double *start_s, double *done_s,
                             struct cost *cost)
 {
-    const struct platform platform = share_of(calls->method->platform, own->spacing);
+    const struct platform platform = share_of(method_platform(calls->method, own->compressed), own->spacing);
     const enum call_kind kind = (enum call_kind)own->collective;
     struct call call = {kind, own->spec != NULL ? own->spec : call_default_spec(kind), .dtype = (enum dtype)own->dtype,
                         .step = own->turn};
@@ -63,7 +63,10 @@ static enum status simulate(const struct calls *calls, const chorale_call *own, 
     TRY_TO(done, runner_shape(&runner, &call, &shape, &operand));
     request.wire = operand.wire;
     TRY_TO(done, sim_schedule(&request, shape, operand.count, operand.element_bytes, start_s, done_s, &result));
-    *cost = (struct cost){own, result.time_s, (double)result.bytes / own->workers};
+    const double copies_s = 2 * platform.copy_s_per_byte * (double)call.bytes; /* to the host and back */
+    for (int r = 0; done_s != NULL && r < own->workers; r++)
+        done_s[r] += copies_s;
+    *cost = (struct cost){own, result.time_s + copies_s, (double)result.bytes / own->workers};
 done:
     shape_destroy(shape);
     layout_release(&layout);
@@ -247,7 +250,7 @@ int chorale_method_times_with_events(chorale_method *method, int shards, const c
             "platform %s: its nodes or sites differ, so a replica cannot span several nodes: use at most %d shards",
             method->platform.name, method->platform.node_workers);
     TRY(method_request(method, method->facts.steps, &profile, &request));
-    const struct platform platform = share_of(method->platform, shards);
+    const struct platform platform = share_of(method->charged, shards);
     request.network.platform = &platform;
     request.after_step = after_step;
     request.context = &calls;

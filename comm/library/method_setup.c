@@ -9,7 +9,6 @@
 #include "base/hash.h"
 #include "comm/library/group.h"
 #include "comm/library/method.h"
-#include "sim/advice/costs.h"
 
 enum { WORKERS_MOST = 1024 };
 
@@ -70,8 +69,7 @@ static enum status place_workers(chorale_method *method, const chorale_method_op
     else
         platform_pairs_note(&method->platform, &method->platform_note);
     TRY(text_check(&method->platform_note));
-    if (options->reduces_on_gpu != 0)
-        (void)costs_on_gpu(&method->platform);
+    method->reduces_on_gpu = options->reduces_on_gpu != 0;
     return platform_layout(&method->platform, options->workers, layout);
 }
 
@@ -279,6 +277,7 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
     TRY(copy_tensors(method, options));
     TRY(plan_workers(method, options));
     TRY(plan_exchanges(method, options->wire));
+    method->charged = method_platform(method, true);
     TRY(find_facts(method));
     method->first_state_bytes = method->facts.state_bytes;
     TRY(identify(method));

@@ -5,6 +5,7 @@
 #include "base/file.h"
 #include "base/names.h"
 #include "comm/library/method.h"
+#include "sim/advice/path.h"
 
 static const struct {
     const char *name, *text;
@@ -32,6 +33,20 @@ enum status method_read_platform(const char *name, struct platform *platform)
     return fail_unknown("platform", name, names, PLATFORMS);
 }
 
+/* NCCL can send f32 and 16-bit floats. Only the library has the other formats, so they pass through host memory. */
+struct platform method_platform(const chorale_method *method, bool compressed)
+{
+    const struct wire_format *wire = compressed ? method->encoding.wire : NULL;
+    const bool needs_host = wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
+    const struct path_request request = {.profile = &(struct profile){.cpu = !method->reduces_on_gpu},
+                                         .reducer =
+                                             method->reduces_on_gpu && !needs_host ? REDUCER_GPU : REDUCER_USUAL};
+    struct platform platform = method->platform;
+    const struct path path = (needs_host ? path_of_schedules : path_of_backend)(&request, &platform);
+    path_charge(&request, &path, &method->plan->layout, &platform);
+    return platform;
+}
+
 enum status method_request(const chorale_method *method, uint64_t steps, struct profile *profile,
                            struct sim_train_request *request)
 {
@@ -45,7 +60,7 @@ enum status method_request(const chorale_method *method, uint64_t steps, struct 
         return fail(STATUS_REFUSED, "%s: the steps are too many to simulate: use at most %d", method->facts.method,
                     INT_MAX);
     *profile = (struct profile){.parameters = method->facts.count, .affine = true, .fixed_s = method->pass_s};
-    *request = (struct sim_train_request){.network = {.platform = &method->platform,
+    *request = (struct sim_train_request){.network = {.platform = &method->charged,
                                                       .segment = DEFAULT_SEGMENT,
                                                       .overlap_reduction = true,
                                                       .wire = method->encoding.wire},

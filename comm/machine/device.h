@@ -39,11 +39,6 @@ struct device_term {
 /* The maximum number of terms in one call. */
 #define DEVICE_TERMS 16
 
-/* The default segment of a comm with a device, in bytes. Each segment costs a kernel launch and an event. Devices use
- * only wire formats that encode single elements, so the segment changes no bit of a result. */
-#define DEVICE_SEGMENT 2097152
-#define DEVICE_SEGMENT_TEXT "2M"
-
 struct device_ops {
     const char *name; /* "cuda" */
 

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""Studies gradients with a few bits per value, in five parts.
+"""Studies gradients with a few bits per value, in seven parts.
 
 `error` measures the error of an allreduce of real gradients, from two pretrained models that it
-downloads. `efficiency` simulates ResNet-50 on 128 GPUs. `transformer` trains a small transformer
-with each wire format and with its rivals, which takes up to two hours. `speed` times the coders,
-and `sockets` times chorale train and a DDP script on emulated hosts.
+downloads. `efficiency` simulates ResNet-50 on 128 GPUs, and `limits` finds the batches and
+latencies at which its gains end. `transformer` trains a small transformer with each wire format
+and with its rivals, which takes up to two hours. `speed` times the formats,
+`sockets` times chorale train and a DDP script on emulated hosts, and `predictions` compares the
+simulator with real steps in every format.
 five_ways.py --stage=bits trains ResNet-50."""
 
 from __future__ import annotations
@@ -17,14 +19,16 @@ from harness.recordable import Recordable
 from chorale.lab.options import Option, choice
 from chorale.lab.tables import Row, Rows
 from chorale.plots import canvas
-from few_bits import efficiency, error, sockets, speed, transformer
+from few_bits import efficiency, error, limits, predictions, sockets, speed, transformer
 
 PARTS: dict[str, Any] = {
     "error": error,
     "efficiency": efficiency,
+    "limits": limits,
     "transformer": transformer,
     "speed": speed,
     "sockets": sockets,
+    "predictions": predictions,
 }
 PICTURE = "bits.png"
 

@@ -113,6 +113,7 @@ static enum status open_exchanges(struct trainer *trainer)
                                               .buckets = trainer->buckets,
                                               .parameters = trainer->model->parameters,
                                               .sums = settings->bn == BN_SYNC,
+                                              .has_scaled_loss = settings->dynamic_scale || settings->loss_scale > 1,
                                               .emulated = settings->profile != NULL,
                                               .meets_beside_passes = settings->live,
                                               .alive = trainer->alive,

@@ -139,6 +139,12 @@ bool cost_is_assumed(enum cost cost, const struct layout *layout, const struct p
     return stages_segments && is_figure(platform->inter.seconds_per_byte, staged_s_per_byte(layout, PCIE_3_RATE));
 }
 
+const char *staging_name(enum staging staging)
+{
+    static const char *const names[] = {"none", "vector", "segments"};
+    return names[staging];
+}
+
 struct host_costs host_costs_of(const struct profile *profile)
 {
     if (profile->copy_rate > 0)
@@ -172,12 +178,11 @@ void costs_staged(enum staging staging, struct host_costs host, const struct lay
     }
 }
 
-bool costs_on_gpu(struct platform *platform)
+void costs_on_gpu(struct platform *platform)
 {
-    const bool encode = cap(&platform->encode_s_per_byte, GPU_S_PER_BYTE);
-    const bool mix = cap(&platform->mix_s_per_byte, GPU_S_PER_BYTE);
-    const bool reduce = cap_reduction(platform, GPU_S_PER_BYTE);
-    return encode || mix || reduce;
+    platform->codings.gpu_s_per_byte = GPU_S_PER_BYTE;
+    (void)cap(&platform->mix_s_per_byte, GPU_S_PER_BYTE);
+    (void)cap_reduction(platform, GPU_S_PER_BYTE);
 }
 
 static bool fills_nodes_in_order(const struct layout *layout, int per_node)

@@ -18,8 +18,8 @@ bool cost_remove(enum cost cost, const struct layout *layout, struct platform *p
  * the one that exchanges, or NULL for a schedule. */
 bool cost_is_assumed(enum cost cost, const struct layout *layout, const struct platform *platform,
                      const struct profile *profile, const char *library);
-/* Lower the costs of reducing, encoding and mixing to those of a GPU. Returns false if none was higher. */
-bool costs_on_gpu(struct platform *platform);
+/* Lower the costs of reducing, mixing and converting 16-bit floats to those of a GPU. The host encodes other formats. */
+void costs_on_gpu(struct platform *platform);
 
 /* How a GPU's data pass through host memory when chorale's own schedules send them. */
 enum staging {
@@ -28,6 +28,7 @@ enum staging {
     STAGING_SEGMENTS, /* chorale train copies the segments between nodes while others travel, and adds on the GPU. */
 };
 #define STAGING_NAMES "none|vector|segments"
+const char *staging_name(enum staging staging);
 #define GPU_MESSAGE_S 7e-6 /* the host's estimated time for one send or receive of a GPU (docs/gpu.md) */
 
 struct host_costs {

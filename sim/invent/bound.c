@@ -244,8 +244,10 @@ static void bound_by_processors(const struct sim_request *request, double bytes,
     /* sim_time() interpolates across the size of the cache, so only the lower cost of reducing is safe. */
     if (platform->beyond.cache > 0)
         s_per_byte = fmin(s_per_byte, platform->beyond.reduce_s_per_byte);
-    if (wire_format_changes(request->wire, DTYPE_F32) && !wire_format_has_pages(request->wire))
-        s_per_byte += 4 * platform->encode_s_per_byte;
+    if (wire_format_changes(request->wire, DTYPE_F32) && !wire_format_has_pages(request->wire)) {
+        const struct coding_costs costs = codings_find(&platform->codings, request->wire);
+        s_per_byte += 2 * (costs.send_s_per_byte + costs.receive_s_per_byte);
+    }
     if (raises(bound, bytes * s_per_byte * (workers - 1) / workers))
         (void)snprintf(bound->link, sizeof bound->link, "the processors of all workers");
 }

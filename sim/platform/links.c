@@ -79,6 +79,12 @@ void platform_set_intra_rate(struct platform *platform, double bytes_per_s, enum
     platform->intra_source = source;
 }
 
+void platform_use_intra_rate(struct platform *platform, double bytes_per_s)
+{
+    if (bytes_per_s > 0 && platform->intra_source == INTRA_ASSUMED)
+        platform_set_intra_rate(platform, bytes_per_s, INTRA_PROFILE);
+}
+
 double pieces_seconds(const struct pieces *pieces, double seconds_per_byte, double begin, double end)
 {
     double seconds = 0;

@@ -45,7 +45,7 @@ struct reading {
     struct platform *platform;
     struct pairs_notes *notes; /* NULL unless the text is a file */
     int platform_line, node_line, intra_line, inter_line, reduce_line, overhead_line, sharing_line;
-    int far_line, beyond_line, encode_line, mix_line, messages_line, fanout_line, connection_line, adapter_line;
+    int far_line, beyond_line, mix_line, messages_line, fanout_line, connection_line, adapter_line;
     bool has_table;
 };
 
@@ -184,9 +184,11 @@ static enum status read_overhead(struct reading *reading)
     struct field fields[] = {
         {.key = "send", .dimension = "s", .max = LONGEST_LATENCY, .optional = true},
         {.key = "receive", .dimension = "s", .max = LONGEST_LATENCY, .optional = true},
+        {.key = "encoded", .dimension = "s/B", .max = SLOWEST_REDUCE, .optional = true},
     };
     TRY(lines_once(&reading->lines, &reading->overhead_line, "overhead"));
-    TRY(lines_fields(&reading->lines, 1, fields, 2));
+    TRY(lines_fields(&reading->lines, 1, fields, 3));
+    reading->platform->codings.network_s_per_byte = fields[2].value;
     reading->platform->send_overhead_s = fields[0].value;
     reading->platform->receive_overhead_s = fields[1].value;
     return STATUS_OK;
@@ -247,7 +249,7 @@ static enum status read_line(struct reading *reading)
     if (name_same(word, "reduce"))
         return read_cost(reading, &reading->reduce_line, "reduce", &platform->reduce_s_per_byte);
     if (name_same(word, "encode"))
-        return read_cost(reading, &reading->encode_line, "encode", &platform->encode_s_per_byte);
+        return codings_read(&reading->lines, &platform->codings);
     if (name_same(word, "mix"))
         return read_cost(reading, &reading->mix_line, "mix", &platform->mix_s_per_byte);
     if (name_same(word, "fanout"))
@@ -469,8 +471,7 @@ static void add_optional_costs(const struct platform *platform, struct text *tex
         add_value(text, "reduce", platform->beyond.reduce_s_per_byte * 1e9, "ns/B");
         add_value(text, "stage", platform->beyond.stage_s_per_byte * 1e9, "ns/B\n");
     }
-    if (platform->encode_s_per_byte > 0)
-        add_cost(text, "encode", platform->encode_s_per_byte);
+    codings_text(&platform->codings, text);
     if (platform->mix_s_per_byte > 0)
         add_cost(text, "mix", platform->mix_s_per_byte);
     if (platform->fanout_s_per_byte > 0)
@@ -501,10 +502,12 @@ void platform_text(const struct platform *platform, struct text *text)
         text_add(text, "assumed intra\n");
     add_limits(&platform->limits, text);
     add_cost(text, "reduce", platform->reduce_s_per_byte);
-    if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0) {
+    if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0 || platform->codings.network_s_per_byte > 0) {
         text_add(text, "overhead");
         add_value(text, "send", platform->send_overhead_s * 1e6, "us");
         add_value(text, "receive", platform->receive_overhead_s * 1e6, "us");
+        if (platform->codings.network_s_per_byte > 0)
+            add_value(text, "encoded", platform->codings.network_s_per_byte * 1e9, "ns/B");
         text_add(text, "\n");
     }
     if (platform->fair)

@@ -11,6 +11,7 @@
 #include "algos/schedule.h"
 #include "base/status.h"
 #include "base/text.h"
+#include "sim/platform/coding.h"
 #include "sim/platform/measured.h"
 #include "sim/unequal/table.h"
 
@@ -71,8 +72,8 @@ struct platform {
     struct link far;
     struct pieces intra_pieces, inter_pieces;
     struct beyond beyond;
-    double encode_s_per_byte; /* of f32, to encode for a wire format, and again to decode */
-    double mix_s_per_byte;    /* of each term in a method's sums of vectors */
+    struct codings codings;
+    double mix_s_per_byte; /* of each term in a method's sums of vectors */
     /* Bytes between nodes cost this much more in an exchange in which a node sends to several nodes. TCP connections
      * that share an interface, or take turns on it, do not keep it busy. */
     double fanout_s_per_byte;
@@ -107,6 +108,8 @@ void platform_scale_network(struct platform *platform, double latency, double pe
 /* Multiply all bandwidths between nodes and between sites, also those behind a library's times. */
 void platform_speed_up_network(struct platform *platform, double factor);
 void platform_set_intra_rate(struct platform *platform, double bytes_per_s, enum intra_source source);
+/* Replace an assumed bandwidth within a node by a profile's, unless that is 0. */
+void platform_use_intra_rate(struct platform *platform, double bytes_per_s);
 
 /* True if `name` is a rate such as 940Mbit/s or 40GbE, and no file.
  * 10GbE is none, because it names a bundled platform. */

@@ -179,6 +179,14 @@ class Nccl(Checks, InFolder):
                     share = error / np.linalg.norm(exact - start)
                     self.assertTrue(precision / 8 < share < 4 * precision, share)
 
+    def test_16_bit_gradients_are_added_before_they_are_divided(self):
+        """Otherwise small ones become zero. A bias begins at 0, so its update is exact."""
+        words = "--method=nccl --steps=1 --lr-batch=0 --weight-decay=0 --momentum=0 --wire=f16"
+        is_bias = self.trained(f"{words} --lr=0") == 0
+        sums = 3 * self.trained(f"{words} --lr=1")[is_bias]
+        self.assertGreater(np.count_nonzero(sums), 10)
+        np.testing.assert_allclose(sums.astype(np.float16), sums, rtol=1e-6)
+
     def test_16_bits_give_equal_weights_with_any_overlap_and_after_resuming(self):
         words = "--method=nccl --wire=f16"
         usual = self.trained(f"{words} --steps=4")

@@ -94,6 +94,10 @@ class Sums(Case):
             seconds = self.json(f"train --add-times=run{index} --platform=more.txt")["simulated_s"]
             self.assertEqual(seconds["more"], seconds["sums"], words)
             exposed_ms = 1e3 * (seconds["sums"] / 3 - 1)
+            if (
+                words == "--profile=gpu.txt"
+            ):  # A script copies its 120 MB twice, and adds on the host.
+                wanted_ms = 2 * 10 + CPU_MS
             self.assertAlmostEqual(exposed_ms / wanted_ms, 1, delta=0.01, msg=words)
 
     def test_plan_and_sim_agree_on_a_model_that_is_given_by_its_size(self):
@@ -104,6 +108,7 @@ class Sums(Case):
 
     def test_some_bandwidth_is_enough_for_a_large_model(self):
         words = "sim train -n 8 --efficiency=90 --platform=10Gbit/s --parameters=1.3e9 --pass=1s"
+        words += " --staging=none"
         # A ring sends 7/4 of the gradients within the backward pass and a ninth of the pass.
         least = 7 / 4 * 1.3 * 32 / (2 / 3 + 1 / 9)
         (needed,) = self.json(words)["bandwidth"]
@@ -119,9 +124,13 @@ class Paths(Case):
         ring = "-n 5 --platform=ideal --parameters=10k --pass=1ms --overlap=none"
         copies_us = 8 * 8000 / 12e3
         for words, wanted_us in (
-            ("", 8 * 14 + copies_us),
-            ("--host-overhead=2us", 8 * 4 + copies_us),
-            ("--host-overhead=0", copies_us),
+            ("--staging=segments", 8 * 14 + copies_us),
+            ("--staging=segments --host-overhead=2us", 8 * 4 + copies_us),
+            ("--staging=segments --host-overhead=0", copies_us),
+            (
+                "",
+                2 * 40000 / 12e3 + 4 * 8000 * 0.25e-3,
+            ),  # A script copies it all, and adds on the host.
             ("--staging=none", 0),
             ("--as-library", 0),
             ("--reduce-on=platform", 0),
@@ -131,7 +140,8 @@ class Paths(Case):
 
     def test_the_overhead_is_charged_for_a_gpus_segments(self):
         for words, wanted in (
-            ("--profile=gpu.txt", 2 << 20),
+            ("--profile=a100-amp", 2 << 20),
+            ("--profile=gpu.txt", 256 << 10),
             ("--profile=gpu.txt --staging=none --host-overhead=7us", 2 << 20),
             ("--profile=gpu.txt --staging=none", 256 << 10),
             ("--profile=gpu.txt --segment=1M", 1 << 20),
@@ -168,7 +178,7 @@ class Paths(Case):
         def exposed_ms(host, words=""):
             (self.folder / "host.txt").write_text(PROFILE.format(kind="gpu") + host)
             usual = "sim train ring -n 3 --platform=sums.txt --profile=host.txt --overlap=none"
-            return self.json(f"{usual} {words}")["exposed_ms"]
+            return self.json(f"{usual} --staging=segments {words}")["exposed_ms"]
 
         # Each worker sends two thirds of the 120 MB twice.
         slow_copies = exposed_ms("host message=1ns copy=1GB/s\n")

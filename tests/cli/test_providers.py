@@ -758,6 +758,11 @@ class Limits(Case):
         )
         self.assertIn(named, self.row("ab", before="ulimit -l 32", **limits)["network"])
 
+    def test_too_few_open_files_are_named_with_their_cure(self):
+        output = self.job("abc", [*SMALL, "--transport=tcp"], "ulimit -n 37", code=None)
+        self.assertIn("3 workers need more than 37 open files", output)
+        self.assertIn("ulimit -Hn", output)
+
     def test_local_faults_do_not_blame_the_network(self):
         for error, blames in (
             (errno.ENOMEM, False),

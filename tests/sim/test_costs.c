@@ -57,7 +57,18 @@ Test(costs, encoding_costs_time_at_both_ends)
 {
     const char *lines = BASE "encode cost=3ns/B\n";
     expect_relative(5e-6, doubling_s(lines, 2, 4000, 0, "f32"), 1e-9, "f32");
-    expect_relative(3e-6 + 2 * 12e-6, doubling_s(lines, 2, 4000, 0, "f16"), 1e-9, "f16");
+    /* A worker rounds its input, encodes it, decodes the other's, and rounds the sum. */
+    expect_relative(3e-6 + 6 * 12e-6, doubling_s(lines, 2, 4000, 0, "f16"), 1e-9, "f16");
+}
+
+Test(costs, a_format_has_its_own_costs_and_shares_the_processor_with_the_network)
+{
+    const char *own = BASE "encode cost=3ns/B\nencode f16 send=1ns/B receive=2ns/B round=5ns/B\n";
+    const char *with_tcp = BASE "encode cost=0ns/B\noverhead encoded=7ns/B\n";
+    expect_relative(3e-6 + 4e-6 * (5 + 1 + 2 + 5), doubling_s(own, 2, 4000, 0, "f16"), 1e-9, "its own");
+    expect_relative(3e-6 + 6 * 12e-6, doubling_s(own, 2, 4000, 0, "bf16"), 1e-9, "another's");
+    expect_relative(3e-6 + 2 * 14e-6, doubling_s(with_tcp, 2, 4000, 0, "f16"), 1e-9, "the network");
+    expect_relative(5e-6, doubling_s(with_tcp, 2, 4000, 0, "f32"), 1e-9, "the bandwidth includes it");
 }
 
 Test(costs, only_a_node_with_several_targets_pays_for_fanout)

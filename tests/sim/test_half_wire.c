@@ -49,10 +49,14 @@ static double step_s(const struct job *job, const char *format)
 }
 
 /* The sums cost a CPU core's time. */
+/* Conversions are free, so that only the network can limit a step. */
 static struct platform ethernet(double bytes_per_s)
 {
-    return (struct platform){
-        .node_workers = 1, .intra = {2e-6, 1 / 5e9}, .inter = {25e-6, 1 / bytes_per_s}, .reduce_s_per_byte = 0.25e-9};
+    return (struct platform){.node_workers = 1,
+                             .intra = {2e-6, 1 / 5e9},
+                             .inter = {25e-6, 1 / bytes_per_s},
+                             .reduce_s_per_byte = 0.25e-9,
+                             .codings = {.has_common = true}};
 }
 
 /* The gradients become ready evenly, so the last bucket is exposed. Its 16 bits take 11 ms after a pass of 164 ms. */

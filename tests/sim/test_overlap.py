@@ -84,8 +84,6 @@ class Training(unittest.TestCase):
                 ["train", f"--add-times={folder}", *timed, "--platform=ethernet-25g"]
             )
         for platform in "ethernet-10g", "ethernet-25g":
-            wanted = run_chorale(
-                ["sim", "train", *shared, *timed, f"--platform={platform}", "--staging=none"]
-            )
+            wanted = run_chorale(["sim", "train", *shared, *timed, f"--platform={platform}"])
             seconds = json.loads(added.stdout)["simulated_s"][platform]
             self.assertAlmostEqual(seconds, json.loads(wanted.stdout)["run_s"], places=5)

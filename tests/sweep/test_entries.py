@@ -49,7 +49,7 @@ class Entries(Case):
         found = [(row["mode"], row["allreduce"], row["entry_options"]) for row in rows]
         forward, few_bits = ("hierarchical", "overlap=forward"), ("auto", "wire=quantized")
         simulated = [("simulated", *forward), ("simulated", *few_bits)]
-        simulated.append(("simulated", "ring", "overlap=forward"))
+        simulated.append(("simulated", "recursive-halving-doubling", "overlap=forward"))
         simulated.append(("simulated", "ring", "wire=f16"))
         self.assertEqual(found, [*simulated, *simulated, ("emulated", *forward)])
         self.assertNotIn("--bucket", " ".join(self.world.commands))

@@ -312,9 +312,10 @@ enum status fabric_take_adapter(struct fabric *fabric, const struct fabric_reque
                                 struct fabric_trial *trial, struct fabric_verdict *verdict) MUST_CHECK;
 /* Find this worker's IP address that the other hosts can reach. An empty result leaves the choice to libfabric. */
 enum status fabric_reach(const struct fabric *fabric, struct job *job, char address[HOST_ADDRESS_BYTES]) MUST_CHECK;
-/* Exchange and compare a few messages, waiting at most `seconds`. Their outcomes are recorded in the trial. */
-enum status fabric_probe(struct fabric *fabric, struct job *job, double seconds, struct fabric_trial *trial,
-                         struct fabric_verdict *verdict) MUST_CHECK;
+/* Exchange and compare a few messages, waiting at most `seconds`. Their outcomes are recorded in the trial.
+ * `with_node` means that the workers of a node will use shared memory. */
+enum status fabric_probe(struct fabric *fabric, struct job *job, bool with_node, double seconds,
+                         struct fabric_trial *trial, struct fabric_verdict *verdict) MUST_CHECK;
 /* Add the adapters that made the last attempt fail to trial->dropped. This needs trial->has_choice.
  * Sets *dropped to false if no adapter stands out, or if a host would have none left. */
 enum status fabric_drop_adapters(struct job *job, struct fabric_trial *trial, bool *dropped) MUST_CHECK;

@@ -39,7 +39,7 @@ static enum status attempt(const struct fabric_request *request, const struct fa
     if (is_connected && request->probe != NULL)
         status = request->probe(request->context, &fabric->transport);
     else if (is_connected && probes)
-        status = fabric_probe(fabric, job, seconds, trial, verdict);
+        status = fabric_probe(fabric, job, choice->with_node, seconds, trial, verdict);
     *out = status == STATUS_OK && verdict->status == STATUS_OK ? fabric : NULL;
     if (*out == NULL && fabric != NULL)
         fabric_ops.close(&fabric->transport);

@@ -6,11 +6,15 @@
  * The first failure ends the probe, unless hosts have several adapters. All outcomes are then needed to find the
  * broken ones.
  *
- * The provider `net` of libfabric 1.17 can close a live connection if both of its ends have begun to connect at once
- * (pull request 7963 of ofiwg/libfabric). With that provider, each worker therefore first connects to all later ones. */
+ * If both ends of a pair begin to connect at once, libfabric's provider `net`, which is called `tcp` from 1.18 on, keeps
+ * one connection and closes the other. Jobs with such crossings have rarely lost a live connection, and the cause is
+ * unknown. It is neither the race that libfabric 1.16 has fixed nor a crossing as such, since thousands succeed. The
+ * provider tells a crossing from a restarted peer by the peer's process id, which before 2.2 it may read from outside
+ * an event's data. To avoid all crossings, each worker first connects to the later ones. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 
 #include "algos/layout.h"
 #include "base/clock.h"
@@ -148,17 +152,31 @@ static enum status probe_create(struct probe *probe, const struct layout *layout
     return STATUS_OK;
 }
 
-/* One message for each pair, from its lower rank. The fabric owns the memory here too. */
-static enum status greetings_create(struct probe *probe)
+/* Rank 0 also has a control connection to each worker. */
+static enum status reserve_sockets(const struct fabric *fabric)
+{
+    constexpr int OTHER_FILES = 32; /* at the least */
+    const int size = fabric->transport.size, sockets = fabric->transport.rank == 0 ? 2 * size : size;
+    struct rlimit files;
+    server_reserve_files(sockets);
+    if (getrlimit(RLIMIT_NOFILE, &files) != 0 || files.rlim_cur >= (rlim_t)sockets + OTHER_FILES)
+        return STATUS_OK;
+    return fail(STATUS_UNAVAILABLE,
+                "%s: %d workers need more than %llu open files in a process: raise the hard limit (ulimit -Hn) to %d",
+                fabric->name, size, (unsigned long long)files.rlim_cur, 2 * (sockets + OTHER_FILES));
+}
+
+/* One message for each pair, from its lower rank. The fabric owns the memory here too. `apart` is NULL, or the layout
+ * whose nodes talk through shared memory. */
+static enum status greetings_create(struct probe *probe, const struct layout *apart)
 {
     struct fabric *fabric = probe->fabric;
     const int rank = fabric->transport.rank, size = fabric->transport.size;
-    server_reserve_files(2 * size); /* Rank 0 also has a control connection to each worker. */
     TRY(memory_zeroed(&fabric->probe, (size_t)size, sizeof(struct message) + SHORT_BYTES));
     probe->message = fabric->probe;
     unsigned char *space = (unsigned char *)(probe->message + size);
     for (int peer = 0; peer < size; peer++)
-        if (peer != rank)
+        if (peer != rank && (apart == nullptr || apart->node_of[peer] != apart->node_of[rank]))
             add_message(probe, &space, peer > rank, peer, TAG_SHORT, SHORT_BYTES);
     return STATUS_OK;
 }
@@ -295,12 +313,15 @@ static enum status run_rounds(struct probe *probe, struct job *job, double secon
     return STATUS_OK;
 }
 
-enum status fabric_probe(struct fabric *fabric, struct job *job, double seconds, struct fabric_trial *trial,
-                         struct fabric_verdict *verdict)
+enum status fabric_probe(struct fabric *fabric, struct job *job, bool with_node, double seconds,
+                         struct fabric_trial *trial, struct fabric_verdict *verdict)
 {
     struct probe greetings = {.fabric = fabric, .trial = trial}, probe = greetings;
-    if (strcmp(fabric->provider, "net") == 0) {
-        TRY(greetings_create(&greetings));
+    if (strcmp(fabric->provider, "net") == 0 || strcmp(fabric->provider, "tcp") == 0) {
+        TRY(fabric_agree(job, reserve_sockets(fabric), verdict));
+        if (verdict->status != STATUS_OK)
+            return STATUS_OK;
+        TRY(greetings_create(&greetings, with_node ? job_layout(job) : nullptr));
         TRY(run_rounds(&greetings, job, seconds, verdict));
         if (verdict->status != STATUS_OK)
             return STATUS_OK;

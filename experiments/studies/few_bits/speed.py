@@ -1,41 +1,40 @@
-"""How fast one core encodes and decodes real gradients, with its best instruction set."""
+"""The processor time of every wire format, as chorale calibrate measures it."""
 
 from __future__ import annotations
 
-import json
+import re
 from typing import Iterator
 
-from chorale.lab.experiment import Experiment, alternate
+from chorale.lab.experiment import Experiment
 from chorale.lab.stats import spread, spread_legend
 from chorale.lab.tables import Row, Rows, column, groups, markdown
 
-from . import error
-
-SECTION = "coder-speed"
+SECTION = "coding-costs"
 KIND = "Measured"
-MODEL = "distilgpt2"
-GRADIENTS = 16  # They take 25 MB, which exceeds a core's own caches.
-WIRES = ("quantized:bits=4", "mxfp4")
-ROUNDS = 9
+ROUNDS = 7
+PASSES = ("send", "receive", "rounding")
+LINE = re.compile(r"^encode (\S+) send=(\S+)ns/B receive=(\S+)ns/B round=(\S+)ns/B$", re.MULTILINE)
 
 
 def cases() -> Iterator[Row]:
-    for number, wire in alternate(ROUNDS, WIRES):
-        yield {"round": number, "wire": wire}
+    for number in range(1, ROUNDS + 1):
+        yield {"round": number}
 
 
-def measure(study: Experiment, round: int, wire: str) -> Row:
-    program = study.program.parent / "experiments/bench_coder_speed"
-    return dict(json.loads(study.output(program, error.gradients(study, MODEL, GRADIENTS), wire)))
+def measure(study: Experiment, round: int) -> Iterator[Row]:
+    calibration = (study.program, "calibrate", "--force")
+    platform = study.output(study.program, "run", "-n2", "--", *calibration)
+    for wire, *costs in LINE.findall(platform):
+        yield {"wire": wire, **dict(zip(PASSES, map(float, costs)))}
 
 
 def table(rows: Rows) -> str:
     lines = [
-        [f"`{wire}`", *(spread(column(own, key), ".1f") for key in ("encode", "decode"))]
+        [f"`{wire}`", *(spread(column(own, key), ".2f") for key in PASSES)]
         for wire, own in groups(rows, "wire").items()
     ]
     legend = (
-        f"The table shows GB of f32 values per second on one core, for the gradients of "
-        f"{error.MODELS[MODEL].title}. {spread_legend(max(column(rows, 'round')))}"
+        "The table shows nanoseconds of one core per byte of f32. "
+        f"{spread_legend(max(column(rows, 'round')))}"
     )
-    return f"{legend}\n\n{markdown(['format', 'encoding', 'decoding and adding'], lines)}"
+    return f"{legend}\n\n{markdown(['format', 'sending', 'receiving', 'rounding'], lines)}"

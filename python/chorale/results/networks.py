@@ -217,7 +217,9 @@ class Network:
     def _model_phrase(self) -> str:
         model = self.field("model")
         size = self.field("image_size")
-        return f"{model} at {size} px" if size not in ("", "0") else model
+        phrase = f"{model} at {size} px" if size not in ("", "0") else model
+        is_script = self.cells[0].row.get("trained_by") == runs.SCRIPT_LAUNCHER
+        return f"{phrase} in a PyTorch script" if is_script else phrase
 
     def _data_phrase(self) -> str:
         data = self.field("data")

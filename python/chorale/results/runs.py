@@ -22,11 +22,12 @@ COLUMNS = (
     "adapter,schedule,gossip_over,gossip_exact,precision,image_wait_ms,prediction_error,defaults,library_network,"
     "host_ms,efficiency_with_host,trainable,connections,"
     "peer_access,intra_rate,entry_options,network_error,step_ms_slower,step_ms_faster,resolved_method,"
-    "node_gbit_per_s,steps_by_bandwidth,decided,wire_sum_error"
+    "node_gbit_per_s,steps_by_bandwidth,decided,wire_sum_error,trained_by"
 ).split(",")
 ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:79], 8: COLUMNS[79:82], 9: COLUMNS[82:]}
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
+SCRIPT_LAUNCHER = "chorale.launch"  # a value of the column `trained_by`
 STATES = ("ok", "refused", "failed")
 CLUSTER_LAUNCHERS = ("slurm", "mpirun", "template")  # The other values of the column `launcher` mean one machine.
 COUNTS = ("workers", "batch")
@@ -191,6 +192,7 @@ def load(path):
     predicted_step_ms   the simulated step time of a run between emulated hosts
     prediction_error    the expected relative error of a simulated time of communication
     steps_by_bandwidth  pairs of a factor on `node_gbit_per_s` and the simulated step time at that bandwidth
+    trained_by          the program whose step a simulated row predicts: chorale train, or chorale.launch with a PyTorch script
     trainable           no if chorale train would reject a simulated algorithm's rounding
     cores_used          the cores that a worker used; `cores_others` went to other programs, and `cores_stolen` to the hypervisor
     cores_waited        the largest share of the time that a worker waited for a core

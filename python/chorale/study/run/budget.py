@@ -27,8 +27,6 @@ CLOSE = 0.01  # The search for the steps ends this far below the budget.
 CORRECTIONS = 3  # A script's training is repeated with other steps at most this often.
 MOST_SIMULATED_STEPS = 100000  # the limit of `chorale sim train --steps`
 USUAL_BUCKET = "4M"  # It stays unless another size is faster.
-# The clocks of chorale train --platform and chorale.simulate take the platform as it is.
-AS_TRAININGS_ARE_TIMED = ("--staging=none", "--intra-rate=platform")
 # A tuned value of one of these keys gets a schedule and a bucket of its own.
 ROUTE_KEYS = (WIRE, "accumulate", "batch")
 
@@ -97,7 +95,6 @@ def stop_if_too_short(cell: Cell, refusal: Refused) -> None:
 def _simulator_options(run: Run) -> list[str]:
     cell = run.cell
     words = [*cell.subject.simulator_options(run.values), f"--platform={cell.platform}"]
-    words += AS_TRAININGS_ARE_TIMED
     if run.bucket:
         words.append(f"--bucket={run.bucket}")
     return words

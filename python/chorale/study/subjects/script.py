@@ -254,8 +254,13 @@ class Script(Subject):
 
     def simulator_options(self, values: KeyValues) -> list[str]:
         options = self._options_with(values)
+        # As in chorale.simulate, a GPU's gradients pass through the host only to be encoded.
+        is_plain = (options["wire"] or "f32") in specs.FLOAT_WIRES
+        stays_in_place = is_plain or options["reduce-on"] == "platform"
         return [
             f"--workers={self.workers_with(values)}",
+            f"--staging={'none' if stays_in_place else 'vector'}",
+            "--intra-rate=platform",
             f"--profile={self.profile}",
             "--overlap=none",
             "--bucket=all",

@@ -43,6 +43,7 @@ SET_BY_STUDY = {
 # an error. A training's summary has the values of the first group.
 TIMING_KEYS_IN_SUMMARY = ("batch", "accumulate", "overlap", "segment", "window")
 OTHER_TIMING_KEYS = ("profile", "reduce-on", "wire", "inject", "nodes", "bucket", "tiny-buckets")
+AS_DEFAULT = (("overlap", "bucket"), ("segment", 262144))
 # A recipe's line for one of the second group, such as `wire = f16  # a comment`.
 RECIPE_LINE = re.compile(
     rf"""
@@ -276,7 +277,9 @@ class Trainer(Subject):
         for key, value in self._options_with(values).items():
             if key in TIMING_KEYS_IN_SUMMARY or key in OTHER_TIMING_KEYS:
                 options[key] = value
-        return [f"--workers={self.workers_with(values)}", *flags(options)]
+        # The clock of a training takes these values as defaults, which a GPU or a script changes.
+        chosen = {key: value for key, value in options.items() if (key, value) not in AS_DEFAULT}
+        return [f"--workers={self.workers_with(values)}", *flags(chosen)]
 
     def _held_out_images(self) -> int:
         share = int(self.summary["data"]["train_images"]) // HELD_OUT_ONE_IN

@@ -28,7 +28,7 @@ class Mode:
     # Its rows also get the simulator's step time. Its keys must then determine the platform and the
     # profile, as a link and a replayed device do; describe.py adds no checksums of these files.
     is_predicted = False
-    default_batch = 32
+    default_batch = 0  # stands for the profile's
     default_counts: Sequence[int]
     # With more, a measurement reflects the OS scheduler rather than the algorithm.
     most_workers_per_core: float = 16

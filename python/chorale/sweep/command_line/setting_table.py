@@ -100,8 +100,8 @@ BASICS = [
     ),
     Setting(
         "batch",
-        "batch size per worker (default 16 when measured on CPUs, 128 when emulated, and 32 "
-        "otherwise)",
+        "batch size per worker (default 16 when measured on CPUs, 128 when emulated, and "
+        "otherwise the profile's usual batch, or 32)",
         whole(1, 65536),
         use=Use.BOTH,
     ),

@@ -25,7 +25,7 @@ from .settings import Settings
 FOLDER_DIGITS = 16
 # Keys name the release that last changed how their kind of cell runs. So rows from before and after
 # such a change are neither ranked together nor reused by --keep.
-RULES_OF_SIMULATOR = "0.9.0"
+RULES_OF_SIMULATOR = "0.10.0"
 RULES_OF_WORKERS = "0.6.0"  # These train on GPUs, or sleep.
 
 
@@ -123,6 +123,8 @@ def _add_workload(settings: Settings, description: Description) -> None:
     sums_on_cpu = not is_simulated and scopes.GPU_TRAINING not in description.scopes
     if sums_on_cpu:
         sim["reduce-on"] = "platform"
+    if not is_simulated:  # chorale train runs the cell, whatever model it replays.
+        sim["staging"] = "none" if sums_on_cpu else "segments"
 
 
 # ---- the other parts of the key ----

@@ -31,14 +31,14 @@ def read(path):
         return file.read()
 
 
-def model_of(profile):
-    """Return the name of a profile's model. Raises Failure unless the program accepts the file."""
+def alone(profile):
+    """Return the simulated step of one worker. Raises Failure unless the program accepts the profile."""
     command = [BUILT, "sim", "train", "-n1", "--platform=1Tbit/s", f"--profile={profile}", "--json"]
-    return json.loads(check(run(command)))["model"]
+    return json.loads(check(run(command)))
 
 
 def read_profile(path):
-    model_of(path)  # The program limits the size.
+    alone(path)  # The program limits the size.
     return read(path)
 
 

@@ -7,6 +7,7 @@ import itertools
 from typing import Any, Dict, Iterator, List, Mapping, Sequence
 
 from chorale._common.machine import CORES
+from chorale.results import runs
 
 from ..command_line import defaults, modes
 from ..command_line.modes import Mode
@@ -20,7 +21,7 @@ from .settings import Settings
 Options = Mapping[str, Any]
 Counts = Dict[Mode, List[int]]  # the worker counts of each of a sweep's modes, in rising order
 # It shows whether a lead of the default entry with forward overlap is due to its algorithm.
-FORWARD_RING = Entry("ring", (("overlap", "forward"),))
+FORWARD_RIVAL = Entry("recursive-halving-doubling", (("overlap", "forward"),))
 HALF_RING = Entry("ring", (("wire", "f16"),))  # the usual baseline for any compression
 
 
@@ -44,12 +45,22 @@ def counts_of(options: Options, cluster: Cluster | None) -> Counts:
     return counts
 
 
+def _times_script(settings: Settings) -> bool:
+    """True if only a PyTorch script can train the simulated model."""
+    if settings.options["staging"]:
+        return bool(settings.options["staging"] == "vector")
+    return bool(settings.alone["trained_by"] == runs.SCRIPT_LAUNCHER)
+
+
 def _entries_of(settings: Settings, mode: Mode) -> Sequence[Entry]:
     """To end within a minute, the default sweep checks only exact algorithms on real sockets."""
     given = settings.options["given"]
     if mode is modes.SIMULATED and not given & {"allreduce", "entry"}:
-        further = (each for each in (FORWARD_RING, HALF_RING) if given.isdisjoint(dict(each.own)))
-        return [*settings.entries, *further]
+        further = (each for each in (FORWARD_RIVAL, HALF_RING) if given.isdisjoint(dict(each.own)))
+        entries = [*settings.entries, *further]
+        if _times_script(settings):
+            return [each for each in entries if ("overlap", "forward") not in each.own]
+        return entries
     if mode is not modes.EMULATED or given & {"allreduce", "entry", "modes"}:
         return settings.entries
     schedules = [each for each in settings.entries if settings.kinds.get(each.spec) == "schedule"]

@@ -30,7 +30,7 @@ def fit_modes_to_model(options: Options) -> None:
     names_both = "profile" in given and "measured" in options["modes"]
     if "model" not in given or not by_profile or names_both:
         return
-    profiled = origin.model_of(options["profile"])
+    profiled = origin.alone(options["profile"])["model"]
     if profiled == model:
         return
     cause = f"the mode {by_profile[0]} would time {profiled}, the model of --profile"

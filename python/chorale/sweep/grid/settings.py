@@ -77,6 +77,7 @@ class Settings:
         self.links = [Links(platform.source) for platform in self.platforms]
         self.platform_files = [self._copy_platform(index) for index in range(len(self.platforms))]
         self.profile = self._copy_profile()
+        self.alone = origin.alone(self.profile.path)  # one worker's step with the defaults
         # This is the identity of the data set.
         self.data = dataset.identify(options) if "measured" in options["modes"] else ""
 
@@ -114,7 +115,7 @@ class Settings:
         """Return the batch size of one worker that trains alone."""
         trains_on_gpus = mode.trains and self.options["device"] != "cpu"
         usual = defaults.GPU_BATCH if trains_on_gpus else mode.default_batch
-        return self.options["batch"] or usual
+        return int(self.options["batch"] or usual or self.alone["batch"])
 
     def batch_of(self, cell: Cell) -> int:
         """Return the batch size per worker."""

@@ -6,6 +6,8 @@ import math
 import os
 from typing import Any
 
+from chorale._common.errors import Refused
+
 from ..command_line import model_size
 from ..grid import commands
 from ..grid.cells import Cell
@@ -19,6 +21,8 @@ def simulate(settings: Settings, cell: Cell) -> dict[str, Any]:
     Several threads may call this. A second call is quick, because the settings remember answers.
     """
     result = dict(settings.forms.query(commands.sim_words(settings, cell)))
+    if result["obstacle"]:
+        raise Refused(result["obstacle"])
     if cell.workers > 1:
         settings.forms.prove(result["allreduce"], result["layout"])
     return result
@@ -61,6 +65,7 @@ def fields_of(settings: Settings, cell: Cell, baseline_images_per_s: float) -> F
         "efficiency_ci95": 0.0,
         "baseline_images_per_s": baseline_images_per_s,
         "resolved_method": result["resolved_method"],
+        "trained_by": result["trained_by"],
         "trainable": "yes" if result["trainable"] else "no",
         "nodes": settings.nodes(cell) or result["nodes"],
         "intra_rate": _in_gigabytes(result["intra_rate"]),

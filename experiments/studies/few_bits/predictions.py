@@ -1,0 +1,110 @@
+"""The simulator against real steps on two emulated hosts, for every wire format.
+
+Each format runs once where its link is the limit, and once where the processors are.
+"""
+
+from __future__ import annotations
+
+import json
+import pathlib
+import tempfile
+from statistics import median
+from typing import Iterator
+
+from chorale._common import emulated
+from chorale.lab.experiment import Experiment, alternate
+from chorale.lab.tables import Row, Rows, column, groups, markdown, where
+
+from .sockets import WITH_CUBIC
+
+SECTION = "format-predictions"
+KIND = "Emulated"
+ROUNDS = 3
+HOSTS = 2
+WIRES = ("f32", "f16", "bf16", "int8", "top-k", "random-k", "sign", "mxfp4", "quantized")
+LIMITS = ("link", "CPU")
+LINK_S = 1.0  # A step's bytes take this long on a link that is the limit.
+UNLIMITED = emulated.Namespaces(100e9, per_host=1)
+BATCH = 2
+TRAIN = (
+    *("train", "--model=resnet18", "--image-size=32", f"--batch={BATCH}", "--threads=1"),
+    *("--timing-skip=2", "--eval=never", "--checkpoint=never", "--json"),
+)
+STEPS = {"link": 5, "CPU": 12}
+EXCHANGE = ("--allreduce=all-pairs", "--overlap=none")
+
+
+def cases() -> Iterator[Row]:
+    for number, limit in alternate(ROUNDS, LIMITS):
+        for wire in WIRES:
+            yield {"round": number, "limit": limit, "wire": wire}
+
+
+def _on_hosts(study: Experiment, hosts: emulated.Namespaces, words: list[str]) -> str:
+    shell, *arguments = *WITH_CUBIC, str(study.program), *words
+    return study.output(*hosts.command(shell, arguments, HOSTS))
+
+
+def _profile(study: Experiment, round: int) -> str:
+    """Two workers that exchange nothing measure the times, so that both cores are busy."""
+
+    def measure_profile(folder: pathlib.Path) -> str:
+        outputs = [f"--out={folder}/run", f"--profile-out={folder}/profile.txt"]
+        words = [*TRAIN, "--allreduce=none", f"-n{HOSTS}", "--steps=30", *outputs]
+        study.output(study.program, *words)
+        return f"{folder}/profile.txt"
+
+    return str(study.cached((TRAIN, round), measure_profile)[0])
+
+
+def _calibrated(study: Experiment, round: int) -> str:
+    def calibrate(folder: pathlib.Path) -> str:
+        _on_hosts(study, UNLIMITED, ["calibrate", "--force", f"--out={folder}/hosts.txt"])
+        return f"{folder}/hosts.txt"
+
+    return str(study.cached((UNLIMITED, round), calibrate)[0])
+
+
+def measure(study: Experiment, round: int, limit: str, wire: str) -> Row:
+    exchange = [*EXCHANGE, f"--wire={wire}"]
+    workload = [f"--profile={_profile(study, round)}", f"--nodes={HOSTS}x1", f"--batch={BATCH}"]
+
+    def simulate(platform: str) -> Row:
+        return dict(study.chorale("sim", "train", *exchange, *workload, f"--platform={platform}"))
+
+    with tempfile.TemporaryDirectory() as folder:
+        if limit == "link":
+            bits_per_s = 8 * simulate("ideal")["bytes_sent_per_step"] / LINK_S
+            hosts = emulated.Namespaces(float(int(bits_per_s)), per_host=1)
+            predicted = simulate(hosts.write_platform(folder))
+        else:
+            hosts = UNLIMITED
+            predicted = simulate(_calibrated(study, round))
+        words = [*TRAIN, *exchange, f"--steps={STEPS[limit]}", f"--out={folder}/run"]
+        summary = json.loads(_on_hosts(study, hosts, words))
+    return {
+        "step_ms": float(f"{summary['step_ms']:.1f}"),
+        "compute_ms": float(f"{predicted['compute_ms']:.1f}"),
+        "predicted_ms": float(f"{predicted['step_ms']:.1f}"),
+    }
+
+
+def error_percent(rows: Rows) -> float:
+    """Return the median error of some repetitions."""
+    return float(median(100 * (row["predicted_ms"] / row["step_ms"] - 1) for row in rows))
+
+
+def table(rows: Rows) -> str:
+    lines = []
+    for wire, own in groups(rows, "wire").items():
+        cells = []
+        for limit in LIMITS:
+            runs = where(own, limit=limit)
+            cells += [f"{median(column(runs, 'step_ms')):.0f}", f"{error_percent(runs):+.0f} %"]
+        lines.append([f"`{wire}`", *cells])
+    legend = (
+        f"Each cell is the median of {max(column(rows, 'round'))} repetitions. The computation "
+        f"takes {median(column(rows, 'compute_ms')):.0f} ms of a step."
+    )
+    head = ["format", "slow link: step, ms", "error", "fast link: step, ms", "error"]
+    return f"{legend}\n\n{markdown(head, lines)}"
