@@ -1,6 +1,6 @@
 """Turns the names on the command line of tests/run.sh into a selection of CTest tests.
 
-usage: names.py TARGETS NAME...
+usage: names.py TARGETS [--exactly] NAME...
 
 TARGETS is the list that tests/CMakeLists.txt writes. The output has three lines: a pattern for
 `ctest -R`, the targets to build, and the selected case. An unusable name gives the exit code 2.
@@ -106,8 +106,9 @@ def main(listing, words):
     rows = [line.split() for line in listing.read_text(encoding="utf-8").splitlines()]
     targets = {row[0]: row[1:] for row in rows}
     tests = []
-    for word in words:
-        selected, case = select(word, targets)
+    is_exact = words[0] == "--exactly"
+    for word in words[is_exact:]:
+        selected, case = ([word], "") if is_exact and word in targets else select(word, targets)
         if case and len(words) > 1:
             raise Unusable(f"{word} is a single case: run it without other names")
         tests += selected

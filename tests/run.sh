@@ -11,6 +11,7 @@
 #                  Builds only what these need. A part of a name runs its only match, or else lists the matches.
 #   FILE           only the test that this file defines, such as tests/cli/test_plan.py
 #   NAME::CASE     only this case of a Criterion suite or a Python file; the name of the case alone works too
+#   --exactly      each NAME selects only the test of that name
 #   --without=LABEL
 #                  leaves out the tests with this label of tests/seconds.txt, such as expensive
 #   --seed=N       samples the matrices with this seed (default: from the commit)
@@ -30,13 +31,14 @@ usage() {
 
 jobs=$(nproc)
 tier=quick seed='' skips='' record='' without=''
-names=()
+names=() exactly=()
 for argument in "$@"; do
     case $argument in
     --all) tier=all ;;
     --rest) tier=rest ;;
     --gate) tier=gate ;;
     --quick) tier=quick ;;
+    --exactly) exactly=(--exactly) ;;
     --jobs=[1-9]*) jobs=${argument#*=} ;;
     --seed=[0-9]*) seed=${argument#*=} ;;
     --without=?*) without=${argument#*=} ;;
@@ -73,7 +75,8 @@ named)
     done
     if [[ ${#others[@]} -gt 0 ]]; then
         experiments/setup.sh --quiet --no-build
-        command=("$(experiments/python.sh)" "$PWD/tests/names.py" "$PWD/build/release/tests/targets.txt" "${others[@]}")
+        command=("$(experiments/python.sh)" "$PWD/tests/names.py" "$PWD/build/release/tests/targets.txt")
+        command+=(${exactly[@]+"${exactly[@]}"} "${others[@]}")
         chosen=$(cd "$called_in" && "${command[@]}")
         mapfile -t lines <<<"$chosen"
         presets=(release ${presets[@]+"${presets[@]}"}) selection=(-R "${lines[0]}") targets=${lines[1]}

@@ -1,14 +1,16 @@
-"""Tests .ci/run, tests/run.sh and .ci/layers.py in small made-up trees."""
+"""Tests .ci/run, tests/run.sh and the scripts of .ci/, mostly in small made-up trees."""
 
+import fnmatch
 import os
 import re
+import runpy
 import shutil
 import sys
 import tempfile
 import unittest
 from pathlib import Path
 
-from tests.running import ROOT, run_command
+from tests.running import BUILD, ROOT, run_command
 
 STEPS = ["first", "second", "third"]
 
@@ -222,3 +224,39 @@ class Layers(InTree):
         self.assertEqual(self.faults(), "")
         self.write("python/chorale/results/one_more.py", "")
         self.assertIn("python/chorale/results has over 20 modules", self.faults())
+
+
+class Changes(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.changed = runpy.run_path(str(ROOT / ".ci/changed.py"))
+        cls.tests = cls.changed["registered"](str(BUILD))
+
+    def affected(self, *files):
+        return {test.name: test for test in self.changed["affected"](self.tests, files)}
+
+    def test_a_file_selects_its_own_suites_and_not_those_of_others(self):
+        for file, wanted, unwanted in (
+            ("comm/collective/executor.c", "comm.test_executor", "sim.test_engine"),
+            ("comm/collective/executor.c", "cli.test_wire", "nn.test_loader"),
+            ("nn/data/loader.c", "nn.test_loader", "comm.test_executor"),
+            ("sim/engine.c", "sim.test_engine", "sim.test_invent.thousand"),
+            ("tests/sweep/test_keys.py", "sweep.keys", "sweep.output"),
+            ("tests/base/test_rng.c", "base.test_rng", "base.test_csv"),
+            ("tests/sim/support.h", "sim.test_costs", "base.test_csv"),
+            ("CMakeLists.txt", "base.test_csv", "cli.test_cuda"),
+        ):
+            self.assertIn(wanted, self.affected(file), file)
+            self.assertNotIn(unwanted, self.affected(file), file)
+
+    def test_every_rule_names_files_and_tests_that_exist(self):
+        names = [test.name for test in self.tests]
+        for beginning, patterns in self.changed["rules"]().items():
+            self.assertTrue(list(ROOT.glob(f"{beginning}*")), beginning)
+            for pattern in patterns:
+                self.assertTrue(fnmatch.filter(names, pattern), pattern)
+
+    def test_a_change_in_comm_or_nn_has_at_most_ten_minutes_of_tests(self):
+        for source in [*ROOT.glob("comm/**/*.c"), *ROOT.glob("nn/**/*.c")]:
+            tests = self.affected(str(source.relative_to(ROOT))).values()
+            self.assertLessEqual(sum(test.seconds for test in tests), 600, source)
