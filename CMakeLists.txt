@@ -21,7 +21,7 @@ add_library(chorale_flags INTERFACE)
 target_compile_options(chorale_flags INTERFACE -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes -Wmissing-prototypes
                        -Wvla -Wformat=2 -Wundef -Wpointer-arith -Wwrite-strings -fno-common -ffp-contract=off
                        $<$<BOOL:${CHORALE_WERROR}>:-Werror>)
-if(CMAKE_C_COMPILER_ID MATCHES Clang) # Unlike gcc, it objects to {NULL}, and to enumerators that are used as numbers.
+if(CMAKE_C_COMPILER_ID MATCHES Clang) # Unlike gcc, it objects to {nullptr}, and to enumerators that are used as numbers.
     target_compile_options(chorale_flags INTERFACE -Wno-missing-field-initializers -Wno-sign-conversion
                            -Wno-enum-float-conversion -Wno-implicit-int-float-conversion)
 endif()

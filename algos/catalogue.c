@@ -97,7 +97,7 @@ const struct external *catalogue_externals(size_t *count)
 static bool is_called(const char *name, const char *aliases, const char *word)
 {
     bool called = name_same(name, word);
-    while (!called && aliases != NULL && *aliases != '\0') {
+    while (!called && aliases != nullptr && *aliases != '\0') {
         char alias[64] = "";
         const size_t length = strcspn(aliases, " ");
         memcpy(alias, aliases, length < sizeof alias ? length : sizeof alias - 1);
@@ -112,7 +112,7 @@ const struct algorithm *algorithm_find(const char *name)
     for (size_t i = 0; i < LENGTH(algorithms); i++)
         if (is_called(algorithms[i]->name, algorithms[i]->aliases, name))
             return algorithms[i];
-    return NULL;
+    return nullptr;
 }
 
 const struct algorithm *catalogue_collective(const char *name)
@@ -120,7 +120,7 @@ const struct algorithm *catalogue_collective(const char *name)
     for (size_t i = 0; i < LENGTH(collectives); i++)
         if (is_called(collectives[i]->name, collectives[i]->aliases, name))
             return collectives[i];
-    return NULL;
+    return nullptr;
 }
 
 const struct method *method_find(const char *name)
@@ -128,7 +128,7 @@ const struct method *method_find(const char *name)
     for (size_t i = 0; i < LENGTH(methods); i++)
         if (is_called(methods[i]->name, methods[i]->aliases, name))
             return methods[i];
-    return NULL;
+    return nullptr;
 }
 
 const struct graph *graph_find(const char *name)
@@ -136,7 +136,7 @@ const struct graph *graph_find(const char *name)
     for (size_t i = 0; i < LENGTH(graphs); i++)
         if (is_called(graphs[i]->name, graphs[i]->aliases, name))
             return graphs[i];
-    return NULL;
+    return nullptr;
 }
 
 const struct gathering *gathering_find(const char *name)
@@ -144,7 +144,7 @@ const struct gathering *gathering_find(const char *name)
     for (size_t i = 0; i < LENGTH(gatherings); i++)
         if (is_called(gatherings[i]->name, "", name))
             return gatherings[i];
-    return NULL;
+    return nullptr;
 }
 
 const struct preset *preset_find(const char *name)
@@ -152,7 +152,7 @@ const struct preset *preset_find(const char *name)
     for (size_t i = 0; i < LENGTH(presets); i++)
         if (is_called(presets[i].name, presets[i].aliases, name))
             return &presets[i];
-    return NULL;
+    return nullptr;
 }
 
 const struct external *external_find(const char *name)
@@ -160,5 +160,5 @@ const struct external *external_find(const char *name)
     for (size_t i = 0; i < LENGTH(externals); i++)
         if (is_called(externals[i].name, "", name))
             return &externals[i];
-    return NULL;
+    return nullptr;
 }

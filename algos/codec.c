@@ -33,7 +33,7 @@ const struct codec *codec_find(const char *name)
     for (size_t i = 0; i < CODECS; i++)
         names[i] = catalogue[i]->name;
     const int index = name_find(name, names, CODECS);
-    return index >= 0 ? catalogue[index] : NULL;
+    return index >= 0 ? catalogue[index] : nullptr;
 }
 
 size_t codec_ratio_count(const struct option_values *o, size_t count)
@@ -54,7 +54,7 @@ static enum status set_weights(struct wire_format *format, const char *value)
 {
     static const struct option table[] = {
         {.key = "weights", .type = OPTION_CHOICE, .default_text = "exact", .choices = "exact|rounded"},
-        {.key = NULL},
+        {.key = nullptr},
     };
     struct option_values options;
     TRY(option_values_init(&options, table));
@@ -68,7 +68,7 @@ static enum status set_option(struct wire_format *format, const char *key, const
 {
     if (name_same(key, "weights") && codec_can_round_weights(format->codec))
         return set_weights(format, value);
-    if (format->codec->options == NULL)
+    if (format->codec->options == nullptr)
         return fail(STATUS_USAGE, "it takes no options");
     return option_set(&format->options, key, value);
 }
@@ -77,29 +77,29 @@ static enum status set_option(struct wire_format *format, const char *key, const
 static enum status set_options(struct wire_format *format, char *text)
 {
     const struct codec *codec = format->codec;
-    if (codec->options == NULL && !codec_can_round_weights(codec))
+    if (codec->options == nullptr && !codec_can_round_weights(codec))
         return fail(STATUS_USAGE, "%s takes no options", codec->name);
-    while (text != NULL) {
+    while (text != nullptr) {
         char *comma = strchr(text, ','), *equals = strchr(text, '=');
-        if (comma != NULL)
+        if (comma != nullptr)
             *comma = '\0';
-        if (equals == NULL || (comma != NULL && equals > comma))
+        if (equals == nullptr || (comma != nullptr && equals > comma))
             return fail(STATUS_USAGE, "%s:%s: write each option as key=value", codec->name, text);
         *equals = '\0';
         const enum status status = set_option(format, name_trim(text), name_trim(equals + 1));
         if (status < 0)
             return fail_context(status, "%s", codec->name);
-        text = comma != NULL ? comma + 1 : NULL;
+        text = comma != nullptr ? comma + 1 : nullptr;
     }
     return STATUS_OK;
 }
 
 static enum status fill_options(struct wire_format *format, const char *options)
 {
-    char *copy = NULL;
-    if (format->codec->options != NULL)
+    char *copy = nullptr;
+    if (format->codec->options != nullptr)
         TRY(option_values_init(&format->options, format->codec->options));
-    if (options == NULL)
+    if (options == nullptr)
         return STATUS_OK;
     TRY(memory_string(&copy, options));
     const enum status status = set_options(format, copy);
@@ -119,16 +119,16 @@ enum status wire_format_open(const struct codec *codec, const char *options, str
 static enum status parse(char *text, struct wire_format *format)
 {
     char *colon = strchr(text, ':');
-    if (colon != NULL)
+    if (colon != nullptr)
         *colon = '\0';
     const struct codec *codec = codec_find(name_trim(text));
-    return codec != NULL ? wire_format_open(codec, colon != NULL ? colon + 1 : NULL, format) : unknown(text);
+    return codec != nullptr ? wire_format_open(codec, colon != nullptr ? colon + 1 : nullptr, format) : unknown(text);
 }
 
 enum status wire_format_parse(const char *text, struct wire_format *format)
 {
-    char *copy = NULL;
-    *format = (struct wire_format){.codec = NULL};
+    char *copy = nullptr;
+    *format = (struct wire_format){.codec = nullptr};
     TRY(memory_string(&copy, text));
     const enum status status = parse(name_unquote(copy), format);
     free(copy);
@@ -137,18 +137,18 @@ enum status wire_format_parse(const char *text, struct wire_format *format)
 
 void wire_format_release(struct wire_format *format)
 {
-    if (format->codec != NULL && format->options.table != NULL)
+    if (format->codec != nullptr && format->options.table != nullptr)
         option_values_release(&format->options);
-    *format = (struct wire_format){.codec = NULL};
+    *format = (struct wire_format){.codec = nullptr};
 }
 
 void wire_format_canonical(const struct wire_format *format, struct text *text)
 {
-    struct text options = {0};
-    text_add(text, format->codec != NULL ? format->codec->name : "none");
-    if (format->codec == NULL)
+    struct text options = {};
+    text_add(text, format->codec != nullptr ? format->codec->name : "none");
+    if (format->codec == nullptr)
         return;
-    if (format->codec->options != NULL)
+    if (format->codec->options != nullptr)
         option_describe(&format->options, &options);
     if (format->rounds_weights)
         text_addf(&options, "%s" CODEC_ROUNDED_OPTION, options.length > 0 ? " " : "");
@@ -168,14 +168,14 @@ void wire_format_canonical_rounded(const struct wire_format *format, struct text
 
 bool wire_format_changes(const struct wire_format *format, enum dtype dtype)
 {
-    return format != NULL && format->codec != NULL && strcmp(format->codec->name, dtype_name(dtype)) != 0;
+    return format != nullptr && format->codec != nullptr && strcmp(format->codec->name, dtype_name(dtype)) != 0;
 }
 
 /* Return the error for an algorithm that sends partial sums, which this format cannot encode. Suggest alternatives. */
 static enum status refuse_sums(const struct wire_format *format, const struct shape *shape)
 {
     size_t count = 0;
-    struct text names = {0};
+    struct text names = {};
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     if (shape->traits & TRAIT_MIXING)
         return fail(STATUS_REFUSED,
@@ -277,7 +277,7 @@ bool wire_format_by_element(const struct wire_format *format)
 
 size_t wire_format_page(const struct wire_format *format)
 {
-    return format != NULL && format->codec != NULL ? format->codec->page : 0;
+    return format != nullptr && format->codec != nullptr ? format->codec->page : 0;
 }
 
 bool wire_format_has_pages(const struct wire_format *format)
@@ -343,5 +343,5 @@ enum status wire_format_decode_add(const struct wire_format *format, const void 
 
 double wire_format_error(const struct wire_format *format, size_t count, double norm, double most)
 {
-    return format->codec->error != NULL ? format->codec->error(&format->options, count, norm, most) : norm;
+    return format->codec->error != nullptr ? format->codec->error(&format->options, count, norm, most) : norm;
 }

@@ -113,7 +113,7 @@ bool wire_format_has_pages(const struct wire_format *format);
 /* True if the format encodes the message of `op`. Pass NULL for a format that changes nothing. */
 static inline bool wire_format_encodes(const struct wire_format *format, const struct op *op)
 {
-    return format != NULL && (format->codec->page == 0 || (op->coding & CODING_BYTES) != 0);
+    return format != nullptr && (format->codec->page == 0 || (op->coding & CODING_BYTES) != 0);
 }
 /* True if the format keeps residuals for error feedback. Formats that round by element or have pages keep none. */
 bool wire_format_has_feedback(const struct wire_format *format);

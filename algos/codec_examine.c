@@ -96,7 +96,7 @@ HALF_AVX2 static size_t examine_avx2(const float *values, const float *decoded, 
 
 static struct findings examine(const float *values, const float *decoded, size_t count)
 {
-    struct findings found = {0};
+    struct findings found = {};
     const size_t done = AVX2_OR_ZERO(examine_avx2(values, decoded, count, &found));
     examine_plain(values + done, decoded + done, count - done, &found);
     return found;

@@ -13,7 +13,7 @@ const struct option graph_common[] = {
      .help = "what a vertex of the graph is: one worker, one node or one site (a group of nodes). With nodes, for "
              "example, the workers of a node average their models with each other, and the nodes gossip. auto = nodes "
              "if the job has several nodes, and some node has several workers"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 void row_add(struct graph_row *row, int peer, double weight)

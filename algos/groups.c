@@ -10,7 +10,7 @@ enum status groups_create(struct region *memory, int workers, int count, const i
     TRY(NEW_IN(memory, groups->member, (size_t)workers));
     TRY(NEW_IN(memory, groups->first, (size_t)count + 1));
     for (int rank = 0; rank < workers; rank++) {
-        groups->of[rank] = group_of != NULL ? group_of[rank] : rank % count;
+        groups->of[rank] = group_of != nullptr ? group_of[rank] : rank % count;
         groups->first[groups->of[rank]]++;
     }
     for (int g = 0, end = 0; g < count; g++) {
@@ -31,7 +31,7 @@ enum status groups_copy(struct region *memory, const struct groups *from, const 
     TRY(groups_create(memory, from->workers, from->count, from->of, to));
     for (int i = 0; i < from->workers; i++) {
         const int worker = from->member[i];
-        to->member[i] = rank_of != NULL ? rank_of[worker] : worker;
+        to->member[i] = rank_of != nullptr ? rank_of[worker] : worker;
         to->of[to->member[i]] = from->of[worker];
     }
     return STATUS_OK;
@@ -48,5 +48,5 @@ enum status groups_over(struct region *memory, const char *over, const struct la
     const bool nodes = strcmp(over, "nodes") == 0 || (strcmp(over, "auto") == 0 && shared);
     *unit = nodes ? "nodes" : "workers";
     return groups_create(memory, layout->workers, nodes ? layout->nodes : layout->workers,
-                         nodes ? layout->node_of : NULL, groups);
+                         nodes ? layout->node_of : nullptr, groups);
 }

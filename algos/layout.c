@@ -10,7 +10,7 @@
 
 enum status layout_flat(int workers, struct layout *layout)
 {
-    *layout = (struct layout){0};
+    *layout = (struct layout){};
     if (workers < 1)
         return fail(STATUS_USAGE, "the node layout has %d workers: there must be at least 1", workers);
     TRY(NEW(layout->node_of, (size_t)workers));
@@ -45,7 +45,7 @@ static enum status renumber(const int *label, const int *member, int count, int 
 {
     int *seen, most = 0; /* seen[label] is the label's new number plus 1, or 0 */
     for (int i = 0; i < count; i++) {
-        number[i] = label[member != NULL ? member[i] : i];
+        number[i] = label[member != nullptr ? member[i] : i];
         most = number[i] > most ? number[i] : most;
     }
     TRY(NEW(seen, (size_t)most + 1));
@@ -61,13 +61,13 @@ static enum status renumber(const int *label, const int *member, int count, int 
 
 static enum status set_sites(struct layout *layout, const int *label, const int *member)
 {
-    int *site_of = NULL, sites = 0;
-    if (label != NULL)
+    int *site_of = nullptr, sites = 0;
+    if (label != nullptr)
         TRY(NEW(site_of, (size_t)layout->workers));
-    const enum status status = label != NULL ? renumber(label, member, layout->workers, site_of, &sites) : STATUS_OK;
+    const enum status status = label != nullptr ? renumber(label, member, layout->workers, site_of, &sites) : STATUS_OK;
     free(layout->site_of);
     layout->sites = sites > 1 ? sites : 0;
-    layout->site_of = sites > 1 ? site_of : NULL;
+    layout->site_of = sites > 1 ? site_of : nullptr;
     if (sites <= 1)
         free(site_of);
     return status;
@@ -75,7 +75,7 @@ static enum status set_sites(struct layout *layout, const int *label, const int 
 
 enum status layout_set_sites(struct layout *layout, const int *label)
 {
-    return set_sites(layout, label, NULL);
+    return set_sites(layout, label, nullptr);
 }
 
 enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub)
@@ -94,7 +94,7 @@ void layout_release(struct layout *layout)
 {
     free(layout->site_of);
     free(layout->node_of);
-    *layout = (struct layout){0};
+    *layout = (struct layout){};
 }
 
 static enum status malformed(const char *text)
@@ -110,7 +110,7 @@ static bool parse_number(const char **text, int *number)
 {
     if (**text < '0' || **text > '9')
         return false;
-    char *end = NULL;
+    char *end = nullptr;
     errno = 0;
     const long value = strtol(*text, &end, 10);
     if (errno != 0 || value < 1 || value > INT32_MAX)
@@ -137,7 +137,7 @@ static bool read_terms(const char *text, long long *workers, struct layout *layo
         }
         const long long first = *workers;
         *workers += (long long)nodes * size;
-        for (long long r = first; layout != NULL && r < *workers; r++) {
+        for (long long r = first; layout != nullptr && r < *workers; r++) {
             layout->node_of[r] = node + (int)((r - first) / size);
             layout->site_of[r] = site;
         }
@@ -150,8 +150,8 @@ static bool read_terms(const char *text, long long *workers, struct layout *layo
 enum status layout_parse(const char *text, int workers, struct layout *layout)
 {
     long long total;
-    *layout = (struct layout){0};
-    if (!read_terms(text, &total, NULL))
+    *layout = (struct layout){};
+    if (!read_terms(text, &total, nullptr))
         return malformed(text);
     if (workers > 0 && total != workers)
         return fail(STATUS_USAGE, "node layout %s needs %lld workers, but there are %d", text, total, workers);
@@ -189,12 +189,12 @@ void layout_describe(const struct layout *layout, struct text *text)
 
 void layout_describe_sites(const struct layout *layout, struct text *text)
 {
-    int *member = NULL;
+    int *member = nullptr;
     if (layout->sites == 0)
         layout_describe(layout, text);
     else if (NEW(member, (size_t)layout->workers) < 0)
         text->failed = true;
-    for (int s = 0; member != NULL && s < layout->sites; s++) {
+    for (int s = 0; member != nullptr && s < layout->sites; s++) {
         struct layout site;
         int count = 0;
         for (int r = 0; r < layout->workers; r++)

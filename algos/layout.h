@@ -37,7 +37,7 @@ static inline struct layout layout_without_sites(const struct layout *layout)
 {
     struct layout nodes = *layout;
     nodes.sites = 0;
-    nodes.site_of = NULL;
+    nodes.site_of = nullptr;
     return nodes;
 }
 void layout_describe(const struct layout *layout, struct text *text);       /* "2x4", "4+2", "1x8" */

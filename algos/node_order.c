@@ -62,21 +62,21 @@ static enum status sort_workers(const struct layout *layout, struct node_order *
 
 enum status node_order_create(const struct layout *layout, struct node_order **order)
 {
-    *order = NULL;
+    *order = nullptr;
     if (node_order_is_by_rank(layout))
         return STATUS_OK;
     TRY(NEW(*order, 1));
     const enum status status = sort_workers(layout, *order);
     if (status < 0) {
         node_order_destroy(*order);
-        *order = NULL;
+        *order = nullptr;
     }
     return status;
 }
 
 void node_order_destroy(struct node_order *order)
 {
-    if (order == NULL)
+    if (order == nullptr)
         return;
     layout_release(&order->layout);
     free(order->position);

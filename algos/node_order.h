@@ -23,12 +23,12 @@ void node_order_destroy(struct node_order *order);
 
 static inline int node_order_position(const struct node_order *order, int rank)
 {
-    return order != NULL ? order->position[rank] : rank;
+    return order != nullptr ? order->position[rank] : rank;
 }
 
 static inline int node_order_rank(const struct node_order *order, int position)
 {
-    return order != NULL ? order->rank[position] : position;
+    return order != nullptr ? order->rank[position] : position;
 }
 
 #endif

@@ -92,13 +92,13 @@ static void ranked_mix(const struct shape *shape, const double *from, double *to
 {
     const struct ranked *ranked = shape->state;
     const int *position = ranked->order->position;
-    double *mixed = NULL;
+    double *mixed = nullptr;
     for (int rank = 0; rank < shape->workers; rank++)
         to[position[rank]] = from[rank];
     if (NEW(mixed, (size_t)shape->workers) >= 0)
         ranked->inner->algorithm->mix(ranked->inner, to, mixed);
     for (int rank = 0; rank < shape->workers; rank++)
-        to[rank] = mixed != NULL ? mixed[position[rank]] : (double)NAN;
+        to[rank] = mixed != nullptr ? mixed[position[rank]] : (double)NAN;
     free(mixed);
 }
 
@@ -116,16 +116,16 @@ static struct algorithm ranked_algorithm(const struct algorithm *inner)
     algorithm.emit = ranked_emit;
     algorithm.release = ranked_release;
     algorithm.describe = ranked_describe;
-    algorithm.owner = inner->owner != NULL ? ranked_owner : NULL;
-    algorithm.cost = inner->cost != NULL ? ranked_cost : NULL;
-    algorithm.mix = inner->mix != NULL ? ranked_mix : NULL;
+    algorithm.owner = inner->owner != nullptr ? ranked_owner : nullptr;
+    algorithm.cost = inner->cost != nullptr ? ranked_cost : nullptr;
+    algorithm.mix = inner->mix != nullptr ? ranked_mix : nullptr;
     return algorithm;
 }
 
 enum status ranked_shape_wrap(struct node_order *order, struct shape **shape)
 {
-    struct shape *inner = *shape, *outer = NULL;
-    struct region memory = {0};
+    struct shape *inner = *shape, *outer = nullptr;
+    struct region memory = {};
     struct ranked *ranked;
     TRY(NEW_IN(&memory, ranked, 1));
     const enum status status = NEW(outer, 1);

@@ -42,9 +42,9 @@ static enum status check_workers(const struct algorithm *algorithm, int workers)
 static enum status call_shape(const struct algorithm *algorithm, const struct shape_request *request,
                               struct shape *shape)
 {
-    if (request->options != NULL || algorithm->options == NULL)
+    if (request->options != nullptr || algorithm->options == nullptr)
         return algorithm->shape(request, shape);
-    struct option_values defaults = {0};
+    struct option_values defaults = {};
     TRY(option_values_init(&defaults, algorithm->options));
     struct shape_request with_defaults = *request;
     with_defaults.options = &defaults;
@@ -80,7 +80,7 @@ static enum status create_sorted(const struct algorithm *algorithm, const struct
     struct node_order *order;
     struct shape_request sorted = *request;
     TRY(node_order_create(request->layout, &order));
-    if (order == NULL)
+    if (order == nullptr)
         return create_unsorted(algorithm, request, root, shape);
     sorted.layout = &order->layout;
     enum status status = create_unsorted(algorithm, &sorted, order->position[root], shape);
@@ -93,11 +93,11 @@ static enum status create_sorted(const struct algorithm *algorithm, const struct
 
 enum status shape_create(const struct algorithm *algorithm, const struct shape_request *request, struct shape **shape)
 {
-    *shape = NULL;
-    if (request->layout == NULL || request->layout->workers < 1)
+    *shape = nullptr;
+    if (request->layout == nullptr || request->layout->workers < 1)
         return fail(STATUS_USAGE, "%s needs at least 1 worker", algorithm->name);
     TRY(check_workers(algorithm, request->layout->workers));
-    const bool rooted = algorithm->goal == GOAL_BROADCAST && request->options != NULL;
+    const bool rooted = algorithm->goal == GOAL_BROADCAST && request->options != nullptr;
     const int root = rooted ? (int)option_int(request->options, "root") : 0;
     if (root >= request->layout->workers)
         return fail(STATUS_REFUSED, "%s: root %d is not a worker: use a rank from 0 to %d", algorithm->name, root,
@@ -110,16 +110,16 @@ enum status shape_keep_if(enum status status, struct shape **shape)
 {
     if (status < 0) {
         shape_destroy(*shape);
-        *shape = NULL;
+        *shape = nullptr;
     }
     return status;
 }
 
 void shape_destroy(struct shape *shape)
 {
-    if (shape == NULL)
+    if (shape == nullptr)
         return;
-    if (shape->algorithm->release != NULL)
+    if (shape->algorithm->release != nullptr)
         shape->algorithm->release(shape);
     region_release(&shape->memory);
     free(shape);
@@ -138,14 +138,14 @@ enum status shape_emit_all(const struct shape *shape, int rank, struct sink *sin
 enum status shape_file(const struct shape_request *request, const char *key, const struct attachment **file)
 {
     const char *path = option_text(request->options, key);
-    *file = NULL;
-    if (path == NULL)
+    *file = nullptr;
+    if (path == nullptr)
         return STATUS_OK;
-    const size_t count = request->attachments != NULL ? request->attachments->count : 0;
-    for (size_t i = 0; i < count && *file == NULL; i++)
+    const size_t count = request->attachments != nullptr ? request->attachments->count : 0;
+    for (size_t i = 0; i < count && *file == nullptr; i++)
         if (strcmp(request->attachments->file[i].path, path) == 0)
             *file = &request->attachments->file[i];
-    if (*file == NULL)
+    if (*file == nullptr)
         return fail(STATUS_REFUSED, "%s=%s: this command does not support algorithm options that name a file", key,
                     path);
     return STATUS_OK;
@@ -153,13 +153,13 @@ enum status shape_file(const struct shape_request *request, const char *key, con
 
 bool shape_has_halves(const struct shape *shape)
 {
-    return shape->algorithm->owner != NULL && (shape->split > 0 || shape->rounds == 0);
+    return shape->algorithm->owner != nullptr && (shape->split > 0 || shape->rounds == 0);
 }
 
 bool shape_describe(const struct shape *shape, struct text *text)
 {
     const size_t before = text->length;
-    if (shape->algorithm->describe != NULL)
+    if (shape->algorithm->describe != nullptr)
         shape->algorithm->describe(shape, text);
     return text->length > before;
 }
@@ -288,9 +288,9 @@ enum status shape_traffic(const struct shape *shape, int rank, size_t count, siz
 {
     struct traffic traffic = {.sink = {.op = traffic_op}, .shape = shape, .count = count};
     TRY(shape_emit_all(shape, rank, &traffic.sink));
-    if (bytes_sent != NULL && !checked_multiply(traffic.elements, size, bytes_sent))
+    if (bytes_sent != nullptr && !checked_multiply(traffic.elements, size, bytes_sent))
         return fail(STATUS_USAGE, "%zu elements of %zu bytes are more than memory can hold", traffic.elements, size);
-    if (messages != NULL)
+    if (messages != nullptr)
         *messages = traffic.messages;
     return STATUS_OK;
 }

@@ -20,7 +20,7 @@ const struct option spec_common[] = {
      .type = OPTION_FLAG,
      .default_text = "0",
      .help = "require the same summation order on every worker, for every element and vector size"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static const struct option nccl_options[] = {
@@ -28,7 +28,7 @@ static const struct option nccl_options[] = {
      .type = OPTION_CHOICE,
      .choices = "ring|tree|collnetdirect|collnetchain|nvls|nvlstree",
      .help = "in a simulation: use the times that were measured with this value of NCCL_ALGO"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 const char *spec_name(const struct spec *spec)
@@ -51,7 +51,7 @@ bool algorithm_in_all(const struct algorithm *algorithm)
 
 static void add_word(struct text *text, const char *word)
 {
-    if (word != NULL && word[0] != '\0')
+    if (word != nullptr && word[0] != '\0')
         text_addf(text, "%s ", word);
 }
 
@@ -94,18 +94,18 @@ static void add_other_names(struct text *text, bool outermost)
 /* Return our name of a method that is known by another one, or NULL. The two differ in details, so these are no aliases. */
 static const char *usual_name(const char *name)
 {
-    if (name_choose(name, "ddp|sync|sync-sgd|data-parallel", NULL) >= 0)
+    if (name_choose(name, "ddp|sync|sync-sgd|data-parallel", nullptr) >= 0)
         return "synchronous";
     if (name_same(name, "tree")) /* NCCL's */
         return "double-binary-tree";
-    return name_choose(name, "fedavg|federated-averaging", NULL) >= 0 ? "local" : NULL;
+    return name_choose(name, "fedavg|federated-averaging", nullptr) >= 0 ? "local" : nullptr;
 }
 
 static enum status unknown_name(const char *name, bool outermost)
 {
-    struct text words = {0}, known = {0};
+    struct text words = {}, known = {};
     const char *ending = strrchr(name, '.');
-    if (ending != NULL && strcmp(ending, ".py") == 0)
+    if (ending != nullptr && strcmp(ending, ".py") == 0)
         return fail(STATUS_USAGE,
                     "%s: a method in Python needs a PyTorch script: run one with chorale.launch or "
                     "chorale.simulate, or write the method in C",
@@ -113,9 +113,9 @@ static enum status unknown_name(const char *name, bool outermost)
     add_names(&known, outermost);
     add_names(&words, outermost);
     add_other_names(&words, outermost);
-    const char *usual = outermost ? usual_name(name) : NULL;
-    const char *nearest = usual != NULL ? usual : suggest_name(name, &words);
-    if (nearest != NULL)
+    const char *usual = outermost ? usual_name(name) : nullptr;
+    const char *nearest = usual != nullptr ? usual : suggest_name(name, &words);
+    if (nearest != nullptr)
         fail(STATUS_USAGE, "unknown algorithm %s: did you mean %s?", name, nearest);
     else
         fail(STATUS_USAGE, "unknown algorithm %s: choose from %s(see chorale list)", name, text_string(&known));
@@ -126,7 +126,7 @@ static enum status unknown_name(const char *name, bool outermost)
 
 static enum status unknown_graph(const char *name)
 {
-    struct text words = {0}, known = {0};
+    struct text words = {}, known = {};
     size_t count;
     const struct graph *const *graphs = catalogue_graphs(&count);
     for (size_t i = 0; i < count; i++) {
@@ -135,7 +135,7 @@ static enum status unknown_graph(const char *name)
         add_word(&words, graphs[i]->aliases);
     }
     const char *nearest = suggest_name(name, &words);
-    if (nearest != NULL)
+    if (nearest != nullptr)
         fail(STATUS_USAGE, "unknown graph %s: did you mean %s? (%s)", name, nearest, text_string(&known));
     else
         fail(STATUS_USAGE, "unknown graph %s: use one of %s", name, text_string(&known));
@@ -162,7 +162,7 @@ static enum status unknown_collective(const char *name)
 static size_t table_length(const struct option *table)
 {
     size_t length = 0;
-    while (table != NULL && table[length].key != NULL)
+    while (table != nullptr && table[length].key != nullptr)
         length++;
     return length;
 }
@@ -170,8 +170,8 @@ static size_t table_length(const struct option *table)
 /* Build the spec's option table, with all options unset. The caller must set spec->kind first. */
 static enum status begin_options(struct spec *spec)
 {
-    const struct option *own = NULL;
-    assert(spec->kind != SPEC_SCHEDULE || spec->algorithm != NULL);
+    const struct option *own = nullptr;
+    assert(spec->kind != SPEC_SCHEDULE || spec->algorithm != nullptr);
     if (spec->kind == SPEC_SCHEDULE)
         own = spec->algorithm->options;
     else if (spec->kind == SPEC_METHOD)
@@ -187,7 +187,7 @@ static enum status begin_options(struct spec *spec)
     const size_t owns = table_length(own), commons = allreduce || spec->kind == SPEC_GRAPH ? table_length(common) : 0;
     TRY(NEW_IN(&spec->memory, spec->table, owns + commons + 1));
     for (size_t i = 0; i < owns + commons; i++)
-        spec->table[i] = own != NULL && i < owns ? own[i] : common[i - owns];
+        spec->table[i] = own != nullptr && i < owns ? own[i] : common[i - owns];
     return option_values_init(&spec->options, spec->table);
 }
 
@@ -218,11 +218,11 @@ static enum status nested_canonical(const struct spec *outer, const struct optio
             return fail(STATUS_USAGE, "%s=%s: unexpected text after the closing bracket", key, value);
         value[length - 1] = '\0';
         value++;
-    } else if (strchr(value, ':') != NULL) {
+    } else if (strchr(value, ':') != nullptr) {
         return fail(STATUS_USAGE, "%s=%s: a nested name with options needs square brackets: %s=[%s]", key, value, key,
                     value);
     }
-    struct spec inner = {0};
+    struct spec inner = {};
     enum status status = parse_at(value, entry->type, depth + 1, &inner);
     if (status < 0)
         return fail_context(status, "%s", key);
@@ -239,9 +239,9 @@ static enum status nested_canonical(const struct spec *outer, const struct optio
 
 static const struct option *entry_of(const struct option *table, const char *key)
 {
-    while (table->key != NULL && !name_same(table->key, key))
+    while (table->key != nullptr && !name_same(table->key, key))
         table++;
-    return table->key != NULL ? table : NULL;
+    return table->key != nullptr ? table : nullptr;
 }
 
 static bool is_graph_option(const char *key)
@@ -249,26 +249,26 @@ static bool is_graph_option(const char *key)
     size_t count;
     const struct graph *const *graphs = catalogue_graphs(&count);
     for (size_t i = 0; i < count; i++)
-        if (graphs[i]->options != NULL && entry_of(graphs[i]->options, key) != NULL)
+        if (graphs[i]->options != nullptr && entry_of(graphs[i]->options, key) != nullptr)
             return true;
-    return entry_of(graph_common, key) != NULL;
+    return entry_of(graph_common, key) != nullptr;
 }
 
 static enum status set_option(struct spec *spec, const char *key, char *value, int depth)
 {
     const struct option *entry = entry_of(spec->table, key);
-    if (spec->table[0].key == NULL)
+    if (spec->table[0].key == nullptr)
         return fail(STATUS_USAGE, "option %s: %s takes no options", key, spec_name(spec));
-    if (entry != NULL && spec->options.text[entry - spec->table] != NULL)
+    if (entry != nullptr && spec->options.text[entry - spec->table] != nullptr)
         return fail(STATUS_USAGE, "%s is given twice", key);
-    if (entry == NULL && entry_of(spec->table, "graph") != NULL && is_graph_option(key))
+    if (entry == nullptr && entry_of(spec->table, "graph") != nullptr && is_graph_option(key))
         return fail(STATUS_USAGE, "%s is an option of a graph: use graph=[NAME:%s=%s]", key, key, value);
-    if (entry == NULL || !spec_option_nests(entry))
+    if (entry == nullptr || !spec_option_nests(entry))
         return option_set(&spec->options, key, value);
     if (value[0] == '\0')
         return fail(STATUS_USAGE, "%s is empty: name %s, such as ring", key,
                     entry->type == OPTION_GRAPH ? "a graph" : "an algorithm");
-    struct text canonical = {0};
+    struct text canonical = {};
     enum status status = nested_canonical(spec, entry, value, depth, &canonical);
     if (status >= 0)
         status = option_set(&spec->options, key, text_string(&canonical));
@@ -289,7 +289,7 @@ static enum status split_item(char **rest, char **item)
     }
     if (depth > 0)
         return fail(STATUS_USAGE, "%s: a bracket is not closed", *item);
-    *rest = *c == ',' ? c + 1 : NULL;
+    *rest = *c == ',' ? c + 1 : nullptr;
     *c = '\0';
     return STATUS_OK;
 }
@@ -301,19 +301,20 @@ static bool takes_name(const struct option *entry, const char *value)
     value += value[0] == '[';
     (void)snprintf(name, sizeof name, "%.*s", (int)strcspn(value, ":]"), value);
     if (entry->type == OPTION_CHOICE)
-        return name_choose(value, entry->choices, NULL) >= 0;
+        return name_choose(value, entry->choices, nullptr) >= 0;
     if (entry->type == OPTION_GRAPH)
-        return graph_find(name) != NULL || gathering_find(name) != NULL;
-    const bool is_allreduce = algorithm_find(name) != NULL || preset_find(name) != NULL || external_find(name) != NULL;
+        return graph_find(name) != nullptr || gathering_find(name) != nullptr;
+    const bool is_allreduce =
+        algorithm_find(name) != nullptr || preset_find(name) != nullptr || external_find(name) != nullptr;
     return entry->type == OPTION_SPEC && is_allreduce;
 }
 
 /* Fail for a value without a key, as in double-buffered:ring. Name the options that take it, or else all options. */
 static enum status missing_key(const struct spec *spec, const char *value)
 {
-    struct text fitting = {0}, keys = {0};
-    const bool needs_brackets = value[0] != '[' && strchr(value, ':') != NULL;
-    for (const struct option *entry = spec->table; entry->key != NULL; entry++) {
+    struct text fitting = {}, keys = {};
+    const bool needs_brackets = value[0] != '[' && strchr(value, ':') != nullptr;
+    for (const struct option *entry = spec->table; entry->key != nullptr; entry++) {
         if (entry->is_hidden)
             continue;
         text_addf(&keys, "%s%s=", keys.length > 0 ? ", " : "", entry->key);
@@ -336,7 +337,7 @@ static enum status missing_key(const struct spec *spec, const char *value)
 /* A method's over= is short for that option of its graph. It is left in *over until the graph is known. */
 static enum status parse_options(char *rest, int depth, struct spec *spec, const char **over)
 {
-    while (rest != NULL) {
+    while (rest != nullptr) {
         char *item;
         TRY(split_item(&rest, &item));
         char *equals = item + strcspn(item, "=:[");
@@ -345,9 +346,10 @@ static enum status parse_options(char *rest, int depth, struct spec *spec, const
             return missing_key(spec, name_trim(item));
         *equals = '\0';
         const char *key = name_trim(item);
-        if (!name_same(key, "over") || entry_of(spec->table, key) != NULL || entry_of(spec->table, "graph") == NULL)
+        if (!name_same(key, "over") || entry_of(spec->table, key) != nullptr ||
+            entry_of(spec->table, "graph") == nullptr)
             TRY(set_option(spec, key, name_trim(equals + 1), depth));
-        else if (*over == NULL)
+        else if (*over == nullptr)
             *over = name_trim(equals + 1);
         else
             return fail(STATUS_USAGE, "over is given twice");
@@ -359,7 +361,7 @@ static enum status parse_options(char *rest, int depth, struct spec *spec, const
 static enum status set_graph_over(struct spec *spec, const char *over, bool typed, int depth)
 {
     struct spec graph;
-    struct text canonical = {0};
+    struct text canonical = {};
     enum status status;
     TRY(parse_at(option_text(&spec->options, "graph"), OPTION_GRAPH, depth + 1, &graph));
     if (graph.kind != SPEC_GRAPH)
@@ -381,22 +383,22 @@ static enum status set_graph_over(struct spec *spec, const char *over, bool type
 static enum status find_name(const char *name, int depth, struct spec *spec)
 {
     const struct preset *preset = preset_find(name);
-    if (preset != NULL) {
+    if (preset != nullptr) {
         const enum status status = parse_at(preset->spec, OPTION_SPEC, depth, spec);
         return status < 0 ? fail_context(status, "%s", name) : status;
     }
     *spec = (struct spec){.kind = SPEC_SCHEDULE, .algorithm = algorithm_find(name)};
-    if (spec->algorithm != NULL)
+    if (spec->algorithm != nullptr)
         return STATUS_OK;
-    if (catalogue_collective(name) != NULL)
+    if (catalogue_collective(name) != nullptr)
         return fail(
             STATUS_USAGE,
             "%s is not an allreduce: use an algorithm such as ring, or --collective=%s in chorale verify and explain",
             name, name);
     *spec = (struct spec){.kind = SPEC_METHOD, .method = method_find(name)};
-    if (spec->method == NULL)
+    if (spec->method == nullptr)
         *spec = (struct spec){.kind = SPEC_EXTERNAL, .external = external_find(name)};
-    if (spec->method == NULL && spec->external == NULL)
+    if (spec->method == nullptr && spec->external == nullptr)
         return unknown_name(name, depth == 0);
     if (depth > 0 && spec->kind == SPEC_METHOD)
         return fail(STATUS_USAGE, "%s is a method: only an algorithm, such as ring, can be nested in another name",
@@ -408,15 +410,15 @@ static enum status find_entry(const char *name, enum option_type type, int depth
 {
     if (type == COLLECTIVE_NAMES) {
         *spec = (struct spec){.kind = SPEC_SCHEDULE, .algorithm = catalogue_collective(name)};
-        return spec->algorithm != NULL ? STATUS_OK : unknown_collective(name);
+        return spec->algorithm != nullptr ? STATUS_OK : unknown_collective(name);
     }
     *spec = (struct spec){.kind = SPEC_GATHERING, .gathering = gathering_find(name)};
-    if (spec->gathering != NULL)
+    if (spec->gathering != nullptr)
         return depth > 0 ? STATUS_OK : misplaced_gathering(spec->gathering);
     if (type != OPTION_GRAPH)
         return find_name(name, depth, spec);
     *spec = (struct spec){.kind = SPEC_GRAPH, .graph = graph_find(name)};
-    return spec->graph != NULL ? STATUS_OK : unknown_graph(name);
+    return spec->graph != nullptr ? STATUS_OK : unknown_graph(name);
 }
 
 /* Return a spec for the same catalogue entry, without options. */
@@ -434,7 +436,7 @@ static struct spec named_like(const struct spec *spec)
 static enum status inherit_options(const struct spec *base, struct spec *spec)
 {
     for (size_t i = 0; i < base->options.count; i++)
-        if (base->options.text[i] != NULL && spec->options.text[i] == NULL)
+        if (base->options.text[i] != nullptr && spec->options.text[i] == nullptr)
             TRY(option_set(&spec->options, base->table[i].key, base->options.text[i]));
     return STATUS_OK;
 }
@@ -444,19 +446,19 @@ static enum status need_file(const struct spec *spec)
     if (spec->kind == SPEC_SCHEDULE ? (spec->algorithm->traits & TRAIT_NEEDS_FILE) == 0 : spec->kind != SPEC_GRAPH)
         return STATUS_OK;
     for (size_t i = 0; i < spec->options.count; i++)
-        if (spec->table[i].type == OPTION_FILE && spec->options.text[i] == NULL)
+        if (spec->table[i].type == OPTION_FILE && spec->options.text[i] == nullptr)
             return fail(STATUS_USAGE, "a file is required: use %s:%s=PATH", spec_name(spec), spec->table[i].key);
     return STATUS_OK;
 }
 
 static enum status finish_spec(char *options, int depth, const struct spec *base, struct spec *spec)
 {
-    const char *over = NULL;
+    const char *over = nullptr;
     TRY(begin_options(spec));
     TRY(parse_options(options, depth, spec, &over));
-    const bool typed = over != NULL && option_given(&spec->options, "graph");
+    const bool typed = over != nullptr && option_given(&spec->options, "graph");
     TRY(inherit_options(base, spec));
-    if (over != NULL)
+    if (over != nullptr)
         TRY(set_graph_over(spec, over, typed, depth));
     return need_file(spec);
 }
@@ -464,8 +466,8 @@ static enum status finish_spec(char *options, int depth, const struct spec *base
 static enum status parse_buffer(char *buffer, enum option_type type, int depth, struct spec *spec)
 {
     char *colon = strchr(buffer, ':');
-    struct spec base = {0};
-    if (colon != NULL)
+    struct spec base = {};
+    if (colon != nullptr)
         *colon = '\0';
     buffer = name_trim(buffer);
     if (buffer[0] == '\0' && type != COLLECTIVE_NAMES)
@@ -473,16 +475,16 @@ static enum status parse_buffer(char *buffer, enum option_type type, int depth, 
                     type == OPTION_GRAPH ? "a graph" : "an algorithm");
     enum status status = find_entry(buffer, type, depth, &base);
     const bool is_list =
-        depth == 0 && type == OPTION_SPEC && strchr(buffer, ',') != NULL && strpbrk(buffer, "=[]") == NULL;
+        depth == 0 && type == OPTION_SPEC && strchr(buffer, ',') != nullptr && strpbrk(buffer, "=[]") == nullptr;
     if (status < 0 && is_list)
         return fail(STATUS_USAGE,
                     "%s: name one algorithm or method, or compare several with chorale study or chorale sweep", buffer);
-    if (status < 0 && strpbrk(buffer, ",=[]" BLANKS) != NULL)
+    if (status < 0 && strpbrk(buffer, ",=[]" BLANKS) != nullptr)
         return fail(STATUS_USAGE, "%s: use NAME or NAME:key=value,key=value, and put nested names in [brackets]",
                     buffer);
     TRY(status);
     *spec = named_like(&base);
-    status = finish_spec(colon != NULL ? colon + 1 : NULL, depth, &base, spec);
+    status = finish_spec(colon != nullptr ? colon + 1 : nullptr, depth, &base, spec);
     if (status < 0) {
         status = fail_context(status, "%s", spec_name(spec));
         spec_release(spec);
@@ -493,17 +495,17 @@ static enum status parse_buffer(char *buffer, enum option_type type, int depth, 
 
 static enum status parse_at(const char *text, enum option_type type, int depth, struct spec *spec)
 {
-    *spec = (struct spec){0};
+    *spec = (struct spec){};
     if (depth > MAX_NESTING)
         return fail(STATUS_USAGE, "names are nested more than %d deep", MAX_NESTING);
-    char *buffer = NULL;
+    char *buffer = nullptr;
     TRY(memory_string(&buffer, text));
     enum status status = parse_buffer(name_unquote(buffer), type, depth, spec);
     free(buffer);
     if (status < 0)
-        *spec = (struct spec){0};
-    assert(status < 0 || spec->algorithm != NULL || spec->method != NULL || spec->external != NULL ||
-           spec->graph != NULL || spec->gathering != NULL);
+        *spec = (struct spec){};
+    assert(status < 0 || spec->algorithm != nullptr || spec->method != nullptr || spec->external != nullptr ||
+           spec->graph != nullptr || spec->gathering != nullptr);
     return status;
 }
 
@@ -526,7 +528,7 @@ void spec_release(struct spec *spec)
 {
     option_values_release(&spec->options);
     region_release(&spec->memory);
-    *spec = (struct spec){0};
+    *spec = (struct spec){};
 }
 
 /* ---- files ---- */
@@ -553,7 +555,7 @@ static enum status attach_copy(struct region *memory, struct attachments *files,
 
 static enum status read_file(struct reading *reading, const char *path)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     for (size_t i = 0; i < reading->files->count; i++)
         if (strcmp(reading->files->file[i].path, path) == 0)
@@ -570,9 +572,9 @@ static enum status read_files(const struct spec *spec, int depth, struct reading
         const struct option *entry = &spec->table[i];
         const char *value = option_text(&spec->options, entry->key);
         enum status status = STATUS_OK;
-        if (value != NULL && entry->type == OPTION_FILE)
+        if (value != nullptr && entry->type == OPTION_FILE)
             status = read_file(reading, value);
-        if (value != NULL && spec_option_nests(entry)) {
+        if (value != nullptr && spec_option_nests(entry)) {
             struct spec nested;
             TRY(parse_at(value, entry->type, depth + 1, &nested));
             status = read_files(&nested, depth + 1, reading);
@@ -587,7 +589,7 @@ static enum status read_files(const struct spec *spec, int depth, struct reading
 enum status spec_read_files(struct spec *spec, spec_reader *reader, void *context)
 {
     struct reading reading = {.memory = &spec->memory, .reader = reader, .context = context};
-    spec->attachments = NULL;
+    spec->attachments = nullptr;
     TRY(NEW_IN(&spec->memory, reading.files, 1));
     TRY(read_files(spec, 0, &reading));
     if (reading.files->count > 0)
@@ -598,7 +600,7 @@ enum status spec_read_files(struct spec *spec, spec_reader *reader, void *contex
 static enum status copy_attachments(const struct attachments *from, struct spec *to)
 {
     struct attachments *files;
-    if (from == NULL)
+    if (from == nullptr)
         return STATUS_OK;
     TRY(NEW_IN(&to->memory, files, 1));
     for (size_t i = 0; i < from->count; i++)
@@ -624,14 +626,14 @@ failed:
 bool spec_files_hash(const struct spec *spec, uint64_t *hash)
 {
     *hash = HASH_START;
-    for (size_t i = 0; spec->attachments != NULL && i < spec->attachments->count; i++)
+    for (size_t i = 0; spec->attachments != nullptr && i < spec->attachments->count; i++)
         *hash = hash_bytes(*hash, &spec->attachments->file[i].hash, sizeof(uint64_t));
-    return spec->attachments != NULL;
+    return spec->attachments != nullptr;
 }
 
 void spec_call_name(const struct spec *spec, const struct shape *shape, struct text *text)
 {
-    struct text decided = {0};
+    struct text decided = {};
     spec_identity(spec, text);
     if (shape_describe(shape, &decided))
         text_addf(text, " (%s)", text_string(&decided));
@@ -651,8 +653,8 @@ void spec_identity(const struct spec *spec, struct text *text)
 /* Return the method's choice for option i, or NULL if the option is not open. */
 static const char *chosen_value(const struct spec *spec, size_t i, bool can_predict)
 {
-    if (spec->kind != SPEC_METHOD || spec->method->choose == NULL)
-        return NULL;
+    if (spec->kind != SPEC_METHOD || spec->method->choose == nullptr)
+        return nullptr;
     return spec->method->choose(&spec->options, spec->table[i].key, can_predict);
 }
 
@@ -660,7 +662,7 @@ enum status spec_resolve(struct spec *spec, bool can_predict)
 {
     for (size_t i = 0; i < spec->options.count; i++) {
         const char *value = chosen_value(spec, i, can_predict);
-        if (value != NULL && spec->options.text[i] == NULL)
+        if (value != nullptr && spec->options.text[i] == nullptr)
             TRY(option_set(&spec->options, spec->table[i].key, value));
     }
     return STATUS_OK;
@@ -668,8 +670,8 @@ enum status spec_resolve(struct spec *spec, bool can_predict)
 
 enum status spec_use_pages(struct spec *spec, size_t page)
 {
-    const bool has_allreduce = spec->kind == SPEC_METHOD && entry_of(spec->table, "inner") != NULL;
-    if (page == 0 || !has_allreduce || entry_of(spec->table, "graph") != NULL)
+    const bool has_allreduce = spec->kind == SPEC_METHOD && entry_of(spec->table, "inner") != nullptr;
+    if (page == 0 || !has_allreduce || entry_of(spec->table, "graph") != nullptr)
         return STATUS_OK;
     spec->states_inner = true;
     return option_given(&spec->options, "inner") ? STATUS_OK : option_set(&spec->options, "inner", "auto");
@@ -682,19 +684,19 @@ static bool is_non_default(const struct spec *spec, size_t i)
 {
     const char *text = spec->options.text[i], *standard = spec->options.table[i].default_text;
     const bool depends_on_wire = spec->states_inner && strcmp(spec->table[i].key, "inner") == 0;
-    const bool has_fixed_default = standard != NULL && !depends_on_wire && chosen_value(spec, i, true) == NULL;
-    return text != NULL && (!has_fixed_default || strcmp(text, standard) != 0);
+    const bool has_fixed_default = standard != nullptr && !depends_on_wire && chosen_value(spec, i, true) == nullptr;
+    return text != nullptr && (!has_fixed_default || strcmp(text, standard) != 0);
 }
 
 /* The non-default option that follows `previous` alphabetically, or NULL. Pass NULL to get the first one. */
 static const struct option *next_non_default(const struct spec *spec, const char *previous)
 {
-    const struct option *next = NULL;
+    const struct option *next = nullptr;
     for (size_t i = 0; i < spec->options.count; i++) {
         const struct option *entry = &spec->options.table[i];
-        assert(entry->key != NULL);
-        const bool after = previous == NULL || strcmp(entry->key, previous) > 0;
-        if (is_non_default(spec, i) && after && (next == NULL || strcmp(entry->key, next->key) < 0))
+        assert(entry->key != nullptr);
+        const bool after = previous == nullptr || strcmp(entry->key, previous) > 0;
+        if (is_non_default(spec, i) && after && (next == nullptr || strcmp(entry->key, next->key) < 0))
             next = entry;
     }
     return next;
@@ -704,10 +706,10 @@ void spec_canonical(const struct spec *spec, struct text *text)
 {
     text_add(text, spec_name(spec));
     char separator = ':';
-    for (const struct option *entry = next_non_default(spec, NULL); entry != NULL;
+    for (const struct option *entry = next_non_default(spec, nullptr); entry != nullptr;
          entry = next_non_default(spec, entry->key)) {
         const char *value = spec->options.text[entry - spec->options.table];
-        const bool bracketed = spec_option_nests(entry) && strchr(value, ':') != NULL;
+        const bool bracketed = spec_option_nests(entry) && strchr(value, ':') != nullptr;
         text_addf(text, bracketed ? "%c%s=[%s]" : "%c%s=%s", separator, entry->key, value);
         separator = ',';
     }
@@ -723,7 +725,7 @@ static bool all_parts(const struct spec *spec, int depth, bool (*holds)(const st
     for (size_t i = 0; i < spec->options.count; i++) {
         const char *text = option_text(&spec->options, spec->table[i].key);
         struct spec inner;
-        if (!spec_option_nests(&spec->table[i]) || text == NULL)
+        if (!spec_option_nests(&spec->table[i]) || text == nullptr)
             continue;
         if (parse_at(text, spec->table[i].type, depth + 1, &inner) < 0)
             return false;
@@ -777,7 +779,7 @@ enum status spec_nested(const struct shape_request *request, const char *key, st
 enum status spec_as_method(const struct spec *spec, struct spec *method)
 {
     enum status status;
-    struct text inner = {0};
+    struct text inner = {};
     if (spec->kind == SPEC_METHOD)
         return spec_copy(spec, method);
     if (spec->kind == SPEC_EXTERNAL)
@@ -852,8 +854,8 @@ static size_t spec_length(const char *text)
         const size_t blanks = strspn(c, BLANKS);
         depth += (*c == '[') - (*c == ']');
         if (blanks > 0) {
-            const bool before = c[blanks] != '\0' && strchr(":=,", c[blanks]) != NULL;
-            if (depth <= 0 && !before && (c == text || strchr(":=,", c[-1]) == NULL))
+            const bool before = c[blanks] != '\0' && strchr(":=,", c[blanks]) != nullptr;
+            if (depth <= 0 && !before && (c == text || strchr(":=,", c[-1]) == nullptr))
                 break;
             c += blanks - 1;
         } else if (depth <= 0 && *c == ',' && !option_follows(c + 1)) {
@@ -882,7 +884,7 @@ static enum status list_parse(char *text, struct list *list)
 static enum status list_create(const char *text, enum option_type type, struct spec **specs, size_t *count)
 {
     struct list list = {.type = type};
-    char *buffer = NULL;
+    char *buffer = nullptr;
     TRY(memory_string(&buffer, text));
     enum status status = list_parse(name_unquote(buffer), &list);
     free(buffer);

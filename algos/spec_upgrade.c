@@ -69,7 +69,7 @@ static struct setting *setting_of(struct level *level, const char *key)
     for (size_t i = 0; i < level->count; i++)
         if (strcmp(level->setting[i].key, key) == 0)
             return &level->setting[i];
-    return NULL;
+    return nullptr;
 }
 
 static enum status add_setting(struct level *level, const char *key, const char *value)
@@ -82,7 +82,7 @@ static enum status add_setting(struct level *level, const char *key, const char 
 
 static enum status add_default(struct level *level, const char *key, const char *value)
 {
-    return setting_of(level, key) != NULL ? STATUS_OK : add_setting(level, key, value);
+    return setting_of(level, key) != nullptr ? STATUS_OK : add_setting(level, key, value);
 }
 
 /* Cut `text` at its first comma outside brackets. Returns the rest, or NULL if there is no such comma. */
@@ -95,27 +95,27 @@ static char *cut_at_comma(char *text)
             return text + 1;
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 /* Set the name of `level` from the first `length` bytes of `text`, and add the options that are not set yet. */
 static enum status read_level(const char *text, size_t length, struct level *level)
 {
-    const bool preset = level->name != NULL;
+    const bool preset = level->name != nullptr;
     char *copy;
     TRY(NEW_IN(&level->memory, copy, length + 1));
     memcpy(copy, text, length);
     char *rest = strchr(copy, ':');
-    if (rest != NULL)
+    if (rest != nullptr)
         *rest++ = '\0';
-    for (char *c = strchr(copy, '_'); c != NULL; c = strchr(c, '_'))
+    for (char *c = strchr(copy, '_'); c != nullptr; c = strchr(c, '_'))
         *c = '-';
     level->name = copy;
-    while (rest != NULL) {
+    while (rest != nullptr) {
         char *item = rest;
         rest = cut_at_comma(item);
         char *equals = strchr(item, '=');
-        if (equals == NULL)
+        if (equals == nullptr)
             return fail(STATUS_USAGE, "\"%s\" is not an option: use key=value", item);
         *equals = '\0';
         TRY(preset ? add_default(level, item, equals + 1) : add_setting(level, item, equals + 1));
@@ -126,7 +126,7 @@ static enum status read_level(const char *text, size_t length, struct level *lev
 static enum status expand_preset(enum spec_origin release, struct level *level)
 {
     const struct preset *preset = preset_find(level->name);
-    if (preset == NULL)
+    if (preset == nullptr)
         return STATUS_OK;
     const char *spec = preset->spec;
     for (size_t i = 0; i < LENGTH(former_presets); i++)
@@ -140,10 +140,10 @@ static const struct option *resolve(struct level *level)
 {
     const struct algorithm *algorithm = algorithm_find(level->name);
     const struct method *method = method_find(level->name);
-    if (algorithm == NULL && method == NULL)
-        return NULL;
-    level->name = algorithm != NULL ? algorithm->name : method->name;
-    return algorithm != NULL ? algorithm->options : method->options;
+    if (algorithm == nullptr && method == nullptr)
+        return nullptr;
+    level->name = algorithm != nullptr ? algorithm->name : method->name;
+    return algorithm != nullptr ? algorithm->options : method->options;
 }
 
 static enum status add_former_defaults(enum spec_origin release, struct level *level)
@@ -159,7 +159,7 @@ static void drop_former_defaults(enum spec_origin release, struct level *level)
     for (size_t i = 0; i < LENGTH(former_defaults); i++) {
         struct setting *setting = setting_of(level, former_defaults[i].key);
         if (release <= former_defaults[i].last && strcmp(former_defaults[i].name, level->name) == 0 &&
-            setting != NULL && strcmp(setting->value, former_defaults[i].value) == 0)
+            setting != nullptr && strcmp(setting->value, former_defaults[i].value) == 0)
             *setting = level->setting[--level->count];
     }
 }
@@ -178,7 +178,7 @@ static enum status write_level(struct direction direction, struct level *level, 
 static enum status write_nested(struct direction direction, const char *value, enum option_type type, int depth,
                                 struct text *text)
 {
-    struct level nested = {0};
+    struct level nested = {};
     text_add(text, "[");
     enum status status = read_nested(value, &nested);
     if (status >= 0)
@@ -193,7 +193,7 @@ static enum status write_level(struct direction direction, struct level *level, 
                                struct text *text)
 {
     const enum spec_origin release = direction.release;
-    const struct option *options = NULL;
+    const struct option *options = nullptr;
     if (depth > MAX_DEPTH)
         return fail(STATUS_USAGE, "names are nested more than %d deep", MAX_DEPTH);
     if (type == OPTION_SPEC) {
@@ -207,15 +207,15 @@ static enum status write_level(struct direction direction, struct level *level, 
     /* The graphs of e98d41f connected workers, whatever their nodes. */
     if (release == SPEC_OF_E98D41F && type == OPTION_SPEC && strcmp(level->name, "gossip") == 0)
         TRY(add_default(level, "graph", "one-peer-exponential"));
-    if (release == SPEC_OF_E98D41F && type == OPTION_GRAPH && graph_find(level->name) != NULL)
+    if (release == SPEC_OF_E98D41F && type == OPTION_GRAPH && graph_find(level->name) != nullptr)
         TRY(add_default(level, "over", "workers"));
 
     text_add(text, level->name);
     for (size_t i = 0; i < level->count; i++) {
         const struct setting *setting = &level->setting[i];
-        const struct option *option = options != NULL ? option_find(options, setting->key) : NULL;
+        const struct option *option = options != nullptr ? option_find(options, setting->key) : nullptr;
         text_addf(text, "%c%s=", i == 0 ? ':' : ',', setting->key);
-        if (option != NULL && (option->type == OPTION_SPEC || option->type == OPTION_GRAPH))
+        if (option != nullptr && (option->type == OPTION_SPEC || option->type == OPTION_GRAPH))
             TRY(write_nested(direction, setting->value, option->type, depth, text));
         else
             text_add(text, setting->value);
@@ -228,15 +228,15 @@ static size_t length_without_hash(const char *spec)
 {
     const char *mark = strrchr(spec, '#');
     const bool hashed =
-        mark != NULL && strlen(mark + 1) == HASH_DIGITS && strspn(mark + 1, "0123456789abcdef") == HASH_DIGITS;
+        mark != nullptr && strlen(mark + 1) == HASH_DIGITS && strspn(mark + 1, "0123456789abcdef") == HASH_DIGITS;
     return hashed ? (size_t)(mark - spec) : strlen(spec);
 }
 
 static enum status translate(struct direction direction, const char *spec, struct text *translated)
 {
     const size_t length = length_without_hash(spec);
-    struct level level = {0};
-    struct text text = {0};
+    struct level level = {};
+    struct text text = {};
     struct spec parsed;
     enum status status;
     TRY_TO(done, read_level(spec, length, &level));

@@ -23,7 +23,7 @@ static void normalise(const char *typed, char words[TYPED_BYTES])
     words[length] = '\0';
     for (size_t i = 0; i < sizeof fillers / sizeof *fillers; i++) {
         char *filler = strstr(words, fillers[i]);
-        if (filler == NULL)
+        if (filler == nullptr)
             continue;
         const char *rest = filler + strlen(fillers[i]);
         const bool follows_hyphen = filler > words && filler[-1] == '-';
@@ -62,11 +62,11 @@ static size_t shared_letters(const char *words, const char *name)
 /* Return the shortest of the names that share the most letters with `words`, or NULL. */
 static const char *nearest_by_words(const char *words, const char *const *names, size_t count)
 {
-    const char *nearest = NULL;
+    const char *nearest = nullptr;
     size_t most = SHORTEST_MATCH;
     for (size_t i = 0; i < count; i++) {
         const size_t letters = shared_letters(words, names[i]);
-        const bool is_shorter = nearest == NULL || strlen(names[i]) < strlen(nearest);
+        const bool is_shorter = nearest == nullptr || strlen(names[i]) < strlen(nearest);
         if (letters > most || (letters == most && is_shorter)) {
             nearest = names[i];
             most = letters;
@@ -79,19 +79,19 @@ static const char *nearest_name(const char *words, const char *const *names, siz
 {
     const char *by_words = nearest_by_words(words, names, count);
     const char *by_spelling = nearest_spelling(words, names, count);
-    const bool has_all_words = by_words != NULL && shared_letters(words, by_words) == shared_letters(words, words);
-    return has_all_words || by_spelling == NULL ? by_words : by_spelling;
+    const bool has_all_words = by_words != nullptr && shared_letters(words, by_words) == shared_letters(words, words);
+    return has_all_words || by_spelling == nullptr ? by_words : by_spelling;
 }
 
 const char *suggest_name(const char *typed, struct text *names)
 {
     char words[TYPED_BYTES] = "";
-    const char **list = NULL;
+    const char **list = nullptr;
     size_t count = 0;
-    char *rest = NULL;
+    char *rest = nullptr;
     if (names->failed || names->length == 0 || NEW(list, names->length) != STATUS_OK)
-        return NULL;
-    for (char *name = strtok_r(names->data, " ", &rest); name != NULL; name = strtok_r(NULL, " ", &rest))
+        return nullptr;
+    for (char *name = strtok_r(names->data, " ", &rest); name != nullptr; name = strtok_r(nullptr, " ", &rest))
         list[count++] = name;
     normalise(typed, words);
     const char *nearest = nearest_name(words, list, count);

@@ -15,7 +15,7 @@
 
 uint64_t clock_system_ns(void)
 {
-    struct timespec now = {0};
+    struct timespec now = {};
     (void)clock_gettime(CLOCK_MONOTONIC, &now);
     return (uint64_t)now.tv_sec * NS_PER_SECOND + (uint64_t)now.tv_nsec;
 }
@@ -75,24 +75,24 @@ static double thread_wait_s(const char *thread)
     char path[64], line[96] = "", *queue = line;
     (void)snprintf(path, sizeof path, "/proc/self/task/%.20s/schedstat", thread);
     FILE *file = fopen(path, "re");
-    if (file == NULL)
+    if (file == nullptr)
         return 0;
-    if (fgets(line, sizeof line, file) != NULL)
+    if (fgets(line, sizeof line, file) != nullptr)
         (void)strtoull(line, &queue, 10);
     (void)fclose(file);
-    return (double)strtoull(queue, NULL, 10) / NS_PER_SECOND;
+    return (double)strtoull(queue, nullptr, 10) / NS_PER_SECOND;
 }
 
 void clock_processor(struct processor_time *time)
 {
-    struct timespec run = {0};
+    struct timespec run = {};
     (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &run);
     *time = (struct processor_time){(double)run.tv_sec + (double)run.tv_nsec / NS_PER_SECOND, (double)NAN};
-    DIR *threads = access("/proc/self/schedstat", R_OK) == 0 ? opendir("/proc/self/task") : NULL;
-    if (threads == NULL)
+    DIR *threads = access("/proc/self/schedstat", R_OK) == 0 ? opendir("/proc/self/task") : nullptr;
+    if (threads == nullptr)
         return;
     time->wait_s = 0;
-    for (const struct dirent *entry = readdir(threads); entry != NULL; entry = readdir(threads))
+    for (const struct dirent *entry = readdir(threads); entry != nullptr; entry = readdir(threads))
         if (entry->d_name[0] != '.')
             time->wait_s += thread_wait_s(entry->d_name);
     (void)closedir(threads);
@@ -103,8 +103,8 @@ void clock_wall_text(char *text, size_t size)
 {
     if (size == 0)
         return;
-    time_t now = time(NULL);
+    time_t now = time(nullptr);
     struct tm parts;
-    if (gmtime_r(&now, &parts) == NULL || strftime(text, size, "%Y-%m-%dT%H:%M:%SZ", &parts) == 0)
+    if (gmtime_r(&now, &parts) == nullptr || strftime(text, size, "%Y-%m-%dT%H:%M:%SZ", &parts) == 0)
         text[0] = '\0';
 }

@@ -120,5 +120,5 @@ enum status event_queue_copy(const struct event_queue *queue, struct event_queue
 void event_queue_release(struct event_queue *queue)
 {
     free(queue->heap);
-    *queue = (struct event_queue){0};
+    *queue = (struct event_queue){};
 }

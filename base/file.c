@@ -49,7 +49,7 @@ static enum status source_read(const struct source *source, char *bytes, size_t 
     if (wanted > LONGEST_READ)
         wanted = LONGEST_READ;
     ssize_t count;
-    if (source->gzip != NULL) {
+    if (source->gzip != nullptr) {
         count = gzread(source->gzip, bytes, (unsigned)wanted);
         if (count < 0)
             return fail_gzip(source);
@@ -73,7 +73,7 @@ static enum status fail_too_large(const char *path, size_t limit)
 static enum status source_read_all(const struct source *source, size_t hint, size_t limit, char **data, size_t *length)
 {
     enum status status = STATUS_OK;
-    char *bytes = NULL;
+    char *bytes = nullptr;
     size_t capacity = 0, used = 0;
     const size_t most = limit < SIZE_MAX - 2 ? limit : SIZE_MAX - 2;
     size_t needed = hint <= most ? hint + 2 : most + 2; /* one extra byte to detect end of file, one for NUL */
@@ -98,7 +98,7 @@ failed:
 enum status file_log_input(const char *path)
 {
     const char *log = getenv("CHORALE_INPUT_LOG");
-    if (log == NULL || log[0] == '\0')
+    if (log == nullptr || log[0] == '\0')
         return STATUS_OK;
     const int fd = open(log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC | O_NONBLOCK, 0666);
     if (fd < 0)
@@ -115,7 +115,7 @@ enum status file_log_input(const char *path)
 /* Without O_NONBLOCK, opening a pipe that has no writer could block forever. */
 static enum status open_to_read(const char *path, struct stat *about, int *fd)
 {
-    struct text expanded = {0};
+    struct text expanded = {};
     path_expand(&expanded, path);
     const char *opened = expanded.failed ? path : text_string(&expanded);
     *fd = open(opened, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
@@ -143,7 +143,7 @@ static enum status convert_utf16(const char *path, char **data, size_t *length)
 {
     if (*length < 2 || (memcmp(*data, "\xff\xfe", 2) != 0 && memcmp(*data, "\xfe\xff", 2) != 0))
         return STATUS_OK;
-    char *in = *data, *utf8 = NULL;
+    char *in = *data, *utf8 = nullptr;
     size_t in_left = *length, out_left = *length / 2 * 3;
     enum status status = NEW(utf8, out_left + 1);
     char *out = utf8;
@@ -156,7 +156,7 @@ static enum status convert_utf16(const char *path, char **data, size_t *length)
         (void)iconv_close(converter);
     free(*data);
     *length = status >= 0 ? (size_t)(out - utf8) : 0;
-    *data = status >= 0 ? utf8 : NULL;
+    *data = status >= 0 ? utf8 : nullptr;
     if (status < 0)
         free(utf8);
     return status;
@@ -164,7 +164,7 @@ static enum status convert_utf16(const char *path, char **data, size_t *length)
 
 enum status file_read(const char *path, size_t limit, char **data, size_t *length)
 {
-    *data = NULL;
+    *data = nullptr;
     *length = 0;
     struct stat about = {.st_size = 0};
     struct source source = {.path = path};
@@ -177,7 +177,7 @@ enum status file_read(const char *path, size_t limit, char **data, size_t *lengt
     (void)close(source.fd);
     if (status >= 0 && *length == 0 && S_ISFIFO(about.st_mode)) {
         free(*data);
-        *data = NULL;
+        *data = nullptr;
         status = fail(STATUS_IO, "read %s: the pipe has no writer", path);
     }
     TRY(status);
@@ -193,23 +193,23 @@ enum status file_read_for_spec(void *context, const char *path, char **data, siz
 
 enum status file_read_gzip(const char *path, size_t limit, unsigned char **data, size_t *length)
 {
-    *data = NULL;
+    *data = nullptr;
     *length = 0;
     struct stat about;
     int fd;
     TRY(open_to_read(path, &about, &fd));
     struct source source = {.path = path, .fd = -1, .gzip = gzdopen(fd, "rb")}; /* takes ownership of fd */
-    if (source.gzip == NULL) {
+    if (source.gzip == nullptr) {
         (void)close(fd);
         return fail(STATUS_NO_MEMORY, "out of memory: inflating %s", path);
     }
-    char *bytes = NULL;
+    char *bytes = nullptr;
     enum status status = source_read_all(&source, FIRST_BLOCK, limit, &bytes, length);
     /* zlib reports a truncated stream only on close. */
     int closed = gzclose_r(source.gzip);
     if (status == STATUS_OK && closed != Z_OK) {
         free(bytes);
-        bytes = NULL;
+        bytes = nullptr;
         *length = 0;
         status = fail(STATUS_FORMAT, "inflate %s: the file is truncated", path);
     }
@@ -234,8 +234,8 @@ static enum status write_all(int fd, const char *path, const char *bytes, size_t
 void file_folder_of(const char *path, char folder[PATH_MAX])
 {
     const char *slash = strrchr(path, '/');
-    const int length = slash == NULL || slash == path ? 1 : (int)(slash - path);
-    (void)snprintf(folder, PATH_MAX, "%.*s", length, slash != NULL ? path : ".");
+    const int length = slash == nullptr || slash == path ? 1 : (int)(slash - path);
+    (void)snprintf(folder, PATH_MAX, "%.*s", length, slash != nullptr ? path : ".");
 }
 
 /* Sync the folder of `path`, so that a rename survives a crash. Ignore EINVAL, which means "not supported". */
@@ -344,7 +344,7 @@ enum status file_write_atomic(const char *path, const void *data, size_t length)
     (void)snprintf(suffix, sizeof suffix, ".tmp.%ld", (long)getpid());
     /* If `path` is a symbolic link, replace the link's target and keep the link. Other paths must stay as they are. */
     const bool is_link = readlink(path, target, sizeof target) > 0;
-    TRY(writer_open(is_link && realpath(path, target) != NULL ? target : path, suffix, &writer));
+    TRY(writer_open(is_link && realpath(path, target) != nullptr ? target : path, suffix, &writer));
     const enum status status = file_append(&writer, data, length);
     if (status == STATUS_OK)
         return finish_temporary(writer.fd, writer.path, writer.temporary, writer.named);
@@ -358,7 +358,7 @@ enum status file_begin(const char *path, struct file_writer **writer)
     const enum status status = writer_open(path, ".tmp", *writer);
     if (status < 0) {
         free(*writer);
-        *writer = NULL;
+        *writer = nullptr;
     }
     return status;
 }
@@ -378,7 +378,7 @@ enum status file_write_at(struct file_writer *writer, uint64_t offset, const voi
 
 void file_abandon(struct file_writer *writer)
 {
-    if (writer != NULL)
+    if (writer != nullptr)
         writer_discard(writer);
     free(writer);
 }
@@ -408,7 +408,7 @@ enum status file_writable(const char *path)
     if (is_stream(path))
         return access(path, W_OK) == 0 ? STATUS_OK : fail_errno("write", path);
     char target[PATH_MAX], folder[PATH_MAX];
-    file_folder_of(realpath(path, target) != NULL ? target : path, folder);
+    file_folder_of(realpath(path, target) != nullptr ? target : path, folder);
     return access(folder, W_OK | X_OK) == 0 ? STATUS_OK : fail_errno("create", path);
 }
 
@@ -447,10 +447,10 @@ bool file_has_same_bytes(const char *a, const char *b)
     if (!file_is_plain(a) || !file_is_plain(b))
         return false;
     FILE *one = fopen(a, "re"), *other = fopen(b, "re");
-    const bool is_equal = one != NULL && other != NULL && streams_are_equal(one, other);
-    if (one != NULL)
+    const bool is_equal = one != nullptr && other != nullptr && streams_are_equal(one, other);
+    if (one != nullptr)
         (void)fclose(one);
-    if (other != NULL)
+    if (other != nullptr)
         (void)fclose(other);
     return is_equal;
 }
@@ -470,10 +470,10 @@ static enum status folder_make(const char *path)
 
 enum status folder_create(const char *path)
 {
-    char *prefix = NULL;
+    char *prefix = nullptr;
     TRY(memory_string(&prefix, path));
     enum status status = STATUS_OK;
-    for (char *slash = strchr(prefix, '/'); slash != NULL && status == STATUS_OK; slash = strchr(slash + 1, '/')) {
+    for (char *slash = strchr(prefix, '/'); slash != nullptr && status == STATUS_OK; slash = strchr(slash + 1, '/')) {
         if (slash == prefix)
             continue;
         *slash = '\0';

@@ -43,8 +43,8 @@ static enum status check_room(const char *entry, int used)
 static char *split(char *text, char separator)
 {
     char *at = strchr(text, separator);
-    if (at == NULL)
-        return NULL;
+    if (at == nullptr)
+        return nullptr;
     *at = '\0';
     return name_trim(at + 1);
 }
@@ -62,10 +62,10 @@ static enum status parse_link(const char *entry, char *value, struct inject_rule
     long long from = 0, to = 0;
     char *at = split(value, '@');
     rule->from = rule->to = INJECT_EVERY;
-    if (at == NULL)
+    if (at == nullptr)
         return STATUS_OK;
     const char *dash = split(at, '-');
-    if (dash == NULL || !parse_count(at, RANK_MOST, &from) || !parse_count(dash, RANK_MOST, &to) || from == to)
+    if (dash == nullptr || !parse_count(at, RANK_MOST, &from) || !parse_count(dash, RANK_MOST, &to) || from == to)
         return wrong(entry, "a link is @FROM-TO, as in delay=50us@0-1");
     rule->from = (int)from;
     rule->to = (int)to;
@@ -111,7 +111,7 @@ static enum status parse_straggler(const char *entry, char *value, struct inject
     long long rank = 0;
     double factor = 0;
     const char *after = split(value, ':');
-    if (after == NULL || !parse_count(value, RANK_MOST, &rank) || units_number(after, &factor) != STATUS_OK ||
+    if (after == nullptr || !parse_count(value, RANK_MOST, &rank) || units_number(after, &factor) != STATUS_OK ||
         factor < 1 || factor > LARGEST_FACTOR)
         return wrong(entry, "expected RANK:FACTOR with a factor from 1 to 1000, as in straggler=2:1.5");
     for (int i = 0; i < inject->stragglers; i++)
@@ -148,7 +148,7 @@ static enum status add_event(const char *entry, struct inject_event event, struc
 static enum status add_crash(const char *entry, int rank, uint64_t step, const char *mode, struct inject *inject)
 {
     int how = 0;
-    while (mode != NULL && how < DEATHS && !name_same(mode, death_name[how]))
+    while (mode != nullptr && how < DEATHS && !name_same(mode, death_name[how]))
         how++;
     if (how == DEATHS)
         return wrong(entry, "the mode must be kill, stop or exit0");
@@ -166,10 +166,10 @@ static enum status parse_death_or_join(const char *entry, bool joins, char *valu
     double time_s = 0;
     const char *mode = split(value, ':');
     const char *when = split(value, '@');
-    if (when != NULL && parse_count(value, RANK_MOST, &rank)) {
+    if (when != nullptr && parse_count(value, RANK_MOST, &rank)) {
         if (!joins && parse_count(when, STEP_MOST, &step))
             return add_crash(entry, (int)rank, (uint64_t)step, mode, inject);
-        if (mode == NULL && parse_simulated_time(when, &time_s))
+        if (mode == nullptr && parse_simulated_time(when, &time_s))
             return add_event(entry, (struct inject_event){(int)rank, joins, time_s}, inject);
     }
     return wrong(entry, joins ? "expected RANK@TIME, as in join=3@40s"
@@ -180,8 +180,8 @@ static enum status parse_restart(const char *entry, char *value, struct inject *
 {
     long long steps = 0;
     const char *after = split(value, ':');
-    if (after == NULL || !parse_simulated_time(value, &inject->restart_s) || !parse_count(after, STEP_MOST, &steps) ||
-        steps == 0)
+    if (after == nullptr || !parse_simulated_time(value, &inject->restart_s) ||
+        !parse_count(after, STEP_MOST, &steps) || steps == 0)
         return wrong(entry, "expected TIME:STEPS, as in restart=30s:100 with a checkpoint every 100 steps");
     inject->checkpoint_steps = (uint64_t)steps;
     return STATUS_OK;
@@ -199,7 +199,7 @@ static enum status parse_report(const char *entry, const char *value, struct inj
 static enum status parse_entry(const char *entry, char *copy, struct inject *inject)
 {
     char *value = split(copy, '=');
-    if (value == NULL)
+    if (value == nullptr)
         return wrong(entry, "an entry is KEY=VALUE: " KEYS);
     copy = name_trim(copy);
     for (int i = 0; i < KINDS; i++)
@@ -242,12 +242,12 @@ static enum status check_events(const struct inject *inject)
 enum status inject_parse(const char *text, struct inject *inject)
 {
     enum status status = STATUS_OK;
-    char *list = NULL, *rest = NULL;
+    char *list = nullptr, *rest = nullptr;
     *inject = (struct inject){.rules = 0};
     TRY(memory_string(&list, text));
-    for (char *entry = strtok_r(name_unquote(list), ",", &rest); entry != NULL && status >= 0;
-         entry = strtok_r(NULL, ",", &rest)) {
-        char *copy = NULL;
+    for (char *entry = strtok_r(name_unquote(list), ",", &rest); entry != nullptr && status >= 0;
+         entry = strtok_r(nullptr, ",", &rest)) {
+        char *copy = nullptr;
         entry = name_trim(entry);
         status = memory_string(&copy, entry);
         if (status == STATUS_OK && *entry != '\0')
@@ -370,7 +370,7 @@ enum status inject_check_real(const struct inject *inject, int workers)
 
 enum status inject_check_simulated(const struct inject *inject, int workers)
 {
-    if (inject == NULL)
+    if (inject == nullptr)
         return STATUS_OK;
     if (inject->rules > 0 || inject->node_bandwidth > 0)
         return fail(STATUS_USAGE,
@@ -413,7 +413,7 @@ static double slowdown(const struct inject *inject, int rank)
 
 double inject_pass_factor(const struct inject *inject, uint64_t seed, int rank, uint64_t step)
 {
-    if (inject == NULL)
+    if (inject == nullptr)
         return 1;
     if (inject->vary == 0)
         return slowdown(inject, rank);
@@ -422,7 +422,7 @@ double inject_pass_factor(const struct inject *inject, uint64_t seed, int rank, 
 
 double inject_report_s(const struct inject *inject)
 {
-    return inject != NULL && inject->has_report ? inject->report_s : USUAL_REPORT_S;
+    return inject != nullptr && inject->has_report ? inject->report_s : USUAL_REPORT_S;
 }
 
 double inject_seconds_per_byte(const struct inject *inject, int from, int to)

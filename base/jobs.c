@@ -57,7 +57,7 @@ static enum status run_create(struct run *run)
     TRY(NEW_IN(&run->region, run->death, jobs->count));
     if (!checked_multiply(jobs->count, jobs->result_bytes, &bytes) || !checked_add(bytes, results, &bytes))
         return fail(STATUS_NO_MEMORY, "the results of %zu jobs do not fit in memory", jobs->count);
-    void *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, /* fd */ -1, 0);
+    void *memory = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, /* fd */ -1, 0);
     if (memory == MAP_FAILED)
         return fail(STATUS_NO_MEMORY, "cannot map %zu bytes of shared memory: %s", bytes, strerror(errno));
     run->shared_bytes = bytes;
@@ -134,7 +134,7 @@ static enum status deliver_results(struct run *run)
         if (death[0] == '\0' && !atomic_load(&run->finished[run->delivered]))
             break;
         TRY(jobs->done(jobs->context, run->delivered, run->results + run->delivered * jobs->result_bytes,
-                       death[0] != '\0' ? death : NULL));
+                       death[0] != '\0' ? death : nullptr));
     }
     return STATUS_OK;
 }
@@ -161,11 +161,11 @@ static enum status wait_for_children(struct run *run, bool *alive)
 
 static void kill_children(struct run *run)
 {
-    for (int i = 0; run->child != NULL && i < run->jobs->processes; i++)
+    for (int i = 0; run->child != nullptr && i < run->jobs->processes; i++)
         if (run->child[i].pid != 0) {
             (void)kill(run->child[i].pid, SIGKILL);
             (void)close(run->child[i].wake_fd);
-            while (waitpid(run->child[i].pid, NULL, 0) < 0 && errno == EINTR)
+            while (waitpid(run->child[i].pid, nullptr, 0) < 0 && errno == EINTR)
                 ;
         }
 }
@@ -189,7 +189,7 @@ enum status jobs_run(const struct jobs *jobs)
     TRY_TO(done, deliver_results(&run));
 done:
     kill_children(&run);
-    if (run.next != NULL)
+    if (run.next != nullptr)
         (void)munmap((void *)run.next, run.shared_bytes);
     region_release(&run.region);
     return status;
@@ -200,7 +200,7 @@ bool jobs_cut_short(const char *death)
     static const char prefix[] = "signal ";
     if (strncmp(death, prefix, strlen(prefix)) != 0)
         return strcmp(death, ENDED) == 0;
-    const long number = strtol(death + strlen(prefix), NULL, 10);
+    const long number = strtol(death + strlen(prefix), nullptr, 10);
     return number != SIGSEGV && number != SIGABRT && number != SIGFPE && number != SIGILL && number != SIGBUS &&
            number != SIGTRAP;
 }

@@ -16,8 +16,8 @@
 
 void lines_mend_ends(char *text)
 {
-    if (strchr(text, '\n') == NULL)
-        for (char *at = strchr(text, '\r'); at != NULL; at = strchr(at, '\r'))
+    if (strchr(text, '\n') == nullptr)
+        for (char *at = strchr(text, '\r'); at != nullptr; at = strchr(at, '\r'))
             *at = '\n';
 }
 
@@ -29,7 +29,7 @@ enum status lines_load(const char *path, size_t limit, char **text)
     if (strlen(*text) == length)
         return STATUS_OK;
     free(*text);
-    *text = NULL;
+    *text = nullptr;
     return fail(STATUS_FORMAT, "%s contains NUL bytes: plain text is expected", path);
 }
 
@@ -64,7 +64,8 @@ static enum status copy_line(struct lines *lines)
         return lines_fail(lines, "a line of %zu bytes is too long: the limit is %d", length, LINE_BYTES - 1);
     memcpy(lines->plain, begin, length);
     lines->plain[length] = '\0';
-    for (char *at = strstr(lines->plain, "\xc2\xa0"); at != NULL; at = strstr(at, "\xc2\xa0")) { /* no-break spaces */
+    for (char *at = strstr(lines->plain, "\xc2\xa0"); at != nullptr;
+         at = strstr(at, "\xc2\xa0")) { /* no-break spaces */
         memmove(at, at + 1, strlen(at));
         *at = ' ';
     }
@@ -126,13 +127,13 @@ enum status lines_word(const struct lines *lines, size_t index, const char *what
 
 static enum status fail_key(const struct lines *lines, const char *key, const struct field *fields, size_t count)
 {
-    const char *keys[FIELD_KEYS] = {NULL};
+    const char *keys[FIELD_KEYS] = {};
     for (size_t i = 0; i < count; i++)
         keys[i] = fields[i].key;
     const char *nearest = nearest_spelling(key, keys, count);
-    if (nearest != NULL)
+    if (nearest != nullptr)
         return lines_fail(lines, "unknown field \"%s\" of \"%s\": did you mean %s=?", key, lines->word[0], nearest);
-    struct text known = {0};
+    struct text known = {};
     for (size_t i = 0; i < count; i++)
         text_addf(&known, " %s=", keys[i]);
     enum status status = lines_fail(lines, "unknown field \"%s\" of \"%s\": valid fields are%s", key, lines->word[0],
@@ -145,7 +146,7 @@ static enum status read_value(const struct lines *lines, char *string, struct fi
 {
     double value;
     long long whole;
-    if (field->text != NULL) {
+    if (field->text != nullptr) {
         (void)snprintf(field->text, LINE_BYTES, "%s", string);
         field->given = true;
         return STATUS_OK;
@@ -158,7 +159,7 @@ static enum status read_value(const struct lines *lines, char *string, struct fi
     if (field->whole && floor(value) != value)
         return lines_fail(lines, "%s=%s: use a whole number", field->key, string);
     if (!(value >= field->min && value <= field->max)) {
-        struct text bounds = {0};
+        struct text bounds = {};
         text_add_real(&bounds, field->min, 6);
         text_add(&bounds, " to ");
         text_add_real(&bounds, field->max, 6);
@@ -176,9 +177,9 @@ static enum status read_value(const struct lines *lines, char *string, struct fi
 static bool continues(const char *field, const char *next, const char *after)
 {
     const char *equals = strchr(field, '=');
-    if (equals == NULL)
+    if (equals == nullptr)
         return next[0] == '=';
-    if (strchr(next, '=') != NULL || after[0] == '=')
+    if (strchr(next, '=') != nullptr || after[0] == '=')
         return false;
     const char last = field[strlen(field) - 1];
     const bool continues_list = last == ',' && next[0] >= '0' && next[0] <= '9';
@@ -197,7 +198,7 @@ static enum status read_field(const struct lines *lines, size_t *index, struct f
         length += (size_t)snprintf(text + length, sizeof text - length, "%s%s", blank, word);
     } while (*index < lines->count && continues(text, lines->word[*index], lines_rest(lines, *index + 1)));
     char *value = strchr(text, '=');
-    if (value == NULL)
+    if (value == nullptr)
         return lines_fail(lines, "\"%s\" is not of the form key=value", text);
     if (text[length - 1] == ',' || text[length - 1] == ';')
         text[length - 1] = '\0';

@@ -14,7 +14,7 @@
 static bool separates_numbers(const char *item, const char *at)
 {
     const size_t blanks = name_blanks(at);
-    return blanks > 0 && at > item && name_blanks(at - 1) == 0 && strchr(".:xX*-", at[-1]) == NULL &&
+    return blanks > 0 && at > item && name_blanks(at - 1) == 0 && strchr(".:xX*-", at[-1]) == nullptr &&
            isdigit((unsigned char)at[blanks]);
 }
 
@@ -34,7 +34,7 @@ static char *item_end(char *item, bool numbers)
  * number is not padded with zeros too. */
 static bool has_thousands_mark(const char *text)
 {
-    for (const char *comma = strchr(text, ','); *text != '0' && comma != NULL; comma = strchr(comma + 1, ','))
+    for (const char *comma = strchr(text, ','); *text != '0' && comma != nullptr; comma = strchr(comma + 1, ','))
         if (comma > text && isdigit((unsigned char)comma[-1]) && comma[1] == '0' &&
             strspn(comma + 1, "0123456789") == 3)
             return true;
@@ -69,7 +69,7 @@ static enum status split_storage(struct text_list *list, bool numbers)
 
 static enum status split(const char *text, bool numbers, struct text_list *list)
 {
-    *list = (struct text_list){0};
+    *list = (struct text_list){};
     TRY(memory_string(&list->storage, text));
     const enum status status = split_storage(list, numbers);
     if (status < 0)
@@ -91,7 +91,7 @@ void list_release(struct text_list *list)
 {
     free(list->item);
     free(list->storage);
-    *list = (struct text_list){0};
+    *list = (struct text_list){};
 }
 
 /* ---- ranges ---- */
@@ -125,16 +125,16 @@ static enum status read_size(const char *text, const struct series *series, size
 static char *cut_range(char *item)
 {
     char *dots = strstr(item, ".."), *dash = strchr(item, '-');
-    if (dots == NULL && (dash == NULL || dash == item || name_lower(dash[-1]) == 'e'))
-        return NULL;
-    *(dots != NULL ? dots : dash) = '\0';
-    return dots != NULL ? dots + 2 + (dots[2] == '.') : dash + 1;
+    if (dots == nullptr && (dash == nullptr || dash == item || name_lower(dash[-1]) == 'e'))
+        return nullptr;
+    *(dots != nullptr ? dots : dash) = '\0';
+    return dots != nullptr ? dots + 2 + (dots[2] == '.') : dash + 1;
 }
 
 static enum status cut_factor(char *last, long long *factor)
 {
     char *colon = strchr(last, ':');
-    if (colon == NULL)
+    if (colon == nullptr)
         return STATUS_OK;
     const char *step = name_trim(colon + 1);
     *colon = '\0';
@@ -148,10 +148,10 @@ static enum status add_item(struct series *series, char *item)
     size_t from = 0, to = 0;
     long long factor = series->factor;
     char *last = cut_range(item);
-    if (last != NULL)
+    if (last != nullptr)
         TRY(cut_factor(last, &factor));
     TRY(series->read(item, series, &from));
-    TRY(series->read(last != NULL ? last : item, series, &to));
+    TRY(series->read(last != nullptr ? last : item, series, &to));
     if (to < from)
         return fail(STATUS_USAGE, "the range ends before it begins");
     for (size_t value = from; value <= to; value = factor > 1 ? value * (size_t)factor : value + 1) {
@@ -174,7 +174,7 @@ static enum status read_series(const char *text, struct series *series)
     list_release(&list);
     if (status < 0) {
         free(series->value);
-        series->value = NULL;
+        series->value = nullptr;
         series->count = 0;
     }
     return status == STATUS_FORMAT ? STATUS_USAGE : status;
@@ -183,7 +183,7 @@ static enum status read_series(const char *text, struct series *series)
 static enum status read_counts(const char *text, int least, int most, int **counts, size_t *count)
 {
     struct series series = {.read = read_count, .least = least, .most = most, .factor = 1};
-    *counts = NULL;
+    *counts = nullptr;
     *count = 0;
     TRY(read_series(text, &series));
     const enum status status = NEW(*counts, series.count);

@@ -38,7 +38,7 @@ union region_block {
 static enum status block_bytes(const struct region *region, size_t count, size_t size, size_t *bytes)
 {
     if (!checked_multiply(count, size, bytes) ||
-        !checked_add(*bytes, region != NULL ? sizeof(union region_block) : 0, bytes))
+        !checked_add(*bytes, region != nullptr ? sizeof(union region_block) : 0, bytes))
         return fail(STATUS_NO_MEMORY, "out of memory: %zu x %zu bytes exceed the address space", count, size);
     return STATUS_OK;
 }
@@ -46,9 +46,9 @@ static enum status block_bytes(const struct region *region, size_t count, size_t
 /* Make the neighbours of a new or moved block point to it, and return its memory. */
 static void *link_block(struct region *region, union region_block *block)
 {
-    if (block->older != NULL)
+    if (block->older != nullptr)
         block->older->newer = block;
-    *(block->newer != NULL ? &block->newer->older : &region->newest) = block;
+    *(block->newer != nullptr ? &block->newer->older : &region->newest) = block;
     return block + 1;
 }
 
@@ -56,11 +56,11 @@ void *region_new(struct region *region, size_t count, size_t size)
 {
     size_t bytes = 0;
     if (block_bytes(region, count, size, &bytes) < 0)
-        return NULL;
+        return nullptr;
     void *memory = calloc(bytes != 0 ? bytes : 1, 1);
-    if (memory == NULL)
+    if (memory == nullptr)
         fail(STATUS_NO_MEMORY, "out of memory: cannot allocate %zu bytes", bytes);
-    if (memory == NULL || region == NULL)
+    if (memory == nullptr || region == nullptr)
         return memory;
     union region_block *block = memory;
     block->older = region->newest;
@@ -69,7 +69,7 @@ void *region_new(struct region *region, size_t count, size_t size)
 
 void region_release(struct region *region)
 {
-    while (region->newest != NULL) {
+    while (region->newest != nullptr) {
         union region_block *block = region->newest;
         region->newest = block->older;
         free(block);
@@ -78,11 +78,11 @@ void region_release(struct region *region)
 
 static void *region_resize(struct region *region, void *array, size_t bytes)
 {
-    union region_block *block = realloc(array != NULL ? (union region_block *)array - 1 : NULL, bytes);
-    if (block == NULL)
-        return NULL;
-    if (array == NULL)
-        *block = (union region_block){.older = region->newest, .newer = NULL};
+    union region_block *block = realloc(array != nullptr ? (union region_block *)array - 1 : nullptr, bytes);
+    if (block == nullptr)
+        return nullptr;
+    if (array == nullptr)
+        *block = (union region_block){.older = region->newest, .newer = nullptr};
     return link_block(region, block);
 }
 
@@ -99,13 +99,13 @@ enum status region_grow(struct region *region, void *array_address, size_t *capa
 {
     void *array; /* Copy the caller's pointer with memcpy(): a cast to void ** would break strict aliasing. */
     memcpy(&array, array_address, sizeof array);
-    if (needed <= *capacity && array != NULL)
+    if (needed <= *capacity && array != nullptr)
         return STATUS_OK;
     size_t grown = grown_capacity(*capacity, needed), bytes = 0;
     TRY(block_bytes(region, grown, size, &bytes));
     bytes = bytes != 0 ? bytes : 1;
-    array = region != NULL ? region_resize(region, array, bytes) : realloc(array, bytes);
-    if (array == NULL)
+    array = region != nullptr ? region_resize(region, array, bytes) : realloc(array, bytes);
+    if (array == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: cannot allocate %zu bytes", bytes);
     memcpy(array_address, &array, sizeof array);
     *capacity = grown;
@@ -114,15 +114,15 @@ enum status region_grow(struct region *region, void *array_address, size_t *capa
 
 enum status memory_zeroed(void **out, size_t count, size_t size)
 {
-    *out = region_new(NULL, count, size);
-    return *out != NULL ? STATUS_OK : STATUS_NO_MEMORY;
+    *out = region_new(nullptr, count, size);
+    return *out != nullptr ? STATUS_OK : STATUS_NO_MEMORY;
 }
 
 enum status memory_pages(void **out, size_t bytes)
 {
-    *out = NULL;
+    *out = nullptr;
     void *pages =
-        mmap(NULL, bytes != 0 ? bytes : 1, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, /* fd */ -1, 0);
+        mmap(nullptr, bytes != 0 ? bytes : 1, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, /* fd */ -1, 0);
     if (pages == MAP_FAILED)
         return fail(STATUS_NO_MEMORY, "out of memory: cannot map %zu bytes of pages: %s", bytes, strerror(errno));
     /* Ignore errors, because the memory also works without transparent huge pages. */
@@ -134,14 +134,14 @@ enum status memory_pages(void **out, size_t bytes)
 
 void memory_pages_release(void *pointer, size_t bytes)
 {
-    if (pointer != NULL)
+    if (pointer != nullptr)
         (void)munmap(pointer, bytes != 0 ? bytes : 1);
 }
 
 enum status memory_string(char **out, const char *string)
 {
-    *out = NULL;
-    if (string == NULL)
+    *out = nullptr;
+    if (string == nullptr)
         return STATUS_OK;
     size_t bytes = strlen(string) + 1;
     TRY(NEW(*out, bytes));

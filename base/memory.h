@@ -8,11 +8,11 @@
 
 /* Allocate `count` zeroed elements and assign them to `pointer`: TRY(NEW(plan->node, n)). Release with free(). A count
  * of 0 yields a valid pointer. On failure the pointer is NULL. */
-#define NEW(pointer, count) NEW_IN(NULL, pointer, count)
+#define NEW(pointer, count) NEW_IN(nullptr, pointer, count)
 
 /* Grow `array` to hold at least `needed` elements: TRY(GROW(list->item, list->capacity, list->count + 1)).
  * New elements are not initialised. On failure `array` and `capacity` are unchanged. */
-#define GROW(array, capacity, needed) GROW_IN(NULL, array, capacity, needed)
+#define GROW(array, capacity, needed) GROW_IN(nullptr, array, capacity, needed)
 
 /* A region owns allocations that are freed together by region_release(); never pass them to free(). Initialise a region
  * with {0}. Moving the struct to another address is safe. Regions are not thread-safe. */
@@ -22,7 +22,7 @@ struct region {
 
 #define ELEMENT_BYTES(pointer) sizeof(typeof(*(pointer)))
 #define NEW_IN(region, pointer, count)                                                                                 \
-    (((pointer) = region_new(region, count, ELEMENT_BYTES(pointer))) != NULL ? STATUS_OK : STATUS_NO_MEMORY)
+    (((pointer) = region_new(region, count, ELEMENT_BYTES(pointer))) != nullptr ? STATUS_OK : STATUS_NO_MEMORY)
 #define GROW_IN(region, array, capacity, needed)                                                                       \
     region_grow(region, &(array), &(capacity), needed, ELEMENT_BYTES(array))
 

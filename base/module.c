@@ -14,10 +14,10 @@
 static enum status own_folder(const struct module_request *request, char *folder)
 {
     static const char anchor = 0;
-    struct link_map *object = NULL;
+    struct link_map *object = nullptr;
     Dl_info info;
     const bool shared = dladdr1(&anchor, &info, (void **)&object, RTLD_DL_LINKMAP) != 0 && object->l_name[0] != '\0';
-    if (shared && realpath(object->l_name, folder) == NULL)
+    if (shared && realpath(object->l_name, folder) == nullptr)
         return fail(STATUS_IO, "%s: the folder of %s is unknown: set CHORALE_MODULES", request->what, object->l_name);
     if (!shared && readlink("/proc/self/exe", folder, PATH_MAX - 1) <= 0)
         return fail(STATUS_IO, "%s: the program's own path can't be read from /proc/self/exe", request->what);
@@ -31,7 +31,7 @@ static enum status module_path(const struct module_request *request, char *path,
 {
     char own[PATH_MAX + sizeof "/chorale"] = "";
     const char *folder = getenv("CHORALE_MODULES"); /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
-    if (folder == NULL || folder[0] == '\0') {
+    if (folder == nullptr || folder[0] == '\0') {
         TRY(own_folder(request, own));
         folder = own;
     }
@@ -47,12 +47,12 @@ enum status module_load(const struct module_request *request, const void **table
     if (access(path, R_OK) != 0)
         return fail(STATUS_UNAVAILABLE, "%s: no module %s: %s", request->what, path, request->cure);
     void *handle = dlopen(path, RTLD_NOW | (request->global ? RTLD_GLOBAL : RTLD_LOCAL));
-    if (handle == NULL && request->library_cure != NULL)
+    if (handle == nullptr && request->library_cure != nullptr)
         return fail(STATUS_UNAVAILABLE, "%s: %s: %s", request->what, dlerror(), request->library_cure);
-    if (handle == NULL)
+    if (handle == nullptr)
         return fail(STATUS_UNAVAILABLE, "%s: %s", request->what, dlerror());
     const unsigned *version = dlsym(handle, request->symbol);
-    if (version == NULL || *version != request->version)
+    if (version == nullptr || *version != request->version)
         return fail(STATUS_UNAVAILABLE,
                     "%s: %s belongs to another version of this program: rebuild the program and the module",
                     request->what, path);

@@ -198,14 +198,14 @@ int name_choose(const char *word, const char *choices, struct text *canonical)
             found = i;
         }
     }
-    if (found >= 0 && canonical != NULL)
+    if (found >= 0 && canonical != nullptr)
         text_add_bytes(canonical, chosen.begin, (size_t)(chosen.end - chosen.begin));
     return found;
 }
 
 enum status name_find_part(const char *word, const char *const *names, size_t count, int *index)
 {
-    struct text matches = {0};
+    struct text matches = {};
     size_t found = 0;
     *index = name_find(word, names, count);
     if (*index >= 0)
@@ -225,8 +225,8 @@ enum status name_find_part(const char *word, const char *const *names, size_t co
 void path_expand(struct text *text, const char *path)
 {
     const bool tilde = path[0] == '~' && (path[1] == '/' || path[1] == '\0');
-    const char *home = tilde ? getenv("HOME") : NULL; /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
-    if (home != NULL && home[0] != '\0' && access(path, F_OK) != 0) {
+    const char *home = tilde ? getenv("HOME") : nullptr; /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
+    if (home != nullptr && home[0] != '\0' && access(path, F_OK) != 0) {
         text_add(text, home);
         path++;
     }

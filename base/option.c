@@ -35,7 +35,7 @@ static const struct {
 static size_t table_count(const struct option *table)
 {
     size_t count = 0;
-    while (table[count].key != NULL)
+    while (table[count].key != nullptr)
         count++;
     return count;
 }
@@ -43,10 +43,10 @@ static size_t table_count(const struct option *table)
 /* Return the row whose key equals the first `length` bytes of `key`, or NULL. */
 static const struct option *table_find(const struct option *table, const char *key, size_t length)
 {
-    for (const struct option *option = table; option->key != NULL; option++)
+    for (const struct option *option = table; option->key != nullptr; option++)
         if (strlen(option->key) == length && memcmp(option->key, key, length) == 0)
             return option;
-    return NULL;
+    return nullptr;
 }
 
 const struct option *option_find(const struct option *table, const char *key)
@@ -59,14 +59,14 @@ static const struct option *table_find_typed(const struct option *table, const c
 {
     char typed[KEY_BYTES];
     const struct option *option = table_find(table, key, length);
-    if (option != NULL || length >= sizeof typed)
+    if (option != nullptr || length >= sizeof typed)
         return option;
     memcpy(typed, key, length);
     typed[length] = '\0';
-    for (option = table; option->key != NULL; option++)
+    for (option = table; option->key != nullptr; option++)
         if (name_same(option->key, typed))
             return option;
-    return NULL;
+    return nullptr;
 }
 
 /* On a command line, each key of a pair stands for the other, unless the command has both. chorale.lab.options has the
@@ -83,12 +83,12 @@ const char *option_synonym(const struct option *table, const struct option *opti
     for (size_t i = 0; i < sizeof synonyms / sizeof *synonyms; i++) {
         for (int side = 0; side < 2; side++) {
             const char *other = synonyms[i][1 - side];
-            if (strcmp(option->key, synonyms[i][side]) == 0 && option_find(table, other) == NULL)
+            if (strcmp(option->key, synonyms[i][side]) == 0 && option_find(table, other) == nullptr)
                 return other;
         }
     }
-    const bool is_only_output = strcmp(option->key, "save") == 0 && option_find(table, "out") == NULL;
-    return is_only_output ? "out" : NULL;
+    const bool is_only_output = strcmp(option->key, "save") == 0 && option_find(table, "out") == nullptr;
+    return is_only_output ? "out" : nullptr;
 }
 
 const char *option_shown(const char *key)
@@ -99,15 +99,15 @@ const char *option_shown(const char *key)
 const struct option *option_find_typed(const struct option *table, const char *key)
 {
     const struct option *own = table_find_typed(table, key, strlen(key));
-    for (const struct option *option = table; own == NULL && option->key != NULL; option++)
-        if (option_synonym(table, option) != NULL && name_same(option_synonym(table, option), key))
+    for (const struct option *option = table; own == nullptr && option->key != nullptr; option++)
+        if (option_synonym(table, option) != nullptr && name_same(option_synonym(table, option), key))
             return option;
     return own;
 }
 
 const char *option_group(const struct option *option)
 {
-    return option->group != NULL ? option->group : "basics";
+    return option->group != nullptr ? option->group : "basics";
 }
 
 const char *option_type_name(const struct option *option)
@@ -117,10 +117,10 @@ const char *option_type_name(const struct option *option)
 
 const struct option *option_find_letter(const struct option *table, char letter)
 {
-    for (const struct option *option = table; option->key != NULL; option++)
+    for (const struct option *option = table; option->key != nullptr; option++)
         if (option->letter == letter && letter != '\0')
             return option;
-    return NULL;
+    return nullptr;
 }
 
 static bool has_bounds(const struct option *option)
@@ -176,14 +176,14 @@ int choice_index(const char *choices, const char *word)
 /* Append "did you mean X? " if one of the choices is close to `value`. */
 static void add_nearest_choice(const char *choices, const char *value, struct text *text)
 {
-    char *copy = NULL, *state = NULL;
-    const char **list = NULL;
+    char *copy = nullptr, *state = nullptr;
+    const char **list = nullptr;
     size_t count = 0;
     if (memory_string(&copy, choices) == STATUS_OK && NEW(list, strlen(choices)) == STATUS_OK)
-        for (char *word = strtok_r(copy, "|", &state); word != NULL; word = strtok_r(NULL, "|", &state))
+        for (char *word = strtok_r(copy, "|", &state); word != nullptr; word = strtok_r(nullptr, "|", &state))
             list[count++] = word;
     const char *nearest = nearest_spelling(value, list, count);
-    if (nearest != NULL)
+    if (nearest != nullptr)
         text_addf(text, "did you mean %s? ", nearest);
     free(list);
     free(copy);
@@ -218,7 +218,7 @@ static enum status accept_real(const struct option *option, const char *text, st
 
 static enum status accept_choice(const char *choices, const char *text, struct text *canonical)
 {
-    char *copy = NULL;
+    char *copy = nullptr;
     TRY(memory_string(&copy, text));
     const int index = name_choose(name_unquote(copy), choices, canonical);
     free(copy);
@@ -267,13 +267,13 @@ static void add_expected(const struct option *option, struct text *text)
     if (option->type == OPTION_CHOICE)
         add_choices(option->choices, text);
     add_bounds(option, " from ", text);
-    if (option->unit != NULL && option->type == OPTION_INT)
+    if (option->unit != nullptr && option->type == OPTION_INT)
         text_addf(text, " (%s)", option->unit);
 }
 
 static enum status value_error(const struct option *option, const char *dashes, const char *value)
 {
-    struct text advice = {0};
+    struct text advice = {};
     if (option->type == OPTION_CHOICE)
         add_nearest_choice(option->choices, value, &advice);
     add_expected(option, &advice);
@@ -294,14 +294,14 @@ enum status option_values_init(struct option_values *values, const struct option
 
 enum status option_values_join(struct option_values *values, const struct option *const *tables)
 {
-    struct option *joined = NULL;
+    struct option *joined = nullptr;
     size_t count = 0, next = 0;
-    *values = (struct option_values){0};
-    for (size_t t = 0; tables[t] != NULL; t++)
+    *values = (struct option_values){};
+    for (size_t t = 0; tables[t] != nullptr; t++)
         count += table_count(tables[t]);
     TRY(NEW(joined, count + 1));
-    for (size_t t = 0; tables[t] != NULL; t++)
-        for (const struct option *option = tables[t]; option->key != NULL; option++)
+    for (size_t t = 0; tables[t] != nullptr; t++)
+        for (const struct option *option = tables[t]; option->key != nullptr; option++)
             joined[next++] = *option;
     const enum status status = option_values_init(values, joined);
     values->joined = joined;
@@ -324,19 +324,19 @@ failed:
 
 void option_values_release(struct option_values *values)
 {
-    for (size_t i = 0; values->text != NULL && i < values->count; i++)
+    for (size_t i = 0; values->text != nullptr && i < values->count; i++)
         free(values->text[i]);
     free(values->text);
     free(values->joined);
-    *values = (struct option_values){0};
+    *values = (struct option_values){};
 }
 
 static enum status value_store(struct option_values *values, const struct option *option, const char *dashes,
                                const char *value)
 {
     char **slot = &values->text[option - values->table];
-    struct text stored = {0};
-    if (option->repeats && *slot != NULL)
+    struct text stored = {};
+    if (option->repeats && *slot != nullptr)
         text_addf(&stored, "%s ", *slot);
     enum status status = value_accept(option, value, &stored);
     if (status == STATUS_FORMAT)
@@ -347,9 +347,9 @@ static enum status value_store(struct option_values *values, const struct option
         text_release(&stored);
         return status;
     }
-    if (stored.data == NULL) /* an empty value needs storage too, because NULL means unset */
+    if (stored.data == nullptr) /* an empty value needs storage too, because NULL means unset */
         text_add(&stored, "");
-    if (stored.data == NULL)
+    if (stored.data == nullptr)
         return text_check(&stored);
     free(*slot);
     *slot = stored.data;
@@ -360,18 +360,18 @@ static enum status value_store(struct option_values *values, const struct option
  * key, that and the synonyms are candidates too. */
 static const char *key_nearest(const struct option *table, const char *key, const char *extra)
 {
-    const char **keys = NULL;
+    const char **keys = nullptr;
     const size_t rows = table_count(table);
     size_t count = 0;
     if (NEW(keys, 2 * rows + 1) < 0)
-        return NULL;
+        return nullptr;
     for (size_t i = 0; i < rows; i++)
         if (!table[i].is_hidden)
             keys[count++] = table[i].key;
-    for (size_t i = 0; extra != NULL && i < rows; i++)
-        if (option_synonym(table, &table[i]) != NULL)
+    for (size_t i = 0; extra != nullptr && i < rows; i++)
+        if (option_synonym(table, &table[i]) != nullptr)
             keys[count++] = option_synonym(table, &table[i]);
-    if (extra != NULL)
+    if (extra != nullptr)
         keys[count++] = extra;
     const char *nearest = nearest_spelling(key, keys, count);
     free(keys);
@@ -380,13 +380,13 @@ static const char *key_nearest(const struct option *table, const char *key, cons
 
 static enum status key_error(const struct option *table, const char *key)
 {
-    const char *nearest = key_nearest(table, key, NULL);
-    if (nearest != NULL)
+    const char *nearest = key_nearest(table, key, nullptr);
+    if (nearest != nullptr)
         return fail(STATUS_USAGE, "unknown option %s: did you mean %s?", key, nearest);
-    if (table[0].key == NULL)
+    if (table[0].key == nullptr)
         return fail(STATUS_USAGE, "unknown option %s: no options are accepted here", key);
-    struct text known = {0};
-    for (const struct option *option = table; option->key != NULL; option++)
+    struct text known = {};
+    for (const struct option *option = table; option->key != nullptr; option++)
         if (!option->is_hidden)
             text_addf(&known, "%s%s", known.length != 0 ? ", " : "", option->key);
     enum status status = fail(STATUS_USAGE, "unknown option %s: valid options are %s", key, text_string(&known));
@@ -397,7 +397,7 @@ static enum status key_error(const struct option *table, const char *key)
 enum status option_set(struct option_values *values, const char *key, const char *text)
 {
     const struct option *option = table_find_typed(values->table, key, strlen(key));
-    if (option == NULL)
+    if (option == nullptr)
         return key_error(values->table, key);
     return value_store(values, option, "", text);
 }
@@ -407,32 +407,32 @@ enum status option_set(struct option_values *values, const char *key, const char
 static const struct option *known(const struct option_values *values, const char *key)
 {
     const struct option *option = option_find(values->table, key);
-    assert(option != NULL && "the key is not in the table");
+    assert(option != nullptr && "the key is not in the table");
     return option;
 }
 
 bool option_given(const struct option_values *values, const char *key)
 {
     const struct option *option = known(values, key);
-    return option != NULL && values->text[option - values->table] != NULL;
+    return option != nullptr && values->text[option - values->table] != nullptr;
 }
 
 void option_unset(struct option_values *values, const char *key)
 {
     const struct option *option = known(values, key);
-    if (option == NULL)
+    if (option == nullptr)
         return;
     free(values->text[option - values->table]);
-    values->text[option - values->table] = NULL;
+    values->text[option - values->table] = nullptr;
 }
 
 const char *option_text(const struct option_values *values, const char *key)
 {
     const struct option *option = known(values, key);
-    if (option == NULL)
-        return NULL;
+    if (option == nullptr)
+        return nullptr;
     const char *text = values->text[option - values->table];
-    return text != NULL ? text : option->default_text;
+    return text != nullptr ? text : option->default_text;
 }
 
 /* Like option_text(), but asserts that the option has one of the two types. */
@@ -440,36 +440,36 @@ static const char *text_of(const struct option_values *values, const char *key, 
                            enum option_type other)
 {
     const struct option *option = known(values, key);
-    bool right = option != NULL && (option->type == type || option->type == other);
+    bool right = option != nullptr && (option->type == type || option->type == other);
     assert(right && "the option is of another type");
-    return right ? option_text(values, key) : NULL;
+    return right ? option_text(values, key) : nullptr;
 }
 
 long long option_int(const struct option_values *values, const char *key)
 {
     const char *text = text_of(values, key, OPTION_INT, OPTION_INT);
     long long value = 0;
-    return text != NULL && parse_int(text, &value) == STATUS_OK ? value : 0;
+    return text != nullptr && parse_int(text, &value) == STATUS_OK ? value : 0;
 }
 
 size_t option_size(const struct option_values *values, const char *key)
 {
     const char *text = text_of(values, key, OPTION_SIZE, OPTION_SIZE);
     size_t value = 0;
-    return text != NULL && parse_size(text, &value) == STATUS_OK ? value : 0;
+    return text != nullptr && parse_size(text, &value) == STATUS_OK ? value : 0;
 }
 
 double option_real(const struct option_values *values, const char *key)
 {
     const char *text = text_of(values, key, OPTION_REAL, OPTION_SECONDS);
     double value = 0;
-    return text != NULL && parse_real(text, &value) == STATUS_OK ? value : 0;
+    return text != nullptr && parse_real(text, &value) == STATUS_OK ? value : 0;
 }
 
 bool option_flag(const struct option_values *values, const char *key)
 {
     const char *text = text_of(values, key, OPTION_FLAG, OPTION_FLAG);
-    return text != NULL && strcmp(text, "1") == 0;
+    return text != nullptr && strcmp(text, "1") == 0;
 }
 
 /* ---- command lines ---- */
@@ -485,7 +485,7 @@ static bool is_slip(const char *typed, const char *nearest)
 {
     size_t strangers = 0;
     for (const char *c = typed; *c != '\0'; c++)
-        strangers += strchr(nearest, name_lower(*c)) == NULL;
+        strangers += strchr(nearest, name_lower(*c)) == nullptr;
     return strangers <= 1 || strlen(typed) > SHORT_KEY_LETTERS;
 }
 
@@ -494,28 +494,28 @@ static const char *key_at_start(const struct option *table, const char *typed)
 {
     for (size_t length = strlen(typed); length > 0; length--) {
         const bool ends_word = typed[length] == '-' || typed[length] == '_';
-        const struct option *option = ends_word ? table_find_typed(table, typed, length) : NULL;
-        if (option != NULL && !option->is_hidden)
+        const struct option *option = ends_word ? table_find_typed(table, typed, length) : nullptr;
+        if (option != nullptr && !option->is_hidden)
             return option_shown(option->key);
     }
-    return NULL;
+    return nullptr;
 }
 
 /* Return the key or synonym that an unknown key on a command line probably means, or "help", or NULL. */
 static const char *key_meant(const struct option *table, const char *key)
 {
     const char *nearest = key_nearest(table, key, "help");
-    return nearest != NULL && is_slip(key, nearest) ? nearest : key_at_start(table, key);
+    return nearest != nullptr && is_slip(key, nearest) ? nearest : key_at_start(table, key);
 }
 
 enum status option_unknown(const struct option *table, const char *dashes, const char *name)
 {
-    char *key = NULL;
+    char *key = nullptr;
     TRY(memory_string(&key, name));
     key[strcspn(key, "=")] = '\0';
     const char *nearest = key_meant(table, key);
     enum status status = STATUS_USAGE;
-    if (nearest != NULL)
+    if (nearest != nullptr)
         (void)fail(status, "unknown option %s%s: did you mean --%s?", dashes, key, nearest);
     else
         (void)fail(status, "unknown option %s%s: leave it out (--help lists the options)", dashes, key);
@@ -528,7 +528,7 @@ static bool looks_like_option(const struct command_line *line, const char *word)
 {
     if (word[0] != '-' || word[1] == '\0')
         return false;
-    return word[1] == '-' || option_find_letter(line->values->table, word[1]) != NULL;
+    return word[1] == '-' || option_find_letter(line->values->table, word[1]) != nullptr;
 }
 
 static enum status check_unit(const struct option *option, const char *value)
@@ -554,7 +554,7 @@ static enum status combine(const struct option *option, const char *earlier, cha
                     option_shown(option->key), earlier, *slot);
     if (!option->is_list || earlier[0] == '\0' || (*slot)[0] == '\0')
         return STATUS_OK;
-    struct text joined = {0};
+    struct text joined = {};
     text_addf(&joined, "%s,%s", earlier, *slot);
     TRY(text_check(&joined));
     free(*slot);
@@ -565,12 +565,12 @@ static enum status combine(const struct option *option, const char *earlier, cha
 static enum status store_typed(struct command_line *line, const struct option *option, const char *value)
 {
     char **slot = &line->values->text[option - line->values->table];
-    char *earlier = NULL;
+    char *earlier = nullptr;
     enum status status;
     TRY(memory_string(&earlier, *slot));
     TRY_TO(done, value_store(line->values, option, "--", value));
     TRY_TO(done, check_unit(option, value));
-    if (earlier != NULL)
+    if (earlier != nullptr)
         TRY_TO(done, combine(option, earlier, slot));
 done:
     free(earlier);
@@ -581,7 +581,7 @@ done:
 static enum status store_next(struct command_line *line, const struct option *option)
 {
     if (line->next >= line->argc || looks_like_option(line, line->argv[line->next])) {
-        struct text expected = {0};
+        struct text expected = {};
         add_expected(option, &expected);
         enum status status =
             fail(STATUS_USAGE, "--%s needs a value: %s", option_shown(option->key), text_string(&expected));
@@ -597,13 +597,13 @@ static enum status parse_long(struct command_line *line, const char *name)
     char key[KEY_BYTES];
     (void)snprintf(key, sizeof key, "%.*s", (int)(length < sizeof key ? length : sizeof key), name);
     const struct option *option = option_find_typed(line->values->table, key);
-    if (option == NULL)
+    if (option == nullptr)
         return option_unknown(line->values->table, "--", name);
     if (name[length] == '=')
         return store_typed(line, option, name + length + 1);
     if (option->type == OPTION_FLAG)
         return value_store(line->values, option, "--", "1");
-    if (option->bare != NULL)
+    if (option->bare != nullptr)
         return value_store(line->values, option, "--", option->bare);
     return store_next(line, option);
 }
@@ -611,7 +611,7 @@ static enum status parse_long(struct command_line *line, const char *name)
 static enum status parse_letter(struct command_line *line, const char *name)
 {
     const struct option *option = option_find_letter(line->values->table, name[0]);
-    if (option == NULL)
+    if (option == nullptr)
         return option_unknown(line->values->table, "-", name);
     if (option->type == OPTION_FLAG && name[1] != '\0')
         return fail(STATUS_USAGE, "-%s: -%c takes no value", name, option->letter);
@@ -634,7 +634,7 @@ enum status option_parse(struct option_values *values, int argc, char **argv, ch
             TRY(parse_long(&line, word + 2));
         else if (!ended && word[0] == '-' && word[1] != '\0')
             TRY(parse_letter(&line, word + 1));
-        else if (rest == NULL)
+        else if (rest == nullptr)
             return fail(STATUS_USAGE, "unexpected word \"%s\": options must begin with --", word);
         else
             *rest++ = word;
@@ -652,13 +652,13 @@ const char *option_help_topic(int argc, char **argv)
         if (strncmp(argv[i], "--help=", strlen("--help=")) == 0)
             return argv[i] + strlen("--help=");
     }
-    return NULL;
+    return nullptr;
 }
 
 static size_t current_column(const struct text *text)
 {
     const char *newline = strrchr(text_string(text), '\n');
-    return newline != NULL ? strlen(newline + 1) : text->length;
+    return newline != nullptr ? strlen(newline + 1) : text->length;
 }
 
 void option_wrap(struct text *text, size_t indent, const char *words)
@@ -682,7 +682,7 @@ static void add_synopsis(const struct option *option, struct text *text)
         text_addf(text, "-%c, ", option->letter);
     text_addf(text, "--%s", option_shown(option->key));
     if (option->type != OPTION_FLAG)
-        text_addf(text, option->bare != NULL ? "[=%s]" : "=%s", value);
+        text_addf(text, option->bare != nullptr ? "[=%s]" : "=%s", value);
     if (current_column(text) + 2 > HELP_COLUMN)
         text_add(text, "\n");
     text_addf(text, "%*s", HELP_COLUMN - (int)current_column(text), "");
@@ -690,21 +690,21 @@ static void add_synopsis(const struct option *option, struct text *text)
 
 static void add_help(const struct option *table, const struct option *option, struct text *text)
 {
-    struct text facts = {0};
+    struct text facts = {};
     if (has_bounds(option) && option->max <= HELP_RANGE_MAX) {
         text_add(&facts, ",");
         add_bounds(option, " ", &facts);
     }
     if (option->repeats || option->is_list)
         text_add(&facts, ", may be repeated");
-    if (option->default_text != NULL && option->default_text[0] != '\0' && option->type != OPTION_FLAG)
+    if (option->default_text != nullptr && option->default_text[0] != '\0' && option->type != OPTION_FLAG)
         text_addf(&facts, ", default %s", option->default_text);
     const bool shows_key = strcmp(option_shown(option->key), option->key) == 0;
     const char *other_name = shows_key ? option_synonym(table, option) : option->key;
-    if (other_name != NULL)
+    if (other_name != nullptr)
         text_addf(&facts, ", also --%s", other_name);
     add_synopsis(option, text);
-    option_wrap(text, HELP_COLUMN, option->help != NULL ? option->help : "");
+    option_wrap(text, HELP_COLUMN, option->help != nullptr ? option->help : "");
     if (facts.length > 0 && current_column(text) + facts.length + 1 > HELP_WIDTH)
         text_addf(text, "\n%*s", HELP_COLUMN - 1, "");
     if (facts.length > 0)
@@ -716,18 +716,18 @@ static void add_help(const struct option *table, const struct option *option, st
 /* Return the first row of `group` at or after `option` that is not hidden, or NULL. */
 static const struct option *next_in_group(const struct option *option, const char *group)
 {
-    while (option->key != NULL && (option->is_hidden || strcmp(option_group(option), group) != 0))
+    while (option->key != nullptr && (option->is_hidden || strcmp(option_group(option), group) != 0))
         option++;
-    return option->key != NULL ? option : NULL;
+    return option->key != nullptr ? option : nullptr;
 }
 
 enum status option_help(const struct option *table, const char *topic, struct text *text)
 {
-    struct text others = {0};
+    struct text others = {};
     bool shown = false, grouped = false;
-    for (const struct option *option = table; option->key != NULL; option++)
-        grouped = grouped || option->group != NULL;
-    for (const struct option *first = table; first->key != NULL; first++) {
+    for (const struct option *option = table; option->key != nullptr; option++)
+        grouped = grouped || option->group != nullptr;
+    for (const struct option *first = table; first->key != nullptr; first++) {
         const char *group = option_group(first);
         if (next_in_group(table, group) != first)
             continue;
@@ -737,7 +737,7 @@ enum status option_help(const struct option *table, const char *topic, struct te
         }
         shown = true;
         text_addf(text, "\n%s:\n", grouped ? group : "options");
-        for (const struct option *option = first; option != NULL; option = next_in_group(option + 1, group))
+        for (const struct option *option = first; option != nullptr; option = next_in_group(option + 1, group))
             add_help(table, option, text);
     }
     if (others.length > 0)
@@ -753,10 +753,10 @@ static bool is_default(const struct option_values *values, size_t i)
 {
     const struct option *option = &values->table[i];
     const char *preset = option->default_text;
-    if (preset == NULL && option->type == OPTION_FLAG)
+    if (preset == nullptr && option->type == OPTION_FLAG)
         preset = "0";
-    struct text canonical = {0};
-    bool same = preset != NULL && value_accept(option, preset, &canonical) == STATUS_OK &&
+    struct text canonical = {};
+    bool same = preset != nullptr && value_accept(option, preset, &canonical) == STATUS_OK &&
                 strcmp(text_string(&canonical), values->text[i]) == 0;
     text_release(&canonical);
     return same;
@@ -769,7 +769,7 @@ static size_t next_described(const struct option_values *values, const char *pre
     size_t next = values->count;
     for (size_t i = 0; i < values->count; i++) {
         const char *key = values->table[i].key;
-        if (values->text[i] == NULL || (previous != NULL && strcmp(key, previous) <= 0))
+        if (values->text[i] == nullptr || (previous != nullptr && strcmp(key, previous) <= 0))
             continue;
         if ((next == values->count || strcmp(key, values->table[next].key) < 0) && !is_default(values, i))
             next = i;
@@ -780,7 +780,8 @@ static size_t next_described(const struct option_values *values, const char *pre
 void option_describe(const struct option_values *values, struct text *text)
 {
     const char *space = "";
-    for (size_t i = next_described(values, NULL); i < values->count; i = next_described(values, values->table[i].key)) {
+    for (size_t i = next_described(values, nullptr); i < values->count;
+         i = next_described(values, values->table[i].key)) {
         text_addf(text, "%s%s=%s", space, values->table[i].key, values->text[i]);
         space = " ";
     }
@@ -790,16 +791,16 @@ void option_describe(const struct option_values *values, struct text *text)
 
 enum status option_table_check(const struct option *table)
 {
-    for (const struct option *option = table; option->key != NULL; option++) {
+    for (const struct option *option = table; option->key != nullptr; option++) {
         if (option_find(table, option->key) != option)
             return fail(STATUS_INTERNAL, "option %s: duplicate key", option->key);
         if (option->letter != '\0' && option_find_letter(table, option->letter) != option)
             return fail(STATUS_INTERNAL, "option %s: duplicate letter %c", option->key, option->letter);
-        if (option->type == OPTION_CHOICE && option->choices == NULL)
+        if (option->type == OPTION_CHOICE && option->choices == nullptr)
             return fail(STATUS_INTERNAL, "option %s: OPTION_CHOICE needs a list of choices", option->key);
-        struct text canonical = {0};
+        struct text canonical = {};
         bool accepted =
-            option->default_text == NULL || value_accept(option, option->default_text, &canonical) == STATUS_OK;
+            option->default_text == nullptr || value_accept(option, option->default_text, &canonical) == STATUS_OK;
         text_release(&canonical);
         if (!accepted)
             return fail(STATUS_INTERNAL, "option %s: invalid default %s", option->key, option->default_text);

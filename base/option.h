@@ -54,7 +54,7 @@ struct option_values {
 };
 
 /* A NULL-terminated list of tables. */
-#define OPTION_TABLES(...) ((const struct option *const[]){__VA_ARGS__, NULL})
+#define OPTION_TABLES(...) ((const struct option *const[]){__VA_ARGS__, nullptr})
 
 /* Initialise `values` with every option unset. `table` must outlive `values`. */
 enum status option_values_init(struct option_values *values, const struct option *table) MUST_CHECK;

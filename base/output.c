@@ -20,12 +20,12 @@ static bool has_mark(const char *path, const char *mark)
 {
     char start[OUTPUT_MARK_WINDOW + 1];
     FILE *file = fopen(path, "re");
-    if (file == NULL)
+    if (file == nullptr)
         return false;
     const size_t length = fread(start, 1, OUTPUT_MARK_WINDOW, file);
     start[length] = '\0';
     (void)fclose(file);
-    return strstr(start, mark) != NULL;
+    return strstr(start, mark) != nullptr;
 }
 
 bool output_is_own(const char *path, const char *mark)

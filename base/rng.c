@@ -104,7 +104,7 @@ VECTORISED static __m256d fractions(__m256i high, __m256i low)
 VECTORISED static void draw_four(uint64_t key, uint64_t first, double *radius, double *turns)
 {
     __m256i c0 = (__m256i){0, 1, 2, 3} + (long long)first;
-    __m256i c1 = _mm256_srli_epi64(c0, 32), c2 = {0}, c3 = {0};
+    __m256i c1 = _mm256_srli_epi64(c0, 32), c2 = {}, c3 = {};
     uint32_t k0 = (uint32_t)key, k1 = (uint32_t)(key >> 32);
     for (int round = 0; round < PHILOX_ROUNDS; round++) {
         const __m256i product0 = _mm256_mul_epu32(c0, _mm256_set1_epi64x(0xD2511F53));

@@ -32,7 +32,7 @@ static uint64_t read_wait_ns(int schedstat)
     char line[96] = "", *second = line;
     if (lseek(schedstat, 0, SEEK_SET) == 0 && read(schedstat, line, sizeof line - 1) > 0)
         (void)strtoull(line, &second, 10);
-    return strtoull(second, NULL, 10);
+    return strtoull(second, nullptr, 10);
 }
 
 static void judge_gap(int schedstat)
@@ -71,10 +71,10 @@ enum status suspension_watch(void)
     watch.running_ns = clock_system_ns();
     (void)sigfillset(&all);
     (void)pthread_sigmask(SIG_SETMASK, &all, &before);
-    int error = pthread_atfork(NULL, NULL, forget_thread);
+    int error = pthread_atfork(nullptr, nullptr, forget_thread);
     if (error == 0)
-        error = pthread_create(&thread, NULL, watch_sleeps, NULL);
-    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+        error = pthread_create(&thread, nullptr, watch_sleeps, nullptr);
+    (void)pthread_sigmask(SIG_SETMASK, &before, nullptr);
     if (error != 0) {
         forget_thread();
         return fail(STATUS_UNAVAILABLE, "cannot start a thread for the clock: %s: raise the limit with ulimit -u",

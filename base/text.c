@@ -41,7 +41,7 @@ void text_addf(struct text *text, const char *format, ...)
 {
     va_list arguments;
     va_start(arguments, format);
-    int length = vsnprintf(NULL, 0, format, arguments);
+    int length = vsnprintf(nullptr, 0, format, arguments);
     va_end(arguments);
     text->failed |= length < 0;
     if (!text_reserve(text, (size_t)length))
@@ -77,7 +77,7 @@ void text_add_shell_word(struct text *text, const char *value)
 
 const char *text_string(const struct text *text)
 {
-    return text->data != NULL ? text->data : "";
+    return text->data != nullptr ? text->data : "";
 }
 
 enum status text_check(const struct text *text)
@@ -91,14 +91,14 @@ void text_clear(struct text *text)
 {
     text->length = 0;
     text->failed = false;
-    if (text->data != NULL)
+    if (text->data != nullptr)
         text->data[0] = '\0';
 }
 
 void text_release(struct text *text)
 {
     free(text->data);
-    *text = (struct text){0};
+    *text = (struct text){};
 }
 
 /* Numbers must use a decimal point in every locale. So the thread switches to the C locale for each conversion. */
@@ -128,13 +128,14 @@ void text_add_real(struct text *text, double value, int digits)
     struct locale_scope scope = locale_enter();
     for (int precision = 1; precision <= digits || precision == 1; precision++) {
         (void)snprintf(buffer, sizeof buffer, "%.*g", precision, value);
-        if (strtod(buffer, NULL) == value)
+        if (strtod(buffer, nullptr) == value)
             break;
     }
     /* %g may print 30 as 3e+01. Print whole numbers below 1e15 without an exponent instead. */
     const double size = fabs(value);
-    if (strchr(buffer, 'e') != NULL && size >= 10 && size < 1e15 && strtod(buffer, NULL) == floor(strtod(buffer, NULL)))
-        (void)snprintf(buffer, sizeof buffer, "%.0f", strtod(buffer, NULL));
+    if (strchr(buffer, 'e') != nullptr && size >= 10 && size < 1e15 &&
+        strtod(buffer, nullptr) == floor(strtod(buffer, nullptr)))
+        (void)snprintf(buffer, sizeof buffer, "%.0f", strtod(buffer, nullptr));
     locale_leave(scope);
     text_add(text, buffer);
 }
@@ -220,8 +221,8 @@ const char *nearest_spelling(const char *word, const char *const *candidates, si
 {
     size_t length = strlen(word);
     if (length > SPELLING_LIMIT)
-        return NULL;
-    const char *nearest = NULL;
+        return nullptr;
+    const char *nearest = nullptr;
     size_t nearest_distance = (length / 3 > 2 ? length / 3 : 2) + 1;
     for (size_t i = 0; i < count; i++) {
         size_t candidate_length = strlen(candidates[i]);
@@ -242,11 +243,11 @@ const char *nearest_spelling(const char *word, const char *const *candidates, si
 
 enum status fail_unknown(const char *what, const char *name, const char *const *known, size_t count)
 {
-    struct text list = {0};
+    struct text list = {};
     for (size_t i = 0; i < count; i++)
         text_addf(&list, "%s%s", i != 0 ? ", " : "", known[i]);
     const char *nearest = nearest_spelling(name, known, count);
-    if (nearest != NULL)
+    if (nearest != nullptr)
         (void)fail(STATUS_USAGE, "unknown %s %s: did you mean %s? (%s)", what, name, nearest, text_string(&list));
     else
         (void)fail(STATUS_USAGE, "unknown %s %s: use one of %s", what, name, text_string(&list));

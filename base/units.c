@@ -49,8 +49,8 @@ static const char *split_number(const char *at, struct parts *parts)
         *out++ = '.';
         at = copy_digits(at + 1, &out);
     }
-    if (strpbrk(parts->mantissa, DIGITS) == NULL)
-        return NULL;
+    if (strpbrk(parts->mantissa, DIGITS) == nullptr)
+        return nullptr;
     if ((*at != 'e' && *at != 'E') || !isdigit((unsigned char)at[1 + (at[1] == '-' || at[1] == '+')]))
         return at;
     char *end;
@@ -70,12 +70,12 @@ static size_t micro_length(const char *at)
 static bool split(const char *text, struct parts *parts)
 {
     char copy[VALUE_BYTES];
-    *parts = (struct parts){0};
+    *parts = (struct parts){};
     if (strlen(text) >= sizeof copy)
         return false;
     memcpy(copy, text, strlen(text) + 1);
     const char *at = split_number(name_unquote(copy), parts);
-    for (size_t length = 0; at != NULL && *(at += name_blanks(at)) != '\0'; length++) {
+    for (size_t length = 0; at != nullptr && *(at += name_blanks(at)) != '\0'; length++) {
         const size_t micro = micro_length(at);
         if (length + 1 == UNIT_BYTES)
             return false;
@@ -83,7 +83,7 @@ static bool split(const char *text, struct parts *parts)
         parts->lower[length] = name_lower(parts->unit[length]);
         at += micro > 0 ? micro : 1;
     }
-    return at != NULL;
+    return at != nullptr;
 }
 
 /* Compute the number times 10^shift, rounded once. Returns false on overflow. */
@@ -118,7 +118,7 @@ static enum status ambiguous(const char *text, const char *why)
 static enum status refuse(const char *text, const char *expected)
 {
     const char *comma = strchr(text, ',');
-    if (comma != NULL && comma > text && isdigit((unsigned char)comma[-1]) &&
+    if (comma != nullptr && comma > text && isdigit((unsigned char)comma[-1]) &&
         isdigit((unsigned char)comma[1 + strspn(comma + 1, " ")]))
         return ambiguous(text, "a comma can separate decimals, thousands or values: write one number, as in 1.5 or "
                                "1500");
@@ -177,7 +177,7 @@ enum status units_whole(const char *text, long long *value)
     if (!split(text, &parts) || is_one_of(parts.lower, "%|percent") || !multiple(&parts, &parsed) ||
         floor(parsed) != parsed)
         return refuse(text, "a whole number");
-    if (parts.unit[0] == '\0' && parts.exponent == 0 && !parts.infinite && strchr(parts.mantissa, '.') == NULL)
+    if (parts.unit[0] == '\0' && parts.exponent == 0 && !parts.infinite && strchr(parts.mantissa, '.') == nullptr)
         return parse_int(parts.mantissa, value);
     if (fabs(parsed) >= EXACT_LIMIT)
         return fail(STATUS_FORMAT, "\"%s\" is too large for this notation: write all its digits", text);
@@ -201,7 +201,7 @@ void units_resolve_commas(char *text)
         return;
     for (; *digits != '0' && comma - digits <= 3 && *end == ',' && strspn(end + 1, DIGITS) == 3; end += 4)
         groups++;
-    if (groups == 0 && strpbrk(comma + 1, ",.") == NULL)
+    if (groups == 0 && strpbrk(comma + 1, ",.") == nullptr)
         *comma = '.';
     if (*end == ',' || groups == 0 || (groups == 1 && *end != '.'))
         return;
@@ -318,13 +318,13 @@ static bool time_scale(struct parts *parts, struct scale *scale)
         const char *names;
         struct scale scale;
     } times[] = {
-        {"s|sec|secs|second|seconds", {1, 1, NULL}},
-        {"ms|msec|msecs|msecond|mseconds|millis|millisec|millisecs|millisecond|milliseconds", {1, 1e3, NULL}},
-        {"us|usec|usecs|usecond|useconds|micros|microsec|microsecs|microsecond|microseconds", {1, 1e6, NULL}},
-        {"ns|nsec|nsecs|nsecond|nseconds|nanos|nanosec|nanosecs|nanosecond|nanoseconds", {1, 1e9, NULL}},
-        {"ps|psec|psecs|psecond|pseconds|picos|picosec|picosecs|picosecond|picoseconds", {1, 1e12, NULL}},
-        {"min|mins|minute|minutes", {60, 1, NULL}},
-        {"h|hr|hrs|hour|hours", {3600, 1, NULL}},
+        {"s|sec|secs|second|seconds", {1, 1, nullptr}},
+        {"ms|msec|msecs|msecond|mseconds|millis|millisec|millisecs|millisecond|milliseconds", {1, 1e3, nullptr}},
+        {"us|usec|usecs|usecond|useconds|micros|microsec|microsecs|microsecond|microseconds", {1, 1e6, nullptr}},
+        {"ns|nsec|nsecs|nsecond|nseconds|nanos|nanosec|nanosecs|nanosecond|nanoseconds", {1, 1e9, nullptr}},
+        {"ps|psec|psecs|psecond|pseconds|picos|picosec|picosecs|picosecond|picoseconds", {1, 1e12, nullptr}},
+        {"min|mins|minute|minutes", {60, 1, nullptr}},
+        {"h|hr|hrs|hour|hours", {3600, 1, nullptr}},
         {"m", {1, 1, "m can mean minutes or milliseconds: write min or ms"}},
     };
     for (size_t i = 0; i < COUNT(times); i++) {
@@ -339,7 +339,7 @@ static bool time_scale(struct parts *parts, struct scale *scale)
 static bool cost_scale(struct parts *parts, struct scale *scale)
 {
     char *slash = strchr(parts->lower, '/');
-    if (slash == NULL || !is_one_of(slash + 1, "b|byte"))
+    if (slash == nullptr || !is_one_of(slash + 1, "b|byte"))
         return false;
     *slash = '\0';
     return time_scale(parts, scale);
@@ -350,7 +350,7 @@ static size_t prefix_scale(const struct parts *parts, struct scale *scale)
     int power;
     bool binary;
     const size_t length = read_prefix(parts->lower, &power, &binary);
-    for (*scale = (struct scale){1, 1, NULL}; power > 0; power--)
+    for (*scale = (struct scale){1, 1, nullptr}; power > 0; power--)
         scale->multiply *= binary ? 1024 : 1000;
     return length;
 }
@@ -365,7 +365,7 @@ static bool rate_scale(struct parts *parts, struct scale *scale)
 {
     static const char doubt[] = "it can mean bits or bytes per second: write bit/s or B/s, as in 10Gbit/s or 10GB/s";
     if (is_one_of(parts->lower, "gbe|gige")) {
-        *scale = (struct scale){1e9, 8, NULL};
+        *scale = (struct scale){1e9, 8, nullptr};
         return true;
     }
     const size_t prefix = prefix_scale(parts, scale);
@@ -384,7 +384,7 @@ static bool rate_scale(struct parts *parts, struct scale *scale)
 
 static bool images_scale(struct parts *parts, struct scale *scale)
 {
-    *scale = (struct scale){1, 1, NULL};
+    *scale = (struct scale){1, 1, nullptr};
     return is_one_of(parts->lower, "images/s|images/sec|img/s|img/sec");
 }
 
@@ -409,7 +409,7 @@ enum status parse_quantity(const char *string, const char *dimension, double *va
             continue;
         if (!split(string, &parts) || !dimensions[i].scale(&parts, &scale) || !shifted(&parts, 0, &plain))
             return refuse(string, dimensions[i].expected);
-        if (scale.doubt != NULL)
+        if (scale.doubt != nullptr)
             return ambiguous(string, scale.doubt);
         *value = plain * scale.multiply / scale.divide;
         return STATUS_OK;

@@ -16,7 +16,7 @@ static const struct option options_table[] = {
      .type = OPTION_STRING,
      .help = "the data set that the run used. It supplies the class names and, for a checkpoint of release 0.3.0 or "
              "earlier, the input normalisation"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void note_renaming(const struct weights *weights, const struct data *data)
@@ -25,7 +25,7 @@ static void note_renaming(const struct weights *weights, const struct data *data
     if (!classes_differ(weights, data, difference))
         return;
     (void)snprintf(line, sizeof line, "%s: the new file gets the names of the data", difference);
-    program_note(NULL, line);
+    program_note(nullptr, line);
 }
 
 static enum status describe(const char *path, struct weights *weights)
@@ -44,15 +44,16 @@ static enum status convert(const struct option_values *options, struct weights *
 {
     const char *save = option_text(options, "save");
     TRY(program_check_needs(options));
-    TRY(weights_read(option_text(options, "init"), NULL, option_flag(options, "ema"), weights));
+    TRY(weights_read(option_text(options, "init"), nullptr, option_flag(options, "ema"), weights));
     const bool is_earlier_result = weights_are_in(weights, save) && !file_is_same(save, text_string(&weights->path));
     TRY(weights_check_file(save, is_earlier_result));
     if (option_given(options, "data"))
         TRY(describe(option_text(options, "data"), weights));
     TRY(weights_write(save, weights));
     if (!weights->has_normalisation)
-        program_note(NULL, "the checkpoint does not record how its images were normalised: add --data to store that");
-    weights_warn(weights, program_note, NULL);
+        program_note(nullptr,
+                     "the checkpoint does not record how its images were normalised: add --data to store that");
+    weights_warn(weights, program_note, nullptr);
     init_print(weights);
     printf("%s\n", save);
     return program_flush();
@@ -60,7 +61,7 @@ static enum status convert(const struct option_values *options, struct weights *
 
 static enum status run(const struct option_values *options)
 {
-    struct weights weights = {.model = NULL};
+    struct weights weights = {.model = nullptr};
     const enum status status = convert(options, &weights);
     weights_release(&weights);
     return status;
@@ -69,7 +70,7 @@ static enum status run(const struct option_values *options)
 static const struct need needs[] = {
     {.key = "init", .message = "--init is missing: pass --init=CHECKPOINT"},
     {.key = "save", .message = "--save is missing: pass --save=FILE" WEIGHTS_ENDING},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int cmd_convert(int argc, char **argv)

@@ -72,7 +72,7 @@ static const struct option options_table[] = {
      .max = 9e15,
      .help = "random seed for crops (inspect --decode) and synthetic images (pack)"},
     {.key = "json", .type = OPTION_FLAG, .help = "inspect: print the result as JSON"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static enum status open_data(const struct option_values *options, const char *path, int size, bool checks,
@@ -90,10 +90,10 @@ static enum status open_data(const struct option_values *options, const char *pa
 /* Fail if the user passed an option that is not in `keys`. Spaces must surround each key, as in " out seed ". */
 static enum status allow_options(const struct option_values *options, const char *action, const char *keys)
 {
-    for (const struct option *option = options_table; option->key != NULL; option++) {
+    for (const struct option *option = options_table; option->key != nullptr; option++) {
         char word[32];
         (void)snprintf(word, sizeof word, " %s ", option->key);
-        if (option_given(options, option->key) && strstr(keys, word) == NULL)
+        if (option_given(options, option->key) && strstr(keys, word) == nullptr)
             return fail(STATUS_USAGE, "--%s: chorale data %s does not use this option; see chorale data --help",
                         option->key, action);
     }
@@ -110,7 +110,7 @@ static const char *outcome(bool scanned, bool stored)
 static enum status list_file(const char *tar)
 {
     struct tar_list list;
-    TRY(tar_list(tar, NULL, NULL, &list));
+    TRY(tar_list(tar, nullptr, nullptr, &list));
     printf("%s: %zu images without .cls, list %s\n", tar, list.images, outcome(list.scanned, list.stored));
     return list.stored ? STATUS_OK : fail_context(STATUS_IO, "data %s.list", tar);
 }
@@ -128,7 +128,7 @@ static enum status index_file(const char *tar)
     if (listed && contents == TAR_FOLDERS)
         return STATUS_OK;
     TRY(tar_index_open(tar, &index, &scanned, &stored));
-    struct text why = {0};
+    struct text why = {};
     tar_describe_left_out(index.odd, &why);
     if (!listed)
         printf("%s: %zu samples, %zu left out%s%s%s, index %s\n", tar, index.count, tar_left_out(index.odd),
@@ -142,9 +142,9 @@ static enum status index_file(const char *tar)
 static enum status index_folder(struct region *scratch, const char *folder, bool top, size_t *files)
 {
     struct names names;
-    TRY(folder_names(scratch, folder, NULL, &names));
+    TRY(folder_names(scratch, folder, nullptr, &names));
     for (size_t i = 0; i < names.count; i++) {
-        char *path = NULL;
+        char *path = nullptr;
         TRY(format_in(scratch, &path, "%s/%s", folder, names.name[i]));
         *files += is_tar(names.name[i]);
         if (is_tar(names.name[i]))
@@ -157,7 +157,7 @@ static enum status index_folder(struct region *scratch, const char *folder, bool
 
 static enum status run_index(const struct option_values *options, char **paths, size_t count)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     enum status status = allow_options(options, "index", " ");
     for (size_t i = 0; status >= 0 && i < count; i++) {
         size_t files = 0;
@@ -182,15 +182,15 @@ static enum status fetch_all(const char *url, const char *folder)
 
 static enum status run_fetch(const struct option_values *options, char **names, size_t count)
 {
-    struct text cache = {0};
+    struct text cache = {};
     const char *url = option_text(options, "url"), *out = option_text(options, "out");
     TRY(allow_options(options, "fetch", " out url "));
     if (count != 1 || strcasecmp(names[0], FETCH_NAME) != 0)
         return fail(STATUS_USAGE,
                     "data fetch: only one data set can be downloaded; use chorale data fetch " FETCH_NAME);
-    enum status status = out != NULL ? fetch_check_folder(out) : fetch_folder(&cache);
+    enum status status = out != nullptr ? fetch_check_folder(out) : fetch_folder(&cache);
     if (status >= 0)
-        status = fetch_all(url != NULL ? url : FETCH_URLS, out != NULL ? out : text_string(&cache));
+        status = fetch_all(url != nullptr ? url : FETCH_URLS, out != nullptr ? out : text_string(&cache));
     text_release(&cache);
     return status;
 }
@@ -237,12 +237,12 @@ static enum status write_pack(const struct data *data, const char *out)
 
 static enum status run_pack(const struct option_values *options, char **paths, size_t count)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     const char *out = option_text(options, "out");
     TRY(allow_options(options, "pack", " out image-size seed check-data "));
     if (count != 1)
         return fail(STATUS_USAGE, "data pack: expected exactly one data set; see chorale data --help");
-    if (out == NULL || !ends_with(out, ".pack"))
+    if (out == nullptr || !ends_with(out, ".pack"))
         return fail(STATUS_USAGE, "data pack: --out=FILE.pack is required, and the name must end in .pack");
     TRY(output_check_new("--out", out));
     enum status status = open_for_packing(options, paths[0], &data);
@@ -276,7 +276,7 @@ static void widen(int range[2], int value)
 
 static enum status name_bad(struct inspection *inspection, bool test, size_t index)
 {
-    struct text name = {0};
+    struct text name = {};
     if (inspection->bad++ >= MOST_NAMED)
         return STATUS_OK;
     data_name(inspection->data, test, index, &name);
@@ -295,7 +295,7 @@ static enum status check_part(struct inspection *inspection, bool test)
     for (size_t i = 0; i < count; i++)
         inspection->of_class[test][data_label(inspection->data, test, i)]++;
     size_t wanted = option_given(options, "images") ? (size_t)option_int(options, "images") : count;
-    struct data_scratch *scratch = NULL;
+    struct data_scratch *scratch = nullptr;
     enum status status = data_scratch_open(inspection->data, &scratch);
     wanted = wanted < count ? wanted : count;
     for (size_t k = 0; status >= 0 && k < wanted; k++) {
@@ -347,8 +347,8 @@ static enum status time_loaders(const struct inspection *inspection, int threads
                                            .threads = threads,
                                            .ahead = 2,
                                            .held = 1};
-    struct loader *loader = NULL;
-    const struct batch *made = NULL;
+    struct loader *loader = nullptr;
+    const struct batch *made = nullptr;
     const uint64_t before = clock_ns();
     enum status status = loader_open(&request, &loader);
     for (uint64_t b = 0; status >= 0 && b < request.batches; b++) {
@@ -392,7 +392,7 @@ static void print_name(const char *name)
 static void print_class(const struct inspection *inspection, int c)
 {
     printf("  %d ", c);
-    print_name(inspection->facts.class_name != NULL ? inspection->facts.class_name[c] : "");
+    print_name(inspection->facts.class_name != nullptr ? inspection->facts.class_name[c] : "");
     printf(": %zu + %zu\n", inspection->of_class[0][c], inspection->of_class[1][c]);
 }
 
@@ -438,7 +438,7 @@ static void print_text(const struct inspection *inspection)
         print_name(json_string_value(json_array_get(inspection->faults, i)));
         printf("\n");
     }
-    if (inspection->rates == NULL)
+    if (inspection->rates == nullptr)
         return;
     printf("decoding to %d x %d, augmentation %s, measured:\n%8s %12s\n", data_size(inspection->data),
            data_size(inspection->data), facts->augment, "loaders", "images/s");
@@ -453,9 +453,10 @@ static enum status print_json(const struct inspection *inspection)
 {
     const struct data_facts *facts = &inspection->facts;
     const int classes = data_classes(inspection->data);
-    json_t *names = facts->class_name != NULL ? json_array() : json_null(), *counts[2] = {json_array(), json_array()};
+    json_t *names = facts->class_name != nullptr ? json_array() : json_null(),
+           *counts[2] = {json_array(), json_array()};
     for (int c = 0; c < classes; c++) {
-        if (facts->class_name != NULL)
+        if (facts->class_name != nullptr)
             (void)json_array_append_new(names, json_name(facts->class_name[c]));
         for (int test = 0; test < 2; test++)
             (void)json_array_append_new(counts[test], json_integer((json_int_t)inspection->of_class[test][c]));
@@ -495,7 +496,7 @@ static enum status inspect(struct inspection *inspection, const char *path)
 
 static enum status inspect_checkpoint(const char *path)
 {
-    struct checkpoint *checkpoint = NULL;
+    struct checkpoint *checkpoint = nullptr;
     TRY(checkpoint_open(path, &checkpoint));
     enum status status = checkpoint_verify(checkpoint);
     if (status >= 0)
@@ -547,18 +548,18 @@ static enum status act(const struct option_values *options, char **words, size_t
     }
     const char *near = nearest_spelling(words[0], names, ACTIONS);
     return fail(STATUS_USAGE, "data %s: unknown action: %s%s", words[0],
-                near != NULL ? "did you mean " : "use inspect, pack, index or fetch", near != NULL ? near : "");
+                near != nullptr ? "did you mean " : "use inspect, pack, index or fetch", near != nullptr ? near : "");
 }
 
 int cmd_data(int argc, char **argv)
 {
     struct option_values options;
-    char **words = NULL;
+    char **words = nullptr;
     size_t count = 0;
     int exit_code = 0;
-    struct text usage = {0};
+    struct text usage = {};
     text_addf(&usage, "%sFormats:\n", head);
-    for (size_t i = 0; readers[i] != NULL; i++) {
+    for (size_t i = 0; readers[i] != nullptr; i++) {
         text_addf(&usage, "  %-10s ", readers[i]->name);
         option_wrap(&usage, 13, readers[i]->summary);
         text_add(&usage, "\n");
@@ -568,7 +569,7 @@ int cmd_data(int argc, char **argv)
     text_release(&usage);
     if (!parsed)
         return exit_code;
-    while (words[count] != NULL)
+    while (words[count] != nullptr)
         count++;
     const enum status status = act(&options, words, count);
     if (status < 0)

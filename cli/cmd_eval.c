@@ -20,12 +20,12 @@ static const struct option *shared_options(void)
 {
     static struct option table[SHARED_MOST];
     size_t count = 0;
-    for (const struct option *option = settings_options(); option->key != NULL; option++) {
+    for (const struct option *option = settings_options(); option->key != nullptr; option++) {
         if (choice_index(SHARED, option->key) < 0)
             continue;
         table[count] = *option;
         if (choice_index("model|image-size", option->key) >= 0)
-            table[count].default_text = NULL;
+            table[count].default_text = nullptr;
         if (strcmp(option->key, "model") == 0)
             table[count].help = "model that the weights belong to";
         if (strcmp(option->key, "image-size") == 0)
@@ -47,14 +47,14 @@ static enum status read_plan(const struct option_values *given, struct plan *pla
     struct train_settings *settings = &plan->settings;
     TRY(option_values_join(&plan->options, OPTION_TABLES(worker_count_option, settings_options(), worker_options)));
     TRY(program_check_needs(given));
-    for (const struct option *option = given->table; option->key != NULL; option++)
+    for (const struct option *option = given->table; option->key != nullptr; option++)
         if (option_given(given, option->key) && strcmp(option->key, "ema") != 0)
             TRY(option_set(&plan->options, option->key, option_text(given, option->key)));
     TRY(implied_workers(&plan->options));
     TRY(accelerator_parse(option_text(given, "device"), &plan->accelerator));
     settings->backend = plan->accelerator.backend;
-    settings->on_device = plan->accelerator.module != NULL;
-    if (settings->backend == NULL || settings->backend->evaluate == NULL || plan->accelerator.profile != NULL)
+    settings->on_device = plan->accelerator.module != nullptr;
+    if (settings->backend == nullptr || settings->backend->evaluate == nullptr || plan->accelerator.profile != nullptr)
         return fail(STATUS_REFUSED, "--device=%s cannot evaluate: use cpu or cuda", option_text(given, "device"));
     TRY(init_read(&plan->options, option_flag(given, "ema"), &plan->weights));
     settings->weights = &plan->weights;
@@ -65,7 +65,7 @@ static enum status read_plan(const struct option_values *given, struct plan *pla
 static enum status print_result(const struct plan *plan, const struct train_test *test)
 {
     const struct accuracy *accuracy = &test->accuracy;
-    weights_warn(&plan->weights, program_note, NULL);
+    weights_warn(&plan->weights, program_note, nullptr);
     if (plan->settings.json)
         return program_print_json(weights_add_normalisation(
             JSON_EXTEND(
@@ -119,17 +119,17 @@ static int run(struct plan *plan, int argc, char **argv)
 
 static const struct need needs[] = {
     {.key = "init", .message = "--init is missing: pass --init=FILE, with a safetensors file or a checkpoint"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int cmd_eval(int argc, char **argv)
 {
     program_set_needs(needs);
     struct option_values given;
-    struct plan plan = {0};
+    struct plan plan = {};
     int exit_code = 0;
     if (!program_options(head, OPTION_TABLES(init_options, worker_count_option, shared_options(), worker_options), argc,
-                         argv, &given, NULL, &exit_code))
+                         argv, &given, nullptr, &exit_code))
         return exit_code;
     placement_unset_invalid_threads();
     const enum status status = read_plan(&given, &plan);

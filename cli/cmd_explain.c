@@ -70,15 +70,15 @@ static const struct option options_table[] = {
      .max = 9007199254740992.0,
      .help = "seed of random graphs, for the byte counts only"},
     {.key = "json", .type = OPTION_FLAG, .help = "print the figures as JSON, without the operations and diagrams"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* Return the first given option that asks for the bytes of a training run, or NULL. */
 static const char *traffic_option(const struct option_values *options)
 {
-    static const char *const keys[] = {"profile", "bucket", "segment", "wire", "steps", "seed", NULL};
+    static const char *const keys[] = {"profile", "bucket", "segment", "wire", "steps", "seed", nullptr};
     const char *const *key = keys;
-    while (*key != NULL && !option_given(options, *key))
+    while (*key != nullptr && !option_given(options, *key))
         key++;
     return *key;
 }
@@ -93,7 +93,7 @@ struct output {
 static enum status add_bytes_json(const struct traffic_request *request, const struct run_traffic *traffic, bool of_run,
                                   json_t **row)
 {
-    struct text wire = {0};
+    struct text wire = {};
     wire_format_canonical(request->encoding.wire, &wire);
     *row = JSON_EXTEND(*row, {"wire", json_name(text_string(&wire))}, {"buckets", json_count(request->buckets)},
                        {"step_bytes", json_count(traffic->per_step)},
@@ -127,11 +127,11 @@ static enum status add_bytes(const struct traffic_request *request, uint64_t run
 
 static enum status add_choices_and_error(const struct traffic_request *request, struct output *output)
 {
-    struct text decided = {0};
+    struct text decided = {};
     double error = NAN;
     const enum status status = explain_buckets(request, &decided, &error);
     if (output->json)
-        output->row = JSON_EXTEND(output->row, {"decided", json_name(decided.length > 0 ? decided.data : NULL)},
+        output->row = JSON_EXTEND(output->row, {"decided", json_name(decided.length > 0 ? decided.data : nullptr)},
                                   {"wire_sum_error", json_number(error)});
     else if (isfinite(error))
         text_addf(&output->text, "sum error    %.3g %% of the squared sums, for independent, normal gradients\n",
@@ -145,9 +145,9 @@ static enum status add_traffic(const struct option_values *options, const struct
                                const struct layout *layout, const struct tensors *tensors, struct output *output)
 {
     enum status status;
-    struct method_plan *plan = NULL;
-    struct wire_format wire = {0};
-    struct bucket *bucket = NULL;
+    struct method_plan *plan = nullptr;
+    struct wire_format wire = {};
+    struct bucket *bucket = nullptr;
     size_t bytes, buckets = 0;
     const bool gpu = option_given(options, "profile") && tensors_on_gpu(option_text(options, "profile"));
     TRY(bucket_parse(option_text(options, "bucket"), bucket_default(OVERLAP_BUCKET, gpu), &bytes));
@@ -199,7 +199,7 @@ static enum status read_specs(const struct option_values *options, struct spec *
         return read_algorithms(option_text(options, "allreduce"), specs, count);
     if (option_given(options, "allreduce"))
         return fail(STATUS_USAGE, "--collective: it replaces --allreduce: remove one of them");
-    if (traffic_option(options) != NULL)
+    if (traffic_option(options) != nullptr)
         return fail(STATUS_USAGE, "--%s: it applies only to --allreduce: remove it", traffic_option(options));
     return spec_list_parse_collectives(option_text(options, "collective"), specs, count);
 }
@@ -218,7 +218,7 @@ static enum status adapt_to_wire(const char *text, struct spec *specs, size_t co
 /* A spec without a schedule gets no estimate; explain_spec() reports any error. */
 static void print_estimate(const struct spec *spec, const struct layout *layout, size_t count)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct sim_work work;
     if (layout->workers >= ESTIMATED_WORKERS && spec_shape(spec, layout, 0, count, &shape) == STATUS_OK &&
         sim_work_estimate(shape, count, sizeof(float), 0, &work) == STATUS_OK)
@@ -229,7 +229,7 @@ static void print_estimate(const struct spec *spec, const struct layout *layout,
 /* Find the time that chorale sim allreduce gives. It is NaN for a training method, or if simulating would take long. */
 static enum status simulate(const struct sim_request *network, const struct spec *spec, size_t count, double *seconds)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct sim_work work;
     struct sim_result result = {.time_s = NAN};
     *seconds = NAN;
@@ -271,17 +271,17 @@ static enum status explain_one(const struct option_values *options, const struct
                                const struct platform *platform, const struct tensors *tensors, struct output *output)
 {
     enum status status = STATUS_OK;
-    struct layout layout = {0};
+    struct layout layout = {};
     struct cost_model model;
-    struct wire_format wire = {0};
-    if (platform != NULL)
+    struct wire_format wire = {};
+    if (platform != nullptr)
         platform_cost_model(platform, workers, &model);
     TRY(program_layout(options, platform, workers, &layout));
     progress_begin(PROGRESS_STEADY, "explain: %d workers", workers);
     if (option_given(options, "wire"))
         TRY_TO(done, wire_format_parse(option_text(options, "wire"), &wire));
     print_estimate(spec, &layout, tensors->parameters);
-    const struct explain_request request = {spec, &layout, tensors->parameters, platform != NULL ? &model : NULL,
+    const struct explain_request request = {spec, &layout, tensors->parameters, platform != nullptr ? &model : nullptr,
                                             &wire};
     TRY_TO(done, output->json
                      ? explain_json(&request, &output->row)
@@ -291,9 +291,9 @@ static enum status explain_one(const struct option_values *options, const struct
                                         .segment = option_size(options, "segment"),
                                         .overlap_reduction = true,
                                         .wire = &wire};
-    if (platform != NULL)
+    if (platform != nullptr)
         TRY_TO(done, add_simulated(&network, spec, request.count, output));
-    if (traffic_option(options) != NULL || (spec->kind == SPEC_METHOD && !spec_gathers(spec)))
+    if (traffic_option(options) != nullptr || (spec->kind == SPEC_METHOD && !spec_gathers(spec)))
         status = add_traffic(options, spec, &layout, tensors, output);
 done:
     progress_end();
@@ -308,20 +308,20 @@ static enum status deliver(struct output *output, json_t *rows)
     json_t *row = output->row;
     if (!output->json)
         return program_print(&output->text);
-    output->row = NULL;
+    output->row = nullptr;
     return json_array_append_new(rows, row) == 0 ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory");
 }
 
 static enum status explain(const struct option_values *options)
 {
     enum status status = STATUS_OK;
-    struct spec *specs = NULL;
-    struct platform *platforms = NULL;
-    int *counts = NULL;
+    struct spec *specs = nullptr;
+    struct platform *platforms = nullptr;
+    int *counts = nullptr;
     size_t spec_count = 0, platform_count = 1, count = 0;
     struct output output = {.json = option_flag(options, "json")};
     json_t *rows = json_array();
-    struct tensors tensors = {0};
+    struct tensors tensors = {};
     TRY_TO(done, program_counts(option_text(options, "workers"), SIM_WORKERS_MOST, &counts, &count));
     TRY_TO(done, read_specs(options, &specs, &spec_count));
     if (option_given(options, "wire"))
@@ -330,12 +330,13 @@ static enum status explain(const struct option_values *options)
     if (option_given(options, "platform"))
         TRY_TO(done, program_platforms(option_text(options, "platform"), &platforms, &platform_count));
     for (size_t i = 0; i < platform_count * spec_count * count; i++) {
-        const struct platform *platform = platforms != NULL ? &platforms[i / count / spec_count] : NULL;
+        const struct platform *platform = platforms != nullptr ? &platforms[i / count / spec_count] : nullptr;
         if (output.json)
-            output.row = JSON_EXTEND(json_object(), {"platform", json_name(platform != NULL ? platform->name : NULL)});
+            output.row =
+                JSON_EXTEND(json_object(), {"platform", json_name(platform != nullptr ? platform->name : nullptr)});
         else
             text_add(&output.text, i > 0 ? "\n" : "");
-        if (!output.json && platform != NULL && platform_count > 1)
+        if (!output.json && platform != nullptr && platform_count > 1)
             text_addf(&output.text, "platform     %s\n", platform->name);
         TRY_TO(done,
                explain_one(options, &specs[i / count % spec_count], counts[i % count], platform, &tensors, &output));

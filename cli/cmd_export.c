@@ -51,7 +51,7 @@ static const struct option options_table[] = {
      .is_single = true,
      .type = OPTION_STRING,
      .help = "platform file that defines the node layout, and the reduction times in goal and chakra"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void print_summary(const struct exporter *exporter, const char *path, size_t bytes)
@@ -104,7 +104,7 @@ static enum status name_file(const struct exporter *exporter, const char *out, i
 static enum status check_files(const struct exporter *exporter, const char *out)
 {
     enum status status = STATUS_OK;
-    struct text path = {0};
+    struct text path = {};
     for (int i = 0; i < export_files(exporter); i++) {
         TRY_TO(done, name_file(exporter, out, i, &path));
         TRY_TO(done, output_check_own("--out", text_string(&path), export_mark(exporter->format)));
@@ -118,7 +118,7 @@ done:
 static enum status remove_further_files(const struct exporter *exporter, const char *out)
 {
     enum status status = STATUS_OK;
-    struct text path = {0};
+    struct text path = {};
     for (int i = export_files(exporter); status >= 0; i++) {
         TRY_TO(done, name_file(exporter, out, i, &path));
         if (!output_is_own(text_string(&path), export_mark(exporter->format)))
@@ -134,7 +134,7 @@ done:
 static enum status write_files(const struct exporter *exporter, const char *out)
 {
     enum status status = STATUS_OK;
-    struct text file = {0}, path = {0};
+    struct text file = {}, path = {};
     size_t bytes = 0;
     TRY(check_files(exporter, out));
     for (int i = 0; i < export_files(exporter); i++) {
@@ -157,12 +157,12 @@ done:
 static enum status export_schedule(const struct option_values *options)
 {
     enum status status = STATUS_OK;
-    struct spec spec = {0};
-    struct layout layout = {0};
-    struct platform platform = {0};
-    struct shape *shape = NULL;
-    struct exporter exporter = {0};
-    struct text name = {0};
+    struct spec spec = {};
+    struct layout layout = {};
+    struct platform platform = {};
+    struct shape *shape = nullptr;
+    struct exporter exporter = {};
+    struct text name = {};
     const char *out = option_text(options, "out"), *path = option_text(options, "platform");
     const size_t count = option_size(options, "bytes") / sizeof(float);
     const enum export_format format =
@@ -174,10 +174,10 @@ static enum status export_schedule(const struct option_values *options)
     TRY_TO(done, program_spec(option_text(options, "allreduce"), &spec));
     spec_canonical(&spec, &name);
     TRY_TO(done, text_check(&name));
-    if (path != NULL)
+    if (path != nullptr)
         TRY_TO(done, program_platform(path, &platform));
-    TRY_TO(done,
-           program_layout(options, path != NULL ? &platform : NULL, (int)option_int(options, "workers"), &layout));
+    TRY_TO(done, program_layout(options, path != nullptr ? &platform : nullptr, (int)option_int(options, "workers"),
+                                &layout));
     TRY_TO(done, spec_shape(&spec, &layout, 0, count, &shape));
     const struct export_request request = {.shape = shape,
                                            .name = text_string(&name),
@@ -200,7 +200,7 @@ done:
 
 static const struct need needs[] = {
     {.key = "out", .message = "no file to write: pass --out=FILE"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int cmd_export(int argc, char **argv)

@@ -31,7 +31,7 @@ static const struct option options_table[] = {
      .repeats = true,
      .type = OPTION_SPEC,
      .help = "like --canonical, but append a hash of any input files named in the algorithm's options"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static const struct {
@@ -56,7 +56,7 @@ static const struct {
 static json_t *options_json(const struct option *table)
 {
     json_t *list = json_array();
-    for (; table != NULL && table->key != NULL; table++)
+    for (; table != nullptr && table->key != nullptr; table++)
         if (!table->is_hidden)
             json_array_append_new(list, json_pack("{s:s, s:s, s:s?, s:s?, s:s, s:s?}", "key", table->key, "type",
                                                   option_type_name(table), "default", table->default_text, "unit",
@@ -76,7 +76,7 @@ static json_t *traits_json(unsigned traits)
 /* A plug-in may leave out its aliases, summary and source. */
 static const char *or_empty(const char *text)
 {
-    return text != NULL ? text : "";
+    return text != nullptr ? text : "";
 }
 
 static json_t *entry_json(const char *name, const char *aliases, const char *kind, const char *summary,
@@ -90,26 +90,26 @@ static json_t *entry_json(const char *name, const char *aliases, const char *kin
 /* The facts are those of the default options and four workers. A method that is refused there is listed without any. */
 static json_t *method_json(const struct method *method)
 {
-    struct spec spec = {0};
-    struct layout layout = {0};
-    struct method_plan *plan = NULL;
+    struct spec spec = {};
+    struct layout layout = {};
+    struct method_plan *plan = nullptr;
     const bool known = spec_parse(method->name, &spec) >= 0 && layout_flat(4, &layout) >= 0 &&
                        plan_create(&spec, &layout, 0, &plan) >= 0;
-    const struct method_facts facts = known ? plan->facts : (struct method_facts){0};
-    const char *const traits[] = {known && !facts.exact ? "inexact" : NULL,
-                                  facts.averages ? "allreduce" : NULL,
-                                  facts.mixes ? "mixing" : NULL,
-                                  facts.weighted ? "push-sum" : NULL,
-                                  known && !method->needs_equal_starts ? "conserves-mean" : NULL,
-                                  method->needs_sgd ? "needs-sgd" : NULL};
+    const struct method_facts facts = known ? plan->facts : (struct method_facts){};
+    const char *const traits[] = {known && !facts.exact ? "inexact" : nullptr,
+                                  facts.averages ? "allreduce" : nullptr,
+                                  facts.mixes ? "mixing" : nullptr,
+                                  facts.weighted ? "push-sum" : nullptr,
+                                  known && !method->needs_equal_starts ? "conserves-mean" : nullptr,
+                                  method->needs_sgd ? "needs-sgd" : nullptr};
     json_t *entry = entry_json(method->name, method->aliases, "method", method->summary, method->source, facts.exact, 0,
                                method->options);
     for (size_t i = 0; i < sizeof traits / sizeof *traits; i++)
-        if (traits[i] != NULL)
+        if (traits[i] != nullptr)
             json_array_append_new(json_object_get(entry, "traits"), json_string(traits[i]));
     if (known)
         json_object_set_new(entry, "vectors", json_integer(explain_memory(plan)));
-    if (method->wire != NULL)
+    if (method->wire != nullptr)
         json_object_set_new(entry, "wire", json_string(method->wire));
     plan_destroy(plan);
     layout_release(&layout);
@@ -140,7 +140,7 @@ static json_t *algorithms_json(void)
     const struct external *externals = catalogue_externals(&count);
     for (size_t i = 0; i < count; i++) {
         const struct external *e = &externals[i];
-        json_array_append_new(list, entry_json(e->name, "", "external", e->summary, e->source, true, 0, NULL));
+        json_array_append_new(list, entry_json(e->name, "", "external", e->summary, e->source, true, 0, nullptr));
     }
     return list;
 }
@@ -185,7 +185,7 @@ static json_t *graphs_json(void)
 static json_t *gathering_json(const struct gathering *g)
 {
     size_t count = 0;
-    struct text names = {0};
+    struct text names = {};
     const struct method *const *methods = catalogue_methods(&count);
     for (size_t i = 0; i < count; i++)
         if ((methods[i]->gatherings & g->style) != 0)
@@ -252,7 +252,7 @@ static const struct section {
 static const char *field(const json_t *object, const char *key)
 {
     const char *value = json_string_value(json_object_get(object, key));
-    return value != NULL ? value : "";
+    return value != nullptr ? value : "";
 }
 
 /* Append a line of two columns, unless `right` is empty. */
@@ -277,7 +277,7 @@ static void add_options(struct text *text, const json_t *options)
 
 static void add_details(struct text *text, const json_t *entry)
 {
-    struct text traits = {0};
+    struct text traits = {};
     const json_t *list = json_object_get(entry, "traits");
     for (size_t i = 0; i < json_array_size(list); i++)
         text_addf(&traits, "%s%s", i > 0 ? ", " : "", json_string_value(json_array_get(list, i)));
@@ -289,7 +289,7 @@ static void add_details(struct text *text, const json_t *entry)
     add_line(text, 6, "methods", field(entry, "methods"));
     add_line(text, 6, "traits", text_string(&traits));
     add_line(text, 6, "default --wire", field(entry, "wire"));
-    if (json_object_get(entry, "vectors") != NULL)
+    if (json_object_get(entry, "vectors") != nullptr)
         text_addf(text, "      %-*s %d vectors of the model's size, with SGD\n", SUMMARY_COLUMN - 7, "memory",
                   (int)json_integer_value(json_object_get(entry, "vectors")));
     add_options(text, json_object_get(entry, "options"));
@@ -317,9 +317,9 @@ static void add_section(struct text *text, const struct section *section, const 
 
 static enum status list_text(bool details)
 {
-    struct text text = {0};
+    struct text text = {};
     json_t *document = catalogue_json();
-    if (document == NULL)
+    if (document == nullptr)
         return fail(STATUS_NO_MEMORY, "list: out of memory");
     for (size_t i = 0; i < sizeof sections / sizeof *sections; i++)
         add_section(&text, &sections[i], json_object_get(document, sections[i].key), details);
@@ -337,9 +337,9 @@ static enum status list_text(bool details)
 static bool has_name(const json_t *entry, const char *name)
 {
     char aliases[256];
-    char *rest = NULL;
+    char *rest = nullptr;
     (void)snprintf(aliases, sizeof aliases, "%s %s", field(entry, "name"), field(entry, "aliases"));
-    for (const char *word = strtok_r(aliases, " ", &rest); word != NULL; word = strtok_r(NULL, " ", &rest))
+    for (const char *word = strtok_r(aliases, " ", &rest); word != nullptr; word = strtok_r(nullptr, " ", &rest))
         if (name_same(word, name))
             return true;
     return false;
@@ -364,7 +364,7 @@ static bool add_kind(struct text *text, const json_t *document, const char *word
 
 static enum status unknown_entry(const json_t *document, const char *name)
 {
-    struct text names = {0};
+    struct text names = {};
     for (size_t s = 0; s < sizeof sections / sizeof *sections; s++) {
         const json_t *entries = json_object_get(document, sections[s].key);
         text_addf(&names, "%s ", sections[s].word);
@@ -375,7 +375,7 @@ static enum status unknown_entry(const json_t *document, const char *name)
     }
     text_add(&names, "platforms profiles models recipes");
     const char *nearest = suggest_name(name, &names);
-    if (nearest != NULL)
+    if (nearest != nullptr)
         fail(STATUS_USAGE, "nothing is called %s: did you mean %s? (see chorale list)", name, nearest);
     else
         fail(STATUS_USAGE,
@@ -411,10 +411,10 @@ static enum status list_named(const struct option_values *options, char **names)
 {
     if (option_given(options, "canonical") || option_given(options, "identity") || option_flag(options, "json"))
         return fail(STATUS_USAGE, "unexpected word \"%s\": list takes names only without options", names[0]);
-    struct text text = {0};
+    struct text text = {};
     json_t *document = catalogue_json();
-    enum status status = document != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "list: out of memory");
-    for (; status >= 0 && *names != NULL; names++)
+    enum status status = document != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "list: out of memory");
+    for (; status >= 0 && *names != nullptr; names++)
         status = add_named(&text, document, *names);
     json_decref(document);
     if (status >= 0)
@@ -426,8 +426,8 @@ static enum status list_named(const struct option_values *options, char **names)
 /* Print each algorithm in `words` in canonical form. With `identity`, append a hash of the algorithm's input files. */
 static enum status list_specs(const char *words, bool identity)
 {
-    struct spec *specs = NULL;
-    struct text text = {0};
+    struct spec *specs = nullptr;
+    struct text text = {};
     size_t count = 0;
     TRY(identity ? program_specs(words, &specs, &count) : spec_list_parse(words, &specs, &count));
     for (size_t i = 0; i < count; i++) {
@@ -451,11 +451,11 @@ static enum status list_catalogue(const struct option_values *options)
 int cmd_list(int argc, char **argv)
 {
     struct option_values options;
-    char **names = NULL;
+    char **names = nullptr;
     int exit_code = 0;
     if (!program_options(head, OPTION_TABLES(options_table), argc, argv, &options, &names, &exit_code))
         return exit_code;
-    const enum status status = names[0] != NULL ? list_named(&options, names) : list_catalogue(&options);
+    const enum status status = names[0] != nullptr ? list_named(&options, names) : list_catalogue(&options);
     free(names);
     option_values_release(&options);
     return status < 0 ? program_error(status) : 0;

@@ -181,7 +181,7 @@ static void add_comments(const struct text *lines, struct text *out)
 static enum status network(const char *text, struct text *out)
 {
     struct platform read;
-    struct pairs_notes notes = {0};
+    struct pairs_notes notes = {};
     enum status status;
     TRY_TO(done, program_platform_noted(text, &read, &notes));
     TRY_TO(done, text_check(&notes.reading));
@@ -206,11 +206,11 @@ static enum status recipe(const char *text, struct text *out)
 
 static enum status print_options(const struct option_values *values)
 {
-    struct text out = {0};
+    struct text out = {};
     enum status status = STATUS_OK;
     for (size_t i = 0; status >= 0 && i < values->count; i++) {
         const char *key = values->table[i].key, *text = values->text[i];
-        if (text == NULL)
+        if (text == nullptr)
             continue;
         text_addf(&out, "%s=", key);
         if (values->table[i].type == OPTION_SPEC)
@@ -250,7 +250,7 @@ static enum status parse_value(const char *kind, const char *text)
                  {"profile", profile}, {"recipe", recipe}, {"network", network}};
     enum { KINDS = sizeof kinds / sizeof kinds[0] };
     const char *names[KINDS];
-    struct text out = {0};
+    struct text out = {};
     for (size_t i = 0; i < KINDS; i++)
         names[i] = kinds[i].name;
     const int index = name_find(kind, names, KINDS);
@@ -265,8 +265,8 @@ static enum status parse_value(const char *kind, const char *text)
 int cmd_parse(int argc, char **argv)
 {
     static const struct option options[] = {
-        {.key = "help", .letter = 'h', .type = OPTION_FLAG, .help = "print this text"}, {.key = NULL}};
-    if (argc > 1 && option_help_topic(2, argv) != NULL)
+        {.key = "help", .letter = 'h', .type = OPTION_FLAG, .help = "print this text"}, {.key = nullptr}};
+    if (argc > 1 && option_help_topic(2, argv) != nullptr)
         return program_main(head, OPTION_TABLES(options), 2, argv, print_options);
     if (argc >= 3 && name_same(argv[1], "option"))
         return parse_options(argc - 2, argv + 2);

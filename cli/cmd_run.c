@@ -19,13 +19,13 @@ static const struct option options_table[] = {
      .min = 0.1,
      .max = 86400,
      .help = "time limit for all workers to join the job; if you pass it, it is also their CHORALE_DEADLINE"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int cmd_run(int argc, char **argv)
 {
     struct option_values options;
-    char **rest = NULL;
+    char **rest = nullptr;
     int exit_code = 0;
     if (!program_options(head, OPTION_TABLES(worker_count_option, options_table), argc, argv, &options, &rest,
                          &exit_code))
@@ -33,7 +33,7 @@ int cmd_run(int argc, char **argv)
     const struct launch_request request = {.workers = option_given(&options, "workers") ? worker_count(&options) : 1,
                                            .argv = rest,
                                            .label = option_flag(&options, "label")};
-    if (rest[0] != NULL)
+    if (rest[0] != nullptr)
         exit_code = worker_launch_request(&options, request);
     else
         exit_code =

@@ -48,7 +48,7 @@ static enum status find_scripts(char finder[SCRIPT_BYTES], char starter[SCRIPT_B
 static enum status run_script(int argc, char **argv)
 {
     char bash[] = "bash", option[] = "-c", finder[SCRIPT_BYTES], script[SCRIPT_BYTES], program[PATH_BYTES],
-         **words = NULL;
+         **words = nullptr;
     char *const start[START_WORDS] = {bash, option, launch, finder, script};
     TRY(find_scripts(finder, script));
     program_path(program);

@@ -161,7 +161,7 @@ static const struct option options_table[] = {
      .group = "other",
      .type = OPTION_STRING,
      .help = "write the times of chorale sim allreduce to this file, for auto:costs=FILE"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum { TARGETS_MOST = 32 };
@@ -236,15 +236,15 @@ static enum overlap overlap_of(const struct run *run)
 /* This releases `line`. */
 static void note_once(struct run *run, struct text *line)
 {
-    if (strstr(text_string(&run->notes), text_string(line)) == NULL)
+    if (strstr(text_string(&run->notes), text_string(line)) == nullptr)
         text_add(&run->notes, text_string(line));
     text_release(line);
 }
 
 static void note_trust(struct run *run, const char *library, const struct trust *trust)
 {
-    struct text line = {0};
-    text_addf(&line, "# %s: ", library != NULL ? library : "chorale's schedules");
+    struct text line = {};
+    text_addf(&line, "# %s: ", library != nullptr ? library : "chorale's schedules");
     trust_describe(trust, &line);
     text_add(&line, "\n");
     note_once(run, &line);
@@ -252,14 +252,14 @@ static void note_trust(struct run *run, const char *library, const struct trust 
 
 static void note_drift(struct run *run, const char *name)
 {
-    struct text line = {0};
+    struct text line = {};
     text_addf(&line, "# chorale train would reject %s, because its sums can round differently on each worker\n", name);
     note_once(run, &line);
 }
 
 static void note_path(struct run *run, const char *name, const struct path *path)
 {
-    struct text line = {0};
+    struct text line = {};
     if (path->obstacle != nullptr)
         text_addf(&line, "# %s cannot run: %s\n", name, path->obstacle);
     else if (path->by_backend)
@@ -272,7 +272,7 @@ static void note_link(struct run *run, const struct layout *layout)
     const enum intra_source source = run->given->intra_source;
     if (layout->nodes == layout->workers || (source != INTRA_ASSUMED && source != INTRA_PROFILE))
         return;
-    struct text line = {0};
+    struct text line = {};
     text_add(&line, "# within a node: ");
     text_add_real(&line, 1e-9 / run->given->intra.seconds_per_byte, 3);
     text_addf(&line, " GB/s, %s; --intra-rate sets it\n", source == INTRA_ASSUMED ? "assumed" : "usual for this GPU");
@@ -287,9 +287,9 @@ static void note_link(struct run *run, const struct layout *layout)
 static enum status sim_period(const struct run *run, const struct spec *spec, const struct layout *layout,
                               struct sim_result *result, struct text *decided)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     const struct sim_request request = network_of(run, layout);
-    struct sim_result call = {0};
+    struct sim_result call = {};
     uint64_t period = 1;
     *result = call;
     TRY(spec_period(spec, layout, &period));
@@ -319,21 +319,21 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
                                   const struct layout *layout)
 {
     struct sim_result result = {.time_s = 0};
-    struct text decided = {0};
+    struct text decided = {};
     const struct sim_request request = network_of(run, layout);
-    const char *library = spec->kind == SPEC_EXTERNAL ? nccl_mpi_name(spec) : NULL;
+    const char *library = spec->kind == SPEC_EXTERNAL ? nccl_mpi_name(spec) : nullptr;
     size_t sent;
-    const bool bounded = library == NULL && spec_is_exact(spec);
+    const bool bounded = library == nullptr && spec_is_exact(spec);
     struct bound bound = {.time_s = NAN};
-    enum status status = library != NULL ? nccl_mpi_exchange(&run->platform, library, layout, &run->wire, run->count,
-                                                             &result.time_s, &sent)
-                                         : sim_period(run, spec, layout, &result, &decided);
+    enum status status = library != nullptr ? nccl_mpi_exchange(&run->platform, library, layout, &run->wire, run->count,
+                                                                &result.time_s, &sent)
+                                            : sim_period(run, spec, layout, &result, &decided);
     if (status >= 0 && bounded) /* The bound can take long, so a refusal comes first. */
         status = sim_bound(&request, run->count, sizeof(float), &bound);
     const struct trust trust = trust_of(&run->platform, library, layout, run->count * 4);
     if (status >= 0)
         note_trust(run, library, &trust);
-    const char *words = decided.length > 0 ? text_string(&decided) : NULL;
+    const char *words = decided.length > 0 ? text_string(&decided) : nullptr;
     if (status >= 0 && spec->kind == SPEC_SCHEDULE &&
         !spec_is_size_dependent(spec)) { /* The table needs positive times, even on an ideal network. */
         csv_add(&run->costs, name);
@@ -346,10 +346,10 @@ static enum status sim_collective(struct run *run, const struct spec *spec, cons
         json_object_set_new(row, "trust", trust_json(&trust));
         json_object_set_new(row, "decided", json_name(words));
         json_object_set_new(row, "bound_us", json_number(bound.time_s * 1e6));
-        json_object_set_new(row, "bound_link", json_name(bounded ? bound.link : NULL));
+        json_object_set_new(row, "bound_link", json_name(bounded ? bound.link : nullptr));
         json_array_append_new(run->rows, row);
     } else if (status >= 0) {
-        if (words != NULL)
+        if (words != nullptr)
             printf("# %s decided: %s\n", name, words);
         printf("%-36s %6d %12zu %14.2f %12llu %8.2f", name, layout->workers, run->count * 4, result.time_s * 1e6,
                (unsigned long long)result.events, result.wall_s);
@@ -419,12 +419,12 @@ static enum status sim_routed(struct run *run, const struct spec *spec, const ch
     struct sim_train_result result = {.step_s = 0};
     const struct sim_train_request request = routed->request;
     const struct layout *layout = request.network.layout;
-    double gbit_per_s[TARGETS_MOST] = {0};
+    double gbit_per_s[TARGETS_MOST] = {};
     TRY(find_bandwidths(run, &request, gbit_per_s));
     const char *trace = option_text(run->options, "trace");
-    TRY(trace != NULL ? sim_train_with_timelines(&request, trace, &result) : sim_train(&request, &result));
+    TRY(trace != nullptr ? sim_train_with_timelines(&request, trace, &result) : sim_train(&request, &result));
     if (result.asynchronous && run->inject.checkpoint_steps > 0)
-        program_note(NULL, TIMES_NO_RESTART);
+        program_note(nullptr, TIMES_NO_RESTART);
     if (!run->json) {
         const struct trust trust = trust_of_training(&request, &result);
         note_link(run, layout);
@@ -444,7 +444,7 @@ static enum status sim_routed(struct run *run, const struct spec *spec, const ch
         return STATUS_OK;
     }
     json_t *row = JSON_EXTEND(training_json(&request, name, &result),
-                              {"inject", json_name(run->injected.length > 0 ? text_string(&run->injected) : NULL)},
+                              {"inject", json_name(run->injected.length > 0 ? text_string(&run->injected) : nullptr)},
                               {"bandwidth", bandwidths_json(run, gbit_per_s)});
     json_array_append_new(run->rows, path_json(links_json(row, run->given), &routed->path));
     return STATUS_OK;
@@ -472,7 +472,7 @@ static void add_refusal(struct run *run, const char *name, int workers)
 {
     const struct sim_result none = {.time_s = NAN};
     if (run->json) {
-        const struct sim_request request = network_of(run, NULL);
+        const struct sim_request request = network_of(run, nullptr);
         json_t *row = prediction_json(&request, name, workers, run->count, &none);
         json_object_set_new(row, "refused", json_string(status_message()));
         json_array_append_new(run->rows, row);
@@ -486,7 +486,7 @@ static void add_refusal(struct run *run, const char *name, int workers)
 /* Check that the algorithm supports --wire. This examines only the schedule of the first training step. */
 static enum status check_wire(const struct run *run, const struct spec *spec, const struct layout *layout)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     TRY(spec_shape(spec, layout, 0, run->count, &shape));
     const enum status status = wire_format_check(&run->wire, DTYPE_F32, REDUCE_SUM, shape);
     shape_destroy(shape);
@@ -498,7 +498,7 @@ static struct advice_request search_of(const struct run *run, const struct route
     struct advice_request request = {.train = routed->request,
                                      .wire = traffic_wire(routed->request.spec, option_text(run->options, "wire")),
                                      .from_gpu = path_is_on_gpu(&run->path)};
-    request.train.network.progress = (struct sim_progress){0};
+    request.train.network.progress = (struct sim_progress){};
     return request;
 }
 
@@ -520,7 +520,7 @@ static enum status sim_fastest_form(struct run *run, const struct spec *spec, co
 {
     const size_t given_bucket = run->bucket;
     struct routed_training routed;
-    struct text name = {0};
+    struct text name = {};
     struct spec chosen;
     enum status status = route(run, spec, layout, &routed);
     if (status >= 0)
@@ -540,8 +540,8 @@ static enum status sim_fastest_form(struct run *run, const struct spec *spec, co
 
 static enum status sim_one(struct run *run, const struct spec *spec, int workers)
 {
-    struct layout layout = {0};
-    struct text name = {0};
+    struct layout layout = {};
+    struct text name = {};
     spec_canonical(spec, &name);
     progress_begin(run->train ? PROGRESS_REUSING : PROGRESS_STEADY, "sim: %s on %d workers", text_string(&name),
                    workers);
@@ -622,9 +622,9 @@ static void print_head(const struct run *run)
 static enum status parse_targets(struct run *run)
 {
     const char *text = option_text(run->options, "efficiency");
-    if (text != NULL && !run->train)
+    if (text != nullptr && !run->train)
         return fail(STATUS_USAGE, "--efficiency: an allreduce alone has no efficiency: use chorale sim train");
-    if (text == NULL)
+    if (text == nullptr)
         return STATUS_OK;
     struct text_list list;
     bool valid = list_split_numbers(text, &list) == STATUS_OK && list.count <= TARGETS_MOST;
@@ -684,7 +684,7 @@ static enum status read_files(struct run *run)
 /* Without --wire, each training method uses its own default. */
 static enum status choose_wire(struct run *run, const struct spec *spec)
 {
-    const char *wire = run->train ? traffic_wire(spec, NULL) : "f32";
+    const char *wire = run->train ? traffic_wire(spec, nullptr) : "f32";
     if (option_given(run->options, "wire"))
         return STATUS_OK;
     wire_format_release(&run->wire);
@@ -754,7 +754,7 @@ static enum status note_better(struct run *run, const struct routed_training *ro
 /* Name a clearly faster setting than that of the fastest exact row on the most workers. */
 static enum status note_hint(struct run *run)
 {
-    struct layout layout = {0};
+    struct layout layout = {};
     run->platform = *run->given;
     TRY(program_layout(run->options, &run->platform, run->hinted, &layout));
     struct routed_training routed;
@@ -802,7 +802,7 @@ static enum status begin_costs(struct run *run, const char *path)
 {
     static const char header[] = "allreduce,workers,bytes,time_us,simulated_on\n";
     text_add(&run->costs, header);
-    if (path == NULL)
+    if (path == nullptr)
         return STATUS_OK;
     if (run->train || run->platform_count > 1)
         return fail(STATUS_USAGE, "--costs-out holds allreduce times: use chorale sim allreduce, with one platform");
@@ -812,7 +812,7 @@ static enum status begin_costs(struct run *run, const char *path)
 static enum status simulate(struct run *run)
 {
     enum status status = STATUS_OK;
-    struct grid grid = {0};
+    struct grid grid = {};
     TRY(parse_targets(run));
     TRY(parse_inject(run));
     const char *costs = option_text(run->options, "costs-out");
@@ -828,7 +828,7 @@ static enum status simulate(struct run *run)
         TRY_TO(done, sim_grid(run, &grid));
     }
     TRY_TO(done, text_check(&run->costs));
-    if (costs != NULL && run->simulated > 0)
+    if (costs != nullptr && run->simulated > 0)
         TRY_TO(done, file_write_atomic(costs, run->costs.data, run->costs.length));
     if (run->simulated == 0)
         status = fail(STATUS_REFUSED, "%s", text_string(&run->refused));
@@ -848,12 +848,12 @@ done:
 
 #define PLATFORM_MISSING "--platform is missing: pass --platform=dgx-a100 (chorale list platforms), or --platform=FILE"
 
-static const struct need allreduce_needs[] = {{.key = "platform", .message = PLATFORM_MISSING}, {.key = NULL}};
+static const struct need allreduce_needs[] = {{.key = "platform", .message = PLATFORM_MISSING}, {.key = nullptr}};
 static const struct need train_needs[] = {
     {.key = "platform", .message = PLATFORM_MISSING},
     {.key = "profile", .other_key = "parameters", .message = WORKLOAD_MISSING},
     {.key = "step", .other_key = "profile", .only_with = "parameters", .message = WORKLOAD_PASS_MISSING},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 #define SUBCOMMAND_MISSING                                                                                             \
@@ -875,11 +875,12 @@ int cmd_sim(int argc, char **argv)
     struct option_values options;
     int exit_code = 0;
     const char *what = argc > 1 ? argv[1] : "";
-    const bool train = name_same(what, "train"), help = option_help_topic(argc, argv) != NULL;
+    const bool train = name_same(what, "train"), help = option_help_topic(argc, argv) != nullptr;
     if (!train && !help && !name_same(what, "allreduce"))
         return refuse_subcommand(argc, argv);
     program_set_needs(train ? train_needs : allreduce_needs);
-    if (!program_options(head, SIM_TABLES, help ? argc : argc - 1, help ? argv : argv + 1, &options, NULL, &exit_code))
+    if (!program_options(head, SIM_TABLES, help ? argc : argc - 1, help ? argv : argv + 1, &options, nullptr,
+                         &exit_code))
         return exit_code;
     struct run run = {.options = &options, .train = train, .json = option_flag(&options, "json"), .rows = json_array()};
     const enum status status = simulate(&run);

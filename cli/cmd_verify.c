@@ -52,7 +52,7 @@ static const struct option options_table[] = {
      .type = OPTION_FLAG,
      .help = "prove only the schedules, and above 128 workers on a smaller layout of the same kind"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum { REMEMBERED_MOST = 32, SAMPLED_SIZE_FACTOR = 8 };
@@ -142,7 +142,7 @@ static enum status verify_one(const struct shape *shape, const struct layout *la
     struct verify_result result = {.ok = true, .equal_bits = (shape->traits & TRAIT_EQUAL_BITS) != 0};
     if (!was_proved(shape, row))
         TRY(verify_new(shape, row, &result));
-    if (layout != NULL)
+    if (layout != nullptr)
         TRY(verify_pages(shape, layout, &result));
     row->ok = result.ok;
     if (!result.ok)
@@ -156,9 +156,9 @@ static enum status verify_graph(const struct mixing *mixing, struct row *row)
     if (mixing_period(mixing) == 0)
         row->sampled_turns = turns;
     for (uint64_t turn = 0; turn < turns && row->ok; turn++) {
-        struct shape *shape = NULL;
+        struct shape *shape = nullptr;
         TRY(mixing_schedule(mixing, turn, &shape));
-        const enum status status = verify_one(shape, NULL, row);
+        const enum status status = verify_one(shape, nullptr, row);
         shape_destroy(shape);
         TRY(status);
     }
@@ -176,14 +176,14 @@ struct sizes {
 /* Verify the schedule chosen for `count` elements, unless already verified. Describe the schedule in *words. */
 static enum status verify_size(struct sizes *sizes, size_t count, struct text *words)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     enum status status = STATUS_OK;
     const bool first = sizes->decisions.length == 0;
     TRY(spec_shape(sizes->spec, sizes->layout, 0, count, &shape));
     text_add(words, "\n"); /* the newlines make strstr() match whole descriptions only */
     (void)shape_describe(shape, words);
     text_add(words, "\n");
-    if (strstr(text_string(&sizes->decisions), text_string(words)) == NULL) {
+    if (strstr(text_string(&sizes->decisions), text_string(words)) == nullptr) {
         text_add(&sizes->decisions, text_string(words));
         sizes->row->same_order &= first; /* different schedules can sum in different orders */
         status = verify_one(shape, sizes->layout, sizes->row);
@@ -198,7 +198,7 @@ static enum status verify_between(struct sizes *sizes, size_t low, size_t high, 
                                   const struct text *at_high)
 {
     const size_t middle = low + (high - low) / 2;
-    struct text words = {0};
+    struct text words = {};
     if (!sizes->row->ok || middle == low || strcmp(text_string(at_low), text_string(at_high)) == 0)
         return STATUS_OK;
     enum status status = verify_size(sizes, middle, &words);
@@ -214,7 +214,7 @@ static enum status verify_between(struct sizes *sizes, size_t low, size_t high, 
 static enum status verify_choice_for_pages(const struct spec *spec, const struct layout *layout, struct row *row)
 {
     const struct shape_request request = {.layout = layout, .count = PAGING_COUNT_LEAST, .rounds_between_nodes = true};
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     if (layout->nodes == 1)
         return STATUS_OK;
     TRY(spec_shape_for(spec, &request, &shape));
@@ -245,7 +245,7 @@ static enum status verify_sizes(const struct spec *spec, const struct layout *la
 
 static enum status verify_schedule(const struct spec *spec, const struct layout *layout, struct row *row)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     if (row->only_schedules && spec->kind == SPEC_SCHEDULE && !spec_is_exact(spec))
         return STATUS_OK; /* The control `none` does not claim to compute the sum. */
     if (spec_is_size_dependent(spec))
@@ -276,23 +276,23 @@ done:
 
 static enum status verify_plan(const struct method_plan *plan, struct row *row)
 {
-    const char *exceptions[CHECKS] = {NULL};
+    const char *exceptions[CHECKS] = {};
     for (const struct carrier *carrier = plan->carrier; carrier < plan->carrier + plan->carriers; carrier++) {
         if (carrier->used)
-            TRY(carrier->mixing != NULL ? verify_graph(carrier->mixing, row)
-                                        : verify_schedule(&carrier->allreduce, &plan->layout, row));
+            TRY(carrier->mixing != nullptr ? verify_graph(carrier->mixing, row)
+                                           : verify_schedule(&carrier->allreduce, &plan->layout, row));
         if (!row->ok)
             return STATUS_OK;
     }
     if (row->only_schedules)
         return STATUS_OK;
     TRY(verify_method(plan, exceptions));
-    row->gathers = plan->gathering != NULL;
+    row->gathers = plan->gathering != nullptr;
     if (row->gathers)
         TRY(verify_gathering(plan, exceptions + METHOD_CHECKS));
     row->checked = true;
     for (int i = 0; i < CHECKS; i++)
-        if (exceptions[i] != NULL)
+        if (exceptions[i] != nullptr)
             (void)snprintf(row->exception[i], EXCEPTION_BYTES, "%s", exceptions[i]);
     return STATUS_OK;
 }
@@ -313,8 +313,8 @@ static enum status verify_spec(const struct spec *spec, const struct layout *lay
 /* Prove the schedules on this layout, or on a smaller one of its kind. A fault names that layout. */
 static enum status verify_similar(const struct spec *spec, const struct layout *layout, struct row *row)
 {
-    struct layout similar = {0};
-    struct text reason = {0};
+    struct layout similar = {};
+    struct text reason = {};
     TRY(verify_similar_layout(layout, &similar));
     row->only_schedules = true;
     enum status status = verify_spec(spec, &similar, row);
@@ -342,7 +342,7 @@ static enum status verify_on_nodes(const struct spec *spec, int workers, struct 
 {
     const int per_node[] = {1, largest_divisor(workers), workers % 3 != 0 ? 3 : 4, workers / 2 + 1};
     for (size_t i = 0; i < sizeof per_node / sizeof *per_node; i++) {
-        struct layout layout = {0};
+        struct layout layout = {};
         const bool repeats = i > 0 && per_node[i] == per_node[i - 1];
         if (repeats || per_node[i] >= workers || per_node[i] < 1)
             continue;
@@ -372,8 +372,8 @@ static void prove(void *context, size_t job, void *result)
     const struct spec *spec = &proofs->specs[job / proofs->count];
     struct row *row = result;
     row->ok = row->equal_bits = row->same_order = row->whole_inputs = row->exact = true;
-    struct layout layout = {0};
-    enum status status = program_layout(proofs->options, NULL, proofs->counts[job % proofs->count], &layout);
+    struct layout layout = {};
+    enum status status = program_layout(proofs->options, nullptr, proofs->counts[job % proofs->count], &layout);
     if (status >= 0)
         status = verify_layout(proofs->options, spec, &layout, row);
     if (status < 0) {
@@ -404,7 +404,7 @@ static struct check check_at(int i, bool gathers)
         const struct gathering_check *check = &gathering_checks[i - METHOD_CHECKS];
         return (struct check){check->name, check->claim, true, gathers};
     }
-    const bool on_toy = method_checks[i].test != NULL;
+    const bool on_toy = method_checks[i].test != nullptr;
     return (struct check){method_checks[i].name, method_checks[i].claim, on_toy, !on_toy || !gathers};
 }
 
@@ -418,14 +418,14 @@ static json_t *checks_json(const struct row *row)
             continue;
         json_array_append_new(list, json_pack("{s:s, s:s, s:s, s:s?}", "name", check.name, "on",
                                               check.on_toy ? "toy" : "acts", "result", passed ? "passed" : "skipped",
-                                              "reason", passed ? NULL : row->exception[i]));
+                                              "reason", passed ? nullptr : row->exception[i]));
     }
     return list;
 }
 
 static enum status add_json(const struct proofs *proofs, const char *name, int workers, const struct row *row)
 {
-    const char *reason = row->reason[0] != '\0' ? row->reason : NULL;
+    const char *reason = row->reason[0] != '\0' ? row->reason : nullptr;
     const char *kind = option_given(proofs->options, "collective") ? "collective" : "allreduce";
     json_t *object = json_pack(
         "{s:s, s:i, s:b, s:b, s:s?, s:o, s:o, s:o, s:o, s:I, s:I}", kind, name, "workers", workers, "ok", (int)row->ok,
@@ -503,7 +503,7 @@ static enum status add_row(struct proofs *proofs, const char *name, int workers,
     proofs->broken += !row->ok && !row->refused && !row->cut_short;
     if (row->refused && proofs->first_refusal.length == 0)
         text_add(&proofs->first_refusal, row->reason);
-    if (proofs->rows != NULL)
+    if (proofs->rows != nullptr)
         return add_json(proofs, name, workers, row);
     proofs->current.proved += row->ok;
     if (row->checked)
@@ -527,7 +527,7 @@ static enum status add_row(struct proofs *proofs, const char *name, int workers,
 
 static void name_progress(const struct proofs *proofs, size_t job)
 {
-    struct text name = {0};
+    struct text name = {};
     if (job == proofs->spec_count * proofs->count)
         return;
     spec_canonical(&proofs->specs[job / proofs->count], &name);
@@ -545,23 +545,23 @@ static enum status report(void *context, size_t job, const void *result, const c
     const char *name = text_string(&proofs->name);
     const int workers = proofs->counts[job % proofs->count];
     struct row row = {.ok = false};
-    if (death == NULL)
+    if (death == nullptr)
         row = *(const struct row *)result;
     else
         (void)snprintf(row.reason, sizeof row.reason, "the verifier process died: %s", death);
-    row.cut_short = row.cut_short || (death != NULL && jobs_cut_short(death));
+    row.cut_short = row.cut_short || (death != nullptr && jobs_cut_short(death));
     name_progress(proofs, job + 1);
     if (job % proofs->count == 0)
         proofs->current = (struct totals){.equal_bits = true, .same_order = true, .whole_inputs = true};
     TRY(add_row(proofs, name, workers, &row));
-    if (proofs->rows == NULL && (job + 1) % proofs->count == 0)
+    if (proofs->rows == nullptr && (job + 1) % proofs->count == 0)
         end_spec(proofs, name);
     return STATUS_OK;
 }
 
 static enum status finish(const struct proofs *proofs)
 {
-    if (proofs->rows != NULL) {
+    if (proofs->rows != nullptr) {
         TRY(program_print_json(json_pack("{s:O}", "results", proofs->rows)));
     } else {
         printf("%zu proved, %zu rejected, %zu broken", proofs->proved, proofs->refused, proofs->broken);
@@ -593,8 +593,8 @@ static enum status verify_all(struct proofs *proofs)
                               .run = prove,
                               .done = report};
     for (size_t i = 0; i < proofs->count; i++) { /* first check that --nodes fits every worker count */
-        struct layout layout = {0};
-        const enum status status = program_layout(proofs->options, NULL, proofs->counts[i], &layout);
+        struct layout layout = {};
+        const enum status status = program_layout(proofs->options, nullptr, proofs->counts[i], &layout);
         layout_release(&layout);
         TRY(status);
     }

@@ -64,7 +64,7 @@ static struct {
 
 static enum status seek_key(const struct option_values *values)
 {
-    sought.found = option_find_typed(values->table, sought.key) != NULL;
+    sought.found = option_find_typed(values->table, sought.key) != nullptr;
     return STATUS_OK;
 }
 
@@ -86,7 +86,7 @@ static void add_owners(const char *key, struct text *names)
         const bool has_subcommand = run == cmd_sim;
         sought.key = key;
         sought.found = false;
-        (void)run(has_subcommand ? 2 : 1, (char *[]){train, has_subcommand ? train : NULL, NULL});
+        (void)run(has_subcommand ? 2 : 1, (char *[]){train, has_subcommand ? train : nullptr, nullptr});
         if (sought.found)
             text_addf(names, "%s%s", names->length > 0 ? ", " : "", commands[i].name);
     }
@@ -112,7 +112,7 @@ static int meant_command(const char *word)
     for (size_t i = 0; i < sizeof other_words / sizeof *other_words; i++)
         if (choice_index(other_words[i][0], word) >= 0)
             near = other_words[i][1];
-    return near != NULL ? name_find(near, names, COMMANDS) : -1;
+    return near != nullptr ? name_find(near, names, COMMANDS) : -1;
 }
 
 /* The message also has the faults that the right command would find in the options. */
@@ -125,7 +125,7 @@ static int suggest(int command, int argc, char **argv)
     argv[0] = name;
     program_set_first_fault(question);
     program_divert(program_check_line);
-    const bool can_check = can_be_diverted(command) && argc > 1 && option_help_topic(argc, argv) == NULL;
+    const bool can_check = can_be_diverted(command) && argc > 1 && option_help_topic(argc, argv) == nullptr;
     const bool is_reported = can_check && commands[command].run(argc, argv) != 0;
     if (!is_reported)
         fprintf(stderr, "chorale: %s\n", question);
@@ -157,8 +157,8 @@ static int help_on(char *topic)
     static char help[] = "--help", list[] = "list";
     for (int i = 0; i < COMMANDS; i++)
         if (strcmp(topic, commands[i].name) == 0)
-            return commands[i].run(2, (char *[]){topic, help, NULL});
-    return topic[0] == '-' ? print_commands() : cmd_list(2, (char *[]){list, topic, NULL});
+            return commands[i].run(2, (char *[]){topic, help, nullptr});
+    return topic[0] == '-' ? print_commands() : cmd_list(2, (char *[]){list, topic, nullptr});
 }
 
 static void end_by_signal(int number)
@@ -173,15 +173,15 @@ static void handle_signals_as_pid_1(void)
     const struct sigaction end = {.sa_handler = end_by_signal};
     struct sigaction action;
     for (size_t i = 0; getpid() == 1 && i < sizeof deadly / sizeof *deadly; i++)
-        if (sigaction(deadly[i], NULL, &action) == 0 && action.sa_handler == SIG_DFL)
-            (void)sigaction(deadly[i], &end, NULL);
+        if (sigaction(deadly[i], nullptr, &action) == 0 && action.sa_handler == SIG_DFL)
+            (void)sigaction(deadly[i], &end, nullptr);
 }
 
 /* Re-raise SIGINT. A shell aborts its script on Ctrl-C only if the command died of the signal. */
 static int end(int exit_code)
 {
     if (exit_code == 128 + SIGINT) {
-        (void)fflush(NULL);
+        (void)fflush(nullptr);
         (void)signal(SIGINT, SIG_DFL);
         signal_raise_unblocked(SIGINT); /* if we are PID 1, the signal is ignored and we return normally */
     }
@@ -195,7 +195,7 @@ int main(int argc, char **argv)
     unknown_set_owners(add_owners);
     if (argc >= 3 && strcmp(argv[1], "help") == 0)
         return help_on(argv[2]);
-    if (argc < 2 || option_help_topic(2, argv) != NULL || strcmp(argv[1], "help") == 0)
+    if (argc < 2 || option_help_topic(2, argv) != nullptr || strcmp(argv[1], "help") == 0)
         return print_commands();
     if (strcmp(argv[1], "--version") == 0) {
         puts("chorale " CHORALE_VERSION);

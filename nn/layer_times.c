@@ -19,8 +19,8 @@ struct layer_times {
 
 enum status layer_times_create(const struct model *model, struct layer_times **times)
 {
-    *times = region_new(NULL, 1, sizeof **times + (size_t)model->layers * sizeof(struct layer_samples));
-    if (*times == NULL)
+    *times = region_new(nullptr, 1, sizeof **times + (size_t)model->layers * sizeof(struct layer_samples));
+    if (*times == nullptr)
         return STATUS_NO_MEMORY;
     (*times)->model = model;
     return STATUS_OK;

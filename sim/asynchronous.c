@@ -66,7 +66,7 @@ static enum status time_transfer(void *context, struct meetings_entry *entry, in
 {
     struct simulation *simulation = context;
     if (entry->kind == ENTRY_JOIN)
-        simulation->pass[entry->rank] = (struct latest_pass){0};
+        simulation->pass[entry->rank] = (struct latest_pass){};
     return meeting_time(&simulation->timer, entry, means, copies, end_s);
 }
 

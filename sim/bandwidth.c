@@ -61,13 +61,13 @@ enum status sim_bandwidth(const struct sim_train_request *request, double effici
     struct point fast, slow;
     if (!(efficiency > 0 && efficiency < 1))
         return fail(STATUS_USAGE, "an efficiency of %g is out of range: use a value between 0 and 1", efficiency);
-    if (layout != NULL ? layout->nodes == 1 : request->workers <= request->network.platform->node_workers)
+    if (layout != nullptr ? layout->nodes == 1 : request->workers <= request->network.platform->node_workers)
         return fail(STATUS_REFUSED, "cannot vary the link between nodes: the job has one node: use more workers");
     if (request->network.platform->unequal.nodes > 0)
         return fail(STATUS_REFUSED,
                     "cannot vary the link between nodes: some have their own: remove the lines with node=");
     TRY(probe(&search, 0, &fast));
-    if (search.result.library != NULL)
+    if (search.result.library != nullptr)
         return fail(STATUS_REFUSED,
                     "%s: its measured times do not follow the bandwidth of a link: use an algorithm such as ring",
                     search.result.library);

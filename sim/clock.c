@@ -45,13 +45,13 @@ static enum status run_step(struct training *training, uint64_t step, bool finis
                                  training->clock_s,
                                  &training->network.bytes};
     TRY(finishes ? training_finish(training, step) : training_step(training, step));
-    return request->after_step != NULL ? request->after_step(request->context, &end) : STATUS_OK;
+    return request->after_step != nullptr ? request->after_step(request->context, &end) : STATUS_OK;
 }
 
 static enum status run_steps(struct training *training, struct sim_clock *clock)
 {
     const struct inject *inject = training->request->inject;
-    const int events = inject != NULL ? inject->events : 0;
+    const int events = inject != nullptr ? inject->events : 0;
     int death = 0;
     if (events > 0 && inject->checkpoint_steps == 0)
         return fail(STATUS_USAGE, "--inject: die= restarts a method with fixed partners from a checkpoint: add "
@@ -118,7 +118,7 @@ enum status training_run(struct training *training, struct sim_clock *clock)
     enum status status;
     TRY_TO(done, allocate(training->request->workers, (uint64_t)training->request->steps, clock));
     TRY_TO(done, training_expect(training, clock->steps));
-    TRY_TO(done, training->plan->gathering != NULL ? run_meetings(training, clock) : run_steps(training, clock));
+    TRY_TO(done, training->plan->gathering != nullptr ? run_meetings(training, clock) : run_steps(training, clock));
 done:
     if (status < 0)
         sim_clock_release(clock);
@@ -128,7 +128,7 @@ done:
 enum status sim_clock_run(const struct sim_train_request *request, struct sim_clock *clock)
 {
     struct training training;
-    *clock = (struct sim_clock){0};
+    *clock = (struct sim_clock){};
     enum status status = training_open(request, &training);
     if (status >= 0)
         status = training_run(&training, clock);
@@ -141,7 +141,7 @@ void sim_clock_release(struct sim_clock *clock)
     meetings_destroy(clock->meetings);
     free(clock->end_s);
     free(clock->bytes);
-    *clock = (struct sim_clock){0};
+    *clock = (struct sim_clock){};
 }
 
 double sim_clock_time(const struct sim_clock *clock, uint64_t row)

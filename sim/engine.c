@@ -427,7 +427,7 @@ static enum status admit(struct machine *machine, int worker, double now_s)
     struct host *host = &machine->host[worker];
     while (host->started < machine->engines && host->started - host->ended < machine->in_flight) {
         struct engine *engine = &machine->engine[host->started++];
-        const double ready_s = engine->exchange->start_s != NULL ? engine->exchange->start_s[worker] : 0;
+        const double ready_s = engine->exchange->start_s != nullptr ? engine->exchange->start_s[worker] : 0;
         host->started_s = later(host->started_s, later(now_s, ready_s));
         TRY(push(engine, host->started_s, EVENT_START, (uint32_t)worker));
     }
@@ -439,7 +439,7 @@ static enum status worker_done(struct engine *engine, int worker, double now_s)
     struct worker *at = &engine->worker[worker];
     struct sim_result *result = engine->result;
     progression_destroy(at->progression);
-    at->progression = NULL;
+    at->progression = nullptr;
     const double end_s = later(now_s, flows_drained_s(&engine->machine->flows, worker));
     const bool is_first = engine->unfinished == engine->shape->workers;
     if (is_first || end_s < result->first_s)
@@ -447,7 +447,7 @@ static enum status worker_done(struct engine *engine, int worker, double now_s)
     if (is_first || end_s > result->time_s)
         result->time_s = end_s;
     engine->unfinished--;
-    if (engine->exchange->done_s != NULL)
+    if (engine->exchange->done_s != nullptr)
         engine->exchange->done_s[worker] = end_s;
     engine->machine->host[worker].ended++;
     return admit(engine->machine, worker, end_s);
@@ -550,9 +550,9 @@ static enum status handle(struct engine *engine, const struct event *event)
 /* Called when no events are left but some workers have not finished. */
 static enum status fail_deadlock(const struct engine *engine)
 {
-    struct text text = {0};
+    struct text text = {};
     int worker = 0;
-    while (engine->worker[worker].progression == NULL)
+    while (engine->worker[worker].progression == nullptr)
         worker++;
     progression_describe(engine->worker[worker].progression, DESCRIBED_OPS, &text);
     const enum status status =
@@ -588,7 +588,7 @@ static enum status engine_create(struct machine *machine, const struct exchange 
 
 static void engine_release(struct engine *engine)
 {
-    for (int r = 0; engine->worker != NULL && r < engine->shape->workers; r++)
+    for (int r = 0; engine->worker != nullptr && r < engine->shape->workers; r++)
         progression_destroy(engine->worker[r].progression);
     event_queue_release(&engine->events);
     region_release(&engine->region);
@@ -608,7 +608,7 @@ static enum status machine_create(struct machine *machine, const struct exchange
     TRY(NEW_IN(&machine->region, machine->host, (size_t)workers));
     TRY(flows_init(&machine->flows, &exchange->limits, exchange->request->usage, workers));
     machine->free_s = exchange->request->port_free_s;
-    if (machine->free_s == NULL)
+    if (machine->free_s == nullptr)
         TRY(NEW_IN(&machine->region, machine->free_s, sim_resources(exchange->platform, exchange->layout)));
     for (size_t k = 0; k < count; k++)
         TRY(engine_create(machine, &exchange[k], &result[k]));

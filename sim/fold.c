@@ -4,7 +4,7 @@
 int fold_period(const struct sim_request *request, const struct layout *layout, const struct shape *shape)
 {
     const int workers = layout->workers, per_node = workers / layout->nodes, site = request->platform->site_nodes;
-    if (!shape_rotates(shape) || request->site_of != NULL || unequal_any(&request->platform->unequal) ||
+    if (!shape_rotates(shape) || request->site_of != nullptr || unequal_any(&request->platform->unequal) ||
         workers % layout->nodes != 0)
         return workers;
     if (layout->nodes == 1)
@@ -38,9 +38,9 @@ int fold_exchange(const struct exchange *exchange)
     const size_t ports = sim_ports(exchange->layout) / 2;
     const double *start_s = exchange->start_s, *free_s = exchange->request->port_free_s;
     bool repeats = period < workers && exchange->params.count % exchange->shape->chunks == 0;
-    for (int r = period; repeats && start_s != NULL && r < workers; r++)
+    for (int r = period; repeats && start_s != nullptr && r < workers; r++)
         repeats = start_s[r] == start_s[r - period];
-    for (size_t i = 0; repeats && free_s != NULL && i < ports; i++) {
+    for (size_t i = 0; repeats && free_s != nullptr && i < ports; i++) {
         const size_t first = first_port(exchange, period, i);
         repeats = free_s[i] == free_s[first] && free_s[ports + i] == free_s[ports + first];
     }

@@ -76,7 +76,7 @@ static enum status simulate_mean(const struct meeting_timer *timer, struct regio
     team.layout = timer->members;
     TRY(NEW_IN(scratch, ready_s, (size_t)team.layout.workers));
     TRY_TO(done, network_init(&network, &training->request->network, &team, scratch));
-    network.outcomes.request.progress.call = NULL;
+    network.outcomes.request.progress.call = nullptr;
     network.outcomes.request.site_of = timer->site_of;
     network.outcomes.request.node_number = timer->like;
     for (size_t b = 0; b < training->buckets; b++) { /* A real meeting also waits for each bucket. */
@@ -95,7 +95,7 @@ done:
 
 static enum status find_mean(struct meeting_timer *timer, struct sim_result *result)
 {
-    struct region *region = &timer->training->region, scratch = {0};
+    struct region *region = &timer->training->region, scratch = {};
     struct mean_cost cost = {.members = timer->members.workers};
     const size_t bytes = (size_t)cost.members * sizeof(int), site_bytes = (size_t)timer->members.nodes * sizeof(int);
     for (size_t k = 0; k < timer->cached; k++) {
@@ -173,7 +173,7 @@ static double occupy_interfaces(struct meeting_timer *timer, double begin_s, dou
         const struct pair *pair = unequal_pair(unequal, site, timer->site[(k + 1) % timer->sites]);
         end_s = fmax(end_s, pass_shared(&site_free_s[site], begin_s, duration_s,
                                         member_bytes * platform_site_s_per_byte(platform, site)));
-        if (pair != NULL && !unequal->pairs_of_nodes)
+        if (pair != nullptr && !unequal->pairs_of_nodes)
             end_s = fmax(end_s, pass_shared(&pair_free_s[pair - unequal->pair], begin_s, duration_s,
                                             member_bytes * pair->link.seconds_per_byte));
     }
@@ -183,7 +183,7 @@ static double occupy_interfaces(struct meeting_timer *timer, double begin_s, dou
 enum status meeting_time(struct meeting_timer *timer, struct meetings_entry *entry, int means, int copies,
                          double *time_s)
 {
-    struct sim_result cost = {0};
+    struct sim_result cost = {};
     place_members(timer, entry);
     if (means > 0 && entry->members > 1)
         TRY(find_mean(timer, &cost));

@@ -125,7 +125,7 @@ static enum status start(struct network *network, uint64_t exchange)
         traffic->now_s = later(traffic->now_s, flight->ready_s);
     } else {
         traffic->now_s = traffic->ended_s = last_start_s;
-        traffic->sharing = (struct sharing){0};
+        traffic->sharing = (struct sharing){};
         traffic->is_held = runs_alone(network, flight);
     }
     const bool saves_work = network->apart_events_most > 0 && network->outcomes.events > network->apart_events_most;
@@ -197,7 +197,7 @@ static void finish(struct network *network, uint64_t exchange)
     for (size_t i = 0; i < network->outcomes.times; i++)
         traffic->free_s[i] = later(traffic->free_s[i], end_s[i]);
     memcpy(row_of(network, exchange), end_s, network->workers * sizeof *end_s);
-    for (size_t r = 0; network->trace.call != NULL && r < network->workers; r++)
+    for (size_t r = 0; network->trace.call != nullptr && r < network->workers; r++)
         trace_flight(network, exchange, r, end_s[r]);
     flight->has_ended = true;
     traffic->ended_s = traffic->now_s;
@@ -338,10 +338,10 @@ static enum status copy_traffic(const struct network *network, struct region *re
 
 enum status network_forecast(struct network *network, double *end_s)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct network ahead = *network;
     enum status status;
-    ahead.trace.call = NULL;
+    ahead.trace.call = nullptr;
     TRY_TO(done, copy_traffic(network, &scratch, &ahead.traffic));
     TRY_TO(done, advance_until(&ahead, ahead.added));
     memcpy(end_s, ahead.traffic.free_s, network->workers * sizeof *end_s);

@@ -30,12 +30,12 @@ void outcomes_init(struct outcomes *outcomes, const struct sim_request *request,
 
 static bool is_library(const struct carrier *carrier)
 {
-    return carrier->mixing == NULL && carrier->allreduce.kind == SPEC_EXTERNAL;
+    return carrier->mixing == nullptr && carrier->allreduce.kind == SPEC_EXTERNAL;
 }
 
 bool outcomes_is_call(const struct outcomes *outcomes, const struct carrier *carrier)
 {
-    return is_library(carrier) || (outcomes->as_library && carrier->mixing == NULL);
+    return is_library(carrier) || (outcomes->as_library && carrier->mixing == nullptr);
 }
 
 /* ---- simulating ---- */
@@ -96,7 +96,7 @@ static enum status run_schedule(struct outcomes *outcomes, const struct shape *s
 
 static enum status simulate_schedule(struct outcomes *outcomes, struct usage_log *log, struct outcome *outcome)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     enum status status;
     TRY(plan_shape(outcomes->plan, &outcome->act, outcome->pattern.count, &shape));
     TRY_TO(done, traffic_check_exchange(outcomes->plan, &outcome->act, shape, outcomes->request.wire));
@@ -130,21 +130,21 @@ static enum status simulate(struct outcomes *outcomes, const struct outcome_quer
 {
     const struct carrier *carrier = query->pattern.carrier;
     const bool is_call = outcomes_is_call(outcomes, carrier);
-    struct usage_log *log = NULL;
+    struct usage_log *log = nullptr;
     enum status status;
     outcome->pattern = query->pattern;
     outcome->act = *query->act;
-    outcome->is_aligned = query->before_s == NULL;
+    outcome->is_aligned = query->before_s == nullptr;
     for (size_t i = 0; i < outcomes->times; i++)
         outcome->before_s[i] = outcome->after_s[i] = outcome->is_aligned ? 0 : query->before_s[i];
-    if (outcome->is_aligned && outcome->usage == NULL)
+    if (outcome->is_aligned && outcome->usage == nullptr)
         TRY(NEW_IN(outcomes->region, outcome->usage, 1));
     if (outcome->is_aligned)
         TRY(usage_log_create(outcomes->request.platform, outcomes->request.layout, &log));
     if (is_library(carrier))
         TRY_TO(done, predict_library(outcomes, outcome));
     else
-        TRY_TO(done, simulate_schedule(outcomes, is_call ? NULL : log, outcome));
+        TRY_TO(done, simulate_schedule(outcomes, is_call ? nullptr : log, outcome));
     for (size_t i = 0; is_call && i < outcomes->times; i++)
         outcome->after_s[i] = outcome->duration_s;
     if (outcome->is_aligned)
@@ -161,7 +161,7 @@ static bool matches(const struct outcomes *outcomes, const struct outcome *outco
     const struct pattern *cached = &outcome->pattern, *pattern = &query->pattern;
     bool equal = cached->carrier == pattern->carrier && cached->phase == pattern->phase &&
                  cached->count == pattern->count && cached->out_of_place == pattern->out_of_place;
-    if (query->before_s == NULL)
+    if (query->before_s == nullptr)
         return equal && outcome->is_aligned;
     const double grain_s = TIME_GRAIN_S + TIME_ROUNDING * query->now_s + DURATION_GRAIN * outcome->duration_s;
     for (size_t i = 0; equal && i < outcomes->times; i++)
@@ -196,11 +196,11 @@ static enum status take_entry(struct outcomes *outcomes, struct outcome **entry)
 
 enum status outcomes_find(struct outcomes *outcomes, const struct outcome_query *query, const struct outcome **outcome)
 {
-    struct outcome *entry = NULL;
-    for (size_t i = 0; entry == NULL && i < outcomes->count; i++)
+    struct outcome *entry = nullptr;
+    for (size_t i = 0; entry == nullptr && i < outcomes->count; i++)
         if (matches(outcomes, outcomes->cache[i], query))
             entry = outcomes->cache[i];
-    if (entry == NULL) {
+    if (entry == nullptr) {
         TRY(take_entry(outcomes, &entry));
         TRY(simulate(outcomes, query, entry));
     }

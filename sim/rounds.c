@@ -172,7 +172,7 @@ static enum status take_op(struct sink *sink, const struct op *op)
     *item = (struct item){.kind = op->kind, .peer = op->peer};
     item->offset = range->chunk * sweep->chunk_elements + smaller(range->chunk, sweep->longer);
     item->elements = end * sweep->chunk_elements + smaller(end, sweep->longer) - item->offset;
-    sweep->declined = sweep->written != NULL && !touch(sweep, range, item);
+    sweep->declined = sweep->written != nullptr && !touch(sweep, range, item);
     sweep->items += item->elements > 0;
     return STATUS_OK;
 }
@@ -215,7 +215,7 @@ static enum status past_open(struct sweep *sweep, int rank, const struct item *i
     const size_t segment = sweep->exchange->params.segment;
     const size_t inner = item->elements > segment ? (item->elements - 1) / segment : 0;
     struct past **row = &sweep->past[sweep->worker[rank].pasts % PAST];
-    if (*row == NULL)
+    if (*row == nullptr)
         TRY(NEW_IN(&sweep->region, *row, (size_t)sweep->period));
     struct past *past = *out = &(*row)[rank];
     if (inner > past->capacity) {
@@ -386,10 +386,10 @@ static const struct item *match(struct sweep *sweep, int rank, const struct item
         if (send->kind == OP_SEND && send->peer == target && !send->matched) {
             send->matched = true;
             sweep->unmatched--;
-            return send->elements == item->elements ? send : NULL;
+            return send->elements == item->elements ? send : nullptr;
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 /* Reduce segment `k` of an op, which arrived at *time_s, and store when it is done. */
@@ -422,7 +422,7 @@ static enum status sweep_receive(struct sweep *sweep, int rank, const struct ite
     struct peer *peer;
     struct past *past;
     double done_s = 0;
-    CERTIFY(send != NULL);
+    CERTIFY(send != nullptr);
     STEP(find_peer(sweep, worker, item->peer, &peer));
     STEP(past_open(sweep, rank, item, &past));
     peer->posted_s = later(peer->posted_s, worker->loaded_s);
@@ -484,10 +484,10 @@ static enum status sweep_rounds(struct sweep *sweep)
     TRY(flows_init(&sweep->flows, &exchange->limits, exchange->request->usage, sweep->period));
     if (marks > 0)
         TRY(NEW_IN(&sweep->region, sweep->written, marks));
-    for (size_t i = 0; exchange->request->port_free_s != NULL && i < ports; i++)
+    for (size_t i = 0; exchange->request->port_free_s != nullptr && i < ports; i++)
         sweep->port[i].free_s = exchange->request->port_free_s[i];
     for (size_t r = 0; r < period; r++) {
-        sweep->worker[r].loaded_s = sweep->worker[r].end_s = exchange->start_s != NULL ? exchange->start_s[r] : 0;
+        sweep->worker[r].loaded_s = sweep->worker[r].end_s = exchange->start_s != nullptr ? exchange->start_s[r] : 0;
         CERTIFY(sweep->worker[r].loaded_s >= 0);
         TRY(latest_init(sweep, &sweep->worker[r].ops, exchange->params.lookahead));
     }
@@ -514,10 +514,10 @@ static void store(const struct sweep *sweep, struct sim_result *result)
         const double end_s = later(sweep->worker[followed].end_s, flows_drained_s(&sweep->flows, followed));
         result->time_s = fmax(result->time_s, end_s);
         result->first_s = fmin(result->first_s, end_s);
-        if (exchange->done_s != NULL)
+        if (exchange->done_s != nullptr)
             exchange->done_s[r] = end_s;
     }
-    if (free_s == NULL)
+    if (free_s == nullptr)
         return;
     for (size_t i = 0; i < ports; i++)
         free_s[i] = sweep->port[i].free_s;

@@ -13,7 +13,7 @@ static struct hop interface_of(const struct platform *platform, int node, size_t
     const double own = unequal_node(&platform->unequal, node).seconds_per_byte;
     return (struct hop){.resource = resource,
                         .seconds_per_byte = own > 0 ? own : platform->inter.seconds_per_byte,
-                        .pieces = own > 0 ? NULL : &platform->inter_pieces,
+                        .pieces = own > 0 ? nullptr : &platform->inter_pieces,
                         .interface = true};
 }
 
@@ -24,8 +24,8 @@ static void find_unequal(const struct sim_request *request, const struct layout 
     const struct unequal *unequal = &platform->unequal;
     const size_t receiving = sim_ports(layout) / 2, nodes = (size_t)layout->workers;
     const size_t sites = nodes + (size_t)layout->nodes;
-    const int from = request->node_number != NULL ? request->node_number[a] : a;
-    const int to = request->node_number != NULL ? request->node_number[b] : b;
+    const int from = request->node_number != nullptr ? request->node_number[a] : a;
+    const int to = request->node_number != nullptr ? request->node_number[b] : b;
     const int here = platform_site(platform, from), there = platform_site(platform, to);
     const struct pair *pair =
         unequal->pairs_of_nodes ? unequal_pair(unequal, from, to) : unequal_pair(unequal, here, there);
@@ -33,13 +33,13 @@ static void find_unequal(const struct sim_request *request, const struct layout 
     route->hop[route->hops++] = interface_of(platform, from, nodes + (size_t)a);
     if (here != there)
         add_hop(route, sites + (size_t)site_of(request, a), platform_site_s_per_byte(platform, here));
-    if (pair != NULL)
+    if (pair != nullptr)
         add_hop(route, 2 * receiving + (size_t)(pair - unequal->pair), pair->link.seconds_per_byte);
     if (here != there)
         add_hop(route, receiving + sites + (size_t)site_of(request, b), platform_site_s_per_byte(platform, there));
     route->hop[route->hops++] = interface_of(platform, to, receiving + nodes + (size_t)b);
     const struct link *link = here != there ? &platform->far : &platform->inter;
-    route->latency_s = later(pair != NULL && pair->link.latency_s >= 0 ? pair->link.latency_s : link->latency_s,
+    route->latency_s = later(pair != nullptr && pair->link.latency_s >= 0 ? pair->link.latency_s : link->latency_s,
                              later(unequal_node(unequal, from).latency_s, unequal_node(unequal, to).latency_s));
 }
 

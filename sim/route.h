@@ -52,7 +52,7 @@ struct sim_route {
 
 static inline int site_of(const struct sim_request *request, int node)
 {
-    return request->site_of != NULL ? request->site_of[node] : platform_site(request->platform, node);
+    return request->site_of != nullptr ? request->site_of[node] : platform_site(request->platform, node);
 }
 
 /* Find the route between two different workers. Of `request`, this reads the platform, site_of and node_number. */
@@ -61,8 +61,8 @@ void route_find(const struct sim_request *request, const struct layout *layout, 
 
 static inline double exchange_wire_bytes(const struct exchange *exchange, size_t elements)
 {
-    return exchange->wire != NULL ? (double)wire_format_bound(exchange->wire, elements)
-                                  : (double)elements * (double)exchange->size;
+    return exchange->wire != nullptr ? (double)wire_format_bound(exchange->wire, elements)
+                                     : (double)elements * (double)exchange->size;
 }
 
 /* The same for the message of `op`, which a format with pages may leave as it is. */
@@ -83,7 +83,7 @@ static inline double exchange_network_s(const struct exchange *exchange, size_t 
 static inline double hop_occupies_s(const struct exchange *exchange, const struct hop *hop, double before, double bytes)
 {
     double seconds = bytes * hop->seconds_per_byte;
-    if (hop->pieces != NULL && hop->pieces->count > 0)
+    if (hop->pieces != nullptr && hop->pieces->count > 0)
         seconds = pieces_seconds(hop->pieces, hop->seconds_per_byte, before, before + bytes);
     if (hop->interface)
         seconds += bytes * exchange->fanout_s_per_byte;
@@ -95,7 +95,7 @@ static inline void exchange_report(const struct exchange *exchange, double bytes
 {
     const struct sim_progress *progress = &exchange->request->progress;
     const double part = progress->part > 0 ? progress->part : 1;
-    if (progress->call != NULL && exchange->due_bytes > 0)
+    if (progress->call != nullptr && exchange->due_bytes > 0)
         progress->call(progress->context,
                        progress->from + part * (bytes < exchange->due_bytes ? bytes / exchange->due_bytes : 1));
 }

@@ -101,7 +101,7 @@ static enum status run(const struct exchange *exchange, const struct sim_work *w
     if (status != STATUS_AGAIN)
         return status;
     usage_log_clear(request->usage);
-    if (request->progress.expect != NULL)
+    if (request->progress.expect != nullptr)
         request->progress.expect(request->progress.context, work->segments);
     return run_events(exchange, result);
 }
@@ -111,14 +111,14 @@ static void add_staging(const struct exchange *exchange, double seconds, struct 
     usage_log_worker(exchange->request->usage, USAGE_COPIES, 0, result->time_s, seconds, 1);
     result->time_s += seconds;
     result->first_s += seconds;
-    for (int r = 0; exchange->done_s != NULL && r < exchange->shape->workers; r++)
+    for (int r = 0; exchange->done_s != nullptr && r < exchange->shape->workers; r++)
         exchange->done_s[r] += seconds;
 }
 
 static double library_overhead_s(const struct exchange *exchange, const struct sim_result *result)
 {
     double last_s = 0;
-    for (int r = 0; exchange->start_s != NULL && r < exchange->shape->workers; r++)
+    for (int r = 0; exchange->start_s != nullptr && r < exchange->shape->workers; r++)
         last_s = later(last_s, exchange->start_s[r]);
     return nccl_mpi_further_s(exchange->platform, exchange->layout,
                               exchange_wire_bytes(exchange, exchange->params.count), result->time_s - last_s);
@@ -152,23 +152,23 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     const double wall_s = clock_seconds();
     const struct platform *platform = request->platform;
     const bool beyond = platform_beyond_cache(platform, (double)count * (double)size);
-    struct layout own = {0};
-    struct shape *paged = NULL;
+    struct layout own = {};
+    struct shape *paged = nullptr;
     struct sim_work work;
-    *result = (struct sim_result){0};
+    *result = (struct sim_result){};
     if (size == 0)
         return fail(STATUS_INTERNAL, "sim: the element size must not be 0");
-    if (request->layout != NULL && request->layout->workers != shape->workers)
+    if (request->layout != nullptr && request->layout->workers != shape->workers)
         return fail(STATUS_USAGE, "the layout has %d workers, but the schedule has %d: use a layout for %d",
                     request->layout->workers, shape->workers, shape->workers);
     TRY(sim_work_check(shape, count, size, sim_segment(request), &work));
-    if (request->layout == NULL)
+    if (request->layout == nullptr)
         TRY(platform_layout(platform, shape->workers, &own));
     struct exchange exchange = {
         .request = request,
         .platform = platform,
         .limits = platform->limits,
-        .layout = request->layout != NULL ? request->layout : &own,
+        .layout = request->layout != nullptr ? request->layout : &own,
         .shape = shape,
         .params = params_of(request, count, size),
         .size = size,

@@ -12,7 +12,7 @@ static enum status add_run(const struct sim_request *request, const struct shape
     const size_t rest = count % shape->chunks;
     struct sim_result one;
     TRY(sim_schedule(request, shape, count > shape->chunks && rest > 0 ? count + (shape->chunks - rest) : count, size,
-                     NULL, NULL, &one));
+                     nullptr, nullptr, &one));
     result->time_s = fmax(result->time_s, one.time_s);
     result->events += one.events;
     result->engines |= one.engines;
@@ -33,10 +33,10 @@ static enum status run_power(const struct sim_request *request, const struct sha
 enum status sim_time(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                      struct sim_result *result)
 {
-    struct sim_result larger = {0};
+    struct sim_result larger = {};
     size_t below = 1;
     const struct sim_request first = sim_part(request, 0, 1.0 / 3), second = sim_part(request, 1.0 / 3, 2.0 / 3);
-    *result = (struct sim_result){0};
+    *result = (struct sim_result){};
     if (count == 0)
         return add_run(request, shape, 0, size, result);
     while (below <= count / 2)

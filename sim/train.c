@@ -45,10 +45,10 @@ static enum status choose_steps(const struct training *training, struct sample *
         return STATUS_OK;
     }
     sample->warmup = plan->cycle.start + WARMUP_CYCLES * plan->cycle.period;
-    if (inject != NULL && inject->stragglers > 0 && plan->facts.mixes) /* a delay spreads by one edge per exchange */
+    if (inject != nullptr && inject->stragglers > 0 && plan->facts.mixes) /* a delay spreads by one edge per exchange */
         sample->warmup += WARMUP_CYCLES * training->workers * plan->cycle.period;
     TRY(traffic_period(plan, sample->warmup, &period));
-    while (sample->counted < (inject != NULL && inject->vary > 0 ? VARIED_STEPS : COUNTED_STEPS))
+    while (sample->counted < (inject != nullptr && inject->vary > 0 ? VARIED_STEPS : COUNTED_STEPS))
         sample->counted += period;
     return STATUS_OK;
 }
@@ -89,7 +89,7 @@ static void extend_to_long_run(const struct training *training, const double *gr
     const struct inject *inject = training->request->inject;
     const double mean_s = mean_of(sample->elapsed_s, training->workers);
     double behind_s = fmax(mean_of(growth_s, training->workers), -sample->exposed_s);
-    for (int i = 0; inject != NULL && i < inject->stragglers; i++) {
+    for (int i = 0; inject != nullptr && i < inject->stragglers; i++) {
         const int rank = inject->straggler[i].rank;
         const double own_s = fmax(sample->elapsed_s[rank] + growth_s[rank], passes_s_of(training, sample, rank));
         behind_s = fmax(behind_s, own_s - mean_s);
@@ -210,7 +210,7 @@ static void report(const struct training *training, const struct sample *sample,
 
 static enum status train_fixed(struct training *training, bool deaths, struct sim_train_result *result)
 {
-    struct sample sample = {0};
+    struct sample sample = {};
     TRY(NEW_IN(&training->region, sample.elapsed_s, training->workers));
     TRY(deaths ? measure_with_deaths(training, &sample) : measure(training, &sample));
     report(training, &sample, result);
@@ -218,7 +218,7 @@ static enum status train_fixed(struct training *training, bool deaths, struct si
         TRY(training_finish(training, (uint64_t)training->request->steps));
     for (size_t r = 0; r < training->workers; r++)
         result->run_s = fmax(result->run_s, training->clock_s[r]);
-    if (training->request->trace.call != NULL) /* An exchange is traced when it ends. */
+    if (training->request->trace.call != nullptr) /* An exchange is traced when it ends. */
         TRY(network_wait(&training->network, training->network.added, training->clock_s));
     return STATUS_OK;
 }
@@ -266,28 +266,28 @@ static enum status train_asynchronous(struct training *training, struct sim_trai
 enum status sim_train(const struct sim_train_request *request, struct sim_train_result *result)
 {
     const double wall_s = clock_seconds();
-    const bool deaths = request->inject != NULL && request->inject->events > 0;
+    const bool deaths = request->inject != nullptr && request->inject->events > 0;
     struct training training;
     enum status status;
-    *result = (struct sim_train_result){0};
+    *result = (struct sim_train_result){};
     TRY_TO(done, training_open(request, &training));
     if (!request->network.events_only)
         training.network.apart_events_most = SIM_APART_EVENTS_MOST;
     if (deaths && request->steps == 0)
         status = fail(STATUS_USAGE, "--inject: a run with die= has no steady state: set its length with --steps");
-    else if (training.plan->gathering != NULL)
+    else if (training.plan->gathering != nullptr)
         status = train_asynchronous(&training, result);
     else
         status = train_fixed(&training, deaths, result);
     for (const struct carrier *by = training.plan->carrier; by < training.plan->carrier + training.plan->carriers; by++)
-        if (by->after_warmup && by->mixing == NULL && by->allreduce.kind == SPEC_EXTERNAL)
+        if (by->after_warmup && by->mixing == nullptr && by->allreduce.kind == SPEC_EXTERNAL)
             result->library = nccl_mpi_name(&by->allreduce);
     for (size_t b = 0; b < training.buckets; b++)
         result->bucket_bytes =
             (size_t)fmax((double)result->bucket_bytes, (double)training.bucket[b].count * sizeof(float));
     result->images_per_s *= fmax(1, request->profile->shards);
     result->could_drift = training.network.outcomes.could_drift;
-    result->asynchronous = training.plan->gathering != NULL;
+    result->asynchronous = training.plan->gathering != nullptr;
     result->totals.events = training.network.outcomes.events; /* also after a refusal */
     result->totals.wall_s = clock_seconds() - wall_s;
 done:

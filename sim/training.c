@@ -34,7 +34,7 @@ static uint64_t larger(uint64_t a, uint64_t b)
 static void trace(const struct training *training, enum sim_activity kind, size_t worker, double from_s, double to_s)
 {
     const struct sim_trace *sink = &training->request->trace;
-    if (sink->call == NULL || to_s <= from_s)
+    if (sink->call == nullptr || to_s <= from_s)
         return;
     const struct sim_interval interval = {
         .kind = kind, .worker = (int)worker, .step = training->step, .from_s = from_s, .to_s = to_s};
@@ -85,12 +85,12 @@ static enum status wait_for(struct training *training, uint64_t exchange)
 static void report_progress(struct training *training)
 {
     struct sim_progress *progress = &training->network.outcomes.request.progress;
-    progress->call = NULL;
+    progress->call = nullptr;
     if (training->network.added >= training->exchanges)
         return;
     const double part = 1 / (double)training->exchanges;
     *progress = sim_part(&training->request->network, (double)training->network.added * part, part).progress;
-    if (progress->call != NULL && training->network.added % PROGRESS_EXCHANGES == PROGRESS_EXCHANGES - 1)
+    if (progress->call != nullptr && training->network.added % PROGRESS_EXCHANGES == PROGRESS_EXCHANGES - 1)
         progress->call(progress->context, progress->from);
 }
 
@@ -214,7 +214,7 @@ static uint64_t needed_by_step(const struct training *training)
 
 enum status training_step(struct training *training, uint64_t step)
 {
-    struct act_task pass = {0};
+    struct act_task pass = {};
     training->step = step;
     memcpy(training->step_began_s, training->clock_s, training->workers * sizeof(double));
     TRY(agenda_add(training->agenda, (struct plan_step){.step = step, .rate = 1}));
@@ -291,7 +291,7 @@ static enum status time_buckets(struct training *training)
 {
     const struct sim_train_request *request = training->request;
     double forward_s, backward_s;
-    profile_times(request->profile, request->batch, &forward_s, &backward_s, NULL);
+    profile_times(request->profile, request->batch, &forward_s, &backward_s, nullptr);
     if (request->accumulate > 1)
         forward_s += (request->accumulate - 1) * (forward_s + backward_s); /* only the last backward overlaps */
     training->compute_s = forward_s + backward_s;
@@ -310,10 +310,10 @@ static enum status time_buckets(struct training *training)
 static enum status create_plan(const struct sim_train_request *request, struct method_plan **plan)
 {
     const struct layout *given = request->network.layout;
-    struct layout own = {0};
-    if (given == NULL)
+    struct layout own = {};
+    if (given == nullptr)
         TRY(platform_layout(request->network.platform, request->workers, &own));
-    const enum status status = plan_create(request->spec, given != NULL ? given : &own, request->seed, plan);
+    const enum status status = plan_create(request->spec, given != nullptr ? given : &own, request->seed, plan);
     layout_release(&own);
     return status;
 }
@@ -333,7 +333,7 @@ static enum status open_network(struct training *training)
     network->outcomes.as_library = request->as_library;
     network->outcomes.limits_in_flight = request->overlap == OVERLAP_FORWARD;
     network->in_turn = training_runs_in_turn(request);
-    network->aligns = request->inject != NULL && request->inject->vary > 0;
+    network->aligns = request->inject != nullptr && request->inject->vary > 0;
     network->trace = request->trace;
     network->buckets = training->buckets;
     return STATUS_OK;
@@ -344,7 +344,7 @@ static enum status check_asynchronous(const struct sim_train_request *request)
     if (request->overlap == OVERLAP_FORWARD)
         return fail(STATUS_REFUSED,
                     "--overlap=forward: an asynchronous method exchanges whole models: use --overlap=bucket");
-    if (request->trace.call != NULL)
+    if (request->trace.call != nullptr)
         return fail(STATUS_REFUSED,
                     "--trace: the simulator has no timeline for asynchronous methods: use chorale train --trace");
     return STATUS_OK;
@@ -354,7 +354,7 @@ static enum status set_up(struct training *training)
 {
     struct region *region = &training->region;
     TRY(create_plan(training->request, &training->plan));
-    if (training->plan->gathering != NULL)
+    if (training->plan->gathering != nullptr)
         TRY(check_asynchronous(training->request));
     TRY(plan_use_wire(training->plan, training->request->network.wire));
     TRY(traffic_check_method(training->plan, training->request->network.wire));
@@ -391,7 +391,7 @@ enum status training_open(const struct sim_train_request *request, struct traini
         return fail(STATUS_USAGE, "%d workers, batch %d, %d steps: use at least 1 worker and a batch of at least 1",
                     request->workers, request->batch, request->steps);
     const struct layout *layout = request->network.layout;
-    if (layout != NULL && layout->workers != request->workers)
+    if (layout != nullptr && layout->workers != request->workers)
         return fail(STATUS_USAGE, "the layout has %d workers, but the run has %d: use the same number", layout->workers,
                     request->workers);
     TRY(inject_check_simulated(request->inject, request->workers));

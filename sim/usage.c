@@ -50,14 +50,14 @@ enum status usage_log_create(const struct platform *platform, const struct layou
     const enum status status = NEW((*log)->histogram, first[USAGE_KINDS]);
     if (status < 0) {
         free(*log);
-        *log = NULL;
+        *log = nullptr;
     }
     return status;
 }
 
 void usage_log_destroy(struct usage_log *log)
 {
-    if (log == NULL)
+    if (log == nullptr)
         return;
     region_release(&log->histograms);
     free(log->histogram);
@@ -66,12 +66,12 @@ void usage_log_destroy(struct usage_log *log)
 
 void usage_log_clear(struct usage_log *log)
 {
-    if (log == NULL)
+    if (log == nullptr)
         return;
     region_release(&log->histograms);
     log->end_s = 0;
     for (size_t i = 0; i < log->first[USAGE_KINDS]; i++)
-        log->histogram[i] = NULL;
+        log->histogram[i] = nullptr;
 }
 
 /* ---- bookings ---- */
@@ -98,7 +98,7 @@ static void book(struct usage_log *log, size_t resource, double begin_s, double 
     const bool takes_time = end_s > begin_s && end_s > SHORTEST_S && isfinite(end_s);
     if (!takes_time)
         return;
-    if (log->histogram[resource] == NULL) {
+    if (log->histogram[resource] == nullptr) {
         if (NEW_IN(&log->histograms, log->histogram[resource], 1) < 0) {
             log->lacks_memory = true;
             return;
@@ -121,14 +121,14 @@ static void book(struct usage_log *log, size_t resource, double begin_s, double 
 
 void usage_log_hop(struct usage_log *log, size_t resource, double begin_s, double seconds)
 {
-    if (log != NULL)
+    if (log != nullptr)
         book(log, resource, begin_s, seconds, 1);
 }
 
 void usage_log_worker(struct usage_log *log, enum usage_kind kind, int worker, double begin_s, double seconds,
                       double share)
 {
-    if (log != NULL)
+    if (log != nullptr)
         book(log, log->first[kind] + (size_t)worker, begin_s, seconds, share);
 }
 
@@ -137,11 +137,11 @@ void usage_log_worker(struct usage_log *log, enum usage_kind kind, int worker, d
 /* Returns NULL if no resource of this kind was used. */
 static struct histogram *busiest_of(const struct usage_log *log, int kind)
 {
-    struct histogram *busiest = NULL;
+    struct histogram *busiest = nullptr;
     double most_s = 0;
     for (size_t i = log->first[kind]; i < log->first[kind + 1]; i++) {
         double busy_s = 0;
-        for (int bin = 0; log->histogram[i] != NULL && bin < BINS; bin++)
+        for (int bin = 0; log->histogram[i] != nullptr && bin < BINS; bin++)
             busy_s += log->histogram[i]->busy_s[bin];
         if (busy_s > most_s * (1 + EQUALLY_BUSY)) {
             busiest = log->histogram[i];
@@ -160,7 +160,7 @@ static int list_bins(struct usage_log *log, double duration_s, struct usage_stag
         stage[bin] = (struct usage_stage){.seconds = fmin(1 / bins_per_s, duration_s - bin / bins_per_s)};
     for (int kind = 0; kind < USAGE_KINDS; kind++) {
         struct histogram *histogram = busiest_of(log, kind);
-        if (histogram == NULL)
+        if (histogram == nullptr)
             continue;
         while (histogram->bins_per_s > bins_per_s)
             widen(histogram);

@@ -155,7 +155,7 @@ static enum status test_mean(const struct method_plan *plan, const struct meetin
     double shift = 0;
     if (!plan_conserves_mean(plan))
         *exception = "absent workers do not count in an outer step";
-    if (*exception != NULL || has_deaths(list))
+    if (*exception != nullptr || has_deaths(list))
         return STATUS_OK;
     TRY(follow(&toy));
     for (int rank = 0; rank < list->workers; rank++)
@@ -173,7 +173,7 @@ static enum status test_exact(const struct method_plan *plan, const struct meeti
         *exception = "only a quorum of all workers equals an allreduce";
         return STATUS_OK;
     }
-    fixed.gathering = NULL;
+    fixed.gathering = nullptr;
     fixed.carrier[0].averages = true;
     TRY(follow(&toy));
     TRY(toy_create(&fixed, &sgd, &run));
@@ -198,7 +198,7 @@ static enum status test_sequence(const struct method_plan *plan, const struct me
         *exception = "the workers share no outer state";
     else if (!majority && plan->gathering->gathering->style != GATHERS_NEWEST)
         *exception = "the quorum is no majority: outer states may differ";
-    if (*exception != NULL)
+    if (*exception != nullptr)
         return STATUS_OK;
     TRY(follow(&toy));
     for (size_t k = 0; k < list->entries; k++)
@@ -215,9 +215,9 @@ static enum status test_replay(const struct method_plan *plan, const struct meet
 {
     struct toy ordered = toy_of(plan, list, true, 0), shuffled = ordered;
     struct method_plan readers_plan = *plan;
-    struct meetings *stored = NULL;
-    struct text text = {0};
-    size_t next[VERIFY_TOY_WORKERS] = {0}, performed = 0;
+    struct meetings *stored = nullptr;
+    struct text text = {};
+    size_t next[VERIFY_TOY_WORKERS] = {}, performed = 0;
     enum status status;
     (void)exception;
     TRY(follow(&ordered));
@@ -307,7 +307,7 @@ enum status verify_gathering(const struct method_plan *plan, const char *excepti
 {
     const bool fits = plan->layout.workers <= VERIFY_TOY_WORKERS && plan->cycle.period <= LONGEST_PERIOD;
     for (int i = 0; i < GATHERING_CHECKS; i++)
-        exceptions[i] = fits ? NULL : "the toy has up to 64 workers and periods of up to 1000 steps";
+        exceptions[i] = fits ? nullptr : "the toy has up to 64 workers and periods of up to 1000 steps";
     for (uint64_t number = 0; fits && number < TIMELINES; number++)
         TRY(check_timeline(plan, number, exceptions));
     return STATUS_OK;

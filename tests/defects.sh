@@ -39,7 +39,7 @@ off-by-one@s/other->done > (end - 1/other->done >= (end - 1/@
 no-write-after-read@s/^           overlap(&a->hazard\[READS\], &b->hazard\[WRITES\]);/           a == NULL;/@sim_test_engine
 covered-too-soon@s/^    if (contains(&other->hazard\[WRITES\], &live->hazard\[READS\])/    if (live != NULL || contains(\&other->hazard[WRITES], \&live->hazard[READS])/@sim_test_engine
 stale-input@s/\*storage = STORAGE_INPUT;/*storage = STORAGE_VECTOR;/@sim_test_engine
-no-tail@/^static enum status load_tail(/,/^}/s/if (p->written == NULL)/if (p != NULL)/@sim_test_engine
+no-tail@/^static enum status load_tail(/,/^}/s/if (p->written == nullptr)/if (p != NULL)/@sim_test_engine
 sends-out-of-order@s/^    \*begins = .*$/    *begins = sends || *assigned == channel->recv_begun;/;s/return channel->send_begun == live->sequence + live->begun;/return true;/@comm_test_executor sim_test_engine
 no-window@s/channel->recv_begun - channel->recv_done >= p->params.window/p->params.window == 0/@comm_test_executor sim_test_engine
 numbers-twice@s/\*assigned += live->segments;/*assigned += 1;/@

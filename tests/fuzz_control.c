@@ -145,7 +145,7 @@ static bool try_server(const unsigned char *data, size_t length)
         if (frame.length >= CONTROL_PROCESS_BYTES &&
             control_text_get(frame.payload + CONTROL_PROCESS_BYTES, frame.length - CONTROL_PROCESS_BYTES, &why, text) ==
                 STATUS_OK)
-            expect(why < STATUS_OK && strlen(text) <= CONTROL_TEXT_BYTES && strchr(text, '\n') == NULL,
+            expect(why < STATUS_OK && strlen(text) <= CONTROL_TEXT_BYTES && strchr(text, '\n') == nullptr,
                    "an error text was not sanitised");
     }
     expect(status == STATUS_AGAIN || status == STATUS_FORMAT || status == STATUS_NO_MEMORY, "unexpected read status");
@@ -164,7 +164,7 @@ static bool try_text(const char *text)
     int port = 0;
     bool accepted = false;
     status_clear();
-    if (join_record_decode(text, (struct rank_names){0}, address, found) == STATUS_OK)
+    if (join_record_decode(text, (struct rank_names){}, address, found) == STATUS_OK)
         accepted = true;
     else
         expect(status_message()[0] != '\0', "an address record is refused without a message");
@@ -177,12 +177,12 @@ static bool try_text(const char *text)
         expect(status_message()[0] != '\0', "an address is refused without a message");
     status_clear();
     if (environment_first_host(text, host) == STATUS_OK)
-        expect(host[0] != '\0' && strlen(host) < sizeof host && strpbrk(host, "[],") == NULL,
+        expect(host[0] != '\0' && strlen(host) < sizeof host && strpbrk(host, "[],") == nullptr,
                "accepted an invalid host");
     else
         expect(status_message()[0] != '\0', "a list is refused without a message");
     if (pmi_value(text, "value", value, sizeof value))
-        expect(strlen(value) < sizeof value && strchr(value, ' ') == NULL, "accepted an invalid PMI value");
+        expect(strlen(value) < sizeof value && strchr(value, ' ') == nullptr, "accepted an invalid PMI value");
     return accepted;
 }
 
@@ -306,7 +306,7 @@ static unsigned char *make_input(uint64_t seed, uint64_t number, size_t *length)
     if (below(&draw, 6) == 0)
         size = 1 + below(&draw, size);
     unsigned char *input = malloc(size > 0 ? size : 1);
-    if (input != NULL)
+    if (input != nullptr)
         memcpy(input, bytes, size);
     *length = size;
     return input;
@@ -317,7 +317,7 @@ static unsigned long long argument(int argc, char **argv, const char *key, unsig
 {
     for (int i = 1; i < argc; i++)
         if (strncmp(argv[i], key, strlen(key)) == 0 && argv[i][strlen(key)] == '=')
-            return strtoull(argv[i] + strlen(key) + 1, NULL, 10);
+            return strtoull(argv[i] + strlen(key) + 1, nullptr, 10);
     return standard;
 }
 
@@ -332,7 +332,7 @@ int main(int argc, char **argv)
     while (ok && ran < count && (seconds == 0 || clock_ns() - begun < seconds * UINT64_C(1000000000))) {
         size_t length = 0;
         unsigned char *input = make_input(seed, from + ran, &length);
-        ok = input != NULL;
+        ok = input != nullptr;
         accepted += ok && try(input, length);
         ran++;
         free(input);

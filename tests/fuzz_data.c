@@ -66,11 +66,11 @@ static int jpeg_count;
 
 static bool read_jpegs(void)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     if (file_read(CHORALE_SOURCE_DIR "/tests/nn/golden/images.txt", (size_t)1 << 24, &text, &length) < 0)
         return false;
-    for (char *line = text; line != NULL && jpeg_count < JPEGS; line = strchr(line, '\n')) {
+    for (char *line = text; line != nullptr && jpeg_count < JPEGS; line = strchr(line, '\n')) {
         line += line != text;
         if (strncmp(line, "file ", 5) != 0)
             continue;
@@ -157,13 +157,13 @@ static void write_file(const char *name, const struct input *input)
 {
     (void)unlink(path_of(name)); /* some file systems flush a file that is truncated and rewritten */
     FILE *file = fopen(path_of(name), "wbe");
-    if (file == NULL || fwrite(input->bytes, 1, input->length, file) != input->length || fclose(file) != 0)
+    if (file == nullptr || fwrite(input->bytes, 1, input->length, file) != input->length || fclose(file) != 0)
         broken("a file can't be written");
 }
 
 static bool get(const char *name, struct input *input)
 {
-    char *bytes = NULL;
+    char *bytes = nullptr;
     size_t length = 0;
     *input = (struct input){.length = 0};
     if (file_read(path_of(name), MOST, &bytes, &length) < 0)
@@ -176,7 +176,7 @@ static bool get(const char *name, struct input *input)
 static void compress_input(struct input *input)
 {
     gzFile file = gzopen(path_of("packed.gz"), "wb1");
-    if (file == NULL || gzwrite(file, input->bytes, (unsigned)input->length) != (int)input->length ||
+    if (file == nullptr || gzwrite(file, input->bytes, (unsigned)input->length) != (int)input->length ||
         gzclose(file) != Z_OK || !get("packed.gz", input))
         broken("a file can't be compressed");
 }
@@ -312,9 +312,9 @@ static void repair_index(struct input *index)
 {
     char *text = (char *)index->bytes, digits[17];
     index->bytes[least(index->length, MOST - 1)] = '\0';
-    char *first = strchr(text, '\n'), *head = first != NULL ? strchr(first + 1, '\n') : NULL;
+    char *first = strchr(text, '\n'), *head = first != nullptr ? strchr(first + 1, '\n') : nullptr;
     char *hash = strstr(text, "hash=");
-    if (head == NULL || hash == NULL || hash + 5 + 16 > head)
+    if (head == nullptr || hash == nullptr || hash + 5 + 16 > head)
         return;
     uint64_t right = hash_bytes(HASH_START, text, (size_t)(hash - text));
     right = hash_bytes(right, head + 1, index->length - (size_t)(head + 1 - text));
@@ -339,7 +339,7 @@ static void repair_checkpoint(struct input *file)
     char digits[9];
     if (file->length < LINE)
         return;
-    const size_t length = strtoul((const char *)file->bytes + 29, NULL, 10);
+    const size_t length = strtoul((const char *)file->bytes + 29, nullptr, 10);
     if (length > file->length - LINE)
         return;
     (void)snprintf(digits, sizeof digits, "%08x", (unsigned)crc32_z(0, file->bytes + LINE, length));
@@ -353,7 +353,7 @@ static bool succeeded(enum status status, const char *where)
 {
     if (status >= 0)
         return true;
-    if (strstr(status_message(), where) == NULL || status_message()[0] == '\0')
+    if (strstr(status_message(), where) == nullptr || status_message()[0] == '\0')
         broken("the error message does not name the file");
     if (status == STATUS_NO_MEMORY || status == STATUS_INTERNAL)
         broken("a damaged file caused an internal or out-of-memory error");
@@ -366,11 +366,11 @@ static bool try_jpeg(struct draw *draw, bool repaired)
     struct input input = jpegs[below(draw, JPEGS)];
     int width = 0, height = 0;
     (void)repaired;
-    if (jpeg == NULL && jpeg_open(&jpeg) < 0)
+    if (jpeg == nullptr && jpeg_open(&jpeg) < 0)
         broken("no decoder");
     mutate(draw, &input);
     uint8_t *exact = malloc(input.length > 0 ? input.length : 1), *rgb = malloc((size_t)SIZE * SIZE * 3);
-    if (exact == NULL || rgb == NULL)
+    if (exact == nullptr || rgb == nullptr)
         abort();
     memcpy(exact, input.bytes, input.length);
     bool good = succeeded(jpeg_begin(jpeg, exact, input.length, &width, &height), "JPEG");
@@ -418,7 +418,7 @@ static bool read_step(const struct data *data, uint64_t step)
 static bool try_set(const char *words)
 {
     const struct data_request request = {.path = words, .image_size = SIZE, .seed = 1};
-    struct data *data = NULL;
+    struct data *data = nullptr;
     static float image[3 * SIZE * SIZE];
     int32_t label;
     bool good = succeeded(data_open(&request, &data), folder);
@@ -490,7 +490,7 @@ static bool try_index(struct draw *draw, bool repaired)
     if (repaired)
         return try_format("tar");
     const bool opened = succeeded(tar_index_open(path_of("train.tar"), &made, &scanned, &stored), folder);
-    if (opened ? made.count != 4 : strstr(status_message(), "a newer chorale") == NULL)
+    if (opened ? made.count != 4 : strstr(status_message(), "a newer chorale") == nullptr)
         broken("a good tar file with an altered index");
     tar_index_release(&made);
     return true;
@@ -548,7 +548,7 @@ static bool try_folder(struct draw *draw, bool all)
 static void make_pack(struct input *pack)
 {
     struct input tar;
-    struct data *data = NULL;
+    struct data *data = nullptr;
     struct pack_written written;
     char words[96];
     make_tar(&tar);
@@ -579,7 +579,7 @@ static bool try_pack(struct draw *draw, bool repaired)
 
 static void get_source(const char *name, struct input *input)
 {
-    char path[4096], *bytes = NULL;
+    char path[4096], *bytes = nullptr;
     size_t length = 0;
     (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/tests/%s", name);
     if (file_read(path, MOST, &bytes, &length) < 0)
@@ -612,7 +612,7 @@ static bool try_raster(struct draw *draw, bool repaired)
     char name[64];
     uint8_t rgb[SIZE * SIZE * 3];
     int width = 0, height = 0;
-    if (decoder == NULL && decoder_open(false, &decoder) < 0)
+    if (decoder == nullptr && decoder_open(false, &decoder) < 0)
         broken("no decoder");
     (void)snprintf(name, sizeof name, "nn/golden/downloads/%s", names[below(draw, sizeof names / sizeof names[0])]);
     get_source(name, &input);
@@ -620,7 +620,7 @@ static bool try_raster(struct draw *draw, bool repaired)
     if (repaired && ends_with(name, ".png"))
         repair_png(&input);
     uint8_t *exact = malloc(input.length > 0 ? input.length : 1);
-    if (exact == NULL)
+    if (exact == nullptr)
         abort();
     memcpy(exact, input.bytes, input.length);
     bool good = succeeded(decoder_begin(decoder, exact, input.length, &width, &height), "");
@@ -729,27 +729,28 @@ static bool try_labels(struct draw *draw, bool second)
         const char *name, *text, *other, *other_text; /* `text` is NULL for a binary file */
     } cases[] = {
         {"LOC_val_solution.csv",
-         "ImageId,PredictionString\n" VAL "1,n01443537 1 2 3 4\n\"" VAL "2\",n01440764 1 2 3 4\n", NULL, NULL},
-        {"val_annotations.txt", VAL "1.JPEG\tn01443537\t1\t2\r\nval/" VAL "2.JPEG\tn01440764\t1\t2\r\n", NULL, NULL},
-        {"synset_labels.txt", "n01443537\nn01440764\n", NULL, NULL},
-        {"val.txt", numbers, NULL, NULL},
+         "ImageId,PredictionString\n" VAL "1,n01443537 1 2 3 4\n\"" VAL "2\",n01440764 1 2 3 4\n", nullptr, nullptr},
+        {"val_annotations.txt", VAL "1.JPEG\tn01443537\t1\t2\r\nval/" VAL "2.JPEG\tn01440764\t1\t2\r\n", nullptr,
+         nullptr},
+        {"synset_labels.txt", "n01443537\nn01440764\n", nullptr, nullptr},
+        {"val.txt", numbers, nullptr, nullptr},
         {"train.txt", "n01440764/1.JPEG 0\ntrain/n01443537/1.JPEG 1\n", "val.txt", numbers},
         {"synsets.txt", "n01440764 tench, Tinca\nn01443537 goldfish\n", "val.txt", numbers},
         {"map_clsloc.txt", "n01443537 1 goldfish\nn01440764 2 tench\n", truth, "1\n2\n"},
         {truth, "1\n2\n", "map_clsloc.txt", "n01443537 1 goldfish\nn01440764 2 tench\n"},
         {"Annotations/val/" VAL "1.xml", "<annotation><size/><object><name>n01443537</name></object></annotation>",
-         NULL, NULL},
-        {"meta.mat", NULL, truth, "3\n2\n"},
-        {"ILSVRC2012_devkit_t12.tar.gz", NULL, NULL, NULL},
+         nullptr, nullptr},
+        {"meta.mat", nullptr, truth, "3\n2\n"},
+        {"ILSVRC2012_devkit_t12.tar.gz", nullptr, nullptr, nullptr},
     };
     static struct input input, other;
     const size_t k = below(draw, sizeof cases / sizeof cases[0]);
     const bool archive = ends_with(cases[k].name, ".gz");
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_imagenet(&input);
     if (folder_create(path_of("Annotations/val")) < 0)
         broken("a folder");
-    if (cases[k].text != NULL)
+    if (cases[k].text != nullptr)
         text_input(cases[k].text, &input);
     else
         get_source(second ? "nn/golden/downloads/meta-plain.mat" : "nn/golden/downloads/meta-narrow.mat", &input);
@@ -765,7 +766,7 @@ static bool try_labels(struct draw *draw, bool second)
         compress_input(&input);
     }
     write_file(cases[k].name, &input);
-    if (cases[k].other != NULL) {
+    if (cases[k].other != nullptr) {
         text_input(cases[k].other_text, &other);
         write_file(cases[k].other, &other);
     }
@@ -774,7 +775,7 @@ static bool try_labels(struct draw *draw, bool second)
     const bool used = data_test_count(data) > 0;
     data_close(data);
     (void)unlink(path_of(cases[k].name));
-    if (cases[k].other != NULL)
+    if (cases[k].other != nullptr)
         (void)unlink(path_of(cases[k].other));
     return used;
 }
@@ -785,20 +786,20 @@ static void make_checkpoint(struct input *file)
 {
     static const struct checkpoint_section sections[] = {{"parameters", FLOATS * sizeof(float)}, {"ranks", RANKS}};
     float floats[FLOATS];
-    struct checkpoint_writer *writer = NULL;
+    struct checkpoint_writer *writer = nullptr;
     for (int i = 0; i < FLOATS; i++)
         floats[i] = (float)i / 7;
     if (checkpoint_create(path_of("checkpoint-000000040"), json_pack("{si ss}", "step", 40, "model", "cnn"), sections,
                           2, &writer) < 0 ||
         checkpoint_put(writer, floats) < 0 || checkpoint_put(writer, "0123456") < 0 ||
-        checkpoint_commit(writer, NULL) < 0 || !get("checkpoint-000000040", file))
+        checkpoint_commit(writer, nullptr) < 0 || !get("checkpoint-000000040", file))
         broken("a good checkpoint");
 }
 
 static bool try_checkpoint(struct draw *draw, bool repaired)
 {
     static struct input good;
-    struct checkpoint *checkpoint = NULL;
+    struct checkpoint *checkpoint = nullptr;
     float floats[FLOATS];
     size_t bytes = 0;
     if (good.length == 0)
@@ -836,7 +837,7 @@ static bool try_recipe(struct draw *draw, bool repaired)
         {.key = "weight-decay", .type = OPTION_REAL, .min = 0, .max = 1e9, .help = "x"},
         {.key = "bucket", .type = OPTION_SIZE, .help = "x"},
         {.key = "nesterov", .type = OPTION_FLAG, .help = "x"},
-        {.key = NULL},
+        {.key = nullptr},
     };
     static const struct recipe_instead instead[] = {{"warmup-epochs", "warmup-steps"}};
     struct option_values values;
@@ -847,7 +848,7 @@ static bool try_recipe(struct draw *draw, bool repaired)
     write_file("recipe.txt", &input);
     if (option_values_init(&values, table) < 0)
         broken("options");
-    bool good = succeeded(recipe_read(path_of("recipe.txt"), instead, 1, &values, NULL), folder);
+    bool good = succeeded(recipe_read(path_of("recipe.txt"), instead, 1, &values, nullptr), folder);
     option_values_release(&values);
     return good;
 }
@@ -869,13 +870,13 @@ static const char *word(int argc, char **argv, const char *key)
     for (int i = 1; i < argc; i++)
         if (strncmp(argv[i], key, strlen(key)) == 0 && argv[i][strlen(key)] == '=')
             return argv[i] + strlen(key) + 1;
-    return NULL;
+    return nullptr;
 }
 
 static unsigned long long argument(int argc, char **argv, const char *key, unsigned long long standard)
 {
     const char *text = word(argc, argv, key);
-    return text != NULL ? strtoull(text, NULL, 10) : standard;
+    return text != nullptr ? strtoull(text, nullptr, 10) : standard;
 }
 
 /* Remove leftover files, so that an input does not depend on earlier ones. */
@@ -888,12 +889,12 @@ static bool clean(const char *what)
 
 static bool is_chosen(const char *only, const char *name)
 {
-    for (const char *at = only; at != NULL; at = strchr(at, ',')) {
+    for (const char *at = only; at != nullptr; at = strchr(at, ',')) {
         at += *at == ',';
         if (strcspn(at, ",") == strlen(name) && strncmp(at, name, strlen(name)) == 0)
             return true;
     }
-    return only == NULL;
+    return only == nullptr;
 }
 
 int main(int argc, char **argv)
@@ -905,7 +906,7 @@ int main(int argc, char **argv)
     const unsigned long long seconds = argument(argc, argv, "--seconds", 0);
     unsigned chosen = 0;
     bool all = true;
-    struct jpeg *decoder = NULL;
+    struct jpeg *decoder = nullptr;
     const enum status support = jpeg_open(&decoder);
     jpeg_close(decoder);
     if (support == STATUS_UNAVAILABLE) {
@@ -914,7 +915,7 @@ int main(int argc, char **argv)
     }
     if (access("/dev/shm", W_OK) != 0)
         memcpy(folder, "/tmp/chorale-fuzz-XXXXXX", sizeof "/tmp/chorale-fuzz-XXXXXX");
-    if (!read_jpegs() || mkdtemp(folder) == NULL)
+    if (!read_jpegs() || mkdtemp(folder) == nullptr)
         broken("setting up");
     for (int k = 0; k < KINDS; k++)
         chosen += is_chosen(only, kinds[k].name);

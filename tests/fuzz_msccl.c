@@ -218,7 +218,7 @@ static char *make_input(const struct source *source, uint64_t seed, uint64_t num
     for (size_t left = 1 + below(&draw, 6); left > 0; left--)
         mutate(&draw, source, text, &size);
     char *input = malloc(size + 1);
-    if (input != NULL)
+    if (input != nullptr)
         memcpy(input, text, size);
     *length = size;
     return input;
@@ -244,13 +244,13 @@ static unsigned long long argument(int argc, char **argv, const char *key, unsig
 {
     for (int i = 1; i < argc; i++)
         if (strncmp(argv[i], key, strlen(key)) == 0 && argv[i][strlen(key)] == '=')
-            return strtoull(argv[i] + strlen(key) + 1, NULL, 10);
+            return strtoull(argv[i] + strlen(key) + 1, nullptr, 10);
     return standard;
 }
 
 int main(int argc, char **argv)
 {
-    struct source source = {.text = {NULL}};
+    struct source source = {.text = {}};
     const unsigned long long seconds = argument(argc, argv, "--seconds", 0);
     const unsigned long long seed = argument(argc, argv, "--seed", 1), from = argument(argc, argv, "--from", 0);
     const unsigned long long count = argument(argc, argv, "--count", seconds > 0 ? UINT64_MAX : 30000);
@@ -260,7 +260,7 @@ int main(int argc, char **argv)
     while (ok && ran < count && (seconds == 0 || clock_ns() - begun < seconds * UINT64_C(1000000000))) {
         size_t length = 0;
         char *input = make_input(&source, seed, from + ran, &length);
-        ok = input != NULL;
+        ok = input != nullptr;
         if (ok && count == 1)
             (void)fwrite(input, 1, length, stdout);
         taken += ok && try(input, length);

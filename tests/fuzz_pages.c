@@ -44,7 +44,7 @@ static size_t draw(size_t bound)
 static void *allocate(size_t bytes)
 {
     void *memory = malloc(bytes);
-    require(memory != NULL, "out of memory");
+    require(memory != nullptr, "out of memory");
     return memory;
 }
 
@@ -166,15 +166,15 @@ static void check_versions(double bits, const float *values, const unsigned char
     const int best = rice_best_version(), flushing = (int)draw((size_t)best + 1);
     for (int version = RICE_PLAIN; version <= best; version++) {
         flush_denormals(version == flushing);
-        if (values != NULL) {
+        if (values != nullptr) {
             memset(encoded, version + 1, length);
             require(quantized_encode_as(version, bits, values, count, encoded) == length, "the length is wrong");
             require(memcmp(encoded, bytes, length) == 0, "the versions wrote different bytes");
         }
-        const enum status status = quantized_decode_as(version, bits, bytes, NULL, decoded, count);
+        const enum status status = quantized_decode_as(version, bits, bytes, nullptr, decoded, count);
         flush_denormals(false);
-        require(status == (expected != NULL ? STATUS_OK : STATUS_FORMAT), "the versions disagree on the status");
-        require(expected == NULL || memcmp(decoded, (const void *)expected, count * sizeof *decoded) == 0,
+        require(status == (expected != nullptr ? STATUS_OK : STATUS_FORMAT), "the versions disagree on the status");
+        require(expected == nullptr || memcmp(decoded, (const void *)expected, count * sizeof *decoded) == 0,
                 "the versions decoded different values");
     }
     free(encoded);
@@ -216,7 +216,7 @@ static void try_page(const struct wire_format *format)
     require(status == STATUS_OK || (status == STATUS_FORMAT && status_message()[0] != '\0'), "no message");
     refused += status != STATUS_OK;
     if (has_versions)
-        check_versions(bits, NULL, bytes, length, status == STATUS_OK ? decoded : NULL, count);
+        check_versions(bits, nullptr, bytes, length, status == STATUS_OK ? decoded : nullptr, count);
     status_clear();
     free(values);
     free(decoded);
@@ -228,10 +228,10 @@ int main(int argc, char **argv)
     static const struct option options[] = {{.key = "seed", .type = OPTION_INT, .default_text = "1"},
                                             {.key = "from", .type = OPTION_INT},
                                             {.key = "count", .type = OPTION_INT, .default_text = "10000"},
-                                            {.key = NULL}};
+                                            {.key = nullptr}};
     struct option_values values;
     struct wire_format formats[COUNT(texts)];
-    require(option_values_init(&values, options) >= 0 && option_parse(&values, argc, argv, NULL) >= 0, "usage");
+    require(option_values_init(&values, options) >= 0 && option_parse(&values, argc, argv, nullptr) >= 0, "usage");
     const uint64_t seed = (uint64_t)option_int(&values, "seed"), from = (uint64_t)option_int(&values, "from");
     const uint64_t count = (uint64_t)option_int(&values, "count");
     option_values_release(&values);

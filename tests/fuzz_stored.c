@@ -65,7 +65,7 @@ static json_t *odd_value(void)
                                         "\"rhd:order=[\"",
                                         "\"auto:costs=\"",
                                         "\"gossip:graph=[ring:over=nodes]\""};
-    return json_loads(texts[below(sizeof texts / sizeof *texts)], JSON_DECODE_ANY, NULL);
+    return json_loads(texts[below(sizeof texts / sizeof *texts)], JSON_DECODE_ANY, nullptr);
 }
 
 static json_t *mutated_string(const json_t *string)
@@ -82,9 +82,9 @@ static void mutate_json(json_t *object)
     static const char *const favourites[] = {"options", "allreduce", "metrics", "first_version", "summary_version"};
     const char *name = favourites[below(sizeof favourites / sizeof *favourites)];
     void *at = json_object_iter(object);
-    for (size_t k = at != NULL ? below(json_object_size(object)) : 0; k > 0; k--)
+    for (size_t k = at != nullptr ? below(json_object_size(object)) : 0; k > 0; k--)
         at = json_object_iter_next(object, at);
-    if (at != NULL && below(3) > 0)
+    if (at != nullptr && below(3) > 0)
         name = json_object_iter_key(at);
     json_t *member = json_object_get(object, name);
     if (json_is_object(member) && below(4) > 0)
@@ -137,7 +137,7 @@ static void add_seed(struct checkpoint *checkpoint, int version)
 static void read_seeds(void)
 {
     glob_t found;
-    require(glob("*/*/[cf][hi]*", 0, NULL, &found) == 0, "the releases' checkpoints");
+    require(glob("*/*/[cf][hi]*", 0, nullptr, &found) == 0, "the releases' checkpoints");
     for (size_t k = 0; k < found.gl_pathc; k++) {
         struct checkpoint *checkpoint;
         require(checkpoint_open(found.gl_pathv[k], &checkpoint) >= 0, found.gl_pathv[k]);
@@ -161,7 +161,7 @@ static void write_input(struct seed seed)
                                         json_sprintf("%08x", (unsigned)crc32_z(0, seed.data, seed.bytes))));
     char *text = json_dumps(header, JSON_COMPACT);
     FILE *file = fopen("input", "w");
-    require(text != NULL && file != NULL, "writing");
+    require(text != nullptr && file != nullptr, "writing");
     fprintf(file, "chorale checkpoint %d, header %010zu bytes, crc32 %08x\n%s",
             below(10) == 0 ? (int)below(7) : seed.version, strlen(text),
             (unsigned)crc32_z(0, (const unsigned char *)text, strlen(text)), text);
@@ -174,7 +174,7 @@ static void try_inheriting(void)
 {
     static const char *const specs[] = {"rhd", "gossip", "ring", "diloco:period=2,inner=rhd"};
     struct option_values options;
-    struct text changes = {0};
+    struct text changes = {};
     int version = 0, data_rules = 0;
     require(option_values_init(&options, settings_options()) >= 0 && option_set(&options, "resume", "input") >= 0 &&
                 option_set(&options, "allreduce", specs[below(4)]) >= 0 &&
@@ -195,7 +195,7 @@ static bool try_checkpoint(void)
     bool good = checkpoint_open("input", &checkpoint) >= 0 && checkpoint_upgrade(checkpoint) >= 0;
     if (good && checkpoint_has(checkpoint, "residuals", &bytes))
         good = checkpoint_upgrade_residuals(checkpoint, buckets, 2) >= 0;
-    require(good ? checkpoint_verify(checkpoint) >= 0 : strstr(status_message(), "input") != NULL, "a checkpoint");
+    require(good ? checkpoint_verify(checkpoint) >= 0 : strstr(status_message(), "input") != nullptr, "a checkpoint");
     if (good && metrics_mark_parse(json_object_get(checkpoint_header(checkpoint), "metrics"), 3, &mark)) {
         json_t *written = metrics_mark_json(&mark);
         require(metrics_mark_parse(written, 3, &again), "written metrics");
@@ -213,9 +213,9 @@ static bool try_checkpoint(void)
 static bool try_summary(void)
 {
     json_t *summary =
-        json_load_file(below(2) ? "e98d41f/gossip-int8/summary.json" : "81d4c50/diloco/summary.json", 0, NULL);
+        json_load_file(below(2) ? "e98d41f/gossip-int8/summary.json" : "81d4c50/diloco/summary.json", 0, nullptr);
     json_t *upgraded;
-    require(summary != NULL, "a release's summary");
+    require(summary != nullptr, "a release's summary");
     for (size_t k = below(8); k > 0; k--)
         mutate_json(summary);
     const bool good = summary_upgrade(summary, &upgraded) >= 0;
@@ -231,7 +231,7 @@ static bool load_mutated(chorale_method *method, int rank, const char *good, siz
 {
     const size_t length = below(16) == 0 ? below(bytes) : bytes;
     unsigned char *state = malloc(length + 1);
-    require(state != NULL, "memory");
+    require(state != nullptr, "memory");
     memcpy(state, good, length);
     if (below(3) == 0)
         mutate_bytes(state, length < 64 || below(4) == 0 ? length : 64);
@@ -256,7 +256,7 @@ static bool try_state(void)
     bool good = true;
     (void)snprintf(path, sizeof path, RELEASED "81d4c50/states/%s", run->file);
     require(file_read(path, 1 << 16, &file, &length) >= 0, path);
-    require(chorale_method_open(NULL, &options, &first) == 0 && chorale_method_open(NULL, &options, &second) == 0,
+    require(chorale_method_open(nullptr, &options, &first) == 0 && chorale_method_open(nullptr, &options, &second) == 0,
             path);
     const size_t bytes = length / STATES_WORKERS - STATES_COUNT * sizeof(float);
     for (int rank = 0; rank < STATES_WORKERS; rank++) {
@@ -278,7 +278,7 @@ static unsigned long long argument(int argc, char **argv, const char *name, unsi
 {
     for (int i = 1; i < argc; i++)
         if (strncmp(argv[i], name, strlen(name)) == 0)
-            return strtoull(argv[i] + strlen(name), NULL, 10);
+            return strtoull(argv[i] + strlen(name), nullptr, 10);
     return standard;
 }
 
@@ -290,9 +290,9 @@ int main(int argc, char **argv)
     const unsigned long long count = argument(argc, argv, "--count=", COUNT),
                              seconds = argument(argc, argv, "--seconds=", 0);
     const double until = clock_seconds() + (double)seconds;
-    unsigned long long good[KINDS] = {0};
+    unsigned long long good[KINDS] = {};
     char command[64];
-    require(mkdtemp(folder) != NULL && chdir(folder) == 0, "setting up");
+    require(mkdtemp(folder) != nullptr && chdir(folder) == 0, "setting up");
     require(system("for r in e98d41f 81d4c50; do mkdir $r && tar --no-same-owner -mxzf '" RELEASED
                    "'$r/runs.tar.gz -C $r || exit; done") == 0,
             "unpacking");

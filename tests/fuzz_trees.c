@@ -44,7 +44,7 @@ static void replace(struct input *input, size_t at, size_t gone, const char *wit
 static void generate(struct input *input)
 {
     const int workers = input->workers = 1 + (int)below(input, WORKERS), chunks = 1 + (int)below(input, CHUNKS);
-    int order[CHUNKS][WORKERS] = {{0}}, sent[CHUNKS] = {0};
+    int order[CHUNKS][WORKERS] = {{0}}, sent[CHUNKS] = {};
     input->length =
         (size_t)snprintf(input->text, BYTES, "chorale-trees 1\nsize workers=%d chunks=%d\n", workers, chunks);
     for (int c = 0; c < chunks; c++)
@@ -110,7 +110,7 @@ static bool try(struct input *input, bool correct)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct verify_result proof = {.reason = "a correct file was refused, or a wrong one without a message"};
     if (layout_flat(input->workers, &layout) < 0 || spec_parse("trees:file=fuzzed", &spec) < 0)
         abort();
@@ -131,7 +131,7 @@ static unsigned long long argument(int argc, char **argv, const char *key, unsig
 {
     for (int i = 1; i < argc; i++)
         if (strncmp(argv[i], key, strlen(key)) == 0)
-            return strtoull(argv[i] + strlen(key), NULL, 10);
+            return strtoull(argv[i] + strlen(key), nullptr, 10);
     return standard;
 }
 

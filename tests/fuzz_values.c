@@ -35,7 +35,7 @@ static const struct option table[] = {
     {.key = "eval", .type = OPTION_STRING},      {.key = "bucket", .type = OPTION_STRING},
     {.key = "device", .type = OPTION_STRING},    {.key = "data", .type = OPTION_STRING},
     {.key = "platform", .type = OPTION_STRING},  {.key = "decay-epochs", .type = OPTION_STRING},
-    {.key = "nodes", .type = OPTION_STRING},     {.key = NULL}};
+    {.key = "nodes", .type = OPTION_STRING},     {.key = nullptr}};
 
 static unsigned long long accepted;
 
@@ -95,7 +95,7 @@ static void try_spec(const char *text)
     if (!taken(spec_list_parse(text, &specs, &count), text))
         return;
     for (size_t i = 0; i < count; i++) {
-        struct text first = {0}, second = {0};
+        struct text first = {}, second = {};
         struct spec again;
         spec_canonical(&specs[i], &first);
         require(spec_parse(text_string(&first), &again) >= 0, "a spec does not read back", text);
@@ -110,7 +110,7 @@ static void try_spec(const char *text)
 
 static void require_read_back(struct platform *platform, const char *text)
 {
-    struct text written = {0};
+    struct text written = {};
     const int sites = platform->unequal.sites, pairs = platform->unequal.pairs;
     platform_text(platform, &written);
     require(platform_parse(text_string(&written), "written", platform) >= 0, "a platform does not read back", text);
@@ -132,12 +132,12 @@ static void try_pairs(const char *text)
     const struct pairs_options options = {.ways = (int)(length % 3),
                                           .decimal = "\0\0\0.,"[length % 5],
                                           .unit[ROLE_DELAY] = length % 7 == 0 ? 1e-3 : 0,
-                                          .column[ROLE_RATE] = length % 11 == 0 ? "4" : NULL};
+                                          .column[ROLE_RATE] = length % 11 == 0 ? "4" : nullptr};
     struct platform platform = {.name = "fuzzed", .node_workers = 1};
-    struct pairs_notes notes = {0};
+    struct pairs_notes notes = {};
     if (taken(unequal_parse_table(text, "fuzzed", &options, &platform.unequal, &notes), text)) {
         require_read_back(&platform, text);
-        (void)taken(unequal_parse_table("from,to,mbit_s\nb,c,5\nd,b,7\n", "second", &(struct pairs_options){0},
+        (void)taken(unequal_parse_table("from,to,mbit_s\nb,c,5\nd,b,7\n", "second", &(struct pairs_options){},
                                         &platform.unequal, &notes),
                     text);
     }
@@ -165,9 +165,9 @@ static void try_lines(const char *text)
 /* A platform that was fitted to a log must read back. */
 static void try_log(const char *text)
 {
-    struct measurements list = {.headings = strlen(text) % 5 == 0 ? "size_kib=1,time_ms=2" : NULL};
+    struct measurements list = {.headings = strlen(text) % 5 == 0 ? "size_kib=1,time_ms=2" : nullptr};
     struct platform platform = {.name = "fuzzed"};
-    struct text report = {0}, written = {0};
+    struct text report = {}, written = {};
     bool whole = taken(measurements_parse(text, "fuzzed", &list), text);
     for (size_t i = 0; i < list.count; i++)
         whole = whole && list.row[i].nodes > 0 && list.row[i].nodes <= list.row[i].workers;
@@ -201,7 +201,7 @@ static void try_matrix(const char *text)
 {
     struct spec spec;
     struct layout layout;
-    struct mixing *mixing = NULL;
+    struct mixing *mixing = nullptr;
     require(spec_parse_graph("matrix:file=W", &spec) >= 0 && spec_read_files(&spec, read_string, &text) >= 0 &&
                 layout_flat(2, &layout) >= 0,
             "no memory", text);
@@ -221,7 +221,7 @@ static void try_recipe(const char *text)
     (void)snprintf(path, sizeof path, "/proc/self/fd/%d", file);
     require(file >= 0 && write(file, text, strlen(text)) >= 0 && option_values_init(&values, table) >= 0, "no file",
             text);
-    (void)taken(recipe_read(path, NULL, 0, &values, NULL), text);
+    (void)taken(recipe_read(path, nullptr, 0, &values, nullptr), text);
     option_values_release(&values);
     (void)close(file);
 }
@@ -351,10 +351,10 @@ static void mutate(struct draw *draw, char *text)
 /* The input has its own allocation, so that sanitizers detect overreads. */
 static void try_input(uint64_t seed, uint64_t number, void (*only)(const char *text), bool print)
 {
-    char text[MOST_BYTES], *input = NULL;
+    char text[MOST_BYTES], *input = nullptr;
     struct draw draw = {.seed = rng_u64(seed, number)};
     const struct seed *from = &seeds[below(&draw, COUNT(seeds))];
-    while (only != NULL && from->try != only)
+    while (only != nullptr && from->try != only)
         from = &seeds[below(&draw, COUNT(seeds))];
     (void)snprintf(text, sizeof text, "%s", from->text);
     for (size_t left = 1 + below(&draw, 4); left > 0; left--)
@@ -374,14 +374,14 @@ int main(int argc, char **argv)
                                             {.key = "count", .type = OPTION_INT, .default_text = "30000"},
                                             {.key = "logs", .type = OPTION_FLAG},
                                             {.key = "pairs", .type = OPTION_FLAG},
-                                            {.key = NULL}};
+                                            {.key = nullptr}};
     struct option_values values;
-    require(option_values_init(&values, options) >= 0 && option_parse(&values, argc, argv, NULL) >= 0, "usage",
+    require(option_values_init(&values, options) >= 0 && option_parse(&values, argc, argv, nullptr) >= 0, "usage",
             argv[0]);
     const double seconds = option_real(&values, "seconds"), began_s = clock_seconds();
     const uint64_t seed = (uint64_t)option_int(&values, "seed"), from = (uint64_t)option_int(&values, "from");
     const uint64_t count = (uint64_t)option_int(&values, "count");
-    void (*only)(const char *text) = option_flag(&values, "logs") ? try_log : NULL;
+    void (*only)(const char *text) = option_flag(&values, "logs") ? try_log : nullptr;
     if (option_flag(&values, "pairs"))
         only = try_pairs;
     unsigned long long ran = 0;

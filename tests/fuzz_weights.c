@@ -52,7 +52,7 @@ static void make_seed(struct seed *seed)
     require(file_read_gzip(output, 1 << 20, &seed->file, &seed->length) >= 0, "reading");
     memcpy(&length, seed->file, sizeof length);
     seed->start = sizeof length + length;
-    seed->header = json_loadb((const char *)seed->file + sizeof length, length, 0, NULL);
+    seed->header = json_loadb((const char *)seed->file + sizeof length, length, 0, nullptr);
     weights_release(&weights);
 }
 
@@ -86,7 +86,7 @@ static json_t *odd_value(void)
                                         "\"1025\"",
                                         "\"[1e-300,1e300,1]\"",
                                         "\"-99999999999\""};
-    return json_loads(ANY(texts), JSON_DECODE_ANY, NULL);
+    return json_loads(ANY(texts), JSON_DECODE_ANY, nullptr);
 }
 
 static void rename_member(json_t *object, const char *name)
@@ -129,10 +129,13 @@ static size_t lay_out(json_t *header)
     {
         const char *dtype = json_string_value(json_object_get(tensor, "dtype"));
         const json_t *shape = json_object_get(tensor, "shape");
-        double bytes = dtype == NULL ? 0 : strstr(dtype, "16") != NULL ? 2 : strstr(dtype, "64") != NULL ? 8 : 4;
+        double bytes = dtype == nullptr                 ? 0
+                       : strstr(dtype, "16") != nullptr ? 2
+                       : strstr(dtype, "64") != nullptr ? 8
+                                                        : 4;
         for (size_t k = 0; k < json_array_size(shape); k++)
             bytes *= (double)json_integer_value(json_array_get(shape, k));
-        if (dtype == NULL || !(bytes >= 0 && bytes < 1e6))
+        if (dtype == nullptr || !(bytes >= 0 && bytes < 1e6))
             continue;
         (void)json_object_set_new(tensor, "data_offsets", json_pack("[II]", end, end + (json_int_t)bytes));
         end += (json_int_t)bytes;
@@ -148,7 +151,7 @@ static void write_input(const struct seed *seed)
     for (size_t k = below(4); k > 0; k--)
         mutate_json(header);
     const size_t stored = seed->length - seed->start, data = below(4) > 0 ? lay_out(header) : stored;
-    const uint64_t length = json_dumpb(header, NULL, 0, JSON_COMPACT);
+    const uint64_t length = json_dumpb(header, nullptr, 0, JSON_COMPACT);
     const size_t start = sizeof length + length;
     require(NEW(file, start + data) >= 0, "the input");
     memcpy(file, &length, sizeof length);
@@ -159,7 +162,7 @@ static void write_input(const struct seed *seed)
         file[below(ANY(reach))] = ANY(odd);
     const size_t bytes = below(16) == 0 ? below(ANY(reach)) : start + data;
     FILE *stream = fopen(input, "we");
-    require(stream != NULL && fwrite(file, 1, bytes, stream) == bytes && fclose(stream) == 0, "the input");
+    require(stream != nullptr && fwrite(file, 1, bytes, stream) == bytes && fclose(stream) == 0, "the input");
     json_decref(header);
     free(file);
 }
@@ -167,11 +170,12 @@ static void write_input(const struct seed *seed)
 static bool read_input(const struct seed *seed)
 {
     struct weights weights, again;
-    const enum status status = weights_read(input, below(2) == 0 ? seed->model : NULL, false, &weights);
+    const enum status status = weights_read(input, below(2) == 0 ? seed->model : nullptr, false, &weights);
     require(status >= 0 || ((status == STATUS_FORMAT || status == STATUS_USAGE) && strstr(status_message(), input)),
             "the error");
     if (status >= 0 && below(16) == 0) {
-        require(weights_write(output, &weights) >= 0 && weights_read(output, NULL, false, &again) >= 0, "out and in");
+        require(weights_write(output, &weights) >= 0 && weights_read(output, nullptr, false, &again) >= 0,
+                "out and in");
         const size_t bytes = (weights.model->parameters + weights.model->state) * sizeof(float);
         require(memcmp((const void *)weights.values, (const void *)again.values, bytes) == 0, "the bits");
         weights_release(&again);
@@ -186,11 +190,11 @@ int main(int argc, char **argv)
                                           {.key = "from", .type = OPTION_INT},
                                           {.key = "count", .type = OPTION_INT, .default_text = "1500"},
                                           {.key = "seconds", .type = OPTION_REAL},
-                                          {.key = NULL}};
+                                          {.key = nullptr}};
     struct option_values options;
     unsigned long long accepted = 0;
-    require(option_values_init(&options, table) >= 0 && option_parse(&options, argc, argv, NULL) >= 0, "options");
-    require(mkdtemp(folder) != NULL, "the folder");
+    require(option_values_init(&options, table) >= 0 && option_parse(&options, argc, argv, nullptr) >= 0, "options");
+    require(mkdtemp(folder) != nullptr, "the folder");
     (void)snprintf(input, sizeof input, "%s/in", folder);
     (void)snprintf(output, sizeof output, "%s/out", folder);
     make_seed(&seeds[0]);

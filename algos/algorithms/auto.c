@@ -65,10 +65,10 @@ static const struct option auto_options[] = {
     FIGURE("bandwidth", "13", "GB/s", 1e-6, "bandwidth per worker and direction"),
     FIGURE("reduce", "0.012", "ns/B", 0, "reduction time per byte"),
     FIGURE("overhead", "0.12", "us", 0, "CPU time per message sent or received"),
-    FIGURE("inter-latency", NULL, "us", 0,
+    FIGURE("inter-latency", nullptr, "us", 0,
            "latency of a message between nodes, which auto uses to predict each algorithm's time. The default is the "
            "value of latency=, raised to at least 25 us if a node has several workers"),
-    FIGURE("inter-bandwidth", NULL, "GB/s", 1e-6,
+    FIGURE("inter-bandwidth", nullptr, "GB/s", 1e-6,
            "network bandwidth of a node in each direction, which auto uses to predict each algorithm's time. The "
            "default is the value of bandwidth=, limited to 3 GB/s if a node has several workers"),
     FIGURE("far-latency", "20000", "us", 0, "latency per message between sites"),
@@ -79,7 +79,7 @@ static const struct option auto_options[] = {
      .choices = "current|0.8.0|0.7.0|0.6.0|0.5.0|0.3.0|81d4c50|e98d41f",
      .is_hidden = true,
      .help = "the release whose choices a stored run keeps; spec_upgrade() sets it"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* The most time that a candidate may take on the two extreme networks. */
@@ -101,7 +101,7 @@ struct choice {
 /* Parse a candidate, with the meaning that it has in the chosen release. */
 static enum status parse_candidate(const struct shape_request *request, const char *text, struct spec *spec)
 {
-    struct text upgraded = {0};
+    struct text upgraded = {};
     if (auto_knows_nodes(request))
         return spec_parse(text, spec);
     enum status status =
@@ -127,10 +127,10 @@ static void auto_release(struct shape *shape)
 /* Keep the faster of two schedules, `shape` and choice->shape, and destroy the slower one. */
 static enum status consider(struct choice *choice, struct shape *shape, const char *name, double seconds)
 {
-    char *copy = NULL;
+    char *copy = nullptr;
     const bool faster = seconds < choice->seconds * (1 - choice->margin);
     const enum status status = faster ? memory_string(&copy, name) : STATUS_OK;
-    if (copy == NULL) {
+    if (copy == nullptr) {
         shape_destroy(shape);
         return status;
     }
@@ -221,20 +221,20 @@ static enum status consider_spec(const struct shape_request *request, const char
                                  struct choice *choice)
 {
     struct spec spec;
-    struct shape *shape = NULL;
-    struct text name = {0};
-    double seconds = measured_s != NULL ? *measured_s : (double)NAN;
+    struct shape *shape = nullptr;
+    struct text name = {};
+    double seconds = measured_s != nullptr ? *measured_s : (double)NAN;
     enum status status = STATUS_OK;
     TRY(parse_candidate(request, candidate, &spec));
     if (spec.kind == SPEC_SCHEDULE && spec_is_exact(&spec) && !spec_is_size_dependent(&spec))
         TRY_TO(done, spec_shape_for(&spec, request, &shape));
-    if (shape == NULL || !suits(request, shape))
+    if (shape == nullptr || !suits(request, shape))
         goto done;
-    if (measured_s == NULL)
+    if (measured_s == nullptr)
         TRY_TO(done, form_seconds(request, (struct entrant){candidate, shape}, choice, &seconds));
     spec_canonical(&spec, &name);
     status = consider(choice, shape, text_string(&name), seconds);
-    shape = NULL;
+    shape = nullptr;
 done:
     shape_destroy(shape);
     text_release(&name);
@@ -252,15 +252,15 @@ static enum status choose_by_form(const struct shape_request *request, struct ch
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     for (size_t i = 0; i < count; i++)
         if (algorithm_in_all(algorithms[i]) && (algorithms[i]->traits & TRAIT_SIZE_DEPENDENT) == 0 &&
-            algorithms[i]->cost != NULL)
-            TRY(consider_spec(request, algorithms[i]->name, NULL, choice));
+            algorithms[i]->cost != nullptr)
+            TRY(consider_spec(request, algorithms[i]->name, nullptr, choice));
     const bool needs_hierarchies = choice->is_limited && auto_shares_interfaces(request);
     if (request->layout->sites == 0 && !needs_hierarchies)
         return STATUS_OK;
-    TRY(consider_spec(request, "hierarchical:inter=all-pairs", NULL, choice));
-    TRY(consider_spec(request, "hierarchical:inter=one-shot", NULL, choice));
+    TRY(consider_spec(request, "hierarchical:inter=all-pairs", nullptr, choice));
+    TRY(consider_spec(request, "hierarchical:inter=one-shot", nullptr, choice));
     for (size_t i = 0; needs_hierarchies && i < LENGTH(short_hierarchies); i++)
-        TRY(consider_spec(request, short_hierarchies[i], NULL, choice));
+        TRY(consider_spec(request, short_hierarchies[i], nullptr, choice));
     return STATUS_OK;
 }
 
@@ -269,7 +269,7 @@ static enum status estimate_spec(const struct shape_request *request, const char
                                  double *seconds)
 {
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     *seconds = INFINITY;
     TRY(spec_parse(candidate, &spec));
     enum status status = spec_shape_for(&spec, request, &shape);
@@ -319,11 +319,11 @@ static bool has_fast_ring(const struct shape_request *request)
 static enum status choose_for_accuracy(const struct shape_request *request, struct choice *choice)
 {
     static const char *const for_powers_of_two[] = {"rhd", "hierarchical:inter=rhd",
-                                                    "hierarchical:intra=binomial,inter=rhd", NULL};
+                                                    "hierarchical:intra=binomial,inter=rhd", nullptr};
     static const char *const for_others[] = {"circulant", "hierarchical:inter=circulant",
-                                             "hierarchical:intra=binomial,inter=circulant", NULL};
+                                             "hierarchical:intra=binomial,inter=circulant", nullptr};
     static const char *const for_sites[] = {"hierarchical:intra=circulant,inter=circulant",
-                                            "hierarchical:intra=binomial,inter=circulant", NULL};
+                                            "hierarchical:intra=binomial,inter=circulant", nullptr};
     const struct layout *layout = request->layout;
     const bool is_power_of_two = (layout->nodes & (layout->nodes - 1)) == 0;
     const bool shares_nodes = layout->workers > layout->nodes;
@@ -331,7 +331,7 @@ static enum status choose_for_accuracy(const struct shape_request *request, stru
     if (layout->sites > 0)
         candidate = for_sites;
     choice->reason = "for few roundings between nodes";
-    for (; *candidate != NULL && choice->shape == NULL; candidate++)
+    for (; *candidate != nullptr && choice->shape == nullptr; candidate++)
         TRY(consider_spec(request, *candidate, &(double){0}, choice));
     return STATUS_OK;
 }
@@ -342,11 +342,11 @@ static enum status choose_without_times(const struct shape_request *request, str
         return choose_for_accuracy(request, choice);
     if (auto_knows_rings(request) && has_fast_ring(request)) {
         choice->reason = "for its fast path between two workers";
-        return consider_spec(request, "ring", NULL, choice);
+        return consider_spec(request, "ring", nullptr, choice);
     }
     choice->reason = "by the closed forms";
     TRY(choose_by_form(request, choice));
-    const bool needs_limits = auto_knows_rings(request) && auto_guesses_bandwidth(request) && choice->shape != NULL;
+    const bool needs_limits = auto_knows_rings(request) && auto_guesses_bandwidth(request) && choice->shape != nullptr;
     return needs_limits ? limit_choice(request, choice) : STATUS_OK;
 }
 
@@ -377,11 +377,11 @@ static enum status choose(const struct shape_request *request, struct choice *ch
 {
     const struct attachment *file;
     TRY(shape_file(request, "costs", &file));
-    TRY(file != NULL ? choose_by_costs(request, file, choice) : choose_without_times(request, choice));
-    if (choice->shape != NULL)
+    TRY(file != nullptr ? choose_by_costs(request, file, choice) : choose_without_times(request, choice));
+    if (choice->shape != nullptr)
         return STATUS_OK;
     return fail(STATUS_REFUSED, "auto: no schedule%s%s%s supports %d workers",
-                file != NULL ? " measured in " : " with a cost formula", file != NULL ? file->path : "",
+                file != nullptr ? " measured in " : " with a cost formula", file != nullptr ? file->path : "",
                 request->halves ? " that has halves (separate reduce and gather phases)" : "",
                 request->layout->workers);
 }
@@ -434,7 +434,7 @@ static int auto_owner(const struct shape *shape, uint32_t chunk)
 static double auto_cost(const struct shape *shape, const struct cost_model *model, size_t bytes)
 {
     const struct shape *chosen = chosen_by(shape);
-    return chosen->algorithm->cost != NULL ? chosen->algorithm->cost(chosen, model, bytes) : (double)NAN;
+    return chosen->algorithm->cost != nullptr ? chosen->algorithm->cost(chosen, model, bytes) : (double)NAN;
 }
 
 static void auto_describe(const struct shape *shape, struct text *text)
@@ -445,7 +445,7 @@ static void auto_describe(const struct shape *shape, struct text *text)
         text_addf(text, "as measured on %d worker%s", choice->measured, choice->measured > 1 ? "s" : "");
     else
         text_add(text, choice->reason);
-    struct text more = {0};
+    struct text more = {};
     if (shape_describe(choice->shape, &more))
         text_addf(text, "; %s", text_string(&more));
     text_release(&more);

@@ -42,7 +42,7 @@ bool auto_shares_interfaces(const struct shape_request *request)
 /* The canonical spelling omits a default, so a given default must count as none. */
 static bool is_default(const struct option_values *options, const char *key)
 {
-    return option_real(options, key) == strtod(option_find(options->table, key)->default_text, NULL);
+    return option_real(options, key) == strtod(option_find(options->table, key)->default_text, nullptr);
 }
 
 bool auto_has_default_node(const struct shape_request *request)

@@ -20,7 +20,7 @@ static const struct option bcube_options[] = {
      .max = 65536,
      .unit = "workers",
      .help = "group size per round; e.g. base=2 arranges 12 workers as 2x2x3"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static enum status bcube_shape(const struct shape_request *request, struct shape *shape)

@@ -25,7 +25,7 @@
 
 static const struct option blocks_options[] = {
     HALVING_ORDER_OPTION,
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* Workers [first, first + size), with size = 2^levels. Block 0 is the largest. */
@@ -35,7 +35,7 @@ struct block {
 
 static struct block block_at(int workers, int number)
 {
-    struct block block = {0};
+    struct block block = {};
     for (int rest = workers;; rest -= block.size) {
         block.levels = floor_log2(rest);
         block.size = 1 << block.levels;

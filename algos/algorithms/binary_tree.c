@@ -18,7 +18,7 @@
 static const struct option binary_options[] = {
     TREE_CHUNKS_OPTION,
     NUMBERING_OPTION("heap"),
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static struct pipelined_tree tree_of(const struct shape *shape)

@@ -19,14 +19,14 @@ uint32_t block_of_chunk(const struct block_sets *sets, uint32_t chunk)
 enum status block_sets_create(struct region *memory, const uint32_t *set_of, uint32_t blocks, uint32_t sets,
                               uint32_t radix, struct block_sets **out)
 {
-    *out = NULL;
+    *out = nullptr;
     for (uint32_t delta = 1; delta < blocks; delta++)
         if (set_of[delta] >= sets)
             return fail(STATUS_INTERNAL,
                         "blocks: no message carries the block at distance %u from its owner (%u blocks)", delta,
                         blocks);
     struct block_sets *made = region_new(memory, 1, sizeof *made + ((size_t)sets + 1 + blocks) * sizeof(uint32_t));
-    if (made == NULL)
+    if (made == nullptr)
         return STATUS_NO_MEMORY;
     *made = (struct block_sets){.blocks = blocks, .radix = radix, .delta = made->first + sets + 1};
     for (uint32_t power = 1; radix > 0 && power < blocks; power *= radix)

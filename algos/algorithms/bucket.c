@@ -26,7 +26,7 @@ static const struct option bucket_options[] = {
     {.key = "dims",
      .type = OPTION_STRING,
      .help = "grid such as 4x8 or 2x3x5; the last dimension holds consecutive ranks (default: near square)"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 struct grid {
@@ -60,7 +60,7 @@ static enum status parse_grid(const char *dims, struct grid *grid)
 {
     *grid = (struct grid){.dims = 0};
     for (const char *at = dims;; at++) {
-        char *end = NULL;
+        char *end = nullptr;
         const long size = *at >= '0' && *at <= '9' ? strtol(at, &end, 10) : 0;
         if (size < 1 || size > INT32_MAX || (*end != 'x' && *end != '\0') || grid->dims == MAX_DIMS)
             return fail(STATUS_USAGE, "bucket: dims=%s: use up to %d positive integers, such as 4x8 or 2x3x5", dims,
@@ -76,7 +76,7 @@ static enum status parse_grid(const char *dims, struct grid *grid)
 static enum status refuse_grid(const char *dims, const struct grid *grid, int p)
 {
     struct grid like = *grid;
-    struct text text = {0};
+    struct text text = {};
     int left = p;
     for (int i = 0; i < like.dims; i++) {
         like.size[i] = i == like.dims - 1 ? left : nearest_divisor(left, grid->size[i]);
@@ -91,7 +91,7 @@ static enum status refuse_grid(const char *dims, const struct grid *grid, int p)
 
 static enum status make_grid(const char *dims, int p, struct grid *grid)
 {
-    if (dims == NULL) { /* The default grid is as square as possible. */
+    if (dims == nullptr) { /* The default grid is as square as possible. */
         int rows = 1;
         for (int d = 1; d <= p / d; d++)
             if (p % d == 0)

@@ -13,7 +13,7 @@
 
 static const struct option group_radix_options[] = {
     GROUP_RADIX_OPTION("4"),
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static inline uint32_t ceil_log2(long long value)

@@ -47,13 +47,13 @@ static enum status add_row(struct costs *costs, size_t index)
     const double microseconds = record_number(row, "time_us");
     double workers = 0, bytes = 0;
     struct cost_curve *curve;
-    if (record_member(row, "time_us") == NULL || record_member(row, "refused") != NULL)
+    if (record_member(row, "time_us") == nullptr || record_member(row, "refused") != nullptr)
         return STATUS_OK;
     TRY(record_whole(row, "workers", 1, INT_MAX, &workers));
     TRY(record_whole(row, "bytes", 0, (double)LLONG_MAX, &bytes));
     if (!(microseconds > 0))
         return record_refuse(row, "time_us", "a number above 0");
-    TRY(find_curve(costs, spec != NULL ? spec : "", (int)workers, index, &curve));
+    TRY(find_curve(costs, spec != nullptr ? spec : "", (int)workers, index, &curve));
     return add_point(curve, (size_t)bytes, microseconds * 1e-6);
 }
 

@@ -24,7 +24,7 @@ enum status costs_estimate(const struct estimate_request *request, double *secon
     const struct shape *shape = request->shape;
     size_t messages = 0;
     double lost_s = 0, far_s = 0;
-    TRY(shape_traffic(shape, 0, request->count, 1, NULL, &messages));
+    TRY(shape_traffic(shape, 0, request->count, 1, nullptr, &messages));
     *seconds = shape->algorithm->cost(shape, &costs->worker, request->bytes) +
                2 * (double)messages * costs->overhead_us * 1e-6;
     if (!(*seconds < request->limit_s))

@@ -54,7 +54,7 @@ enum status costs_between_nodes(const struct shape *shape, const struct layout *
 {
     const double chunk_bytes = (double)bytes / shape->chunks;
     const int examined[] = {0, layout->nodes / 2, layout->nodes - 1};
-    struct region memory = {0};
+    struct region memory = {};
     struct groups nodes;
     enum status status;
     *seconds = 0;
@@ -62,7 +62,7 @@ enum status costs_between_nodes(const struct shape *shape, const struct layout *
         return STATUS_OK;
     TRY_TO(done, groups_create(&memory, layout->workers, layout->nodes, layout->node_of, &nodes));
     for (uint32_t round = 0; round < shape->rounds; round++) {
-        struct busiest busiest = {0};
+        struct busiest busiest = {};
         for (size_t i = 0; i < sizeof examined / sizeof examined[0]; i++)
             TRY_TO(done, examine_node(shape, layout, &nodes, examined[i], round, &busiest));
         const double needed_s = interface->latency_s + busiest.node * chunk_bytes * interface->seconds_per_byte;

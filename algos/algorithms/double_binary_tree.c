@@ -30,7 +30,7 @@ static const struct option double_options[] = {
     TREE_CHUNKS_OPTION,
     OVER_OPTION("what a vertex of the trees is: one worker, one node or one site (a group of nodes). Within a node or "
                 "site, the workers pass the data along a chain"),
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 struct trees {

@@ -21,7 +21,7 @@
 static const struct option dual_root_options[] = {
     TREE_CHUNKS_OPTION,
     NUMBERING_OPTION("post-order"),
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* The number of workers in the first tree. */

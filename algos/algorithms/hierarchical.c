@@ -50,7 +50,7 @@ static const struct option hierarchical_options[] = {
      .help =
          "the groups that form the hierarchy: nodes or sites (groups of nodes). The algorithm intra= runs within each "
          "group, and inter= between the groups; auto = sites if the job has several sites, and otherwise nodes"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* The intra-node schedule for one kind of node. Nodes with the same layout share it. */
@@ -186,10 +186,10 @@ static double hierarchical_cost(const struct shape *shape, const struct cost_mod
     const struct hierarchy *h = shape->state;
     double slowest = 0;
     size_t most = 0;
-    if (h->inter->algorithm->cost == NULL)
+    if (h->inter->algorithm->cost == nullptr)
         return NAN;
     for (int k = 0; k < h->kind_count; k++) {
-        if (h->kinds[k].shape->algorithm->cost == NULL)
+        if (h->kinds[k].shape->algorithm->cost == nullptr)
             return NAN;
         slowest = fmax(slowest, h->kinds[k].shape->algorithm->cost(h->kinds[k].shape, model, bytes));
     }
@@ -221,9 +221,9 @@ static enum status make_nodes(struct hierarchy *h, const struct shape_request *r
     const int workers = real->workers;
     struct layout *nodes = &h->nodes;
     h->nests = h->sites > 0 && real->sites < real->nodes && real->nodes < workers;
-    if (group == NULL)
+    if (group == nullptr)
         return layout_copy(h->sites > 0 && !h->nests ? &sites : real, nodes);
-    if (strpbrk(group, "+x") == NULL) {
+    if (strpbrk(group, "+x") == nullptr) {
         long long size;
         if (parse_int(group, &size) < 0 || size < 1 || size > INT32_MAX)
             return fail(STATUS_USAGE, "hierarchical: group=%s: use a node size such as 4, or a list such as 4+2",
@@ -293,7 +293,7 @@ static enum status make_intra(struct hierarchy *h, const struct spec *intra, con
 static enum status make_inter(struct hierarchy *h, const struct spec *inter, const struct shape_request *request)
 {
     int *leaders;
-    struct layout layout = {0};
+    struct layout layout = {};
     TRY(NEW_IN(h->region, leaders, (size_t)h->nodes.nodes));
     for (int node = 0; node < h->nodes.nodes; node++)
         leaders[node] = h->groups.member[h->groups.first[node]];
@@ -398,7 +398,7 @@ static enum status refuse_inexact(const char *key, const struct spec *spec)
 static enum status compose(const struct shape_request *request, int sites, struct shape *shape)
 {
     enum status status;
-    struct spec intra = {0}, inter = {0};
+    struct spec intra = {}, inter = {};
     struct hierarchy *h;
     TRY(NEW_IN(&shape->memory, h, 1));
     h->region = &shape->memory;
@@ -427,7 +427,7 @@ out:
 static enum status hierarchical_shape(const struct shape_request *request, struct shape *shape)
 {
     const char *over = option_text(request->options, "over");
-    const bool ignores = strcmp(over, "nodes") == 0 || option_text(request->options, "group") != NULL;
+    const bool ignores = strcmp(over, "nodes") == 0 || option_text(request->options, "group") != nullptr;
     const int sites = ignores ? 0 : request->layout->sites;
     const enum status status = compose(request, sites, shape);
     return status == STATUS_REFUSED && sites > 0 && strcmp(over, "auto") == 0 ? compose(request, 0, shape) : status;
@@ -437,7 +437,7 @@ static enum status hierarchical_shape(const struct shape_request *request, struc
 static void hierarchical_describe(const struct shape *shape, struct text *text)
 {
     const struct hierarchy *h = shape->state;
-    struct text intra = {0}, inter = {0};
+    struct text intra = {}, inter = {};
     const size_t before = text->length;
     if (h->sites > 0 && !h->nests)
         text_addf(text, "over %d sites", h->sites);

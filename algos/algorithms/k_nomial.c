@@ -21,7 +21,7 @@ static const struct option k_nomial_options[] = {
      .min = 2,
      .max = 1024,
      .help = "tree radix k; a worker has up to k-1 children per level"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 struct k_nomial {

@@ -21,7 +21,7 @@
 static const struct option sra_options[] = {
     GROUP_RADIX_OPTION("4"),
     HALVING_ORDER_OPTION,
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static enum status sra_shape(const struct shape_request *request, struct shape *shape)

@@ -38,8 +38,8 @@ static inline enum status emit_message(struct sink *sink, enum op_kind kind, uns
     return emit_op(sink, (struct op){.kind = (uint8_t)kind,
                                      .flags = (uint8_t)flags,
                                      .peer = peer,
-                                     .src = kind == OP_SEND ? range : (struct range){0},
-                                     .dst = kind == OP_SEND ? (struct range){0} : range});
+                                     .src = kind == OP_SEND ? range : (struct range){},
+                                     .dst = kind == OP_SEND ? (struct range){} : range});
 }
 
 /* Emit one message with `chunks` chunks, starting at `first`. It needs two ops if it wraps around the vector's end. */

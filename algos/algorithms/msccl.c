@@ -33,7 +33,7 @@ static enum status msccl_emit(const struct shape *shape, int rank, uint32_t roun
 static void release(struct shape *shape)
 {
     struct state *state = shape->state;
-    if (state != NULL)
+    if (state != nullptr)
         msccl_plan_release(&state->plan);
 }
 
@@ -84,10 +84,10 @@ static enum status make_schedule(const struct msccl *msccl, struct shape *shape)
 static enum status msccl_shape(const struct shape_request *request, struct shape *shape)
 {
     enum status status = STATUS_OK;
-    const struct attachment *file = NULL;
+    const struct attachment *file = nullptr;
     struct msccl msccl;
     TRY(shape_file(request, "file", &file));
-    if (file == NULL)
+    if (file == nullptr)
         return fail(STATUS_USAGE, "msccl needs a file: msccl:file=X.xml");
     TRY(msccl_parse(file->text, file->length, file->path, &msccl));
     if (msccl.workers != shape->workers)
@@ -104,7 +104,7 @@ done:
 
 static const struct option options[] = {
     {.key = "file", .type = OPTION_FILE, .help = "MSCCL XML with coll=\"allreduce\", written for this worker count"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 const struct algorithm algorithm_msccl = {

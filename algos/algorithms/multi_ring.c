@@ -31,7 +31,7 @@ static const struct option multi_ring_options[] = {
     OVER_OPTION("how the rings are routed: workers = the rings visit the workers in different orders; nodes = all "
                 "rings go from node to node in the same order, and differ only within a node; sites = likewise for "
                 "sites (groups of nodes)"),
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* The order of the workers in rings 2i and 2i+1. The odd ring runs backwards. */
@@ -88,7 +88,7 @@ static enum status group_workers(const struct shape_request *request, struct sha
 {
     const char *unit;
     TRY(groups_over(&shape->memory, option_text(request->options, "over"), request->layout, nodes, &unit));
-    return strcmp(unit, "workers") == 0 ? groups_create(&shape->memory, shape->workers, 1, NULL, nodes) : STATUS_OK;
+    return strcmp(unit, "workers") == 0 ? groups_create(&shape->memory, shape->workers, 1, nullptr, nodes) : STATUS_OK;
 }
 
 static enum status multi_ring_shape(const struct shape_request *request, struct shape *shape)

@@ -31,7 +31,7 @@ static const struct option pat_options[] = {
      .max = 1 << 30,
      .unit = "chunks",
      .help = "maximum chunks per message, a power of two (default: no limit)"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static uint32_t lowest_bit(uint32_t value)
@@ -86,7 +86,7 @@ static enum status make_sets(struct region *memory, struct plan *plan, struct bl
 static enum status pat_shape(const struct shape_request *request, struct shape *shape)
 {
     const uint32_t p = (uint32_t)shape->workers, aggregation = (uint32_t)option_int(request->options, "aggregation");
-    struct block_sets *sets = NULL;
+    struct block_sets *sets = nullptr;
     if ((aggregation & (aggregation - 1)) != 0 && aggregation != 0)
         return fail(STATUS_USAGE, "pat: aggregation=%u: use a power of two", aggregation);
     if (p == 1)
@@ -122,7 +122,7 @@ static enum status pat_emit(const struct shape *shape, int rank, uint32_t round,
 
 static int pat_owner(const struct shape *shape, uint32_t chunk)
 {
-    return shape->state == NULL ? 0 : (int)block_of_chunk(shape->state, chunk);
+    return shape->state == nullptr ? 0 : (int)block_of_chunk(shape->state, chunk);
 }
 
 static void pat_describe(const struct shape *shape, struct text *text)

@@ -27,7 +27,7 @@
 
 static const struct option pipelined_tree_options[] = {
     TREE_CHUNKS_OPTION,
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* A worker's position in a tree. */

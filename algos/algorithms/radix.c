@@ -39,7 +39,7 @@ static int choose_core(const struct product *products, int workers, int fold, in
 {
     if (products[workers].first != 0)
         return workers;
-    struct product best = {0}; /* best.first holds the best `core` found so far. */
+    struct product best = {}; /* best.first holds the best `core` found so far. */
     for (int core = workers - 1; core >= 1 && folded_by(workers, core) <= fold; core--) {
         const int digits = passes * products[core].digits;
         const int sum = passes * products[core].sum + folded_by(workers, core);

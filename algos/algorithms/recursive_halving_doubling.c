@@ -34,7 +34,7 @@ static const struct option rhd_options[] = {
              "of each pair continues: whole = one worker of the pair does all these additions; split = each does half "
              "of them"},
     HALVING_ORDER_OPTION,
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static enum status rhd_shape(const struct shape_request *request, struct shape *shape)

@@ -53,7 +53,7 @@ static enum status swing_shape(const struct shape_request *request, struct shape
 {
     (void)request;
     const int core = shape->workers - shape->workers % 2;
-    struct block_sets *sets = NULL;
+    struct block_sets *sets = nullptr;
     if (core == 0)
         return STATUS_OK;
     shape->split = ceil_log2(core);

@@ -60,7 +60,7 @@ static enum status read_head(struct lines *lines, struct shape *shape)
 static enum status parse_message(const struct lines *lines, const struct shape *shape, struct message *message)
 {
     const long long limit[] = {shape->chunks, shape->workers, shape->workers};
-    long long value[3] = {0};
+    long long value[3] = {};
     bool valid = lines->count == 3;
     for (size_t i = 0; valid && i < 3; i++)
         valid = parse_int(lines->word[i], &value[i]) == STATUS_OK && value[i] >= 0 && value[i] < limit[i];
@@ -122,11 +122,11 @@ static enum status read_messages(struct reader *reader, struct region *scratch, 
 
 static enum status trees_shape(const struct shape_request *request, struct shape *shape)
 {
-    const struct attachment *file = NULL;
-    struct region scratch = {0};
+    const struct attachment *file = nullptr;
+    struct region scratch = {};
     char *text;
     TRY(shape_file(request, "file", &file));
-    if (file == NULL)
+    if (file == nullptr)
         return fail(STATUS_USAGE, "trees needs a file of chorale invent: trees:file=FILE");
     TRY(NEW_IN(&scratch, text, file->length + 1));
     lines_mend_ends(memcpy(text, file->text, file->length));
@@ -154,7 +154,7 @@ static enum status trees_emit(const struct shape *shape, int rank, uint32_t roun
 
 static const struct option options[] = {
     {.key = "file", .type = OPTION_FILE, .help = "the file that chorale invent wrote for this worker count"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 const struct algorithm algorithm_trees = {

@@ -74,8 +74,8 @@ static enum status trivance_shape(const struct shape_request *request, struct sh
 {
     (void)request;
     const long long p = shape->workers;
-    long long covered = 1;          /* workers reached before the last step */
-    struct block_sets *sets = NULL; /* In step s, block set 2s goes to the right peer and set 2s + 1 to the left. */
+    long long covered = 1;             /* workers reached before the last step */
+    struct block_sets *sets = nullptr; /* In step s, block set 2s goes to the right peer and set 2s + 1 to the left. */
     if (p == 1)
         return STATUS_OK;
     for (shape->split = 1; 3 * covered < p; shape->split++)
@@ -107,7 +107,7 @@ static enum status trivance_emit(const struct shape *shape, int rank, uint32_t r
 
 static int trivance_owner(const struct shape *shape, uint32_t chunk)
 {
-    return shape->state == NULL ? 0 : (int)block_of_chunk(shape->state, chunk);
+    return shape->state == nullptr ? 0 : (int)block_of_chunk(shape->state, chunk);
 }
 
 static void trivance_describe(const struct shape *shape, struct text *text)

@@ -85,7 +85,7 @@ static double int8_error(const struct option_values *o, size_t count, double nor
     return sqrt((double)count) * fmax(most / LARGEST, 0x1p-127);
 }
 
-static const struct option options[] = {CODEC_DECAY_OPTION, {.key = NULL}};
+static const struct option options[] = {CODEC_DECAY_OPTION, {.key = nullptr}};
 
 const struct codec codec_int8 = {
     .name = "int8",

@@ -116,7 +116,7 @@ static size_t mxfp4_encode(const struct option_values *o, uint64_t key, const fl
     if (!AVX2_OR_ZERO(encode_pages_avx2(values, pages, bytes)))
         encode_pages(values, pages, bytes);
     if (rest > 0) {
-        float padded[PAGE] = {0};
+        float padded[PAGE] = {};
         unsigned char whole[PAGE_BYTES];
         memcpy(padded, values + pages * PAGE, rest * sizeof *values);
         encode_page(padded, whole);
@@ -137,7 +137,7 @@ static inline void decode_page(const unsigned char *bytes, const float *addends,
         page[i + 1] = table[bytes[1 + i / 2] >> 4];
     }
     for (size_t i = 0; i < count; i++)
-        sums[i] = addends != NULL ? addends[i] + page[i] * scale : page[i] * scale;
+        sums[i] = addends != nullptr ? addends[i] + page[i] * scale : page[i] * scale;
 }
 
 static enum status mxfp4_decode_add(const struct option_values *o, const unsigned char *bytes, size_t length,
@@ -145,14 +145,15 @@ static enum status mxfp4_decode_add(const struct option_values *o, const unsigne
 {
     (void)o, (void)length;
     for (size_t at = 0; at < count; at += PAGE, bytes += PAGE_BYTES)
-        decode_page(bytes, addends != NULL ? addends + at : NULL, sums + at, count - at < PAGE ? count - at : PAGE);
+        decode_page(bytes, addends != nullptr ? addends + at : nullptr, sums + at,
+                    count - at < PAGE ? count - at : PAGE);
     return STATUS_OK;
 }
 
 static enum status mxfp4_decode(const struct option_values *o, const unsigned char *bytes, size_t length, float *values,
                                 size_t count)
 {
-    return mxfp4_decode_add(o, bytes, length, NULL, values, count);
+    return mxfp4_decode_add(o, bytes, length, nullptr, values, count);
 }
 
 /* With the standard's scale, a value is off by at most a quarter of its page's largest value, or by 2^-124. The other

@@ -114,7 +114,7 @@ static size_t read_maps(const unsigned char *bytes, float *values, size_t count)
     size_t used = PREFIX;
     for (size_t first = 0; first < count; first += GROUP) {
         const size_t members = bytes[1] >> first / GROUP & 1 ? smaller(GROUP, count - first) : 0;
-        for (size_t i = 0; i < members && values != NULL; i++) {
+        for (size_t i = 0; i < members && values != nullptr; i++) {
             const unsigned special = bytes[used + i * MAP_BITS / 8] >> i * MAP_BITS % 8 & 3;
             values[first + i] = special == FINITE ? values[first + i] : specials[special];
         }
@@ -152,8 +152,8 @@ static void encode_with_prefix(enum rice_version version, const float *values, s
 static bool decode_with_prefix(enum rice_version version, const unsigned char *bytes, size_t length, float *values,
                                size_t blocks)
 {
-    const size_t count = blocks * RICE_BLOCK, used = read_maps(bytes, NULL, count);
-    if (!rice_decode(version, bytes + used, length - used, NULL, values, blocks))
+    const size_t count = blocks * RICE_BLOCK, used = read_maps(bytes, nullptr, count);
+    if (!rice_decode(version, bytes + used, length - used, nullptr, values, blocks))
         return false;
     const double factor = ldexp(1, SHIFT_UNIT * ((int8_t)bytes[0] >> 1));
     for (size_t i = 0; i < count; i++)
@@ -188,9 +188,9 @@ static bool decode_page(enum rice_version version, const unsigned char *bytes, s
         return rice_decode(version, bytes, length, addends, sums, blocks);
     float padded[RICE_PAGE];
     const bool is_valid = has_prefix ? decode_with_prefix(version, bytes, length, padded, blocks)
-                                     : rice_decode(version, bytes, length, NULL, padded, blocks);
+                                     : rice_decode(version, bytes, length, nullptr, padded, blocks);
     for (size_t i = 0; i < count && is_valid; i++)
-        sums[i] = addends != NULL ? addends[i] + padded[i] : padded[i];
+        sums[i] = addends != nullptr ? addends[i] + padded[i] : padded[i];
     return is_valid;
 }
 
@@ -212,7 +212,7 @@ enum status quantized_decode_as(enum rice_version version, double bits, const un
 {
     for (size_t at = 0; at < count; at += RICE_PAGE) {
         const size_t members = smaller(RICE_PAGE, count - at), length = page_bytes(bits, members);
-        if (!decode_page(version, bytes, length, addends != NULL ? addends + at : NULL, sums + at, members))
+        if (!decode_page(version, bytes, length, addends != nullptr ? addends + at : nullptr, sums + at, members))
             return fail(STATUS_FORMAT, "quantized: page %zu of a message is corrupt", at / RICE_PAGE);
         bytes += length;
     }
@@ -236,7 +236,7 @@ static enum status quantized_decode_add(const struct option_values *o, const uns
 static enum status quantized_decode(const struct option_values *o, const unsigned char *bytes, size_t length,
                                     float *values, size_t count)
 {
-    return quantized_decode_add(o, bytes, length, NULL, values, count);
+    return quantized_decode_add(o, bytes, length, nullptr, values, count);
 }
 
 /* Found by experiment and not proved: tests/fuzz_pages.c checks it on hostile pages. The error of normally distributed
@@ -253,7 +253,7 @@ static const struct option options[] = {{.key = "bits",
                                          .min = 2,
                                          .max = 8,
                                          .help = "bits per value, which may be a fraction such as 2.5"},
-                                        {.key = NULL}};
+                                        {.key = nullptr}};
 
 const struct codec codec_quantized = {
     .name = "quantized",

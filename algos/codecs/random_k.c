@@ -50,7 +50,7 @@ static enum status random_k_decode(const struct option_values *o, const unsigned
     return STATUS_OK;
 }
 
-static const struct option options[] = {CODEC_RATIO_OPTION, CODEC_DECAY_OPTION, {.key = NULL}};
+static const struct option options[] = {CODEC_RATIO_OPTION, CODEC_DECAY_OPTION, {.key = nullptr}};
 
 const struct codec codec_random_k = {
     .name = "random-k",

@@ -176,16 +176,16 @@ RICE_INLINE bool decode(const unsigned char *bytes, size_t length, const float *
     page.step = (int)(peek(buffer, 1) % (1U << RICE_STEP_BITS));
     if (page.step == 0) {
         for (size_t at = 0; at < blocks * RICE_BLOCK; at += RICE_LANES)
-            write_row((rice_floats){0}, addends != NULL, addends, sums, at);
+            write_row((rice_floats){0}, addends != nullptr, addends, sums, at);
         return true;
     }
-    if (!read_headers(&page, buffer, length, addends != NULL ? addends : sums) || !has_valid_steps(&page) ||
+    if (!read_headers(&page, buffer, length, addends != nullptr ? addends : sums) || !has_valid_steps(&page) ||
         !read_unary(&page, buffer, length))
         return false;
-    if (addends != NULL)
+    if (addends != nullptr)
         write_values(&page, buffer, true, addends, sums);
     else
-        write_values(&page, buffer, false, NULL, sums);
+        write_values(&page, buffer, false, nullptr, sums);
     return true;
 }
 

@@ -78,10 +78,10 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
 {
     rice_floats sums[RICE_BLOCKS], zeros[RICE_BLOCKS];
     struct rice_noise noise = rice_noise_of(page->seed);
-    rice_floats energy = {0};
+    rice_floats energy = {};
     for (size_t b = 0; b < page->blocks; b++) {
-        rice_floats sum = {0}, squares = {0};
-        rice_ints count = {0};
+        rice_floats sum = {}, squares = {};
+        rice_ints count = {};
         rice_prefetch_block(ahead + b * RICE_BLOCK);
         for (int r = 0; r < RICE_ROWS; r++, values += RICE_LANES) {
             const rice_floats row = rice_load_row(values);
@@ -180,7 +180,7 @@ RICE_INLINE void make_plan(struct page *page, int step)
 RICE_INLINE void round_rows(struct rows *rows, float factor, int k, bool has_zeros)
 {
     const float rounder = 0x1.8p23F; /* adding it leaves the nearest integer in the low bits */
-    rice_bits sum = {0};
+    rice_bits sum = {};
     for (int r = 0; r < RICE_ROWS; r++) {
         const rice_floats steps = rows->values[r] * factor;
         rice_floats dither = rows->dithers[r];
@@ -209,7 +209,7 @@ RICE_INLINE rice_bits round_block(struct page *page, size_t b)
 
 RICE_INLINE int round_page(struct page *page)
 {
-    rice_bits sum = {0};
+    rice_bits sum = {};
     for (size_t b = 0; b < page->blocks; b++)
         sum += round_block(page, b);
     return (int)ADD_LANES(sum);
@@ -345,7 +345,7 @@ RICE_INLINE size_t write_headers(const struct page *page, unsigned char *bytes)
 /* Returns the end of what it wrote. */
 RICE_INLINE unsigned char *write_low_bits(const rice_bits symbols[RICE_ROWS], int k, unsigned char *bytes)
 {
-    rice_bits columns = {0};
+    rice_bits columns = {};
     for (int r = RICE_ROWS - 1; r >= 0; r--)
         columns = columns << k | (symbols[r] & ((1U << k) - 1));
     const rice_words pairs = (rice_words)columns;
@@ -369,7 +369,7 @@ RICE_INLINE void write_long_column(const rice_bits symbols[RICE_ROWS], int colum
 RICE_INLINE void write_unary(const rice_bits symbols[RICE_ROWS], int k, struct writer *writer)
 {
     enum { LANE_BITS = 32 }; /* The code of a longer column is wrong, and is not used. */
-    rice_bits lengths = {0}, codes = {0};
+    rice_bits lengths = {}, codes = {};
     for (int r = RICE_ROWS - 1; r >= 0; r--) {
         const rice_bits zeros = symbols[r] >> k;
         codes = (codes + codes + 1) << (zeros % LANE_BITS);

@@ -24,7 +24,7 @@ static size_t sign_encode(const struct option_values *o, uint64_t key, const flo
 {
     (void)key;
     unsigned char *bits = bytes + HEADER;
-    double sum[4] = {0}; /* Independent sums hide the latency of the additions. */
+    double sum[4] = {}; /* Independent sums hide the latency of the additions. */
     for (size_t i = 0; i < count; i++)
         sum[i % 4] += (double)fabsf(values[i]);
     const float mean = count > 0 ? (float)((sum[0] + sum[1] + (sum[2] + sum[3])) / (double)count) : 0;
@@ -51,7 +51,7 @@ static enum status sign_decode(const struct option_values *o, const unsigned cha
     return STATUS_OK;
 }
 
-static const struct option options[] = {CODEC_DECAY_OPTION, {.key = NULL}};
+static const struct option options[] = {CODEC_DECAY_OPTION, {.key = nullptr}};
 
 const struct codec codec_sign = {
     .name = "sign",

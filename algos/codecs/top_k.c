@@ -49,7 +49,7 @@ static uint32_t edge_of(const float *values, size_t count, size_t k, size_t *equ
 {
     uint32_t edge = 0, known = 0;
     for (int shift = 31 - DIGIT_BITS; known != 0x7fffffff; shift = shift > DIGIT_BITS ? shift - DIGIT_BITS : 0) {
-        uint32_t larger[DIGITS] = {0};
+        uint32_t larger[DIGITS] = {};
         const uint32_t mask = (DIGITS - 1) << shift & ~known;
         for (size_t i = 0; i < count; i++) {
             const uint32_t m = magnitude(values[i]);
@@ -92,7 +92,7 @@ static size_t count_nonzero(const float *values, size_t count)
 /* Write the 2-bit form of the k selected values to the zeroed bytes `to`. */
 static void put_codes(unsigned char *to, const float *values, const unsigned char *indices, size_t width, size_t k)
 {
-    double total = 0, sum[2] = {0}, members[2] = {0};
+    double total = 0, sum[2] = {}, members[2] = {};
     for (size_t n = 0; n < k; n++)
         total += (double)fabsf(values[get_index(indices, width, n)]);
     for (size_t n = 0; n < k; n++) {
@@ -176,7 +176,7 @@ static const struct option options[] = {
     CODEC_RATIO_OPTION,
     CODEC_DECAY_OPTION,
     {.key = "bits", .type = OPTION_CHOICE, .default_text = "32", .choices = "32|2", .help = "bits per value"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 const struct codec codec_top_k = {

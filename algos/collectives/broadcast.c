@@ -18,7 +18,7 @@ static const struct option options[] = {
      .min = 0,
      .max = INT32_MAX,
      .help = "rank that has the data"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static enum status broadcast_shape(const struct shape_request *request, struct shape *shape)

@@ -21,7 +21,7 @@ enum status explain_totals(const struct shape *shape, size_t count, size_t size,
         totals->max_bytes = bytes > totals->max_bytes ? bytes : totals->max_bytes;
         totals->total_bytes += bytes;
     }
-    if (model != NULL && shape->algorithm->cost != NULL)
+    if (model != nullptr && shape->algorithm->cost != nullptr)
         totals->seconds = shape->algorithm->cost(shape, model, count * size);
     return STATUS_OK;
 }
@@ -31,7 +31,7 @@ static enum status add_totals(const struct shape *shape, size_t count, size_t si
 {
     struct explain_totals totals;
     TRY(explain_totals(shape, count, size, model, &totals));
-    struct text decided = {0};
+    struct text decided = {};
     if (shape_describe(shape, &decided))
         text_addf(text, "decided      %s\n", text_string(&decided));
     text_release(&decided);
@@ -321,7 +321,7 @@ static enum status add_carrier(const struct method_plan *plan, const struct carr
 {
     struct shape *shape;
     text_addf(text, "\nOne exchange of a whole vector by %s\n", option_text(&plan->spec.options, carrier->key));
-    if (carrier->mixing != NULL)
+    if (carrier->mixing != nullptr)
         TRY(add_figures(carrier->mixing, text));
     TRY(plan_shape(plan, &(struct act){.by = carrier->key}, count, &shape));
     const enum status status = explain_shape(shape, count, size, model, text);
@@ -338,7 +338,7 @@ static enum status add_method(const struct spec *spec, const struct layout *layo
     if (status >= 0)
         status = explain_method(plan, text);
     for (int i = 0; status >= 0 && i < plan->carriers; i++)
-        if (plan->carrier[i].used && plan->gathering == NULL)
+        if (plan->carrier[i].used && plan->gathering == nullptr)
             status = add_carrier(plan, &plan->carrier[i], count, size, model, text);
     plan_destroy(plan);
     return status;

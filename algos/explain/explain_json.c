@@ -25,7 +25,7 @@
 
 /* Add members to *object, which is NULL after a failure. */
 #define ADD(object, ...)                                                                                               \
-    ((*(object) = JSON_EXTEND(*(object), __VA_ARGS__)) != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory"))
+    ((*(object) = JSON_EXTEND(*(object), __VA_ARGS__)) != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory"))
 
 static json_t *count_or_null(uint64_t count)
 {
@@ -35,7 +35,7 @@ static json_t *count_or_null(uint64_t count)
 /* Release the text, and return it as a string. */
 static json_t *string_of(struct text *text)
 {
-    json_t *string = text->failed ? NULL : json_name(text_string(text));
+    json_t *string = text->failed ? nullptr : json_name(text_string(text));
     text_release(text);
     return string;
 }
@@ -55,7 +55,7 @@ static enum status add_exchange(const struct explain_request *request, const cha
                                 const struct mixing *mixing, json_t *list)
 {
     struct explain_totals totals;
-    struct text decided = {0};
+    struct text decided = {};
     json_t *exchange = json_object();
     enum status status = STATUS_OK;
     TRY_TO(done, explain_totals(shape, request->count, sizeof(float), request->model, &totals));
@@ -65,7 +65,7 @@ static enum status add_exchange(const struct explain_request *request, const cha
                {"rounds", json_count(totals.rounds)}, {"chunks", json_count(shape->chunks)},
                {"max_messages", json_count(totals.max_messages)}, {"max_bytes", json_count(totals.max_bytes)},
                {"total_bytes", json_count(totals.total_bytes)}, {"closed_form_us", json_number(totals.seconds * 1e6)}));
-    if (mixing != NULL)
+    if (mixing != nullptr)
         TRY_TO(done, add_graph(mixing, &exchange));
     if (json_array_append(list, exchange) < 0)
         status = fail(STATUS_NO_MEMORY, "out of memory");
@@ -85,10 +85,10 @@ static enum status add_method(const struct explain_request *request, json_t **ro
         TRY_TO(done, plan_use_wire(plan, request->wire));
     TRY_TO(done, ADD(row, {"memory_vectors", json_integer(explain_memory(plan))},
                      {"equal_models", json_boolean(plan->facts.exact)},
-                     {"asynchronous", json_boolean(plan->gathering != NULL)}));
+                     {"asynchronous", json_boolean(plan->gathering != nullptr)}));
     for (const struct carrier *carrier = plan->carrier; carrier < plan->carrier + plan->carriers; carrier++) {
         struct shape *shape;
-        if (!carrier->used || plan->gathering != NULL)
+        if (!carrier->used || plan->gathering != nullptr)
             continue;
         TRY_TO(done, plan_shape(plan, &(struct act){.by = carrier->key}, request->count, &shape));
         TRY_TO(done, add_exchange(request, option_text(&plan->spec.options, carrier->key), shape, carrier->mixing,
@@ -104,7 +104,7 @@ enum status explain_json(const struct explain_request *request, json_t **row)
     const struct spec *spec = request->spec;
     const char *key =
         spec->kind == SPEC_SCHEDULE && spec->algorithm->goal != GOAL_ALLREDUCE ? "collective" : "allreduce";
-    struct text name = {0}, nodes = {0};
+    struct text name = {}, nodes = {};
     struct shape *shape;
     spec_canonical(spec, &name);
     layout_describe(request->layout, &nodes);
@@ -115,6 +115,6 @@ enum status explain_json(const struct explain_request *request, json_t **row)
         return add_method(request, row);
     const struct shape_request team = {.layout = request->layout, .count = request->count};
     TRY(spec_shape_paged(spec, &team, wire_format_page(request->wire), &shape));
-    return add_exchange(request, json_string_value(json_object_get(*row, key)), shape, NULL,
+    return add_exchange(request, json_string_value(json_object_get(*row, key)), shape, nullptr,
                         json_object_get(*row, "exchanges"));
 }

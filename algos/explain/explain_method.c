@@ -21,7 +21,7 @@ struct stall {
 
 static void run_until_stalled(struct agenda *agenda, struct stall *stall)
 {
-    struct act_task task, pass = {0};
+    struct act_task task, pass = {};
     for (size_t left = 0;; left--, stall->passed++) {
         while (agenda_next(agenda, &task)) {
             if (task.act.kind == ACT_PASS) {
@@ -118,7 +118,7 @@ static void add_act(const struct method_plan *plan, const struct act *act, struc
     else if (act->latest)
         text_addf(text, "latest(%s) by %s", from, option_text(&plan->spec.options, act->by));
     else
-        text_addf(text, "%s(%s) by %s", plan_carrier(plan, act->by)->mixing != NULL ? "mix" : "mean", from,
+        text_addf(text, "%s(%s) by %s", plan_carrier(plan, act->by)->mixing != nullptr ? "mix" : "mean", from,
                   option_text(&plan->spec.options, act->by));
     text_add(text, "\n");
 }
@@ -155,7 +155,7 @@ static enum status add_group(const struct method_plan *plan, uint64_t *begin, in
     text_add(text, "\n");
     for (int i = 0; i < script.acts; i++) {
         add_act(plan, &script.act[i], text);
-        if (script.act[i].kind == ACT_EXCHANGE && plan->gathering == NULL)
+        if (script.act[i].kind == ACT_EXCHANGE && plan->gathering == nullptr)
             TRY(add_overlap(plan, first, exchanges++, text));
     }
     return STATUS_OK;
@@ -165,10 +165,10 @@ static enum status add_acts(const struct method_plan *plan, struct text *text)
 {
     const uint64_t end = plan->cycle.start + plan->cycle.period;
     struct script script;
-    uint64_t step = 0, begin[SHOWN_GROUPS + 1] = {0};
+    uint64_t step = 0, begin[SHOWN_GROUPS + 1] = {};
     text_add(text, "\nOperations of worker 0 at a learning rate of 0.1. ");
-    text_add(text, plan->gathering != NULL ? "Consecutive exchanges have the same partners.\n"
-                                           : "The overlap assumes buckets and no clipping.\n");
+    text_add(text, plan->gathering != nullptr ? "Consecutive exchanges have the same partners.\n"
+                                              : "The overlap assumes buckets and no clipping.\n");
     for (int group = 0; step < end && group < SHOWN_GROUPS; step = begin[++group])
         TRY(add_group(plan, begin, group, text));
     if (step < end)
@@ -196,11 +196,11 @@ static void add_wrapped(const char *label, struct text *value, struct text *text
 
 static void add_options(const struct method_plan *plan, struct text *text)
 {
-    struct text line = {0};
-    for (const struct option *option = plan->method->options; option != NULL && option->key != NULL; option++) {
+    struct text line = {};
+    for (const struct option *option = plan->method->options; option != nullptr && option->key != nullptr; option++) {
         const char *value = option_text(&plan->spec.options, option->key);
-        if (value != NULL)
-            text_addf(&line, strchr(value, ':') != NULL ? "%s%s=[%s]" : "%s%s=%s", line.length > 0 ? ", " : "",
+        if (value != nullptr)
+            text_addf(&line, strchr(value, ':') != nullptr ? "%s%s=[%s]" : "%s%s=%s", line.length > 0 ? ", " : "",
                       option->key, value);
     }
     add_wrapped("options", &line, text);
@@ -213,7 +213,7 @@ int explain_memory(const struct method_plan *plan)
 
 static void add_memory(const struct method_plan *plan, struct text *text)
 {
-    struct text line = {0};
+    struct text line = {};
     text_addf(&line, "%d vectors", explain_memory(plan));
     for (int v = 0; v < plan->vectors; v++)
         if (v != SQUARES || plan->facts.uses_squares)
@@ -229,17 +229,17 @@ static void add_identities(const struct method *method, struct text *text)
     static const char *const optimizers[] = {[ALL_OPTIMIZERS] = "with every optimizer",
                                              [LINEAR_OPTIMIZERS] = "only with SGD or Nesterov and no clipping",
                                              [SGD_ONLY] = "only with SGD and no clipping"};
-    for (int k = 0; k < MAX_IDENTITIES && method->identities[k].spec != NULL; k++) {
+    for (int k = 0; k < MAX_IDENTITIES && method->identities[k].spec != nullptr; k++) {
         const struct identity *identity = &method->identities[k];
-        struct text line = {0};
+        struct text line = {};
         text_addf(&line, "%s equals %s%s%s, %s, %s", identity->spec, identity->equals,
                   identity->one_worker ? " on one worker" : "",
                   identity->constant_rate ? " at a constant learning rate" : "",
                   identity->bitwise ? "bitwise identical" : "up to rounding", optimizers[identity->optimizers]);
-        text_add(&line, method->wire != NULL ? "; needs --wire=f32" : "");
+        text_add(&line, method->wire != nullptr ? "; needs --wire=f32" : "");
         add_wrapped("identity", &line, text);
     }
-    if (method->identities[0].spec != NULL)
+    if (method->identities[0].spec != nullptr)
         text_add(text,
                  "             The method declares its identities. Only the suite algos.test_equations checks them.\n");
 }
@@ -249,7 +249,7 @@ static void add_gathering(const struct method_plan *plan, struct text *text)
     const struct spec *spec = plan->gathering;
     text_addf(text, "partners     %s\n", spec->gathering->summary);
     text_addf(text, "exchanges    need %d of %d workers to arrive", plan->quorum, plan->layout.workers);
-    for (const struct option *option = spec->table; option->key != NULL; option++)
+    for (const struct option *option = spec->table; option->key != nullptr; option++)
         text_addf(text, "%s %s=%s", option == spec->table ? ";" : ",", option->key,
                   option_text(&spec->options, option->key));
     text_add(text, "\n             Means use " MEETING_ALLREDUCE ", or all pairs for models in 16 bits.\n"
@@ -273,7 +273,7 @@ enum status explain_method(const struct method_plan *plan, struct text *text)
               plan->facts.exact ? "equal on all workers after each step" : "can differ between workers");
     text_addf(text, "conserves    %s\n", conserved(plan));
     add_memory(plan, text);
-    if (plan->gathering != NULL)
+    if (plan->gathering != nullptr)
         add_gathering(plan, text);
     else
         add_identities(plan->method, text);

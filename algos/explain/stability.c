@@ -73,7 +73,7 @@ static void begin_cure(struct text *cures)
 static enum status try_option(const struct method_plan *plan, const char *key, const char *value,
                               struct sgd_setting sgd, struct text *cures)
 {
-    struct method_plan *other = NULL;
+    struct method_plan *other = nullptr;
     struct spec spec;
     bool stable = false;
     TRY(spec_copy(&plan->spec, &spec));
@@ -92,7 +92,7 @@ static enum status try_method_options(const struct method_plan *plan, struct sgd
     const struct carrier *graph = plan_carrier(plan, "graph");
     if (plan->method == method_find("double-buffered"))
         return try_option(plan, "predict", "local", sgd, cures);
-    return graph != NULL && graph->mixing != NULL ? try_option(plan, "graph", "ring", sgd, cures) : STATUS_OK;
+    return graph != nullptr && graph->mixing != nullptr ? try_option(plan, "graph", "ring", sgd, cures) : STATUS_OK;
 }
 
 /* The two other cures must be stable at twice their rate, because a setting at the very edge still trains badly. */
@@ -131,10 +131,10 @@ static enum status can_test(const struct method_plan *plan, bool *can)
     for (int i = 0; *can && i < plan->carriers; i++) {
         struct explain_totals totals;
         struct shape *shape;
-        if (plan->carrier[i].mixing == NULL)
+        if (plan->carrier[i].mixing == nullptr)
             continue;
         TRY(mixing_schedule(plan->carrier[i].mixing, 0, &shape));
-        const enum status status = explain_totals(shape, 1, 1, NULL, &totals);
+        const enum status status = explain_totals(shape, 1, 1, nullptr, &totals);
         shape_destroy(shape);
         TRY(status);
         *can = totals.total_bytes <= EDGES_MOST;
@@ -182,9 +182,9 @@ static enum status warn_of_stale_steps(const struct method_plan *plan, struct te
 enum status stability_warning(const struct method_plan *plan, struct sgd_setting sgd, struct text *warning)
 {
     enum status status = STATUS_OK;
-    struct text cures = {0};
+    struct text cures = {};
     bool testable, stable = true;
-    if (plan->gathering != NULL)
+    if (plan->gathering != nullptr)
         return warn_of_stale_steps(plan, warning);
     TRY(can_test(plan, &testable));
     if (testable && sgd.rate > 0 && sgd.rate < RATE_MOST && sgd.momentum >= 0 && sgd.momentum < 1)
@@ -224,7 +224,7 @@ static bool exchanges_model(const struct method_plan *plan, const struct act *ac
     if (act->kind != ACT_EXCHANGE || act->latest)
         return false;
     const struct carrier *carrier = plan_carrier(plan, act->by);
-    if (carrier->mixing != NULL || plan->gathering != NULL)
+    if (carrier->mixing != nullptr || plan->gathering != nullptr)
         return true;
     const bool is_subset = own_wire && act->sent != NO_VECTOR;
     return carrier->averages && !is_subset;
@@ -233,7 +233,7 @@ static bool exchanges_model(const struct method_plan *plan, const struct act *ac
 /* Find the mean number of steps in which worker 0 exchanges one model. It is infinite if there is no exchange. */
 static enum status steps_per_exchange(const struct method_plan *plan, bool own_wire, double *steps)
 {
-    const bool takes_newest = plan->gathering != NULL && plan->gathering->gathering->style == GATHERS_NEWEST;
+    const bool takes_newest = plan->gathering != nullptr && plan->gathering->gathering->style == GATHERS_NEWEST;
     double models = takes_newest ? 1 : 0;
     struct script script;
     for (uint64_t step = plan->cycle.start; step < plan->cycle.start + plan->cycle.period; step++) {

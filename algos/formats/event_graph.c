@@ -278,7 +278,7 @@ static enum status count_ops(const struct builder *m, int rank, const struct op 
 static enum status start_message(struct builder *m, int rank, const struct action *action)
 {
     const int end = action->kind == ACTION_POST, peer = action->op.peer;
-    struct channel *channel = NULL;
+    struct channel *channel = nullptr;
     TRY(channel_find(m, end ? peer : rank, end ? rank : peer, action->op.lane, &channel));
     if (action->first)
         TRY(count_ops(m, rank, &action->op, &channel->left[end]));
@@ -301,7 +301,7 @@ static enum status start_reduce(struct builder *m, int rank, const struct action
     const struct graph_event event = {.kind = EVENT_REDUCE, .op = *op, .elements = action->dst.count};
     TRY(add_event(m, rank, &event));
     if (op->kind == OP_RECV_REDUCE) {
-        struct channel *channel = NULL;
+        struct channel *channel = nullptr;
         TRY(channel_find(m, op->peer, rank, op->lane, &channel));
         for (size_t i = 0; i < channel->arrivals; i++)
             if (channel->arrival[i].sequence == action->sequence) {
@@ -395,9 +395,9 @@ static enum status make(struct builder *m, size_t count)
 
 static void release_builder(struct builder *m)
 {
-    for (int r = 0; m->worker != NULL && r < m->shape->workers; r++) {
+    for (int r = 0; m->worker != nullptr && r < m->shape->workers; r++) {
         progression_destroy(m->worker[r].progression);
-        for (size_t c = 0; m->worker[r].cell != NULL && c < m->cells; c++)
+        for (size_t c = 0; m->worker[r].cell != nullptr && c < m->cells; c++)
             free(m->worker[r].cell[c].reader);
     }
     for (size_t i = 0; i < m->messages; i++)
@@ -426,7 +426,7 @@ enum status event_graph_build(const struct shape *shape, size_t count, bool join
 
 void event_graph_release(struct event_graph *graph)
 {
-    for (int r = 0; graph->worker != NULL && r < graph->shape->workers; r++) {
+    for (int r = 0; graph->worker != nullptr && r < graph->shape->workers; r++) {
         free(graph->worker[r].event);
         free(graph->worker[r].dependency);
     }

@@ -200,7 +200,7 @@ static enum status write_msccl(const struct exporter *x, struct text *text)
     const struct shape *shape = x->request.shape;
     text_add(text, "<algo name=\"");
     for (const char *c = x->request.name; *c != '\0'; c++)
-        text_add_bytes(text, strchr("<>&\"", *c) == NULL ? c : "_", 1);
+        text_add_bytes(text, strchr("<>&\"", *c) == nullptr ? c : "_", 1);
     text_addf(text,
               "\" proto=\"Simple\" nchannels=\"%u\" nchunksperloop=\"%u\" ngpus=\"%d\" "
               "coll=\"allreduce\" " MSCCL_LAST_ATTRIBUTES "\n",

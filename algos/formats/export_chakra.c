@@ -74,7 +74,7 @@ static void put_node(const struct exporter *x, int rank, size_t i, struct text *
 
 enum status export_chakra(const struct exporter *x, int rank, struct text *text)
 {
-    struct text message = {0}, part = {0};
+    struct text message = {}, part = {};
     put_bytes(&message, 1, "0.0.4", strlen("0.0.4")); /* GlobalMetadata{version = 1} */
     put_varint(text, message.length);
     text_add_bytes(text, text_string(&message), message.length);

@@ -40,20 +40,20 @@ static const struct msccl_form forms[MSCCL_TYPES] = {
 
 static const char *attribute(const struct reader *reader, const char *name)
 {
-    for (const char **pair = reader->attributes; *pair != NULL; pair += 2)
+    for (const char **pair = reader->attributes; *pair != nullptr; pair += 2)
         if (strcmp(pair[0], name) == 0)
             return pair[1];
-    return NULL;
+    return nullptr;
 }
 
 /* Refuse attributes that are not in the space-separated list `known`. */
 static enum status check_known(const struct reader *reader, const char *known)
 {
-    for (const char **name = reader->attributes; *name != NULL; name += 2) {
+    for (const char **name = reader->attributes; *name != nullptr; name += 2) {
         const char *at = strstr(known, *name);
-        while (at != NULL && ((at > known && at[-1] != ' ') || strcspn(at, " ") != strlen(*name)))
+        while (at != nullptr && ((at > known && at[-1] != ' ') || strcspn(at, " ") != strlen(*name)))
             at = strstr(at + 1, *name);
-        if (at == NULL)
+        if (at == nullptr)
             return invalid(reader, "unknown attribute %.40s of <%s>: expected one of %s", *name, reader->element,
                            known);
     }
@@ -64,7 +64,7 @@ static enum status number(const struct reader *reader, const char *name, long mi
 {
     const char *text = attribute(reader, name);
     long long parsed = 0;
-    if (text == NULL)
+    if (text == nullptr)
         return invalid(reader, "<%s> has no %s", reader->element, name);
     if (text[0] == '+' || parse_int(text, &parsed) < 0 || parsed < min || parsed > max)
         return invalid(reader, "%s=\"%.40s\" of <%s>: expected %ld to %ld", name, text, reader->element, min, max);
@@ -76,7 +76,7 @@ static enum status number(const struct reader *reader, const char *name, long mi
 static enum status optional_number(const struct reader *reader, const char *name, long min, long max, long *value)
 {
     *value = min;
-    return attribute(reader, name) != NULL ? number(reader, name, min, max, value) : STATUS_OK;
+    return attribute(reader, name) != nullptr ? number(reader, name, min, max, value) : STATUS_OK;
 }
 
 /* ---- steps ---- */
@@ -84,7 +84,7 @@ static enum status optional_number(const struct reader *reader, const char *name
 static enum status read_type(const struct reader *reader, uint8_t *type)
 {
     const char *text = attribute(reader, "type");
-    if (text == NULL)
+    if (text == nullptr)
         return invalid(reader, "<step> has no type");
     for (unsigned t = 0; t < MSCCL_TYPES; t++)
         if (strcmp(text, forms[t].name) == 0) {
@@ -99,9 +99,9 @@ static enum status read_location(const struct reader *reader, const char *buffer
 {
     static const char letters[] = "ios";
     const char *text = attribute(reader, buffer_name);
-    const char *letter = text != NULL && strlen(text) == 1 ? strchr(letters, text[0]) : NULL;
+    const char *letter = text != nullptr && strlen(text) == 1 ? strchr(letters, text[0]) : nullptr;
     long offset = 0;
-    if (letter == NULL)
+    if (letter == nullptr)
         return invalid(reader, "%s of <step> must be i, o or s", buffer_name);
     location->buffer = (uint8_t)(letter - letters);
     TRY(number(reader, offset_name, 0, MSCCL_MOST_CHUNKS, &offset));
@@ -258,7 +258,7 @@ static enum status read_algo(struct reader *reader)
     const char *coll = attribute(reader, "coll"), *name = attribute(reader, "name");
     long workers = 0, chunks = 0, channels = 0, in_place = 0;
     reader->algo_line = reader->line;
-    if (coll == NULL)
+    if (coll == nullptr)
         return invalid(reader, "<algo> has no coll");
     if (strcmp(coll, "allreduce") != 0)
         return fail(STATUS_REFUSED, "%s:%d: coll=\"%.40s\": only allreduce is supported", msccl->file, reader->line,
@@ -269,7 +269,7 @@ static enum status read_algo(struct reader *reader)
     TRY(number(reader, "nchunksperloop", 1, MSCCL_MOST_CHUNKS, &chunks));
     TRY(number(reader, "nchannels", 1, MSCCL_MOST_CHANNELS, &channels));
     TRY(optional_number(reader, "inplace", 0, 1, &in_place));
-    for (size_t i = 0; name != NULL && name[i] != '\0' && i + 1 < sizeof msccl->name; i++)
+    for (size_t i = 0; name != nullptr && name[i] != '\0' && i + 1 < sizeof msccl->name; i++)
         msccl->name[i] = name[i] > ' ' && name[i] <= '~' ? name[i] : '_';
     msccl->workers = (int)workers;
     msccl->chunks = (uint32_t)chunks;
@@ -329,7 +329,7 @@ static void on_text(void *context, const char *text, int length)
 {
     struct reader *reader = context;
     for (int i = 0; i < length && reader->status >= 0; i++)
-        if (strchr(" \t\r\n", text[i]) == NULL)
+        if (strchr(" \t\r\n", text[i]) == nullptr)
             stop_on_error(reader, MSCCL_FAIL(reader->msccl, current_line(reader), "text outside of tags"));
 }
 
@@ -367,8 +367,8 @@ enum status msccl_parse(const char *text, size_t length, const char *file, struc
     *msccl = (struct msccl){.file = file};
     if (length > MSCCL_MOST_BYTES)
         return fail(STATUS_FORMAT, "%s has %zu bytes: the limit is %zu", file, length, MSCCL_MOST_BYTES);
-    struct reader reader = {.parser = XML_ParserCreate(NULL), .msccl = msccl};
-    if (reader.parser == NULL)
+    struct reader reader = {.parser = XML_ParserCreate(nullptr), .msccl = msccl};
+    if (reader.parser == nullptr)
         return fail(STATUS_NO_MEMORY, "%s: out of memory in the XML parser", file);
     const enum status status = read_document(&reader, text, length);
     XML_ParserFree(reader.parser);

@@ -119,9 +119,9 @@ static enum status new_plane(const struct planner *p, struct gpu *gpu, uint32_t 
 static enum status kept_location(const struct planner *p, struct gpu *gpu, struct kept **list, uint32_t leaf,
                                  uint32_t *location)
 {
-    while (*list != NULL && (*list)->leaf != leaf)
+    while (*list != nullptr && (*list)->leaf != leaf)
         list = &(*list)->next;
-    if (*list == NULL) {
+    if (*list == nullptr) {
         TRY(NEW_IN(p->memory, *list, 1));
         (*list)->leaf = leaf;
         TRY(new_plane(p, gpu, leaf, &(*list)->location));
@@ -202,7 +202,7 @@ static enum status new_node(struct planner *p, uint32_t *node)
 
 static enum status add_edge(struct planner *p, uint32_t from, uint32_t to, uint32_t weight)
 {
-    assert(p->node != NULL);
+    assert(p->node != nullptr);
     const uint32_t latest = p->node[from].first_edge;
     if (from == to || (latest != NONE && p->edge[latest].to == to && p->edge[latest].weight >= weight))
         return STATUS_OK;
@@ -477,7 +477,7 @@ static enum status find_rounds(struct planner *p, const uint32_t *order, uint32_
 
 static enum status make_rounds(struct planner *p)
 {
-    struct tarjan t = {0};
+    struct tarjan t = {};
     uint32_t *round;
     TRY(NEW_IN(p->memory, t.index, p->nodes));
     TRY(NEW_IN(p->memory, t.low, p->nodes));
@@ -719,9 +719,9 @@ static enum status make_planner(struct planner *p)
 /* Free the growing arrays. They are allocated outside p->memory, because resizing is slow in that allocator. */
 static void release_planner(struct planner *p)
 {
-    for (int g = 0; p->gpu != NULL && g < p->msccl->workers; g++) {
+    for (int g = 0; p->gpu != nullptr && g < p->msccl->workers; g++) {
         const struct gpu *gpu = &p->gpu[g];
-        for (size_t i = 0; gpu->location != NULL && i < (size_t)p->msccl->chunks * (1 + gpu->most_planes); i++)
+        for (size_t i = 0; gpu->location != nullptr && i < (size_t)p->msccl->chunks * (1 + gpu->most_planes); i++)
             free(gpu->location[i].touchers);
         free(gpu->part);
     }
@@ -731,9 +731,9 @@ static void release_planner(struct planner *p)
 enum status msccl_plan(const struct msccl *msccl, const struct msccl_run *run, struct msccl_plan *plan)
 {
     enum status status = STATUS_OK;
-    struct region memory = {0};
+    struct region memory = {};
     struct planner p = {.memory = &memory, .msccl = msccl, .run = run, .plan = plan};
-    *plan = (struct msccl_plan){0};
+    *plan = (struct msccl_plan){};
     TRY_TO(done, make_planner(&p));
     if (!msccl->in_place)
         TRY_TO(done, find_saves(&p));
@@ -752,5 +752,5 @@ void msccl_plan_release(struct msccl_plan *plan)
 {
     free(plan->op);
     free(plan->first);
-    *plan = (struct msccl_plan){0};
+    *plan = (struct msccl_plan){};
 }

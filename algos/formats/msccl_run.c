@@ -79,7 +79,7 @@ static enum status make_run(const struct msccl *msccl, struct msccl_run *run)
 void msccl_run_release(struct msccl_run *run)
 {
     region_release(&run->memory);
-    *run = (struct msccl_run){0};
+    *run = (struct msccl_run){};
 }
 
 /* Allocate a cell for each chunk of each buffer. Input and output get the full size, even if the file declares less. */
@@ -135,9 +135,9 @@ static enum status make_runner(struct runner *r)
 static void release_runner(struct runner *r)
 {
     const struct msccl *msccl = r->msccl;
-    for (size_t c = 0; r->cell != NULL && c < r->cells[msccl->workers]; c++)
+    for (size_t c = 0; r->cell != nullptr && c < r->cells[msccl->workers]; c++)
         free(r->cell[c].readers);
-    for (size_t s = 0; r->payload != NULL && s < msccl->steps; s++)
+    for (size_t s = 0; r->payload != nullptr && s < msccl->steps; s++)
         free(r->payload[s]);
     region_release(&r->memory);
 }
@@ -155,13 +155,13 @@ static const struct msccl_block *other_end(const struct msccl *msccl, int peer, 
         if (block->channel == channel && (receives ? block->recv : block->send) == self)
             return block;
     }
-    return NULL;
+    return nullptr;
 }
 
 /* Advance *at to the next receiving step, or sending step if `receives` is false. Returns false if there is none. */
 static bool next_message(const struct msccl *msccl, const struct msccl_block *block, bool receives, size_t *at)
 {
-    for (; block != NULL && *at < block->steps; ++*at) {
+    for (; block != nullptr && *at < block->steps; ++*at) {
         const struct msccl_form *form = msccl->step[block->step + *at].form;
         if (receives ? form->receives : form->sends)
             return true;
@@ -291,7 +291,7 @@ static enum status add_set(const struct runner *r, const struct msccl_step *step
 static enum status run_chunk(struct runner *r, uint32_t b, const struct msccl_step *step, uint32_t k, uint64_t *set,
                              uint32_t *leaf, bool *complete)
 {
-    assert(r->cell != NULL);
+    assert(r->cell != nullptr);
     const int gpu = r->run->gpu[b];
     const size_t bytes = r->words * sizeof(uint64_t);
     const size_t src = cell_of(r, gpu, &step->src) + k, dst = cell_of(r, gpu, &step->dst) + k;
@@ -326,7 +326,7 @@ static enum status run_step(struct runner *r, uint32_t b, size_t s)
     if (step->form->receives) {
         const size_t from = r->run->from[s];
         r->payload[s] = r->payload[from];
-        r->payload[from] = NULL;
+        r->payload[from] = nullptr;
         memcpy(leaf, &r->run->leaf[r->run->touch[from]], step->count * sizeof(uint32_t));
     } else {
         TRY(NEW(r->payload[s], step->count * r->words));
@@ -335,7 +335,7 @@ static enum status run_step(struct runner *r, uint32_t b, size_t s)
         TRY(run_chunk(r, b, step, k, r->payload[s] + k * r->words, &leaf[k], &r->run->complete[r->run->touch[s] + k]));
     if (!step->form->sends) {
         free(r->payload[s]);
-        r->payload[s] = NULL;
+        r->payload[s] = nullptr;
     }
     return STATUS_OK;
 }
@@ -371,7 +371,7 @@ static void take_clock(struct runner *r, uint32_t b, const struct msccl_step *st
         return;
     const uint32_t *other =
         r->snapshot[r->msccl->block[gpu->block + (size_t)step->depends_block].step + step->depends_step];
-    for (size_t i = 0; other != NULL && i < gpu->blocks; i++)
+    for (size_t i = 0; other != nullptr && i < gpu->blocks; i++)
         if (other[i] > r->clock[b][i])
             r->clock[b][i] = other[i];
 }
@@ -463,7 +463,7 @@ enum status msccl_run(const struct msccl *msccl, struct msccl_run *run)
 {
     enum status status = STATUS_OK;
     struct runner r = {.msccl = msccl, .run = run};
-    *run = (struct msccl_run){0};
+    *run = (struct msccl_run){};
     TRY_TO(done, make_run(msccl, run));
     TRY_TO(done, match_messages(&r));
     TRY_TO(done, make_runner(&r));

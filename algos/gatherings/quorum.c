@@ -21,7 +21,7 @@ static const struct option quorum_options[] = {
      .default_text = "0.3",
      .max = 1e6,
      .help = "seconds to wait for further workers after the quorum is reached"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static int quorum_count(const struct option_values *options, int workers)

@@ -20,7 +20,7 @@ static const struct option base_k_options[] = {
      .min = 1,
      .max = 1024,
      .help = "maximum peers per step; k=1 is the paper's Base-2 graph"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum { MAX_DIGITS = 31 };

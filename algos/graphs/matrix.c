@@ -25,7 +25,7 @@
 
 static const struct option matrix_options[] = {
     {.key = "file", .type = OPTION_FILE, .help = "one or more n x n matrices, one row per line; columns must sum to 1"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* The non-zero weights of all matrices, row by row. */
@@ -41,10 +41,10 @@ static enum status parse_weight(char *word, double *weight)
 {
     char *slash = strchr(word, '/');
     double dividend = 0, divisor = 1;
-    if (slash != NULL)
+    if (slash != nullptr)
         *slash = '\0';
-    const bool parsed = parse_real(word, &dividend) >= 0 && (slash == NULL || parse_real(slash + 1, &divisor) >= 0);
-    if (slash != NULL)
+    const bool parsed = parse_real(word, &dividend) >= 0 && (slash == nullptr || parse_real(slash + 1, &divisor) >= 0);
+    if (slash != nullptr)
         *slash = '/';
     if (!parsed || !isfinite(divisor) || divisor <= 0 || dividend < 0 || dividend > divisor)
         return fail(STATUS_FORMAT, "\"%.40s\" is not a weight: use a number from 0 to 1, such as 0.25 or 1/3", word);
@@ -129,10 +129,11 @@ static bool has_decimal_commas(const char *text)
 {
     for (const char *at = text; *at != '\0'; at += *at == '#' ? strcspn(at, "\n") : 1) {
         const bool begins =
-            *at >= '0' && *at <= '9' && at[1] == ',' && (at == text || strchr(" \t\n;\"", at[-1]) != NULL);
+            *at >= '0' && *at <= '9' && at[1] == ',' && (at == text || strchr(" \t\n;\"", at[-1]) != nullptr);
         const size_t digits = begins ? strspn(at + 2, DIGITS) : 0;
         const bool exponent = digits > 0 && at[0] > '1' && name_lower(at[2 + digits]) == 'e';
-        if (exponent || (digits > 0 && strchr(" \t\r\n;\"", at[2 + digits]) != NULL && strtol(at + 2, NULL, 10) > 1))
+        if (exponent ||
+            (digits > 0 && strchr(" \t\r\n;\"", at[2 + digits]) != nullptr && strtol(at + 2, nullptr, 10) > 1))
             return true;
     }
     return false;
@@ -152,7 +153,7 @@ static enum status read_weight(struct graph_instance *graph, struct scanner *sca
     const char after = *end;
     struct graph_edge entry = {.peer = scanner->width++};
     *end = '\0';
-    for (char *comma = strchr(word, ','); comma != NULL; comma = strchr(comma, ','))
+    for (char *comma = strchr(word, ','); comma != nullptr; comma = strchr(comma, ','))
         *comma = '.';
     TRY(parse_weight(word, &entry.weight));
     *end = after;
@@ -194,15 +195,15 @@ static enum status read_text(struct graph_instance *graph, struct scanner *scann
         if (*scanner->at == '#' || is_title(graph->state, scanner))
             scanner->at += strcspn(scanner->at, "\n");
         else
-            TRY(strchr(" \t\r\n;\"[],", *scanner->at) != NULL ? read_mark(graph, scanner)
-                                                              : read_weight(graph, scanner));
+            TRY(strchr(" \t\r\n;\"[],", *scanner->at) != nullptr ? read_mark(graph, scanner)
+                                                                 : read_weight(graph, scanner));
     }
     return read_mark(graph, scanner);
 }
 
 static enum status read_lines(struct graph_instance *graph, const struct attachment *file)
 {
-    char *text = NULL;
+    char *text = nullptr;
     if (strlen(file->text) != file->length)
         return fail(STATUS_FORMAT, "%s is not a text file: write it with numpy.savetxt()", file->path);
     TRY(memory_string(&text, file->text));

@@ -14,7 +14,7 @@ static const struct option ring_options[] = {
      .min = 0.01,
      .max = 0.49,
      .help = "weight of each neighbour; by default equal to the worker's own"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static enum status ring_setup(const struct shape_request *request, struct graph_instance *graph)

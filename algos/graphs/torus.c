@@ -15,7 +15,7 @@ static const struct option torus_options[] = {
      .min = 0,
      .max = 1 << 20,
      .help = "rows of the grid; 0 = as square as possible"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static int squarest_rows(int n)

@@ -86,7 +86,7 @@ static struct transfer *find_receive(const struct party *party, int sender, cons
         if (own->kind == ACTION_POST && own->op.peer == sender && is_same_message)
             return each;
     }
-    return NULL;
+    return nullptr;
 }
 
 /* ---- between two batches ---- */
@@ -141,7 +141,7 @@ static enum status keep_error(struct walk *walk, struct party *party, const stru
 static enum status reduce_received(struct walk *walk, struct party *party, const struct action *action)
 {
     struct transfer *receive = find_receive(party, action->op.peer, action);
-    if (receive == NULL)
+    if (receive == nullptr)
         return fail(STATUS_INTERNAL, "the operand of a reduction is missing");
     struct batch_step sum = addition(walk, action, mail_of(receive));
     if (keeps_error(walk, action)) {
@@ -226,8 +226,8 @@ static enum status fill_batch(struct walk *walk, bool *has_messages)
         for (struct transfer *send = sender->transfer; send < sender->transfer + sender->transfers; send++) {
             struct party *receiver = &walk->party[send->action.op.peer];
             struct transfer *receive =
-                send->action.kind == ACTION_SEND ? find_receive(receiver, rank, &send->action) : NULL;
-            if (receive == NULL)
+                send->action.kind == ACTION_SEND ? find_receive(receiver, rank, &send->action) : nullptr;
+            if (receive == nullptr)
                 continue;
             if (receive->action.dst.count != send->action.src.count)
                 return fail(STATUS_FORMAT, "a message of rank %d has another length at its peer: run chorale verify",
@@ -313,14 +313,14 @@ static enum status open_parties(struct walk *walk, size_t count, size_t segment)
 static enum status walk_once(struct walk *walk, size_t count, size_t segment, size_t *slots, bool *fits)
 {
     walk->steps.count = 0;
-    walk->party = NULL;
+    walk->party = nullptr;
     enum status status = open_parties(walk, count, segment);
     if (status >= 0)
         status = run_batches(walk);
     if (status >= 0)
         place_mail(walk);
     *fits = true;
-    for (int rank = 0; walk->party != NULL && rank < walk->shape->workers; rank++) {
+    for (int rank = 0; walk->party != nullptr && rank < walk->shape->workers; rank++) {
         const struct party *party = &walk->party[rank];
         *slots = party->slots > *slots ? party->slots : *slots;
         *fits = *fits && party->slots * party->slot_elements <= walk->request->room;
@@ -372,7 +372,7 @@ static enum status add_slices(struct walk *walk, struct batches *batches)
 
 enum status batches_add(const struct batches_request *request, struct batches *batches)
 {
-    struct shape *rounded = NULL;
+    struct shape *rounded = nullptr;
     if (request->count == 0)
         return STATUS_OK;
     if (request->scale != 1)

@@ -16,7 +16,7 @@ void lane_order_release(struct lane_order *order)
     free(order->latest);
     free(order->step);
     free(order->clock);
-    *order = (struct lane_order){0};
+    *order = (struct lane_order){};
 }
 
 void lane_order_restart(struct lane_order *order)
@@ -51,7 +51,7 @@ static uint32_t clock_before(const struct lane_order *order, uint16_t lane, uint
 
 static enum status make_room(struct lane_order *order, size_t steps)
 {
-    if (order->latest == NULL) {
+    if (order->latest == nullptr) {
         TRY(NEW(order->latest, order->lanes));
         memset(order->latest, 0xff, order->lanes * sizeof(uint32_t)); /* NONE */
     }

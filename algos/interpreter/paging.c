@@ -150,7 +150,7 @@ enum status paging_create(const struct shape *shape, const struct layout *layout
     TRY(NEW(*paged, 1));
     **paged = *shape;
     (*paged)->algorithm = &unset;
-    (*paged)->memory = (struct region){0};
+    (*paged)->memory = (struct region){};
     (*paged)->split = 0;
     (*paged)->page = page;
     return shape_keep_if(wrap(shape, layout, *paged), paged);
@@ -158,7 +158,7 @@ enum status paging_create(const struct shape *shape, const struct layout *layout
 
 enum status paging_adapt(const struct layout *layout, size_t page, struct shape **shape)
 {
-    struct shape *paged = NULL;
+    struct shape *paged = nullptr;
     TRY(shape_keep_if(paging_create(*shape, layout, page, &paged), shape));
     ((struct paged *)paged->state)->owned = *shape;
     *shape = paged;

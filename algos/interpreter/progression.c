@@ -140,7 +140,7 @@ static bool is_written(const struct progression *p, uint32_t leaf)
 
 static void mark_written(struct progression *p, const struct range *range)
 {
-    if (p->written == NULL || range->buffer != BUFFER_VECTOR)
+    if (p->written == nullptr || range->buffer != BUFFER_VECTOR)
         return;
     for (uint32_t c = range->chunk; c < range->chunk + range->chunks; c++)
         p->written[c / 64] |= (uint64_t)1 << (c % 64);
@@ -190,7 +190,7 @@ static struct span span_part(const struct span *span, size_t begin, size_t count
 
 static int job_rank_of(const struct progression *p, int worker)
 {
-    return p->params.job_ranks != NULL ? p->params.job_ranks[worker] : worker;
+    return p->params.job_ranks != nullptr ? p->params.job_ranks[worker] : worker;
 }
 
 static enum status malformed(struct progression *p, const struct op *op, enum flaw_kind kind, const char *why)
@@ -223,7 +223,7 @@ static bool continues(const struct op *before, const struct op *op)
 /* An op with OP_MORE must be followed by the rest of its message. `op` is NULL at the end of a round. */
 static enum status check_joined(struct progression *p, const struct op *op)
 {
-    if (!(p->previous.flags & OP_MORE) || (op != NULL && continues(&p->previous, op)))
+    if (!(p->previous.flags & OP_MORE) || (op != nullptr && continues(&p->previous, op)))
         return STATUS_OK;
     return malformed(p, &p->previous, FLAW_BAD_OP, "OP_MORE is set, but the next op does not continue the message");
 }
@@ -414,7 +414,7 @@ static void index_remove(struct progression *p, uint32_t s);
 static void slot_free(struct progression *p, uint32_t s)
 {
     struct live *live = &p->slot[s];
-    if (p->index.head[READS] != NULL)
+    if (p->index.head[READS] != nullptr)
         index_remove(p, s);
     if (live->previous == NONE)
         p->first = live->next;
@@ -570,7 +570,7 @@ static enum status find_dependencies(struct progression *p, struct live *live)
     const bool reads = live->hazard[READS].count > 0, writes = live->hazard[WRITES].count > 0;
     const uint32_t widest =
         reads && live->op.src.chunks > live->op.dst.chunks ? live->op.src.chunks : live->op.dst.chunks;
-    if (p->index.head[READS] == NULL || widest / p->index.width > p->alive) {
+    if (p->index.head[READS] == nullptr || widest / p->index.width > p->alive) {
         for (uint32_t s = live->previous; s != NONE && p->slot[s].serial > search.floor; s = p->slot[s].previous)
             TRY(consider_dependency(p, &search, s));
         return STATUS_OK;
@@ -696,9 +696,9 @@ static enum status load_op(struct progression *p, const struct op *op, const str
     live->joined = joined;
     if (op_is_message(op))
         TRY(join_channel(p, s, &begins));
-    if (p->alive > INDEX_FROM && p->index.head[READS] == NULL)
+    if (p->alive > INDEX_FROM && p->index.head[READS] == nullptr)
         TRY(index_create(p));
-    else if (p->index.head[READS] != NULL)
+    else if (p->index.head[READS] != nullptr)
         index_add(p, s);
     TRY(find_dependencies(p, live));
     if (begins)
@@ -731,7 +731,7 @@ static enum status first_touch(struct progression *p, const struct range *range,
                                enum storage *storage)
 {
     *storage = STORAGE_VECTOR;
-    if (p->written == NULL || range->buffer != BUFFER_VECTOR)
+    if (p->written == nullptr || range->buffer != BUFFER_VECTOR)
         return STATUS_OK;
     const uint32_t written = written_leaves(p, range);
     if (written == 0)
@@ -762,7 +762,7 @@ static enum status intake_op(struct sink *sink, const struct op *op)
 static enum status load_tail(struct progression *p)
 {
     p->tail_loaded = true;
-    if (p->written == NULL)
+    if (p->written == nullptr)
         return STATUS_OK;
     const struct range all = {.chunk = 0, .chunks = p->shape->chunks, .buffer = BUFFER_VECTOR};
     return load_copies(p, &all, 0, p->shape->rounds);
@@ -776,7 +776,7 @@ static enum status load_round(struct progression *p)
     p->sink = (struct sink){.op = intake_op, .round = p->round};
     p->position = 0;
     TRY(p->shape->algorithm->emit(p->shape, p->rank, p->round, &p->sink));
-    TRY(check_joined(p, NULL));
+    TRY(check_joined(p, nullptr));
     p->round++;
     return STATUS_OK;
 }
@@ -810,7 +810,7 @@ static void window_moved(struct progression *p, struct channel *channel)
 
 static struct marks *marks_of(const struct progression *p, uint32_t s, uint32_t segment)
 {
-    return p->wide != NULL ? &p->wide[(size_t)s * WIDE_MARKS + segment / 64 % WIDE_MARKS] : &p->slot[s].marks;
+    return p->wide != nullptr ? &p->wide[(size_t)s * WIDE_MARKS + segment / 64 % WIDE_MARKS] : &p->slot[s].marks;
 }
 
 static uint64_t bit_of(uint32_t segment)
@@ -912,7 +912,7 @@ static enum outcome begin_one(struct progression *p, uint32_t s, struct action *
     struct live *live = &p->slot[s];
     const bool message = op_is_message(&live->op), sends = live->op.kind == OP_SEND;
     uint32_t blocker = NONE;
-    const bool is_wide = p->wide != NULL && message && !sends;
+    const bool is_wide = p->wide != nullptr && message && !sends;
     if (live->begun - live->done >= (is_wide ? PROGRESSION_WINDOW_MOST : PROGRESSION_OUTSTANDING))
         return HELD_BACK;
     if (message && !channel_allows(p, s))
@@ -980,13 +980,13 @@ void progression_restart(struct progression *p)
         memset(p->channel, 0, p->channels * sizeof(struct channel));
         p->channels_used = 0;
     }
-    if (p->written != NULL)
+    if (p->written != nullptr)
         memset(p->written, 0, ((size_t)p->shape->chunks / 64 + 1) * sizeof(uint64_t));
     lane_order_restart(&p->order);
     p->round = 0;
     p->tail_loaded = false;
     p->picks = 0;
-    p->previous = (struct op){0};
+    p->previous = (struct op){};
     p->previous_counts = false;
 }
 
@@ -1023,7 +1023,7 @@ done:
 
 void progression_destroy(struct progression *p)
 {
-    if (p == NULL)
+    if (p == nullptr)
         return;
     for (size_t s = 0; s < p->slots; s++)
         free(p->slot[s].dependencies);
@@ -1039,7 +1039,7 @@ void progression_destroy(struct progression *p)
 
 const struct op *progression_oldest(const struct progression *p)
 {
-    return p->first == NONE ? NULL : &p->slot[p->first].op;
+    return p->first == NONE ? nullptr : &p->slot[p->first].op;
 }
 
 static void describe_live(const struct progression *p, const struct live *live, struct text *text)

@@ -363,7 +363,7 @@ enum status rounding_shape(const struct shape *shape, int rank, enum rounding ki
     TRY(NEW(*rounded, 1));
     **rounded = *shape;
     (*rounded)->algorithm = &unset;
-    (*rounded)->memory = (struct region){0};
+    (*rounded)->memory = (struct region){};
     (*rounded)->split = 0;
     return shape_keep_if(wrap_shape(shape, rank, kind, *rounded), rounded);
 }

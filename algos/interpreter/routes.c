@@ -54,5 +54,5 @@ void routes_release(struct routes *routes)
 {
     free(routes->route);
     free(routes->table);
-    *routes = (struct routes){0};
+    *routes = (struct routes){};
 }

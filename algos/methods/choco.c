@@ -27,7 +27,7 @@ static const struct option choco_options[] = {
      .default_text = "adapt-then-combine",
      .choices = "adapt-then-combine|overlapped",
      .help = "apply the messages in the same step, or one step later"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void send_change(const struct moment *now, struct script *script, int change)

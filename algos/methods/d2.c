@@ -25,7 +25,7 @@ static const struct option d2_options[] = {
      .default_text = "0.5",
      .max = 1,
      .help = "consensus step size; 0.5 is stable on every graph"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void d2_step(const struct moment *now, struct script *script)

@@ -72,7 +72,7 @@ static const struct option diloco_options[] = {
      .help =
          "number of separate blocks of layers in each fragment (see fragments=). For example, fragments=2,stripes=2 "
          "cuts the model into 4 blocks: blocks 1 and 3 are exchanged together, and so are blocks 2 and 4"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* Count the rounds that are at least `age` steps old after `steps` steps. Each round covers one fragment. */
@@ -199,10 +199,10 @@ static const char *diloco_choose(const struct option_values *options, const char
     (void)can_predict;
     const bool has_stale_steps = is_chosen(options, "inner", "newest") && is_chosen(options, "update", "immediate");
     if (strcmp(key, "momentum") == 0)
-        return has_stale_steps ? "0" : NULL;
+        return has_stale_steps ? "0" : nullptr;
     if (strcmp(key, "keep") == 0)
-        return count_of(options, "late") > 0 ? "0.5" : NULL;
-    return NULL;
+        return count_of(options, "late") > 0 ? "0.5" : nullptr;
+    return nullptr;
 }
 
 const struct method method_diloco = {

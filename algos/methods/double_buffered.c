@@ -34,7 +34,7 @@ static const struct option double_buffered_options[] = {
          "where a worker computes its gradient: none = at the weights that lack the mean in flight, as in ChainerMN; "
          "local = at the next weights, which it predicts from its own last gradient, as in SAPipe. The default is none "
          "if the optimizer cannot predict, as with AdamW"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void apply_previous_mean(const struct moment *now, struct script *script)
@@ -65,7 +65,7 @@ static const char *double_buffered_choose(const struct option_values *options, c
 {
     (void)options;
     if (strcmp(key, "predict") != 0)
-        return NULL;
+        return nullptr;
     return can_predict ? "local" : "none";
 }
 

@@ -42,7 +42,7 @@ static const struct option gossip_options[] = {
      .choices = "metropolis",
      .help = "you need not set this option, because it has only one value. It names the formula by which the graphs "
              "ring and one-peer-exponential weight the neighbours' models"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void gossip_step(const struct moment *now, struct script *script)
@@ -72,7 +72,7 @@ static bool has_metropolis_weights(const char *graph)
 {
     const size_t length = strcspn(graph, ":");
     const bool is_ring = length == strlen("ring") && strncmp(graph, "ring", length) == 0;
-    return is_ring ? strstr(graph, "weight=") == NULL : strstr(graph, "one-peer-exponential") == graph;
+    return is_ring ? strstr(graph, "weight=") == nullptr : strstr(graph, "one-peer-exponential") == graph;
 }
 
 static enum status gossip_setup(const struct option_values *options, struct cycle *cycle)

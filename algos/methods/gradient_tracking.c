@@ -21,7 +21,7 @@ static const struct option tracking_options[] = {
      .type = OPTION_GRAPH,
      .default_text = STABLE_GRAPH,
      .help = "communication graph that selects each step's neighbours"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void tracking_step(const struct moment *now, struct script *script)
@@ -37,7 +37,7 @@ static void tracking_step(const struct moment *now, struct script *script)
 static const char *tracking_choose(const struct option_values *options, const char *key, bool can_predict)
 {
     (void)options, (void)can_predict;
-    return strcmp(key, "graph") == 0 ? STABLE_GRAPH : NULL;
+    return strcmp(key, "graph") == 0 ? STABLE_GRAPH : nullptr;
 }
 
 const struct method method_gradient_tracking = {

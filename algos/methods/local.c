@@ -27,7 +27,7 @@ static const struct option local_options[] = {
      .default_text = "keep",
      .choices = "keep|mean|reset",
      .help = "what happens to the optimizer's momentum when the models are averaged"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void end_round(const struct moment *now, struct script *script)

@@ -25,7 +25,7 @@ static const struct option noloco_options[] = {
      .default_text = "0.7",
      .max = 2,
      .help = "consensus step size for the partners' slow models"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void noloco_step(const struct moment *now, struct script *script)

@@ -22,7 +22,7 @@ static const struct option quasi_global_options[] = {
      .default_text = "0.9",
      .max = 1,
      .help = "decay of the quasi-global momentum"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void quasi_global_step(const struct moment *now, struct script *script)

@@ -35,7 +35,7 @@ static const struct option relay_sum_options[] = {
      .choices = "skip|initial",
      .help = "how to treat models that have not arrived yet: leave them out of the average, or use the initial model "
              "instead"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* An exchange returns the pair's mean, which reveals the partner's message. A worker without a partner gets 0. */

@@ -29,7 +29,7 @@ static const struct option sgp_options[] = {
      .help = "when a worker mixes its neighbours' models into its own: adapt-then-combine = right after the optimizer "
              "step; overlapped = after the next optimizer step; combine-then-adapt = before the optimizer step. With "
              "the last two values, the models are sent during the forward and backward pass"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* An exchange returns all of W u. The worker has already kept its own share, so it subtracts that share on arrival. */

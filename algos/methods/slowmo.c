@@ -18,7 +18,7 @@ static const struct option slowmo_options[] = {
     STEPS_OPTION("period", "12", 1, "number of local steps between outer steps"),
     {.key = "rate", .type = OPTION_REAL, .default_text = "1", .max = 10, .help = "outer learning rate"},
     {.key = "momentum", .type = OPTION_REAL, .default_text = "0.5", .max = 1, .help = "outer momentum"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void slowmo_step(const struct moment *now, struct script *script)

@@ -17,7 +17,7 @@ static const struct option sparta_options[] = {
      .type = OPTION_SPEC,
      .default_text = "all-pairs",
      .help = "allreduce algorithm for the subset; must send no partial sums"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void sparta_step(const struct moment *now, struct script *script)

@@ -10,7 +10,7 @@
 
 static const struct option synchronous_options[] = {
     {.key = "inner", .type = OPTION_SPEC, .default_text = "ring", .help = "allreduce algorithm for the gradients"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void synchronous_step(const struct moment *now, struct script *script)

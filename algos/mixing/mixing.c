@@ -85,7 +85,7 @@ static const char *lack_of(unsigned traits)
 enum status mixing_require(const struct mixing *mixing, unsigned needs)
 {
     const unsigned missing = needs & ~mixing->traits;
-    struct text names = {0};
+    struct text names = {};
     size_t count;
     const struct graph *const *graphs = catalogue_graphs(&count);
     if (missing == 0)
@@ -103,7 +103,7 @@ enum status mixing_require(const struct mixing *mixing, unsigned needs)
 
 static bool names_ranks(const struct graph *graph)
 {
-    for (const struct option *option = graph->options; option != NULL && option->key != NULL; option++)
+    for (const struct option *option = graph->options; option != nullptr && option->key != nullptr; option++)
         if (option->type == OPTION_FILE)
             return true;
     return false;
@@ -116,11 +116,11 @@ static enum status place_workers(struct mixing *mixing, struct shape_request *re
     struct groups positions;
     if (!names_ranks(mixing->graph))
         TRY(node_order_create(request->layout, &mixing->order));
-    if (mixing->order != NULL)
+    if (mixing->order != nullptr)
         request->layout = &mixing->order->layout;
     const char *over = option_text(request->options, "over");
     TRY(groups_over(&instance->memory, over, request->layout, &positions, &instance->unit));
-    const int *rank_of = mixing->order != NULL ? mixing->order->rank : NULL;
+    const int *rank_of = mixing->order != nullptr ? mixing->order->rank : nullptr;
     return groups_copy(&instance->memory, &positions, rank_of, &mixing->groups);
 }
 
@@ -132,7 +132,7 @@ static enum status set_up(struct mixing *mixing, struct shape_request *request)
     TRY(place_workers(mixing, request));
     const int n = instance->vertices = mixing->groups.count;
     TRY(NEW_IN(&instance->memory, mixing->edges, (size_t)n));
-    if (graph->setup != NULL)
+    if (graph->setup != nullptr)
         TRY(graph->setup(request, instance));
     TRY(mixing_survey(mixing));
     const unsigned missing = (graph->traits | GRAPH_COLUMN_STOCHASTIC) & ~mixing->traits;
@@ -152,7 +152,7 @@ enum status mixing_from_spec(const struct spec *graph, const struct layout *layo
 {
     struct shape_request request = {
         .layout = layout, .options = &graph->options, .attachments = graph->attachments, .seed = seed};
-    *mixing = NULL;
+    *mixing = nullptr;
     if (layout->workers < 1)
         return fail(STATUS_USAGE, "gossip on the graph %s needs at least 1 worker", graph->graph->name);
     TRY(NEW(*mixing, 1));
@@ -162,7 +162,7 @@ enum status mixing_from_spec(const struct spec *graph, const struct layout *layo
         return STATUS_OK;
     const char *unit = (*mixing)->instance.unit;
     mixing_destroy(*mixing);
-    *mixing = NULL;
+    *mixing = nullptr;
     if (status == STATUS_REFUSED && strcmp(unit, "workers") != 0)
         return fail_context(status, "graph %s over %s (the alternative is over=workers)", graph->graph->name, unit);
     return fail_context(status, "graph %s", graph->graph->name);
@@ -171,7 +171,7 @@ enum status mixing_from_spec(const struct spec *graph, const struct layout *layo
 enum status mixing_create(const struct shape_request *request, const char *key, struct mixing **mixing)
 {
     struct spec graph;
-    *mixing = NULL;
+    *mixing = nullptr;
     TRY(spec_nested(request, key, &graph));
     const enum status status = mixing_from_spec(&graph, request->layout, request->seed, mixing);
     spec_release(&graph);
@@ -180,7 +180,7 @@ enum status mixing_create(const struct shape_request *request, const char *key, 
 
 void mixing_destroy(struct mixing *mixing)
 {
-    if (mixing == NULL)
+    if (mixing == nullptr)
         return;
     node_order_destroy(mixing->order);
     region_release(&mixing->instance.memory);

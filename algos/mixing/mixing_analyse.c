@@ -78,7 +78,7 @@ enum status mixing_survey(struct mixing *mixing)
 {
     const size_t n = (size_t)mixing->groups.count;
     enum status status = STATUS_OK;
-    struct tally *tally = NULL;
+    struct tally *tally = nullptr;
     double *x;
     TRY(NEW(x, n));
     TRY_TO(done, NEW(tally, n));

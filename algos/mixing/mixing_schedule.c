@@ -107,7 +107,7 @@ static enum status store_matrix(const struct mixing *mixing, uint64_t turn, stru
     TRY(NEW_IN(&shape->memory, matrix, 1));
     shape->state = matrix;
     memcpy(matrix->description, mixing->description, sizeof matrix->description);
-    TRY(groups_copy(&shape->memory, &mixing->groups, NULL, &matrix->groups));
+    TRY(groups_copy(&shape->memory, &mixing->groups, nullptr, &matrix->groups));
     TRY(store_rows(mixing, turn, &shape->memory, matrix));
     return store_columns(&shape->memory, matrix);
 }
@@ -145,7 +145,7 @@ static enum status store_one_group(struct shape *shape)
     TRY(NEW_IN(&shape->memory, matrix, 1));
     shape->state = matrix;
     strcpy(matrix->description, "mean");
-    TRY(groups_create(&shape->memory, shape->workers, 1, NULL, &matrix->groups));
+    TRY(groups_create(&shape->memory, shape->workers, 1, nullptr, &matrix->groups));
     TRY(NEW_IN(&shape->memory, matrix->self, 1));
     matrix->self[0] = 1;
     TRY(NEW_IN(&shape->memory, matrix->row, 2));

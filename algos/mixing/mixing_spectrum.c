@@ -119,7 +119,7 @@ enum status mixing_large_contraction(const struct mixing *mixing, double *contra
     const size_t n = (size_t)mixing->groups.workers;
     const unsigned needs = GRAPH_STATIC | GRAPH_SYMMETRIC;
     enum status status = STATUS_OK;
-    struct band *band = NULL;
+    struct band *band = nullptr;
     double *memory;
     *contraction = is_circulant(mixing) ? circulant_contraction(mixing) : (double)NAN;
     if (!isnan(*contraction) || (mixing->traits & needs) != needs || n > MIXING_SYMMETRIC_WORKERS)

@@ -93,7 +93,7 @@ static bool begins_gossip(const struct method_plan *plan, const struct act *act)
 {
     if (act->kind != ACT_EXCHANGE)
         return act->centring == CENTRING_SUBTRACTS;
-    return plan_carrier(plan, act->by)->mixing != NULL && !plan_centres(plan, act);
+    return plan_carrier(plan, act->by)->mixing != nullptr && !plan_centres(plan, act);
 }
 
 static void claim_direct_prediction(struct agenda *agenda, struct pending *pending)
@@ -169,7 +169,7 @@ enum status agenda_add(struct agenda *agenda, struct plan_step when)
     struct script script;
     uint64_t exchanges = 0;
     enum status status = plan_script(request->plan, request->rank, when, &script);
-    if (status >= 0 && agenda->state.weights != NULL)
+    if (status >= 0 && agenda->state.weights != nullptr)
         status = weights_advance(request->plan, when, agenda->state.weights, request->rank, &script);
     if (status < 0)
         return fail_context(status, "%s", request->plan->method->name);
@@ -254,7 +254,7 @@ static bool precedes(const struct pending *a, const struct pending *b)
 bool agenda_next(struct agenda *agenda, struct act_task *task)
 {
     const uint64_t seed = agenda->request.shuffle;
-    struct pending *chosen = NULL;
+    struct pending *chosen = nullptr;
     uint64_t ready = 0;
     for (size_t k = 0; k < agenda->count; k++) {
         struct pending *act = &agenda->pending[k];
@@ -267,7 +267,7 @@ bool agenda_next(struct agenda *agenda, struct act_task *task)
             break;
         }
     }
-    if (chosen == NULL)
+    if (chosen == nullptr)
         return false;
     *task = chosen->task;
     task->bucket = next_bucket(agenda, chosen);
@@ -381,14 +381,14 @@ enum status agenda_create(const struct agenda_request *request, struct agenda **
         status = order_buckets(agenda);
     if (status < 0) {
         agenda_destroy(agenda);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void agenda_destroy(struct agenda *agenda)
 {
-    if (agenda == NULL)
+    if (agenda == nullptr)
         return;
     free(agenda->pending);
     free(agenda->bucket_at);

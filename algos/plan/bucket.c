@@ -43,7 +43,7 @@ enum status buckets_cut_anywhere(size_t total, size_t bytes, uint32_t fragments,
 {
     const size_t most = bytes > sizeof(float) ? bytes / sizeof(float) : 1;
     size_t capacity = 0, offset = total;
-    *buckets = NULL;
+    *buckets = nullptr;
     *count = 0;
     if (bytes == BUCKET_TENSOR)
         return fail(STATUS_REFUSED,
@@ -95,7 +95,7 @@ size_t bucket_default(enum overlap overlap, bool gpu)
 
 enum status bucket_parse(const char *text, size_t otherwise, size_t *bytes)
 {
-    if (text == NULL)
+    if (text == nullptr)
         *bytes = otherwise;
     else if (name_same(text, "tensor"))
         *bytes = BUCKET_TENSOR;

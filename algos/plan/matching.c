@@ -62,7 +62,7 @@ static enum status schedule(struct matching *loop, enum happening kind, double t
 
 static enum status wake_at(struct matching *loop, int rank, double end_s)
 {
-    if (loop->request.times != NULL)
+    if (loop->request.times != nullptr)
         return schedule(loop, WAKE, end_s, rank);
     loop->progress.unreported++;
     return STATUS_OK;
@@ -205,17 +205,17 @@ static bool may_use(const struct matching *loop, int rank, uint32_t vectors)
 
 static bool may_compute(const struct matching *loop, int rank, const struct act *act)
 {
-    const bool is_busy = loop->request.times == NULL && loop->runner[rank].pass_end_s > loop->now_s;
+    const bool is_busy = loop->request.times == nullptr && loop->runner[rank].pass_end_s > loop->now_s;
     return act->kind != ACT_EXCHANGE && !is_busy && may_use(loop, rank, vectors_of(act));
 }
 
 static enum status begin_pass(struct matching *loop, int rank)
 {
     const struct matching_times *times = loop->request.times;
-    double end_s = times != NULL ? loop->now_s : (double)INFINITY;
+    double end_s = times != nullptr ? loop->now_s : (double)INFINITY;
     TRY(record(loop, ENTRY_PASS, rank, 1));
     loop->has_passed = true;
-    if (times != NULL)
+    if (times != nullptr)
         TRY(times->pass(loop->request.context, last_entry(loop), &end_s));
     loop->runner[rank].pass_end_s = heard_s(loop, rank, end_s);
     TRY(schedule(loop, WAKE, loop->now_s, rank)); /* Its next acts may not need the gradient. */
@@ -320,14 +320,14 @@ static enum status meet(struct matching *loop, int members)
         .kind = ENTRY_MEETING, .members = members, .member = loop->member, .time_s = loop->now_s};
     const struct matching_times *times = loop->request.times;
     struct script script;
-    double end_s = times != NULL ? loop->now_s : (double)INFINITY;
+    double end_s = times != nullptr ? loop->now_s : (double)INFINITY;
     int copies = 0;
     TRY(meetings_add(loop->list, loop->plan, entry));
     TRY(meetings_script(loop->plan, last_entry(loop), 1, &script));
     const uint32_t vectors = vectors_in(&script);
     for (int i = 0; i < script.acts; i++)
         copies += script.act[i].latest;
-    if (times != NULL)
+    if (times != nullptr)
         TRY(times->transfer(loop->request.context, last_entry(loop), script.acts - copies, copies, &end_s));
     for (int i = 0; i < members; i++) {
         if (!entry.member[i].visited)
@@ -390,7 +390,7 @@ static enum status gather(struct matching *loop)
     }
     if (members == 0)
         return STATUS_OK;
-    return loop->request.propose != NULL ? propose_meeting(loop, members) : meet(loop, members);
+    return loop->request.propose != nullptr ? propose_meeting(loop, members) : meet(loop, members);
 }
 
 /* ---- deaths and joins ---- */
@@ -456,7 +456,7 @@ static enum status die_or_join(struct matching *loop, uint32_t number)
 
 enum status matching_stuck(const struct matching *loop)
 {
-    struct text names = {0}, time = {0};
+    struct text names = {}, time = {};
     size_t dead = 0;
     for (int rank = 0; rank < loop->workers; rank++)
         if (!loop->list->worker[rank].alive && dead++ < NAMED_WORKERS)
@@ -574,7 +574,7 @@ static enum status set_up(struct matching *loop)
     TRY(NEW_IN(&loop->memory, loop->state, workers));
     TRY(NEW_IN(&loop->memory, loop->attends, workers));
     TRY(NEW_IN(&loop->memory, loop->member, workers));
-    for (int i = 0; inject != NULL && i < inject->events; i++)
+    for (int i = 0; inject != nullptr && i < inject->events; i++)
         TRY(schedule(loop, DEATH_OR_JOIN, inject->event[i].time_s, i));
     return STATUS_OK;
 }
@@ -591,14 +591,14 @@ enum status matching_create(const struct matching_request *request, struct match
     const enum status status = set_up(*out);
     if (status < 0) {
         matching_destroy(*out);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void matching_destroy(struct matching *loop)
 {
-    if (loop == NULL)
+    if (loop == nullptr)
         return;
     event_queue_release(&loop->events);
     region_release(&loop->memory);

@@ -47,7 +47,7 @@ enum status meetings_script(const struct method_plan *plan, const struct meeting
 enum status meetings_shape(int members, struct shape **shape)
 {
     struct spec spec;
-    struct layout layout = {0};
+    struct layout layout = {};
     TRY(spec_parse(MEETING_ALLREDUCE, &spec));
     enum status status = layout_flat(members, &layout);
     if (status >= 0)
@@ -417,9 +417,9 @@ static enum status set_up(struct meetings *list, const struct text *method)
 
 enum status meetings_create(const struct method_plan *plan, uint64_t steps, struct meetings **list)
 {
-    struct text method = {0};
-    *list = NULL;
-    if (plan->gathering == NULL || steps == 0)
+    struct text method = {};
+    *list = nullptr;
+    if (plan->gathering == nullptr || steps == 0)
         return fail(STATUS_USAGE, "a list of events needs at least one step of a method with a partner selection rule");
     TRY(NEW(*list, 1));
     **list =
@@ -429,14 +429,14 @@ enum status meetings_create(const struct method_plan *plan, uint64_t steps, stru
     text_release(&method);
     if (status < 0) {
         meetings_destroy(*list);
-        *list = NULL;
+        *list = nullptr;
     }
     return status;
 }
 
 void meetings_destroy(struct meetings *list)
 {
-    if (list == NULL)
+    if (list == nullptr)
         return;
     meetings_forget(list, list->entries);
     region_release(&list->memory);

@@ -192,13 +192,13 @@ static enum status read_line(struct list_reader *reader)
 int meetings_threads(const char *line)
 {
     const char *word = strstr(line, LIVE_MAGIC); /* a byte order mark can precede it */
-    if (word == NULL)
+    if (word == nullptr)
         word = strstr(line, TOLERANT_MAGIC);
-    for (int skipped = 0; word != NULL && skipped < 4; skipped++) {
+    for (int skipped = 0; word != nullptr && skipped < 4; skipped++) {
         word += strcspn(word, BLANKS);
         word += strspn(word, BLANKS);
     }
-    const long threads = word != NULL ? strtol(word, NULL, 10) : 1;
+    const long threads = word != nullptr ? strtol(word, nullptr, 10) : 1;
     return threads >= 0 && threads <= MOST_THREADS ? (int)threads : 1;
 }
 
@@ -207,7 +207,7 @@ int meetings_threads(const char *line)
 /* A list of this version names a resolved method, which the upgrade leaves as it is. */
 static enum status check_method(const char *ours, const char *stored)
 {
-    struct text upgraded = {0};
+    struct text upgraded = {};
     const char *method = spec_upgrade(SPEC_OF_0_8_0, stored, &upgraded) >= 0 ? text_string(&upgraded) : stored;
     enum status status = STATUS_OK;
     if (strcmp(method, ours) != 0)
@@ -222,7 +222,7 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
     const char *magic = next_line(reader) ? next_word(reader) : "";
     const bool tolerant = strcmp(magic, TOLERANT_MAGIC) == 0;
     const bool live = tolerant || strcmp(magic, LIVE_MAGIC) == 0;
-    if (strncmp(magic, STEM, strlen(STEM)) == 0 && strtol(magic + strlen(STEM), NULL, 10) > NEWEST_VERSION)
+    if (strncmp(magic, STEM, strlen(STEM)) == 0 && strtol(magic + strlen(STEM), nullptr, 10) > NEWEST_VERSION)
         return fail(STATUS_USAGE,
                     "the list was written by a newer chorale (%.40s, this one reads up to " TOLERANT_MAGIC
                     "): update chorale",
@@ -234,7 +234,7 @@ static enum status read_head(struct list_reader *reader, uint64_t wanted_steps)
     TRY(read_count(next_word(reader), LLONG_MAX, &steps));
     if (live)
         TRY(read_count(next_word(reader), MOST_THREADS, &threads));
-    if (reader->plan->gathering == NULL)
+    if (reader->plan->gathering == nullptr)
         return fail(STATUS_USAGE, OTHER_METHOD, method);
     if (tolerant)
         plan_tolerate(reader->plan);
@@ -272,7 +272,7 @@ enum status meetings_parse(const char *text, const char *name, struct method_pla
                            struct meetings **list)
 {
     char *copy;
-    *list = NULL;
+    *list = nullptr;
     TRY(memory_string(&copy, text));
     lines_mend_ends(copy);
     struct list_reader reader = {.plan = plan, .lines = copy};

@@ -12,7 +12,7 @@
 
 static enum status unsuitable_gathering(const struct gathering *gathering)
 {
-    struct text names = {0};
+    struct text names = {};
     size_t count;
     const struct method *const *methods = catalogue_methods(&count);
     for (size_t i = 0; i < count; i++)
@@ -36,7 +36,7 @@ static enum status add_gathering(struct method_plan *plan, struct carrier *carri
                     "%s=%s: only the main exchange can use a partner selection rule: set it with %s=", carrier->key,
                     gathering->name, plan->carrier[0].key);
     plan->gathering = &carrier->gathering;
-    plan->quorum = gathering->quorum != NULL ? gathering->quorum(&carrier->gathering.options, workers) : 1;
+    plan->quorum = gathering->quorum != nullptr ? gathering->quorum(&carrier->gathering.options, workers) : 1;
     plan->lockstep = plan->quorum == workers;
     if (plan->quorum > workers)
         return fail(STATUS_REFUSED, "a quorum of %d cannot be reached: the run has %d worker%s: use a smaller quorum",
@@ -56,7 +56,7 @@ static enum status check_gathering(const struct method_plan *plan)
             STATUS_REFUSED,
             "%s allows no warm-up and no delayed results: members may be at different steps: remove warmup= or late=",
             name);
-    if (plan->facts.weighted || plan->method->wire != NULL)
+    if (plan->facts.weighted || plan->method->wire != nullptr)
         return fail(STATUS_REFUSED, "%s carries no push-sum weights or compressed exchanges: use fixed partners", name);
     for (int i = 1; i < plan->carriers; i++)
         if (plan->carrier[i].used || option_given(&plan->spec.options, plan->carrier[i].key))
@@ -84,27 +84,27 @@ static enum status add_carrier(struct method_plan *plan, const struct option *op
     spec_release(&carrier->gathering);
     if (option->type == OPTION_GRAPH)
         return mixing_create(&request, option->key, &carrier->mixing);
-    TRY(external != NULL ? spec_copy(external, &carrier->allreduce)
-                         : spec_nested(&request, option->key, &carrier->allreduce));
+    TRY(external != nullptr ? spec_copy(external, &carrier->allreduce)
+                            : spec_nested(&request, option->key, &carrier->allreduce));
     carrier->averages = spec_is_exact(&carrier->allreduce);
     return STATUS_OK;
 }
 
 const struct carrier *plan_carrier(const struct method_plan *plan, const char *by)
 {
-    for (int i = 0; by != NULL && i < plan->carriers; i++)
+    for (int i = 0; by != nullptr && i < plan->carriers; i++)
         if (strcmp(plan->carrier[i].key, by) == 0)
             return &plan->carrier[i];
-    return NULL;
+    return nullptr;
 }
 
 enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count, struct shape **shape)
 {
     const struct carrier *carrier = plan_carrier(plan, exchange->by);
     const struct shape_request request = {.layout = &plan->layout, .count = count};
-    if (plan->gathering != NULL && plan->spares_weights)
+    if (plan->gathering != nullptr && plan->spares_weights)
         return mixing_spared_mean(plan->layout.workers, shape);
-    if (carrier->mixing == NULL)
+    if (carrier->mixing == nullptr)
         return spec_shape_paged(&carrier->allreduce, &request, plan->page, shape);
     TRY(mixing_schedule(carrier->mixing, exchange->turn, shape));
     if (plan->method->accumulates_errors)
@@ -116,7 +116,7 @@ enum status plan_shape(const struct method_plan *plan, const struct act *exchang
 
 uint64_t carrier_phase(const struct carrier *carrier, uint64_t turn)
 {
-    const uint64_t period = carrier->mixing != NULL ? mixing_period(carrier->mixing) : 1;
+    const uint64_t period = carrier->mixing != nullptr ? mixing_period(carrier->mixing) : 1;
     return period > 0 ? turn % period : turn;
 }
 
@@ -125,7 +125,7 @@ void plan_apply(const struct method_plan *plan, const struct act *exchange, cons
     const struct carrier *carrier = plan_carrier(plan, exchange->by);
     const int workers = plan->layout.workers;
     double sum = 0;
-    if (carrier->mixing != NULL) {
+    if (carrier->mixing != nullptr) {
         mixing_apply(carrier->mixing, exchange->turn, from, to);
         return;
     }
@@ -143,17 +143,17 @@ int moment_reference(const struct moment *now)
 const struct node_order *plan_graph_order(const struct method_plan *plan)
 {
     for (int i = 0; i < plan->carriers; i++)
-        if (plan->carrier[i].mixing != NULL)
+        if (plan->carrier[i].mixing != nullptr)
             return mixing_order(plan->carrier[i].mixing);
-    return NULL;
+    return nullptr;
 }
 
 double moment_share(const struct moment *now, const char *by, uint64_t turn)
 {
     const struct carrier *carrier = plan_carrier(now->plan, by);
-    if (carrier == NULL)
+    if (carrier == nullptr)
         return (double)NAN; /* plan_script() reports the factor */
-    if (carrier->mixing != NULL)
+    if (carrier->mixing != nullptr)
         return mixing_share(carrier->mixing, node_order_rank(plan_graph_order(now->plan), now->rank), turn);
     return carrier->averages ? 1.0 / now->workers : 1;
 }
@@ -189,7 +189,7 @@ void plan_tolerate(struct method_plan *plan)
 int plan_quorum(const struct method_plan *plan, int living)
 {
     const struct gathering *gathering = plan->gathering->gathering;
-    if (!plan->tolerant || gathering->quorum == NULL)
+    if (!plan->tolerant || gathering->quorum == nullptr)
         return plan->quorum;
     const int quorum = gathering->quorum(&plan->gathering->options, living);
     return quorum < living ? quorum : living;
@@ -198,12 +198,12 @@ int plan_quorum(const struct method_plan *plan, int living)
 /* With a gathering, workers make different numbers of outer steps on their own vectors. */
 bool plan_conserves_mean(const struct method_plan *plan)
 {
-    return !plan->method->needs_equal_starts && (plan->gathering == NULL || plan->lockstep || plan->vectors == OWN);
+    return !plan->method->needs_equal_starts && (plan->gathering == nullptr || plan->lockstep || plan->vectors == OWN);
 }
 
 bool acts_equal(const struct act *a, const struct act *b)
 {
-    if (a == NULL || b == NULL)
+    if (a == nullptr || b == nullptr)
         return a == b;
     bool equal = a->kind == b->kind && a->vector == b->vector && a->terms == b->terms && a->fragment == b->fragment &&
                  a->fragments == b->fragments && a->debiases == b->debiases && a->latest == b->latest &&
@@ -247,9 +247,9 @@ static const char *defect_of(const struct method_plan *plan, const struct act *a
         return "is an update, whose target, gradient and optimizer state must be different vectors";
     if (act->sent == act->vector)
         return "stores its result and its compressed input in the same vector";
-    if (act->kind == ACT_EXCHANGE && plan_carrier(plan, act->by) == NULL)
+    if (act->kind == ACT_EXCHANGE && plan_carrier(plan, act->by) == nullptr)
         return "exchanges by an option that is not of type OPTION_SPEC or OPTION_GRAPH";
-    return NULL;
+    return nullptr;
 }
 
 static void drop_latest(struct script *script)
@@ -268,8 +268,8 @@ enum status plan_script(const struct method_plan *plan, int rank, struct plan_st
                                .workers = plan->layout.workers,
                                .step = when.step,
                                .rate = when.rate,
-                               .gathering = plan->gathering != NULL ? plan->gathering->gathering->style : 0,
-                               .asynchronous = plan->gathering != NULL && !plan->lockstep,
+                               .gathering = plan->gathering != nullptr ? plan->gathering->gathering->style : 0,
+                               .asynchronous = plan->gathering != nullptr && !plan->lockstep,
                                .round = when.round,
                                .plan = plan};
     const unsigned long long step = when.step;
@@ -280,7 +280,7 @@ enum status plan_script(const struct method_plan *plan, int rank, struct plan_st
     script->fragments = 1;
     if (!when.finishes)
         plan->method->step(&now, script);
-    else if (plan->method->finish != NULL)
+    else if (plan->method->finish != nullptr)
         plan->method->finish(&now, script);
     plan_send_differences(plan, script);
     if (script->overflowed)
@@ -288,14 +288,14 @@ enum status plan_script(const struct method_plan *plan, int rank, struct plan_st
                     MAX_TERMS);
     for (int i = 0; i < script->acts; i++) {
         const char *defect = defect_of(plan, &script->act[i]);
-        if (defect != NULL)
+        if (defect != nullptr)
             return fail(STATUS_INTERNAL, "act %d of step %llu %s", i, step, defect);
         passes += script->act[i].kind == ACT_PASS;
     }
     if (passes != !when.finishes)
         return fail(STATUS_INTERNAL, "step %llu has %d passes: call emit_pass() once in step() and never in finish()",
                     step, passes);
-    if (plan->gathering == NULL)
+    if (plan->gathering == nullptr)
         drop_latest(script);
     return STATUS_OK;
 }
@@ -341,42 +341,42 @@ enum status plan_ending(const struct method_plan *plan, uint64_t steps, struct p
 /* A graph must reach consensus by itself, unless another carrier also mixes after the warm-up. */
 static enum status require_consensus(const struct method_plan *plan)
 {
-    const struct mixing *graph = NULL;
+    const struct mixing *graph = nullptr;
     int used = 0;
     for (int i = 0; i < plan->carriers; i++)
-        if (plan->carrier[i].after_warmup && (plan->carrier[i].averages || plan->carrier[i].mixing != NULL)) {
+        if (plan->carrier[i].after_warmup && (plan->carrier[i].averages || plan->carrier[i].mixing != nullptr)) {
             graph = plan->carrier[i].mixing;
             used++;
         }
-    return used == 1 && graph != NULL ? mixing_require_consensus(graph) : STATUS_OK;
+    return used == 1 && graph != nullptr ? mixing_require_consensus(graph) : STATUS_OK;
 }
 
 static enum status set_up(struct method_plan *plan, const struct spec *external)
 {
     const struct method *method = plan->method;
-    while (plan->vectors < MAX_VECTORS && method->own[plan->vectors - OWN].name != NULL)
+    while (plan->vectors < MAX_VECTORS && method->own[plan->vectors - OWN].name != nullptr)
         plan->vectors++;
-    if (method->setup != NULL)
+    if (method->setup != nullptr)
         TRY(method->setup(&plan->spec.options, &plan->cycle));
-    for (const struct option *option = plan->spec.table; option->key != NULL; option++)
+    for (const struct option *option = plan->spec.table; option->key != nullptr; option++)
         if (option->type == OPTION_SPEC || option->type == OPTION_GRAPH)
             TRY(add_carrier(plan, option, external));
     TRY(plan_examine(plan));
-    TRY(plan->gathering != NULL ? check_gathering(plan) : require_consensus(plan));
+    TRY(plan->gathering != nullptr ? check_gathering(plan) : require_consensus(plan));
     plan->vectors = plan->facts.last_vector < OWN ? OWN : plan->facts.last_vector + 1;
     return STATUS_OK;
 }
 
 enum status plan_create(const struct spec *spec, const struct layout *layout, uint64_t seed, struct method_plan **out)
 {
-    const struct spec *external = spec->kind == SPEC_EXTERNAL ? spec : NULL;
+    const struct spec *external = spec->kind == SPEC_EXTERNAL ? spec : nullptr;
     struct method_plan *plan;
     enum status status;
-    *out = NULL;
+    *out = nullptr;
     TRY(NEW(plan, 1));
     *plan = (struct method_plan){.seed = seed, .vectors = OWN, .reference = NO_VECTOR, .cycle = {.period = 1}};
     TRY_TO(failed, layout_copy(layout, &plan->layout));
-    TRY_TO(failed, external != NULL ? spec_parse("synchronous", &plan->spec) : spec_as_method(spec, &plan->spec));
+    TRY_TO(failed, external != nullptr ? spec_parse("synchronous", &plan->spec) : spec_as_method(spec, &plan->spec));
     TRY_TO(failed, spec_resolve(&plan->spec, true));
     plan->method = plan->spec.method;
     status = set_up(plan, external);
@@ -392,7 +392,7 @@ failed:
 
 void plan_destroy(struct method_plan *plan)
 {
-    if (plan == NULL)
+    if (plan == nullptr)
         return;
     for (int i = 0; i < plan->carriers; i++) {
         mixing_destroy(plan->carrier[i].mixing);

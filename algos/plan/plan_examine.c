@@ -46,7 +46,7 @@ static const struct act *next_exchange(const struct script *script, int *next)
     while (*next < script->acts)
         if (script->act[(*next)++].kind == ACT_EXCHANGE)
             return &script->act[*next - 1];
-    return NULL;
+    return nullptr;
 }
 
 static bool exchanges_match(const struct script *a, const struct script *b)
@@ -214,7 +214,7 @@ static enum status note_pass(struct method_plan *plan, int vector, uint64_t step
         plan->facts.pass_vector = vector;
     if (vector != plan->facts.pass_vector || !plan_starts_as_parameters(plan, vector))
         return fail(STATUS_INTERNAL, "emit_pass_at() needs one vector for all steps, which starts as the parameters");
-    if (vector != PARAMETERS && plan->gathering != NULL)
+    if (vector != PARAMETERS && plan->gathering != nullptr)
         return fail(STATUS_INTERNAL, "emit_pass_at() cannot be combined with a partner selection rule");
     return STATUS_OK;
 }
@@ -242,8 +242,8 @@ static enum status note_facts(struct method_plan *plan, const struct sketch *ske
     carrier->used = true;
     carrier->after_warmup |= step >= plan->cycle.start;
     facts->uses_latest |= act->latest;
-    facts->mixes |= carrier->mixing != NULL;
-    facts->averages |= carrier->mixing == NULL;
+    facts->mixes |= carrier->mixing != nullptr;
+    facts->averages |= carrier->mixing == nullptr;
     if (act->fragment != 0 || act->latest) /* The sketch follows only the first fragment. */
         return STATUS_OK;
     const bool is_model = fabs(sketch->team.level[act->vector]) > TOLERANCE;
@@ -320,7 +320,7 @@ enum status plan_examine(struct method_plan *plan)
     struct method_plan alone = *plan; /* borrows the options */
     alone.layout.workers = 1;
     for (int i = 0; i < alone.carriers; i++)
-        alone.carrier[i].mixing = NULL;
+        alone.carrier[i].mixing = nullptr;
     plan->facts = (struct method_facts){.exact = true, .replicated = true, .fragments = 1};
     TRY(walk(plan, &alone));
     TRY(check_cycle(&alone));
@@ -329,7 +329,7 @@ enum status plan_examine(struct method_plan *plan)
     const unsigned needs =
         plan->method->graph_needs | GRAPH_COLUMN_STOCHASTIC | (plan->facts.weighted ? 0U : GRAPH_ROW_STOCHASTIC);
     for (int i = 0; i < plan->carriers; i++)
-        if (plan->carrier[i].mixing != NULL)
+        if (plan->carrier[i].mixing != nullptr)
             TRY(mixing_require(plan->carrier[i].mixing, needs));
     return STATUS_OK;
 }

@@ -29,7 +29,7 @@ enum status plan_hash(const struct method_plan *plan, size_t count, uint64_t *ha
     enum status status = STATUS_OK;
     struct op_hash ops = {.sink.op = hash_op, .hash = *hash};
     for (const struct carrier *carrier = plan->carrier; carrier < plan->carrier + plan->carriers; carrier++) {
-        const uint64_t turns = carrier->mixing != NULL ? graph_turns(mixing_period(carrier->mixing)) : 1;
+        const uint64_t turns = carrier->mixing != nullptr ? graph_turns(mixing_period(carrier->mixing)) : 1;
         for (uint64_t turn = 0; carrier->used && turn < turns; turn++) {
             const struct act exchange = {.kind = ACT_EXCHANGE,
                                          .vector = first_model(carrier),

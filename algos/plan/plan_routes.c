@@ -37,7 +37,7 @@ static enum status add_step(const struct method_plan *plan, struct plan_step whe
 
 enum status plan_routes_list(const struct method_plan *plan, struct region *memory, struct plan_routes *routes)
 {
-    *routes = (struct plan_routes){.route = NULL};
+    *routes = (struct plan_routes){.route = nullptr};
     for (uint64_t step = 0; step < plan->cycle.start + 2 * plan->cycle.period + 2; step++) {
         TRY(add_step(plan, (struct plan_step){.step = step, .rate = 1}, memory, routes));
         TRY(add_step(plan, (struct plan_step){.step = step + 1, .rate = 1, .finishes = true}, memory, routes));
@@ -96,8 +96,8 @@ enum status plan_route_shape(const struct method_plan *plan, const struct act *a
 enum status plan_mean_shape(const struct method_plan *plan, const struct plan_routes *routes, int workers, size_t count,
                             struct shape **shape)
 {
-    const struct carrier *carrier = routes->count > 0 ? routes->route[0].carrier : NULL;
-    if (!plan->facts.exact || carrier == NULL || !carrier->averages)
+    const struct carrier *carrier = routes->count > 0 ? routes->route[0].carrier : nullptr;
+    if (!plan->facts.exact || carrier == nullptr || !carrier->averages)
         return meetings_shape(workers, shape);
     const struct shape_request request = {.layout = &plan->layout, .count = count};
     TRY(spec_shape_for(&carrier->allreduce, &request, shape));

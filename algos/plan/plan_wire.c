@@ -27,7 +27,7 @@ bool plan_centres(const struct method_plan *plan, const struct act *exchange)
     if (!plan->shares_scales || plan->method->uses_reference || exchange->sent != NO_VECTOR)
         return false;
     const struct carrier *carrier = plan_carrier(plan, exchange->by);
-    return carrier != NULL && carrier->mixing != NULL && (carrier->models >> exchange->vector & 1) != 0;
+    return carrier != nullptr && carrier->mixing != nullptr && (carrier->models >> exchange->vector & 1) != 0;
 }
 
 bool plan_spares_in_graph(const struct method_plan *plan, const struct act *exchange)
@@ -35,13 +35,13 @@ bool plan_spares_in_graph(const struct method_plan *plan, const struct act *exch
     if (plan->shares_scales) /* Its other exchanges have error feedback. */
         return plan_centres(plan, exchange);
     const bool corrects_itself = exchange->sent != NO_VECTOR;
-    return plan->spares_weights && !corrects_itself && plan_carrier(plan, exchange->by)->mixing != NULL;
+    return plan->spares_weights && !corrects_itself && plan_carrier(plan, exchange->by)->mixing != nullptr;
 }
 
 /* Return the set of the vectors that always hold parameters when the carrier averages them. */
 static unsigned averaged_models(const struct carrier *carrier)
 {
-    return carrier != NULL && carrier->averages ? carrier->models & ~carrier->others : 0;
+    return carrier != nullptr && carrier->averages ? carrier->models & ~carrier->others : 0;
 }
 
 /* plan_script() reports a vector that is out of range. */
@@ -112,12 +112,12 @@ struct gossip_kinds {
 
 static enum status find_gossip(const struct method_plan *plan, struct gossip_kinds *found)
 {
-    struct region memory = {0};
+    struct region memory = {};
     struct plan_routes routes;
     const enum status status = plan_routes_list(plan, &memory, &routes);
     *found = (struct gossip_kinds){.plain = false};
     for (size_t r = 0; status >= 0 && r < routes.count; r++) {
-        found->plain |= routes.route[r].carrier->mixing != NULL && routes.route[r].act.sent == NO_VECTOR;
+        found->plain |= routes.route[r].carrier->mixing != nullptr && routes.route[r].act.sent == NO_VECTOR;
         found->centred |= routes.route[r].centred;
     }
     region_release(&memory);
@@ -137,7 +137,7 @@ static enum status add_reference(struct method_plan *plan)
 static enum status use_pages(struct method_plan *plan)
 {
     struct spec *allreduce = &plan->carrier[0].allreduce;
-    const bool runs_algorithm = allreduce->algorithm != NULL && plan->gathering == NULL;
+    const bool runs_algorithm = allreduce->algorithm != nullptr && plan->gathering == nullptr;
     if (plan->page == 0 || !runs_algorithm)
         return STATUS_OK;
     TRY(spec_use_pages(&plan->spec, plan->page));
@@ -151,7 +151,7 @@ enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wi
     TRY(use_pages(plan));
     if (!wire_format_spares_weights(wire))
         return STATUS_OK;
-    if (plan->gathering != NULL) {
+    if (plan->gathering != nullptr) {
         plan->spares_weights = plan->facts.sends_models;
         return STATUS_OK;
     }

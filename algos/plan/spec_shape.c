@@ -14,17 +14,17 @@ static const char *why_not_deterministic(const struct shape *shape)
         return "it uses different schedules for different sizes, which changes the summation order";
     if ((shape->traits & TRAIT_SAME_ORDER) == 0)
         return "its chunks are added up in different orders";
-    return (shape->traits & TRAIT_EQUAL_BITS) == 0 ? "its workers' results may not be bitwise identical" : NULL;
+    return (shape->traits & TRAIT_EQUAL_BITS) == 0 ? "its workers' results may not be bitwise identical" : nullptr;
 }
 
 static enum status schedule_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
 {
     TRY(shape_create(spec->algorithm, request, shape));
     const char *reason = why_not_deterministic(*shape);
-    if (reason == NULL || spec->algorithm->goal != GOAL_ALLREDUCE || !option_flag(&spec->options, "deterministic"))
+    if (reason == nullptr || spec->algorithm->goal != GOAL_ALLREDUCE || !option_flag(&spec->options, "deterministic"))
         return STATUS_OK;
     shape_destroy(*shape);
-    *shape = NULL;
+    *shape = nullptr;
     return fail(STATUS_REFUSED, "%s:deterministic=1: %s: use an algorithm marked same-order in chorale list --long",
                 spec_name(spec), reason);
 }
@@ -33,7 +33,7 @@ static enum status schedule_shape(const struct spec *spec, const struct shape_re
 static const struct option *main_exchange(const struct spec *method)
 {
     const struct option *entry = method->table;
-    while (entry->key != NULL && !spec_option_nests(entry))
+    while (entry->key != nullptr && !spec_option_nests(entry))
         entry++;
     return entry;
 }
@@ -41,8 +41,8 @@ static const struct option *main_exchange(const struct spec *method)
 enum status spec_main_exchange(const struct spec *spec, struct spec *exchange)
 {
     const struct shape_request request = {.options = &spec->options, .attachments = spec->attachments};
-    const char *key = spec->kind == SPEC_METHOD ? main_exchange(spec)->key : NULL;
-    return key != NULL ? spec_nested(&request, key, exchange) : spec_copy(spec, exchange);
+    const char *key = spec->kind == SPEC_METHOD ? main_exchange(spec)->key : nullptr;
+    return key != nullptr ? spec_nested(&request, key, exchange) : spec_copy(spec, exchange);
 }
 
 const struct external *spec_library(const struct spec *spec)
@@ -68,15 +68,15 @@ static enum status refuse_gathering(const struct spec *spec)
 static enum status method_shape(const struct spec *spec, const struct shape_request *request, struct shape **shape)
 {
     const struct option *entry = main_exchange(spec);
-    struct mixing *mixing = NULL;
-    struct spec inner = {0};
-    if (entry->key == NULL)
+    struct mixing *mixing = nullptr;
+    struct spec inner = {};
+    if (entry->key == nullptr)
         return fail(STATUS_REFUSED, "%s has no option that names an algorithm or a graph", spec_name(spec));
     TRY(refuse_gathering(spec));
     TRY(entry->type == OPTION_GRAPH ? mixing_create(request, entry->key, &mixing)
                                     : spec_nested(request, entry->key, &inner));
     const enum status status =
-        mixing != NULL ? mixing_schedule(mixing, request->step, shape) : spec_shape_for(&inner, request, shape);
+        mixing != nullptr ? mixing_schedule(mixing, request->step, shape) : spec_shape_for(&inner, request, shape);
     mixing_destroy(mixing);
     spec_release(&inner);
     return status;
@@ -85,7 +85,7 @@ static enum status method_shape(const struct spec *spec, const struct shape_requ
 enum status spec_shape_for(const struct spec *spec, const struct shape_request *request, struct shape **shape)
 {
     struct shape_request own = *request;
-    *shape = NULL;
+    *shape = nullptr;
     own.options = &spec->options;
     own.attachments = spec->attachments;
     if (request->layout->nodes > 1) /* Nodes can differ in this, but all workers must get the same shape. */
@@ -106,7 +106,7 @@ enum status spec_shape_paged(const struct spec *spec, const struct shape_request
     struct shape_request own = *request;
     own.rounds_between_nodes = paging_applies(page, request->layout, request->count);
     TRY(spec_shape_for(spec, &own, shape));
-    assert(*shape != NULL);
+    assert(*shape != nullptr);
     const bool is_gossip = ((*shape)->traits & TRAIT_MIXING) != 0; /* wire_format_check() refuses it. */
     if (own.rounds_between_nodes && !is_gossip)
         return paging_adapt(request->layout, page, shape);

@@ -32,7 +32,7 @@ struct counter {
 
 static size_t message_bytes(struct encoding encoding, size_t count)
 {
-    if (count == 0 || encoding.wire == NULL)
+    if (count == 0 || encoding.wire == nullptr)
         return count * sizeof(float);
     const size_t each = encoding.segment > 0 ? wire_format_segment(encoding.wire, encoding.segment) : count;
     const size_t rest = count % each > 0 ? wire_format_bound(encoding.wire, count % each) : 0;
@@ -44,7 +44,7 @@ static enum status count_send(struct sink *sink, const struct op *op)
     struct counter *c = (struct counter *)sink;
     if (op->kind != OP_SEND)
         return STATUS_OK;
-    const struct encoding encoding = wire_format_encodes(c->encoding.wire, op) ? c->encoding : (struct encoding){NULL};
+    const struct encoding encoding = wire_format_encodes(c->encoding.wire, op) ? c->encoding : (struct encoding){};
     c->bytes += c->count / c->slice * message_bytes(encoding, shape_elements(c->shape, &op->src, c->slice));
     c->bytes += message_bytes(encoding, shape_elements(c->shape, &op->src, c->count % c->slice));
     return STATUS_OK;
@@ -53,7 +53,7 @@ static enum status count_send(struct sink *sink, const struct op *op)
 enum status traffic_of_shape(const struct shape *shape, int rank, size_t count, struct encoding encoding, size_t *bytes)
 {
     if (!wire_format_changes(encoding.wire, DTYPE_F32))
-        encoding.wire = NULL;
+        encoding.wire = nullptr;
     struct counter counter = {.sink = {.op = count_send},
                               .encoding = encoding,
                               .shape = shape,
@@ -67,7 +67,7 @@ enum status traffic_of_shape(const struct shape *shape, int rank, size_t count, 
 
 static enum status add_bucket(const struct traffic_request *request, const struct act *act, size_t count, size_t *bytes)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     TRY(plan_shape(request->plan, act, count, &shape));
     enum status status = traffic_check_exchange(request->plan, act, shape, request->encoding.wire);
     for (int rank = 0; status >= 0 && rank < shape->workers; rank++) {
@@ -98,7 +98,7 @@ enum status traffic_of_run(const struct traffic_request *request, uint64_t first
     const size_t workers = (size_t)request->plan->layout.workers;
     size_t *bytes, busiest = 0, all = 0;
     enum status status = STATUS_OK;
-    if (request->plan->gathering != NULL)
+    if (request->plan->gathering != nullptr)
         return fail(STATUS_REFUSED, "the bytes cannot be counted: with a partner selection rule, the exchanges depend "
                                     "on timing: use chorale sim train");
     TRY(traffic_check_method(request->plan, request->encoding.wire));
@@ -142,7 +142,7 @@ enum status traffic_period(const struct method_plan *plan, uint64_t from, uint64
         TRY(plan_script(plan, 0, (struct plan_step){.step = step + plan->cycle.period, .rate = 1}, &next));
         for (int i = 0; i < now.acts && i < next.acts; i++) {
             const struct carrier *carrier = plan_carrier(plan, now.act[i].by);
-            if (carrier != NULL && carrier->mixing != NULL)
+            if (carrier != nullptr && carrier->mixing != nullptr)
                 cycles = cycles_for_graph(cycles, carrier->mixing, next.act[i].turn - now.act[i].turn);
         }
     }
@@ -154,21 +154,21 @@ enum status traffic_period(const struct method_plan *plan, uint64_t from, uint64
 
 const char *traffic_wire(const struct spec *spec, const char *given)
 {
-    if (given != NULL)
+    if (given != nullptr)
         return given;
-    return spec->kind == SPEC_METHOD && spec->method->wire != NULL ? spec->method->wire : "f32";
+    return spec->kind == SPEC_METHOD && spec->method->wire != nullptr ? spec->method->wire : "f32";
 }
 
 enum status traffic_check_method(const struct method_plan *plan, const struct wire_format *wire)
 {
     if (!wire_format_changes(wire, DTYPE_F32))
         return STATUS_OK;
-    if (plan->gathering != NULL && wire_format_has_pages(wire))
+    if (plan->gathering != nullptr && wire_format_has_pages(wire))
         return fail(STATUS_REFUSED,
                     "--wire=%s: a format with pages needs an allreduce of all workers, but %s is asynchronous: "
                     "use --wire=f32, f16 or bf16",
                     wire->codec->name, plan->method->name);
-    if (plan->gathering != NULL && !wire_format_by_element(wire))
+    if (plan->gathering != nullptr && !wire_format_by_element(wire))
         return fail(STATUS_REFUSED,
                     "--wire=%s: the format keeps a residual, which asynchronous methods do not support: use "
                     "--wire=f32, f16 or bf16",

@@ -46,9 +46,9 @@ enum status verify_similar_layout(const struct layout *layout, struct layout *si
 
 enum status verify_quickly(const struct spec *spec, const struct shape_request *request, struct verify_result *result)
 {
-    struct layout similar = {0};
+    struct layout similar = {};
     struct shape_request smaller = *request;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     TRY(verify_similar_layout(request->layout, &similar));
     smaller.layout = &similar;
     enum status status = spec_shape_for(spec, &smaller, &shape);

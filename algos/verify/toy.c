@@ -157,7 +157,7 @@ static const struct act *run_until_exchange(struct toy_run *run, int rank, doubl
         else
             combine(run, rank, act);
     }
-    return NULL;
+    return nullptr;
 }
 
 static enum status load_acts(struct toy_run *run, int rank, struct plan_step when)
@@ -186,7 +186,7 @@ static enum status run_acts(struct toy_run *run, struct plan_step when)
             if (!acts_equal(first, run_until_exchange(run, r, when.rate)))
                 return fail(STATUS_INTERNAL, "workers 0 and %d emit different exchanges in step %llu", r,
                             (unsigned long long)when.step);
-        if (first == NULL)
+        if (first == nullptr)
             return STATUS_OK;
         exchange(run, first);
     }
@@ -240,19 +240,19 @@ enum status toy_create(const struct method_plan *plan, const struct toy_settings
     struct toy_run *run = *out;
     *run = (struct toy_run){.plan = plan, .settings = *settings};
     run->elements = needed > TOY_ELEMENTS ? needed : TOY_ELEMENTS;
-    if (settings->gradient == NULL)
+    if (settings->gradient == nullptr)
         run->settings.gradient = toy_gradient;
     const enum status status = allocate(run);
     if (status < 0) {
         toy_destroy(run);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void toy_destroy(struct toy_run *run)
 {
-    if (run == NULL)
+    if (run == nullptr)
         return;
     free(run->fragment);
     region_release(&run->memory);

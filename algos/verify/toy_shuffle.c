@@ -140,7 +140,7 @@ static enum status find_call(struct shuffle *s, const struct act_task *task, uin
 static enum status join_call(struct shuffle *s, struct worker *w, const struct act_task *task, size_t *index)
 {
     const struct bucket part = s->bucket[task->bucket];
-    const bool gossips = s->workers > 1 && plan_carrier(s->request.plan, task->act.by)->mixing != NULL;
+    const bool gossips = s->workers > 1 && plan_carrier(s->request.plan, task->act.by)->mixing != nullptr;
     TRY(find_call(s, task, w->sequence[task->number]++, index));
     struct call *call = &s->call[*index];
     if (call->task.when.step != task->when.step || call->task.bucket != task->bucket)
@@ -410,7 +410,7 @@ enum status toy_shuffle(const struct shuffle_request *request)
 {
     struct shuffle s = {.request = *request, .workers = request->plan->layout.workers};
     const enum status status = run(&s);
-    for (int r = 0; s.worker != NULL && r < s.workers; r++)
+    for (int r = 0; s.worker != nullptr && r < s.workers; r++)
         agenda_destroy(s.worker[r].agenda);
     toy_destroy(s.reference);
     free(s.bucket);

@@ -336,7 +336,7 @@ static void report_deadlock(struct world *w)
     int found = 0;
     for (int r = 0; r < w->shape->workers && found < 2; r++) {
         const struct op *op = progression_oldest(w->progression[r]);
-        if (op == NULL)
+        if (op == nullptr)
             continue;
         (void)snprintf(waiting[found++], sizeof waiting[0], "worker %d is at round %u lane %u, %s %d", r,
                        (unsigned)op->round, (unsigned)op->lane, verify_op_words(op), (int)op->peer);
@@ -387,7 +387,7 @@ static enum status world_create(struct world *w)
 
 static void world_release(struct world *w)
 {
-    for (int r = 0; w->progression != NULL && r < w->shape->workers; r++)
+    for (int r = 0; w->progression != nullptr && r < w->shape->workers; r++)
         progression_destroy(w->progression[r]);
     for (size_t i = 0; i < w->channels; i++)
         values_release(&w->channel[i].arrived);
@@ -436,7 +436,7 @@ static enum status run_trial(const struct subject *subject, const struct trial *
         values_check_results(&w);
     if (result->fault == FAULT_NONE && trial->lossy)
         values_check_rounding(&w);
-    else if (result->fault == FAULT_NONE && subject->trees != NULL)
+    else if (result->fault == FAULT_NONE && subject->trees != nullptr)
         values_check_trees(&w, subject->trees, subject->first);
     if (result->fault == FAULT_NONE && (subject->first || trial->lossy))
         TRY_TO(done, verify_races(w.shape, result));
@@ -499,7 +499,7 @@ static enum status verify_half(const struct shape *shape, const struct scope *sc
  * bitwise identical results. */
 static enum status verify_rounding(const struct shape *shape, const struct scope *scope, struct verify_result *result)
 {
-    struct shape *rounded = NULL;
+    struct shape *rounded = nullptr;
     TRY(rounding_shape(shape, ROUNDING_ALL_RANKS, ROUNDING_ELEMENTS, &rounded));
     const struct subject subject = {.shape = rounded, .whole = rounded, .scope = scope};
     const enum status status = run_trial(&subject, &rounding, result);
@@ -569,7 +569,7 @@ static enum status scope_create(const struct shape *shape, size_t bytes, struct 
     const bool mixing = shape->algorithm->traits & TRAIT_MIXING, exact = shape->workers <= VERIFY_EXACT_WORKERS;
     size_t others = 0;
     *scope = (struct scope){.mixing = mixing,
-                            .promised = shape->algorithm->mix != NULL ? shape : NULL,
+                            .promised = shape->algorithm->mix != nullptr ? shape : nullptr,
                             .exact = exact,
                             .words = !exact   ? (mixing ? 2 : 0)
                                      : mixing ? p
@@ -641,7 +641,7 @@ static enum status verify_all(const struct shape *shape, const struct scope *sco
 enum status verify_shape_within(const struct shape *shape, size_t bytes, struct verify_result *result)
 {
     enum status status = STATUS_OK;
-    uint64_t *trees = NULL;
+    uint64_t *trees = nullptr;
     struct scope scope;
     *result = (struct verify_result){.fault = FAULT_NONE};
     TRY(scope_create(shape, bytes, &scope));
@@ -666,8 +666,8 @@ enum status verify_shape(const struct shape *shape, struct verify_result *result
 static enum status verify_paged(const struct shape *shape, const struct layout *layout, struct verify_result *result)
 {
     enum status status = STATUS_OK;
-    struct shape *paged = NULL;
-    struct scope scope = {.column = NULL};
+    struct shape *paged = nullptr;
+    struct scope scope = {.column = nullptr};
     struct trial trial = rounding;
     trial.nodes = layout;
     TRY(paging_create(shape, layout, 1, &paged));

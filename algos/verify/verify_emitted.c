@@ -66,7 +66,7 @@ static void match_channel(struct matching *m, size_t i)
     const struct queue *sends = &m->channel[i].sends, *recvs = &m->channel[i].receives;
     const bool unequal = sends->count != recvs->count;
     const struct message *const messages = m->message;
-    if (messages == NULL)
+    if (messages == nullptr)
         return;
     uint32_t s = sends->first, r = recvs->first;
     for (; s != NONE && r != NONE; s = messages[s].next, r = messages[r].next) {
@@ -201,7 +201,7 @@ static enum status op_at(const struct shape *shape, int rank, uint64_t position,
 
 static enum status report_race(struct verify_result *result, int rank, const struct watcher *watcher)
 {
-    struct op earlier = {0}, later = {0};
+    struct op earlier = {}, later = {};
     TRY(op_at(watcher->shape, rank, watcher->earlier, &earlier));
     TRY(op_at(watcher->shape, rank, watcher->later, &later));
     verify_report(

@@ -117,7 +117,7 @@ static enum status find_conserved(const struct toy_run *run, int *vector)
 static enum status conserves_mean(struct toy_run *run)
 {
     const int workers = run->plan->layout.workers;
-    double start[TOY_MAX_ELEMENTS] = {0};
+    double start[TOY_MAX_ELEMENTS] = {};
     int vector;
     for (int r = 0; r < workers; r++) {
         for (size_t e = 0; e < run->elements; e++)
@@ -170,7 +170,7 @@ static enum status descend(struct toy_run *run, double rate, double *left)
 {
     const struct cycle cycle = run->plan->cycle;
     const uint64_t steps = (ROUND_STEPS + cycle.period - 1) / cycle.period * cycle.period;
-    double optimum[TOY_MAX_ELEMENTS] = {0};
+    double optimum[TOY_MAX_ELEMENTS] = {};
     for (size_t e = 0; e < run->elements; e++)
         optimum[e] = optimum_of(run->plan->layout.workers, e);
     const double first = distance(run, optimum);
@@ -217,7 +217,7 @@ static enum status shuffle(struct shuffle_request request, uint64_t seeds, const
     request.steps = steps_for(request.plan, 5);
     if (request.plan->layout.workers > VERIFY_SHUFFLE_WORKERS)
         *exception = "runs for up to " TEXT(VERIFY_SHUFFLE_WORKERS) " workers";
-    for (; *exception == NULL && request.seed < seeds; request.seed++)
+    for (; *exception == nullptr && request.seed < seeds; request.seed++)
         TRY(toy_shuffle(&request));
     return STATUS_OK;
 }
@@ -238,14 +238,14 @@ static enum status test_restart(const struct method_plan *plan, const char **exc
 /* ---- all checks ---- */
 
 const struct method_check method_checks[METHOD_CHECKS] = {
-    {"pure", "the same step always has the same operations", NULL},
-    {"matching", "all workers emit the same exchanges", NULL},
-    {"cycle", "the operations repeat with the declared period", NULL},
-    {"lifetime", "no operation reads the gradient of an earlier step", NULL},
-    {"rest", "the shares of the parameters add up to 1", NULL},
-    {"mass", "no push-sum weight is lost", NULL},
-    {"direction", "the model moves against the gradient", NULL},
-    {"scale", "equal gradients move the workers no further than one worker", NULL},
+    {"pure", "the same step always has the same operations", nullptr},
+    {"matching", "all workers emit the same exchanges", nullptr},
+    {"cycle", "the operations repeat with the declared period", nullptr},
+    {"lifetime", "no operation reads the gradient of an earlier step", nullptr},
+    {"rest", "the shares of the parameters add up to 1", nullptr},
+    {"mass", "no push-sum weight is lost", nullptr},
+    {"direction", "the model moves against the gradient", nullptr},
+    {"scale", "equal gradients move the workers no further than one worker", nullptr},
     {"still", "without gradients, equal models do not change", test_still},
     {"mean", "without gradients, different models keep their mean", test_mean},
     {"downhill", "all workers approach the optimum", test_downhill},
@@ -259,11 +259,11 @@ enum status verify_method(const struct method_plan *plan, const char *exceptions
     for (int i = 0; i < METHOD_CHECKS; i++) {
         const struct method_check *check = &method_checks[i];
         enum status status = STATUS_OK;
-        exceptions[i] = NULL;
-        if (check->test == NULL) {
+        exceptions[i] = nullptr;
+        if (check->test == nullptr) {
             if (plan->method->needs_equal_starts && strcmp(check->name, "mass") == 0)
                 exceptions[i] = NEEDS_EQUAL_STARTS;
-        } else if (plan->gathering != NULL) {
+        } else if (plan->gathering != nullptr) {
             exceptions[i] = "this toy has fixed partners";
         } else if (plan->layout.workers > VERIFY_TOY_WORKERS) {
             exceptions[i] = "the toy has up to " TEXT(VERIFY_TOY_WORKERS) " workers";

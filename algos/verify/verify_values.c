@@ -20,7 +20,7 @@ void values_release(struct store *store)
 {
     free(store->value);
     free(store->members);
-    *store = (struct store){0};
+    *store = (struct store){};
 }
 
 static struct ref ref_of(const struct world *w, const struct store *store, size_t i)
@@ -173,14 +173,14 @@ static void send_pages(struct world *w, const struct started *send, const struct
     const struct op *op = &send->action.op;
     const bool is_encoded = (op->coding & CODING_BYTES) != 0, forwards = (op->coding & CODING_KEEPS) != 0;
     const bool leaves_node = w->trial->nodes->node_of[send->worker] != w->trial->nodes->node_of[op->peer];
-    const char *fault = NULL;
+    const char *fault = nullptr;
     if (is_encoded != ((receive->coding & CODING_BYTES) != 0))
         fault = "only one end of a message expects pages";
     else if (forwards && !value->has_bytes)
         fault = "it forwards pages that it has not kept";
     else if (leaves_node && !is_encoded)
         fault = "it sends f32 to another node in place of pages";
-    if (fault != NULL)
+    if (fault != nullptr)
         report(w, FAULT_ROUNDING, "worker %d chunk %u: %s (round %u)", send->worker, (unsigned)value->leaf, fault,
                (unsigned)op->round);
     if (is_encoded && !forwards)
@@ -358,7 +358,7 @@ static enum status make_arrived(const struct world *w, struct channel *channel, 
         return STATUS_OK;
     values_release(&channel->arrived);
     channel->arrived_columns = 0;
-    TRY(store_create(NULL, w->scope, columns, &channel->arrived));
+    TRY(store_create(nullptr, w->scope, columns, &channel->arrived));
     channel->arrived_columns = columns;
     return STATUS_OK;
 }
@@ -380,7 +380,7 @@ enum status values_deliver(struct world *w, const struct started *send, const st
             reduces ? ref_of(w, &channel->arrived, k - columns.first) : ref_in(w, post->worker, to, k);
         w->sent_partial |= source.value->count > 1 && !source.value->final;
         copy(w, target, source, &post->action.op);
-        if (w->trial->nodes != NULL)
+        if (w->trial->nodes != nullptr)
             send_pages(w, send, &post->action.op, target.value);
         else
             round_value(w, target.value);
@@ -415,7 +415,7 @@ void values_compute(struct world *w, const struct started *started)
             copy(w, to, ref_in(w, worker, &a->src, source), &a->op);
         else
             copy(w, to, operand, &a->op); /* SCALE */
-        if (w->trial->nodes != NULL)
+        if (w->trial->nodes != nullptr)
             compute_pages(w, worker, &a->op, to.value);
         else if (a->op.flags & OP_ROUND_SOURCE)
             round_value(w, to.value);
@@ -522,7 +522,7 @@ static void check_mixed(struct world *w, uint32_t k)
         if (ref_at(w, r, k).value->leaf != w->scope->column[k])
             report(w, FAULT_MISSING, "worker %d chunk %u holds the data of another chunk", r,
                    (unsigned)w->scope->column[k]);
-    if (w->scope->promised != NULL)
+    if (w->scope->promised != nullptr)
         check_promise(w, k);
     else if (w->scope->exact)
         check_matrix(w, k);

@@ -36,7 +36,7 @@ static bool is_constructor(const char *text)
         start--;
     char function[16]; /* It must be longer than every name below, so that no truncated name matches. */
     (void)snprintf(function, sizeof function, "%.*s", (int)(end - start), text + start);
-    return name_choose(function, "array|asarray|matrix|tensor|float32|float64", NULL) >= 0;
+    return name_choose(function, "array|asarray|matrix|tensor|float32|float64", nullptr) >= 0;
 }
 
 static bool line_has_bracket(const char *text)
@@ -150,7 +150,7 @@ static bool exists(struct cell cell)
 
 static bool ends_cell(char c, const char *separators)
 {
-    return c == '\0' || c == '\n' || c == '#' || strchr(separators, c) != NULL;
+    return c == '\0' || c == '\n' || c == '#' || strchr(separators, c) != nullptr;
 }
 
 /* Return the first cell at or after `from`, within its line. */
@@ -316,7 +316,7 @@ enum status array_text_strip(char *text, bool decimal_commas, size_t *line)
 {
     const char *separators = decimal_commas ? " \t\r;\"" : " \t\r;\",";
     struct header header;
-    if (strchr(text, '[') != NULL)
+    if (strchr(text, '[') != nullptr)
         strip_calls(text);
     if (!find_header(text, separators, &header, line))
         return STATUS_OK;

@@ -17,7 +17,7 @@ double unit_value(const char *word, enum unit_kind kind)
     char quantity[NUMBER_BYTES];
     size_t bytes = 0;
     double value = 0;
-    if (word[0] == '\0' || cell_unit(word) != NULL || strlen(word) + sizeof "1" > sizeof quantity)
+    if (word[0] == '\0' || cell_unit(word) != nullptr || strlen(word) + sizeof "1" > sizeof quantity)
         return 0;
     (void)snprintf(quantity, sizeof quantity, "1%s", word);
     if (kind == UNIT_SIZE)
@@ -45,9 +45,9 @@ bool cell_is_summary(const char *cell)
         "totaal",   "suma",           "promedio"};
     char word[NUMBER_BYTES];
     size_t length = strlen(cell);
-    while (length > 0 && strchr(":.", cell[length - 1]) != NULL)
+    while (length > 0 && strchr(":.", cell[length - 1]) != nullptr)
         length--;
-    if (length == 0 || length >= sizeof word || cell_unit(cell) != NULL)
+    if (length == 0 || length >= sizeof word || cell_unit(cell) != nullptr)
         return false;
     (void)snprintf(word, sizeof word, "%.*s", (int)length, cell);
     for (size_t i = 0; i < sizeof words / sizeof *words; i++)
@@ -70,10 +70,10 @@ static const char *skip_sign(const char *number)
 const char *cell_unit(const char *cell)
 {
     const char *at = skip_sign(skip_tilde(cell));
-    const char *end = NULL; /* The number read so far ends here. */
+    const char *end = nullptr; /* The number read so far ends here. */
     while (*at != '\0') {
         const size_t digits = strspn(at, DIGITS);
-        const size_t mark = strchr(".,'", *at) != NULL ? 1 : name_blanks(at);
+        const size_t mark = strchr(".,'", *at) != nullptr ? 1 : name_blanks(at);
         if (digits == 0 && mark == 0)
             break;
         const bool is_final_point = *at == '.' && end == at;
@@ -81,8 +81,8 @@ const char *cell_unit(const char *cell)
         if (digits > 0 || is_final_point)
             end = at;
     }
-    if (end == NULL)
-        return NULL;
+    if (end == nullptr)
+        return nullptr;
     const char *exponent = name_lower(*end) == 'e' ? skip_sign(end + 1) : end;
     if (strspn(exponent, DIGITS) > 0)
         end = exponent + strspn(exponent, DIGITS);
@@ -95,7 +95,7 @@ static bool number_with(const char *cell, char decimal, double *value)
     char number[NUMBER_BYTES];
     const char *unit = cell_unit(cell);
     cell = skip_tilde(cell);
-    if (unit == NULL || unit - cell >= NUMBER_BYTES)
+    if (unit == nullptr || unit - cell >= NUMBER_BYTES)
         return false;
     (void)snprintf(number, sizeof number, "%.*s", (int)(unit - cell), cell);
 
@@ -111,7 +111,7 @@ static bool number_with(const char *cell, char decimal, double *value)
         memmove(at, at + mark, strlen(at + mark) + 1);
         at += 3;
     }
-    if (strchr(at, group) != NULL)
+    if (strchr(at, group) != nullptr)
         return false;
     if (*at == decimal)
         *at = '.';
@@ -137,14 +137,14 @@ void decimals_learn(struct decimals *decimals, struct magnitude *column, const c
     const bool comma = number_with(cell, ',', &value);
     decimals->has_points |= point && !comma;
     decimals->has_commas |= comma && !point;
-    if (point && strpbrk(cell, ".,") == NULL && value > column->largest_whole)
+    if (point && strpbrk(cell, ".,") == nullptr && value > column->largest_whole)
         column->largest_whole = value;
 }
 
 bool decimals_assume_comma(const struct decimals *decimals, const char *cell)
 {
     const bool has_evidence = decimals->mark != '\0' || decimals->has_points || decimals->has_commas;
-    return !has_evidence && decimals->separator == ';' && strchr(cell, ',') != NULL;
+    return !has_evidence && decimals->separator == ';' && strchr(cell, ',') != nullptr;
 }
 
 /* Return the decimal mark of a cell that means either `small` or a thousand times that, or 0 if it is unknown. */
@@ -177,7 +177,7 @@ enum status cell_quantity(const struct decimals *decimals, struct magnitude colu
         return fail(STATUS_USAGE,
                     "\"%.60s\" is ambiguous: the %s can mark decimals or thousands (it is %g with a decimal point, and "
                     "%g with a decimal comma)",
-                    cell, strchr(cell, ',') != NULL ? "comma" : "point", with_point, with_comma);
+                    cell, strchr(cell, ',') != nullptr ? "comma" : "point", with_point, with_comma);
     const bool takes_point = has_two_meanings ? mark == '.' : point;
     *value = takes_point ? with_point : with_comma;
     *unit = cell_unit(cell);

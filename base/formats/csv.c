@@ -12,7 +12,7 @@ static bool at_row_start(const struct text *row)
 static void add_quoted(struct text *row, const char *field)
 {
     text_add(row, "\"");
-    for (const char *quote; (quote = strchr(field, '"')) != NULL; field = quote + 1) {
+    for (const char *quote; (quote = strchr(field, '"')) != nullptr; field = quote + 1) {
         text_add_bytes(row, field, (size_t)(quote - field));
         text_add(row, "\"\"");
     }
@@ -22,13 +22,13 @@ static void add_quoted(struct text *row, const char *field)
 
 void csv_add(struct text *row, const char *field)
 {
-    if (field == NULL)
+    if (field == nullptr)
         field = "";
     bool first = at_row_start(row);
     if (!first)
         text_add(row, ",");
     /* Write an empty first field as "". The next call adds a comma only if the row already contains text. */
-    if (strpbrk(field, ",\"\r\n") != NULL || (first && field[0] == '\0'))
+    if (strpbrk(field, ",\"\r\n") != nullptr || (first && field[0] == '\0'))
         add_quoted(row, field);
     else
         text_add(row, field);
@@ -36,7 +36,7 @@ void csv_add(struct text *row, const char *field)
 
 void csv_add_real(struct text *row, double value, int digits)
 {
-    struct text field = {0};
+    struct text field = {};
     if (isfinite(value))
         text_add_real(&field, value, digits);
     if (field.failed)
@@ -62,7 +62,7 @@ static enum status read_quoted(const char **at, struct text *field)
 {
     for (;;) {
         const char *quote = strchr(*at, '"');
-        if (quote == NULL)
+        if (quote == nullptr)
             return fail(STATUS_FORMAT, "a quote is not closed");
         text_add_bytes(field, *at, (size_t)(quote - *at));
         *at = quote + 1;

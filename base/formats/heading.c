@@ -51,7 +51,7 @@ static int split(const char *text, struct word *words)
     for (const char *at = text; *at != '\0';) {
         const char *begin = at;
         at += name_blanks(at) > 0 ? name_blanks(at) : 1;
-        if (count > 0 && strchr("()[],;:|", *begin) != NULL)
+        if (count > 0 && strchr("()[],;:|", *begin) != nullptr)
             words[count - 1].ends_phrase = true;
         if (!is_in_word(begin) && *begin != '/')
             continue;
@@ -90,9 +90,9 @@ static struct unit read_rate(const struct word *word)
     const bool is_per_second = is_one_of(word + second, "s|sec|second");
     struct unit unit = {.words = is_per_second ? second + 1 : 1, .kind = UNIT_BANDWIDTH};
     (void)snprintf(quantity, sizeof quantity, "1%s%s", word->typed, is_per_second ? "/s" : "");
-    const bool ends_in_bits = word->ends_phrase && strstr(word->lower, "bit") != NULL; /* not "Gigabit Ethernet" */
-    const bool is_spelled_out = is_per_second || strstr(word->lower, "ps") != NULL || ends_in_bits;
-    if (!is_spelled_out || strchr(word->lower, 'b') == NULL ||
+    const bool ends_in_bits = word->ends_phrase && strstr(word->lower, "bit") != nullptr; /* not "Gigabit Ethernet" */
+    const bool is_spelled_out = is_per_second || strstr(word->lower, "ps") != nullptr || ends_in_bits;
+    if (!is_spelled_out || strchr(word->lower, 'b') == nullptr ||
         parse_quantity(quantity, "B/s", &unit.value) == STATUS_FORMAT)
         unit.words = 0;
     return unit;
@@ -113,7 +113,7 @@ static struct unit read_unit(const struct word *word)
     const struct unit rate = read_rate(word);
     if (rate.words > 0 || !may_be_unit(word))
         return rate;
-    const enum unit_kind kind = strchr(word->lower, 'b') != NULL ? UNIT_SIZE : UNIT_TIME;
+    const enum unit_kind kind = strchr(word->lower, 'b') != nullptr ? UNIT_SIZE : UNIT_TIME;
     const double value = unit_value(word->typed, kind);
     return (struct unit){.words = value > 0 ? 1 : 0, .kind = kind, .value = value};
 }
@@ -171,10 +171,10 @@ const char *heading_find(const struct heading *heading, const char *phrases)
             phrase += length;
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 bool heading_has(const struct heading *heading, const char *phrases)
 {
-    return heading_find(heading, phrases) != NULL;
+    return heading_find(heading, phrases) != nullptr;
 }

@@ -18,15 +18,15 @@ json_t *json_number(double value)
 
 json_t *json_name(const char *name)
 {
-    struct text text = {0};
-    if (name == NULL)
+    struct text text = {};
+    if (name == nullptr)
         return json_null();
     json_t *json = json_string(name);
-    if (json != NULL)
+    if (json != nullptr)
         return json;
     for (const char *at = name; *at != '\0'; at++)
         text_addf(&text, (unsigned char)*at > 127 ? "\\x%02x" : "%c", (unsigned char)*at);
-    json = text.failed ? NULL : json_string(text_string(&text));
+    json = text.failed ? nullptr : json_string(text_string(&text));
     text_release(&text);
     return json;
 }
@@ -34,10 +34,10 @@ json_t *json_name(const char *name)
 /* Serialise with a final newline. A NULL document means that jansson ran out of memory while building it. */
 static enum status json_text(const json_t *document, struct text *text)
 {
-    if (document == NULL)
+    if (document == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: building a JSON document");
     char *dump = json_dumps(document, LAYOUT);
-    if (dump == NULL)
+    if (dump == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: writing a JSON document");
     text_add(text, dump);
     text_add(text, "\n");
@@ -47,7 +47,7 @@ static enum status json_text(const json_t *document, struct text *text)
 
 enum status json_print(FILE *stream, const json_t *document)
 {
-    struct text text = {0};
+    struct text text = {};
     enum status status = json_text(document, &text);
     if (status == STATUS_OK && (fwrite(text.data, 1, text.length, stream) != text.length || fflush(stream) != 0))
         status = fail(STATUS_IO, "write JSON: %s", strerror(errno));
@@ -57,7 +57,7 @@ enum status json_print(FILE *stream, const json_t *document)
 
 enum status json_write(const char *path, const json_t *document)
 {
-    struct text text = {0};
+    struct text text = {};
     enum status status = json_text(document, &text);
     if (status == STATUS_OK)
         status = file_write_atomic(path, text.data, text.length);
@@ -72,10 +72,10 @@ json_t *json_count(uint64_t count)
 
 json_t *json_extend(json_t *object, const struct json_member *members)
 {
-    for (; members->key != NULL; members++) {
+    for (; members->key != nullptr; members++) {
         if (json_object_set_new(object, members->key, members->value) != 0) {
             json_decref(object);
-            object = NULL;
+            object = nullptr;
         }
     }
     return object;

@@ -23,7 +23,7 @@ json_t *json_count(uint64_t count); /* json_integer() for unsigned values */
 /* Add members to an object and return the object: JSON_EXTEND(json_object(), {"steps", json_count(n)}, ...). The macro
  * takes ownership of all arguments. If an argument is NULL, the macro frees the others and returns NULL. With nested
  * calls, check only the outermost result. */
-#define JSON_EXTEND(object, ...) json_extend(object, (const struct json_member[]){__VA_ARGS__, {NULL, NULL}})
+#define JSON_EXTEND(object, ...) json_extend(object, (const struct json_member[]){__VA_ARGS__, {nullptr, nullptr}})
 struct json_member {
     const char *key;
     json_t *value;

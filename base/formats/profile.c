@@ -159,7 +159,7 @@ static bool names_work(const struct lines *lines)
 static enum status read_layer(struct reading *reading)
 {
     struct profile *profile = reading->profile;
-    struct profile_layer layer = {0};
+    struct profile_layer layer = {};
     TRY(lines_word(&reading->lines, 1, "name", layer.name, sizeof layer.name));
     TRY(names_work(&reading->lines) ? read_layer_work(reading, &layer) : read_layer_times(reading, &layer));
     TRY(GROW(profile->layer, reading->capacity, profile->layers + 1));
@@ -299,7 +299,7 @@ static enum status check_whole(const struct reading *reading)
     if (profile->layers > 0)
         TRY(check_layers(reading, name));
     double forward_s, backward_s;
-    profile_times(profile, 1, &forward_s, &backward_s, NULL);
+    profile_times(profile, 1, &forward_s, &backward_s, nullptr);
     if (!(forward_s + backward_s > 0))
         return fail(STATUS_FORMAT, "%s: a training step takes no time in this profile: use times above 0", name);
     return STATUS_OK;
@@ -309,7 +309,7 @@ enum status profile_parse(const char *text, const char *name_for_messages, struc
 {
     struct reading reading = {.lines = {.name = name_for_messages, .next = text}, .profile = profile};
     enum status status;
-    *profile = (struct profile){0};
+    *profile = (struct profile){};
     while ((status = lines_next(&reading.lines)) == STATUS_OK)
         TRY_TO(failed, read_line(&reading));
     TRY_TO(failed, status < 0 ? status : check_whole(&reading));
@@ -323,8 +323,8 @@ failed:
 
 enum status profile_read(const char *path, struct profile *profile)
 {
-    char *text = NULL;
-    *profile = (struct profile){0};
+    char *text = nullptr;
+    *profile = (struct profile){};
     TRY(lines_load(path, PROFILE_FILE_LIMIT, &text));
     const enum status status = profile_parse(text, path, profile);
     free(text);
@@ -334,12 +334,12 @@ enum status profile_read(const char *path, struct profile *profile)
 void profile_release(struct profile *profile)
 {
     free(profile->layer);
-    *profile = (struct profile){0};
+    *profile = (struct profile){};
 }
 
 void profile_times(const struct profile *profile, int batch, double *forward_s, double *backward_s, bool *scaled)
 {
-    if (scaled != NULL)
+    if (scaled != nullptr)
         *scaled = !profile->affine && profile->batch > 0 && batch != profile->batch;
     if (profile->affine) {
         double step_s = profile->fixed_s + profile->per_image_s * batch;
@@ -363,11 +363,11 @@ double profile_backward_until(const struct profile *profile, int batch, size_t o
     if (profile->early)
         return 0;
     if (profile->layers == 0) {
-        profile_times(profile, batch, &forward_s, &backward_s, NULL);
+        profile_times(profile, batch, &forward_s, &backward_s, nullptr);
         return begin > 0 ? backward_s * ((double)(begin - offset) / (double)begin) : backward_s;
     }
     if (profile->affine) {
-        profile_times(profile, batch, &forward_s, &backward_s, NULL);
+        profile_times(profile, batch, &forward_s, &backward_s, nullptr);
         return backward_s * (work_until(profile, offset) / all_work(profile));
     }
     double until_s = 0, factor = profile->batch > 0 ? (double)batch / profile->batch : 1;
@@ -381,7 +381,7 @@ double profile_backward_until(const struct profile *profile, int batch, size_t o
 double profile_forward_until(const struct profile *profile, int batch, size_t offset)
 {
     double forward_s = 0, backward_s = 0;
-    profile_times(profile, batch, &forward_s, &backward_s, NULL);
+    profile_times(profile, batch, &forward_s, &backward_s, nullptr);
     if (profile->layers == 0)
         return profile->parameters > 0 ? forward_s * ((double)offset / (double)profile->parameters) : 0;
     double before = 0, all = 0;

@@ -41,7 +41,7 @@ const json_t *record_member(const json_t *row, const char *names)
         if (record_is_called(key, names) && !is_empty(value))
             return value;
     }
-    return NULL;
+    return nullptr;
 }
 
 const char *record_word(const json_t *row, const char *names)
@@ -68,7 +68,7 @@ enum status record_refuse(const json_t *row, const char *names, const char *expe
     if (!isnan(number))
         (void)snprintf(digits, sizeof digits, "%.15g", number);
     return fail(STATUS_FORMAT, "%.*s is \"%.60s\": expected %s: correct or remove the row", first_name_length, names,
-                word != NULL ? word : digits, expected);
+                word != nullptr ? word : digits, expected);
 }
 
 enum status record_whole(const json_t *row, const char *names, int least, double most, double *value)
@@ -96,7 +96,7 @@ enum status records_blame(const json_t *rows, size_t index, const char *name)
 bool records_of_json(const char *text, json_t **rows, json_error_t *where)
 {
     json_t *document = json_loads(text, 0, where);
-    if (document == NULL) {
+    if (document == nullptr) {
         *rows = json_array();
         return false;
     }
@@ -107,7 +107,7 @@ bool records_of_json(const char *text, json_t **rows, json_error_t *where)
 
 static json_t *quantity_as_text(double value, const char *unit)
 {
-    struct text text = {0};
+    struct text text = {};
     text_add_real(&text, value, EXACT_DIGITS);
     text_add(&text, unit);
     json_t *member = json_name(text_string(&text));
@@ -118,7 +118,7 @@ static json_t *quantity_as_text(double value, const char *unit)
 static enum status set_figure(json_t *row, const char *key, const struct decimals *decimals, struct magnitude column,
                               const char *cell)
 {
-    const char *unit = NULL;
+    const char *unit = nullptr;
     double value = 0;
     const enum status status = cell_quantity(decimals, column, cell, &value, &unit);
     if (status == STATUS_USAGE)

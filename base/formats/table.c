@@ -28,14 +28,14 @@ static bool is_digit(char c)
 
 enum status table_blame(const struct table *table, size_t line, enum status status)
 {
-    if (table->name == NULL)
+    if (table->name == nullptr)
         return fail_context(status, "line %zu", line);
     return fail_context(status, "%s:%zu", table->name, line);
 }
 
 enum status table_insert_cell(struct table *table, struct table_row *row, size_t column, const char *text)
 {
-    char **cell = NULL;
+    char **cell = nullptr;
     TRY(NEW_IN(&table->memory, cell, row->cells + 1));
     TRY(NEW_IN(&table->memory, cell[column], strlen(text) + 1));
     memcpy(cell[column], text, strlen(text) + 1);
@@ -119,7 +119,7 @@ static bool has_units_and_no_numbers(const struct table_row *row)
 {
     bool has_unit = false;
     for (size_t i = 0; i < row->cells; i++) {
-        if (strpbrk(row->cell[i], "0123456789") != NULL)
+        if (strpbrk(row->cell[i], "0123456789") != nullptr)
             return false;
         has_unit = has_unit || is_unit(row->cell[i]);
     }
@@ -211,7 +211,7 @@ static enum status read_row(struct cursor *cursor, struct table_row *row)
         skip_line(cursor);
         return STATUS_OK;
     }
-    struct text field = {0};
+    struct text field = {};
     const enum status status = read_cells(cursor, &field, row);
     text_release(&field);
     TRY(status);
@@ -230,7 +230,7 @@ static bool read_header(struct cursor *cursor, struct table_row *header)
 {
     struct table *table = cursor->table;
     struct cursor past = *cursor;
-    struct table_row next = {0};
+    struct table_row next = {};
     const bool is_comment = *past.at == '#';
     const bool is_indented = *past.at == ' ';
     past.at += is_comment;
@@ -351,8 +351,8 @@ static void mark_gaps(char *text, bool splits_words)
             continue;
         }
         const char next = at[gap];
-        const bool is_margin = previous == '\n' || previous == '#' || strchr("\r\n", next) != NULL;
-        const bool splits = (is_digit(previous) && is_digit(next)) || (splits_words && strchr("([", next) == NULL);
+        const bool is_margin = previous == '\n' || previous == '#' || strchr("\r\n", next) != nullptr;
+        const bool splits = (is_digit(previous) && is_digit(next)) || (splits_words && strchr("([", next) == nullptr);
         const bool separates = !is_margin && !is_quoted && (gap > 1 || *at == '\t' || splits);
         *out++ = separates ? TABLE_ALIGNED : ' ';
         at += gap;
@@ -362,7 +362,7 @@ static void mark_gaps(char *text, bool splits_words)
 
 enum status table_split(const char *text, table_header_fn *is_header, struct table *table)
 {
-    char *copy = NULL;
+    char *copy = nullptr;
     TRY(memory_string(&copy, text));
     lines_mend_ends(copy);
     table->is_header = is_header;
@@ -381,7 +381,7 @@ enum status table_split(const char *text, table_header_fn *is_header, struct tab
 void table_release(struct table *table)
 {
     region_release(&table->memory);
-    *table = (struct table){0};
+    *table = (struct table){};
 }
 
 /* ---- tidying ---- */
@@ -392,14 +392,14 @@ static bool holds_units(const struct table_row *row, const struct table_row *hea
     if (row->cells > header->cells || !has_units_and_no_numbers(row))
         return false;
     for (size_t i = 0; i < row->cells && i < below->cells; i++)
-        if (is_unit(row->cell[i]) && cell_unit(below->cell[i]) == NULL && !cell_is_missing(below->cell[i]))
+        if (is_unit(row->cell[i]) && cell_unit(below->cell[i]) == nullptr && !cell_is_missing(below->cell[i]))
             return false;
     return true;
 }
 
 static enum status join_units(struct table *table, struct table_row *header, const struct table_row *units)
 {
-    char **cell = NULL;
+    char **cell = nullptr;
     TRY(NEW_IN(&table->memory, cell, header->cells));
     for (size_t i = 0; i < header->cells; i++) {
         cell[i] = header->cell[i];
@@ -417,10 +417,10 @@ static enum status join_units(struct table *table, struct table_row *header, con
 static bool is_remark(const struct table_row *row)
 {
     for (size_t i = 0; i < row->cells; i++) {
-        if (cell_unit(row->cell[i]) != NULL)
+        if (cell_unit(row->cell[i]) != nullptr)
             return false;
         for (const char *at = row->cell[i]; *at != '\0'; at++)
-            if (strchr("\t;|,", *at) != NULL && is_digit(at[1]))
+            if (strchr("\t;|,", *at) != nullptr && is_digit(at[1]))
                 return false;
     }
     return true;
@@ -436,7 +436,7 @@ static bool looks_like_summary(const struct table_row *row)
         return false;
     const char *beside = label + 1 < row->cells ? row->cell[label + 1] : "";
     if (cell_is_summary(row->cell[label]))
-        return cell_is_missing(beside) || cell_unit(beside) != NULL || cell_is_summary(beside) ||
+        return cell_is_missing(beside) || cell_unit(beside) != nullptr || cell_is_summary(beside) ||
                name_same(beside, "all");
     if (beside[0] != '\0' && strcmp(beside, "-") != 0)
         return false;

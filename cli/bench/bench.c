@@ -38,7 +38,7 @@ static enum dtype sum_type(const struct bench_settings *settings)
 static enum status device_copy(const struct subject *s, void *to, const void *from)
 {
     struct device *device = s->worker->device;
-    if (device == NULL || s->count == 0)
+    if (device == nullptr || s->count == 0)
         return STATUS_OK;
     struct device_queue *queue = device->ops->compute(device);
     TRY(device->ops->copy(queue, to, from, bytes_of(s)));
@@ -59,7 +59,7 @@ enum status subject_download(const struct subject *s)
 /* Return the buffer to pass to the collective. */
 static void *vector_of(const struct subject *s, bool output)
 {
-    if (s->worker->device != NULL)
+    if (s->worker->device != nullptr)
         return s->on_device[output];
     return output ? s->output : s->input;
 }
@@ -69,22 +69,22 @@ static void *vector_of(const struct subject *s, bool output)
 static enum status call_library(struct subject *s, bool in_place)
 {
     struct device *device = s->worker->device;
-    struct device_queue *queue = device != NULL ? device->ops->compute(device) : NULL;
+    struct device_queue *queue = device != nullptr ? device->ops->compute(device) : nullptr;
     TRY(external_allreduce(s->library.external, vector_of(s, in_place), vector_of(s, true), s->count,
                            s->settings->dtype, s->data.op, queue));
-    if (device == NULL)
+    if (device == nullptr)
         return STATUS_OK;
     TRY(device->ops->record(queue, s->event));
-    return external_wait(s->library.external, s->event, NULL);
+    return external_wait(s->library.external, s->event, nullptr);
 }
 
 /* Run one allreduce. If the algorithm cycles through several communication patterns, run each of them once. */
 enum status subject_call(struct subject *s, bool in_place)
 {
     struct inject *inject = s->worker->inject;
-    if (inject != NULL)
+    if (inject != nullptr)
         inject_step(inject, s->worker->job, inject->calls++);
-    if (s->library.external != NULL)
+    if (s->library.external != nullptr)
         return call_library(s, in_place);
     for (size_t k = 0; k < s->period; k++) {
         TRY(collective_start(s->collective[k], vector_of(s, in_place), vector_of(s, true)));
@@ -144,7 +144,7 @@ static enum status time_repeat(struct subject *s, bool in_place, int repeat, str
 {
     struct job *job = s->worker->job;
     const size_t calls = timing->calls, samples = timing->samples;
-    struct retake retake = {0};
+    struct retake retake = {};
     double mean_s = 0;
     do {
         timing->calls = calls;
@@ -225,11 +225,11 @@ static enum status measure_half(struct subject *s, bool in_place, struct bench_h
 static enum status compare_traffic(const struct subject *s, struct bench_row *row, size_t *faults)
 {
     enum { SENT_BYTES, SENT_MESSAGES, DUE_BYTES, DUE_MESSAGES, DIFFERS, COUNTS };
-    double count[COUNTS] = {0}; /* exact below 2^53 */
+    double count[COUNTS] = {}; /* exact below 2^53 */
     /* `size` is the number of bytes per element on the wire, or 0 if that depends on the data. */
     const size_t size =
         is_encoded(s->settings) ? s->settings->wire->codec->element_bytes : dtype_size(s->settings->dtype);
-    if (s->library.external != NULL)
+    if (s->library.external != nullptr)
         return STATUS_OK; /* an external library's traffic cannot be counted */
     row->counted = true;
     for (size_t k = 0; k < s->period; k++) {
@@ -256,18 +256,18 @@ static enum status compare_traffic(const struct subject *s, struct bench_row *ro
 
 static enum status predict(const struct subject *s, struct bench_row *row)
 {
-    if (s->settings->platform == NULL)
+    if (s->settings->platform == nullptr)
         return STATUS_OK;
     const struct sim_request request = {.platform = s->settings->platform,
                                         .layout = &s->worker->layout,
                                         .segment = comm_segment(s->worker->comm),
                                         .window = comm_window(s->worker->comm),
                                         .overlap_reduction = true,
-                                        .wire = is_encoded(s->settings) ? s->settings->wire : NULL};
+                                        .wire = is_encoded(s->settings) ? s->settings->wire : nullptr};
     double total_s = 0;
     if (spec_is_exact(s->spec))
         TRY(sim_bound(&request, s->count, dtype_size(s->settings->dtype), &row->bound));
-    if (s->library.external != NULL)
+    if (s->library.external != nullptr)
         return STATUS_OK;
     for (size_t k = 0; k < s->period; k++) {
         struct sim_result result;
@@ -282,7 +282,7 @@ static enum status predict(const struct subject *s, struct bench_row *row)
 
 static enum status make_collective(const struct subject *s, const struct shape *shape, struct collective **collective)
 {
-    struct text name = {0};
+    struct text name = {};
     const bool mixing = (shape->traits & TRAIT_MIXING) != 0;
     spec_call_name(s->spec, shape, &name);
     const struct collective_request request = {.team = comm_world(s->worker->comm),
@@ -292,7 +292,7 @@ static enum status make_collective(const struct subject *s, const struct shape *
                                                .dtype = s->settings->dtype,
                                                .op = mixing ? REDUCE_SUM : s->data.op,
                                                .wire = s->settings->wire,
-                                               .on_device = s->worker->device != NULL};
+                                               .on_device = s->worker->device != nullptr};
     enum status status = text_check(&name);
     if (status >= 0)
         status = collective_create(&request, collective);
@@ -302,7 +302,7 @@ static enum status make_collective(const struct subject *s, const struct shape *
 
 enum status subject_make_collectives(struct subject *s)
 {
-    for (size_t k = 0; s->library.external == NULL && k < s->period; k++)
+    for (size_t k = 0; s->library.external == nullptr && k < s->period; k++)
         TRY(make_collective(s, s->shape[k], &s->collective[k]));
     return STATUS_OK;
 }
@@ -311,7 +311,7 @@ void subject_drop_collectives(struct subject *s)
 {
     for (size_t k = 0; k < s->period; k++) {
         collective_destroy(s->collective[k]);
-        s->collective[k] = NULL;
+        s->collective[k] = nullptr;
     }
 }
 
@@ -387,7 +387,7 @@ static enum status find_library(struct subject *s)
     if (library_is_mpi(external) && dtype_is_half(s->settings->dtype))
         return fail(STATUS_REFUSED, "%s: MPI has no %s: use --dtype=f32, f64, i32 or i64", external->name,
                     dtype_name(s->settings->dtype));
-    if (s->worker->job != NULL)
+    if (s->worker->job != nullptr)
         TRY(library_open(external, s->worker, &s->library));
     s->period = 1;
     return STATUS_OK;
@@ -416,7 +416,7 @@ static enum status make_shapes(struct subject *s)
     for (size_t k = 0; k < s->period; k++)
         TRY(wire_format_check(s->settings->wire, s->settings->dtype,
                               (s->shape[k]->traits & TRAIT_MIXING) != 0 ? REDUCE_SUM : s->settings->op, s->shape[k]));
-    if (is_encoded(s->settings) && wire_format_has_feedback(s->settings->wire) && s->settings->device != NULL)
+    if (is_encoded(s->settings) && wire_format_has_feedback(s->settings->wire) && s->settings->device != nullptr)
         return fail(STATUS_REFUSED,
                     "the wire format %s works only on host memory: with --device=%s use --wire=f16 or bf16",
                     s->settings->wire_name, s->settings->device);
@@ -440,7 +440,7 @@ static enum status renew_shapes(struct subject *s)
     text_clear(&s->decided_before);
     text_add(&s->decided_before, text_string(&s->decided));
     text_clear(&s->decided);
-    if (s->library.external != NULL)
+    if (s->library.external != nullptr)
         external_describe(s->library.external, &s->decided);
     else
         (void)shape_describe(s->shape[0], &s->decided);
@@ -484,7 +484,7 @@ static enum status check_memory(const struct subject *s)
     size_t scratch = 0;
     int rank;
     const size_t size = dtype_size(s->settings->dtype);
-    for (size_t k = 0; s->library.external == NULL && k < s->period; k++) {
+    for (size_t k = 0; s->library.external == nullptr && k < s->period; k++) {
         const size_t bytes = collective_scratch(s->shape[k], s->settings->end / size, size);
         scratch = bytes > scratch ? bytes : scratch;
     }
@@ -506,7 +506,7 @@ static enum status make_device_buffers(struct subject *s)
 
 static enum status make_buffer(const struct subject *s, unsigned char **buffer)
 {
-    void *memory = NULL;
+    void *memory = nullptr;
     TRY(s->settings->ordinary ? memory_zeroed(&memory, s->bytes_most, 1)
                               : comm_alloc(s->worker->comm, s->bytes_most, &memory));
     *buffer = memory;
@@ -516,7 +516,7 @@ static enum status make_buffer(const struct subject *s, unsigned char **buffer)
 static enum status make_buffers(struct subject *s)
 {
     s->bytes_most = s->settings->end + 64;
-    if (s->worker->device != NULL)
+    if (s->worker->device != nullptr)
         TRY(make_device_buffers(s));
     TRY(make_buffer(s, &s->output));
     return s->settings->out_of_place ? make_buffer(s, &s->input) : STATUS_OK;
@@ -573,7 +573,7 @@ enum status bench_spec(const struct worker *worker, const struct spec *spec, con
                         .spec = spec,
                         .data = {.dtype = settings->dtype,
                                  .sums = sum_type(settings),
-                                 .wire = is_encoded(settings) ? settings->wire : NULL,
+                                 .wire = is_encoded(settings) ? settings->wire : nullptr,
                                  .op = settings->op,
                                  .workers = job_size(worker->job),
                                  .rank = job_rank(worker->job)}};
@@ -583,7 +583,7 @@ enum status bench_spec(const struct worker *worker, const struct spec *spec, con
         status = emit_refusal(&s, emit, context);
     else if (status >= 0)
         status = measure_sizes(&s, emit, context, faults);
-    if (worker->device != NULL)
+    if (worker->device != nullptr)
         worker->device->ops->event_destroy(s.event);
     if (status >= 0) { /* after a failure, keep the buffers, because a peer may still be reading them */
         comm_device_free(worker->comm, s.on_device[0]);

@@ -41,7 +41,7 @@ static enum status call_random(struct subject *s, bool in_place, size_t first)
  * have overflowed. */
 enum status subject_statistics(struct subject *s, struct bench_row *row)
 {
-    struct codec_statistics mine = {0}, all[WORKERS_MOST];
+    struct codec_statistics mine = {}, all[WORKERS_MOST];
     if (!is_encoded(s->settings))
         return STATUS_OK;
     TRY(call_random(s, s->settings->in_place, 0));
@@ -129,8 +129,8 @@ static enum status check_mean(struct subject *s, struct bench_row *row)
 
 enum status subject_check(struct subject *s, struct bench_row *row, size_t *faults)
 {
-    bool claims_equal_bits = s->library.external == NULL;
-    for (size_t k = 0; s->library.external == NULL && k < s->period; k++)
+    bool claims_equal_bits = s->library.external == nullptr;
+    for (size_t k = 0; s->library.external == nullptr && k < s->period; k++)
         claims_equal_bits = claims_equal_bits && (s->shape[k]->traits & TRAIT_EQUAL_BITS) != 0;
     for (int h = 0; h < 2; h++)
         if (row->half[h].measured)

@@ -115,7 +115,7 @@ size_t bench_count_wrong(const struct bench_data *data, const void *vector, size
     size_t wrong = 0;
     for (size_t k = 0; k < TABLE; k++)
         table[k] = expected(data->sums, data->op, data->workers, k);
-    if (data->wire != NULL)
+    if (data->wire != nullptr)
         return count_wrong_rounded(data, table, vector, count);
     for (size_t i = 0, k = 0; i < count; i++, k = k + 1 == TABLE ? 0 : k + 1)
         wrong += !equals(data->dtype, vector, i, table[k], divisor);
@@ -172,7 +172,7 @@ static double bound_of_partial_sums(const struct bench_data *data, size_t count)
 void bench_distance(const struct bench_data *data, const void *vector, size_t count, double *distance, double *bound)
 {
     const double divisor = data->op == REDUCE_AVG ? data->workers : 1;
-    double exact[TABLE] = {0}, table[TABLE], norm, most, sum = 0;
+    double exact[TABLE] = {}, table[TABLE], norm, most, sum = 0;
     *bound = 0;
     for (int r = 0; r < data->workers; r++) {
         random_table(r, table);

@@ -72,18 +72,18 @@ static const char *next_column(const char **list)
 {
     const char *name = *list + strspn(*list, " \""), *comma = strchr(name, ',');
     const size_t length = strcspn(name, ",\"\r\n");
-    *list = comma != NULL ? comma + 1 : NULL;
+    *list = comma != nullptr ? comma + 1 : nullptr;
     for (size_t i = 0; i < CSV_COLUMNS; i++)
         if (strlen(csv_columns[i]) == length && strncmp(name, csv_columns[i], length) == 0)
             return csv_columns[i];
-    return NULL;
+    return nullptr;
 }
 
 enum status bench_columns_check(const char *columns)
 {
-    while (columns != NULL) {
+    while (columns != nullptr) {
         const char *name = columns;
-        if (next_column(&columns) == NULL)
+        if (next_column(&columns) == nullptr)
             return fail(STATUS_USAGE, "--columns: unknown column \"%.*s\": --format=csv --extended prints all names",
                         (int)strcspn(name, ",\r\n"), name);
     }
@@ -93,15 +93,15 @@ enum status bench_columns_check(const char *columns)
 void bench_columns_of_stdout(struct text *columns)
 {
     static const char path[] = "/proc/self/fd/1"; /* stdout itself is usually write-only */
-    char *data = NULL, *rest = NULL;
-    const char *header = NULL;
+    char *data = nullptr, *rest = nullptr;
+    const char *header = nullptr;
     size_t length = 0;
     if (!file_is_plain(path) || file_read(path, (size_t)1 << 28, &data, &length) < 0)
         return;
-    for (const char *line = strtok_r(data, "\r\n", &rest); line != NULL; line = strtok_r(NULL, "\r\n", &rest))
+    for (const char *line = strtok_r(data, "\r\n", &rest); line != nullptr; line = strtok_r(nullptr, "\r\n", &rest))
         if (bench_columns_check(line) == STATUS_OK)
             header = line;
-    if (header != NULL)
+    if (header != nullptr)
         text_add(columns, header);
     free(data);
 }
@@ -116,17 +116,17 @@ static void add_field(struct text *line, const json_t *object, const char *colum
     else if (json_is_boolean(value))
         csv_add(line, json_is_true(value) ? "true" : "false");
     else
-        csv_add(line, object != NULL ? json_string_value(value) : column);
+        csv_add(line, object != nullptr ? json_string_value(value) : column);
 }
 
 /* Print a JSON row as CSV, or the header if `object` is NULL. */
 static void print_csv(const struct bench_settings *settings, const json_t *object)
 {
-    struct text line = {0};
-    for (const char *list = settings->columns; list != NULL;)
+    struct text line = {};
+    for (const char *list = settings->columns; list != nullptr;)
         add_field(&line, object, next_column(&list));
     const int count = settings->sets_connections ? CSV_COLUMNS : CSV_COLUMNS - 1;
-    for (int i = 0; settings->columns == NULL && i < count; i++)
+    for (int i = 0; settings->columns == nullptr && i < count; i++)
         if (settings->extended || i < CSV_EXTENDED_FIRST || i >= CSV_EXTENDED_END)
             add_field(&line, object, csv_columns[i]);
     csv_end(&line);
@@ -137,7 +137,7 @@ static void print_csv(const struct bench_settings *settings, const json_t *objec
 void bench_print_head(const struct bench_settings *settings, int workers, const char *transport)
 {
     if (settings->format == BENCH_CSV && settings->head)
-        print_csv(settings, NULL);
+        print_csv(settings, nullptr);
     if (is_table(settings)) {
         printf("# chorale allreduce, measured: %d worker%s, transport %s, %d timed calls after %d warm-up calls",
                workers, workers > 1 ? "s" : "", transport, settings->iterations, settings->warmup);
@@ -155,7 +155,7 @@ void bench_print_spec(const struct bench_settings *settings, const char *name, c
 {
     if (!is_table(settings))
         return;
-    printf("#\n# %s%s%s\n", name, timed != NULL ? ": " : "", timed != NULL ? timed : "");
+    printf("#\n# %s%s%s\n", name, timed != nullptr ? ": " : "", timed != nullptr ? timed : "");
     if (settings->format == BENCH_OSU)
         osu_head(settings);
     else
@@ -263,7 +263,7 @@ static json_t *row_json(const struct bench_row *row, int in_place)
 {
     const struct bench_settings *settings = row->settings;
     const struct bench_half *half = &row->half[in_place];
-    const bool on_host = settings->device == NULL; /* devices collect no encoding statistics */
+    const bool on_host = settings->device == nullptr; /* devices collect no encoding statistics */
     const struct json_member fields[] = {
         {"allreduce", json_name(row->name)},
         {"workers", json_integer(row->workers)},
@@ -293,7 +293,7 @@ static json_t *row_json(const struct bench_row *row, int in_place)
         {"schedule_messages", count_json(row->counted, row->schedule_messages)},
         {"predicted_us", json_number(row->predicted_s * 1e6)},
         {"bound_us", json_number(row->bound.time_s * 1e6)},
-        {"bound_link", json_name(isfinite(row->bound.time_s) ? row->bound.link : NULL)},
+        {"bound_link", json_name(isfinite(row->bound.time_s) ? row->bound.link : nullptr)},
         {"refused", json_name(row->refused)},
         {"equal_bits", answer_json(half->equal_bits)},
         {"deterministic", answer_json(half->deterministic)},
@@ -308,14 +308,14 @@ static json_t *row_json(const struct bench_row *row, int in_place)
         {"inject", json_name(settings->inject)},
         {"memory", json_name(settings->ordinary ? "ordinary" : "own")},
         {"input", json_name(settings->writes_input ? "written" : "unchanged")},
-        {NULL, NULL},
+        {nullptr, nullptr},
     };
     return json_extend(json_object(), fields);
 }
 
 static void add_to_totals(const struct bench_row *row, struct bench_totals *totals)
 {
-    for (int h = 0; h < 2 && row->refused == NULL; h++) {
+    for (int h = 0; h < 2 && row->refused == nullptr; h++) {
         const struct bench_half *half = &row->half[h];
         if (!half->measured)
             continue;
@@ -339,9 +339,9 @@ void bench_print_end(const struct bench_settings *settings, const struct bench_t
 
 static void print_text(const struct bench_row *row)
 {
-    if (row->decision_changed && row->decided != NULL)
+    if (row->decision_changed && row->decided != nullptr)
         printf("# decided: %s\n", row->decided);
-    if (row->refused != NULL)
+    if (row->refused != nullptr)
         printf("# rejected: %s\n", row->refused);
     else if (row->settings->format == BENCH_OSU)
         osu_row(row);
@@ -359,7 +359,7 @@ enum status bench_print_row(const struct bench_row *row, json_t *rows, struct be
     if (is_table(row->settings))
         print_text(row);
     for (int in_place = 0; in_place < 2 && !is_table(row->settings); in_place++) {
-        if (!row->half[in_place].measured && !(row->refused != NULL && in_place == 0))
+        if (!row->half[in_place].measured && !(row->refused != nullptr && in_place == 0))
             continue;
         json_t *object = row_json(row, in_place);
         if (json_array_append_new(rows, object) != 0)
@@ -376,7 +376,7 @@ enum status bench_winners_add(struct bench_winners *winners, const struct bench_
 {
     const double time_s = row->half[row->half[0].measured ? 0 : 1].time_s;
     size_t i = 0;
-    if (row->refused != NULL || !isfinite(time_s))
+    if (row->refused != nullptr || !isfinite(time_s))
         return STATUS_OK;
     while (i < winners->count && winners->winner[i].bytes != row->bytes)
         i++;
@@ -388,7 +388,7 @@ enum status bench_winners_add(struct bench_winners *winners, const struct bench_
     const int slot = time_s < winner->time_s[0] ? 0 : 1;
     if (time_s >= winner->time_s[1])
         return STATUS_OK;
-    char *name = NULL;
+    char *name = nullptr;
     TRY(memory_string(&name, row->name));
     free(winner->name[1]);
     if (slot == 0) {
@@ -404,14 +404,14 @@ void bench_print_winners(const struct bench_settings *settings, const struct ben
 {
     bool several = false;
     for (size_t i = 0; i < winners->count; i++)
-        several = several || winners->winner[i].name[1] != NULL;
+        several = several || winners->winner[i].name[1] != nullptr;
     if (!several || settings->format != BENCH_NCCL)
         return;
     printf("#\n# The quickest%s:\n# %10s  %-36s %10s  %-36s %10s  %6s\n",
            settings->out_of_place ? ", out of place" : "", "size", "first", "us", "second", "us", "ratio");
     for (size_t i = 0; i < winners->count; i++) {
         const struct bench_winner *winner = &winners->winner[i];
-        if (winner->name[1] != NULL)
+        if (winner->name[1] != nullptr)
             printf("# %10zu  %-36s %10.2f  %-36s %10.2f  %6.2f\n", winner->bytes, winner->name[0],
                    winner->time_s[0] * 1e6, winner->name[1], winner->time_s[1] * 1e6,
                    winner->time_s[1] / winner->time_s[0]);

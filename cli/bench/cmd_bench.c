@@ -144,7 +144,7 @@ static const struct option options_table[] = {
      .group = "output",
      .type = OPTION_STRING,
      .help = "write the JSON to this new file instead of stdout"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum { WORKERS_PER_CORE = 8 }; /* bench warns if -n asks for more workers per core than this */
@@ -187,7 +187,7 @@ static enum status read_inject(struct plan *plan, struct bench_settings *s)
 {
     struct inject inject;
     const char *text = option_text(plan->options, "inject");
-    if (text == NULL || text[0] == '\0')
+    if (text == nullptr || text[0] == '\0')
         return STATUS_OK;
     TRY(inject_parse(text, &inject));
     if (inject.vary > 0)
@@ -202,10 +202,10 @@ static enum status read_sizes(const struct option_values *options, struct bench_
     char range[80];
     const char *text = option_text(options, "sizes");
     const size_t begin = option_size(options, "begin"), end = option_size(options, "end");
-    if (text == NULL && end < begin)
+    if (text == nullptr && end < begin)
         return fail(STATUS_USAGE, "bench: the largest size, -e %zu, is below the smallest, -b %zu", end, begin);
     (void)snprintf(range, sizeof range, "%zu..%zu:x%lld", begin, end, option_int(options, "factor"));
-    text = text != NULL ? text : range;
+    text = text != nullptr ? text : range;
     const enum status status = list_sizes(text, &s->sizes, &s->size_count);
     if (status < 0)
         return fail(status, "--sizes=%s: %s: expected sizes or FROM..TO[:xFACTOR], as in 1K,1M or 8..64M or 1K..1M:x4",
@@ -234,15 +234,15 @@ static enum status read_settings(struct plan *plan)
                                  .head = strcmp(option_text(options, "head"), "yes") == 0,
                                  .columns = option_text(options, "columns"),
                                  .format = format_of(options)};
-    s->sets_connections = option_given(options, "connections") || getenv("CHORALE_CONNECTIONS") != NULL;
+    s->sets_connections = option_given(options, "connections") || getenv("CHORALE_CONNECTIONS") != nullptr;
     TRY(read_sizes(options, s));
     if (option_given(options, "rows") && s->format != BENCH_JSON)
         return fail(STATUS_USAGE, "--rows=%s: this option needs --format=json", option_text(options, "rows"));
     if (option_given(options, "rows"))
         TRY(output_check_new("--rows", option_text(options, "rows")));
-    if (s->columns != NULL && s->format != BENCH_CSV)
+    if (s->columns != nullptr && s->format != BENCH_CSV)
         return fail(STATUS_USAGE, "--columns: this option needs --format=csv");
-    if (s->columns != NULL)
+    if (s->columns != nullptr)
         TRY(bench_columns_check(s->columns));
     TRY(read_inject(plan, s));
     TRY(dtype_parse(option_text(options, "dtype"), &s->dtype));
@@ -260,7 +260,7 @@ static enum status read_plan(struct plan *plan)
 {
     const char *counts = option_text(plan->options, "workers"), *device = option_text(plan->options, "device");
     TRY(program_specs(option_text(plan->options, "allreduce"), &plan->specs, &plan->spec_count));
-    if (counts != NULL)
+    if (counts != nullptr)
         TRY(program_counts(counts, WORKERS_MOST, &plan->counts, &plan->count));
     TRY(read_settings(plan));
     for (size_t i = 0; i < plan->spec_count; i++)
@@ -269,10 +269,10 @@ static enum status read_plan(struct plan *plan)
         return fail(STATUS_USAGE, "--memory=ordinary allocates host memory, so it cannot be used with --device=%s",
                     device);
     TRY(accelerator_parse(device, &plan->accelerator));
-    if (plan->accelerator.profile != NULL)
+    if (plan->accelerator.profile != nullptr)
         return fail(STATUS_REFUSED,
                     "--device=%s: replay only emulates training and has no memory of its own: use cpu or cuda", device);
-    if (plan->accelerator.module != NULL)
+    if (plan->accelerator.module != nullptr)
         plan->settings.device = plan->accelerator.name;
     return STATUS_OK;
 }
@@ -299,11 +299,11 @@ static enum status emit_row(void *context, const struct bench_row *row)
 /* Add the transport's description, its segment size and the CPU placement to each row. */
 static enum status add_setup(json_t *rows, const struct worker *worker)
 {
-    struct text transport = {0};
+    struct text transport = {};
     comm_describe(worker->comm, &transport);
     json_t *placement = placement_json(&worker->placement, worker->job), *row;
-    bool made = placement != NULL;
-    for (size_t i = 0; (row = json_array_get(rows, i)) != NULL; i++)
+    bool made = placement != nullptr;
+    for (size_t i = 0; (row = json_array_get(rows, i)) != nullptr; i++)
         made = made && json_object_set(row, "placement", placement) == 0 &&
                json_object_set_new(row, "network", json_string(text_string(&transport))) == 0 &&
                json_object_set_new(row, "network_segment", json_count(comm_segment(worker->comm))) == 0;
@@ -316,7 +316,7 @@ static enum status write_json(const struct plan *plan, json_t *rows)
 {
     const char *path = option_text(plan->options, "rows");
     json_t *document = json_pack("{s:O}", "rows", rows);
-    const enum status status = path != NULL ? json_write(path, document) : json_print(stdout, document);
+    const enum status status = path != nullptr ? json_write(path, document) : json_print(stdout, document);
     json_decref(document);
     return status;
 }
@@ -324,7 +324,7 @@ static enum status write_json(const struct plan *plan, json_t *rows)
 static enum status print_spec(const struct worker *worker, const struct spec *spec,
                               const struct bench_settings *settings)
 {
-    struct text name = {0}, timed = {0};
+    struct text name = {}, timed = {};
     uint64_t period = 1;
     TRY(spec_period(spec, &worker->layout, &period));
     spec_canonical(spec, &name);
@@ -338,7 +338,7 @@ static enum status print_spec(const struct worker *worker, const struct spec *sp
     if (!spec_is_exact(spec))
         text_addf(&timed, "%snot an allreduce, so the result is not checked; busbw still uses the allreduce formula",
                   timed.length > 0 ? "; " : "");
-    bench_print_spec(settings, text_string(&name), timed.length > 0 ? text_string(&timed) : NULL);
+    bench_print_spec(settings, text_string(&name), timed.length > 0 ? text_string(&timed) : nullptr);
     text_release(&name);
     text_release(&timed);
     return STATUS_OK;
@@ -350,7 +350,7 @@ static enum status measure(const struct plan *plan, const struct worker *worker)
     const bool prints = job_rank(worker->job) == 0;
     size_t faults = 0;
     struct output output = {.job = worker->job, .rows = json_array()};
-    struct text transport = {0};
+    struct text transport = {};
     job_enter(worker->job, JOB_PRINTS);
     comm_describe(worker->comm, &transport);
     text_add(&transport, "; ");
@@ -361,7 +361,7 @@ static enum status measure(const struct plan *plan, const struct worker *worker)
     for (size_t i = 0; i < plan->spec_count; i++) {
         if (prints)
             TRY_TO(done, print_spec(worker, &plan->specs[i], &plan->settings));
-        output.totals = (struct bench_totals){0};
+        output.totals = (struct bench_totals){};
         job_enter(worker->job, JOB_COMPUTES);
         TRY_TO(done, bench_spec(worker, &plan->specs[i], &plan->settings, emit_row, &output, &faults));
         job_enter(worker->job, JOB_PRINTS);
@@ -388,7 +388,7 @@ done:
 static bool wants_mpi(const struct plan *plan)
 {
     for (size_t i = 0; i < plan->spec_count; i++)
-        if (plan->specs[i].external != NULL && library_is_mpi(plan->specs[i].external))
+        if (plan->specs[i].external != nullptr && library_is_mpi(plan->specs[i].external))
             return true;
     return false;
 }
@@ -398,7 +398,7 @@ static int work(const struct plan *plan)
     struct worker worker;
     const unsigned wants = wants_mpi(plan) ? WORKER_EXTERNAL : 0;
     enum status status =
-        worker_open(plan->options, plan->counts != NULL ? plan->counts[0] : 0, wants, &plan->accelerator, &worker);
+        worker_open(plan->options, plan->counts != nullptr ? plan->counts[0] : 0, wants, &plan->accelerator, &worker);
     if (status == STATUS_OK)
         status = measure(plan, &worker);
     return worker_close(&worker, status);
@@ -414,9 +414,9 @@ static enum status check_plan(const struct plan *plan)
     bool possible = false;
     char reason[1024] = "";
     for (size_t i = 0; i < plan->count && status >= 0; i++) {
-        struct layout layout = {0};
+        struct layout layout = {};
         TRY(bench_memory(&plan->settings, plan->counts[i], 0));
-        TRY(program_layout(plan->options, NULL, plan->counts[i], &layout));
+        TRY(program_layout(plan->options, nullptr, plan->counts[i], &layout));
         for (size_t k = 0; k < plan->spec_count && status >= 0 && !possible; k++) {
             status = bench_possible(&plan->specs[k], &layout, &plan->settings);
             possible = status == STATUS_OK;
@@ -440,7 +440,7 @@ static int launch_one(const struct plan *plan, size_t index, const char *rows, i
     const int workers = plan->counts[index];
     char count[32], path[4200];
     char **words = calloc((size_t)argc + 7, sizeof *words);
-    if (words == NULL)
+    if (words == nullptr)
         return program_error(fail(STATUS_NO_MEMORY, "bench: no memory"));
     memcpy(words, argv, (size_t)argc * sizeof *words);
     snprintf(count, sizeof count, "--workers=%d", workers);
@@ -448,14 +448,14 @@ static int launch_one(const struct plan *plan, size_t index, const char *rows, i
     words[argc++] = count;
     if (index > 0)
         words[argc++] = no_head;
-    if (rows != NULL) {
+    if (rows != nullptr) {
         snprintf(path, sizeof path, "--rows=%s", rows);
         words[argc++] = path;
     }
-    struct text columns = {0};
+    struct text columns = {};
     text_add(&columns, "--columns=");
     const size_t empty = columns.length;
-    if (plan->settings.format == BENCH_CSV && !plan->settings.head && plan->settings.columns == NULL)
+    if (plan->settings.format == BENCH_CSV && !plan->settings.head && plan->settings.columns == nullptr)
         bench_columns_of_stdout(&columns);
     if (columns.length > empty)
         words[argc++] = columns.data;
@@ -469,7 +469,7 @@ static enum status append_rows(json_t *all, const char *path)
 {
     json_error_t error;
     json_t *document = json_load_file(path, 0, &error);
-    if (document == NULL)
+    if (document == nullptr)
         return fail(STATUS_FORMAT, "%s: %s", path, error.text);
     const int failed = json_array_extend(all, json_object_get(document, "rows"));
     json_decref(document);
@@ -509,7 +509,7 @@ static void warn_if_oversubscribed(const struct plan *plan)
             continue;
         (void)snprintf(line, sizeof line, "-n %d starts %d workers on %ld cores: did you mean --iters=N?",
                        plan->counts[i], plan->counts[i], cores);
-        program_note(NULL, line);
+        program_note(nullptr, line);
         return;
     }
 }
@@ -517,8 +517,8 @@ static void warn_if_oversubscribed(const struct plan *plan)
 static int launch(struct plan *plan, int argc, char **argv)
 {
     int exit_code = 0;
-    enum status status = plan->counts == NULL ? job_check_alone() : STATUS_OK;
-    if (status >= 0 && plan->counts == NULL)
+    enum status status = plan->counts == nullptr ? job_check_alone() : STATUS_OK;
+    if (status >= 0 && plan->counts == nullptr)
         status = program_counts("2", WORKERS_MOST, &plan->counts, &plan->count);
     if (status >= 0)
         status = check_plan(plan);
@@ -528,7 +528,7 @@ static int launch(struct plan *plan, int argc, char **argv)
     if (plan->settings.format == BENCH_JSON)
         return launch_json(plan, argc, argv);
     for (size_t i = 0; i < plan->count && exit_code == 0; i++)
-        exit_code = launch_one(plan, i, NULL, argc, argv);
+        exit_code = launch_one(plan, i, nullptr, argc, argv);
     return exit_code;
 }
 
@@ -536,7 +536,7 @@ int cmd_bench(int argc, char **argv)
 {
     struct option_values options;
     int exit_code = 0;
-    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, NULL, &exit_code))
+    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, nullptr, &exit_code))
         return exit_code;
     struct plan plan = {.options = &options};
     const enum status status = read_plan(&plan);

@@ -84,8 +84,8 @@ static enum status measure_series(struct calibration *c, int s, struct measureme
                                   .nodes = alone ? 1 : layout->nodes,
                                   .bytes = size_at(c, k),
                                   .in_place_s = NAN,
-                                  .layout = alone ? NULL : layout};
-        TRY(stopwatch_sample(&c->watch, alone ? c->node : (struct group){0}, series[s].spec, row.bytes, ROW_S,
+                                  .layout = alone ? nullptr : layout};
+        TRY(stopwatch_sample(&c->watch, alone ? c->node : (struct group){}, series[s].spec, row.bytes, ROW_S,
                              &c->samples[s][k]));
         (void)snprintf(row.allreduce, sizeof row.allreduce, "%s", series[s].spec);
         row.time_s = samples_median(&c->samples[s][k]);
@@ -134,7 +134,7 @@ static enum status measure(struct calibration *c, struct measurements *list, str
     const uint64_t deadline = deadline_after(DEADLINE_S);
     const bool rows_only = option_flag(c->options, "rows"), streams = c->largest >= STREAM && !rows_only;
     const bool fits = job_rank(job) == 0 && !rows_only;
-    struct platform known = {0};
+    struct platform known = {};
     double change = 0;
     int passes = 0;
     if (streams)
@@ -176,7 +176,7 @@ int calibrate_job(const struct option_values *options, struct measurements *list
                             .largest = option_given(options, "largest") ? option_size(options, "largest") : LARGEST};
     struct worker *worker = &c.watch.worker;
     const char *inject = option_text(options, "inject");
-    void *vector = NULL;
+    void *vector = nullptr;
     enum status status;
     if (c.largest < c.smallest)
         return program_refuse(fail(STATUS_USAGE, "no size is between --smallest and --largest: widen the range"));

@@ -19,9 +19,9 @@ enum { FILE_MOST = 1 << 28 /* bytes */ };
 
 static bool name_has_number(const char *path, int number)
 {
-    const char *at = strrchr(path, '/') != NULL ? strrchr(path, '/') : path;
-    for (; (at = strpbrk(at, "123456789")) != NULL; at += strspn(at, "0123456789"))
-        if (strtol(at, NULL, 10) == number)
+    const char *at = strrchr(path, '/') != nullptr ? strrchr(path, '/') : path;
+    for (; (at = strpbrk(at, "123456789")) != nullptr; at += strspn(at, "0123456789"))
+        if (strtol(at, nullptr, 10) == number)
             return true;
     return false;
 }
@@ -37,7 +37,7 @@ static const char *columns_hint(const struct measurements *list)
 static enum status next_workers(const char *path, const struct option_values *options, size_t *used, int *workers,
                                 struct measurements *list)
 {
-    int *counts = NULL, named = 0;
+    int *counts = nullptr, named = 0;
     size_t count = 0;
     if (option_given(options, "workers"))
         TRY(list_counts(option_text(options, "workers"), MEASURED_WORKERS_MOST, &counts, &count));
@@ -123,7 +123,7 @@ static enum status read_file(const char *path, const struct option_values *optio
                              struct measurements *list)
 {
     const size_t first = list->count;
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     TRY(file_read(path, FILE_MOST, &text, &length));
     for (size_t i = 0; i < length; i++) /* Network file systems can leave holes in a job's log. */
@@ -140,7 +140,7 @@ static enum status read_pattern(const char *pattern, const struct option_values 
 {
     glob_t found;
     enum status status = STATUS_OK;
-    if (file_exists(pattern) || glob(pattern, 0, NULL, &found) != 0)
+    if (file_exists(pattern) || glob(pattern, 0, nullptr, &found) != 0)
         return read_file(pattern, options, used, list);
     for (size_t i = 0; status >= 0 && i < found.gl_pathc; i++)
         status = read_file(found.gl_pathv[i], options, used, list);
@@ -159,7 +159,7 @@ enum status calibrate_read(const char *from, const struct option_values *options
         list->decimal = strcmp(option_text(options, "decimal"), "comma") == 0 ? ',' : '.';
     list->mixes_gpus = option_flag(options, "force");
     list->keep_wrong = option_flag(options, "keep-wrong");
-    if (list->select != NULL && strchr(list->select, '=') == NULL)
+    if (list->select != nullptr && strchr(list->select, '=') == nullptr)
         return fail(STATUS_USAGE, "--select=%s: name a column and a value, as in --select=cluster=mine", list->select);
     if (file_exists(from))
         return read_file(from, options, used, list);
@@ -174,7 +174,7 @@ void calibrate_rows(const struct measurements *list, struct text *text)
 {
     text_add(text, "allreduce,nodes,workers,bytes,time_us,in_place_us\n");
     for (const struct measurement *row = list->row; row < list->row + list->count; row++) {
-        if (strchr("=+-@", row->allreduce[0]) != NULL) /* A spreadsheet would take it for a formula. */
+        if (strchr("=+-@", row->allreduce[0]) != nullptr) /* A spreadsheet would take it for a formula. */
             text_add(text, "?");
         else
             csv_add(text, row->allreduce);
@@ -189,7 +189,8 @@ static enum status read_rate(const struct measurements *list, const struct optio
 {
     const char *rate = option_text(options, "node-rate");
     *bytes_per_s = list->node_bytes_per_s;
-    if (rate != NULL && (parse_quantity(rate, "B/s", bytes_per_s) < 0 || !(*bytes_per_s >= 1 && *bytes_per_s <= 1e18)))
+    if (rate != nullptr &&
+        (parse_quantity(rate, "B/s", bytes_per_s) < 0 || !(*bytes_per_s >= 1 && *bytes_per_s <= 1e18)))
         return fail(STATUS_USAGE,
                     "--node-rate=%s: give the sum over a node's interfaces with its unit, such as 800Gbit/s", rate);
     return STATUS_OK;
@@ -211,7 +212,7 @@ static void set_conditions(const struct measurements *list, struct measured *mea
 /* -n is for logs without a worker count. An entry that contradicts every row shows a misread log or a mistake. */
 static enum status check_workers(const struct measurements *list, const struct option_values *options)
 {
-    int *counts = NULL, missing = 0;
+    int *counts = nullptr, missing = 0;
     size_t count = 0;
     if (option_given(options, "workers"))
         TRY(list_counts(option_text(options, "workers"), MEASURED_WORKERS_MOST, &counts, &count));
@@ -283,7 +284,7 @@ static enum status judge_library(const struct measured *measured, struct text *r
 /* A faulty network matters more than anything else in the report. */
 static enum status put_faults_first(const struct platform *platform, struct text *report)
 {
-    struct text whole = {0};
+    struct text whole = {};
     TRY(text_check(report));
     faults_report(platform, &whole);
     text_add(&whole, text_string(report));

@@ -87,7 +87,7 @@ static const struct option options_table[] = {
      .default_text = "1T",
      .unit = "B",
      .help = "ignore measurements of vectors larger than this"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* A fit of schedules is refused if its relative errors on its own rows exceed these, in the median or in the 95th
@@ -111,7 +111,7 @@ struct rows {
 static bool is_plain(const json_t *row)
 {
     const char *wire = record_word(row, "wire"), *dtype = record_word(row, "dtype");
-    return (wire == NULL || dtype == NULL || strcmp(wire, dtype) == 0) && !(record_number(row, "wrong") > 0);
+    return (wire == nullptr || dtype == nullptr || strcmp(wire, dtype) == 0) && !(record_number(row, "wrong") > 0);
 }
 
 /* --inject can slow the network artificially, so all rows of one fit must have the same --inject value. */
@@ -120,11 +120,12 @@ static enum status check_inject(const json_t *row, const char *path, struct rows
     const char *inject = record_word(row, "inject");
     if (rows->count == 0)
         rows->inject = inject;
-    if ((inject == NULL) == (rows->inject == NULL) && (inject == NULL || strcmp(inject, rows->inject) == 0))
+    if ((inject == nullptr) == (rows->inject == nullptr) && (inject == nullptr || strcmp(inject, rows->inject) == 0))
         return STATUS_OK;
     return fail(STATUS_REFUSED, "%s: some rows were measured with --inject=%s, others %s%s: fit them separately", path,
-                inject != NULL ? inject : rows->inject, inject != NULL && rows->inject != NULL ? "with " : "without",
-                inject != NULL && rows->inject != NULL ? rows->inject : "");
+                inject != nullptr ? inject : rows->inject,
+                inject != nullptr && rows->inject != nullptr ? "with " : "without",
+                inject != nullptr && rows->inject != nullptr ? rows->inject : "");
 }
 
 /* Collect the valid measurements within the size range. */
@@ -136,7 +137,7 @@ static enum status collect_rows(const json_t *all, const struct option_values *o
         const char *name = record_word(row, "allreduce");
         const double time_s = record_number(row, "time_us") * 1e-6;
         double bytes = 0, workers = 0;
-        if (name == NULL || isnan(time_s))
+        if (name == nullptr || isnan(time_s))
             continue;
         rows->timed++;
         if (record_whole(row, "bytes", 0, (double)SIM_BYTES_MOST, &bytes) < 0)
@@ -182,7 +183,7 @@ static enum status check_errors(const struct option_values *options, double medi
 
 static bool holds_text(const char *path, const struct text *text)
 {
-    char *stored = NULL;
+    char *stored = nullptr;
     size_t length = 0;
     const bool is_read = file_is_plain(path) && file_read(path, text->length, &stored, &length) >= 0;
     const bool is_equal = is_read && length == text->length && memcmp(stored, text_string(text), length) == 0;
@@ -194,7 +195,7 @@ static bool holds_text(const char *path, const struct text *text)
 static enum status write_text(const struct option_values *options, struct text *text)
 {
     const char *out = option_text(options, "out");
-    if (out == NULL)
+    if (out == nullptr)
         return program_print(text);
     enum status status = text_check(text);
     if (status >= 0 && !holds_text(out, text))
@@ -207,15 +208,15 @@ static enum status write_text(const struct option_values *options, struct text *
 
 static bool is_platform_name(const char *name, size_t length)
 {
-    return length > 0 && length < sizeof((struct platform *)NULL)->name && strcspn(name, " \t\r\n#") >= length;
+    return length > 0 && length < sizeof((struct platform *)nullptr)->name && strcspn(name, " \t\r\n#") >= length;
 }
 
 /* Platforms from different files get different names, so that one command can compare them. */
 static void name_platform(const struct option_values *options, struct platform *platform)
 {
     const char *out = option_given(options, "out") ? option_text(options, "out") : "";
-    const char *file = strrchr(out, '/') != NULL ? strrchr(out, '/') + 1 : out;
-    const size_t length = strrchr(file, '.') != NULL ? (size_t)(strrchr(file, '.') - file) : strlen(file);
+    const char *file = strrchr(out, '/') != nullptr ? strrchr(out, '/') + 1 : out;
+    const size_t length = strrchr(file, '.') != nullptr ? (size_t)(strrchr(file, '.') - file) : strlen(file);
     if (option_given(options, "name"))
         (void)snprintf(platform->name, sizeof platform->name, "%s", option_text(options, "name"));
     else if (is_platform_name(file, length))
@@ -249,7 +250,7 @@ static enum status write_link(const struct option_values *options, const struct 
                               .seconds_per_byte = rounded(model->seconds_per_byte)};
     struct platform platform = {
         .node_workers = 1, .intra = link, .inter = link, .reduce_s_per_byte = rounded(model->reduce_s_per_byte)};
-    struct text text = {0};
+    struct text text = {};
     platform.measured.schedules = *record;
     text_addf(&text, "# fitted to %zu rows of ", rows->count);
     add_in_comment(&text, option_text(options, "bench"));
@@ -259,7 +260,7 @@ static enum status write_link(const struct option_values *options, const struct 
     if (rows->timed > rows->count)
         text_addf(&text, "# skipped %zu that are compressed, wrong, or outside --smallest and --largest\n",
                   rows->timed - rows->count);
-    if (rows->inject != NULL) {
+    if (rows->inject != nullptr) {
         text_add(&text, "# measured with --inject=");
         add_in_comment(&text, rows->inject);
         text_add(&text, ": the network was artificially impaired\n");
@@ -270,11 +271,11 @@ static enum status write_link(const struct option_values *options, const struct 
 static enum status fit_bench(const struct option_values *options)
 {
     enum status status;
-    struct rows rows = {0};
-    struct cost_model model = {0};
-    struct fit_record record = {0};
-    json_t *all = NULL;
-    char *text = NULL;
+    struct rows rows = {};
+    struct cost_model model = {};
+    struct fit_record record = {};
+    json_t *all = nullptr;
+    char *text = nullptr;
     size_t length = 0;
     const char *path = option_text(options, "bench");
     TRY(file_read(path, FILE_MOST, &text, &length));
@@ -295,7 +296,7 @@ done:
 static enum status read_logs(const struct option_values *options, char **argv, char **rest, struct measurements *list)
 {
     size_t used = 0;
-    for (char **word = argv + 1; *word != NULL; word++) {
+    for (char **word = argv + 1; *word != nullptr; word++) {
         const bool positional = *word == *rest, follows = strcmp(word[-1], "--from") == 0;
         rest += positional;
         if (positional || follows || name_begins(*word, "--from="))
@@ -307,16 +308,16 @@ static enum status read_logs(const struct option_values *options, char **argv, c
 static enum status write_fit(const struct option_values *options, const struct measurements *list,
                              struct platform *platform, struct text *report)
 {
-    struct text text = {0};
+    struct text text = {};
     if (option_flag(options, "rows")) {
         (void)fputs(text_string(&list->notes), stderr);
         calibrate_rows(list, &text);
         return write_text(options, &text);
     }
     TRY(check_errors(options, platform->measured.schedules.own_median, platform->measured.schedules.own_p95,
-                     list->row != NULL && list->row[0].layout != NULL ? OWN_JOB : 1));
-    for (struct link *link = &platform->intra; link != NULL;
-         link = link == &platform->intra ? &platform->inter : NULL) {
+                     list->row != nullptr && list->row[0].layout != nullptr ? OWN_JOB : 1));
+    for (struct link *link = &platform->intra; link != nullptr;
+         link = link == &platform->intra ? &platform->inter : nullptr) {
         link->latency_s = rounded(link->latency_s);
         link->seconds_per_byte = 1 / rounded(1 / link->seconds_per_byte);
     }
@@ -334,22 +335,22 @@ static enum status write_fit(const struct option_values *options, const struct m
 static enum status calibrate(const struct option_values *options, char **argv, char **rest, int *exit_code)
 {
     const char *name = option_text(options, "name");
-    const size_t most = sizeof((struct platform *)NULL)->name - 1;
-    const bool logs = option_given(options, "from") || rest[0] != NULL;
+    const size_t most = sizeof((struct platform *)nullptr)->name - 1;
+    const bool logs = option_given(options, "from") || rest[0] != nullptr;
     const bool measures = !logs && !option_given(options, "bench") && job_is_worker();
-    struct measurements list = {0};
+    struct measurements list = {};
     if (logs == option_given(options, "bench") && !measures)
         return fail(STATUS_USAGE,
                     "calibrate needs measurements of one kind: pass --from=FILE with a benchmark's log, "
                     "or --bench=FILE with the output of chorale bench --json, or start it under a launcher");
-    if (name != NULL && !is_platform_name(name, strlen(name)))
+    if (name != nullptr && !is_platform_name(name, strlen(name)))
         return fail(STATUS_USAGE, "--name=%.80s: use one word of at most %zu characters", name, most);
     if (option_given(options, "out") && !measures && !option_flag(options, "rows"))
         TRY(output_check_own("--out", option_text(options, "out"), "# fitted to "));
     if (!logs && !measures)
         return fit_bench(options);
-    struct platform platform = {0};
-    struct text report = {0};
+    struct platform platform = {};
+    struct text report = {};
     enum status status = logs ? read_logs(options, argv, rest, &list) : STATUS_OK;
     if (measures) {
         *exit_code = calibrate_job(options, &list, &platform, &report);
@@ -374,10 +375,10 @@ int cmd_calibrate(int argc, char **argv)
         {.key = "node-workers",
          .other_key = "bench",
          .message = "a log that names no hosts or nodes also needs -n and --node-workers"},
-        {.key = NULL},
+        {.key = nullptr},
     };
     struct option_values options;
-    char **rest = NULL;
+    char **rest = nullptr;
     int exit_code = 0;
     program_set_needs(needs);
     if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, &rest, &exit_code))

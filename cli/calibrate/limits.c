@@ -25,7 +25,7 @@ static enum status measure_on(struct rates_request request, struct flow_rates *r
 enum status limits_measure(const struct stopwatch *watch, const struct option_values *options, struct flow_rates *rates)
 {
     char most[8];
-    struct region memory = {0};
+    struct region memory = {};
     struct rates_request request = {.job = watch->worker.job, .memory = &memory, .burst_s = BURST_S};
     const struct fabric_request fabric = {.job = request.job,
                                           .name = option_text(options, "transport"),
@@ -33,11 +33,11 @@ enum status limits_measure(const struct stopwatch *watch, const struct option_va
                                           .interface = option_text(options, "interface"),
                                           .connections = most};
     *rates = (struct flow_rates){.connections = comm_network(watch->worker.comm).connections};
-    if (job_layout(request.job)->nodes == 1 || watch->worker.inject != NULL)
+    if (job_layout(request.job)->nodes == 1 || watch->worker.inject != nullptr)
         return STATUS_OK;
     (void)snprintf(most, sizeof most, "%d", CONNECTIONS_MOST);
     TRY(fabric_open(&fabric, &request.transport));
-    rates->over_tcp = request.transport->sockets != NULL;
+    rates->over_tcp = request.transport->sockets != nullptr;
     const enum status status = measure_on(request, rates);
     request.transport->ops->close(request.transport);
     region_release(&memory);

@@ -57,7 +57,7 @@ static enum status measure_round(const struct stopwatch *watch, size_t bytes, in
 static enum status measure_all(const struct stopwatch *watch, size_t bytes, struct links *links, host_name **names)
 {
     const struct layout *layout = &watch->worker.layout;
-    struct pair_times *all = NULL;
+    struct pair_times *all = nullptr;
     host_name mine = "";
     TRY(links_create(layout->nodes, links));
     TRY(NEW_IN(&links->memory, all, (size_t)layout->workers));
@@ -83,8 +83,8 @@ static enum status measure_all(const struct stopwatch *watch, size_t bytes, stru
 
 enum status pairs_measure(const struct stopwatch *watch, size_t bytes, struct platform *platform, struct text *report)
 {
-    struct links links = {0};
-    host_name *names = NULL;
+    struct links links = {};
+    host_name *names = nullptr;
     enum status status = measure_all(watch, bytes, &links, &names);
     if (status >= 0 && job_rank(watch->worker.job) == 0)
         status = slow_describe(&links, names, platform, report);

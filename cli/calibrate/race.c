@@ -59,7 +59,7 @@ static enum status choose(const struct sim_request *network, size_t bytes, struc
     const struct advice_request request = {
         .train = {.network = *network, .profile = &model, .workers = network->layout->workers, .batch = 1},
         .wire = "f32"};
-    struct candidates list = {0};
+    struct candidates list = {};
     enum status status = candidates_list(&request, &list);
     if (status >= 0)
         status = simulate_candidates(network, bytes, &list);
@@ -76,7 +76,7 @@ static enum status choose(const struct sim_request *network, size_t bytes, struc
 
 static enum status run_rounds(const struct stopwatch *watch, size_t bytes, const struct race *race, double *seconds)
 {
-    struct samples samples[TIMED_MOST] = {0};
+    struct samples samples[TIMED_MOST] = {};
     for (int round = 0; round < SAMPLES_MOST; round++) {
         double best_s = INFINITY;
         for (int i = 0; round >= ROUNDS_LEAST && i < race->count; i++)
@@ -95,7 +95,7 @@ enum status race_run(const struct stopwatch *watch, size_t bytes, struct platfor
     const struct sim_request network = stopwatch_network(watch, platform);
     struct job *job = watch->worker.job;
     struct race race = {.count = 0};
-    double seconds[TIMED_MOST] = {0};
+    double seconds[TIMED_MOST] = {};
     job_enter(job, JOB_COMPUTES_ALONE); /* The others wait without a deadline. */
     /* The extra costs are charged to the link, so they cannot explain a time that another limit sets. */
     if (job_rank(job) == 0 && !platform_limits_bind(platform))

@@ -51,20 +51,20 @@ static enum status time_lap(const struct stopwatch *watch, struct group group, c
                                          .dtype = DTYPE_F32,
                                          .op = REDUCE_SUM,
                                          .wire = watch->wire};
-    struct collective *collective = NULL;
-    struct shape *shape = NULL;
-    struct layout flat = {0};
+    struct collective *collective = nullptr;
+    struct shape *shape = nullptr;
+    struct layout flat = {};
     struct spec parsed;
     enum status status;
-    *lap = (struct lap){0};
-    if (group.ranks != NULL && group.count == 0)
+    *lap = (struct lap){};
+    if (group.ranks != nullptr && group.count == 0)
         return job_barrier(worker->job);
     TRY(spec_parse(spec, &parsed));
-    if (group.ranks != NULL) {
+    if (group.ranks != nullptr) {
         TRY_TO(done, layout_flat(group.count, &flat));
         TRY_TO(done, team_create(worker->comm, group.ranks, group.count, &request.team));
     }
-    TRY_TO(done, spec_shape(&parsed, group.ranks != NULL ? &flat : &worker->layout, 0, request.count, &shape));
+    TRY_TO(done, spec_shape(&parsed, group.ranks != nullptr ? &flat : &worker->layout, 0, request.count, &shape));
     request.shape = shape;
     TRY_TO(done, collective_create(&request, &collective));
     TRY_TO(done, job_barrier(worker->job));
@@ -81,7 +81,7 @@ done:
 enum status stopwatch_time(const struct stopwatch *watch, struct group group, const char *spec, size_t bytes,
                            double seconds, struct lap *lap)
 {
-    struct retake retake = {0};
+    struct retake retake = {};
     do {
         retake_begin(&retake);
         TRY(time_lap(watch, group, spec, bytes, seconds, lap));
@@ -109,7 +109,7 @@ enum status stopwatch_sample(const struct stopwatch *watch, struct group group, 
 static enum status time_buckets(const struct stopwatch *watch, struct collective **bucket, size_t count,
                                 struct samples *samples)
 {
-    struct retake retake = {0};
+    struct retake retake = {};
     double seconds = 0;
     do {
         retake_begin(&retake);
@@ -133,8 +133,8 @@ enum status stopwatch_sample_buckets(const struct stopwatch *watch, const char *
                                          .count = schedules_bucket_count(bytes),
                                          .dtype = DTYPE_F32,
                                          .op = REDUCE_SUM};
-    struct collective *bucket[TIMED_BUCKETS] = {NULL};
-    struct shape *shape = NULL;
+    struct collective *bucket[TIMED_BUCKETS] = {};
+    struct shape *shape = nullptr;
     struct spec parsed;
     enum status status;
     TRY(spec_parse(spec, &parsed));

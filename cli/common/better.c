@@ -8,7 +8,7 @@
 
 static bool leaves_inner_open(const struct spec *spec)
 {
-    return spec->kind == SPEC_METHOD && option_find(spec->table, "inner") != NULL &&
+    return spec->kind == SPEC_METHOD && option_find(spec->table, "inner") != nullptr &&
            !option_given(&spec->options, "inner");
 }
 
@@ -33,7 +33,7 @@ enum status better_form(const struct advice_request *request, struct spec *spec,
 
 static enum status add_method(const struct spec *given, const struct candidate *way, struct text *text)
 {
-    struct text before = {0}, after = {0};
+    struct text before = {}, after = {};
     struct spec spec;
     TRY(candidate_spec(way, &spec));
     spec_canonical(given, &before);

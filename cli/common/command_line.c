@@ -17,13 +17,13 @@
 static enum status print_help_json(const char *head, const struct option *table)
 {
     json_t *rows = json_array();
-    for (const struct option *row = table; row->key != NULL; row++) {
+    for (const struct option *row = table; row->key != nullptr; row++) {
         if (row->is_hidden)
             continue;
         const char letter[] = {row->letter, '\0'};
         json_array_append_new(rows,
                               json_pack("{ss ss? ss ss ss? ss? ss? ss? ss?}", "key", row->key, "letter",
-                                        row->letter != '\0' ? letter : NULL, "type", option_type_name(row), "group",
+                                        row->letter != '\0' ? letter : nullptr, "type", option_type_name(row), "group",
                                         option_group(row), "default", row->default_text, "bare", row->bare, "choices",
                                         row->choices, "help", row->help, "synonym", option_synonym(table, row)));
     }
@@ -32,7 +32,7 @@ static enum status print_help_json(const char *head, const struct option *table)
 
 static enum status print_help(const char *head, const struct option *table, const char *topic)
 {
-    struct text text = {0};
+    struct text text = {};
     TRY(option_table_check(table));
     if (strcmp(topic, "json") == 0)
         return print_help_json(head, table);
@@ -47,9 +47,9 @@ static enum status print_help(const char *head, const struct option *table, cons
 /* --gpus=N means -n N --device=cuda, unless the user names a device or simulates the workers. */
 static enum status imply_gpus(struct option_values *values, char **argv)
 {
-    const bool has_default_device = option_find(values->table, "device") != NULL && !option_given(values, "device");
-    const bool simulates = option_find(values->table, "platform") != NULL && option_given(values, "platform");
-    for (; has_default_device && !simulates && *argv != NULL; argv++)
+    const bool has_default_device = option_find(values->table, "device") != nullptr && !option_given(values, "device");
+    const bool simulates = option_find(values->table, "platform") != nullptr && option_given(values, "platform");
+    for (; has_default_device && !simulates && *argv != nullptr; argv++)
         if (name_begins(*argv, "--gpus"))
             return option_set(values, "device", "cuda");
     return STATUS_OK;
@@ -70,9 +70,9 @@ static void add_fault(struct text *faults, const char *message)
 
 static void add_unmet(const struct need *need, const struct option_values *values, struct text *faults)
 {
-    for (; need != NULL && need->key != NULL; need++) {
-        const bool has_other = need->other_key != NULL && option_given(values, need->other_key);
-        const bool applies = need->only_with == NULL || option_given(values, need->only_with);
+    for (; need != nullptr && need->key != nullptr; need++) {
+        const bool has_other = need->other_key != nullptr && option_given(values, need->other_key);
+        const bool applies = need->only_with == nullptr || option_given(values, need->only_with);
         if (applies && !has_other && !option_given(values, need->key))
             add_fault(faults, need->message);
     }
@@ -80,17 +80,17 @@ static void add_unmet(const struct need *need, const struct option_values *value
 
 static bool is_given(const struct option_values *values, const char *key)
 {
-    return option_find(values->table, key) != NULL && option_given(values, key);
+    return option_find(values->table, key) != nullptr && option_given(values, key);
 }
 
 /* Name each wrong entry of --allreduce, and return their number. A list with settings is checked as a whole. */
 static size_t add_wrong_methods(const char *text, struct text *faults)
 {
-    struct text_list list = {0};
+    struct text_list list = {};
     size_t wrong = 0;
-    const bool is_split = strpbrk(text, ":=[") == NULL && list_split(text, &list) >= 0;
+    const bool is_split = strpbrk(text, ":=[") == nullptr && list_split(text, &list) >= 0;
     for (size_t i = 0; i < (is_split ? list.count : 1); i++) {
-        struct spec *specs = NULL;
+        struct spec *specs = nullptr;
         size_t count = 0;
         if (spec_list_parse(is_split ? list.item[i] : text, &specs, &count) >= 0) {
             spec_list_release(specs, count);
@@ -111,7 +111,7 @@ static size_t add_unknown_file(const struct option_values *values, const char *k
     if (!is_given(values, key))
         return 0;
     const char *text = option_text(values, key);
-    const bool is_one_name = text[0] != '\0' && strchr(text, ',') == NULL && !platform_is_rate(text);
+    const bool is_one_name = text[0] != '\0' && strchr(text, ',') == nullptr && !platform_is_rate(text);
     if (!is_one_name || program_find(folder, text, path) >= 0)
         return 0;
     add_fault(faults, status_message());
@@ -186,7 +186,7 @@ static enum status refuse_faults(struct text *faults)
 
 enum status program_check_needs(const struct option_values *values)
 {
-    struct text faults = {0};
+    struct text faults = {};
     add_unmet(needs, values, &faults);
     if (faults.length > 0)
         (void)add_wrong_names(values, &faults);
@@ -195,7 +195,7 @@ enum status program_check_needs(const struct option_values *values)
 
 enum status program_check_line(const struct option_values *values)
 {
-    struct text faults = {0};
+    struct text faults = {};
     add_unmet(needs, values, &faults);
     (void)add_wrong_names(values, &faults);
     return refuse_faults(&faults);
@@ -204,7 +204,7 @@ enum status program_check_line(const struct option_values *values)
 /* As in nccl-tests, a count may follow -c. Remove the count from `words`, and after a count of 0 also the flag. */
 static void drop_check_counts(const struct option *table, int *argc, char **words)
 {
-    if (option_find(table, "check") == NULL)
+    if (option_find(table, "check") == nullptr)
         return;
     int kept = 1;
     for (int i = 1; i < *argc; i++) {
@@ -223,17 +223,18 @@ static void drop_check_counts(const struct option *table, int *argc, char **word
 static enum status parse_words(struct option_values *values, int argc, char **words, char **rest, char **strays)
 {
     const struct need *own_needs = needs; /* unknown_options() consults other commands, which set theirs. */
-    struct text faults = {0};
+    struct text faults = {};
     drop_check_counts(values->table, &argc, words);
     unknown_options(values->table, &argc, words, &faults);
     const bool has_unknown = faults.length > 0; /* The value of an unknown option may be left as a stray word. */
-    const bool takes_bare_method = !has_unknown && rest == NULL && option_find(values->table, "allreduce") != NULL;
+    const bool takes_bare_method =
+        !has_unknown && rest == nullptr && option_find(values->table, "allreduce") != nullptr;
     enum status status = option_parse(values, argc, words, has_unknown || takes_bare_method ? strays : rest);
     if (status == STATUS_OK && takes_bare_method)
         status = implied_method(values, words, strays);
     if (status < 0)
         add_fault(&faults, status_message());
-    struct text names = {0};
+    struct text names = {};
     const size_t wrong_names = add_wrong_names(values, &names);
     const bool is_refused =
         faults.length > 0 || wrong_names > 1; /* The command reports a lone one, with its context. */
@@ -249,8 +250,8 @@ static enum status parse_words(struct option_values *values, int argc, char **wo
 /* Parse a copy of argv, because parsing can remove arguments and the workers need the original list. */
 static enum status parse(struct option_values *values, int argc, char **argv, char **rest)
 {
-    char **words = NULL;
-    char **strays = NULL;
+    char **words = nullptr;
+    char **strays = nullptr;
     TRY(NEW(words, (size_t)argc + 1));
     memcpy(words, argv, (size_t)argc * sizeof *words);
     enum status status = NEW(strays, (size_t)argc);
@@ -279,9 +280,9 @@ void program_divert(enum status (*instead)(const struct option_values *values))
 enum status program_add_faults(const struct option *const *tables, int argc, char **argv)
 {
     struct option_values values;
-    struct text faults = {0};
+    struct text faults = {};
     add_fault(&faults, status_message());
-    if (option_values_join(&values, tables) < 0 || parse(&values, argc, argv, NULL) < 0)
+    if (option_values_join(&values, tables) < 0 || parse(&values, argc, argv, nullptr) < 0)
         add_fault(&faults, status_message());
     else
         (void)add_wrong_names(&values, &faults);
@@ -292,17 +293,17 @@ enum status program_add_faults(const struct option *const *tables, int argc, cha
 bool program_options(const char *head, const struct option *const *tables, int argc, char **argv,
                      struct option_values *values, char ***rest, int *exit_code)
 {
-    char **words = NULL;
+    char **words = nullptr;
     const char *topic = option_help_topic(argc, argv);
     enum status status = option_values_join(values, tables);
-    if (status == STATUS_OK && rest != NULL)
+    if (status == STATUS_OK && rest != nullptr)
         status = NEW(words, (size_t)argc);
     if (status == STATUS_OK)
-        status = topic != NULL ? print_help(head, values->table, topic) : parse_typed(values, argc, argv, words);
-    if (status == STATUS_OK && topic == NULL && diverted != NULL) {
+        status = topic != nullptr ? print_help(head, values->table, topic) : parse_typed(values, argc, argv, words);
+    if (status == STATUS_OK && topic == nullptr && diverted != nullptr) {
         status = diverted(values);
-    } else if (status == STATUS_OK && topic == NULL) {
-        if (rest != NULL)
+    } else if (status == STATUS_OK && topic == nullptr) {
+        if (rest != nullptr)
             *rest = words;
         return true;
     }
@@ -317,7 +318,7 @@ int program_main(const char *head, const struct option *const *tables, int argc,
 {
     struct option_values options;
     int exit_code = 0;
-    if (!program_options(head, tables, argc, argv, &options, NULL, &exit_code))
+    if (!program_options(head, tables, argc, argv, &options, nullptr, &exit_code))
         return exit_code;
     const enum status status = run(&options);
     option_values_release(&options);

@@ -23,8 +23,8 @@ static enum status check_position(const struct option *table, char **argv, const
     const char *before = word_before(argv, word);
     if (strcmp(before, "--") == 0)
         return fail(STATUS_USAGE, "unexpected word \"%s\": this command takes nothing after --", word);
-    const struct option *option = strncmp(before, "--", 2) == 0 ? option_find_typed(table, before + 2) : NULL;
-    if (option != NULL && option->bare != NULL)
+    const struct option *option = strncmp(before, "--", 2) == 0 ? option_find_typed(table, before + 2) : nullptr;
+    if (option != nullptr && option->bare != nullptr)
         return fail(STATUS_USAGE, "unexpected word \"%s\": write %s=%s if it is the value of that option", word, before,
                     word);
     return STATUS_OK;
@@ -33,7 +33,7 @@ static enum status check_position(const struct option *table, char **argv, const
 static enum status check_not_script(const char *word)
 {
     const char *ending = strrchr(word, '.');
-    const bool is_script = ending != NULL && strcmp(ending, ".py") == 0 && strchr(word, '=') == NULL;
+    const bool is_script = ending != nullptr && strcmp(ending, ".py") == 0 && strchr(word, '=') == nullptr;
     if (!is_script)
         return STATUS_OK;
     return fail(STATUS_USAGE,
@@ -44,7 +44,7 @@ static enum status check_not_script(const char *word)
 
 static enum status check_methods(const char *text)
 {
-    struct spec *specs = NULL;
+    struct spec *specs = nullptr;
     size_t count = 0;
     const enum status status = spec_list_parse(text, &specs, &count);
     if (status < 0)
@@ -55,10 +55,10 @@ static enum status check_methods(const char *text)
 
 enum status implied_method(struct option_values *values, char **argv, char **words)
 {
-    struct text methods = {0};
-    if (words[0] == NULL)
+    struct text methods = {};
+    if (words[0] == nullptr)
         return STATUS_OK;
-    for (char **word = words; *word != NULL; word++) {
+    for (char **word = words; *word != nullptr; word++) {
         TRY(check_position(values->table, argv, *word));
         TRY(check_not_script(*word));
     }
@@ -67,7 +67,7 @@ enum status implied_method(struct option_values *values, char **argv, char **wor
             STATUS_USAGE,
             "unexpected word \"%s\": --allreduce is given too: name all methods in one place, separated by commas",
             words[0]);
-    for (char **word = words; *word != NULL; word++)
+    for (char **word = words; *word != nullptr; word++)
         text_addf(&methods, "%s%s", word != words ? " " : "", *word);
     enum status status;
     TRY_TO(done, text_check(&methods));
@@ -82,7 +82,7 @@ done:
 
 static bool has_option(const struct option_values *values, const char *key)
 {
-    return option_find(values->table, key) != NULL;
+    return option_find(values->table, key) != nullptr;
 }
 
 /* In a batch job of several tasks, only -n may start local workers, so that a forgotten srun stays an error. */
@@ -98,8 +98,8 @@ enum status implied_workers(struct option_values *values)
     static char count[16];
     struct layout layout;
     const struct option *option = option_find(values->table, "workers");
-    const char *nodes = has_option(values, "nodes") ? option_text(values, "nodes") : NULL;
-    if (option == NULL || nodes == NULL || option_given(values, "workers") || lacks_launcher(values))
+    const char *nodes = has_option(values, "nodes") ? option_text(values, "nodes") : nullptr;
+    if (option == nullptr || nodes == nullptr || option_given(values, "workers") || lacks_launcher(values))
         return STATUS_OK;
     if (layout_parse(nodes, 0, &layout) < 0)
         return STATUS_OK;

@@ -19,7 +19,7 @@ const struct option prediction_options[] = {
      .unit = "B",
      .help = "size of the segments that a message is split into and encoded in; 0 = no splitting. With a GPU's host "
              "overhead, the default is 2M"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 const struct option simulator_options[] = {
@@ -90,7 +90,7 @@ const struct option simulator_options[] = {
              "predicted times of chorale's own algorithms too. You do not need this flag in chorale plan, or if the "
              "platform file contains the line `derived overhead`"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum status prediction_set_links(const struct option_values *options, double usual_intra_rate,
@@ -99,9 +99,9 @@ enum status prediction_set_links(const struct option_values *options, double usu
     const char *text = option_text(options, "intra-rate");
     double rate = 0;
     TRY(platform_set_connections(platform, option_text(options, "connections")));
-    if (text == NULL)
+    if (text == nullptr)
         platform_use_intra_rate(platform, usual_intra_rate);
-    if (text == NULL || name_same(text, "platform"))
+    if (text == nullptr || name_same(text, "platform"))
         return STATUS_OK;
     if (parse_quantity(text, "B/s", &rate) < 0 || !(rate >= 1 && rate <= FASTEST_RATE))
         return fail(STATUS_USAGE, "--intra-rate=%s: give a bandwidth with its unit, such as 230GB/s", text);
@@ -112,7 +112,7 @@ enum status prediction_set_links(const struct option_values *options, double usu
 json_t *prediction_json(const struct sim_request *request, const char *name, int workers, size_t count,
                         const struct sim_result *result)
 {
-    struct text wire = {0};
+    struct text wire = {};
     wire_format_canonical(request->wire, &wire);
     json_t *row = json_pack("{s:s, s:s, s:i, s:s, s:I, s:o, s:s, s:I, s:o, s:n}", "mode", "simulated", "allreduce",
                             name, "workers", workers, "wire", text_string(&wire), "bytes", (json_int_t)count * 4,
@@ -135,9 +135,9 @@ json_t *trust_json(const struct trust *trust)
 /* With --shards, the layout holds the workers of only one shard, and the result is null. */
 static json_t *nodes_json(const struct sim_train_request *request)
 {
-    if (request->network.layout == NULL || request->profile->shards > 1)
+    if (request->network.layout == nullptr || request->profile->shards > 1)
         return json_null();
-    struct text nodes = {0};
+    struct text nodes = {};
     layout_describe(request->network.layout, &nodes);
     json_t *value = json_string(text_string(&nodes));
     text_release(&nodes);
@@ -146,7 +146,7 @@ static json_t *nodes_json(const struct sim_train_request *request)
 
 static json_t *layout_json(const struct layout *layout)
 {
-    struct text nodes = {0};
+    struct text nodes = {};
     layout_describe_sites(layout, &nodes);
     json_t *value = json_string(text_string(&nodes));
     text_release(&nodes);
@@ -176,12 +176,12 @@ json_t *path_json(json_t *row, const struct path *path)
 static json_t *resolved_json(const char *name, const struct wire_format *wire)
 {
     struct spec spec;
-    struct text resolved = {0};
+    struct text resolved = {};
     if (spec_parse(name, &spec) < 0)
-        return NULL;
+        return nullptr;
     const bool is_resolved = spec_use_pages(&spec, wire_format_page(wire)) >= 0 && spec_resolve(&spec, true) >= 0;
     spec_canonical(&spec, &resolved);
-    json_t *json = is_resolved && text_check(&resolved) >= 0 ? json_name(text_string(&resolved)) : NULL;
+    json_t *json = is_resolved && text_check(&resolved) >= 0 ? json_name(text_string(&resolved)) : nullptr;
     text_release(&resolved);
     spec_release(&spec);
     return json;

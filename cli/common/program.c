@@ -38,13 +38,13 @@ int program_error(enum status status)
 int program_refuse(enum status status)
 {
     char why[1024];
-    struct job *job = NULL;
+    struct job *job = nullptr;
     bool reported = false;
     const struct job_options options = {.deadline = REFUSAL_SECONDS, .reported = &reported};
     (void)snprintf(why, sizeof why, "%s", status_message());
     if (!job_is_worker() || (job_join(&options, &job) != STATUS_OK && !reported))
         return program_error(fail(status, "%s", why));
-    if (job == NULL) /* the job has already failed, and another process prints the error */
+    if (job == nullptr) /* the job has already failed, and another process prints the error */
         return status_exit_code(status);
     (void)fail(status, "rank %d on %s: %s", job_rank(job), job_host(job), why);
     if (!job_abort(job, status, status_message()))
@@ -118,16 +118,16 @@ enum status program_layout(const struct option_values *options, const struct pla
                            struct layout *layout)
 {
     const char *nodes = option_text(options, "nodes");
-    if (nodes == NULL)
-        return platform != NULL ? platform_layout(platform, workers, layout) : layout_flat(workers, layout);
+    if (nodes == nullptr)
+        return platform != nullptr ? platform_layout(platform, workers, layout) : layout_flat(workers, layout);
     TRY(program_nodes(nodes, workers, layout));
-    return platform != NULL ? platform_place(platform, layout) : STATUS_OK;
+    return platform != nullptr ? platform_place(platform, layout) : STATUS_OK;
 }
 
 static int is_text(const struct dirent *entry)
 {
     const char *end = strrchr(entry->d_name, '.');
-    return end != NULL && strcmp(end, ".txt") == 0;
+    return end != nullptr && strcmp(end, ".txt") == 0;
 }
 
 /* Remove the names that end in -even, and return how many remain. A part such as V100 never means such a profile. */
@@ -136,7 +136,7 @@ static size_t remove_even(const char **names, size_t count)
     size_t kept = 0;
     for (size_t i = 0; i < count; i++) {
         const char *last_part = strrchr(names[i], '-');
-        if (last_part == NULL || strcmp(last_part, "-even") != 0)
+        if (last_part == nullptr || strcmp(last_part, "-even") != 0)
             names[kept++] = names[i];
     }
     return kept;
@@ -145,9 +145,9 @@ static size_t remove_even(const char **names, size_t count)
 /* Find the .txt file in `folder` that `text` means. `kind` names the folder in messages. */
 static enum status find_bundled(const char *folder, const char *kind, const char *text, char path[4096])
 {
-    struct dirent **entry = NULL;
-    struct text all = {0};
-    const char **names = NULL;
+    struct dirent **entry = nullptr;
+    struct text all = {};
+    const char **names = nullptr;
     char typed[256];
     int index = -1;
     const int found = scandir(folder, &entry, is_text, alphasort);
@@ -199,7 +199,7 @@ static void bundled_folder(const char *folder, char *bundled, size_t bytes)
 void program_add_bundled(const char *folder, struct text *text)
 {
     char bundled[2048];
-    struct dirent **entry = NULL;
+    struct dirent **entry = nullptr;
     bundled_folder(folder, bundled, sizeof bundled);
     const int count = scandir(bundled, &entry, is_text, alphasort);
     for (int i = 0; i < count; i++) {
@@ -212,13 +212,13 @@ void program_add_bundled(const char *folder, struct text *text)
 enum status program_find(const char *folder, const char *text, char path[4096])
 {
     char bundled[2048];
-    struct text expanded = {0};
+    struct text expanded = {};
     path_expand(&expanded, text);
     (void)snprintf(path, 4096, "%s", text_string(&expanded));
     text_release(&expanded);
-    if (strchr(text, '/') != NULL || file_exists(text))
+    if (strchr(text, '/') != nullptr || file_exists(text))
         return STATUS_OK;
-    if (strchr(text, ',') != NULL)
+    if (strchr(text, ',') != nullptr)
         return fail(STATUS_USAGE, "%s: this command takes only one of the %s: run it once for each", text, folder);
     const bool is_cut_rate =
         strcmp(folder, "platforms") == 0 && text[0] != '\0' && text[strspn(text, "0123456789")] == '\0';
@@ -234,7 +234,7 @@ void program_prefer_even(char path[4096])
     char folder[2048], bundled[4096], even[4096];
     struct stat ours, theirs;
     const char *slash = strrchr(path, '/');
-    const char *name = slash != NULL ? slash + 1 : path;
+    const char *name = slash != nullptr ? slash + 1 : path;
     bundled_folder("profiles", folder, sizeof folder);
     (void)snprintf(bundled, sizeof bundled, "%s/%.255s", folder, name);
     (void)snprintf(even, sizeof even, "%s/%.*s-even.txt", folder, (int)strcspn(name, "."), name);
@@ -247,29 +247,29 @@ void program_prefer_even(char path[4096])
 
 static void note_rate(const struct platform *platform)
 {
-    struct text note = {0};
+    struct text note = {};
     platform_rate_note(platform, &note);
     text_add(&note, " by default. It assumes ");
     text_add_real(&note, platform->intra.latency_s * 1e6, 6);
     text_add(&note, " us and ");
     text_add_real(&note, 1e-9 / platform->intra.seconds_per_byte, 6);
     text_add(&note, " GB/s within a node, unless the profile or --intra-rate sets that bandwidth");
-    program_note(NULL, text_string(&note));
+    program_note(nullptr, text_string(&note));
     text_release(&note);
 }
 
 static void note_lines(struct text *lines)
 {
-    char *rest = NULL;
-    for (char *line = lines->length > 0 ? strtok_r(lines->data, "\n", &rest) : NULL; line != NULL;
-         line = strtok_r(NULL, "\n", &rest))
-        program_note(NULL, line);
+    char *rest = nullptr;
+    for (char *line = lines->length > 0 ? strtok_r(lines->data, "\n", &rest) : nullptr; line != nullptr;
+         line = strtok_r(nullptr, "\n", &rest))
+        program_note(nullptr, line);
 }
 
 enum status program_platform_noted(const char *text, struct platform *platform, struct pairs_notes *notes)
 {
     char path[4096];
-    const bool is_rate_and_more = text[0] >= '0' && text[0] <= '9' && strstr(text, "/s,") != NULL;
+    const bool is_rate_and_more = text[0] >= '0' && text[0] <= '9' && strstr(text, "/s,") != nullptr;
     if (is_rate_and_more && !file_exists(text))
         return fail(STATUS_USAGE,
                     "%s is not a platform: give one bandwidth alone; chorale parse network RATE prints a file in which "
@@ -287,7 +287,7 @@ enum status program_platform_noted(const char *text, struct platform *platform, 
 
 enum status program_platform(const char *text, struct platform *platform)
 {
-    struct pairs_notes notes = {0};
+    struct pairs_notes notes = {};
     const enum status status = program_platform_noted(text, platform, &notes);
     if (status >= 0 && !job_is_worker())
         note_lines(&notes.warnings);
@@ -297,10 +297,10 @@ enum status program_platform(const char *text, struct platform *platform)
 
 enum status program_platforms(const char *text, struct platform **platforms, size_t *count)
 {
-    struct text_list list = {0};
-    const bool several = strchr(text, ',') != NULL && !file_exists(text);
+    struct text_list list = {};
+    const bool several = strchr(text, ',') != nullptr && !file_exists(text);
     enum status status = several ? list_split(text, &list) : STATUS_OK;
-    *platforms = NULL;
+    *platforms = nullptr;
     *count = several ? list.count : 1;
     if (status < 0)
         return fail_context(status, "--platform=%s", text);
@@ -320,7 +320,7 @@ void program_set_output(const char *path)
 
 static enum status read_unless_output(void *context, const char *path, char **data, size_t *length)
 {
-    if (output_path != NULL && file_is_same(path, output_path))
+    if (output_path != nullptr && file_is_same(path, output_path))
         return fail(STATUS_USAGE, "%s is an input, so the output must not replace it: name another file", path);
     return file_read_for_spec(context, path, data, length);
 }
@@ -328,7 +328,7 @@ static enum status read_unless_output(void *context, const char *path, char **da
 enum status program_spec(const char *text, struct spec *spec)
 {
     TRY(spec_parse(text, spec));
-    enum status status = spec_read_files(spec, read_unless_output, NULL);
+    enum status status = spec_read_files(spec, read_unless_output, nullptr);
     if (status < 0)
         spec_release(spec);
     return status;
@@ -339,10 +339,10 @@ enum status program_specs(const char *text, struct spec **specs, size_t *count)
     enum status status = STATUS_OK;
     TRY(spec_list_parse(text, specs, count));
     for (size_t i = 0; i < *count && status >= 0; i++)
-        status = spec_read_files(&(*specs)[i], read_unless_output, NULL);
+        status = spec_read_files(&(*specs)[i], read_unless_output, nullptr);
     if (status < 0) {
         spec_list_release(*specs, *count);
-        *specs = NULL;
+        *specs = nullptr;
         *count = 0;
     }
     return status;

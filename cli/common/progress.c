@@ -32,7 +32,7 @@ static struct {
 
 static double cpu_seconds(void)
 {
-    struct timespec now = {0};
+    struct timespec now = {};
     (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &now);
     return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
 }
@@ -44,7 +44,7 @@ static void add_duration(struct text *line, double seconds)
 
 static void print_line(double now_s)
 {
-    struct text line = {0};
+    struct text line = {};
     text_addf(&line, "progress: %s: running for ", state.name);
     add_duration(&line, now_s - state.began_s);
     if (state.done > 0)
@@ -56,7 +56,7 @@ static void print_line(double now_s)
         add_duration(&line, fmax(1, (now_s - state.done_began_s) * (1 - state.done) / state.done));
         text_add(&line, " left");
     }
-    program_note(NULL, text_string(&line));
+    program_note(nullptr, text_string(&line));
     text_release(&line);
 }
 
@@ -99,8 +99,8 @@ void progress_begin(enum progress_kind kind, const char *format, ...)
     (void)pthread_condattr_destroy(&monotonic);
     (void)sigfillset(&all); /* Signals must reach the main thread. */
     (void)pthread_sigmask(SIG_SETMASK, &all, &before);
-    state.threaded = pthread_create(&state.thread, NULL, watch, NULL) == 0;
-    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+    state.threaded = pthread_create(&state.thread, nullptr, watch, nullptr) == 0;
+    (void)pthread_sigmask(SIG_SETMASK, &before, nullptr);
 }
 
 void progress_rename(const char *format, ...)
@@ -120,13 +120,13 @@ void progress_end(void)
     (void)pthread_cond_signal(&state.ended);
     (void)pthread_mutex_unlock(&state.lock);
     if (state.threaded)
-        (void)pthread_join(state.thread, NULL);
+        (void)pthread_join(state.thread, nullptr);
     (void)pthread_cond_destroy(&state.ended);
 }
 
 void progress_estimate(double items, const char *unit, double items_per_s)
 {
-    struct text line = {0};
+    struct text line = {};
     if (state.estimated || items / items_per_s < ESTIMATE_S)
         return;
     state.estimated = true;
@@ -134,7 +134,7 @@ void progress_estimate(double items, const char *unit, double items_per_s)
               unit);
     add_duration(&line, items / items_per_s);
     text_add(&line, " for each exchange that differs from the earlier ones");
-    program_note(NULL, text_string(&line));
+    program_note(nullptr, text_string(&line));
     text_release(&line);
 }
 

@@ -9,7 +9,7 @@ void shell_add_option(struct text *text, const char *key, const char *value)
 
 void shell_add_given(const struct option_values *options, const char *const *keys, struct text *text)
 {
-    for (; *keys != NULL; keys++)
+    for (; *keys != nullptr; keys++)
         if (option_given(options, *keys))
             shell_add_option(text, *keys, option_text(options, *keys));
 }

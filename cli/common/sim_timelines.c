@@ -54,7 +54,7 @@ enum status sim_train_with_timelines(const struct sim_train_request *request, co
                                      struct sim_train_result *result)
 {
     const int files = request->workers < SIM_TIMELINES_MOST ? request->workers : SIM_TIMELINES_MOST;
-    struct intervals kept = {0};
+    struct intervals kept = {};
     struct sim_train_request traced = *request;
     traced.trace = (struct sim_trace){keep_interval, &kept};
     enum status status = sim_train(&traced, result);

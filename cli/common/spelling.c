@@ -41,11 +41,11 @@ static bool word_or_size(char *value, const char *words, struct text *plain)
 static bool word_with_argument(char *value, const char *words, struct text *plain)
 {
     char *colon = strchr(value, ':');
-    if (colon != NULL)
+    if (colon != nullptr)
         *colon = '\0';
     if (name_choose(name_unquote(value), words, plain) < 0)
         return false;
-    if (colon != NULL) {
+    if (colon != nullptr) {
         text_add(plain, ":");
         path_expand(plain, colon + 1 + name_blanks(colon + 1));
     }
@@ -57,7 +57,7 @@ static bool prefixed_path(char *value, const char *words, struct text *plain)
 {
     const char *tilde = strstr(value, ":~");
     (void)words;
-    if (tilde == NULL || file_exists(value))
+    if (tilde == nullptr || file_exists(value))
         return false;
     text_add_bytes(plain, value, (size_t)(tilde + 1 - value));
     path_expand(plain, tilde + 1);
@@ -89,7 +89,7 @@ static bool number_list(char *value, const char *words, struct text *plain)
     for (size_t i = 0; i < list.count; i++) {
         const char *item = list.item[i];
         text_add(plain, i > 0 ? "," : "");
-        if (parse_real(item, &number) < 0 && strchr(item, '%') == NULL && units_number(item, &number) == STATUS_OK)
+        if (parse_real(item, &number) < 0 && strchr(item, '%') == nullptr && units_number(item, &number) == STATUS_OK)
             text_add_real(plain, number, 17);
         else
             text_add(plain, item);
@@ -103,7 +103,7 @@ static bool node_layout(char *value, const char *words, struct text *plain)
 {
     (void)words;
     for (char *at = name_unquote(value); *at != '\0';) {
-        const size_t length = strncmp(at, "\xc3\x97", 2) == 0 ? 2 : strchr("xX*+", *at) != NULL;
+        const size_t length = strncmp(at, "\xc3\x97", 2) == 0 ? 2 : strchr("xX*+", *at) != nullptr;
         const char *next = at + name_blanks(at);
         if (length > 0)
             text_add(plain, *at == '+' ? "+" : "x");
@@ -124,22 +124,22 @@ static const struct {
     {"bucket", word_or_size, "tensor|all"},
     {"device", word_with_argument, "cpu|cuda|replay"},
     {"shard", word_with_argument, "global|fixed|label|dirichlet"},
-    {"data", prefixed_path, NULL},
-    {"platform", path_list, NULL},
-    {"decay-epochs", number_list, NULL},
-    {"nodes", node_layout, NULL},
+    {"data", prefixed_path, nullptr},
+    {"platform", path_list, nullptr},
+    {"decay-epochs", number_list, nullptr},
+    {"nodes", node_layout, nullptr},
 };
 
 static const char *given_text(const struct option_values *values, const char *key)
 {
     const struct option *option = option_find(values->table, key);
-    return option != NULL && option->type == OPTION_STRING ? values->text[option - values->table] : NULL;
+    return option != nullptr && option->type == OPTION_STRING ? values->text[option - values->table] : nullptr;
 }
 
 static enum status check_bucket(const char *bucket)
 {
     double number;
-    if (bucket == NULL || parse_real(bucket, &number) < 0 || !(number > 0 && number < LEAST_UNITLESS_BUCKET))
+    if (bucket == nullptr || parse_real(bucket, &number) < 0 || !(number > 0 && number < LEAST_UNITLESS_BUCKET))
         return STATUS_OK;
     return fail(STATUS_USAGE,
                 "--bucket=%s: so small a size needs its unit: write %sM for PyTorch's MB, or %sB for bytes", bucket,
@@ -150,10 +150,10 @@ enum status spelling_rewrite(struct option_values *values)
 {
     enum status status = check_bucket(given_text(values, "bucket"));
     for (size_t i = 0; status >= 0 && i < sizeof rules / sizeof rules[0]; i++) {
-        struct text plain = {0};
-        char *value = NULL;
+        struct text plain = {};
+        char *value = nullptr;
         TRY(memory_string(&value, given_text(values, rules[i].key)));
-        if (value != NULL && rules[i].rewrite(value, rules[i].words, &plain)) {
+        if (value != nullptr && rules[i].rewrite(value, rules[i].words, &plain)) {
             option_unset(values, rules[i].key);
             status = plain.failed ? text_check(&plain) : option_set(values, rules[i].key, text_string(&plain));
         }

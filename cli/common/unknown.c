@@ -13,16 +13,16 @@ static const struct method *method_with(const char *key, int argc, char **argv)
 {
     size_t count;
     const struct method *const *methods = catalogue_methods(&count);
-    const struct method *first = NULL;
+    const struct method *first = nullptr;
     for (size_t m = 0; m < count; m++) {
-        if (methods[m]->options == NULL || option_find(methods[m]->options, key) == NULL)
+        if (methods[m]->options == nullptr || option_find(methods[m]->options, key) == nullptr)
             continue;
         for (int i = 1; i < argc; i++) {
             const char *equals = strchr(argv[i], '=');
-            if (name_begins(equals != NULL ? equals + 1 : argv[i], methods[m]->name))
+            if (name_begins(equals != nullptr ? equals + 1 : argv[i], methods[m]->name))
                 return methods[m];
         }
-        if (first == NULL)
+        if (first == nullptr)
             first = methods[m];
     }
     return first;
@@ -32,15 +32,15 @@ static const struct method *method_with(const char *key, int argc, char **argv)
 static enum status check_misplaced(const struct option *table, const char *text, int argc, char **argv)
 {
     char key[48];
-    if (strncmp(text, "--", 2) != 0 || option_find(table, "allreduce") == NULL)
+    if (strncmp(text, "--", 2) != 0 || option_find(table, "allreduce") == nullptr)
         return STATUS_OK;
     const char *equals = strchr(text, '=');
     (void)snprintf(key, sizeof key, "%.*s", (int)strcspn(text + 2, "="), text + 2);
-    const struct method *method = option_find_typed(table, key) == NULL ? method_with(key, argc, argv) : NULL;
-    if (method == NULL)
+    const struct method *method = option_find_typed(table, key) == nullptr ? method_with(key, argc, argv) : nullptr;
+    if (method == nullptr)
         return STATUS_OK;
     return fail(STATUS_USAGE, "--%s is an option of a method: write it like --allreduce=%s:%s=%s", key, method->name,
-                key, equals != NULL ? equals + 1 : "VALUE");
+                key, equals != nullptr ? equals + 1 : "VALUE");
 }
 
 static unknown_owners_fn *add_owners;
@@ -54,13 +54,13 @@ void unknown_set_owners(unknown_owners_fn *add)
 static enum status check_known(const struct option *table, const char *text)
 {
     char key[64];
-    struct text owners = {0};
+    struct text owners = {};
     if (strncmp(text, "--", 2) != 0)
         return STATUS_OK;
     (void)snprintf(key, sizeof key, "%.*s", (int)strcspn(text + 2, "="), text + 2);
-    if (option_find_typed(table, key) != NULL)
+    if (option_find_typed(table, key) != nullptr)
         return STATUS_OK;
-    if (add_owners != NULL)
+    if (add_owners != nullptr)
         add_owners(key, &owners);
     if (owners.length == 0)
         return option_unknown(table, "--", text + 2);
@@ -73,7 +73,7 @@ static enum status check_known(const struct option *table, const char *text)
 static enum status check_separated(const struct option *table, const char *text, int argc, char **argv)
 {
     char key[64];
-    const bool starts_command = option_find(table, "label") != NULL;
+    const bool starts_command = option_find(table, "label") != nullptr;
     if (!starts_command || text[0] != '-' || text[1] == '\0')
         return STATUS_OK;
     for (int i = 1; i < argc; i++)
@@ -81,7 +81,7 @@ static enum status check_separated(const struct option *table, const char *text,
             return STATUS_OK;
     (void)snprintf(key, sizeof key, "%.*s", (int)strcspn(text + 2, "="), text + 2);
     const struct option *own = text[1] == '-' ? option_find_typed(table, key) : option_find_letter(table, text[1]);
-    if (own != NULL)
+    if (own != nullptr)
         return STATUS_OK;
     return fail(STATUS_USAGE, "unknown option %s: put -- before the command that takes it", text);
 }

@@ -40,11 +40,11 @@ enum status workload_read(const struct option_values *options, bool tensors, str
                                               .affine = true,
                                               .fixed_s = option_real(options, "step"),
                                               .backward_share = 2.0 / 3}};
-    if (own != (name != NULL ? 0 : 2))
+    if (own != (name != nullptr ? 0 : 2))
         return fail(STATUS_USAGE,
                     "the model is %s: pass either --profile=a100-amp, or both --parameters=7B and --pass=1.2s",
-                    name != NULL ? "given twice" : "missing");
-    if (name != NULL) {
+                    name != nullptr ? "given twice" : "missing");
+    if (name != nullptr) {
         TRY(program_find("profiles", name, path));
         TRY(profile_read(path, profile));
     }
@@ -56,11 +56,11 @@ enum status workload_read(const struct option_values *options, bool tensors, str
     if (workload->shards > 1)
         keep_one_shard(profile, workload->shards);
     /* Buckets of equal size let the simulator reuse most of its work, so they are the default without layers. */
-    else if (name != NULL && (tensors || profile->layers > 0 || option_flag(options, "whole-tensors")))
+    else if (name != nullptr && (tensors || profile->layers > 0 || option_flag(options, "whole-tensors")))
         TRY(tensors_read(path, &workload->tensors));
     /* chorale train replays a model that it does not know, and that has no layers, as one tensor. */
     struct tensors *read = &workload->tensors;
-    if (read->size != NULL && read->count == 0 && profile->layers == 0 && option_flag(options, "whole-tensors"))
+    if (read->size != nullptr && read->count == 0 && profile->layers == 0 && option_flag(options, "whole-tensors"))
         read->size[read->count++] = read->parameters;
     return STATUS_OK;
 }

@@ -33,7 +33,7 @@ static const struct option options_table[] = {
      .max = 86400,
      .help = "how long doctor waits for other workers, and how long each of its checks may take (but at least 20 s). A "
              "link between hosts counts as failed if a round trip takes over a quarter of this time"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum { SHORTEST_CHECK_SECONDS = 20, POLL_NS = 1000000 };
@@ -78,7 +78,7 @@ static void run_check(const struct check *check, struct report *report)
     else if (WIFSIGNALED(status))
         report_add(report, DOCTOR_NOTE, check->name, "reinstall it", "crashed: %s", strsignal(WTERMSIG(status)));
     else if (WEXITSTATUS(status) != 0)
-        report_add(report, DOCTOR_NOTE, check->name, NULL, "the check exited with code %d", WEXITSTATUS(status));
+        report_add(report, DOCTOR_NOTE, check->name, nullptr, "the check exited with code %d", WEXITSTATUS(status));
 }
 
 static bool is_basic_transport(const struct finding *finding)
@@ -106,7 +106,7 @@ static int examine(const struct option_values *options, struct report *report)
     struct environment origin;
     if (!option_given(options, "deadline") && job_environment_deadline(&report->deadline) != STATUS_OK) {
         report_enter(report, "network");
-        report_add(report, DOCTOR_BAD, "CHORALE_DEADLINE", NULL, "%s", status_message());
+        report_add(report, DOCTOR_BAD, "CHORALE_DEADLINE", nullptr, "%s", status_message());
     }
     if (report->deadline == 0)
         report->deadline = option_real(options, "deadline");
@@ -117,7 +117,7 @@ static int examine(const struct option_values *options, struct report *report)
         return program_error(fail(STATUS_USAGE, "--transport and --interface apply to a launcher's job: start doctor "
                                                 "as its workers, or omit them to check all transports of this host"));
     report->deadline = report->deadline > SHORTEST_CHECK_SECONDS ? report->deadline : SHORTEST_CHECK_SECONDS;
-    for (const struct check *check = doctor_checks; check->name != NULL; check++)
+    for (const struct check *check = doctor_checks; check->name != nullptr; check++)
         run_check(check, report);
     judge_transports(report);
     return report_print(report, request.json);
@@ -127,10 +127,10 @@ int cmd_doctor(int argc, char **argv)
 {
     struct option_values options;
     int exit_code = 0;
-    if (!program_options(head, OPTION_TABLES(options_table), argc, argv, &options, NULL, &exit_code))
+    if (!program_options(head, OPTION_TABLES(options_table), argc, argv, &options, nullptr, &exit_code))
         return exit_code;
     (void)signal(SIGCHLD, SIG_DFL); /* An inherited SIG_IGN would hide the crash of a check. */
-    struct report *report = mmap(NULL, sizeof *report, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct report *report = mmap(nullptr, sizeof *report, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (report == MAP_FAILED) {
         exit_code = program_error(fail(STATUS_NO_MEMORY, "doctor: out of memory"));
     } else {

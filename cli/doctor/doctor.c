@@ -25,33 +25,34 @@
 
 static void check_versions(const struct check *check, struct report *report)
 {
-    struct text text = {0};
+    struct text text = {};
     const char *hwloc = topology_library();
-    report_add(report, DOCTOR_OK, check->name, NULL, "%s, %s", CHORALE_VERSION, CHORALE_COMMIT);
+    report_add(report, DOCTOR_OK, check->name, nullptr, "%s, %s", CHORALE_VERSION, CHORALE_COMMIT);
     if (fabric_version(&text) == STATUS_OK)
-        report_add(report, DOCTOR_OK, "libfabric", NULL, "%s", text_string(&text));
+        report_add(report, DOCTOR_OK, "libfabric", nullptr, "%s", text_string(&text));
     else
         report_add(report, DOCTOR_NOTE, "libfabric", "until then, jobs run only within one host", "%s",
                    status_message());
     text_clear(&text);
-    if (backend_cpu.describe != NULL) {
-        backend_cpu.describe(NULL, &text);
-        report_add(report, DOCTOR_OK, "oneDNN", NULL, "%s", text_string(&text));
+    if (backend_cpu.describe != nullptr) {
+        backend_cpu.describe(nullptr, &text);
+        report_add(report, DOCTOR_OK, "oneDNN", nullptr, "%s", text_string(&text));
     } else {
         report_add(report, DOCTOR_NOTE, "oneDNN", "install libdnnl-dev and rebuild",
                    "missing, so --device=cpu cannot train");
     }
     text_release(&text);
-    report_add(report, hwloc != NULL ? DOCTOR_OK : DOCTOR_NOTE, "hwloc", "install libhwloc-dev and rebuild", "%s",
-               hwloc != NULL ? hwloc : "missing, so binding ignores hyperthreads and sockets");
+    report_add(report, hwloc != nullptr ? DOCTOR_OK : DOCTOR_NOTE, "hwloc", "install libhwloc-dev and rebuild", "%s",
+               hwloc != nullptr ? hwloc : "missing, so binding ignores hyperthreads and sockets");
 }
 
 /* Look up `name` in an already loaded library, and store the address in *function. Returns false if not found. */
 static bool find_function(const char *library, const char *name, void *function)
 {
-    void *handle = dlopen(library, RTLD_LAZY | RTLD_NOLOAD), *symbol = handle != NULL ? dlsym(handle, name) : NULL;
+    void *handle = dlopen(library, RTLD_LAZY | RTLD_NOLOAD),
+         *symbol = handle != nullptr ? dlsym(handle, name) : nullptr;
     memcpy(function, &symbol, sizeof symbol);
-    return symbol != NULL;
+    return symbol != nullptr;
 }
 
 /* Call a function of the form `int get(int *)`. Returns the int that it stores, or 0 on any failure. */
@@ -94,23 +95,23 @@ static void check_module(const struct check *check, struct report *report)
                                            .symbol = wanted->symbol,
                                            .version = wanted->version,
                                            .cure = "not built"};
-    const void *table = NULL;
-    struct text version = {0};
+    const void *table = nullptr;
+    struct text version = {};
     if (module_load(&request, &table) != STATUS_OK) {
         report_add(report, DOCTOR_NOTE, check->name, wanted->cure, "%s", status_message());
         return;
     }
     add_library_version(&version);
-    report_add(report, DOCTOR_OK, check->name, NULL, "loads%s", text_string(&version));
+    report_add(report, DOCTOR_OK, check->name, nullptr, "loads%s", text_string(&version));
     text_release(&version);
 }
 
 static void report_without_driver(const struct check *check, struct report *report, const char *driver)
 {
     const char *why = dlerror();
-    const bool absent = strncmp(why, driver, strlen(driver)) == 0 && strstr(why, "No such file") != NULL;
+    const bool absent = strncmp(why, driver, strlen(driver)) == 0 && strstr(why, "No such file") != nullptr;
     if (absent && !file_exists("/dev/nvidiactl") && !file_exists("/proc/driver/nvidia"))
-        report_add(report, DOCTOR_OK, check->name, NULL, "%s not found; only --device=cuda needs it", driver);
+        report_add(report, DOCTOR_OK, check->name, nullptr, "%s not found; only --device=cuda needs it", driver);
     else
         report_add(report, DOCTOR_NOTE, check->name,
                    "for --device=cuda, reinstall NVIDIA's driver, or start the container with --gpus=all", "%s", why);
@@ -119,23 +120,23 @@ static void report_without_driver(const struct check *check, struct report *repo
 /* A GPU that the driver lists can still be too old for the module, or be taken by another process. */
 static void check_gpu(struct report *report, int number, const char *name)
 {
-    const struct device_module *module = NULL;
-    struct device *device = NULL;
+    const struct device_module *module = nullptr;
+    struct device *device = nullptr;
     if (device_module_load("cuda", &module) != STATUS_OK ||
         module->open(&(struct device_request){.number = number}, &device) != STATUS_OK) {
-        report_add(report, DOCTOR_NOTE, "device", NULL, "cuda:%d is %s, but does not open: %s", number, name,
+        report_add(report, DOCTOR_NOTE, "device", nullptr, "cuda:%d is %s, but does not open: %s", number, name,
                    status_message());
         return;
     }
     device->ops->close(device);
-    report_add(report, DOCTOR_OK, "device", NULL, "cuda:%d is %s", number, name);
+    report_add(report, DOCTOR_OK, "device", nullptr, "cuda:%d is %s", number, name);
 }
 
 static void check_gpus(const struct check *check, struct report *report)
 {
     static const char driver[] = "libcuda.so.1";
     int (*init)(unsigned), (*get_name)(char *, int, int);
-    if (dlopen(driver, RTLD_NOW) == NULL) {
+    if (dlopen(driver, RTLD_NOW) == nullptr) {
         report_without_driver(check, report, driver);
         return;
     }
@@ -160,10 +161,10 @@ static void check_cores(const struct check *check, struct report *report)
     const double quota = host_cpu_quota();
     host_cpus_allowed(&allowed);
     if (topology_read(&allowed, &topology) != STATUS_OK) {
-        report_add(report, DOCTOR_NOTE, check->name, NULL, "%s", status_message());
+        report_add(report, DOCTOR_NOTE, check->name, nullptr, "%s", status_message());
         return;
     }
-    report_add(report, DOCTOR_OK, check->name, NULL, "%d usable, on %d socket%s and %d NUMA node%s", topology.cores,
+    report_add(report, DOCTOR_OK, check->name, nullptr, "%d usable, on %d socket%s and %d NUMA node%s", topology.cores,
                topology.sockets, plural((size_t)topology.sockets), topology.numas, plural((size_t)topology.numas));
     if (quota > 0)
         report_add(report, quota < topology.cores ? DOCTOR_NOTE : DOCTOR_OK, "cgroup cpu",
@@ -209,15 +210,15 @@ static const char name_cure[] = "for multi-host jobs, use --interface=NAME or co
 static void check_name(const struct check *check, struct report *report)
 {
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     char name[256] = "", address[HOST_ADDRESS_BYTES] = "", interface[HOST_INTERFACE_BYTES];
     (void)gethostname(name, sizeof name - 1);
-    const int error = getaddrinfo(name, NULL, &hints, &list);
+    const int error = getaddrinfo(name, nullptr, &hints, &list);
     if (error != 0) {
         report_add(report, DOCTOR_NOTE, check->name, name_cure, "%s does not resolve: %s", name, gai_strerror(error));
         return;
     }
-    (void)getnameinfo(list->ai_addr, list->ai_addrlen, address, sizeof address, NULL, 0, NI_NUMERICHOST);
+    (void)getnameinfo(list->ai_addr, list->ai_addrlen, address, sizeof address, nullptr, 0, NI_NUMERICHOST);
     const bool loopback = address_is_loopback(list->ai_addr);
     const char *fault = loopback                                      ? ", which other hosts can't reach"
                         : !host_address_interface(address, interface) ? ", which is no address of this host"
@@ -229,20 +230,20 @@ static void check_name(const struct check *check, struct report *report)
 
 static void check_interfaces(const struct check *check, struct report *report)
 {
-    struct ifaddrs *list = NULL;
+    struct ifaddrs *list = nullptr;
     bool outward = false, loopback = false;
     if (getifaddrs(&list) != 0) {
-        report_add(report, DOCTOR_NOTE, check->name, NULL, "%s", strerror(errno));
+        report_add(report, DOCTOR_NOTE, check->name, nullptr, "%s", strerror(errno));
         return;
     }
-    for (const struct ifaddrs *entry = list; entry != NULL; entry = entry->ifa_next) {
-        if (entry->ifa_addr == NULL || entry->ifa_addr->sa_family != AF_INET || (entry->ifa_flags & IFF_UP) == 0)
+    for (const struct ifaddrs *entry = list; entry != nullptr; entry = entry->ifa_next) {
+        if (entry->ifa_addr == nullptr || entry->ifa_addr->sa_family != AF_INET || (entry->ifa_flags & IFF_UP) == 0)
             continue;
         const bool runs = (entry->ifa_flags & IFF_RUNNING) != 0;
         outward = outward || (runs && (entry->ifa_flags & IFF_LOOPBACK) == 0);
         loopback = loopback || (entry->ifa_flags & IFF_LOOPBACK) != 0;
         char address[HOST_ADDRESS_BYTES] = "";
-        (void)getnameinfo(entry->ifa_addr, sizeof(struct sockaddr_in), address, sizeof address, NULL, 0,
+        (void)getnameinfo(entry->ifa_addr, sizeof(struct sockaddr_in), address, sizeof address, nullptr, 0,
                           NI_NUMERICHOST);
         report_add(report, runs ? DOCTOR_OK : DOCTOR_NOTE, entry->ifa_name, "if it is in use, check its cable", "%s%s",
                    address, runs ? "" : ", but its link is down");
@@ -260,13 +261,13 @@ static void check_variables(const struct check *check, struct report *report)
 {
     char name[64], address[HOST_ADDRESS_BYTES];
     bool any = false;
-    for (char **entry = environ; *entry != NULL; entry++) {
+    for (char **entry = environ; *entry != nullptr; entry++) {
         (void)snprintf(name, sizeof name, "%.*s", (int)strcspn(*entry, "="), *entry);
         const char *value = environment_variable(name);
-        if (strncmp(name, "FI_", 3) != 0 || value == NULL)
+        if (strncmp(name, "FI_", 3) != 0 || value == nullptr)
             continue;
         any = true;
-        const bool interface = strstr(name, "_IFACE") != NULL;
+        const bool interface = strstr(name, "_IFACE") != nullptr;
         if (interface && host_interface_address(value, address) != STATUS_OK)
             report_add(report, DOCTOR_NOTE, name, "unset it, and pass --interface to your job", "%s", status_message());
         else
@@ -274,7 +275,7 @@ static void check_variables(const struct check *check, struct report *report)
                        value);
     }
     if (!any)
-        report_add(report, DOCTOR_OK, check->name, NULL, "none of libfabric's is set");
+        report_add(report, DOCTOR_OK, check->name, nullptr, "none of libfabric's is set");
 }
 
 static void check_launcher(const struct check *check, struct report *report)
@@ -283,13 +284,13 @@ static void check_launcher(const struct check *check, struct report *report)
     if (environment_read(&origin) != STATUS_OK)
         report_add(report, DOCTOR_BAD, check->name, "", "%s", status_message());
     else if (origin.kind == LAUNCHER_NONE)
-        report_add(report, DOCTOR_OK, check->name, NULL, "none detected; -n N starts local workers");
+        report_add(report, DOCTOR_OK, check->name, nullptr, "none detected; -n N starts local workers");
     else
-        report_add(report, DOCTOR_OK, check->name, NULL, "%s has started this process as a worker", origin.name);
+        report_add(report, DOCTOR_OK, check->name, nullptr, "%s has started this process as a worker", origin.name);
 }
 
 const struct check doctor_checks[] = {
-    {"build", "chorale", check_versions, NULL},
+    {"build", "chorale", check_versions, nullptr},
     {"module", "PMIx", check_module,
      &(const struct optional_module){"chorale-bootstrap-pmix", STORE_SYMBOL, STORE_VERSION,
                                      "for Open MPI's mpirun or srun --mpi=pmix, install libpmix-dev and rebuild"}},
@@ -307,21 +308,21 @@ const struct check doctor_checks[] = {
      &(const struct optional_module){
          "chorale-device-cuda", DEVICE_MODULE_SYMBOL, DEVICE_MODULE_VERSION,
          "for --device=cuda, install the CUDA toolkit with cuDNN 9 and rebuild, or the wheel's extra [cuda]"}},
-    {"GPU", "driver", check_gpus, NULL},
-    {"host", "cores", check_cores, NULL},
-    {"host", "features", doctor_processor, NULL},
-    {"limit", "open files", doctor_limits, NULL},
-    {"memory", "available", check_memory, NULL},
-    {"memory", "/dev/shm", check_shared, NULL},
-    {"memory", "read of memory", doctor_neighbours, NULL},
-    {"network", "host name", check_name, NULL},
-    {"network", "interfaces", check_interfaces, NULL},
-    {"network", "variables", check_variables, NULL},
-    {"network", "launcher", check_launcher, NULL},
-    {"transport", "shm", doctor_transport, NULL},
-    {"transport", "tcp", doctor_transport, NULL},
-    {"transport", "verbs", doctor_adapters, NULL},
-    {"transport", "efa", doctor_adapters, NULL},
-    {"transport", "other adapters", doctor_other_adapters, NULL},
-    {.name = NULL},
+    {"GPU", "driver", check_gpus, nullptr},
+    {"host", "cores", check_cores, nullptr},
+    {"host", "features", doctor_processor, nullptr},
+    {"limit", "open files", doctor_limits, nullptr},
+    {"memory", "available", check_memory, nullptr},
+    {"memory", "/dev/shm", check_shared, nullptr},
+    {"memory", "read of memory", doctor_neighbours, nullptr},
+    {"network", "host name", check_name, nullptr},
+    {"network", "interfaces", check_interfaces, nullptr},
+    {"network", "variables", check_variables, nullptr},
+    {"network", "launcher", check_launcher, nullptr},
+    {"transport", "shm", doctor_transport, nullptr},
+    {"transport", "tcp", doctor_transport, nullptr},
+    {"transport", "verbs", doctor_adapters, nullptr},
+    {"transport", "efa", doctor_adapters, nullptr},
+    {"transport", "other adapters", doctor_other_adapters, nullptr},
+    {.name = nullptr},
 };

@@ -26,7 +26,7 @@ void doctor_processor(const struct check *check, struct report *report)
 #else
     report_add(report, DOCTOR_NOTE, check->name, "reductions and conversions are slower", "not x86-64, so no AVX2");
 #endif
-    char *governor = NULL;
+    char *governor = nullptr;
     size_t length = 0;
     if (file_read("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor", 1 << 16, &governor, &length) < 0)
         return; /* Virtual machines have no governor. */
@@ -42,9 +42,9 @@ static void report_limit(const char *name, struct report *report, int resource, 
 {
     struct rlimit limit;
     if (getrlimit(resource, &limit) != 0)
-        report_add(report, DOCTOR_NOTE, name, NULL, "%s", strerror(errno));
+        report_add(report, DOCTOR_NOTE, name, nullptr, "%s", strerror(errno));
     else if (limit.rlim_cur == RLIM_INFINITY)
-        report_add(report, DOCTOR_OK, name, NULL, "unlimited");
+        report_add(report, DOCTOR_OK, name, nullptr, "unlimited");
     else
         report_add(report, limit.rlim_cur < few ? DOCTOR_NOTE : DOCTOR_OK, name, cure, "%llu%s",
                    (unsigned long long)(limit.rlim_cur / unit), suffix);
@@ -69,7 +69,7 @@ void doctor_limits(const struct check *check, struct report *report)
     if (doctor_host_has_adapter())
         report_locked_memory(report);
     else
-        report_limit("locked memory", report, RLIMIT_MEMLOCK, 1024, 0, NULL, " KiB; only RDMA adapters need more");
+        report_limit("locked memory", report, RLIMIT_MEMLOCK, 1024, 0, nullptr, " KiB; only RDMA adapters need more");
     report_limit("processes", report, RLIMIT_NPROC, 1, 200, "raise the limit with ulimit -u 4096",
                  " per user, threads included");
 }
@@ -96,7 +96,7 @@ void doctor_neighbours(const struct check *check, struct report *report)
     if (pid == 0)
         _exit(access_parent(marker, file));
     if (pid < 0 || waitpid(pid, &status, 0) != pid || !WIFEXITED(status)) {
-        report_add(report, DOCTOR_NOTE, check->name, NULL, "not checked, because the second process failed");
+        report_add(report, DOCTOR_NOTE, check->name, nullptr, "not checked, because the second process failed");
         return;
     }
     const bool reads = (WEXITSTATUS(status) & READS) != 0, opens = (WEXITSTATUS(status) & OPENS) != 0;

@@ -44,7 +44,7 @@ static bool is_first_of_host(const struct job *job)
 static enum status gather_names(struct checkup *checkup)
 {
     const struct job *job = checkup->job;
-    host_name mine = "", *all = NULL;
+    host_name mine = "", *all = nullptr;
     (void)snprintf(mine, sizeof mine, "%s", job_host(job));
     TRY(NEW_IN(&checkup->memory, all, (size_t)job_size(job)));
     TRY(NEW_IN(&checkup->memory, checkup->names, (size_t)job_layout(job)->nodes));
@@ -63,7 +63,7 @@ static enum status gather_names(struct checkup *checkup)
 static enum status check_this_host(struct report *report)
 {
     char program[4096], deadline[48], rest[][8] = {"doctor", "--local", "--json"};
-    char *words[] = {program, rest[0], rest[1], rest[2], deadline, NULL};
+    char *words[] = {program, rest[0], rest[1], rest[2], deadline, nullptr};
     posix_spawn_file_actions_t actions;
     int ends[2];
     pid_t pid = 0;
@@ -74,13 +74,13 @@ static enum status check_this_host(struct report *report)
     int error = posix_spawn_file_actions_init(&actions);
     if (error == 0) {
         error = posix_spawn_file_actions_adddup2(&actions, ends[1], STDOUT_FILENO);
-        error = error != 0 ? error : posix_spawn(&pid, program, &actions, NULL, words, environ);
+        error = error != 0 ? error : posix_spawn(&pid, program, &actions, nullptr, words, environ);
         (void)posix_spawn_file_actions_destroy(&actions);
     }
     (void)close(ends[1]);
-    json_t *document = json_loadfd(ends[0], JSON_DISABLE_EOF_CHECK, NULL); /* each of its checks has a time limit */
+    json_t *document = json_loadfd(ends[0], JSON_DISABLE_EOF_CHECK, nullptr); /* each of its checks has a time limit */
     (void)close(ends[0]);
-    while (error == 0 && waitpid(pid, NULL, 0) < 0 && errno == EINTR)
+    while (error == 0 && waitpid(pid, nullptr, 0) < 0 && errno == EINTR)
         continue;
     const enum status status =
         error != 0 ? fail(STATUS_IO, "start %s: %s", program, strerror(error)) : report_read(report, document);
@@ -141,7 +141,7 @@ static void report_differences(const struct checkup *checkup, const char *host, 
         const struct finding *finding = &differences->finding[i];
         report_enter(report, finding->group);
         if (finding->verdict == DOCTOR_OK)
-            report_add(report, DOCTOR_NOTE, finding->name, NULL, "on %s, unlike on %s: %s", host, checkup->names[0],
+            report_add(report, DOCTOR_NOTE, finding->name, nullptr, "on %s, unlike on %s: %s", host, checkup->names[0],
                        finding->value);
         else
             report_add(report, finding->verdict, finding->name, finding->cure, "on %s: %s", host, finding->value);
@@ -156,10 +156,10 @@ static void report_differences(const struct checkup *checkup, const char *host, 
 static enum status check_hosts(struct checkup *checkup)
 {
     struct job *job = checkup->job;
-    struct differences mine = {.count = 0}, *all = NULL;
+    struct differences mine = {.count = 0}, *all = nullptr;
     job_enter(job, JOB_COMPUTES_ALONE); /* the others wait without a deadline */
     if (is_first_of_host(job) && check_this_host(checkup->report) != STATUS_OK)
-        report_add(checkup->report, DOCTOR_BAD, "host", NULL, "not checked: %s", status_message());
+        report_add(checkup->report, DOCTOR_BAD, "host", nullptr, "not checked: %s", status_message());
     job_enter(job, JOB_COMPUTES);
     report_enter(checkup->report, "job");
     TRY(NEW_IN(&checkup->memory, all, (size_t)job_size(job)));
@@ -175,10 +175,11 @@ static enum status check_hosts(struct checkup *checkup)
 static void report_workers(const struct checkup *checkup)
 {
     const struct layout *layout = job_layout(checkup->job);
-    struct text nodes = {0};
+    struct text nodes = {};
     layout_describe(layout, &nodes);
-    report_add(checkup->report, DOCTOR_OK, "workers", NULL, "%d joined, on %d host%s (%s); the lines above describe %s",
-               layout->workers, layout->nodes, plural((size_t)layout->nodes), text_string(&nodes), checkup->names[0]);
+    report_add(checkup->report, DOCTOR_OK, "workers", nullptr,
+               "%d joined, on %d host%s (%s); the lines above describe %s", layout->workers, layout->nodes,
+               plural((size_t)layout->nodes), text_string(&nodes), checkup->names[0]);
     text_release(&nodes);
 }
 
@@ -186,22 +187,22 @@ static void report_workers(const struct checkup *checkup)
  * links can show the cause. */
 static enum status open_transport(struct checkup *checkup)
 {
-    struct text described = {0};
+    struct text described = {};
     struct fabric_request request = {.job = checkup->job,
                                      .name = checkup->request->transport,
                                      .interface = checkup->request->interface,
                                      .connections = "1"};
     if (fabric_open(&request, &checkup->transport) != STATUS_OK) {
-        report_add(checkup->report, DOCTOR_BAD, "transport", NULL, "%s", status_message());
+        report_add(checkup->report, DOCTOR_BAD, "transport", nullptr, "%s", status_message());
         request.skips_probe = true;
         if (job_check(checkup->job) != STATUS_OK || fabric_open(&request, &checkup->transport) != STATUS_OK)
-            checkup->transport = NULL;
+            checkup->transport = nullptr;
         return job_check(checkup->job);
     }
     const struct transport *transport = checkup->transport;
     transport->ops->describe(transport, &described);
-    report_add(checkup->report, transport->passed_over != NULL ? DOCTOR_NOTE : DOCTOR_OK, "transport", transport->cure,
-               "%s", text_string(&described));
+    report_add(checkup->report, transport->passed_over != nullptr ? DOCTOR_NOTE : DOCTOR_OK, "transport",
+               transport->cure, "%s", text_string(&described));
     text_release(&described);
     return STATUS_OK;
 }
@@ -212,8 +213,8 @@ static enum status create_allreduce(struct checkup *checkup)
         .transport = checkup->transport, .job = checkup->job, .deadline = checkup->report->deadline};
     const struct shape_request shape = {
         .layout = job_layout(checkup->job), .count = COUNT, .element_bytes = sizeof(int32_t)};
-    struct spec spec = {0};
-    checkup->transport = NULL;
+    struct spec spec = {};
+    checkup->transport = nullptr;
     TRY(comm_open(&request, &checkup->comm));
     enum status status = spec_parse("ring", &spec);
     if (status == STATUS_OK)
@@ -232,7 +233,7 @@ static enum status create_allreduce(struct checkup *checkup)
 static enum status check_allreduce(struct checkup *checkup)
 {
     const int size = job_size(checkup->job);
-    int32_t *vector = NULL;
+    int32_t *vector = nullptr;
     bool wrong = false;
     int rank = -1;
     TRY(NEW_IN(&checkup->memory, vector, COUNT));
@@ -245,7 +246,7 @@ static enum status check_allreduce(struct checkup *checkup)
         wrong = wrong || vector[i] != size * i + size * (size - 1) / 2;
     TRY(together_first(checkup->job, wrong, &rank));
     if (rank < 0)
-        report_add(checkup->report, DOCTOR_OK, "allreduce", NULL, "all workers got the right sums of 1 MiB");
+        report_add(checkup->report, DOCTOR_OK, "allreduce", nullptr, "all workers got the right sums of 1 MiB");
     else
         report_add(checkup->report, DOCTOR_BAD, "allreduce", "check the memory and the adapters of the hosts",
                    "rank %d on %s got wrong sums", rank, checkup->names[job_layout(checkup->job)->node_of[rank]]);
@@ -258,7 +259,7 @@ static enum status check_job(struct checkup *checkup)
     TRY(check_hosts(checkup));
     report_workers(checkup);
     TRY(open_transport(checkup));
-    if (checkup->transport == NULL)
+    if (checkup->transport == nullptr)
         return STATUS_OK;
     TRY(links_create(job_layout(checkup->job)->nodes, &checkup->links));
     TRY(links_measure(checkup->job, checkup->transport, &checkup->links));
@@ -295,7 +296,7 @@ static int conclude_failure(const struct checkup *checkup, enum status status)
     (void)snprintf(cause, sizeof cause, "rank %d on %s: %s", job_rank(job), job_host(job), status_message());
     status = job_fail(job, status, cause);
     report_enter(checkup->report, "job");
-    report_add(checkup->report, DOCTOR_BAD, "failure", NULL, "%s", status_message());
+    report_add(checkup->report, DOCTOR_BAD, "failure", nullptr, "%s", status_message());
     if (job_rank(job) == 0)
         return report_print(checkup->report, checkup->request->json);
     if (job_rank(job) == 1 && !job_is_launched_here())
@@ -321,7 +322,7 @@ int doctor_job(const struct doctor_request *request, struct report *report)
     const int exit_code = status == STATUS_OK ? conclude(&checkup) : conclude_failure(&checkup, status);
     collective_destroy(checkup.collective);
     comm_close(checkup.comm);
-    if (checkup.transport != NULL)
+    if (checkup.transport != nullptr)
         checkup.transport->ops->close(checkup.transport);
     shape_destroy(checkup.shape);
     job_destroy(checkup.job);

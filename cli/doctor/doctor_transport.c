@@ -16,9 +16,9 @@
 static bool has_own_check(const char *name)
 {
     const struct check *check = doctor_checks;
-    while (check->name != NULL && strcmp(check->name, name) != 0)
+    while (check->name != nullptr && strcmp(check->name, name) != 0)
         check++;
-    return check->name != NULL;
+    return check->name != nullptr;
 }
 
 /* ---- the exchange ---- */
@@ -30,13 +30,13 @@ static enum status run_bench(const char *name, const char *adapter, double secon
     char rest[][24] = {"bench",   "--allreduce=ring", "--sizes=1M",    "--iters=1",    "--warmup=0",
                        "--check", "--bind=none",      "--in-place=no", "--format=json"};
     enum { REST = sizeof rest / sizeof rest[0] };
-    char *words[REST + 5] = {program, [REST + 1] = transport, deadline, adapter != NULL ? interface : NULL};
+    char *words[REST + 5] = {program, [REST + 1] = transport, deadline, adapter != nullptr ? interface : nullptr};
     struct launch_result result;
     for (int i = 0; i < REST; i++)
         words[i + 1] = rest[i];
     program_path(program);
     (void)snprintf(transport, sizeof transport, "--%s=%s", has_own_check(name) ? "transport" : "provider", name);
-    (void)snprintf(interface, sizeof interface, "--interface=%s", adapter != NULL ? adapter : "");
+    (void)snprintf(interface, sizeof interface, "--interface=%s", adapter != nullptr ? adapter : "");
     (void)snprintf(deadline, sizeof deadline, "--deadline=%g", seconds);
     const int nowhere = open("/dev/null", O_WRONLY | O_CLOEXEC);
     if (nowhere < 0 || dup2(output, STDOUT_FILENO) < 0 || dup2(nowhere, STDERR_FILENO) < 0)
@@ -50,8 +50,8 @@ static enum status run_bench(const char *name, const char *adapter, double secon
 /* Trust the result instead of the request: the workers must have used the transport `name`. */
 static enum status read_result(int input, const char *name, struct text *network)
 {
-    json_t *document = json_loadfd(input, JSON_DISABLE_EOF_CHECK, NULL);
-    const char *used = NULL, *described = NULL;
+    json_t *document = json_loadfd(input, JSON_DISABLE_EOF_CHECK, nullptr);
+    const char *used = nullptr, *described = nullptr;
     json_int_t wrong = 0;
     enum status status = STATUS_OK;
     if (json_unpack(document, "{s[{ss ss sI}]}", "rows", "transport", &used, "network", &described, "wrong", &wrong) !=
@@ -67,7 +67,7 @@ static enum status read_result(int input, const char *name, struct text *network
 
 static void check_exchange(struct report *report, const char *name, const char *adapter)
 {
-    struct text network = {0};
+    struct text network = {};
     int ends[2] = {-1, -1}; /* The pipe holds the short result until the workers have ended. */
     enum status status = pipe2(ends, O_CLOEXEC | O_NONBLOCK) == 0
                              ? run_bench(name, adapter, report->deadline / 2, ends[1])
@@ -75,10 +75,11 @@ static void check_exchange(struct report *report, const char *name, const char *
     if (status == STATUS_OK)
         status = read_result(ends[0], name, &network);
     if (status == STATUS_OK)
-        report_add(report, DOCTOR_OK, name, NULL, "two workers exchanged vectors of 1 MiB (%s)", text_string(&network));
+        report_add(report, DOCTOR_OK, name, nullptr, "two workers exchanged vectors of 1 MiB (%s)",
+                   text_string(&network));
     else
         report_add(report, DOCTOR_NOTE, name, "check the notes above and ulimit -a", "%s%s%s",
-                   adapter != NULL ? adapter : "", adapter != NULL ? ": " : "", status_message());
+                   adapter != nullptr ? adapter : "", adapter != nullptr ? ": " : "", status_message());
     text_release(&network);
     for (int i = 0; i < 2 && ends[i] >= 0; i++)
         (void)close(ends[i]);
@@ -86,14 +87,14 @@ static void check_exchange(struct report *report, const char *name, const char *
 
 void doctor_transport(const struct check *check, struct report *report)
 {
-    check_exchange(report, check->name, NULL);
+    check_exchange(report, check->name, nullptr);
 }
 
 /* ---- adapters ---- */
 
 bool doctor_host_has_adapter(void)
 {
-    struct region memory = {0};
+    struct region memory = {};
     struct rdma_device *device;
     size_t devices = 0;
     const bool has = rdma_devices(&memory, &device, &devices) == STATUS_OK && devices > 0;
@@ -105,8 +106,8 @@ bool doctor_host_has_adapter(void)
 static bool is_offered(const char *device, const char *domains)
 {
     const size_t length = strlen(device);
-    for (const char *at = domains; (at = strstr(at, device)) != NULL; at++)
-        if ((at == domains || at[-1] == '\n') && strchr("\n-", at[length]) != NULL)
+    for (const char *at = domains; (at = strstr(at, device)) != nullptr; at++)
+        if ((at == domains || at[-1] == '\n') && strchr("\n-", at[length]) != nullptr)
             return true;
     return false;
 }
@@ -131,11 +132,11 @@ static void report_unusable(struct report *report, const char *provider, const s
 static void report_missing(struct report *report, const char *provider, const char *domains)
 {
     static const char *const providers[] = {[RDMA_VERBS] = "verbs", [RDMA_EFA] = "efa", [RDMA_SLINGSHOT] = "cxi"};
-    struct region memory = {0};
+    struct region memory = {};
     struct rdma_device *device;
     size_t devices = 0;
     if (rdma_devices(&memory, &device, &devices) < 0)
-        report_add(report, DOCTOR_NOTE, provider, NULL, "%s", status_message());
+        report_add(report, DOCTOR_NOTE, provider, nullptr, "%s", status_message());
     for (size_t d = 0; d < devices; d++)
         if (strcmp(providers[device[d].kind], provider) == 0 && !is_offered(device[d].name, domains))
             report_unusable(report, provider, &device[d]);
@@ -145,22 +146,22 @@ static void report_missing(struct report *report, const char *provider, const ch
 /* Add one finding for each adapter that libfabric offers or the kernel has. */
 static void check_provider(struct report *report, const char *provider)
 {
-    struct text domains = {0};
-    char *rest = NULL;
-    if (fabric_adapters(NULL, provider, &domains) != STATUS_OK) {
+    struct text domains = {};
+    char *rest = nullptr;
+    if (fabric_adapters(nullptr, provider, &domains) != STATUS_OK) {
         report_add(report, DOCTOR_NOTE, provider, "FI_LOG_LEVEL=warn prints the cause", "%s", status_message());
         text_release(&domains);
         return;
     }
     report_missing(report, provider, text_string(&domains));
-    for (char *at = domains.data; domains.length > 0 && (at = strtok_r(at, "\n", &rest)) != NULL; at = NULL)
+    for (char *at = domains.data; domains.length > 0 && (at = strtok_r(at, "\n", &rest)) != nullptr; at = nullptr)
         check_exchange(report, provider, at);
     text_release(&domains);
 }
 
 static bool has_libfabric(void)
 {
-    struct text version = {0};
+    struct text version = {};
     const bool has = fabric_version(&version) == STATUS_OK;
     text_release(&version);
     return has;
@@ -170,7 +171,7 @@ void doctor_adapters(const struct check *check, struct report *report)
 {
     const int before = report->count;
     if (!has_libfabric())
-        report_add(report, DOCTOR_NOTE, check->name, NULL, "not checked, because libfabric is missing");
+        report_add(report, DOCTOR_NOTE, check->name, nullptr, "not checked, because libfabric is missing");
     else
         check_provider(report, check->name);
     if (report->count == before)
@@ -180,7 +181,7 @@ void doctor_adapters(const struct check *check, struct report *report)
 void doctor_other_adapters(const struct check *check, struct report *report)
 {
     (void)check;
-    for (size_t i = 0; fabric_candidate(i) != NULL && has_libfabric(); i++)
+    for (size_t i = 0; fabric_candidate(i) != nullptr && has_libfabric(); i++)
         if (!has_own_check(fabric_candidate(i)))
             check_provider(report, fabric_candidate(i));
 }

@@ -108,9 +108,9 @@ static struct link_host summarise(const struct links *links, int host)
 {
     struct link_host summary = {.best = {.latency = INFINITY}};
     for (int other = 0; other < links->hosts; other++) {
-        const struct host_link *link = other != host ? links_between(links, host, other) : NULL;
-        summary.tested += link != NULL && link->state != LINK_UNTESTED;
-        if (link == NULL || link->state != LINK_WORKS)
+        const struct host_link *link = other != host ? links_between(links, host, other) : nullptr;
+        summary.tested += link != nullptr && link->state != LINK_UNTESTED;
+        if (link == nullptr || link->state != LINK_WORKS)
             continue;
         summary.working++;
         summary.best = links_best(summary.best, link->speed);

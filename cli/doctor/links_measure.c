@@ -33,7 +33,7 @@ struct score {
 
 static enum status advance(const struct game *game, unsigned idle)
 {
-    struct transfer *done = NULL;
+    struct transfer *done = nullptr;
     size_t count = 0;
     TRY(game->transport->ops->progress(game->transport, &done, 1, &count));
     if (count > 0) {
@@ -120,7 +120,7 @@ static void play(struct game *game, bool serves, struct score *score)
     if (status == STATUS_OK)
         return;
     (void)snprintf(score->failure, sizeof score->failure, "%s", status_message());
-    game->out = game->in = NULL; /* the transport can still use them */
+    game->out = game->in = nullptr; /* the transport can still use them */
 }
 
 /* Enter the scores of one round into the table. Returns true if a link failed. */
@@ -143,14 +143,14 @@ static bool record(const struct job *job, int round, const struct score *scores,
 enum status links_measure(struct job *job, struct transport *transport, struct links *links)
 {
     struct game game = {.job = job, .transport = transport, .patience = job_deadline(job) / 4};
-    struct score *scores = NULL;
+    struct score *scores = nullptr;
     const int host = job_layout(job)->node_of[job_rank(job)];
     TRY(NEW_IN(&links->memory, scores, (size_t)job_size(job)));
     for (int round = 0, failed = 0; round < links_rounds(links->hosts) && failed < FAILED_ROUNDS; round++) {
         struct score mine = {.link.state = LINK_UNTESTED};
         const int partner = links_partner(links->hosts, round, host);
         if (partner != host && job_rank(job) == links_first_worker(job_layout(job), host)) {
-            if (game.in == NULL) {
+            if (game.in == nullptr) {
                 TRY(NEW_IN(&links->memory, game.out, 1));
                 TRY(NEW_IN(&links->memory, game.in, 1));
             }

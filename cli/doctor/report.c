@@ -46,7 +46,7 @@ void report_add(struct report *report, enum verdict verdict, const char *name, c
     *finding = (struct finding){.verdict = verdict};
     memcpy(finding->group, report->group, sizeof finding->group);
     (void)snprintf(finding->name, sizeof finding->name, "%s", name);
-    (void)snprintf(finding->cure, sizeof finding->cure, "%s", cure != NULL && verdict != DOCTOR_OK ? cure : "");
+    (void)snprintf(finding->cure, sizeof finding->cure, "%s", cure != nullptr && verdict != DOCTOR_OK ? cure : "");
     va_start(arguments, format);
     (void)vsnprintf(finding->value, sizeof finding->value, format, arguments);
     va_end(arguments);
@@ -59,7 +59,7 @@ void report_add_no_adapter(struct report *report, const char *name)
 {
     if (report->count == DOCTOR_FINDINGS && !omit_milder(report, DOCTOR_OK))
         return;
-    report_add(report, DOCTOR_OK, name, NULL, "no adapter found");
+    report_add(report, DOCTOR_OK, name, nullptr, "no adapter found");
     report->finding[report->count - 1].no_adapter = true;
 }
 
@@ -67,8 +67,8 @@ enum status report_read(struct report *report, json_t *document)
 {
     json_t *checks = json_object_get(document, "checks");
     for (size_t i = 0; i < json_array_size(checks); i++) {
-        const char *group = NULL, *name = NULL, *word = NULL, *value = NULL;
-        json_t *cure = NULL;
+        const char *group = nullptr, *name = nullptr, *word = nullptr, *value = nullptr;
+        json_t *cure = nullptr;
         int verdict = DOCTOR_OK;
         if (json_unpack(json_array_get(checks, i), "{ss ss ss ss so}", "group", &group, "name", &name, "verdict", &word,
                         "value", &value, "cure", &cure) != 0)
@@ -98,7 +98,7 @@ static enum status print_json(const struct report *report, bool ok)
     for (const struct finding *f = report->finding; f < report->finding + report->count; f++)
         json_array_append_new(checks, json_pack("{ss ss ss ss ss? sb}", "group", f->group, "name", f->name, "verdict",
                                                 verdict_words[f->verdict], "value", f->value, "cure",
-                                                f->cure[0] != '\0' ? f->cure : NULL, "no_adapter", f->no_adapter));
+                                                f->cure[0] != '\0' ? f->cure : nullptr, "no_adapter", f->no_adapter));
     return program_print_json(
         json_pack("{sb ss ss so}", "ok", ok, "version", CHORALE_VERSION, "commit", CHORALE_COMMIT, "checks", checks));
 }

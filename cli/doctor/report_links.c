@@ -33,7 +33,7 @@ static void report_link(struct report *report, const struct links *links, int a,
         report_add(report, DOCTOR_NOTE, name, slow_cure, "slow link: %s; the median link has %s",
                    speed_text(link->speed, own), speed_text(links->usual, usual));
     else
-        report_add(report, links->host[a].slow || links->host[b].slow ? DOCTOR_NOTE : DOCTOR_OK, name, NULL, "%s",
+        report_add(report, links->host[a].slow || links->host[b].slow ? DOCTOR_NOTE : DOCTOR_OK, name, nullptr, "%s",
                    speed_text(link->speed, own));
 }
 
@@ -69,10 +69,10 @@ bool report_links(struct report *report, const struct links *links, host_name *n
     for (int host = 0; host < links->hosts; host++)
         report_host(report, links, &links->host[host], names[host]);
     if (failed > 0)
-        report_add(report, DOCTOR_BAD, "links", NULL, "%d of %d tested links failed, the first with: %s", failed,
+        report_add(report, DOCTOR_BAD, "links", nullptr, "%d of %d tested links failed, the first with: %s", failed,
                    failed + working, links->failure);
     else if (working > 1)
-        report_add(report, slow > 0 ? DOCTOR_NOTE : DOCTOR_OK, "links", NULL,
+        report_add(report, slow > 0 ? DOCTOR_NOTE : DOCTOR_OK, "links", nullptr,
                    "all %d work, and %d %s slow; the median link has %s", working, slow, slow == 1 ? "is" : "are",
                    speed_text(links->usual, usual));
     return failed == 0;

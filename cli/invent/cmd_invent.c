@@ -48,7 +48,7 @@ static const struct option options_table[] = {
      .type = OPTION_STRING,
      .help = "file for the schedule; it is not written if a built-in algorithm is the best choice"},
     {.key = "json", .type = OPTION_FLAG, .help = "print JSON"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 #define FIRST_LINE "chorale-trees 1\n" /* of a schedule file */
@@ -58,13 +58,13 @@ enum { TURNS = 3, SMALL_VOLUME = 4 << 20 };
 static enum status keep_time(void *time_s, const struct bench_row *row)
 {
     *(double *)time_s = row->half[1].worker_most_s;
-    return row->refused != NULL ? fail(STATUS_REFUSED, "%s", row->refused) : STATUS_OK;
+    return row->refused != nullptr ? fail(STATUS_REFUSED, "%s", row->refused) : STATUS_OK;
 }
 
 /* The finalists take turns, so that a drift affects all of them. Every worker gets the same medians. */
 static enum status measure(const struct worker *worker, size_t bytes, struct invention *invention)
 {
-    const struct wire_format plain = {0};
+    const struct wire_format plain = {};
     struct bench_settings settings = {.sizes = &bytes,
                                       .size_count = 1,
                                       .end = bytes,
@@ -98,7 +98,7 @@ static enum status measure(const struct worker *worker, size_t bytes, struct inv
 /* A further comment after the first line keeps a schedule that was chosen by measurement from being replaced. */
 static enum status write_schedule(const struct invent_request *request, const struct text *schedule)
 {
-    struct text file = {0};
+    struct text file = {};
     text_add(&file, request->measures ? FIRST_LINE "# chosen by measurement\n" : FIRST_LINE);
     text_add(&file, text_string(schedule) + strlen(FIRST_LINE));
     enum status status = text_check(&file);
@@ -113,27 +113,28 @@ static enum status invent(const struct option_values *options, const struct plat
                           const struct layout *layout, const struct worker *worker)
 {
     const size_t segment = option_given(options, "segment") ? option_size(options, "segment") : DEFAULT_SEGMENT;
-    const struct invent_request request = {.network = {.platform = platform,
-                                                       .layout = layout,
-                                                       .segment = worker != NULL ? comm_segment(worker->comm) : segment,
-                                                       .window = (unsigned)option_int(options, "window"),
-                                                       .overlap_reduction = true},
-                                           .count = option_size(options, "bytes") / sizeof(float),
-                                           .chunks = (uint32_t)option_int(options, "chunks"),
-                                           .tunes_segment = worker == NULL && !option_given(options, "segment"),
-                                           .measures = worker != NULL,
-                                           .path = option_text(options, "out")};
-    const bool prints = worker == NULL || job_rank(worker->job) == 0;
-    const bool writes = worker == NULL || job_local_rank(worker->job) == 0;
-    const struct finalist *chosen = NULL;
-    struct invention invention = {0};
+    const struct invent_request request = {
+        .network = {.platform = platform,
+                    .layout = layout,
+                    .segment = worker != nullptr ? comm_segment(worker->comm) : segment,
+                    .window = (unsigned)option_int(options, "window"),
+                    .overlap_reduction = true},
+        .count = option_size(options, "bytes") / sizeof(float),
+        .chunks = (uint32_t)option_int(options, "chunks"),
+        .tunes_segment = worker == nullptr && !option_given(options, "segment"),
+        .measures = worker != nullptr,
+        .path = option_text(options, "out")};
+    const bool prints = worker == nullptr || job_rank(worker->job) == 0;
+    const bool writes = worker == nullptr || job_local_rank(worker->job) == 0;
+    const struct finalist *chosen = nullptr;
+    struct invention invention = {};
     enum status status;
     if (writes)
         TRY(output_check_own("--out", request.path, FIRST_LINE "# invented for "));
     if (prints)
         progress_begin(PROGRESS_REUSING, "invent: comparing schedules for %d workers", layout->workers);
     TRY_TO(done, invent_search(&request, &invention));
-    if (worker != NULL)
+    if (worker != nullptr)
         TRY_TO(done, measure(worker, request.count * sizeof(float), &invention));
     TRY_TO(done, invent_choose(&request, &invention, &chosen));
     if (writes && chosen->file.length > 0)
@@ -152,7 +153,7 @@ static enum status check_options(const struct option_values *options, struct pla
     TRY(program_check_needs(options));
     if (out[0] == '\0')
         return fail(STATUS_USAGE, "--out is empty: pass --out=FILE");
-    if (strpbrk(out, ",[] \t\r\n") != NULL)
+    if (strpbrk(out, ",[] \t\r\n") != nullptr)
         return fail(STATUS_USAGE,
                     "--out=%s: an algorithm cannot name this file: use a path without commas, brackets or spaces", out);
     TRY(program_platform(option_text(options, "platform"), platform));
@@ -166,7 +167,7 @@ static const struct need needs[] = {
     {.key = "platform",
      .message = "--platform is missing: pass --platform=slow-node (chorale list platforms), or --platform=FILE"},
     {.key = "out", .message = "no file to write: pass --out=FILE"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int cmd_invent(int argc, char **argv)
@@ -175,20 +176,20 @@ int cmd_invent(int argc, char **argv)
     struct option_values options;
     struct platform platform;
     int exit_code = 0;
-    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, NULL, &exit_code))
+    if (!program_options(head, OPTION_TABLES(options_table, worker_options), argc, argv, &options, nullptr, &exit_code))
         return exit_code;
     enum status status = check_options(&options, &platform);
     if (status < 0) {
         exit_code = program_refuse(status);
     } else if (job_is_worker()) {
         struct worker worker;
-        status = worker_open(&options, worker_count(&options), 0, &(struct accelerator){0}, &worker);
+        status = worker_open(&options, worker_count(&options), 0, &(struct accelerator){}, &worker);
         status = status < 0 ? status : platform_place(&platform, &worker.layout);
         exit_code = worker_close(&worker, status < 0 ? status : invent(&options, &platform, &worker.layout, &worker));
     } else {
-        struct layout layout = {0};
+        struct layout layout = {};
         status = program_layout(&options, &platform, worker_count(&options), &layout);
-        status = status < 0 ? status : invent(&options, &platform, &layout, NULL);
+        status = status < 0 ? status : invent(&options, &platform, &layout, nullptr);
         exit_code = status < 0 ? program_error(status) : 0;
         layout_release(&layout);
     }

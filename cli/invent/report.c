@@ -90,7 +90,7 @@ static json_t *report_json(const struct report *report)
     for (int i = 0; i < invention->finalists; i++)
         json_array_append_new(candidates, finalist_json(&invention->finalist[i]));
     return JSON_EXTEND(
-        finalist_json(report->chosen), {"reason", json_name(report->trees_won ? NULL : invention->why_no_trees)},
+        finalist_json(report->chosen), {"reason", json_name(report->trees_won ? nullptr : invention->why_no_trees)},
         {"proved", json_true()}, {"bound_us", json_number(invention->bound.time_s * 1e6)},
         {"bound_link", json_name(invention->bound.link)}, {"platform", json_name(network->platform->name)},
         {"workers", json_integer(network->layout->workers)},
@@ -135,7 +135,7 @@ static void add_verdict(const struct report *report, struct text *text)
 
 static void add_commands(const struct report *report, const struct finalist *finalist, struct text *text)
 {
-    static const char *const layout[] = {"nodes", NULL};
+    static const char *const layout[] = {"nodes", nullptr};
     text_add(text, "  in PyTorch:  ");
     add_launch_command(finalist, text);
     text_add(text, "\n  in chorale: ");
@@ -178,7 +178,7 @@ static void add_answers(const struct report *report, struct text *text)
 
 static void add_plan_command(const struct report *report, struct text *text)
 {
-    static const char *const kept[] = {"platform", "nodes", "segment", NULL};
+    static const char *const kept[] = {"platform", "nodes", "segment", nullptr};
     text_add(text,
              "\nOn GPUs, this passes through host memory. To compare it with NCCL in a training, add your model to:\n"
              "  chorale plan");
@@ -194,7 +194,7 @@ static void add_table(const struct report *report, struct text *text)
     const struct bound *bound = &invention->bound;
     text_addf(text, "\n  %14s %8s %14s  %-9s  %s\n", "simulated us", "/ bound", "measured us", "from", "allreduce");
     for (const struct finalist *one = invention->finalist; one < invention->finalist + invention->finalists; one++) {
-        const bool is_invented = one->shape != NULL;
+        const bool is_invented = one->shape != nullptr;
         text_addf(text, "%c %14.2f %8.2f ", one == report->chosen ? '*' : ' ', one->time_s * 1e6,
                   one->time_s > 0 ? one->time_s / bound->time_s : 1);
         if (is_measured(one))
@@ -230,10 +230,10 @@ enum status invent_print(const struct option_values *options, const struct inven
                                   .invention = invention,
                                   .chosen = chosen,
                                   .bytes = bytes,
-                                  .trust = trust_of(request->network.platform, NULL, request->network.layout, bytes),
+                                  .trust = trust_of(request->network.platform, nullptr, request->network.layout, bytes),
                                   .trees_won = trees_won,
                                   .retunes = !trees_won && invention->tuned.segment != chosen->segment};
-    struct text text = {0};
+    struct text text = {};
     if (option_flag(options, "json"))
         return program_print_json(report_json(&report));
     add_verdict(&report, &text);

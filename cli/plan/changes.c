@@ -91,7 +91,7 @@ static bool is_shown(const struct advice *advice, const struct table *table, con
 {
     if (shown_for(table, row) != row)
         return false;
-    if (table->exact && (candidate_nccl_algo(row) != NULL || row->named != NULL))
+    if (table->exact && (candidate_nccl_algo(row) != nullptr || row->named != nullptr))
         return true;
     const bool table_is_full = table->exact && rows_shown >= EXACT_SHOWN;
     return !table_is_full && gains_time(advice, table, row);
@@ -137,7 +137,7 @@ static void add_head(const struct table *table, struct text *text)
 
 static void note_kind(const struct candidate *row, struct shown_rows *kinds)
 {
-    const bool is_one_call = strstr(row->spec, "inner=") != NULL && !candidate_compresses(row);
+    const bool is_one_call = strstr(row->spec, "inner=") != nullptr && !candidate_compresses(row);
     kinds->own |= candidate_is_own(row);
     kinds->batched |= row->backend && !is_one_call;
     kinds->derived |= row->derived;

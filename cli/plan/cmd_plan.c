@@ -40,7 +40,7 @@ static const struct option options_table[] = {
      .repeats = true,
      .type = OPTION_SPEC,
      .help = "algorithms to include in the ranking in any case, such as trees:file=FILE from chorale invent"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static void charge(const struct planning *planning, struct path path, struct charged_path *charged)
@@ -76,7 +76,7 @@ static enum status check_measured_step(const struct planning *planning)
 {
     const struct sim_train_request *train = &planning->request.train;
     double forward_s, backward_s;
-    profile_times(train->profile, train->batch, &forward_s, &backward_s, NULL);
+    profile_times(train->profile, train->batch, &forward_s, &backward_s, nullptr);
     const double compute_s = train->accumulate * (forward_s + backward_s);
     const double measured_s = option_real(planning->options, "measured-step");
     if (option_given(planning->options, "measured-step") && measured_s < compute_s * (1 - ROUNDING))
@@ -136,7 +136,7 @@ static const struct need needs[] = {
     {.key = "workers", .other_key = "nodes", .message = "the number of workers is missing: pass -n 16, or --nodes=2x8"},
     {.key = "profile", .other_key = "parameters", .message = WORKLOAD_MISSING},
     {.key = "step", .other_key = "profile", .only_with = "parameters", .message = WORKLOAD_PASS_MISSING},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int cmd_plan(int argc, char **argv)

@@ -219,7 +219,7 @@ static void add_limit_with_shards(const struct planning *planning, double networ
 static void add_rival_share(const struct planning *planning, struct text *text)
 {
     struct step_parts parts;
-    if (!planning_split_step(planning, &parts) || parts.rival == NULL)
+    if (!planning_split_step(planning, &parts) || parts.rival == nullptr)
         return;
     text_addf(text, "If your job uses the %s, that share is %.0f %% of your measured step.\n",
               candidate_algorithm(parts.rival), 100 * planning_network_s(planning, parts.rival) / parts.measured_s);

@@ -14,8 +14,8 @@ static const struct candidate *explaining_rival(const struct planning *planning,
     const double clear_s = PLANNING_CLEAR_SHARE * parts->measured_s;
     const bool has_likelier_cause = advice_shards_span_nodes(&planning->request);
     if (parts->unexplained_s <= clear_s || has_likelier_cause)
-        return NULL;
-    const struct candidate *closest = NULL;
+        return nullptr;
+    const struct candidate *closest = nullptr;
     double least_miss_s = RIVAL_LEAVES * parts->unexplained_s;
     for (size_t i = 0; i < advice->rivals.count; i++) {
         const struct candidate *rival = &advice->rivals.row[i];
@@ -59,7 +59,7 @@ static void add_rate_that_explains(const struct planning *planning, const struct
 {
     const struct sim_train_request *train = &planning->request.train;
     double forward_s, backward_s;
-    profile_times(train->profile, train->batch, &forward_s, &backward_s, NULL);
+    profile_times(train->profile, train->batch, &forward_s, &backward_s, nullptr);
     const double bus_bytes = 2 * (1 - 1.0 / train->workers) * (double)train->profile->parameters * sizeof(float);
     const double wait_s = parts->measured_s - parts->compute_s;
     text_add(text, "If a slower network were the cause, nccl-tests would show a bus bandwidth of ");
@@ -117,14 +117,14 @@ static void add_causes(const struct planning *planning, const struct step_parts 
                  "The shards' traffic between nodes is the first suspect, unless your compute time includes it.\n");
         return;
     }
-    if (parts->rival != NULL) {
+    if (parts->rival != nullptr) {
         const bool explains_all = add_rival(planning, parts, text);
         if (explains_all)
             return;
     }
     text_add(text,
              "The rows below leave the unexplained time out, so find its cause first (docs/troubleshooting.md).\n");
-    if (parts->rival == NULL && planning->model.shards == 1 && planning->layout.workers > 1)
+    if (parts->rival == nullptr && planning->model.shards == 1 && planning->layout.workers > 1)
         add_rate_that_explains(planning, parts, text);
 }
 
@@ -148,7 +148,7 @@ void planning_measured_step(const struct planning *planning, struct text *text)
     add_part(omits_shards ? "waiting for the exchange between replicas, as simulated"
                           : "waiting for the network, as simulated",
              parts.network_s, &parts, text);
-    add_part(parts.rival != NULL ? "unexplained by the baseline's algorithm" : "unexplained", parts.unexplained_s,
+    add_part(parts.rival != nullptr ? "unexplained by the baseline's algorithm" : "unexplained", parts.unexplained_s,
              &parts, text);
     if (parts.unexplained_s > clear_s)
         add_causes(planning, &parts, text);

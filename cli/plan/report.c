@@ -9,7 +9,7 @@
 /* Invented trees come closest to the bound with large buckets. */
 static void add_invent_command(const struct planning *planning, struct text *text)
 {
-    static const char *const kept[] = {"platform", "workers", "nodes", NULL};
+    static const char *const kept[] = {"platform", "workers", "nodes", nullptr};
     const double winner_bytes = (double)advice_winner(&planning->advice)->result.bucket_bytes;
     const double usual_bytes = fmin(ADVICE_DDP_BUCKET, (double)(planning->model.parameters * sizeof(float)));
     text_add(text, "A schedule made for this network may come closer. To find out: chorale invent");
@@ -127,7 +127,7 @@ static void add_assumptions(const struct planning *planning, struct shown_rows s
 
 enum status planning_print(const struct planning *planning)
 {
-    struct text text = {0};
+    struct text text = {};
     workload_check_memory(&planning->model, &planning->platform, "", &text);
     const bool has_memory_warning = text.length > 0;
     if (has_memory_warning)

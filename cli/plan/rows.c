@@ -75,7 +75,7 @@ static const char *forced_algo(const struct planning *planning, const struct can
         if (is_rival && other->result.step_s < row->result.step_s)
             return candidate_algorithm(row);
     }
-    return NULL;
+    return nullptr;
 }
 
 void planning_add_nccl_algo(const char *algo, struct text *text)
@@ -87,7 +87,7 @@ void planning_add_nccl_algo(const char *algo, struct text *text)
 static void add_ddp_command(const struct planning *planning, const struct candidate *row, struct text *text)
 {
     const char *algo = forced_algo(planning, row);
-    if (algo != NULL) {
+    if (algo != nullptr) {
         planning_add_nccl_algo(algo, text);
         text_add(text, ", ");
     }
@@ -119,8 +119,8 @@ static void add_launch_command(const struct planning *planning, const struct can
 {
     char method[ADVICE_NAME];
     memcpy(method, row->spec, sizeof method);
-    char *inner = row->backend ? strstr(method, "inner=") : NULL;
-    if (inner != NULL)
+    char *inner = row->backend ? strstr(method, "inner=") : nullptr;
+    if (inner != nullptr)
         inner[-1] = '\0';
     text_add(text, "torchrun ... -m chorale.launch");
     shell_add_option(text, "allreduce", method);
@@ -156,7 +156,7 @@ double planning_gain(const struct planning *planning, const struct candidate *ro
 static void add_simulation(const struct planning *planning, const struct candidate *row, struct text *text)
 {
     static const char *const kept[] = {"platform", "workers", "nodes",      "profile",     "parameters", "step",
-                                       "shards",   "batch",   "intra-rate", "connections", NULL};
+                                       "shards",   "batch",   "intra-rate", "connections", nullptr};
     const struct path *path = candidate_is_own(row) ? &planning->own.path : &planning->backend.path;
     text_add(text, "chorale sim train");
     shell_add_given(planning->options, kept, text);
@@ -180,11 +180,11 @@ static void add_simulation(const struct planning *planning, const struct candida
 static json_t *row_json(const struct planning *planning, const struct candidate *row, bool exact)
 {
     struct sim_train_request request = candidate_request(&planning->request, row);
-    struct wire_format wire = {0};
-    struct text command = {0}, simulation = {0};
+    struct wire_format wire = {};
+    struct text command = {}, simulation = {};
     const enum status parsed = wire_format_parse(row->wire, &wire);
     if (parsed < 0)
-        return NULL;
+        return nullptr;
     request.network.wire = &wire;
     planning_command(planning, row, &command);
     add_simulation(planning, row, &simulation);
@@ -208,7 +208,7 @@ static json_t *table_json(const struct planning *planning, const struct candidat
         const bool appended = json_array_append_new(rows, row) == 0;
         if (!appended) {
             json_decref(rows);
-            return NULL;
+            return nullptr;
         }
     }
     return rows;
@@ -223,7 +223,7 @@ static json_t *host_names_json(const struct slow_hosts *slow)
         (void)snprintf(name, sizeof name, "%.*s", (int)length, at);
         if (json_array_append_new(names, json_name(name)) != 0) {
             json_decref(names);
-            return NULL;
+            return nullptr;
         }
         at += length + (at[length] == ',');
     }
@@ -260,7 +260,7 @@ static json_t *faults_json(const struct advice *advice)
     for (const struct fault *fault = advice->fault; fault < advice->fault + FAULT_KINDS; fault++) {
         if (fault->found && json_array_append_new(list, fault_json(advice, fault)) != 0) {
             json_decref(list);
-            return NULL;
+            return nullptr;
         }
     }
     return list;
@@ -269,8 +269,8 @@ static json_t *faults_json(const struct advice *advice)
 static json_t *rival_json(const struct planning *planning, const struct step_parts *parts)
 {
     const struct candidate *rival = parts->rival;
-    struct text simulation = {0};
-    if (rival == NULL)
+    struct text simulation = {};
+    if (rival == nullptr)
         return json_null();
     add_simulation(planning, rival, &simulation);
     json_t *made = JSON_EXTEND(json_object(), {"algorithm", json_string(candidate_algorithm(rival))},
@@ -309,7 +309,7 @@ static const char *limit_name(const struct planning *planning)
 json_t *planning_json(const struct planning *planning)
 {
     const struct advice *advice = &planning->advice;
-    struct text changes = {0}, memory = {0};
+    struct text changes = {}, memory = {};
     json_t *gains = json_object();
     json_t *assumed = json_object();
     for (enum cost cost = 0; cost < COSTS; cost++) {

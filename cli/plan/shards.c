@@ -4,7 +4,7 @@
 int planning_shards_within_node(const struct planning *planning)
 {
     struct workload model = planning->model;
-    struct text warning = {0};
+    struct text warning = {};
     model.shards = planning->platform.measured.node_shards;
     workload_check_memory(&model, &planning->platform, "", &warning);
     const bool fits = warning.length == 0;

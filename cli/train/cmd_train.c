@@ -56,13 +56,13 @@ static enum status apply_recipe(struct option_values *options, struct plan *plan
     const bool schedule = option_given(options, "lr-schedule"), warmup_lr = option_given(options, "warmup-lr");
     const bool no_warmup = (option_given(options, "warmup-steps") || option_given(options, "warmup-epochs")) &&
                            option_int(options, "warmup-steps") == 0 && option_real(options, "warmup-epochs") == 0;
-    if (schedule && settings_unused_by_schedule(options) != NULL)
+    if (schedule && settings_unused_by_schedule(options) != nullptr)
         return STATUS_OK; /* an option conflicts with --lr-schedule; settings_parse() reports that later */
     char path[4096];
     TRY(program_find("recipes", option_text(options, "recipe"), path));
     TRY(recipe_read(path, instead, INSTEAD, options, &plan->recipe));
     TRY(spelling_rewrite(options));
-    for (const char *key; schedule && (key = settings_unused_by_schedule(options)) != NULL;)
+    for (const char *key; schedule && (key = settings_unused_by_schedule(options)) != nullptr;)
         option_unset(options, key);
     if (no_warmup && !warmup_lr)
         option_unset(options, "warmup-lr");
@@ -86,7 +86,7 @@ static enum status complete_options(struct option_values *options, struct plan *
     const bool warmup_lr = option_given(options, "warmup-lr"), lr_end = option_given(options, "lr-end");
     TRY(read_recipe(options, plan));
     TRY(inherit_options(options, &plan->settings.first_version, &plan->settings.data_rules, &plan->inherited));
-    plan->settings.inherited = plan->inherited.length > 0 ? plan->inherited.data : NULL;
+    plan->settings.inherited = plan->inherited.length > 0 ? plan->inherited.data : nullptr;
     const bool caps = lr && option_given(options, "recipe") && strcmp(option_text(options, "lr-cap"), "yes") == 0;
     return caps ? cap_recipe_rates(options, warmup_lr, lr_end) : STATUS_OK;
 }
@@ -97,9 +97,9 @@ static enum status adopt_threads(struct option_values *options)
 {
     const char *path = option_text(options, "meetings");
     char line[4096] = "", number[16];
-    FILE *file = file_is_plain(path) ? fopen(path, "re") : NULL;
-    if (file != NULL) {
-        if (fgets(line, sizeof line, file) == NULL)
+    FILE *file = file_is_plain(path) ? fopen(path, "re") : nullptr;
+    if (file != nullptr) {
+        if (fgets(line, sizeof line, file) == nullptr)
             line[0] = '\0';
         (void)fclose(file);
     }
@@ -123,14 +123,14 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     TRY(accelerator_parse(option_text(options, "device"), &plan->accelerator));
     settings->backend = plan->accelerator.backend;
     settings->profile = plan->accelerator.profile;
-    settings->on_device = plan->accelerator.module != NULL;
+    settings->on_device = plan->accelerator.module != nullptr;
     /* --profile must not change the buckets: a simulated training has the bits of a real one with the same options. */
-    settings->times_gpu = settings->on_device || (settings->profile != NULL && tensors_on_gpu(settings->profile));
-    if (settings->backend == NULL)
+    settings->times_gpu = settings->on_device || (settings->profile != nullptr && tensors_on_gpu(settings->profile));
+    if (settings->backend == nullptr)
         return fail(STATUS_REFUSED, "--device=%s: the module for this device does not support training",
                     option_text(options, "device"));
-    if (spec_library(&settings->spec) != NULL && !option_given(options, "platform")) /* A launcher would not help. */
-        TRY(library_possible(&settings->spec, settings->on_device ? plan->accelerator.name : NULL));
+    if (spec_library(&settings->spec) != nullptr && !option_given(options, "platform")) /* A launcher would not help. */
+        TRY(library_possible(&settings->spec, settings->on_device ? plan->accelerator.name : nullptr));
     if (option_given(options, "init")) {
         TRY(init_read(options, false, &plan->weights));
         settings->weights = &plan->weights;
@@ -149,7 +149,7 @@ static enum status resume_layout(const struct train_settings *settings, struct w
 {
     bool is_foreign;
     if (checkpoint_ignores_sites(settings->first_version))
-        TRY(layout_set_sites(&worker->layout, NULL));
+        TRY(layout_set_sites(&worker->layout, nullptr));
     TRY(inherit_layout(settings->options, &worker->layout, &is_foreign));
     if (is_foreign && job_rank(worker->job) == 0)
         fallbacks_note(&worker->fallbacks,
@@ -179,12 +179,12 @@ static enum status train(struct plan *plan, struct worker *worker, const struct 
                                           .sigterm = {termination_catch, termination_received, termination_obey},
                                           .note = program_note,
                                           .started = settings->json ? train_note_start : train_print_start,
-                                          .progress = settings->json ? NULL : train_print_progress,
+                                          .progress = settings->json ? nullptr : train_print_progress,
                                           .context = &printer};
     json_t *summary;
     struct text folder;
     enum status status = train_run(&request, &summary, &folder);
-    plan->halted = status >= 0 && summary == NULL;
+    plan->halted = status >= 0 && summary == nullptr;
     if (status >= 0 && !plan->halted && job_rank(worker->job) == 0) {
         job_enter(worker->job, JOB_PRINTS);
         status = train_print_summary(settings, summary, text_string(&folder));
@@ -214,13 +214,13 @@ static void pass_recipe(const struct plan *plan, int argc, char **argv)
 /* Train in one generation of the job after another. `status` is the result of worker_open(). */
 static enum status train_tolerantly(struct plan *plan, unsigned wants, struct worker *worker, enum status status)
 {
-    const struct library none = {.external = NULL};
-    struct tolerance *tolerance = NULL;
+    const struct library none = {.external = nullptr};
+    struct tolerance *tolerance = nullptr;
     TRY(tolerance_create(worker->job, &tolerance));
     for (;;) {
         if (status == STATUS_OK)
             status = train(plan, worker, &none, tolerance);
-        if (worker->job == NULL || !job_can_regroup(worker->job, status))
+        if (worker->job == nullptr || !job_can_regroup(worker->job, status))
             break;
         status = worker_regroup(plan->settings.options, wants, &plan->accelerator, worker);
     }
@@ -230,7 +230,7 @@ static enum status train_tolerantly(struct plan *plan, unsigned wants, struct wo
 
 static enum status simulate(struct plan *plan)
 {
-    if (plan->settings.add_times != NULL)
+    if (plan->settings.add_times != nullptr)
         return train_add_times(plan->settings.options);
     TRY(signal_thread_start());
     return train_simulated(&plan->settings, &plan->halted);
@@ -240,7 +240,7 @@ static int run(struct plan *plan, int argc, char **argv)
 {
     const struct option_values *options = plan->settings.options;
     struct worker worker;
-    if (plan->settings.platform != NULL) {
+    if (plan->settings.platform != nullptr) {
         const enum status status = simulate(plan);
         return status < 0 ? program_error(status) : 0;
     }
@@ -252,19 +252,19 @@ static int run(struct plan *plan, int argc, char **argv)
     enum status status = signal_thread_start();
     if (status < 0)
         return program_error(status);
-    struct library library = {.external = NULL};
+    struct library library = {.external = nullptr};
     const struct external *external = spec_library(&plan->settings.spec);
     const bool overlaps = plan->settings.spec.kind == SPEC_METHOD || plan->settings.overlap != OVERLAP_NONE;
     unsigned wants = WORKER_PROGRESS | WORKER_COMPUTES;
-    if (external != NULL && library_is_mpi(external))
+    if (external != nullptr && library_is_mpi(external))
         wants |= WORKER_EXTERNAL | (overlaps ? WORKER_MPI_THREAD : 0);
     status = worker_open(options, worker_count(options), wants, &plan->accelerator, &worker);
-    if (plan->settings.tolerate > 0 && worker.job != NULL)
+    if (plan->settings.tolerate > 0 && worker.job != nullptr)
         return worker_close(&worker, train_tolerantly(plan, wants, &worker, status));
-    if (status == STATUS_OK && external != NULL)
+    if (status == STATUS_OK && external != nullptr)
         status = library_find(external, &worker, &library);
     if (status == STATUS_OK)
-        status = train(plan, &worker, &library, NULL);
+        status = train(plan, &worker, &library, nullptr);
     library_release(&library, status >= 0);
     return worker_close(&worker, status);
 }
@@ -272,10 +272,10 @@ static int run(struct plan *plan, int argc, char **argv)
 int cmd_train(int argc, char **argv)
 {
     struct option_values options;
-    struct plan plan = {0};
+    struct plan plan = {};
     int exit_code = 0;
     if (!program_options(head, OPTION_TABLES(worker_count_option, settings_options(), worker_options), argc, argv,
-                         &options, NULL, &exit_code))
+                         &options, nullptr, &exit_code))
         return exit_code;
     placement_unset_invalid_threads();
     enum status status = read_plan(&options, &plan);

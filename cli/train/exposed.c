@@ -30,11 +30,11 @@ static double number(const json_t *summary, const char *key)
 
 static enum status read_profile(const struct train_settings *settings, const json_t *summary, struct profile *profile)
 {
-    if (settings->profile != NULL)
+    if (settings->profile != nullptr)
         return profile_read(settings->profile, profile);
     const int classes = (int)number(json_object_get(summary, "data"), "classes");
     struct model *model;
-    struct text text = {0};
+    struct text text = {};
     TRY(model_create(settings->model, classes, (int)number(summary, "image_size"), &model));
     text_addf(&text,
               "model trained parameters=%zu\ndevice this\nstep backward=0.667 per_image=0ms fixed=", model->parameters);
@@ -64,7 +64,7 @@ static enum status describe_training(const struct train_settings *settings, stru
 {
     const bool is_library = settings->spec.kind == SPEC_EXTERNAL;
     const bool is_method = settings->spec.kind == SPEC_METHOD;
-    const bool has_inner = is_method && option_find(settings->spec.table, "inner") != NULL;
+    const bool has_inner = is_method && option_find(settings->spec.table, "inner") != nullptr;
     TRY(spec_parse("ring", &twin->ring));
     wire_format_canonical(&settings->wire, &twin->wire);
     const struct sim_request network = {.platform = &twin->platform,
@@ -87,7 +87,7 @@ static enum status describe_training(const struct train_settings *settings, stru
                                             .from_gpu = settings->on_device,
                                             .forward = settings->optimizer.clip == 0 && !settings->dynamic_scale,
                                             .wire = text_string(&twin->wire),
-                                            .method = has_inner ? &settings->spec : NULL,
+                                            .method = has_inner ? &settings->spec : nullptr,
                                             .keeps = is_library || (is_method && !has_inner) ? KEEPS_SCHEDULE : 0};
     return text_check(&twin->wire);
 }
@@ -169,18 +169,18 @@ done:
 /* Within one node, the cores that compute also move the data, so that no overlap can hide it. */
 static bool waits_for_links(const struct train_settings *settings)
 {
-    const bool computes_elsewhere = settings->on_device || settings->profile != NULL;
+    const bool computes_elsewhere = settings->on_device || settings->profile != nullptr;
     return settings->layout->nodes > 1 || computes_elsewhere || option_given(settings->options, "inject");
 }
 
 void exposed_print(const struct train_settings *settings, const json_t *summary)
 {
     const double share = number(summary, "exposed_ms") / number(summary, "step_ms");
-    const bool has_stragglers = settings->inject != NULL && settings->inject->stragglers > 0;
+    const bool has_stragglers = settings->inject != nullptr && settings->inject->stragglers > 0;
     const bool is_noted = share > NOTED_SHARE && share < 1;
     if (settings->layout->workers == 1 || spec_gathers(&settings->spec) || has_stragglers || !is_noted)
         return;
-    struct text gains = {0};
+    struct text gains = {};
     const bool has_gains =
         waits_for_links(settings) && simulate_gains(settings, summary, 1 - share, &gains) >= 0 && gains.length > 0;
     printf("communication was exposed for %.0f %% of each step; %s%s\n", 100 * share,

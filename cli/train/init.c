@@ -8,12 +8,12 @@
 const struct option init_options[] = {
     {.key = "init", .type = OPTION_STRING, .help = "safetensors file, checkpoint, or the folder of a run"},
     {.key = "ema", .type = OPTION_FLAG, .help = "use the checkpoint's moving average of the model"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 enum status init_read(struct option_values *options, bool ema, struct weights *weights)
 {
-    const char *model = option_given(options, "model") ? option_text(options, "model") : NULL;
+    const char *model = option_given(options, "model") ? option_text(options, "model") : nullptr;
     char size[16];
     const enum status status = weights_read(option_text(options, "init"), model, ema, weights);
     if (status < 0)
@@ -29,7 +29,7 @@ enum status init_join(struct train_settings *settings, const struct worker *work
     settings->layout = &worker->layout;
     settings->inject = worker->inject;
     settings->threads = worker->placement.threads;
-    if (worker->device == NULL)
+    if (worker->device == nullptr)
         return STATUS_OK;
     if (!option_given(settings->options, "loaders"))
         settings->loaders =

@@ -28,14 +28,14 @@ static bool split_line(char *line, char **key, char **value)
 {
     static const char white[] = " \t\r";
     for (char *at = line; *at != '\0'; at++)
-        if (*at == '#' && (at == line || strchr(white, at[-1]) != NULL))
+        if (*at == '#' && (at == line || strchr(white, at[-1]) != nullptr))
             *at = '\0';
     *key = name_trim(line);
     if (**key == '\0')
         return false;
     *key += strncmp(*key, "--", 2) == 0 ? 2 : 0;
     *value = strpbrk(*key, "=:");
-    if (*value == NULL)
+    if (*value == nullptr)
         return true;
     *(*value)++ = '\0';
     *key = name_trim(*key);
@@ -51,9 +51,9 @@ static bool is_given(const struct recipe *recipe, const char *key, size_t index)
         const struct recipe_instead *pair = &recipe->instead[k];
         const char *other = strcmp(pair->one, key) == 0     ? pair->other
                             : strcmp(pair->other, key) == 0 ? pair->one
-                                                            : NULL;
-        const struct option *option = other != NULL ? option_find(recipe->values->table, other) : NULL;
-        given = given || (option != NULL && recipe->given[option - recipe->values->table]);
+                                                            : nullptr;
+        const struct option *option = other != nullptr ? option_find(recipe->values->table, other) : nullptr;
+        given = given || (option != nullptr && recipe->given[option - recipe->values->table]);
     }
     return given;
 }
@@ -61,8 +61,8 @@ static bool is_given(const struct recipe *recipe, const char *key, size_t index)
 static enum status apply_line(const struct recipe *recipe, size_t line, const char *key, const char *value)
 {
     const struct option *option = option_find_typed(recipe->values->table, key);
-    const bool known = option != NULL;
-    if (value == NULL && !(known && option->type == OPTION_FLAG))
+    const bool known = option != nullptr;
+    if (value == nullptr && !(known && option->type == OPTION_FLAG))
         return fail(STATUS_USAGE, "%s:%zu: %s: expected key=value", recipe->path, line, key);
     key = known ? option->key : key;
     const size_t index = known ? (size_t)(option - recipe->values->table) : 0;
@@ -75,7 +75,7 @@ static enum status apply_line(const struct recipe *recipe, size_t line, const ch
         if (is_given(recipe, key, index))
             return STATUS_OK;
     }
-    const enum status status = option_set(recipe->values, key, value != NULL ? value : "1");
+    const enum status status = option_set(recipe->values, key, value != nullptr ? value : "1");
     return status < 0 ? fail(status, "%s:%zu: %s", recipe->path, line, status_message()) : status;
 }
 
@@ -84,10 +84,10 @@ static enum status apply_lines(const struct recipe *recipe, char *text)
     char *next = text, *key, *value;
     lines_mend_ends(text);
     bool is_empty = true;
-    for (size_t line = 1; next != NULL; line++) {
+    for (size_t line = 1; next != nullptr; line++) {
         char *start = next, *end = strchr(next, '\n');
-        next = end != NULL ? end + 1 : NULL;
-        if (end != NULL)
+        next = end != nullptr ? end + 1 : nullptr;
+        if (end != nullptr)
             *end = '\0';
         if (!split_line(start, &key, &value))
             continue;
@@ -118,7 +118,7 @@ enum status recipe_read(const char *path, const struct recipe_instead *instead, 
                         struct option_values *values, struct text *argument)
 {
     struct recipe recipe = {.path = path, .instead = instead, .count = count, .values = values};
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     enum status status = file_read(path, RECIPE_MOST, &text, &length);
     if (status < 0)
@@ -127,13 +127,13 @@ enum status recipe_read(const char *path, const struct recipe_instead *instead, 
     TRY_TO(done, NEW(recipe.given, values->count));
     TRY_TO(done, NEW(recipe.where, values->count));
     for (size_t k = 0; k < values->count; k++)
-        recipe.given[k] = values->text[k] != NULL;
+        recipe.given[k] = values->text[k] != nullptr;
     if (strlen(text) != length)
         TRY_TO(done,
                fail(STATUS_USAGE,
                     "%s: a recipe must be UTF-8 text, but this file has NUL bytes (UTF-16 without a byte order mark?)",
                     path));
-    if (argument != NULL)
+    if (argument != nullptr)
         TRY_TO(done, copy_for_workers(path, text, length, argument));
     TRY_TO(done, apply_lines(&recipe, text));
 done:

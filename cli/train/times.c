@@ -24,7 +24,7 @@ static enum status add_column(struct times *times, const struct option_values *o
         return fail(STATUS_USAGE, "--platform: invalid list: use 1 to %d files or names, separated by commas",
                     TIMES_PLATFORMS);
     struct time_column *column = &times->column[times->columns++];
-    struct text inject = {0};
+    struct text inject = {};
     TRY(program_platform(name, &column->platform));
     TRY(platform_set_connections(&column->platform, times->connections));
     for (const struct time_column *other = times->column; other < column; other++)
@@ -45,12 +45,12 @@ enum status times_open(struct times *times, const struct option_values *options,
     if (option_given(options, "inject"))
         TRY(inject_parse(option_text(options, "inject"), &times->inject));
     TRY(inject_check_simulated(&times->inject, workers));
-    for (const char *at = option_text(options, "platform"); at != NULL;) {
+    for (const char *at = option_text(options, "platform"); at != nullptr;) {
         char name[PATH_MAX];
         const size_t length = strcspn(at, ",");
         (void)snprintf(name, sizeof name, "%.*s", (int)length, at);
         TRY(add_column(times, options, name, workers));
-        at = at[length] == ',' ? at + length + 1 : NULL;
+        at = at[length] == ',' ? at + length + 1 : nullptr;
     }
     return STATUS_OK;
 }
@@ -63,10 +63,10 @@ int times_connections(const struct time_column *column)
 static void release_profile(struct times *times)
 {
     json_decref(times->timed);
-    times->timed = NULL;
+    times->timed = nullptr;
     profile_release(&times->profile);
     free(times->tensors.size);
-    times->tensors = (struct tensors){0};
+    times->tensors = (struct tensors){};
 }
 
 void times_release(struct times *times)
@@ -84,7 +84,7 @@ void times_release(struct times *times)
 
 static bool same_numbers(const int *a, const int *b, int count)
 {
-    return a == NULL || b == NULL ? a == b : memcmp(a, b, (size_t)count * sizeof(int)) == 0;
+    return a == nullptr || b == nullptr ? a == b : memcmp(a, b, (size_t)count * sizeof(int)) == 0;
 }
 
 const struct layout *times_layout(const struct times *times)
@@ -100,7 +100,7 @@ const struct layout *times_layout(const struct times *times)
 static bool leaves_the_choice(const struct method_plan *plan)
 {
     const struct carrier *carrier = plan->carrier;
-    return plan->carriers == 1 && carrier->mixing == NULL && strcmp(spec_name(&carrier->allreduce), "auto") == 0;
+    return plan->carriers == 1 && carrier->mixing == nullptr && strcmp(spec_name(&carrier->allreduce), "auto") == 0;
 }
 
 static enum status compare_schedules(const struct method_plan *plan, const struct layout *layout, bool *equal)
@@ -124,7 +124,7 @@ static enum status compare_schedules(const struct method_plan *plan, const struc
 enum status times_check_nodes(struct times *times, const struct method_plan *plan)
 {
     for (struct time_column *column = times->column; column < times->column + times->columns; column++) {
-        struct text ours = {0}, theirs = {0};
+        struct text ours = {}, theirs = {};
         bool equal;
         if (plan->layout.sites == 0 || column->layout.sites == 0) /* Time the schedules that were trained with. */
             TRY(layout_set_sites(&column->layout, plan->layout.site_of));
@@ -154,8 +154,8 @@ static uint64_t hash_of_profile(char *text)
     static const char *const left_out[] = {"\nintra ", "\nusual "};
     for (size_t i = 0; i < sizeof left_out / sizeof *left_out; i++) {
         char *line = strstr(text, left_out[i]);
-        const char *next = line != NULL ? strchr(line + 1, '\n') : NULL;
-        if (next != NULL)
+        const char *next = line != nullptr ? strchr(line + 1, '\n') : nullptr;
+        if (next != nullptr)
             memmove(line, next, strlen(next) + 1);
     }
     return hash_bytes(HASH_START, text, strlen(text));
@@ -176,14 +176,14 @@ static enum status read_profile_at(struct times *times, const char *path, const 
                                {"profile", json_name(name)},
                                {"hash", json_sprintf("%016llx", (unsigned long long)hash_of_profile(text))});
     free(text);
-    return times->timed != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the profile");
+    return times->timed != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the profile");
 }
 
 enum status times_read_profile(struct times *times, const char *name, bool measured)
 {
     char path[4096];
     TRY(program_find("profiles", name, path));
-    return read_profile_at(times, path, measured ? NULL : name);
+    return read_profile_at(times, path, measured ? nullptr : name);
 }
 
 enum status times_read_former_profile(struct times *times, const char *name)
@@ -224,17 +224,17 @@ static void note_unused(const struct inject *inject, const struct sim_clock *clo
     const double end_s = sim_clock_time(clock, clock->steps);
     int used = 0;
     char line[256];
-    if (list != NULL && inject->checkpoint_steps > 0)
-        program_note(NULL, TIMES_NO_RESTART);
-    for (size_t i = 0; list != NULL && i < list->entries; i++)
+    if (list != nullptr && inject->checkpoint_steps > 0)
+        program_note(nullptr, TIMES_NO_RESTART);
+    for (size_t i = 0; list != nullptr && i < list->entries; i++)
         used += list->entry[i].kind == ENTRY_DEATH || list->entry[i].kind == ENTRY_JOIN;
-    while (list == NULL && used < inject->events && inject->event[used].time_s < end_s)
+    while (list == nullptr && used < inject->events && inject->event[used].time_s < end_s)
         used++;
     for (const struct inject_event *event = inject->event + used; event < inject->event + inject->events; event++) {
         (void)snprintf(line, sizeof line,
                        "--inject: %s=%d@%gs comes too late to have an effect: the run on %.64s ends at %g s",
                        event->joins ? "join" : "die", event->rank, event->time_s, platform, end_s);
-        program_note(NULL, line);
+        program_note(nullptr, line);
     }
 }
 
@@ -251,7 +251,7 @@ static enum status time_steps(const struct sim_train_request *request, struct ti
     fill_column(&clock, column);
     note_unused(request->inject, &clock, column->platform.name);
     *meetings = clock.meetings;
-    clock.meetings = NULL;
+    clock.meetings = nullptr;
     sim_clock_release(&clock);
     return STATUS_OK;
 }

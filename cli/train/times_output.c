@@ -27,7 +27,7 @@ void times_print_models(const struct times *times, const char *learnt, size_t pa
 {
     const struct profile *profile = &times->profile;
     printf("Time is simulated. Trained model: %s, %zu parameters. Timed model: ", learnt, parameters);
-    if (times->timed == NULL)
+    if (times->timed == nullptr)
         printf("as recorded in --meetings, regardless of --platform, --profile and --inject\n");
     else
         printf("%s, %.3g MB, on %s (%s)\n", profile->model, (double)profile->parameters * 4e-6, profile->device,
@@ -62,7 +62,7 @@ void times_print_row(const struct times *times, uint64_t steps, struct loss_sum 
         printf("  %*.3f", width_of(column), column->seconds[steps - 1]);
     printf("\n");
     (void)fflush(stdout);
-    *loss = (struct loss_sum){0};
+    *loss = (struct loss_sum){};
 }
 
 void times_print_totals(const struct times *times, const json_t *summary)
@@ -106,14 +106,14 @@ static enum status add_step(const struct times *times, uint64_t step, bool keeps
     json_t *seconds = object_at(object, "simulated_s", keeps);
     for (const struct time_column *column = times->column; column < times->column + times->columns; column++)
         TRY(put(seconds, text_string(&column->key), json_number(column->seconds[step])));
-    if (keeps && json_object_get(object, "simulated_bytes") != NULL)
+    if (keeps && json_object_get(object, "simulated_bytes") != nullptr)
         return STATUS_OK;
     return put(object, "simulated_bytes", json_integer(llround(times->column->bytes[step])));
 }
 
 static json_t *simulation_json(const struct times *times, const struct time_column *column)
 {
-    struct text platform = {0}, nodes = {0};
+    struct text platform = {}, nodes = {};
     platform_text(&column->platform, &platform);
     layout_describe(&column->layout, &nodes);
     json_t *object = JSON_EXTEND(
@@ -130,31 +130,31 @@ static json_t *simulation_json(const struct times *times, const struct time_colu
 static json_t *limits_json(const struct times *times, const json_t *summary)
 {
     const bool own = json_equal(json_object_get(times->timed, "parameters"), json_object_get(summary, "parameters"));
-    const bool meets = times->timed == NULL || times->meetings != NULL;
+    const bool meets = times->timed == nullptr || times->meetings != nullptr;
     return json_pack(
         "[s* s s* s*]",
-        own ? NULL
+        own ? nullptr
             : "Times and bytes belong to the timed model. The steps to an accuracy hold only for the trained model.",
         "Evaluation, checkpoints and data loading cost no simulated time. Message sizes do not depend on data.",
         meets ? "The simulator selects the partners. Steps and throughput count the iterations of all workers, not "
                 "staleness."
-              : NULL,
-        times->column->path.obstacle != NULL
+              : nullptr,
+        times->column->path.obstacle != nullptr
             ? "chorale train cannot run this setting on the timed GPU, so the times are those of the nearest program."
-            : NULL);
+            : nullptr);
 }
 
 static enum status extend_summary(const struct times *times, bool keeps, json_t *summary)
 {
     json_t *simulations = object_at(summary, "simulations", keeps);
-    for (int c = 0; times->timed != NULL && c < times->columns; c++)
+    for (int c = 0; times->timed != nullptr && c < times->columns; c++)
         TRY(put(simulations, text_string(&times->column[c].key), simulation_json(times, &times->column[c])));
-    if (times->timed != NULL) {
+    if (times->timed != nullptr) {
         TRY(put(times->timed, "reduce_on", json_name(times->reducer)));
         TRY(put(times->timed, "staged", json_boolean(!times->is_unstaged)));
         TRY(put(times->timed, "connections", json_name(times->connections)));
     }
-    TRY(put(summary, "timed", times->timed != NULL ? json_incref(times->timed) : json_null()));
+    TRY(put(summary, "timed", times->timed != nullptr ? json_incref(times->timed) : json_null()));
     TRY(put(summary, "limits", limits_json(times, summary)));
     return add_step(times, times->steps - 1, keeps, summary);
 }
@@ -165,7 +165,7 @@ enum status times_read_summary(const char *folder, json_t **summary)
     json_error_t error;
     (void)snprintf(path, sizeof path, "%s/summary.json", folder);
     *summary = json_load_file(path, 0, &error);
-    return *summary != NULL ? STATUS_OK : fail(STATUS_FORMAT, "read %s: %s: train again", path, error.text);
+    return *summary != nullptr ? STATUS_OK : fail(STATUS_FORMAT, "read %s: %s: train again", path, error.text);
 }
 
 /* ---- the log ---- */
@@ -181,11 +181,13 @@ struct rewrite {
 
 static void print_line(struct rewrite *rewrite, uint64_t step, const json_t *line)
 {
-    const json_t *top1 = json_object_get(line, json_object_get(line, "top1_average") != NULL ? "top1_average" : "top1");
+    const json_t *top1 =
+        json_object_get(line, json_object_get(line, "top1_average") != nullptr ? "top1_average" : "top1");
     rewrite->loss.sum += json_number_value(json_object_get(line, "loss"));
     rewrite->loss.steps++;
-    if (top1 != NULL || step + 1 == rewrite->times->steps)
-        times_print_row(rewrite->times, step + 1, &rewrite->loss, top1 != NULL ? json_number_value(top1) : (double)NAN);
+    if (top1 != nullptr || step + 1 == rewrite->times->steps)
+        times_print_row(rewrite->times, step + 1, &rewrite->loss,
+                        top1 != nullptr ? json_number_value(top1) : (double)NAN);
 }
 
 static enum status rewrite_line(struct rewrite *rewrite, uint64_t step, json_t *line)
@@ -197,10 +199,10 @@ static enum status rewrite_line(struct rewrite *rewrite, uint64_t step, json_t *
     const json_t *images = json_object_get(line, "images");
     if (!json_equal(images, rewrite->global_batch) && !json_equal(images, rewrite->last_batch))
         return fail(STATUS_REFUSED, "the workers or their batch changed during the run: use an undisturbed run");
-    rewrite->had_times |= json_object_get(line, "simulated_s") != NULL;
+    rewrite->had_times |= json_object_get(line, "simulated_s") != nullptr;
     TRY(add_step(rewrite->times, step, rewrite->keeps, line));
     char *dump = json_dumps(line, JSON_COMPACT | JSON_REAL_PRECISION(12));
-    if (dump == NULL)
+    if (dump == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory for a line");
     text_addf(&rewrite->lines, "%s\n", dump);
     free(dump);
@@ -213,7 +215,7 @@ static enum status rewrite_lines(struct rewrite *rewrite, const char *path, cons
 {
     for (uint64_t step = 0; step < rewrite->times->steps || *at != '\0'; step++) {
         const size_t length = strcspn(at, "\n");
-        json_t *line = json_loadb(at, length, 0, NULL);
+        json_t *line = json_loadb(at, length, 0, nullptr);
         const enum status status = rewrite_line(rewrite, step, line);
         json_decref(line);
         if (status < 0)
@@ -226,7 +228,7 @@ static enum status rewrite_lines(struct rewrite *rewrite, const char *path, cons
 static enum status keep_original(const char *folder, const char *lines, size_t length)
 {
     char path[PATH_MAX];
-    uint64_t *steps = NULL;
+    uint64_t *steps = nullptr;
     size_t checkpoints = 0;
     TRY(checkpoint_list(folder, &steps, &checkpoints));
     free(steps);
@@ -248,7 +250,7 @@ static enum status keep_earlier_times(const char *folder, const char *lines, siz
     (void)snprintf(path, sizeof path, "%s/summary.json", copy);
     TRY(json_write(path, summary));
     (void)snprintf(note, sizeof note, "--add-times: the times of the earlier profile are now in %s", copy);
-    program_note(NULL, note);
+    program_note(nullptr, note);
     return STATUS_OK;
 }
 
@@ -275,8 +277,8 @@ enum status times_store(const struct times *times, const char *folder, json_t *s
     const char *last = json_string_value(json_object_get(data, "last"));
     struct rewrite rewrite = {.times = times,
                               .global_batch = json_object_get(summary, "global_batch"),
-                              .last_batch =
-                                  last != NULL && strcmp(last, "keep") == 0 ? json_object_get(data, "rest") : NULL,
+                              .last_batch = last != nullptr && strcmp(last, "keep") == 0 ? json_object_get(data, "rest")
+                                                                                         : nullptr,
                               .keeps = json_equal(earlier, json_object_get(times->timed, "hash")),
                               .prints = prints};
     char path[PATH_MAX], *lines;
@@ -285,7 +287,7 @@ enum status times_store(const struct times *times, const char *folder, json_t *s
     (void)snprintf(path, sizeof path, "%s/metrics.jsonl", folder);
     TRY(file_read(path, SIZE_MAX / 2, &lines, &length));
     TRY_TO(done, rewrite_lines(&rewrite, path, lines));
-    if (earlier != NULL && !rewrite.keeps)
+    if (earlier != nullptr && !rewrite.keeps)
         TRY_TO(done, keep_earlier_times(folder, lines, length, summary));
     TRY_TO(done, extend_summary(times, rewrite.keeps, summary));
     if (!rewrite.had_times)

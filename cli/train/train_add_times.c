@@ -50,12 +50,12 @@ static enum status read_settings(struct finished_run *run)
     request->seed = (uint64_t)seed;
     request->bucket = json_is_string(bucket) ? BUCKET_TENSOR : (size_t)json_integer_value(bucket);
     const char *tiny = json_string_value(json_object_get(run->settings, "tiny_buckets")); /* NULL up to 0.4.0 */
-    request->joins_tiny = tiny != NULL && strcmp(tiny, "join") == 0;
+    request->joins_tiny = tiny != nullptr && strcmp(tiny, "join") == 0;
     request->overlap = (enum overlap)choice_index(OVERLAP_CHOICES, overlap);
     TRY(program_spec(spec, &run->spec));
     TRY(wire_format_parse(wire, &run->wire));
     const char *sites = json_string_value(json_object_get(run->settings, "sites"));
-    TRY(layout_parse(sites != NULL ? sites : nodes, request->workers, &run->layout));
+    TRY(layout_parse(sites != nullptr ? sites : nodes, request->workers, &run->layout));
     TRY(plan_create(&run->spec, &run->layout, request->seed, &run->plan));
     return wire_format_has_pages(&run->wire) ? plan_use_wire(run->plan, &run->wire) : STATUS_OK;
 }
@@ -64,14 +64,14 @@ static enum status check_repeatable(const struct finished_run *run)
 {
     const char *files = json_string_value(json_object_get(run->summary, "files_hash"));
     uint64_t hash;
-    if (run->plan->gathering != NULL)
+    if (run->plan->gathering != nullptr)
         return fail(STATUS_REFUSED,
                     "--add-times: the partners of this run depend on time: train again with this --platform");
     if (json_is_integer(json_object_get(run->summary, "workers_changed_at")))
         return fail(STATUS_REFUSED, "--add-times: the workers changed during the run: use an undisturbed run");
-    if (spec_library(&run->spec) != NULL)
+    if (spec_library(&run->spec) != nullptr)
         return fail(STATUS_REFUSED, "--add-times: MPI and NCCL cannot be simulated: train with another --allreduce");
-    if (spec_files_hash(&run->spec, &hash) && (files == NULL || strtoull(files, NULL, 16) != hash))
+    if (spec_files_hash(&run->spec, &hash) && (files == nullptr || strtoull(files, nullptr, 16) != hash))
         return fail(STATUS_REFUSED, "--add-times: the files of the run's --allreduce have changed: restore them");
     return STATUS_OK;
 }
@@ -91,7 +91,7 @@ static bool has_earlier_profile(const struct finished_run *run)
 static enum status read_named_profile(struct finished_run *run, const char *name)
 {
     const char *earlier_name = json_string_value(earlier_timed(run, "profile"));
-    const bool chose_even = earlier_name != NULL && strstr(earlier_name, "-even") != NULL;
+    const bool chose_even = earlier_name != nullptr && strstr(earlier_name, "-even") != nullptr;
     if (!chose_even) {
         TRY(times_read_former_profile(&run->times, name));
         if (has_earlier_profile(run))
@@ -104,9 +104,9 @@ static enum status read_named_profile(struct finished_run *run, const char *name
 static enum status read_profile(struct finished_run *run, const char *name)
 {
     char path[PATH_MAX];
-    if (name == NULL)
+    if (name == nullptr)
         name = json_string_value(earlier_timed(run, "profile"));
-    if (name != NULL)
+    if (name != nullptr)
         return read_named_profile(run, name);
     if (!run_folder_has(text_string(&run->folder), "profile.txt"))
         return fail(STATUS_USAGE, "--add-times: the run has no profile: pass --profile with a file from --profile-out, "
@@ -118,7 +118,7 @@ static enum status read_profile(struct finished_run *run, const char *name)
 /* Another profile drops the earlier times, so the user must ask for it. */
 static enum status check_same_profile(const struct finished_run *run)
 {
-    if (earlier_timed(run, "hash") == NULL || has_earlier_profile(run))
+    if (earlier_timed(run, "hash") == nullptr || has_earlier_profile(run))
         return STATUS_OK;
     return fail(
         STATUS_REFUSED,
@@ -132,8 +132,8 @@ static void inherit_path(struct finished_run *run)
     const json_t *reducer = earlier_timed(run, "reduce_on");
     if (!has_earlier_profile(run))
         return;
-    if (run->times.reducer == NULL)
-        run->times.reducer = reducer != NULL ? json_string_value(reducer) : "platform";
+    if (run->times.reducer == nullptr)
+        run->times.reducer = reducer != nullptr ? json_string_value(reducer) : "platform";
     run->times.is_unstaged = !json_is_true(earlier_timed(run, "staged"));
 }
 
@@ -144,9 +144,9 @@ static void inherit_connections(struct finished_run *run)
     const json_int_t used = json_integer_value(json_object_get(run->summary, "connections"));
     if (json_is_string(option))
         (void)snprintf(run->connections, sizeof run->connections, "%s", json_string_value(option));
-    else if (option == NULL && used > 1)
+    else if (option == nullptr && used > 1)
         (void)snprintf(run->connections, sizeof run->connections, "%lld", (long long)used);
-    run->times.connections = run->connections[0] != '\0' ? run->connections : NULL;
+    run->times.connections = run->connections[0] != '\0' ? run->connections : nullptr;
 }
 
 static enum status add_times(const struct option_values *options, struct finished_run *run)
@@ -186,7 +186,7 @@ static enum status add_times(const struct option_values *options, struct finishe
 
 enum status train_add_times(const struct option_values *options)
 {
-    struct finished_run run = {.lock = NULL};
+    struct finished_run run = {.lock = nullptr};
     const enum status status = add_times(options, &run);
     times_release(&run.times);
     plan_destroy(run.plan);
@@ -195,7 +195,7 @@ enum status train_add_times(const struct option_values *options)
     spec_release(&run.spec);
     json_decref(run.summary);
     json_decref(run.settings);
-    if (run.lock != NULL)
+    if (run.lock != nullptr)
         (void)fclose(run.lock);
     text_release(&run.folder);
     return status;

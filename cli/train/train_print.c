@@ -29,7 +29,7 @@ static void print_device(const struct train_settings *settings, const struct tra
 static void print_data(const struct train_settings *settings, const struct train_start *start)
 {
     struct data_facts facts;
-    if (start->data == NULL)
+    if (start->data == nullptr)
         return;
     data_facts(start->data, &facts);
     printf("data: %s %s: %zu + %zu images in %d classes, augmentation %s, shards %s, %d loader%s%s%s\n", facts.format,
@@ -53,7 +53,7 @@ static void print_data(const struct train_settings *settings, const struct train
 
 static void print_setup(const struct worker *worker)
 {
-    struct text text = {0};
+    struct text text = {};
     text_add(&text, "network: ");
     comm_describe(worker->comm, &text);
     text_add(&text, "; ");
@@ -65,7 +65,7 @@ static void print_setup(const struct worker *worker)
 /* Print the format in which gradients are sent, and its compression ratio for a message of --segment bytes. */
 static void print_wire(const struct wire_format *wire, const struct layout *layout, const struct comm *comm)
 {
-    struct text name = {0};
+    struct text name = {};
     if (!wire_format_changes(wire, DTYPE_F32)) {
         printf(", wire f32");
         return;
@@ -94,7 +94,7 @@ static void print_exchange(const struct train_settings *settings, const struct c
         printf(", by a background thread");
     else
         printf(", overlap %s", overlap_name(settings->overlap));
-    if (settings->platform == NULL && !settings->live)
+    if (settings->platform == nullptr && !settings->live)
         printf(", progress %s", comm_has_thread(comm) ? "in a separate thread" : "between layers");
     print_wire(&settings->wire, settings->layout, comm);
     if (settings->bn == BN_SYNC)
@@ -190,8 +190,8 @@ static void print_rate(const struct train_settings *settings, const struct train
         printf("gradient norm clipped to %g, ", optimizer->clip);
     if (settings->ema > 0)
         printf("moving average with decay %g, ", settings->ema);
-    printf("seed %llu%s%s\n", (unsigned long long)settings->seed, settings->recipe != NULL ? ", recipe " : "",
-           settings->recipe != NULL ? settings->recipe : "");
+    printf("seed %llu%s%s\n", (unsigned long long)settings->seed, settings->recipe != nullptr ? ", recipe " : "",
+           settings->recipe != nullptr ? settings->recipe : "");
 }
 
 #define SHORT_RUN "warning: the run is shorter than the method's first round of %llu steps; lower its period"
@@ -203,7 +203,7 @@ void train_note_start(void *context, const struct train_start *start)
     if (start->steps >= start->period)
         return;
     (void)snprintf(warning, sizeof warning, SHORT_RUN, (unsigned long long)start->period);
-    program_note(NULL, warning);
+    program_note(nullptr, warning);
 }
 
 void train_print_start(void *context, const struct train_start *start)
@@ -211,23 +211,23 @@ void train_print_start(void *context, const struct train_start *start)
     const struct train_printer *printer = context;
     const struct train_settings *settings = printer->settings;
     const struct model *model = start->model;
-    struct text spec = {0};
+    struct text spec = {};
     spec_canonical(&settings->spec, &spec);
     printf("%s on %d worker%s: %s (%zu parameters), %d x %d pixels, batch %d per worker, device %s%s%s, %d thread%s\n",
            text_string(&spec), start->order->workers, plural((size_t)start->order->workers), model->name,
            model->parameters, model->image_size, model->image_size, settings->batch, settings->backend->name,
-           settings->profile != NULL ? " of " : "", settings->profile != NULL ? settings->profile : "",
+           settings->profile != nullptr ? " of " : "", settings->profile != nullptr ? settings->profile : "",
            settings->threads, plural((size_t)settings->threads));
     if (settings->accumulate > 1)
         printf("each worker accumulates the gradients of %d batches in a step\n", settings->accumulate);
     print_choices(settings, text_string(&spec), start->rate);
     print_rate(settings, start);
     print_exchange(settings, printer->worker->comm);
-    if (settings->platform == NULL)
+    if (settings->platform == nullptr)
         print_setup(printer->worker);
     print_data(settings, start);
     print_device(settings, start);
-    if (settings->meetings != NULL && settings->platform == NULL)
+    if (settings->meetings != nullptr && settings->platform == nullptr)
         printf("replaying %s: workers wait for their listed partners, so the times do not show the method's speed\n",
                settings->meetings);
     if (settings->live)
@@ -241,7 +241,7 @@ void train_print_start(void *context, const struct train_start *start)
     if (start->unused_steps > 0)
         printf("the run ends within a round: all or part of the final model will omit the last %llu step%s\n",
                (unsigned long long)start->unused_steps, plural((size_t)start->unused_steps));
-    if (start->first == 0 && settings->weights != NULL)
+    if (start->first == 0 && settings->weights != nullptr)
         init_print(settings->weights);
     if (start->first > 0)
         printf("resuming at step %llu\n", (unsigned long long)start->first);
@@ -357,7 +357,7 @@ static void print_times(const json_t *summary, bool replayed)
     printf("%-12.2f %10.2f %10.2f %10.2f %10.2f %10.2f %10.2f\n", number(summary, "images_per_s"),
            number(summary, "step_ms"), number(summary, "step_ms_p50"), number(summary, "step_ms_p99"),
            number(summary, "compute_ms"), number(summary, "comm_ms"), number(summary, "exposed_ms"));
-    if (json_object_get(summary, "passes_of_workers") != NULL)
+    if (json_object_get(summary, "passes_of_workers") != nullptr)
         print_passes(summary);
     else if (isfinite(number(summary, "bytes_sent_per_step")))
         printf("sent by the busiest worker: %.0f bytes per step\nsent in the whole run: %.0f bytes per worker\n",
@@ -418,23 +418,23 @@ static void warn_if_unreached(const struct inject_crash *crash, const json_t *su
     (void)snprintf(line, sizeof line,
                    "--inject: die=%d@%llu had no effect: the run had no such step (steps count from 0)", crash->rank,
                    (unsigned long long)crash->step);
-    program_note(NULL, line);
+    program_note(nullptr, line);
 }
 
 enum status train_print_summary(const struct train_settings *settings, const json_t *summary, const char *folder)
 {
-    for (int i = 0; settings->inject != NULL && i < settings->inject->crashes; i++)
+    for (int i = 0; settings->inject != nullptr && i < settings->inject->crashes; i++)
         warn_if_unreached(&settings->inject->crash[i], summary);
     if (settings->json)
         return json_print(stdout, summary);
-    if (settings->platform == NULL)
-        print_times(summary, settings->profile != NULL);
-    print_results(summary, settings->profile != NULL);
+    if (settings->platform == nullptr)
+        print_times(summary, settings->profile != nullptr);
+    print_results(summary, settings->profile != nullptr);
     print_changes(json_object_get(summary, "tolerance"), settings->live);
     print_warnings(summary);
-    if (settings->platform == NULL)
+    if (settings->platform == nullptr)
         exposed_print(settings, summary);
-    if (settings->save != NULL)
+    if (settings->save != nullptr)
         printf("%s\n", settings->save);
     else if (settings->keeps_model)
         printf("%s/" RUN_MODEL "\n", folder);

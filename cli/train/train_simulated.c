@@ -28,14 +28,14 @@ static const struct {
     const char *reason;
 } unsupported[] = {
     {"device", "cpu", "compute on the CPU, and --profile sets the timed device"},
-    {"change-workers", NULL, "resume only with the same workers and batch"},
+    {"change-workers", nullptr, "resume only with the same workers and batch"},
     {"tolerate|max-restarts", "0", "die and return by --inject=die=RANK@TIME,join=RANK@TIME"},
     {"ema", "0", "keep no moving average"},
     {"loaders", "0", "load their images in the compute threads"},
-    {"trace", NULL, "have a timeline only in chorale sim train --trace"},
-    {"timing-skip", NULL, "measure no step times"},
-    {"profile-out", NULL, "write profile.txt to the run's folder unless --profile is given"},
-    {"transport|provider|interface|deadline|bind", NULL, "share one process"},
+    {"trace", nullptr, "have a timeline only in chorale sim train --trace"},
+    {"timing-skip", nullptr, "measure no step times"},
+    {"profile-out", nullptr, "write profile.txt to the run's folder unless --profile is given"},
+    {"transport|provider|interface|deadline|bind", nullptr, "share one process"},
 };
 
 static enum status check_given(const struct option_values *options, const char *key)
@@ -49,7 +49,7 @@ static enum status check_given(const struct option_values *options, const char *
         return fail(STATUS_USAGE, "--%s: --add-times uses the settings of the finished run: remove the option", key);
     for (size_t k = 0; k < sizeof unsupported / sizeof unsupported[0]; k++)
         if (choice_index(unsupported[k].keys, key) >= 0 &&
-            (unsupported[k].accepted == NULL || strcmp(option_text(options, key), unsupported[k].accepted) != 0))
+            (unsupported[k].accepted == nullptr || strcmp(option_text(options, key), unsupported[k].accepted) != 0))
             return fail(STATUS_REFUSED, "--%s: the workers of --platform %s: remove the option", key,
                         unsupported[k].reason);
     return STATUS_OK;
@@ -57,7 +57,7 @@ static enum status check_given(const struct option_values *options, const char *
 
 enum status train_simulated_check(const struct option_values *options)
 {
-    for (const struct option *option = options->table; option->key != NULL; option++)
+    for (const struct option *option = options->table; option->key != nullptr; option++)
         if (option_given(options, option->key))
             TRY(check_given(options, option->key));
     if (!option_given(options, "platform"))
@@ -92,9 +92,9 @@ static void print_start(void *context, const struct train_start *start)
     run->printer =
         (struct train_printer){.settings = &run->settings, .worker = &run->process, .printed_ns = clock_ns()};
     train_print_start(&run->printer, start);
-    if (run->times.timed != NULL) {
+    if (run->times.timed != nullptr) {
         double forward_s, backward_s;
-        profile_times(&run->times.profile, run->settings.batch, &forward_s, &backward_s, NULL);
+        profile_times(&run->times.profile, run->settings.batch, &forward_s, &backward_s, nullptr);
         printf("the timed model needs %.4g ms for a batch; segment %zu B, window %u\n", (forward_s + backward_s) * 1e3,
                comm_segment(run->process.comm), comm_window(run->process.comm));
     }
@@ -141,7 +141,7 @@ static enum status open_times(struct simulated_run *run)
 {
     struct train_settings *settings = &run->settings;
     const int workers = worker_count(settings->options);
-    if (spec_library(&settings->spec) != NULL)
+    if (spec_library(&settings->spec) != nullptr)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --allreduce");
     TRY(worker_connections(settings->options, &run->times.connections));
     TRY(times_open(&run->times, settings->options, workers > 0 ? workers : 1));
@@ -149,24 +149,24 @@ static enum status open_times(struct simulated_run *run)
     const bool ignores_sites = checkpoint_ignores_sites(settings->first_version);
     for (int c = 0; c < run->times.columns; c++) {
         if (ignores_sites)
-            TRY(layout_set_sites(&run->times.column[c].layout, NULL));
+            TRY(layout_set_sites(&run->times.column[c].layout, nullptr));
         TRY(inherit_layout(settings->options, &run->times.column[c].layout, &(bool){false}));
     }
     settings->layout = times_layout(&run->times);
-    settings->inject = settings->meetings != NULL ? NULL : &run->times.inject;
+    settings->inject = settings->meetings != nullptr ? nullptr : &run->times.inject;
     TRY(plan_create(&settings->spec, settings->layout, settings->seed, &run->plan));
     if (wire_format_has_pages(&settings->wire))
         TRY(plan_use_wire(run->plan, &settings->wire));
-    if (run->plan->gathering != NULL && run->times.columns > 1)
+    if (run->plan->gathering != nullptr && run->times.columns > 1)
         return fail(STATUS_REFUSED,
                     "--platform=%s: the partners of this method depend on time: train once for each platform",
                     settings->platform);
     TRY(times_check_nodes(&run->times, run->plan));
-    if (settings->timed_profile == NULL || settings->meetings != NULL)
+    if (settings->timed_profile == nullptr || settings->meetings != nullptr)
         return STATUS_OK;
     if (!began_earlier)
         return times_read_profile(&run->times, settings->timed_profile, false);
-    if (run->times.reducer == NULL)
+    if (run->times.reducer == nullptr)
         run->times.reducer = "platform";
     return times_read_former_profile(&run->times, settings->timed_profile);
 }
@@ -178,7 +178,7 @@ static enum status open_replicas(struct simulated_run *run)
                                 .window = (unsigned)option_int(settings->options, "window")};
     const int threads = settings->threads > 0 ? settings->threads : placement_lone_threads();
     settings->threads = threads < settings->layout->workers ? threads : settings->layout->workers;
-    TRY(job_join(NULL, &run->process.job));
+    TRY(job_join(nullptr, &run->process.job));
     TRY(solo_open(&comm.transport));
     TRY(comm_open(&comm, &run->process.comm));
     run->request = (struct train_request){.settings = settings,
@@ -188,7 +188,7 @@ static enum status open_replicas(struct simulated_run *run)
                                           .sigterm = {termination_catch, termination_received, termination_obey},
                                           .note = program_note,
                                           .started = settings->json ? train_note_start : print_start,
-                                          .progress = settings->json ? NULL : print_progress,
+                                          .progress = settings->json ? nullptr : print_progress,
                                           .context = run};
     return replicas_open(&run->request, &run->replicas);
 }
@@ -203,7 +203,7 @@ static enum status store(const struct simulated_run *run, const char *name, cons
 
 static enum status measure_profile(struct simulated_run *run)
 {
-    struct text profile = {0};
+    struct text profile = {};
     enum status status = replicas_measure(run->replicas, &profile);
     if (status >= 0)
         status = store(run, "profile.txt", &profile);
@@ -230,7 +230,7 @@ static enum status simulate_on_own_profile(struct simulated_run *run, struct sim
 
 static enum status store_meetings(const struct simulated_run *run)
 {
-    struct text text = {0};
+    struct text text = {};
     meetings_text(run->times.meetings, &text);
     const enum status status = store(run, "meetings.txt", &text);
     text_release(&text);
@@ -251,11 +251,11 @@ static enum status simulate(struct simulated_run *run)
                                               .bucket = settings->bucket,
                                               .joins_tiny = settings->joins_tiny,
                                               .overlap = settings->overlap};
-    if (settings->timed_profile == NULL)
+    if (settings->timed_profile == nullptr)
         TRY(simulate_on_own_profile(run, request));
     else
         TRY(times_simulate(&run->times, request, replicas_steps(run->replicas)));
-    return run->times.meetings != NULL ? store_meetings(run) : STATUS_OK;
+    return run->times.meetings != nullptr ? store_meetings(run) : STATUS_OK;
 }
 
 static enum status train(struct simulated_run *run, bool *halted)
@@ -264,13 +264,13 @@ static enum status train(struct simulated_run *run, bool *halted)
     TRY(open_replicas(run));
     const char *folder = replicas_folder(run->replicas);
     const struct meetings *stored = replicas_stored_meetings(run->replicas);
-    TRY(stored != NULL ? times_recall(&run->times, stored) : simulate(run));
-    TRY(replicas_train(run->replicas, stored != NULL ? stored : run->times.meetings, halted));
+    TRY(stored != nullptr ? times_recall(&run->times, stored) : simulate(run));
+    TRY(replicas_train(run->replicas, stored != nullptr ? stored : run->times.meetings, halted));
     if (*halted)
         return STATUS_OK;
     TRY(times_read_summary(folder, &run->summary));
     run->summary = JSON_EXTEND(run->summary, {"connections", json_integer(times_connections(run->times.column))});
-    if (run->summary == NULL)
+    if (run->summary == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory for the summary");
     TRY(times_store(&run->times, folder, run->summary, false));
     if (!run->settings.json)

@@ -29,13 +29,13 @@ static enum status check_library(const struct spec *spec, const char *method, bo
     if (!library_is_mpi(external) && option_given(&spec->options, "algo"))
         return fail(STATUS_REFUSED, "nccl:algo= is for simulations: use %s=nccl, and set NCCL_ALGO=%s",
                     is_inner ? "inner" : "--allreduce", option_text(&spec->options, "algo"));
-    if (library_is_mpi(external) && device != NULL)
+    if (library_is_mpi(external) && device != nullptr)
         return fail(STATUS_REFUSED,
                     "chorale uses %s only with host memory, because not every MPI supports GPUs: leave out --device=%s",
                     external->name, device);
-    if (library_is_mpi(external) && external_manager() == NULL)
+    if (library_is_mpi(external) && external_manager() == nullptr)
         return no_mpi(external, method);
-    if (!library_is_mpi(external) && device == NULL)
+    if (!library_is_mpi(external) && device == nullptr)
         return fail(STATUS_REFUSED, "the external collective %s needs GPU memory: use --device=cuda", external->name);
     return STATUS_OK;
 }
@@ -43,7 +43,7 @@ static enum status check_library(const struct spec *spec, const char *method, bo
 enum status library_possible(const struct spec *spec, const char *device)
 {
     struct spec library;
-    struct text method = {0};
+    struct text method = {};
     TRY(spec_main_exchange(spec, &library));
     spec_canonical(spec, &method);
     const enum status status = check_library(&library, text_string(&method), spec->kind == SPEC_METHOD, device);
@@ -80,23 +80,23 @@ static enum status join_nccl(const struct external *external, const struct worke
         return STATUS_OK;
     TRY(nccl_network_judge(worker, network, library->external, library->fallback));
     if (library->fallback[0] != '\0' && job_rank(worker->job) == 0)
-        program_note(NULL, library->fallback);
+        program_note(nullptr, library->fallback);
     return STATUS_OK;
 }
 
 enum status library_open(const struct external *external, const struct worker *worker, struct library *library)
 {
-    if (worker->inject != NULL)
+    if (worker->inject != nullptr)
         return fail(
             STATUS_REFUSED,
             "--inject works only with chorale's own algorithms, not with the external collective %s: omit --inject",
             external->name);
-    if (library->external != NULL)
+    if (library->external != nullptr)
         return STATUS_OK;
     if (!library_is_mpi(external))
         return join_nccl(external, worker, library);
     library->external = worker->library;
-    return library->external != NULL ? STATUS_OK : no_mpi(external, external->name);
+    return library->external != nullptr ? STATUS_OK : no_mpi(external, external->name);
 }
 
 enum status library_find(const struct external *external, struct worker *worker, struct library *library)
@@ -114,5 +114,5 @@ void library_release(struct library *library, bool succeeded)
     else if (library->joined)
         external_abandon(library->external);
     nccl_log_flush();
-    *library = (struct library){.external = NULL};
+    *library = (struct library){.external = nullptr};
 }

@@ -53,9 +53,9 @@ static void write_all(int file, const char *text)
 /* A warning begins with an empty line. */
 static enum nccl_level level_of(const char *line, enum nccl_level latest)
 {
-    if (strstr(line, INFO_MARK) != NULL)
+    if (strstr(line, INFO_MARK) != nullptr)
         return NCCL_INFO;
-    if (strstr(line, WARNING_MARK) != NULL || strcmp(line, "\n") == 0)
+    if (strstr(line, WARNING_MARK) != nullptr || strcmp(line, "\n") == 0)
         return NCCL_WARNINGS;
     return latest;
 }
@@ -63,14 +63,14 @@ static enum nccl_level level_of(const char *line, enum nccl_level latest)
 static void take_line(struct relay *relay, const char *line)
 {
     const char *network = strstr(line, NETWORK_MARK), *version = strstr(line, VERSION_MARK);
-    if (network != NULL) {
+    if (network != nullptr) {
         network += strlen(NETWORK_MARK);
         (void)snprintf(relay->network, sizeof relay->network, "%.*s", (int)strcspn(network, "\n"), network);
     }
     relay->latest = level_of(line, relay->latest);
     if (relay->latest <= relay->wanted)
         write_all(relay->to, line);
-    else if (version != NULL && relay->shows_version)
+    else if (version != nullptr && relay->shows_version)
         write_all(relay->to, version + strlen(INFO_MARK));
 }
 
@@ -103,7 +103,7 @@ static void *follow(void *argument)
         drain(relay);
         (void)pthread_mutex_unlock(&relay->lock);
     }
-    return NULL;
+    return nullptr;
 }
 
 /* The thread holds the lock for long only if the user's file or stdout blocks. */
@@ -136,8 +136,8 @@ static bool start_thread(struct relay *relay)
     sigset_t all, before;
     (void)sigfillset(&all);
     (void)pthread_sigmask(SIG_SETMASK, &all, &before);
-    const bool started = pthread_create(&thread, NULL, follow, relay) == 0;
-    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+    const bool started = pthread_create(&thread, nullptr, follow, relay) == 0;
+    (void)pthread_sigmask(SIG_SETMASK, &before, nullptr);
     if (started)
         (void)pthread_detach(thread);
     return started;

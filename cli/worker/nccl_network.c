@@ -23,7 +23,7 @@ struct finding {
 /* A container may hide the kernel's list, although our own transport finds an adapter. */
 static enum status find_adapter(const struct transport *ours, struct finding *finding)
 {
-    struct region memory = {0};
+    struct region memory = {};
     struct rdma_device *device;
     size_t devices = 0, first = 0;
     const enum status status = rdma_devices(&memory, &device, &devices);
@@ -31,7 +31,7 @@ static enum status find_adapter(const struct transport *ours, struct finding *fi
         first++;
     if (first < devices)
         (void)snprintf(finding->adapter, sizeof finding->adapter, "%s", device[first].name);
-    else if (ours->uses_rdma && ours->adapter != NULL)
+    else if (ours->uses_rdma && ours->adapter != nullptr)
         (void)snprintf(finding->adapter, sizeof finding->adapter, "%s", ours->adapter);
     finding->needs_plugin = first < devices && device[first].kind != RDMA_VERBS;
     region_release(&memory);
@@ -40,12 +40,12 @@ static enum status find_adapter(const struct transport *ours, struct finding *fi
 
 static void find_demand(struct finding *finding)
 {
-    struct text disabled = {0}, net = {0};
+    struct text disabled = {}, net = {};
     nccl_setting("NCCL_IB_DISABLE", &disabled);
     nccl_setting("NCCL_NET", &net);
     if (strcasecmp(text_string(&net), "Socket") == 0)
         (void)snprintf(finding->demanded, sizeof finding->demanded, "NCCL_NET");
-    else if (strtol(text_string(&disabled), NULL, 0) != 0)
+    else if (strtol(text_string(&disabled), nullptr, 0) != 0)
         (void)snprintf(finding->demanded, sizeof finding->demanded, "NCCL_IB_DISABLE");
     text_release(&disabled);
     text_release(&net);
@@ -66,7 +66,7 @@ static void join_names(const struct finding *all, int size, struct text *names)
  * leftover. Some plug-ins use sockets too, such as FastSocket. */
 static bool is_fallback(const struct finding *finding, const struct transport *ours)
 {
-    const bool uses_sockets = strstr(finding->network, "Socket") != NULL;
+    const bool uses_sockets = strstr(finding->network, "Socket") != nullptr;
     const bool we_chose_sockets = !ours->uses_rdma && !ours->fell_back;
     const bool is_intended = we_chose_sockets && finding->demanded[0] != '\0';
     return uses_sockets && finding->adapter[0] != '\0' && !is_intended;
@@ -91,7 +91,7 @@ enum status nccl_network_judge(const struct worker *worker, const char *network,
 {
     const int size = job_size(worker->job);
     struct finding mine = {.network = ""}, *all;
-    struct text names = {0};
+    struct text names = {};
     enum status status;
     (void)snprintf(mine.network, sizeof mine.network, "%s", network);
     find_demand(&mine);

@@ -15,10 +15,10 @@
 static bool find_in_file(const char *path, const char *name, struct text *value)
 {
     FILE *stream = fopen(path, "re");
-    if (stream == NULL)
+    if (stream == nullptr)
         return false;
     const size_t length = strlen(name);
-    char *line = NULL;
+    char *line = nullptr;
     size_t capacity = 0;
     bool found = false;
     while (!found && getline(&line, &capacity, stream) >= 0)
@@ -35,10 +35,10 @@ static bool find_in_file(const char *path, const char *name, struct text *value)
 static bool find_in_users_file(const char *name, struct text *value)
 {
     const char *chosen = environment_variable("NCCL_CONF_FILE");
-    if (chosen != NULL)
+    if (chosen != nullptr)
         return find_in_file(chosen, name, value);
     const struct passwd *user = getpwuid(getuid()); /* NOLINT(concurrency-mt-unsafe): no other thread calls it */
-    if (user == NULL)
+    if (user == nullptr)
         return false;
     char path[PATH_MAX];
     (void)snprintf(path, sizeof path, "%s/.nccl.conf", user->pw_dir);
@@ -48,7 +48,7 @@ static bool find_in_users_file(const char *name, struct text *value)
 void nccl_setting(const char *name, struct text *value)
 {
     const char *given = getenv(name); /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
-    if (given != NULL)
+    if (given != nullptr)
         text_add(value, given);
     else if (!find_in_users_file(name, value))
         (void)find_in_file("/etc/nccl.conf", name, value);
@@ -72,7 +72,7 @@ static void expand(const char *pattern, struct text *path)
     (void)gethostname(host, sizeof host - 1);
     host[strcspn(host, ".")] = '\0';
     for (const char *at = pattern; *at != '\0'; at++) {
-        const bool is_field = at[0] == '%' && at[1] != '\0' && strchr("hp%", at[1]) != NULL;
+        const bool is_field = at[0] == '%' && at[1] != '\0' && strchr("hp%", at[1]) != nullptr;
         if (is_field)
             at++;
         if (is_field && *at == 'h')
@@ -86,7 +86,7 @@ static void expand(const char *pattern, struct text *path)
 
 void nccl_settings_read(struct nccl_settings *settings)
 {
-    struct text debug = {0}, pattern = {0};
+    struct text debug = {}, pattern = {};
     *settings = (struct nccl_settings){.level = NCCL_SILENT};
     nccl_setting("NCCL_DEBUG", &debug);
     nccl_setting("NCCL_DEBUG_SUBSYS", &settings->subsystems);

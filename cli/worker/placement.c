@@ -15,7 +15,7 @@ enum { THREADS_MOST = 4096, LISTED_MOST = 16 };
 static int openmp_threads(void)
 {
     const char *text = environment_variable("OMP_NUM_THREADS");
-    const long value = text != NULL ? strtol(text, NULL, 10) : 0;
+    const long value = text != nullptr ? strtol(text, nullptr, 10) : 0;
     return value >= 1 && value <= THREADS_MOST ? (int)value : 0;
 }
 
@@ -33,8 +33,8 @@ int placement_lone_threads(void)
 static bool openmp_places(void)
 {
     const char *bind = environment_variable("OMP_PROC_BIND");
-    return environment_variable("OMP_PLACES") != NULL || environment_variable("GOMP_CPU_AFFINITY") != NULL ||
-           (bind != NULL && strcasecmp(bind, "false") != 0);
+    return environment_variable("OMP_PLACES") != nullptr || environment_variable("GOMP_CPU_AFFINITY") != nullptr ||
+           (bind != nullptr && strcasecmp(bind, "false") != 0);
 }
 
 static enum bind bind_of(const struct option_values *options)
@@ -99,7 +99,7 @@ static enum status apply_placement(const struct option_values *options, struct j
 enum status placement_make(const struct option_values *options, struct job *job, bool computes,
                            struct placement *placement)
 {
-    *placement = (struct placement){.cpus = NULL};
+    *placement = (struct placement){.cpus = nullptr};
     TRY(NEW(placement->cpus, (size_t)job_full_size(job)));
     TRY(apply_placement(options, job, computes, placement));
     return placement_gather(job, placement);
@@ -116,7 +116,7 @@ enum status placement_gather(struct job *job, struct placement *placement)
 void placement_release(struct placement *placement)
 {
     free(placement->cpus);
-    *placement = (struct placement){.cpus = NULL};
+    *placement = (struct placement){.cpus = nullptr};
 }
 
 static bool all_alike(const struct placement *placement)
@@ -152,7 +152,7 @@ void placement_describe(const struct placement *placement, const struct job *job
         text_add(text, " (OMP_NUM_THREADS)");
     if (placement->ignored > 0)
         text_addf(text, " (not OMP_NUM_THREADS=%d)", placement->ignored);
-    if (topology_library() != NULL)
+    if (topology_library() != nullptr)
         text_addf(text, ", hwloc %s", topology_library());
     else
         text_add(text, ", without hwloc");
@@ -162,7 +162,7 @@ static json_t *cpus_json(const struct placement *placement)
 {
     json_t *array = json_array();
     for (int i = 0; i < placement->workers; i++) {
-        struct text text = {0};
+        struct text text = {};
         host_cpus_describe(&placement->cpus[i], &text);
         (void)json_array_append_new(array, json_string(text_string(&text)));
         text_release(&text);
@@ -172,10 +172,10 @@ static json_t *cpus_json(const struct placement *placement)
 
 json_t *placement_json(const struct placement *placement, const struct job *job)
 {
-    struct text nodes = {0};
+    struct text nodes = {};
     layout_describe(job_layout(job), &nodes);
     json_t *object = json_pack("{ss so sb ss? si ss?}", "nodes", text_string(&nodes), "cpus", cpus_json(placement),
-                               "bound", placement->bound, "why", placement->bound ? NULL : placement->why, "threads",
+                               "bound", placement->bound, "why", placement->bound ? nullptr : placement->why, "threads",
                                placement->threads, "hwloc", topology_library());
     text_release(&nodes);
     return object;

@@ -25,6 +25,6 @@ enum status retake_end(struct retake *retake, struct job *job)
         return STATUS_OK;
     (void)snprintf(line, sizeof line, "a worker was suspended for %.1f s: %s", seconds,
                    retake->is_due ? "the measurement is repeated" : "its own times leave that out");
-    program_note(NULL, line);
+    program_note(nullptr, line);
     return STATUS_OK;
 }

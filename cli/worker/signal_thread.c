@@ -11,7 +11,7 @@ static sigset_t former_mask; /* written before the thread starts */
 
 static void restore_mask(void)
 {
-    (void)pthread_sigmask(SIG_SETMASK, &former_mask, NULL);
+    (void)pthread_sigmask(SIG_SETMASK, &former_mask, nullptr);
 }
 
 static void *receive_signals(void *unused)
@@ -39,9 +39,9 @@ enum status signal_thread_start(void)
     pthread_t thread;
     list_outside_signals(&outside);
     (void)pthread_sigmask(SIG_BLOCK, &outside, &former_mask);
-    int error = pthread_atfork(NULL, NULL, restore_mask);
+    int error = pthread_atfork(nullptr, nullptr, restore_mask);
     if (error == 0)
-        error = pthread_create(&thread, NULL, receive_signals, NULL);
+        error = pthread_create(&thread, nullptr, receive_signals, nullptr);
     if (error != 0) {
         restore_mask();
         return fail(STATUS_UNAVAILABLE, "cannot start a thread for signals: %s: raise the limit with ulimit -u",
@@ -56,6 +56,6 @@ void signal_raise_unblocked(int number)
     sigset_t one;
     (void)sigemptyset(&one);
     (void)sigaddset(&one, number);
-    (void)pthread_sigmask(SIG_UNBLOCK, &one, NULL);
+    (void)pthread_sigmask(SIG_UNBLOCK, &one, nullptr);
     (void)raise(number);
 }

@@ -27,7 +27,7 @@ static void obey(int number)
 {
     for (int k = 0; k < CAUGHT; k++)
         if (caught[k] == number)
-            (void)sigaction(number, &former_action[k], NULL);
+            (void)sigaction(number, &former_action[k], nullptr);
     signal_raise_unblocked(number);
 }
 
@@ -112,9 +112,9 @@ void termination_catch(void)
         launcher = getppid();
     const struct sigaction action = {.sa_sigaction = on_signal, .sa_flags = SA_SIGINFO};
     for (int k = 0; k < CAUGHT; k++) {
-        (void)sigaction(caught[k], NULL, &former_action[k]);
+        (void)sigaction(caught[k], nullptr, &former_action[k]);
         if (former_action[k].sa_handler != SIG_IGN) /* The parent can want the signal ignored, as nohup does. */
-            (void)sigaction(caught[k], &action, NULL);
+            (void)sigaction(caught[k], &action, nullptr);
     }
 }
 

@@ -28,7 +28,7 @@ const struct option worker_count_option[] = {
      .min = 1,
      .max = WORKERS_MOST,
      .help = "number of workers to start on this host; omit it under mpirun, srun or torchrun (default 1)"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 const struct option worker_options[] = {
@@ -98,7 +98,7 @@ const struct option worker_options[] = {
      .min = 0.1,
      .max = 86400,
      .help = "fail after waiting this long without progress"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 int worker_count(const struct option_values *options)
@@ -109,7 +109,7 @@ int worker_count(const struct option_values *options)
 /* Return 0 for an option that this command does not have. */
 static int optional_int(const struct option_values *options, const char *key)
 {
-    return option_find(options->table, key) != NULL ? (int)option_int(options, key) : 0;
+    return option_find(options->table, key) != nullptr ? (int)option_int(options, key) : 0;
 }
 
 /* ---- the launcher ---- */
@@ -133,14 +133,14 @@ static enum status worker_deadline(const struct option_values *options, double *
 
 static enum status check_connections(const struct option_values *options)
 {
-    const bool has_option = option_find(options->table, "connections") != NULL;
-    return fabric_parse_connections(has_option ? option_text(options, "connections") : NULL, &(unsigned){0});
+    const bool has_option = option_find(options->table, "connections") != nullptr;
+    return fabric_parse_connections(has_option ? option_text(options, "connections") : nullptr, &(unsigned){0});
 }
 
 enum status worker_connections(const struct option_values *options, const char **connections)
 {
     const char *given = option_text(options, "connections");
-    *connections = given != NULL ? given : environment_variable("CHORALE_CONNECTIONS");
+    *connections = given != nullptr ? given : environment_variable("CHORALE_CONNECTIONS");
     return check_connections(options);
 }
 
@@ -169,7 +169,7 @@ int worker_launch(const struct option_values *options, int workers, int argc, ch
 
 int worker_launch_catching(const struct option_values *options, int workers, bool catch_sigterm, int argc, char **argv)
 {
-    char program[4096], **command = NULL;
+    char program[4096], **command = nullptr;
     if (NEW(command, (size_t)argc + 2) < 0)
         return program_error(STATUS_NO_MEMORY);
     program_path(program);
@@ -190,7 +190,7 @@ static void job_failed(void *context, enum status status, const char *message, b
 {
     (void)context;
     if (print)
-        program_note(NULL, message);
+        program_note(nullptr, message);
     job_remove_leftovers((long)getpid());
     _exit(status_exit_code(status)); /* all workers exit with the code of the original failure */
 }
@@ -205,7 +205,7 @@ static void network_value(const struct option_values *options, const char *key, 
     if (strcmp(key, "segment") == 0 && option_given(options, key))
         (void)snprintf(value, NETWORK_BYTES, "%zu", option_size(options, key));
     else
-        (void)snprintf(value, NETWORK_BYTES, "%s", text != NULL ? text : "(default)");
+        (void)snprintf(value, NETWORK_BYTES, "%s", text != nullptr ? text : "(default)");
 }
 
 /* Check that all workers have the same network options. Every worker must call this before opening the transport. */
@@ -214,7 +214,7 @@ static enum status agree_on_network(const struct option_values *options, struct 
     typedef char values[NETWORK_OPTIONS][NETWORK_BYTES];
     enum status status = STATUS_OK;
     const int size = job_size(job);
-    values mine = {{0}}, *all = NULL;
+    values mine = {{0}}, *all = nullptr;
     for (size_t k = 0; k < NETWORK_OPTIONS; k++)
         network_value(options, network_options[k], mine[k]);
     TRY(NEW(all, (size_t)size));
@@ -236,9 +236,9 @@ static void keep_fallback(const struct transport *transport, struct fallbacks *f
 {
     enum { CAUSE_MOST = FALLBACK_BYTES - TRANSPORT_CURE_MOST - 64 };
     char line[FALLBACK_BYTES];
-    if (!transport->fell_back || transport->passed_over == NULL)
+    if (!transport->fell_back || transport->passed_over == nullptr)
         return;
-    if (transport->cure == NULL)
+    if (transport->cure == nullptr)
         (void)snprintf(line, sizeof line, "the transport %s passed over %s", transport->name, transport->passed_over);
     else
         (void)snprintf(line, sizeof line, "the transport %s passed over %.*s%s: %s", transport->name, CAUSE_MOST,
@@ -254,7 +254,7 @@ static enum status open_transport(const struct option_values *options, struct wo
     const char *name = option_text(options, "transport");
     const char *provider = option_text(options, "provider");
     int size = job_size(job);
-    bool alone = size == 1 && provider == NULL && strcmp(name, "auto") == 0;
+    bool alone = size == 1 && provider == nullptr && strcmp(name, "auto") == 0;
     TRY(check_connections(options));
     if (alone || strcmp(name, "loopback") == 0) {
         if (size > 1)
@@ -268,7 +268,7 @@ static enum status open_transport(const struct option_values *options, struct wo
                                      .name = name,
                                      .provider = provider,
                                      .interface = option_text(options, "interface"),
-                                     .gpu = worker->device != NULL ? &worker->device->pci : NULL,
+                                     .gpu = worker->device != nullptr ? &worker->device->pci : nullptr,
                                      .bypasses_node = impaired,
                                      .connections = option_text(options, "connections"),
                                      .measured = &worker->measured_connections};
@@ -290,9 +290,9 @@ static enum status impair(const struct option_values *options, struct worker *wo
 static enum status open_comm(const struct option_values *options, double deadline, bool progress_thread,
                              struct worker *worker)
 {
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     const char *inject = option_text(options, "inject");
-    if (inject != NULL && inject[0] != '\0') {
+    if (inject != nullptr && inject[0] != '\0') {
         TRY(NEW(worker->inject, 1));
         TRY(inject_parse(inject, worker->inject));
         TRY(inject_check_real(worker->inject, job_full_size(worker->job)));
@@ -301,8 +301,8 @@ static enum status open_comm(const struct option_values *options, double deadlin
             inject_regroup(worker->inject, worker->job);
     }
     TRY(agree_on_network(options, worker->job));
-    TRY(open_transport(options, worker, worker->inject != NULL && !inject_spares_nodes(worker->inject), &transport));
-    if (worker->inject != NULL)
+    TRY(open_transport(options, worker, worker->inject != nullptr && !inject_spares_nodes(worker->inject), &transport));
+    if (worker->inject != nullptr)
         TRY(impair(options, worker, &transport));
     struct comm_request request = {.transport = transport,
                                    .note = fallbacks_note_ipc,
@@ -323,8 +323,8 @@ static enum status open_comm(const struct option_values *options, double deadlin
 static enum status join(const struct job_options *options, unsigned wants, struct worker *worker)
 {
     const bool external = (wants & WORKER_EXTERNAL) != 0 && !job_is_launched_here();
-    const char *manager = external ? external_manager() : NULL;
-    if (manager == NULL)
+    const char *manager = external ? external_manager() : nullptr;
+    if (manager == nullptr)
         return job_join(options, &worker->job);
     fabric_set_environment(); /* set libfabric's variables now, because MPI_Init may initialize libfabric */
     TRY(external_open(manager, (wants & WORKER_MPI_THREAD) != 0, &worker->library));
@@ -335,7 +335,7 @@ static enum status place_sites(struct layout *layout)
 {
     const char *name = environment_variable("CHORALE_PLATFORM");
     struct platform platform;
-    if (name == NULL)
+    if (name == nullptr)
         return STATUS_OK;
     const enum status status = program_platform(name, &platform);
     return status < 0 ? fail_context(status, "CHORALE_PLATFORM") : platform_place(&platform, layout);
@@ -345,7 +345,7 @@ static enum status place_sites(struct layout *layout)
 static enum status parse_nodes(const char *nodes, const struct job *job, struct layout *layout)
 {
     struct layout full;
-    int *member = NULL;
+    int *member = nullptr;
     enum status status;
     TRY(program_nodes(nodes, job_full_size(job), &full));
     TRY_TO(done, place_sites(&full));
@@ -363,17 +363,17 @@ done:
 static enum status find_layout(const char *nodes, struct job *job, struct layout *layout)
 {
     const struct layout *real = job_layout(job);
-    TRY(nodes != NULL ? parse_nodes(nodes, job, layout) : layout_copy(real, layout));
-    if (nodes == NULL)
+    TRY(nodes != nullptr ? parse_nodes(nodes, job, layout) : layout_copy(real, layout));
+    if (nodes == nullptr)
         TRY(place_sites(layout));
-    else if (real->sites > 0 && strchr(nodes, '/') == NULL)
+    else if (real->sites > 0 && strchr(nodes, '/') == nullptr)
         TRY(layout_set_sites(layout, real->site_of));
     return job_agree_on_sites(job, layout);
 }
 
 static bool has_spare_core(const struct accelerator *accelerator, const struct worker *worker)
 {
-    return worker->placement.spare || worker->device != NULL || accelerator->profile != NULL;
+    return worker->placement.spare || worker->device != nullptr || accelerator->profile != nullptr;
 }
 
 /* A worker keeps its cores and its device for all generations of the job. */
@@ -383,14 +383,14 @@ static enum status open_generation(const struct option_values *options, unsigned
     double deadline = 0;
     TRY(worker_deadline(options, &deadline));
     TRY(find_layout(option_text(options, "nodes"), worker->job, &worker->layout));
-    if (worker->placement.cpus == NULL)
+    if (worker->placement.cpus == nullptr)
         TRY(placement_make(options, worker->job, (wants & WORKER_COMPUTES) != 0, &worker->placement));
     else
         TRY(placement_gather(worker->job, &worker->placement));
     const struct device_request gpu = {.number = accelerator->number, .local_rank = job_local_rank(worker->job)};
-    if (accelerator->module != NULL && worker->device == NULL)
+    if (accelerator->module != nullptr && worker->device == nullptr)
         TRY(accelerator->module->open(&gpu, &worker->device));
-    if (worker->device != NULL) /* The progress thread inherits this. */
+    if (worker->device != nullptr) /* The progress thread inherits this. */
         (void)prctl(PR_SET_TIMERSLACK, GPU_TIMER_SLACK_NS, 0, 0, 0);
     return open_comm(options, deadline, (wants & WORKER_PROGRESS) != 0 && has_spare_core(accelerator, worker), worker);
 }
@@ -399,8 +399,9 @@ static void note_crowded_mpi_thread(unsigned wants, const struct accelerator *ac
 {
     const bool has_thread = (wants & WORKER_MPI_THREAD) != 0 && job_size(worker->job) > 1;
     if (has_thread && !has_spare_core(accelerator, worker) && job_rank(worker->job) == 0)
-        program_note(NULL, "warning: MPI's thread competes with the computation for a core: give each worker one core "
-                           "more than it has threads");
+        program_note(nullptr,
+                     "warning: MPI's thread competes with the computation for a core: give each worker one core "
+                     "more than it has threads");
 }
 
 static void close_generation(struct worker *worker)
@@ -408,9 +409,9 @@ static void close_generation(struct worker *worker)
     comm_close(worker->comm);
     layout_release(&worker->layout);
     free(worker->inject);
-    worker->comm = NULL;
-    worker->transport = NULL;
-    worker->inject = NULL;
+    worker->comm = nullptr;
+    worker->transport = nullptr;
+    worker->inject = nullptr;
 }
 
 enum status worker_open(const struct option_values *options, int workers, unsigned wants,
@@ -451,7 +452,7 @@ enum status worker_regroup(const struct option_values *options, unsigned wants, 
     if (status == STATUS_OK)
         return open_generation(options, wants, accelerator, worker);
     job_destroy(worker->job);
-    worker->job = NULL;
+    worker->job = nullptr;
     return status;
 }
 
@@ -460,8 +461,8 @@ static enum status leave(struct worker *worker)
 {
     TRY(job_barrier(worker->job));
     comm_close(worker->comm);
-    worker->comm = NULL;
-    worker->transport = NULL;
+    worker->comm = nullptr;
+    worker->transport = nullptr;
     return job_leave(worker->job);
 }
 
@@ -470,10 +471,10 @@ static void report_failure(struct worker *worker, enum status status)
     fail_context(status, "rank %d on %s", job_rank(worker->job), job_host(worker->job));
     if (job_abort(worker->job, status, status_message()))
         return;
-    if (worker->library != NULL) /* Delay by rank, so that one rank prints and aborts before the others can print. */
+    if (worker->library != nullptr) /* Delay by rank, so that one rank prints and aborts before the others can print. */
         clock_sleep_ns((uint64_t)job_rank(worker->job) * STAGGER_NS);
     fprintf(stderr, "chorale: %s\n", status_message());
-    if (worker->library != NULL) {
+    if (worker->library != nullptr) {
         clock_sleep_ns(DRAIN_NS);
         job_remove_leftovers((long)getpid());
         external_abort(worker->library, status_exit_code(status));
@@ -482,24 +483,24 @@ static void report_failure(struct worker *worker, enum status status)
 
 int worker_close(struct worker *worker, enum status status)
 {
-    if (worker->job != NULL && status >= 0) {
+    if (worker->job != nullptr && status >= 0) {
         status = leave(worker);
         if (job_can_regroup(worker->job, status)) /* the work is done, so a tolerated loss no longer matters */
             status = STATUS_OK;
     }
-    if (worker->job != NULL && status < 0)
+    if (worker->job != nullptr && status < 0)
         report_failure(worker, status);
     else if (status < 0 && !worker->reported)
         (void)program_error(status);
     close_generation(worker);
-    if (worker->device != NULL)
+    if (worker->device != nullptr)
         worker->device->ops->close(worker->device);
     job_destroy(worker->job);
-    if (worker->job != NULL) /* MPI_Finalize would wait for the workers that have joined */
+    if (worker->job != nullptr) /* MPI_Finalize would wait for the workers that have joined */
         external_close(worker->library);
     placement_release(&worker->placement);
     if (status < 0)
         job_remove_leftovers((long)getpid());
-    *worker = (struct worker){.job = NULL};
+    *worker = (struct worker){.job = nullptr};
     return status_exit_code(status);
 }

@@ -107,7 +107,7 @@ static enum status read_challenge(int fd, uint64_t deadline, unsigned char nonce
 static enum status connect_once(const char *host, int port, uint64_t deadline, int *fd,
                                 unsigned char nonce[AUTH_NONCE_BYTES])
 {
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     TRY(address_resolve(host, port, &list));
     const int error = address_connect(list, deadline, fd);
     freeaddrinfo(list);
@@ -182,7 +182,7 @@ static void channel_fail(struct channel *channel, enum status status, const char
 {
     note_failure(channel, status, text);
     pthread_mutex_lock(&channel->lock);
-    bool notify = channel->welcomed && channel->failed != NULL && !atomic_load(&channel->aborting);
+    bool notify = channel->welcomed && channel->failed != nullptr && !atomic_load(&channel->aborting);
     pthread_mutex_unlock(&channel->lock);
     if (channel->tolerant && control_is_loss(status))
         return;
@@ -207,7 +207,7 @@ static void handle_gathered(struct channel *channel, struct control_reader *read
     free(channel->payload);
     channel->payload = reader->payload;
     channel->payload_bytes = length;
-    reader->payload = NULL;
+    reader->payload = nullptr;
     reader->capacity = 0;
     channel->gathered = true;
     pthread_cond_broadcast(&channel->changed);
@@ -282,7 +282,7 @@ static enum status handle_ask(struct channel *channel, const struct control_fram
         atomic_store(&channel->asked, true);
     else if (channel->hosted && channel->rank > 0)
         channel->beat_ms = ms < BEAT_MS_MOST ? (int)ms : BEAT_MS_MOST;
-    (void)!send_answer(channel, NULL, 0); /* ignore errors: the next read detects a lost server */
+    (void)!send_answer(channel, nullptr, 0); /* ignore errors: the next read detects a lost server */
     return STATUS_OK;
 }
 
@@ -295,7 +295,7 @@ static enum status send_halt(struct channel *channel)
     channel->halt_sent = true;
     control_put_u64(step, channel->halt_step);
     pthread_mutex_unlock(&channel->lock);
-    return first ? send_frame(channel, CONTROL_HALT, step, sizeof step, NULL, 0) : STATUS_OK;
+    return first ? send_frame(channel, CONTROL_HALT, step, sizeof step, nullptr, 0) : STATUS_OK;
 }
 
 /* This thread answers, because the caller's thread may be waiting for a worker that is already in channel_halts(). */
@@ -428,7 +428,7 @@ static void *channel_thread(void *argument)
         }
     }
     control_reader_release(&reader);
-    return NULL;
+    return nullptr;
 }
 
 /* --- functions that the worker's other threads call --- */
@@ -467,7 +467,7 @@ static enum status send_frame(struct channel *channel, enum control_type type, c
                               size_t head_bytes, const void *body, size_t body_bytes)
 {
     uint64_t deadline = deadline_after(channel->deadline);
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     TRY(NEW(bytes, CONTROL_HEADER_BYTES + head_bytes + body_bytes));
     control_header(bytes, type, head_bytes + body_bytes);
     if (head_bytes > 0)
@@ -567,7 +567,7 @@ enum status channel_collect(struct channel *channel, struct pattern pattern, con
     if (status == STATUS_OK)
         status = copy_result(channel, pattern, bytes, result);
     free(channel->payload);
-    channel->payload = NULL;
+    channel->payload = nullptr;
     channel->payload_bytes = 0;
     pthread_mutex_unlock(&channel->lock);
     return status;
@@ -575,7 +575,7 @@ enum status channel_collect(struct channel *channel, struct pattern pattern, con
 
 enum status channel_saves_on_signal(struct channel *channel)
 {
-    return send_frame(channel, CONTROL_SAVES, NULL, 0, NULL, 0);
+    return send_frame(channel, CONTROL_SAVES, nullptr, 0, nullptr, 0);
 }
 
 enum status channel_halts(struct channel *channel, uint64_t step, bool wanted, bool *halts)
@@ -616,7 +616,7 @@ double channel_round_trip(const struct channel *channel)
 enum status channel_goodbye(struct channel *channel)
 {
     TRY(channel_check(channel));
-    TRY(send_or_reason(channel, send_frame(channel, CONTROL_GOODBYE, NULL, 0, NULL, 0)));
+    TRY(send_or_reason(channel, send_frame(channel, CONTROL_GOODBYE, nullptr, 0, nullptr, 0)));
     return await(channel, &channel->acknowledged, "leave the job");
 }
 
@@ -653,7 +653,7 @@ bool channel_claim_report(struct channel *channel)
 bool channel_has_reported(struct channel *channel)
 {
     const enum status status = (enum status)atomic_load(&channel->status);
-    return status != STATUS_OK && channel->failed != NULL && !(channel->tolerant && control_is_loss(status));
+    return status != STATUS_OK && channel->failed != nullptr && !(channel->tolerant && control_is_loss(status));
 }
 
 /* Wait for rank 0's STOP frame, which confirms that rank 0 will print the error. Returns false on timeout. */
@@ -685,7 +685,7 @@ bool channel_abort(struct channel *channel, enum status status, const char *text
     const bool awaits = channel->hosted && channel->rank > 0;
     atomic_store(&channel->aborting, true);
     note_failure(channel, status, copy); /* makes job_check() fail in this worker's other threads */
-    const bool sent = send_frame(channel, CONTROL_ABORT, payload, length, NULL, 0) == STATUS_OK;
+    const bool sent = send_frame(channel, CONTROL_ABORT, payload, length, nullptr, 0) == STATUS_OK;
     /* Wait even if the send failed: rank 0 may have sent STOP and exited after another worker's abort. */
     const bool heard = awaits ? await_stop(channel) : sent;
     (void)let_rank_0_print(channel);
@@ -703,7 +703,7 @@ enum status channel_agree(struct channel *channel, enum status status, const cha
     (void)snprintf(copy, sizeof copy, "%s", text);
     TRY(channel_check(channel));
     /* If sending fails, the channel's thread reports the lost server. */
-    (void)!send_frame(channel, CONTROL_ABORT, payload, control_text_put(payload, status, copy), NULL, 0);
+    (void)!send_frame(channel, CONTROL_ABORT, payload, control_text_put(payload, status, copy), nullptr, 0);
     for (const uint64_t due = deadline_after(ABORT_SECONDS); !deadline_passed(due); clock_sleep_ns(1000000))
         TRY(channel_check(channel));
     (void)fail(status, "%s", copy);
@@ -727,8 +727,8 @@ static enum status locks_init(struct channel *channel)
     }
     if (error != 0)
         return fail(STATUS_INTERNAL, "control channel: condition variable: %s", strerror(error));
-    pthread_mutex_init(&channel->lock, NULL);
-    pthread_mutex_init(&channel->send_lock, NULL);
+    pthread_mutex_init(&channel->lock, nullptr);
+    pthread_mutex_init(&channel->send_lock, nullptr);
     return STATUS_OK;
 }
 
@@ -739,11 +739,11 @@ void channel_disown(const struct channel *channel)
 
 void channel_close(struct channel *channel)
 {
-    if (channel == NULL)
+    if (channel == nullptr)
         return;
     if (channel->running) {
         (void)eventfd_write(channel->wake, 1);
-        pthread_join(channel->thread, NULL);
+        pthread_join(channel->thread, nullptr);
     }
     if (channel->fd >= 0)
         close(channel->fd);
@@ -760,7 +760,7 @@ void channel_close(struct channel *channel)
 
 static enum status create(const struct channel_request *request, struct channel **out)
 {
-    struct channel *channel = NULL;
+    struct channel *channel = nullptr;
     struct host_identity identity;
     host_identify(&identity);
     TRY(NEW(channel, 1));
@@ -770,7 +770,7 @@ static enum status create(const struct channel_request *request, struct channel 
     }
     channel->fd = -1;
     channel->wake = -1;
-    channel->alarm = request->options->generation != NULL ? request->options->generation->alarm : -1;
+    channel->alarm = request->options->generation != nullptr ? request->options->generation->alarm : -1;
     channel->parent = request->parent > 0 ? process_open(request->parent) : -1;
     channel->rank = request->rank;
     channel->size = request->size;
@@ -794,8 +794,8 @@ static enum status give_up(struct channel *channel, const char *host, const unsi
     char why[CONTROL_TEXT_BYTES + 1];
     (void)snprintf(why, sizeof why, "rank %s on %s: %s", rank_name(channel->names, channel->rank).text, host,
                    status_message());
-    if (send_frame(channel, CONTROL_HELLO, hello, length, NULL, 0) == STATUS_OK &&
-        send_frame(channel, CONTROL_ABORT, payload, control_text_put(payload, status, why), NULL, 0) == STATUS_OK)
+    if (send_frame(channel, CONTROL_HELLO, hello, length, nullptr, 0) == STATUS_OK &&
+        send_frame(channel, CONTROL_ABORT, payload, control_text_put(payload, status, why), nullptr, 0) == STATUS_OK)
         atomic_store(&channel->stopped, true);
     return fail(status, "%s", why);
 }
@@ -811,28 +811,28 @@ static enum status handshake(struct channel *channel, const struct channel_reque
     control_host_name(fields.host);
     TRY(auth_random(fields.nonce, sizeof fields.nonce));
     TRY(connect_until(request, &channel->fd, nonce));
-    if (request->options->generation != NULL)
+    if (request->options->generation != nullptr)
         request->options->generation->has_contact = true;
     const size_t length = control_hello_put(hello, &fields, request->token, nonce);
-    auth_mac(request->token, AUTH_SERVER, nonce, fields.nonce, NULL, 0, channel->welcome);
+    auth_mac(request->token, AUTH_SERVER, nonce, fields.nonce, nullptr, 0, channel->welcome);
     const enum status started = control_thread_start(&channel->thread, &channel->wake, channel_thread, channel);
     channel->running = started == STATUS_OK;
     if (started != STATUS_OK)
         return give_up(channel, fields.host, hello, length, started);
-    TRY(send_or_reason(channel, send_frame(channel, CONTROL_HELLO, hello, length, NULL, 0)));
+    TRY(send_or_reason(channel, send_frame(channel, CONTROL_HELLO, hello, length, nullptr, 0)));
     return await(channel, &channel->welcomed, "join the job");
 }
 
 static enum status open_once(const struct channel_request *request, struct channel **out, bool *crowded)
 {
-    struct channel *channel = NULL;
+    struct channel *channel = nullptr;
     TRY(create(request, &channel));
     const enum status status = handshake(channel, request);
     if (status != STATUS_OK) {
         *crowded = status == STATUS_REFUSED && atomic_load(&channel->crowded);
-        if (request->reported != NULL)
+        if (request->reported != nullptr)
             *request->reported = atomic_load(&channel->stopped);
-        if (request->reported != NULL && let_rank_0_print(channel))
+        if (request->reported != nullptr && let_rank_0_print(channel))
             clock_sleep_ns(PRINT_NS);
         channel_close(channel);
         return status;

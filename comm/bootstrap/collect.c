@@ -45,7 +45,7 @@ static bool fits(struct launcher *launcher, int rank, const struct contribution 
                     rank_name(launcher->names, rank).text, host, name, sequence, rank_name(launcher->names, i).text);
         return false;
     }
-    if (gather->result == NULL)
+    if (gather->result == nullptr)
         return true;
     if (part->bytes != gather->bytes) {
         verdict_set(launcher, VERDICT_FINAL, STATUS_MISMATCH, rank, 1,
@@ -105,7 +105,7 @@ static enum status answer_all(struct launcher *launcher)
 {
     struct gather *gather = &launcher->gather;
     const bool combines = pattern_combines(gather->pattern);
-    struct blob *short_answer = NULL; /* for the workers that do not get all contributions */
+    struct blob *short_answer = nullptr; /* for the workers that do not get all contributions */
     if (pattern_compresses(gather->pattern, gather->bytes))
         TRY(compress_result(gather, launcher->size));
     TRY(create_answer(gather, combines ? gather->bytes : 0, &short_answer));
@@ -121,7 +121,7 @@ static enum status answer_all(struct launcher *launcher)
     }
     blob_release(short_answer);
     blob_release(gather->result);
-    gather->result = NULL;
+    gather->result = nullptr;
     gather->due = NEVER;
     gather->sequence++;
     return STATUS_OK;
@@ -131,7 +131,7 @@ static enum status add(struct launcher *launcher, int rank, const struct contrib
 {
     struct gather *gather = &launcher->gather;
     struct member *member = &launcher->members[rank];
-    if (gather->result == NULL)
+    if (gather->result == nullptr)
         TRY(begin(launcher, rank, part));
     if (part->bytes > 0)
         memcpy(blob_payload(gather->result) + 4 + (size_t)rank * part->bytes, part->data, part->bytes);

@@ -21,17 +21,18 @@ enum {
 
 const char *environment_variable(const char *name)
 {
-    const char *value = name != NULL ? getenv(name) : NULL; /* NOLINT(concurrency-mt-unsafe): no setenv() runs now */
-    return value != NULL && value[0] != '\0' ? value : NULL;
+    const char *value =
+        name != nullptr ? getenv(name) : nullptr; /* NOLINT(concurrency-mt-unsafe): no setenv() runs now */
+    return value != nullptr && value[0] != '\0' ? value : nullptr;
 }
 
 enum status environment_number(const char *name, const char *by, int low, int high, int *out)
 {
     const char *text = environment_variable(name);
     long long value = 0;
-    if (text == NULL && by == NULL)
+    if (text == nullptr && by == nullptr)
         return STATUS_OK;
-    if (text == NULL)
+    if (text == nullptr)
         return fail(STATUS_USAGE, "environment: %s is not set although %s is; set both or neither", name, by);
     if (parse_int(text, &value) != STATUS_OK || value < low || value > high)
         return fail(STATUS_USAGE, "environment: %s=%.40s: expected an integer from %d to %d", name, text, low, high);
@@ -45,10 +46,10 @@ enum status environment_first_host(const char *list, char *host)
     const bool ranges = list[stem] == '[';
     const char *digits = ranges ? list + stem + 1 : "";
     const size_t number = strspn(digits, "0123456789");
-    const char *close = ranges ? strchr(digits, ']') : NULL;
-    const char *rest = close != NULL ? close + 1 : "";
+    const char *close = ranges ? strchr(digits, ']') : nullptr;
+    const char *rest = close != nullptr ? close + 1 : "";
     const size_t tail = strcspn(rest, "[,]"), length = stem + number + tail;
-    const bool invalid = ranges && (close == NULL || number == 0 || strchr("-,]", digits[number]) == NULL);
+    const bool invalid = ranges && (close == nullptr || number == 0 || strchr("-,]", digits[number]) == nullptr);
     if (invalid || list[stem] == ']' || rest[tail] == '[' || rest[tail] == ']' || length == 0 ||
         length >= ADDRESS_HOST_BYTES)
         return fail(STATUS_FORMAT, "%.80s: invalid Slurm host list", list);
@@ -64,7 +65,7 @@ static enum status choose_port_of(const char *job, int *port)
     unsigned char digest[AUTH_TOKEN_BYTES];
     auth_token(job, digest);
     *port = JOB_PORT_FIRST + (int)(control_get_u32(digest) % JOB_PORTS);
-    return environment_number("CHORALE_PORT", NULL, 1, PORT_MOST, port);
+    return environment_number("CHORALE_PORT", nullptr, 1, PORT_MOST, port);
 }
 
 /* Append the batch system's job id, including the index within a job array. */
@@ -74,7 +75,7 @@ static void add_batch(struct text *text)
                                             "LSB_JOBINDEX", "JOB_ID",    "SGE_TASK_ID"};
     for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) {
         const char *value = environment_variable(variables[i]);
-        if (value != NULL)
+        if (value != nullptr)
             text_addf(text, " %s=%s", variables[i], value);
     }
 }
@@ -116,18 +117,19 @@ static const struct names {
     const char *launcher, *rank, *size, *local_rank, *local_size;
     const char *job; /* a variable that identifies the job */
 } known[] = {
-    {"RANK and WORLD_SIZE", "RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE", NULL},
+    {"RANK and WORLD_SIZE", "RANK", "WORLD_SIZE", "LOCAL_RANK", "LOCAL_WORLD_SIZE", nullptr},
     {"Horovod", "HOROVOD_RANK", "HOROVOD_SIZE", "HOROVOD_LOCAL_RANK", "HOROVOD_LOCAL_SIZE",
      "HOROVOD_GLOO_RENDEZVOUS_PORT"},
-    {"Flux", "FLUX_TASK_RANK", "FLUX_JOB_SIZE", "FLUX_TASK_LOCAL_ID", NULL, "FLUX_JOB_ID"},
-    {"jsrun", "JSM_NAMESPACE_RANK", "JSM_NAMESPACE_SIZE", "JSM_NAMESPACE_LOCAL_RANK", "JSM_NAMESPACE_LOCAL_SIZE", NULL},
+    {"Flux", "FLUX_TASK_RANK", "FLUX_JOB_SIZE", "FLUX_TASK_LOCAL_ID", nullptr, "FLUX_JOB_ID"},
+    {"jsrun", "JSM_NAMESPACE_RANK", "JSM_NAMESPACE_SIZE", "JSM_NAMESPACE_LOCAL_RANK", "JSM_NAMESPACE_LOCAL_SIZE",
+     nullptr},
     {"MVAPICH2", "MV2_COMM_WORLD_RANK", "MV2_COMM_WORLD_SIZE", "MV2_COMM_WORLD_LOCAL_RANK", "MV2_COMM_WORLD_LOCAL_SIZE",
-     NULL},
+     nullptr},
     {"MVAPICH", "MVP_COMM_WORLD_RANK", "MVP_COMM_WORLD_SIZE", "MVP_COMM_WORLD_LOCAL_RANK", "MVP_COMM_WORLD_LOCAL_SIZE",
-     NULL},
+     nullptr},
     {"PALS", "PALS_RANKID", "PMI_SIZE", "PALS_LOCAL_RANKID", "PMI_LOCAL_SIZE", "PALS_APID"},
-    {"Platform MPI", "MPI_RANKID", "MPI_NRANKS", "MPI_LOCALRANKID", "MPI_LOCALNRANKS", NULL},
-    {"AWS Batch", "AWS_BATCH_JOB_NODE_INDEX", "AWS_BATCH_JOB_NUM_NODES", NULL, NULL, NULL},
+    {"Platform MPI", "MPI_RANKID", "MPI_NRANKS", "MPI_LOCALRANKID", "MPI_LOCALNRANKS", nullptr},
+    {"AWS Batch", "AWS_BATCH_JOB_NODE_INDEX", "AWS_BATCH_JOB_NUM_NODES", nullptr, nullptr, nullptr},
 };
 enum { KNOWN = sizeof known / sizeof *known };
 
@@ -135,19 +137,19 @@ enum { KNOWN = sizeof known / sizeof *known };
 static bool is_other(const char *name, const char *alone)
 {
     const char *value = environment_variable(name);
-    return value != NULL && strcmp(value, alone) != 0;
+    return value != nullptr && strcmp(value, alone) != 0;
 }
 
 /* Returns the launcher whose rank and size variables are set, or NULL. Launchers that report size 1 are skipped,
  * because they often just started the user's shell. Only the generic WORLD_SIZE=1 is accepted. */
 static const struct names *find_known(void)
 {
-    if (environment_variable("RANK") != NULL && environment_variable("WORLD_SIZE") != NULL)
+    if (environment_variable("RANK") != nullptr && environment_variable("WORLD_SIZE") != nullptr)
         return &known[0];
     for (size_t i = 1; i < KNOWN; i++)
-        if (environment_variable(known[i].rank) != NULL && is_other(known[i].size, "1"))
+        if (environment_variable(known[i].rank) != nullptr && is_other(known[i].size, "1"))
             return &known[i];
-    return NULL;
+    return nullptr;
 }
 
 /* If torchrun's agent occupies MASTER_PORT, use the next port. */
@@ -155,10 +157,10 @@ static enum status variables_port(struct environment *env)
 {
     const char *agent = environment_variable("TORCHELASTIC_USE_AGENT_STORE");
     int master = 0;
-    if (environment_variable("CHORALE_PORT") != NULL)
-        return environment_number("CHORALE_PORT", NULL, 1, PORT_MOST, &env->port);
+    if (environment_variable("CHORALE_PORT") != nullptr)
+        return environment_number("CHORALE_PORT", nullptr, 1, PORT_MOST, &env->port);
     TRY(environment_number("MASTER_PORT", "MASTER_ADDR", 1, PORT_MOST, &master));
-    env->port = master + (agent != NULL && strcmp(agent, "True") == 0 ? 1 : 0);
+    env->port = master + (agent != nullptr && strcmp(agent, "True") == 0 ? 1 : 0);
     if (env->port > PORT_MOST)
         return fail(STATUS_USAGE,
                     "environment: torchrun uses MASTER_PORT=%d and no higher port exists; set CHORALE_PORT", master);
@@ -170,11 +172,11 @@ static enum status variables_port(struct environment *env)
 static enum status variables_address(struct environment *env, const struct names *names)
 {
     const char *address = environment_variable("MASTER_ADDR"), *job = environment_variable(names->job);
-    if (address != NULL) {
+    if (address != nullptr) {
         TRY(copy_host(env, address));
         return variables_port(env);
     }
-    if (env->one_host && job != NULL) {
+    if (env->one_host && job != nullptr) {
         TRY(copy_host(env, "127.0.0.1"));
         return choose_port_of(job, &env->port);
     }
@@ -191,17 +193,17 @@ static enum status find_variables(struct environment *env, const struct names *n
     int on_host = 0;
     char words[256];
     *env = (struct environment){
-        .kind = LAUNCHER_ADDRESS, .name = run != NULL ? "torchrun" : names->launcher, .local_rank = -1};
+        .kind = LAUNCHER_ADDRESS, .name = run != nullptr ? "torchrun" : names->launcher, .local_rank = -1};
     TRY(environment_number(names->size, names->rank, 1, CONTROL_WORKERS, &env->size));
     TRY(environment_number(names->rank, names->size, 0, env->size - 1, &env->rank));
-    TRY(environment_number(names->local_rank, NULL, 0, env->size - 1, &env->local_rank));
-    TRY(environment_number(names->local_size, NULL, 1, env->size, &on_host));
+    TRY(environment_number(names->local_rank, nullptr, 0, env->size - 1, &env->local_rank));
+    TRY(environment_number(names->local_size, nullptr, 1, env->size, &on_host));
     env->one_host = on_host == env->size;
     if (env->size == 1)
         return STATUS_OK;
     TRY(variables_address(env, names));
     /* torchrun's restart count must stay out of the token, because each node counts only its own restarts. */
-    (void)snprintf(words, sizeof words, "%.100s %.100s", run != NULL ? run : "", job != NULL ? job : "");
+    (void)snprintf(words, sizeof words, "%.100s %.100s", run != nullptr ? run : "", job != nullptr ? job : "");
     return choose_token(env, words);
 }
 
@@ -209,7 +211,7 @@ static enum status find_variables(struct environment *env, const struct names *n
 
 static bool is_step_of_several(void)
 {
-    return environment_variable("SLURM_STEP_ID") != NULL && environment_variable("SLURM_PROCID") != NULL &&
+    return environment_variable("SLURM_STEP_ID") != nullptr && environment_variable("SLURM_PROCID") != nullptr &&
            is_other("SLURM_STEP_NUM_TASKS", "1");
 }
 
@@ -224,12 +226,12 @@ static enum status find_slurm(struct environment *env)
     TRY(environment_number("SLURM_JOB_ID", "SLURM_STEP_ID", 0, 0x7fffffff, &job));
     TRY(environment_number("SLURM_STEP_ID", "SLURM_PROCID", 0, 0x7fffffff, &step));
     TRY(environment_number("SLURM_STEP_NUM_NODES", "SLURM_STEP_ID", 1, CONTROL_WORKERS, &nodes));
-    TRY(environment_number("SLURM_LOCALID", NULL, 0, env->size - 1, &env->local_rank));
+    TRY(environment_number("SLURM_LOCALID", nullptr, 0, env->size - 1, &env->local_rank));
     env->one_host = nodes == 1;
-    if (hosts == NULL)
+    if (hosts == nullptr)
         return fail(STATUS_USAGE,
                     "environment: SLURM_STEP_NODELIST is not set although SLURM_STEP_ID is; start the job with srun");
-    if (address != NULL)
+    if (address != nullptr)
         TRY(copy_host(env, address));
     else
         TRY(environment_first_host(hosts, env->host));
@@ -246,9 +248,9 @@ static enum status find_slurm(struct environment *env)
 static long find_slurm_shell(void)
 {
     const char *task = environment_variable("SLURM_TASK_PID");
-    if (environment_variable("SLURM_PTY_PORT") == NULL || is_other("SLURM_PROCID", "0"))
+    if (environment_variable("SLURM_PTY_PORT") == nullptr || is_other("SLURM_PROCID", "0"))
         return 0;
-    return task != NULL ? shell_find_interactive(strtol(task, NULL, 10)) : getppid();
+    return task != nullptr ? shell_find_interactive(strtol(task, nullptr, 10)) : getppid();
 }
 
 /* True if the shell already had the variable's present value when it started. `shell` may be 0, here and below. */
@@ -256,7 +258,7 @@ static bool is_inherited(long shell, const char *name)
 {
     char entry[512];
     const char *value = environment_variable(name);
-    if (shell == 0 || value == NULL)
+    if (shell == 0 || value == nullptr)
         return false;
     (void)snprintf(entry, sizeof entry, "%s=%s", name, value);
     return host_process_has(shell, entry);
@@ -264,7 +266,8 @@ static bool is_inherited(long shell, const char *name)
 
 static bool is_started_by_pmix(long shell)
 {
-    const bool is_set = environment_variable("PMIX_NAMESPACE") != NULL && environment_variable("PMIX_RANK") != NULL;
+    const bool is_set =
+        environment_variable("PMIX_NAMESPACE") != nullptr && environment_variable("PMIX_RANK") != nullptr;
     return is_set && !is_inherited(shell, "PMIX_NAMESPACE");
 }
 
@@ -272,14 +275,14 @@ static bool is_started_by_pmix(long shell)
 static bool is_started_by_pmi(long shell)
 {
     const char *fd = environment_variable("PMI_FD");
-    return fd != NULL && (shell == 0 || shell_lacks_socket(shell, strtol(fd, NULL, 10)));
+    return fd != nullptr && (shell == 0 || shell_lacks_socket(shell, strtol(fd, nullptr, 10)));
 }
 
 /* Slurm's plug-ins and container hooks repeat a step's rank and size under the names of other launchers. */
 static bool repeats_step(long shell, const struct names *names)
 {
     const char *tasks = environment_variable("SLURM_STEP_NUM_TASKS");
-    const bool has_its_size = tasks != NULL && !is_other(names->size, tasks);
+    const bool has_its_size = tasks != nullptr && !is_other(names->size, tasks);
     return has_its_size && is_inherited(shell, names->rank) && is_inherited(shell, names->size);
 }
 
@@ -294,11 +297,11 @@ static enum status invalid(const char *set, const char *missing, const char *cur
 /* Returns the first of the launcher's variables that suggests a multi-worker job, or NULL. */
 static const char *find_set_variable(const struct names *names)
 {
-    return environment_variable(names->rank) != NULL ? names->rank
-           : is_other(names->size, "1")              ? names->size
-           : is_other(names->local_rank, "0")        ? names->local_rank
-           : is_other(names->local_size, "1")        ? names->local_size
-                                                     : NULL;
+    return environment_variable(names->rank) != nullptr ? names->rank
+           : is_other(names->size, "1")                 ? names->size
+           : is_other(names->local_rank, "0")           ? names->local_rank
+           : is_other(names->local_size, "1")           ? names->local_size
+                                                        : nullptr;
 }
 
 #define SET_ALL "set RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT for each worker, or unset it"
@@ -325,22 +328,22 @@ static enum status check_incomplete(long shell)
         {"MPIRUN_RANK", "RANK", SET_ALL},
     };
     const bool alone =
-        environment_variable("PMI_SIZE") != NULL && !is_other("PMI_SIZE", "1"); /* one worker needs no PMI_FD */
+        environment_variable("PMI_SIZE") != nullptr && !is_other("PMI_SIZE", "1"); /* one worker needs no PMI_FD */
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
-        const bool is_set = environment_variable(pairs[i].set) != NULL && !is_inherited(shell, pairs[i].set);
+        const bool is_set = environment_variable(pairs[i].set) != nullptr && !is_inherited(shell, pairs[i].set);
         const bool is_needed = !alone || strcmp(pairs[i].missing, "PMI_FD") != 0;
-        if (is_set && is_needed && environment_variable(pairs[i].missing) == NULL)
+        if (is_set && is_needed && environment_variable(pairs[i].missing) == nullptr)
             return invalid(pairs[i].set, pairs[i].missing, pairs[i].cure);
     }
     if (is_other("SLURM_PROCID", "0")) /* ignore 0, which Slurm sets even without srun */
         return invalid("SLURM_PROCID",
-                       environment_variable("SLURM_STEP_ID") == NULL ? "SLURM_STEP_ID" : "SLURM_STEP_NUM_TASKS",
+                       environment_variable("SLURM_STEP_ID") == nullptr ? "SLURM_STEP_ID" : "SLURM_STEP_NUM_TASKS",
                        "start the job with srun");
     for (size_t i = 0; i < KNOWN; i++) {
         const char *set = find_set_variable(&known[i]);
-        const bool has_rank = environment_variable(known[i].rank) != NULL;
-        const bool is_complete = has_rank && environment_variable(known[i].size) != NULL;
-        if (set != NULL && !is_complete && !is_inherited(shell, set))
+        const bool has_rank = environment_variable(known[i].rank) != nullptr;
+        const bool is_complete = has_rank && environment_variable(known[i].size) != nullptr;
+        if (set != nullptr && !is_complete && !is_inherited(shell, set))
             return invalid(set, has_rank ? known[i].size : known[i].rank, SET_ALL);
     }
     return STATUS_OK;
@@ -348,8 +351,8 @@ static enum status check_incomplete(long shell)
 
 enum status environment_read(struct environment *env)
 {
-    const bool control = environment_variable("CHORALE_CONTROL") != NULL,
-               token = environment_variable("CHORALE_TOKEN") != NULL;
+    const bool control = environment_variable("CHORALE_CONTROL") != nullptr,
+               token = environment_variable("CHORALE_TOKEN") != nullptr;
     const struct names *names = find_known();
     const long shell = find_slurm_shell();
     *env = (struct environment){.kind = LAUNCHER_NONE, .name = "nobody", .local_rank = -1};
@@ -358,7 +361,7 @@ enum status environment_read(struct environment *env)
                     control ? "CHORALE_TOKEN" : "CHORALE_CONTROL", control ? "CHORALE_CONTROL" : "CHORALE_TOKEN");
     if (control)
         *env = (struct environment){.kind = LAUNCHER_CHORALE, .name = "chorale"};
-    else if (names == &known[0] && environment_variable("TORCHELASTIC_RUN_ID") != NULL)
+    else if (names == &known[0] && environment_variable("TORCHELASTIC_RUN_ID") != nullptr)
         return find_variables(env, names);
     else if (is_started_by_pmix(shell))
         *env = (struct environment){.kind = LAUNCHER_PMIX, .name = "PMIx", .local_rank = -1};
@@ -367,7 +370,7 @@ enum status environment_read(struct environment *env)
     else if (shell == 0 && is_step_of_several())
         return find_slurm(env);
     else
-        return names != NULL && !repeats_step(shell, names) ? find_variables(env, names) : check_incomplete(shell);
+        return names != nullptr && !repeats_step(shell, names) ? find_variables(env, names) : check_incomplete(shell);
     return STATUS_OK;
 }
 
@@ -380,8 +383,8 @@ bool job_is_worker(void)
 enum status job_check_alone(void)
 {
     const char *tasks = environment_variable("SLURM_NTASKS");
-    if (tasks == NULL || strcmp(tasks, "1") == 0 ||
-        (environment_variable("SLURM_JOB_ID") == NULL && environment_variable("SLURM_PROCID") == NULL))
+    if (tasks == nullptr || strcmp(tasks, "1") == 0 ||
+        (environment_variable("SLURM_JOB_ID") == nullptr && environment_variable("SLURM_PROCID") == nullptr))
         return STATUS_OK;
     return fail(STATUS_USAGE,
                 "environment: SLURM_NTASKS=%.20s is set, but srun did not start this process; use srun, or -n N to "

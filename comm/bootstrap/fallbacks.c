@@ -19,8 +19,8 @@ static void keep(struct fallbacks *fallbacks, const char *line, bool is_of_ipc)
 static void note(struct fallbacks *fallbacks, const char *line, bool is_of_ipc)
 {
     keep(fallbacks, line, is_of_ipc);
-    if (fallbacks->print != NULL)
-        fallbacks->print(NULL, line);
+    if (fallbacks->print != nullptr)
+        fallbacks->print(nullptr, line);
 }
 
 void fallbacks_keep(struct fallbacks *fallbacks, const char *line)
@@ -52,8 +52,8 @@ enum status fallbacks_gather(const struct fallbacks *fallbacks, struct job *job,
     const size_t count = job_rank(job) == 0 ? (size_t)job_size(job) * FALLBACKS_KEPT : 0;
     struct fallback *all;
     TRY(NEW(all, count));
-    const enum status status = job_gather(job, (fallbacks != NULL ? fallbacks : &none)->kept, sizeof none.kept, all);
-    *lines = status >= 0 ? json_array() : NULL;
+    const enum status status = job_gather(job, (fallbacks != nullptr ? fallbacks : &none)->kept, sizeof none.kept, all);
+    *lines = status >= 0 ? json_array() : nullptr;
     for (size_t k = 0; status >= 0 && k < count && json_array_size(*lines) < FALLBACKS_KEPT; k++) {
         const bool counts = all[k].line[0] != '\0' && (with_ipc || !all[k].is_of_ipc);
         if (counts && !is_repeat(all, k))

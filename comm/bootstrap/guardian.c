@@ -49,7 +49,7 @@ static void guard(struct launcher *launcher, int pipe)
     sigset_t all;
     struct started started;
     sigfillset(&all);
-    (void)sigprocmask(SIG_SETMASK, &all, NULL);
+    (void)sigprocmask(SIG_SETMASK, &all, nullptr);
     (void)setpgid(0, 0);
     (void)prctl(PR_SET_NAME, "chorale-guard", 0, 0, 0);
     process_close_others(pipe);
@@ -84,7 +84,7 @@ void guardian_end(struct guardian *guardian)
 {
     if (guardian->pid > 0) {
         (void)kill(guardian->pid, SIGKILL);
-        (void)TEMP_FAILURE_RETRY(waitpid(guardian->pid, NULL, 0));
+        (void)TEMP_FAILURE_RETRY(waitpid(guardian->pid, nullptr, 0));
     }
     if (guardian->pipe >= 0)
         close(guardian->pipe);

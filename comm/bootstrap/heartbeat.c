@@ -140,7 +140,7 @@ static bool is_unresponsive(const struct member *member)
 
 static bool is_not_communicating(const struct member *member)
 {
-    return is_active(member) && member->missed_beats == 0 && member->answer == NULL && !member->arrived;
+    return is_active(member) && member->missed_beats == 0 && member->answer == nullptr && !member->arrived;
 }
 
 /* Append " (rank 3 on HOST ...)" for the workers that match. Returns false if no worker matches. */
@@ -172,7 +172,7 @@ static void describe_all(const struct launcher *launcher, struct text *text)
         const struct member *member = &launcher->members[i];
         text_addf(text, "rank %s on %s, process %ld: ", rank_name(launcher->names, i).text, member->host,
                   member->joined_pid);
-        if (member->answer != NULL)
+        if (member->answer != nullptr)
             text_add(text, member->answer);
         else if (member->state == MEMBER_LEFT)
             text_add(text, "has left the job");
@@ -227,7 +227,7 @@ static bool all_have_answered(const struct launcher *launcher)
 {
     for (int i = 0; i < launcher->size; i++) {
         const struct member *member = &launcher->members[i];
-        if (is_active(member) && !member->arrived && member->answer == NULL)
+        if (is_active(member) && !member->arrived && member->answer == nullptr)
             return false;
     }
     return true;
@@ -274,7 +274,7 @@ static void warn_long_phase(struct launcher *launcher)
     const bool warned = launcher->has_warned;
     struct text text = {.length = 0};
     launcher->has_warned = rank < launcher->size && first_unchanged(launcher, false) < launcher->size;
-    if (warned || !launcher->has_warned || launcher->note == NULL)
+    if (warned || !launcher->has_warned || launcher->note == nullptr)
         return;
     const struct member *member = &launcher->members[rank];
     const char *const *words = what[phase_of(member)];

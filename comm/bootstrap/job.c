@@ -46,14 +46,14 @@ struct job {
 
 bool job_is_launched_here(void)
 {
-    return environment_variable("CHORALE_CONTROL") != NULL && environment_variable("CHORALE_TOKEN") != NULL;
+    return environment_variable("CHORALE_CONTROL") != nullptr && environment_variable("CHORALE_TOKEN") != nullptr;
 }
 
 enum status job_environment_deadline(double *seconds)
 {
     const char *text = environment_variable("CHORALE_DEADLINE");
     double value = 0;
-    if (text != NULL && (units_seconds(text, &value) != STATUS_OK || !(value > 0 && isfinite(value))))
+    if (text != nullptr && (units_seconds(text, &value) != STATUS_OK || !(value > 0 && isfinite(value))))
         return fail(STATUS_USAGE, "environment: CHORALE_DEADLINE=%.40s: expected a positive number of seconds", text);
     *seconds = value;
     return STATUS_OK;
@@ -64,7 +64,7 @@ static enum status join_local(struct job *job, const struct job_options *options
     TRY(environment_number("WORLD_SIZE", "CHORALE_CONTROL", 1, CONTROL_WORKERS, &job->size));
     TRY(environment_number("RANK", "CHORALE_CONTROL", 0, job->size - 1, &job->rank));
     job->local_rank = job->rank;
-    TRY(environment_number("LOCAL_RANK", NULL, 0, job->size - 1, &job->local_rank));
+    TRY(environment_number("LOCAL_RANK", nullptr, 0, job->size - 1, &job->local_rank));
     struct channel_request request = {.address = environment_variable("CHORALE_CONTROL"),
                                       .rank = job->rank,
                                       .size = job->size,
@@ -74,7 +74,7 @@ static enum status join_local(struct job *job, const struct job_options *options
     TRY(control_token_parse(environment_variable("CHORALE_TOKEN"), request.token));
     TRY(channel_open(&request, &job->channel));
     /* Stop the kernel from killing this worker when the launcher dies. The `failed` callback cleans up instead. */
-    if (options->failed != NULL)
+    if (options->failed != nullptr)
         (void)prctl(PR_SET_PDEATHSIG, 0, 0, 0, 0);
     return STATUS_OK;
 }
@@ -138,7 +138,7 @@ static void check_local_rank(struct job *job, const struct neighbour *all, int c
     if (!find_clash(all, job->size, &one, &other))
         return;
     job->local_rank = counted;
-    if (one == other || job->rank != 0 || options->note == NULL)
+    if (one == other || job->rank != 0 || options->note == nullptr)
         return;
     if (all[one].identity.network != all[other].identity.network)
         return; /* don't warn: duplicates are normal when network namespaces emulate several hosts */
@@ -188,10 +188,10 @@ static bool is_reporter(const struct job *job, const struct neighbour *all)
 
 static enum status discover_peers(struct job *job, const struct job_options *options, bool hosted)
 {
-    const char *site = job->sites != NULL ? NULL : environment_variable("CHORALE_SITE");
+    const char *site = job->sites != nullptr ? nullptr : environment_variable("CHORALE_SITE");
     struct neighbour mine = {.local_rank = job->local_rank,
-                             .site = site != NULL ? hash_bytes(HASH_START, site, strlen(site)) : 0};
-    struct neighbour *all = NULL;
+                             .site = site != nullptr ? hash_bytes(HASH_START, site, strlen(site)) : 0};
+    struct neighbour *all = nullptr;
     TRY(NEW(all, (size_t)job->size));
     (void)job_remove_stale(); /* free up /dev/shm before the transport checks how much space it has */
     host_identify(&mine.identity);
@@ -205,7 +205,7 @@ static enum status discover_peers(struct job *job, const struct job_options *opt
         status = number_sites(job, all);
     if (status == STATUS_OK)
         check_local_rank(job, all, count_locals(job, all), options);
-    if (status == STATUS_OK && hosted && job->channel != NULL)
+    if (status == STATUS_OK && hosted && job->channel != nullptr)
         channel_set_reporter(job->channel, is_reporter(job, all));
     free(all);
     return status;
@@ -224,8 +224,8 @@ static void disconnect(struct job *job)
 {
     channel_close(job->channel);
     server_close(job->server); /* waits until the others have left, too */
-    job->channel = NULL;
-    job->server = NULL;
+    job->channel = nullptr;
+    job->server = nullptr;
     layout_release(&job->layout);
 }
 
@@ -301,7 +301,7 @@ enum status job_regroup(struct job *job)
 bool job_can_regroup(struct job *job, enum status status)
 {
     char message[CONTROL_TEXT_BYTES + 1];
-    if (job->membership == NULL || status >= 0)
+    if (job->membership == nullptr || status >= 0)
         return false;
     if (status != STATUS_IO && status != STATUS_UNAVAILABLE)
         return control_is_loss(status);
@@ -313,12 +313,12 @@ bool job_can_regroup(struct job *job, enum status status)
 
 bool job_has_joiner(struct job *job)
 {
-    return job->membership != NULL && job->rank == 0 && membership_has_joiner(job->membership);
+    return job->membership != nullptr && job->rank == 0 && membership_has_joiner(job->membership);
 }
 
 int job_generation(const struct job *job)
 {
-    return job->membership != NULL ? membership_generation(job->membership) : 0;
+    return job->membership != nullptr ? membership_generation(job->membership) : 0;
 }
 
 int job_full_size(const struct job *job)
@@ -328,21 +328,21 @@ int job_full_size(const struct job *job)
 
 int job_worker(const struct job *job, int rank)
 {
-    if (job->sites != NULL)
+    if (job->sites != nullptr)
         return job->sites->site[rank];
-    return job->membership != NULL ? membership_worker(job->membership, rank) : rank;
+    return job->membership != nullptr ? membership_worker(job->membership, rank) : rank;
 }
 
 int job_port(const struct job *job, enum job_port which)
 {
-    return job->sites != NULL ? job->sites->port + (int)which : 0;
+    return job->sites != nullptr ? job->sites->port + (int)which : 0;
 }
 
 bool job_site_host(const struct job *job, char *host, size_t room)
 {
-    if (job->sites != NULL)
+    if (job->sites != nullptr)
         (void)snprintf(host, room, "%s", job->sites->host);
-    return job->sites != NULL;
+    return job->sites != nullptr;
 }
 
 /* ---- joining ---- */
@@ -353,11 +353,11 @@ static enum status join(struct job *job, const struct job_options *options)
     control_host_name(job->host);
     TRY(job_environment_deadline(&job->deadline));
     job->deadline = control_deadline(options->deadline > 0 ? options->deadline : job->deadline);
-    job->in_store = options->store != NULL;
+    job->in_store = options->store != nullptr;
     job->names = options->names;
-    if (options->generation != NULL)
+    if (options->generation != nullptr)
         return join_sites(job, options);
-    if (options->store == NULL)
+    if (options->store == nullptr)
         TRY(environment_read(&env));
     if (options->tolerate > 0)
         return join_tolerant(job, &env, options);
@@ -373,10 +373,10 @@ static enum status join(struct job *job, const struct job_options *options)
 
 enum status job_join(const struct job_options *options, struct job **out)
 {
-    struct job *job = NULL;
+    struct job *job = nullptr;
     TRY(NEW(job, 1));
     job->size = 1;
-    enum status status = join(job, options != NULL ? options : &no_options);
+    enum status status = join(job, options != nullptr ? options : &no_options);
     if (status != STATUS_OK) {
         job_destroy(job);
         return status;
@@ -387,8 +387,8 @@ enum status job_join(const struct job_options *options, struct job **out)
 
 enum status job_adopt(const struct job_manager *manager, const struct job_options *options, struct job **out)
 {
-    struct job *job = NULL;
-    if (options == NULL)
+    struct job *job = nullptr;
+    if (options == nullptr)
         options = &no_options;
     if (manager->size < 1 || manager->rank < 0 || manager->rank >= manager->size)
         return fail(STATUS_INTERNAL, "job: rank %d is out of range for %d workers", manager->rank, manager->size);
@@ -485,7 +485,7 @@ int job_universe(const struct job *job)
     int universe = job->in_store ? 0 : job_full_size(job);
     for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
         int size = 0;
-        if (environment_number(sizes[i], NULL, 1, INT_MAX, &size) == STATUS_OK && size > universe)
+        if (environment_number(sizes[i], nullptr, 1, INT_MAX, &size) == STATUS_OK && size > universe)
             universe = size;
     }
     return universe;
@@ -494,7 +494,7 @@ int job_universe(const struct job *job)
 void job_control_addresses(const struct job *job, char *own, char *server, size_t bytes)
 {
     own[0] = server[0] = '\0';
-    if (job->channel == NULL)
+    if (job->channel == nullptr)
         return;
     channel_host(job->channel, false, own, bytes);
     channel_host(job->channel, true, server, bytes);
@@ -502,14 +502,14 @@ void job_control_addresses(const struct job *job, char *own, char *server, size_
 
 bool job_token(const struct job *job, unsigned char *token)
 {
-    if (job->channel != NULL)
+    if (job->channel != nullptr)
         memcpy(token, channel_token(job->channel), AUTH_TOKEN_BYTES);
-    return job->channel != NULL;
+    return job->channel != nullptr;
 }
 
 double job_round_trip(const struct job *job)
 {
-    return job->channel != NULL ? channel_round_trip(job->channel) : (double)INFINITY;
+    return job->channel != nullptr ? channel_round_trip(job->channel) : (double)INFINITY;
 }
 
 /* ---- collectives ---- */
@@ -518,9 +518,9 @@ double job_round_trip(const struct job *job)
 static enum status gather_without_server(const struct job *job, const void *mine, size_t bytes, void *all)
 {
     const struct job_manager *manager = &job->manager;
-    if (manager->gather != NULL)
+    if (manager->gather != nullptr)
         return manager->gather(manager->context, mine, bytes, all);
-    if (manager->allgather != NULL)
+    if (manager->allgather != nullptr)
         return manager->allgather(manager->context, mine, bytes, all);
     if (bytes > 0)
         memmove(all, mine, bytes);
@@ -534,8 +534,8 @@ static enum status collect_without_server(const struct job *job, struct pattern 
     const struct job_manager *manager = &job->manager;
     if (pattern.kind == PATTERN_ALLGATHER && job_is_adopted(job))
         return manager->allgather(manager->context, mine, bytes, result);
-    const bool gets_all = job->rank == 0 || manager->gather == NULL;
-    unsigned char *all = NULL;
+    const bool gets_all = job->rank == 0 || manager->gather == nullptr;
+    unsigned char *all = nullptr;
     enum status status;
     TRY(NEW(all, gets_all ? (size_t)job->size * bytes : 0));
     TRY_TO(done, gather_without_server(job, mine, bytes, all));
@@ -546,7 +546,7 @@ static enum status collect_without_server(const struct job *job, struct pattern 
     }
     if (gets_all)
         pattern_combine(pattern, all, job->size, bytes, result);
-    if (manager->gather != NULL)
+    if (manager->gather != nullptr)
         status = manager->broadcast(manager->context, result, bytes);
 done:
     free(all);
@@ -562,7 +562,7 @@ static enum status collect(struct job *job, struct pattern pattern, const void *
                     pattern_name(pattern, bytes), bytes, CONTROL_GATHER_BYTES);
     if (job->left)
         return fail(STATUS_USAGE, "%s: this worker has left the job", pattern_name(pattern, bytes));
-    if (job->channel == NULL)
+    if (job->channel == nullptr)
         return collect_without_server(job, pattern, mine, bytes, result);
     const enum job_phase phase = channel_enter(job->channel, JOB_COMPUTES);
     const enum status status = channel_collect(job->channel, pattern, mine, bytes, result);
@@ -593,28 +593,28 @@ enum status job_reduce(struct job *job, double *values, size_t sums, size_t maxi
 
 enum status job_barrier(struct job *job)
 {
-    return job_allgather(job, NULL, 0, NULL);
+    return job_allgather(job, nullptr, 0, nullptr);
 }
 
 enum status job_halts(struct job *job, uint64_t step, bool wanted, bool *halts)
 {
     *halts = wanted;
-    return job->channel != NULL ? channel_halts(job->channel, step, wanted, halts) : STATUS_OK;
+    return job->channel != nullptr ? channel_halts(job->channel, step, wanted, halts) : STATUS_OK;
 }
 
 enum status job_saves_on_signal(struct job *job)
 {
-    return job->channel != NULL ? channel_saves_on_signal(job->channel) : STATUS_OK;
+    return job->channel != nullptr ? channel_saves_on_signal(job->channel) : STATUS_OK;
 }
 
 bool job_is_adopted(const struct job *job)
 {
-    return job->manager.allgather != NULL;
+    return job->manager.allgather != nullptr;
 }
 
 enum status job_check(struct job *job)
 {
-    return job->channel != NULL ? channel_check(job->channel) : STATUS_OK;
+    return job->channel != nullptr ? channel_check(job->channel) : STATUS_OK;
 }
 
 enum status job_await_cause(struct job *job)
@@ -626,50 +626,50 @@ enum status job_await_cause(struct job *job)
 
 void job_enter(struct job *job, enum job_phase phase)
 {
-    if (job->channel != NULL)
+    if (job->channel != nullptr)
         (void)channel_enter(job->channel, phase);
 }
 
 bool job_extends_deadline(struct job *job)
 {
-    return job->channel != NULL && channel_extends_deadline(job->channel);
+    return job->channel != nullptr && channel_extends_deadline(job->channel);
 }
 
 bool job_wants_pending(struct job *job)
 {
-    return job->channel != NULL && channel_wants_pending(job->channel);
+    return job->channel != nullptr && channel_wants_pending(job->channel);
 }
 
 void job_send_pending(struct job *job, const char *text)
 {
-    if (job->channel != NULL)
+    if (job->channel != nullptr)
         channel_send_pending(job->channel, text);
 }
 
 /* If rank 0 runs the control server, it waits here until the server has notified the other workers of the failure. */
 bool job_abort(struct job *job, enum status status, const char *message)
 {
-    if (job->channel == NULL)
+    if (job->channel == nullptr)
         return false;
     const bool reported =
-        job->server != NULL ? !channel_claim_report(job->channel) : channel_has_reported(job->channel);
+        job->server != nullptr ? !channel_claim_report(job->channel) : channel_has_reported(job->channel);
     const bool sent = channel_abort(job->channel, status, message);
-    if (job->server == NULL)
+    if (job->server == nullptr)
         return sent || reported;
     const char *verdict = server_settle(job->server);
-    if (!reported && verdict != NULL)
+    if (!reported && verdict != nullptr)
         (void)fail(status, "%s", verdict);
     return reported;
 }
 
 enum status job_fail(struct job *job, enum status status, const char *message)
 {
-    return job->channel != NULL ? channel_agree(job->channel, status, message) : fail(status, "%s", message);
+    return job->channel != nullptr ? channel_agree(job->channel, status, message) : fail(status, "%s", message);
 }
 
 enum status job_leave(struct job *job)
 {
-    if (job->channel != NULL && !job->left)
+    if (job->channel != nullptr && !job->left)
         TRY(channel_goodbye(job->channel));
     job->left = true;
     return STATUS_OK;
@@ -677,15 +677,15 @@ enum status job_leave(struct job *job)
 
 void job_disown(const struct job *job)
 {
-    if (job->channel != NULL)
+    if (job->channel != nullptr)
         channel_disown(job->channel);
-    if (job->server != NULL)
+    if (job->server != nullptr)
         server_disown(job->server);
 }
 
 void job_destroy(struct job *job)
 {
-    if (job == NULL)
+    if (job == nullptr)
         return;
     disconnect(job);
     membership_close(job->membership);

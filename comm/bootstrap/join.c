@@ -37,7 +37,7 @@ struct joining {
 static int listen_first(const struct addrinfo *list, bool loopback, int *fd)
 {
     int last = EADDRNOTAVAIL;
-    for (; list != NULL; list = list->ai_next) {
+    for (; list != nullptr; list = list->ai_next) {
         if (address_is_loopback(list->ai_addr) != loopback)
             continue;
         last = address_listen(list, fd);
@@ -49,7 +49,7 @@ static int listen_first(const struct addrinfo *list, bool loopback, int *fd)
 
 static enum status listen_on(const char *host, int port, bool loopback, int *fd)
 {
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     TRY(address_resolve(host, port, &list));
     const int error = listen_first(list, loopback, fd);
     freeaddrinfo(list);
@@ -68,13 +68,13 @@ static enum status listen_everywhere(int port, int *fd)
 /* Get the address of the first network interface in a list. The transport checks the other names, such as adapters. */
 static bool listed_address(const char *list, char host[HOST_ADDRESS_BYTES])
 {
-    while (list != NULL) {
+    while (list != nullptr) {
         char name[HOST_INTERFACE_BYTES];
         const size_t length = strcspn(list, ",");
         (void)snprintf(name, sizeof name, "%.*s", (int)length, list);
         if (host_interface_address(name, host) == STATUS_OK)
             return true;
-        list = list[length] == ',' ? list + length + 1 : NULL;
+        list = list[length] == ',' ? list + length + 1 : nullptr;
     }
     return false;
 }
@@ -131,7 +131,7 @@ static enum status serve(const struct joining *joining, int listener, const unsi
 static enum status connect_all(const struct joining *joining, const struct endpoint *endpoint)
 {
     return connect_to(joining, endpoint, joining->deadline,
-                      joining->joined->rank > 0 ? joining->options->reported : NULL);
+                      joining->joined->rank > 0 ? joining->options->reported : nullptr);
 }
 
 /* ---- a known address ---- */
@@ -154,7 +154,7 @@ static enum status resolve_until(const char *host, int port, double seconds, str
 /* Non-loopback addresses require CHORALE_JOB_TOKEN, because the hosts need not share the user's secret. */
 static enum status check_secret(const struct environment *env, const struct addrinfo *list)
 {
-    for (; list != NULL && !env->secret; list = list->ai_next)
+    for (; list != nullptr && !env->secret; list = list->ai_next)
         if (!address_is_loopback(list->ai_addr))
             return fail(STATUS_USAGE,
                         "%s: a job on several hosts needs a secret; give all workers the same CHORALE_JOB_TOKEN "
@@ -191,7 +191,7 @@ static enum status probe_port_owner(const struct joining *joining, const struct 
         return busy;
     const enum status status = connect_to(joining, endpoint, PROBE_SECONDS, &reported);
     channel_close(joining->joined->channel);
-    joining->joined->channel = NULL;
+    joining->joined->channel = nullptr;
     return reported ? status : fail(STATUS_UNAVAILABLE, "%s", why);
 }
 
@@ -207,7 +207,7 @@ enum status join_listen(const struct environment *env, const struct job_options 
 {
     const char *host = known_host(env);
     char name[CONTROL_HOST_BYTES + 1];
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     enum status status;
     control_host_name(name);
     TRY(address_print(host, env->port, address));
@@ -227,7 +227,7 @@ done:
 static enum status join_known(const struct joining *joining, const struct environment *env)
 {
     struct joined *joined = joining->joined;
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     struct endpoint endpoint;
     enum status status;
     int listener = -1;
@@ -298,7 +298,7 @@ static enum status pmix_module(const struct store_module **module)
                                            .symbol = STORE_SYMBOL,
                                            .version = STORE_VERSION,
                                            .cure = "install PMIx (Debian: libpmix-dev) and run experiments/setup.sh"};
-    const void *table = NULL;
+    const void *table = nullptr;
     TRY(module_load(&request, &table));
     *module = table;
     (*module)->share(status_buffer());
@@ -310,12 +310,12 @@ static enum status store_put(const struct joining *joining, const struct store_m
                              const char *value)
 {
     const struct job_store *own = joining->options->store;
-    return store != NULL ? store->put(key, value) : own->put(own->context, key, value);
+    return store != nullptr ? store->put(key, value) : own->put(own->context, key, value);
 }
 
 static enum status store_fence(const struct store_module *store)
 {
-    return store != NULL ? store->fence() : STATUS_OK;
+    return store != nullptr ? store->fence() : STATUS_OK;
 }
 
 static enum status store_get(const struct joining *joining, const struct store_module *store, int rank, const char *key,
@@ -324,8 +324,8 @@ static enum status store_get(const struct joining *joining, const struct store_m
     const struct job_store *own = joining->options->store;
     /* Rank 0 must time out first, because it knows which worker is missing. */
     const double seconds = joining->deadline + (rank == 0 ? STORE_GRACE : 0);
-    return store != NULL ? store->get(rank, key, value, STORE_VALUE_BYTES)
-                         : own->get(own->context, rank, key, seconds, value, STORE_VALUE_BYTES);
+    return store != nullptr ? store->get(rank, key, value, STORE_VALUE_BYTES)
+                            : own->get(own->context, rank, key, seconds, value, STORE_VALUE_BYTES);
 }
 
 /* The token also depends on the address, so whoever replaces that in the store cannot relay the connection. */
@@ -333,7 +333,7 @@ static struct endpoint with_secret(const struct joining *joining, const struct e
 {
     struct endpoint endpoint = *published;
     char record[STORE_VALUE_BYTES];
-    if (joining->secret != NULL) {
+    if (joining->secret != nullptr) {
         join_record_encode(published->address, published->token, record);
         secret_derive(joining->secret, record, endpoint.token);
     }
@@ -352,7 +352,7 @@ static enum status publish_fingerprint(const struct joining *joining)
 {
     char own[CONTROL_TOKEN_TEXT];
     fingerprint(joining->secret, own);
-    return store_put(joining, NULL, "chorale-fingerprint", own);
+    return store_put(joining, nullptr, "chorale-fingerprint", own);
 }
 
 static enum status compare_fingerprints(const struct joining *joining)
@@ -361,7 +361,7 @@ static enum status compare_fingerprints(const struct joining *joining)
     char own[CONTROL_TOKEN_TEXT], other[STORE_VALUE_BYTES];
     fingerprint(joining->secret, own);
     for (int rank = 1; rank < joining->joined->size; rank++) {
-        TRY(store_get(joining, NULL, rank, "chorale-fingerprint", other));
+        TRY(store_get(joining, nullptr, rank, "chorale-fingerprint", other));
         if (strcmp(own, other) != 0)
             return fail(STATUS_USAGE,
                         "ranks %s and %s have different secrets: share the home folder, or give all workers the same "
@@ -382,7 +382,7 @@ static enum status open_server(const struct joining *joining, const struct store
         TRY(store_get(joining, store, rank, "chorale-host", other));
         one_host = strcmp(host, other) == 0;
     }
-    if (joining->secret != NULL)
+    if (joining->secret != nullptr)
         TRY(compare_fingerprints(joining));
     TRY(auth_random(endpoint->token, sizeof endpoint->token));
     TRY(one_host ? listen_loopback(&listener) : listen_outward(joining, &listener));
@@ -401,7 +401,7 @@ static enum status share_endpoint(const struct joining *joining, const struct st
     host_identify(&identity);
     (void)snprintf(host, sizeof host, "%016llx", (unsigned long long)identity.network);
     TRY(store_put(joining, store, "chorale-host", host));
-    if (joining->secret != NULL)
+    if (joining->secret != nullptr)
         TRY(publish_fingerprint(joining));
     TRY(store_fence(store));
     if (joining->joined->rank == 0) {
@@ -438,7 +438,7 @@ static enum status join_callers(struct joining joining, const struct environment
     if (joined->size > 1)
         TRY(secret_read(&secret));
     joining.secret = &secret;
-    const enum status status = meet(&joining, NULL, &published);
+    const enum status status = meet(&joining, nullptr, &published);
     if (status != STATUS_OK)
         return fail_context(status, "join through %s", env->name);
     if (joined->size == 1)
@@ -503,7 +503,7 @@ enum status join_hosted(const struct environment *env, const struct job_options 
                                                               : join_stored(&joining, env);
     if (status != STATUS_OK) {
         server_close(joined->server);
-        joined->server = NULL;
+        joined->server = nullptr;
     }
     return status;
 }

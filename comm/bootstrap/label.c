@@ -35,11 +35,11 @@ static enum status append_lines(struct label_source *source, const char *bytes, 
 {
     while (length > 0) {
         const char *newline = memchr(bytes, '\n', length);
-        size_t part = newline != NULL ? (size_t)(newline - bytes) : length;
+        size_t part = newline != nullptr ? (size_t)(newline - bytes) : length;
         text_add_bytes(&source->line, bytes, part);
-        if (newline != NULL || source->line.length >= LONGEST_LINE)
+        if (newline != nullptr || source->line.length >= LONGEST_LINE)
             end_line(source);
-        part += newline != NULL ? 1 : 0;
+        part += newline != nullptr ? 1 : 0;
         bytes += part;
         length -= part;
     }

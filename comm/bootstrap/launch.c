@@ -67,7 +67,7 @@ bool launch_is_warning(int signal)
 static bool is_ignored(int number)
 {
     struct sigaction action;
-    return sigaction(number, NULL, &action) == 0 && action.sa_handler == SIG_IGN;
+    return sigaction(number, nullptr, &action) == 0 && action.sa_handler == SIG_IGN;
 }
 
 /* Route signals to a signalfd. Reset SIGCHLD, because ignoring it discards the workers' exit codes. Ignore SIGPIPE, so
@@ -100,9 +100,9 @@ static size_t open_files(void)
 {
     size_t count = 0;
     DIR *folder = opendir("/proc/self/fd");
-    if (folder == NULL)
+    if (folder == nullptr)
         return 3;
-    while (readdir(folder) != NULL)
+    while (readdir(folder) != nullptr)
         count++;
     closedir(folder);
     return count > 3 ? count - 3 : 0; /* don't count ".", ".." and the descriptor that opendir() used */
@@ -132,9 +132,9 @@ static enum status files_reserve(struct setting *setting, const struct launch_re
 static void settings_restore(struct setting *setting)
 {
     if (setting->signals_set) {
-        sigaction(SIGCHLD, &setting->child, NULL);
-        pthread_sigmask(SIG_SETMASK, &setting->mask, NULL);
-        sigaction(SIGPIPE, &setting->pipe, NULL);
+        sigaction(SIGCHLD, &setting->child, nullptr);
+        pthread_sigmask(SIG_SETMASK, &setting->mask, nullptr);
+        sigaction(SIGPIPE, &setting->pipe, nullptr);
     }
     if (setting->files_set)
         (void)setrlimit(RLIMIT_NOFILE, &setting->files);
@@ -309,8 +309,8 @@ static void suspend(const struct launcher *launcher)
     /* Raise SIGTSTP first, while it is blocked, so that an early SIGCONT cancels the stop instead of being lost. */
     (void)raise(SIGTSTP);
     shutdown_signal_all(launcher, SIGTSTP);
-    pthread_sigmask(SIG_UNBLOCK, &stop, NULL); /* returns after SIGCONT */
-    pthread_sigmask(SIG_BLOCK, &stop, NULL);
+    pthread_sigmask(SIG_UNBLOCK, &stop, nullptr); /* returns after SIGCONT */
+    pthread_sigmask(SIG_BLOCK, &stop, nullptr);
     shutdown_signal_all(launcher, SIGCONT);
 }
 
@@ -380,7 +380,7 @@ static void run(struct launcher *launcher, const struct setting *setting)
 
 static void launcher_release(struct launcher *launcher)
 {
-    for (int i = 0; launcher->members != NULL && i < launcher->size; i++) {
+    for (int i = 0; launcher->members != nullptr && i < launcher->size; i++) {
         label_source_close(&launcher->members[i].streams[0]);
         label_source_close(&launcher->members[i].streams[1]);
     }
@@ -398,7 +398,7 @@ static enum status launcher_init(struct launcher *launcher, const struct launch_
     launcher->guardian.pipe = -1;
     for (int stream = 0; stream < 2; stream++)
         launcher->sinks[stream] = (struct label_sink){.fd = stream + 1};
-    for (int i = 0; launcher->members != NULL && i < launcher->size; i++) {
+    for (int i = 0; launcher->members != nullptr && i < launcher->size; i++) {
         struct member *member = &launcher->members[i];
         memcpy(member->host, launcher->host, sizeof launcher->host);
         for (int stream = 0; stream < 2; stream++)
@@ -443,7 +443,7 @@ enum status launch_local(const struct launch_request *request, struct launch_res
     if (request->workers < 1 || request->workers > CONTROL_WORKERS)
         return fail(STATUS_USAGE, "cannot start %d workers: the count must be 1 to %d", request->workers,
                     CONTROL_WORKERS);
-    if (request->argv == NULL || request->argv[0] == NULL || request->argv[0][0] == '\0')
+    if (request->argv == nullptr || request->argv[0] == nullptr || request->argv[0][0] == '\0')
         return fail(STATUS_USAGE, "cannot start %d workers: no command was given", request->workers);
     TRY_TO(done, launcher_init(&launcher, request));
     TRY_TO(done, fill_standard(&setting));

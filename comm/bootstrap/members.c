@@ -29,7 +29,7 @@
 static void find_folder(char *folder, size_t size)
 {
     const char *value = getenv("TMPDIR"); /* NOLINT(concurrency-mt-unsafe): see above */
-    (void)snprintf(folder, size, "%s", value != NULL && value[0] == '/' && strlen(value) < size ? value : "/tmp");
+    (void)snprintf(folder, size, "%s", value != nullptr && value[0] == '/' && strlen(value) < size ? value : "/tmp");
 }
 
 enum status members_init(struct launcher *launcher, int size, double deadline)
@@ -62,11 +62,11 @@ enum status members_init(struct launcher *launcher, int size, double deadline)
 
 void members_release(struct launcher *launcher)
 {
-    for (int i = 0; launcher->members != NULL && i < launcher->size; i++) {
+    for (int i = 0; launcher->members != nullptr && i < launcher->size; i++) {
         connection_close(&launcher->members[i].connection);
         free(launcher->members[i].answer);
     }
-    for (int i = 0; launcher->clients != NULL && i < launcher->size + EXTRA_CLIENTS; i++)
+    for (int i = 0; launcher->clients != nullptr && i < launcher->size + EXTRA_CLIENTS; i++)
         connection_close(&launcher->clients[i].connection);
     blob_release(launcher->gather.result);
     if (launcher->listener >= 0)
@@ -83,8 +83,8 @@ void members_release(struct launcher *launcher)
 static void send_stop(struct connection *connection, const struct control_process *dead, enum status status,
                       const char *text)
 {
-    unsigned char payload[CONTROL_PROCESS_BYTES + 4 + CONTROL_TEXT_BYTES] = {0};
-    if (dead != NULL)
+    unsigned char payload[CONTROL_PROCESS_BYTES + 4 + CONTROL_TEXT_BYTES] = {};
+    if (dead != nullptr)
         control_process_put(payload, dead);
     const size_t length = CONTROL_PROCESS_BYTES + control_text_put(payload + CONTROL_PROCESS_BYTES, status, text);
     (void)connection_send_copy(connection, CONTROL_STOP, payload, length);
@@ -92,7 +92,7 @@ static void send_stop(struct connection *connection, const struct control_proces
 
 static void dismiss(struct connection *connection, enum status status, const char *text)
 {
-    send_stop(connection, NULL, status, text);
+    send_stop(connection, nullptr, status, text);
     connection_close(connection);
 }
 
@@ -108,7 +108,7 @@ void members_stop(struct launcher *launcher, int low, int high)
 {
     const struct verdict *verdict = &launcher->verdict;
     const bool died = launcher->hosted && verdict->status == STATUS_PEER_LOST && verdict->rank >= 0;
-    const struct control_process *dead = died ? &launcher->members[verdict->rank].process : NULL;
+    const struct control_process *dead = died ? &launcher->members[verdict->rank].process : nullptr;
     for (int i = low; i < high; i++)
         send_stop(&launcher->members[i].connection, dead, verdict->status, verdict->message);
 }
@@ -143,7 +143,7 @@ static bool has_not_arrived(const struct member *member)
 static void welcome_one(struct launcher *launcher, struct member *member)
 {
     const size_t host = strnlen(launcher->host, CONTROL_HOST_BYTES);
-    unsigned char payload[CONTROL_WELCOME_BYTES] = {0};
+    unsigned char payload[CONTROL_WELCOME_BYTES] = {};
     memcpy(payload, member->welcome, AUTH_MAC_BYTES);
     if (launcher->hosted)
         control_process_put(payload + AUTH_MAC_BYTES, &launcher->members[0].process);
@@ -197,7 +197,7 @@ static void admit(struct launcher *launcher, struct client *client, const struct
     struct member *member = &launcher->members[hello->rank];
     member->connection = client->connection;
     connection_init(&client->connection, -1);
-    auth_mac(launcher->token, AUTH_SERVER, client->nonce, hello->nonce, NULL, 0, member->welcome);
+    auth_mac(launcher->token, AUTH_SERVER, client->nonce, hello->nonce, nullptr, 0, member->welcome);
     member->state = MEMBER_JOINED;
     launcher->joined++;
     member->joined_pid = (long)hello->process.pid;
@@ -228,7 +228,7 @@ static void admit(struct launcher *launcher, struct client *client, const struct
 static void note_rejection(struct launcher *launcher, const struct client *client, const char *why)
 {
     char line[ADDRESS_BYTES + 384];
-    if (launcher->note == NULL || launcher->rejected > REJECTIONS_LOGGED ||
+    if (launcher->note == nullptr || launcher->rejected > REJECTIONS_LOGGED ||
         launcher->verdict.certainty == VERDICT_FINAL) /* during shutdown, killed workers would cause false warnings */
         return;
     if (launcher->rejected++ < REJECTIONS_LOGGED)
@@ -360,7 +360,7 @@ static void challenge(struct launcher *launcher, struct client *client, int fd)
 static void accept_connections(struct launcher *launcher)
 {
     for (int i = 0; i < EXTRA_CLIENTS; i++) { /* bounded, so that a flood cannot starve the workers */
-        int fd = accept4(launcher->listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
+        int fd = accept4(launcher->listener, nullptr, nullptr, SOCK_CLOEXEC | SOCK_NONBLOCK);
         if (fd < 0) {
             if (errno == EMFILE || errno == ENFILE || errno == ENOMEM || errno == ENOBUFS)
                 verdict_set(launcher, VERDICT_FINAL, STATUS_UNAVAILABLE, -1, 1,
@@ -395,7 +395,7 @@ static void handle_goodbye(struct launcher *launcher, int rank)
     member->state = MEMBER_LEFT;
     require(launcher, connection_send_copy(&member->connection, CONTROL_GOODBYE_ACK, "", 0));
     const struct gather *gather = &launcher->gather;
-    if (gather->result != NULL)
+    if (gather->result != nullptr)
         verdict_set(launcher, VERDICT_FINAL, STATUS_MISMATCH, rank, 1,
                     "rank %s on %s: leaves the job while rank %s waits in %s %lu; all workers must make the same calls",
                     rank_name(launcher->names, rank).text, member->host, rank_name(launcher->names, gather->first).text,

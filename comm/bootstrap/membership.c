@@ -104,7 +104,7 @@ static int connect_and_send(const struct membership *membership, const struct co
                             int *fd)
 {
     char host[ADDRESS_HOST_BYTES];
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     int port = 0;
     *fd = -1;
     notice_sign(membership, to, &notice);
@@ -241,7 +241,7 @@ static void membership_read(struct membership *membership)
 {
     for (int i = 0; i < NOTICES_AT_ONCE; i++) {
         struct notice notice;
-        const int fd = accept4(membership->listener, NULL, NULL, SOCK_CLOEXEC);
+        const int fd = accept4(membership->listener, nullptr, nullptr, SOCK_CLOEXEC);
         if (fd < 0)
             return;
         const bool was_invited = membership->invited;
@@ -267,14 +267,14 @@ static int count(const struct membership *membership, enum presence presence)
 /* Return the process that has the worker's number in the next generation, or NULL. */
 static const struct contact *successor(const struct worker_state *state)
 {
-    return state->presence == PRESENT ? &state->member : state->applies ? &state->joiner : NULL;
+    return state->presence == PRESENT ? &state->member : state->applies ? &state->joiner : nullptr;
 }
 
 static int count_successors(const struct membership *membership)
 {
     int workers = 0;
     for (int w = 0; w < membership->env.size; w++)
-        workers += successor(&membership->state[w]) != NULL;
+        workers += successor(&membership->state[w]) != nullptr;
     return workers;
 }
 
@@ -335,7 +335,7 @@ static enum status begin_attempt(struct membership *membership)
 
 static enum status check_wanted(const struct membership *membership)
 {
-    if (membership->ended && membership->options.reported != NULL)
+    if (membership->ended && membership->options.reported != nullptr)
         *membership->options.reported = true;
     if (membership->ended)
         return fail(STATUS_PEER_LOST, "the job has ended: too many workers are missing");
@@ -380,7 +380,7 @@ static void name_missing(const struct membership *membership, struct text *text)
     int named = 0;
     for (int w = 0; w < membership->env.size && named <= NAMED; w++) {
         const char *host = membership->state[w].member.host;
-        if (successor(&membership->state[w]) != NULL)
+        if (successor(&membership->state[w]) != nullptr)
             continue;
         if (named++ < NAMED)
             text_addf(text, "%sworker %d%s%s", named > 1 ? ", " : "", w, host[0] != '\0' ? " on " : "", host);
@@ -393,11 +393,11 @@ static enum status check_quorum(const struct membership *membership)
 {
     const int missing = membership->env.size - count_successors(membership);
     const bool majority = count(membership, PRESENT) > count(membership, SILENT);
-    struct text text = {0};
+    struct text text = {};
     if (majority && missing <= (membership->generation < 0 ? 0 : membership->options.tolerate))
         return STATUS_OK;
     for (int w = 0; w < membership->env.size; w++)
-        if (successor(&membership->state[w]) != NULL)
+        if (successor(&membership->state[w]) != nullptr)
             (void)post_kind(membership, successor(&membership->state[w]), NOTICE_END);
     name_missing(membership, &text);
     if (membership->generation < 0)
@@ -417,7 +417,7 @@ static enum status check_quorum(const struct membership *membership)
 static enum status listen_for_guests(const struct membership *membership, int *listener, char *address, int *port)
 {
     char host[ADDRESS_HOST_BYTES];
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     TRY(address_split("this worker's address", membership->self.address, host, port));
     TRY(address_resolve(host, 0, &list));
     const int error = address_listen(list, listener);
@@ -440,7 +440,7 @@ static void send_invitations(struct membership *membership, int *lifeline)
         struct worker_state *state = &membership->state[(membership->self.worker + i) % membership->env.size];
         if (state->presence == SILENT)
             (void)post_kind(membership, &state->member, NOTICE_DROP);
-        if (successor(state) == NULL)
+        if (successor(state) == nullptr)
             continue;
         notice.rank++;
         (void)connect_and_send(membership, successor(state), notice, &lifeline[notice.rank]);
@@ -592,7 +592,7 @@ enum status membership_open(const struct environment *env, const struct job_opti
 
 void membership_close(struct membership *membership)
 {
-    if (membership == NULL)
+    if (membership == nullptr)
         return;
     if (membership->listener >= 0)
         close(membership->listener);

@@ -62,7 +62,7 @@ static enum status read_reply(void)
 {
     const uint64_t deadline = deadline_after(pmi.seconds);
     char *end;
-    while ((end = memchr(pmi.input, '\n', pmi.have)) == NULL)
+    while ((end = memchr(pmi.input, '\n', pmi.have)) == nullptr)
         TRY(read_more(deadline));
     const size_t length = (size_t)(end - pmi.input);
     control_line_get(pmi.reply, (const unsigned char *)pmi.input, length);

@@ -78,7 +78,7 @@ static enum status read_users_key(unsigned char key[AUTH_TOKEN_BYTES])
 {
     const char *home = environment_variable("HOME");
     char path[PATH_MAX], cause[512];
-    if (home != NULL) {
+    if (home != nullptr) {
         (void)snprintf(path, sizeof path, "%s/.chorale-secret", home);
         if (read_file(path, key) == STATUS_OK)
             return STATUS_OK;
@@ -96,8 +96,8 @@ static enum status read_users_key(unsigned char key[AUTH_TOKEN_BYTES])
 enum status secret_read(struct secret *secret)
 {
     const char *given = environment_variable("CHORALE_JOB_TOKEN");
-    secret->is_given = given != NULL;
-    if (given == NULL)
+    secret->is_given = given != nullptr;
+    if (given == nullptr)
         return read_users_key(secret->key);
     if (strlen(given) < GIVEN_LEAST)
         return fail(STATUS_USAGE,

@@ -68,7 +68,7 @@ static bool is_over(const struct server *server)
 
 static enum status take_lifelines(struct server *server, const struct server_request *request)
 {
-    if (request->lifeline == NULL)
+    if (request->lifeline == nullptr)
         return STATUS_OK;
     TRY(NEW(server->lifeline, (size_t)request->size));
     for (int rank = 0; rank < request->size; rank++)
@@ -79,24 +79,24 @@ static enum status take_lifelines(struct server *server, const struct server_req
 static void close_sockets(const struct server_request *request)
 {
     close(request->listener);
-    for (int rank = 0; request->lifeline != NULL && rank < request->size; rank++)
+    for (int rank = 0; request->lifeline != nullptr && rank < request->size; rank++)
         if (request->lifeline[rank] >= 0)
             close(request->lifeline[rank]);
 }
 
 static void drop_lifelines(struct server *server, int size)
 {
-    for (int rank = 0; server->lifeline != NULL && rank < size; rank++)
+    for (int rank = 0; server->lifeline != nullptr && rank < size; rank++)
         if (server->lifeline[rank].fd >= 0)
             close(server->lifeline[rank].fd);
     free(server->lifeline);
-    server->lifeline = NULL;
+    server->lifeline = nullptr;
 }
 
 /* Rank 0 must be able to hear the verdict, so the lifelines count only once it has joined. */
 static bool has_lifelines(const struct server *server)
 {
-    return server->lifeline != NULL && server->state.members[0].state != MEMBER_STARTED;
+    return server->lifeline != nullptr && server->state.members[0].state != MEMBER_STARTED;
 }
 
 static void watch_lifelines(struct server *server)
@@ -137,7 +137,7 @@ static void *server_thread(void *argument)
         members_check_deadlines(state);
         end_step(server);
     }
-    return NULL;
+    return nullptr;
 }
 
 void server_reserve_files(int sockets)
@@ -152,7 +152,7 @@ void server_reserve_files(int sockets)
 
 enum status server_open(const struct server_request *request, struct server **out)
 {
-    struct server *server = NULL;
+    struct server *server = nullptr;
     enum status status = NEW(server, 1);
     if (status == STATUS_OK)
         status = take_lifelines(server, request);
@@ -186,7 +186,7 @@ const char *server_settle(struct server *server)
 {
     for (uint64_t since = clock_ns(); !atomic_load(&server->settled) && clock_ns() - since < SETTLE_NS;)
         clock_sleep_ns(1000000);
-    return atomic_load(&server->settled) ? server->state.verdict.message : NULL; /* immutable once settled */
+    return atomic_load(&server->settled) ? server->state.verdict.message : nullptr; /* immutable once settled */
 }
 
 void server_disown(const struct server *server)
@@ -200,10 +200,10 @@ void server_disown(const struct server *server)
 
 void server_close(struct server *server)
 {
-    if (server == NULL)
+    if (server == nullptr)
         return;
     (void)eventfd_write(server->state.control_fd, 1);
-    pthread_join(server->thread, NULL);
+    pthread_join(server->thread, nullptr);
     drop_lifelines(server, server->state.size);
     members_release(&server->state);
     free(server);

@@ -18,7 +18,7 @@
 /* Returns the pid in a file name "PID:UID:...", or 0 for other names and other users. */
 static long creator_of(const char *name)
 {
-    char user[32], *rest = NULL;
+    char user[32], *rest = nullptr;
     const int length = snprintf(user, sizeof user, ":%lu:", (unsigned long)getuid());
     const long pid = isdigit((unsigned char)name[0]) != 0 ? strtol(name, &rest, 10) : 0;
     return pid > 0 && strncmp(rest, user, (size_t)length) == 0 ? pid : 0;
@@ -49,10 +49,10 @@ static bool is_in_use(int folder, const char *name, bool ours)
 
 void job_remove_leftovers(long pid)
 {
-    DIR *folder = pid > 1 ? opendir("/dev/shm") : NULL;
-    if (folder == NULL)
+    DIR *folder = pid > 1 ? opendir("/dev/shm") : nullptr;
+    if (folder == nullptr)
         return;
-    for (struct dirent *entry; (entry = readdir(folder)) != NULL;)
+    for (struct dirent *entry; (entry = readdir(folder)) != nullptr;)
         if (creator_of(entry->d_name) == pid)
             (void)unlinkat(dirfd(folder), entry->d_name, 0); /* another worker may have removed it already */
     closedir(folder);
@@ -62,9 +62,9 @@ int job_remove_stale(void)
 {
     int removed = 0;
     DIR *folder = opendir("/dev/shm");
-    if (folder == NULL)
+    if (folder == nullptr)
         return 0;
-    for (struct dirent *entry; (entry = readdir(folder)) != NULL;) {
+    for (struct dirent *entry; (entry = readdir(folder)) != nullptr;) {
         const long pid = creator_of(entry->d_name);
         if (pid > 0 && !is_in_use(dirfd(folder), entry->d_name, pid == (long)getpid()))
             removed += unlinkat(dirfd(folder), entry->d_name, 0) == 0 ? 1 : 0;

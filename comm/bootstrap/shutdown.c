@@ -63,7 +63,7 @@ void verdict_failed(struct launcher *launcher, enum status status)
 static const char *signal_name(int signal)
 {
     const char *name = process_signal_name(signal);
-    return name != NULL ? name : "a real-time signal";
+    return name != nullptr ? name : "a real-time signal";
 }
 
 static const char *signal_advice(int signal)
@@ -221,7 +221,7 @@ static void judge_kill(struct launcher *launcher, int rank)
     char line[256];
     if (too_many_killed(launcher) || member->code == SIGPIPE)
         death_verdict(launcher, rank);
-    if (launcher->verdict.certainty != VERDICT_NONE || launcher->note == NULL)
+    if (launcher->verdict.certainty != VERDICT_NONE || launcher->note == nullptr)
         return;
     (void)snprintf(line, sizeof line, "worker %d on %s: killed by signal %d (%s): %s", rank, member->host, member->code,
                    signal_name(member->code), signal_advice(member->code));
@@ -265,7 +265,7 @@ bool shutdown_reap_for_restart(struct launcher *launcher, int rank)
         launcher->verdict.certainty != VERDICT_NONE)
         return false;
     job_remove_leftovers(member->pid);
-    (void)TEMP_FAILURE_RETRY(waitpid(member->pid, NULL, 0));
+    (void)TEMP_FAILURE_RETRY(waitpid(member->pid, nullptr, 0));
     member->pid = 0;
     member->dead = false;
     launcher->restarts++;
@@ -343,7 +343,7 @@ static bool forward_signal(struct launcher *launcher, int signal)
     if (launcher->requested_at != 0)
         return clock_ns() <= launcher->requested_at + LAUNCH_REPEAT_NS;
     launcher->requested_at = clock_ns();
-    if (signal == SIGINT && launcher->note != NULL && isatty(STDERR_FILENO))
+    if (signal == SIGINT && launcher->note != nullptr && isatty(STDERR_FILENO))
         launcher->note(launcher->note_context, LAUNCH_STOPPING);
     ask_workers_to_save(launcher, signal);
     return true;
@@ -415,7 +415,7 @@ static enum kinship kinship_of(const struct launcher *launcher, const char *toke
     for (int i = 0; i < launcher->size; i++)
         if (launcher->members[i].pid != 0 && launcher->members[i].pid == process.group)
             return IN_GROUP;
-    return token != NULL && host_process_has(pid, token) ? STRAY : UNRELATED;
+    return token != nullptr && host_process_has(pid, token) ? STRAY : UNRELATED;
 }
 
 /* Count the live processes in the workers' process groups. If `strays` is set, also count the descendants that have
@@ -425,13 +425,13 @@ static int scan_processes(const struct launcher *launcher, bool strays, int sign
     char token[sizeof "CHORALE_TOKEN=" + CONTROL_TOKEN_TEXT] = "CHORALE_TOKEN=";
     DIR *proc = opendir("/proc");
     int alive = 0;
-    if (proc == NULL)
+    if (proc == nullptr)
         return 0;
     control_token_text(launcher->token, token + strlen(token));
-    for (struct dirent *entry; (entry = readdir(proc)) != NULL;) {
-        const long pid = isdigit((unsigned char)entry->d_name[0]) != 0 ? strtol(entry->d_name, NULL, 10) : 0;
+    for (struct dirent *entry; (entry = readdir(proc)) != nullptr;) {
+        const long pid = isdigit((unsigned char)entry->d_name[0]) != 0 ? strtol(entry->d_name, nullptr, 10) : 0;
         const int process = pid > 0 && signal != 0 ? process_open((pid_t)pid) : -1; /* guards against pid reuse */
-        const enum kinship kinship = pid > 0 ? kinship_of(launcher, strays ? token : NULL, pid) : UNRELATED;
+        const enum kinship kinship = pid > 0 ? kinship_of(launcher, strays ? token : nullptr, pid) : UNRELATED;
         alive += kinship != UNRELATED ? 1 : 0;
         if (kinship == STRAY && signal != 0)
             process_signal(process, (pid_t)pid, signal);
@@ -511,7 +511,7 @@ void shutdown_reap(struct launcher *launcher)
         if (member->pid == 0)
             continue;
         group_signal(member, SIGKILL); /* kill any process that the scan of /proc has missed */
-        (void)TEMP_FAILURE_RETRY(waitpid(member->pid, NULL, member->dead ? 0 : WNOHANG));
+        (void)TEMP_FAILURE_RETRY(waitpid(member->pid, nullptr, member->dead ? 0 : WNOHANG));
         job_remove_leftovers(member->pid);
         if (member->joined_pid != member->pid && member->joined_pid > 1 && kill((pid_t)member->joined_pid, 0) != 0)
             job_remove_leftovers(member->joined_pid);

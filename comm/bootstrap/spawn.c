@@ -16,7 +16,7 @@
 
 static void add_default(struct text *text, const char *name)
 {
-    if (environment_variable(name) == NULL)
+    if (environment_variable(name) == nullptr)
         text_addf(text, "%s=1\n", name);
 }
 
@@ -28,7 +28,8 @@ static void torchrun_variables(const struct spawn_job *job, struct text *text)
     text_addf(text, "TORCHELASTIC_RUN_ID=chorale-%ld-%d\n", (long)getpid(), job->master_port);
     text_add(text, "TORCHELASTIC_RESTART_COUNT=0\nTORCHELASTIC_MAX_RESTARTS=0\n");
     text_add(text, "TORCHELASTIC_USE_AGENT_STORE=False\nTORCHELASTIC_ERROR_FILE=\n");
-    if (environment_variable("NCCL_ASYNC_ERROR_HANDLING") == NULL) /* The new name would override the user's value. */
+    if (environment_variable("NCCL_ASYNC_ERROR_HANDLING") ==
+        nullptr) /* The new name would override the user's value. */
         add_default(text, "TORCH_NCCL_ASYNC_ERROR_HANDLING");
     add_default(text, "NCCL_ASYNC_ERROR_HANDLING");
     add_default(text, "PYTHONUNBUFFERED"); /* torchrun starts python -u. */
@@ -63,7 +64,7 @@ static bool is_replaced(const char *variable, char *const *list, size_t count)
 static enum status environment_build(struct text *variables, char ***list)
 {
     size_t count = 0, own = 1, used = 0;
-    while (environ != NULL && environ[count] != NULL)
+    while (environ != nullptr && environ[count] != nullptr)
         count++;
     TRY(text_check(variables));
     for (size_t i = 0; i < variables->length; i++)
@@ -98,7 +99,7 @@ static void child_start(const struct spawn_request *request, char **environment,
     if (move_descriptor(request->in, 0) != 0 || move_descriptor(request->out, 1) != 0 ||
         move_descriptor(request->err, 2) != 0)
         return;
-    if (setrlimit(RLIMIT_NOFILE, request->files) != 0 || sigprocmask(SIG_SETMASK, request->mask, NULL) != 0)
+    if (setrlimit(RLIMIT_NOFILE, request->files) != 0 || sigprocmask(SIG_SETMASK, request->mask, nullptr) != 0)
         return;
     execvpe(request->argv[0], request->argv, environment);
 }
@@ -145,7 +146,7 @@ static enum status fork_and_exec(const struct spawn_request *request, char **env
         error = 0; /* a successful exec closed the pipe */
     close(report[0]);
     if (error != 0) {
-        (void)TEMP_FAILURE_RETRY(waitpid(pid, NULL, 0));
+        (void)TEMP_FAILURE_RETRY(waitpid(pid, nullptr, 0));
         return exec_failed(request->argv[0], error);
     }
     *out = pid;
@@ -154,8 +155,8 @@ static enum status fork_and_exec(const struct spawn_request *request, char **env
 
 enum status spawn_worker(const struct spawn_request *request, pid_t *pid)
 {
-    struct text variables = {0};
-    char **environment = NULL;
+    struct text variables = {};
+    char **environment = nullptr;
     job_variables(request->job, &variables);
     enum status status = environment_build(&variables, &environment);
     if (status == STATUS_OK)

@@ -11,15 +11,15 @@
 
 static void early_append(struct early **list, struct early *early)
 {
-    while (*list != NULL)
+    while (*list != nullptr)
         list = &(*list)->next;
-    early->next = NULL;
+    early->next = nullptr;
     *list = early;
 }
 
 enum status early_add(struct early **list, const struct wire_header *header, const void *payload)
 {
-    void *memory = NULL;
+    void *memory = nullptr;
     TRY(memory_zeroed(&memory, 1, sizeof(struct early) + header->bytes));
     struct early *early = memory;
     early->header = *header;
@@ -31,7 +31,7 @@ enum status early_add(struct early **list, const struct wire_header *header, con
 
 void early_free(struct early **list)
 {
-    while (*list != NULL) {
+    while (*list != nullptr) {
         struct early *early = *list;
         *list = early->next;
         free(early);
@@ -51,7 +51,7 @@ void calls_add_team(struct calls *calls, struct team *team)
     TAILQ_INIT(&team->running);
     team->next = calls->teams;
     calls->teams = team;
-    for (struct early **at = &calls->early; *at != NULL;) {
+    for (struct early **at = &calls->early; *at != nullptr;) {
         struct early *early = *at;
         if (early->header.class == WIRE_TEAM || early->header.team != team->id) {
             at = &early->next;
@@ -65,7 +65,7 @@ void calls_add_team(struct calls *calls, struct team *team)
 void calls_remove_team(struct calls *calls, struct team *team)
 {
     struct team **at = &calls->teams;
-    while (*at != NULL && *at != team)
+    while (*at != nullptr && *at != team)
         at = &(*at)->next;
     *at = team->next; /* also safe for an unlisted team, whose `next` is NULL */
     for (size_t k = 0; k < EARLY_LISTS; k++)
@@ -107,7 +107,7 @@ static void add_traffic(const struct collective *c)
 {
     struct totals *totals = &c->calls->totals;
     add_to(&totals->bytes_sent, c->traffic.bytes_sent);
-    if (c->wire == NULL)
+    if (c->wire == nullptr)
         return;
     add_to(&totals->infinite, c->wire->statistics.infinite);
     add_to(&totals->nan, c->wire->statistics.nan);
@@ -120,7 +120,7 @@ void collective_unlink(struct collective *c)
     TAILQ_REMOVE(&c->team->running, c, entry);
     if (!TAILQ_EMPTY(&c->team->running))
         TAILQ_FIRST(&c->team->running)->owner.oldest = true;
-    c->running = NULL;
+    c->running = nullptr;
     c->calls->active--;
 }
 
@@ -136,8 +136,8 @@ static void describe_relay(const struct collective *c, struct text *text)
 void calls_describe(struct calls *calls, size_t ops, struct text *text)
 {
     bool any = false;
-    for (const struct team *team = calls->teams; team != NULL; team = team->next) {
-        for (const struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry)) {
+    for (const struct team *team = calls->teams; team != nullptr; team = team->next) {
+        for (const struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry)) {
             text_addf(text, "%s%s of %zu bytes: ", any ? "; " : "", c->name, c->count * c->size);
             const size_t before = text->length;
             if (c->exchanges && !collective_has_exchanged(c))
@@ -186,7 +186,7 @@ static enum status send_call(struct calls *calls, uint8_t team, uint32_t epoch, 
     size_t bytes = strlen(call);
     if (bytes > eager_most(&calls->mail, peer))
         bytes = eager_most(&calls->mail, peer);
-    return mail_send(&calls->mail, NULL, peer, &header, call, bytes);
+    return mail_send(&calls->mail, nullptr, peer, &header, call, bytes);
 }
 
 enum status mismatch_report(struct calls *calls, const struct collective *c, int peer)
@@ -216,7 +216,7 @@ enum status mismatch_received(struct calls *calls, const struct collective *c, c
                               const void *payload)
 {
     char mine[400] = "this worker has left that collective";
-    if (c != NULL) {
+    if (c != nullptr) {
         describe_call(c, mine, sizeof mine);
         TRY(mismatch_report(calls, c, header->source)); /* reply, so that the peer can print both calls too */
     }

@@ -125,30 +125,30 @@ static inline struct collective *collective_of(const struct task *task)
 
 static inline struct team *team_find(struct calls *calls, uint8_t id)
 {
-    for (struct team *team = calls->teams; team != NULL; team = team->next)
+    for (struct team *team = calls->teams; team != nullptr; team = team->next)
         if (team->id == id)
             return team;
-    return NULL;
+    return nullptr;
 }
 
 static inline struct collective *collective_find(const struct team *team, uint32_t epoch)
 {
-    for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry))
+    for (struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry))
         if (c->owner.epoch == epoch)
             return c;
-    return NULL;
+    return nullptr;
 }
 
 /* True for two workers of one node that exchange host vectors without compression. */
 static inline bool collective_is_near_pair(const struct collective *c)
 {
     return c->shape->workers == 2 && is_near(c->mail, c->team->ranks[1 - c->team->rank]) && !c->on_device &&
-           c->wire == NULL;
+           c->wire == nullptr;
 }
 
 static inline bool collective_has_pages(const struct collective *c)
 {
-    return c->pages.format != NULL;
+    return c->pages.format != nullptr;
 }
 
 static inline bool collective_has_exchanged(const struct collective *c)
@@ -159,7 +159,7 @@ static inline bool collective_has_exchanged(const struct collective *c)
 /* True if the inputs are scaled down first, so that an average in half precision does not overflow. */
 static inline bool collective_scales(const struct collective *c)
 {
-    return c->op == REDUCE_AVG && (dtype_is_half(c->dtype) || (c->wire != NULL && c->wire->half != DTYPE_F32)) &&
+    return c->op == REDUCE_AVG && (dtype_is_half(c->dtype) || (c->wire != nullptr && c->wire->half != DTYPE_F32)) &&
            c->shape->workers > 1 && c->shape->rounds > 0;
 }
 

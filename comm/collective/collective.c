@@ -70,7 +70,7 @@ static bool may_exchange(const struct collective *c)
     const size_t bytes = c->count * c->size, eager = eager_most(c->mail, peer);
     const size_t most = is_near(c->mail, peer) ? NEAR_EXCHANGE_BYTES_MOST : eager;
     const bool is_one_segment = c->mail->segment > eager && bytes <= c->mail->segment;
-    return c->count > 0 && bytes <= most && is_one_segment && !c->mixes && !c->on_device && c->wire == NULL;
+    return c->count > 0 && bytes <= most && is_one_segment && !c->mixes && !c->on_device && c->wire == nullptr;
 }
 
 static unsigned connections_per_peer(const struct collective *c, const struct peers *peers)
@@ -134,12 +134,12 @@ static enum status check_request(const struct collective_request *request)
     if (shape->workers != request->team->size)
         return fail(STATUS_USAGE, "%s: the schedule is for %d workers, but the process group has %d", request->name,
                     shape->workers, request->team->size);
-    if (request->on_device && request->team->comm->calls.link == NULL)
+    if (request->on_device && request->team->comm->calls.link == nullptr)
         return fail(STATUS_USAGE, "%s: on_device is set, but the communicator has no device", request->name);
     const bool mixing = (shape->algorithm->traits & TRAIT_MIXING) != 0;
     if (mixing && (request->op != REDUCE_SUM || (request->dtype != DTYPE_F32 && request->dtype != DTYPE_F64)))
         return fail(STATUS_USAGE, "%s: gossip mixing supports only sums of f32 or f64", request->name);
-    if (shape->algorithm->goal != GOAL_ALLREDUCE && request->wire != NULL)
+    if (shape->algorithm->goal != GOAL_ALLREDUCE && request->wire != nullptr)
         return fail(STATUS_USAGE, "%s: only allreduce and gossip support wire formats: pass none", request->name);
     size_t bytes = 0;
     if (!checked_multiply(request->count, dtype_size(request->dtype), &bytes) || bytes > SIZE_MAX / 2)
@@ -152,11 +152,11 @@ static enum status check_request(const struct collective_request *request)
  * encodes only formats with pages. */
 static enum status check_format(const struct collective *c)
 {
-    if (c->on_device && c->wire != NULL && c->compressed)
+    if (c->on_device && c->wire != nullptr && c->compressed)
         return fail(STATUS_REFUSED,
                     "%s: a device can't return its input as %s encodes it: use --wire=f32 or vectors in host memory",
                     c->name, wire_state_name(c->wire));
-    if (!c->on_device || c->wire == NULL || c->wire->half != DTYPE_F32 || wire_format_has_pages(&c->wire->format))
+    if (!c->on_device || c->wire == nullptr || c->wire->half != DTYPE_F32 || wire_format_has_pages(&c->wire->format))
         return STATUS_OK;
     return fail(STATUS_REFUSED,
                 "%s: the wire format %s can't be encoded on a device: use f16, bf16 or vectors in host memory", c->name,
@@ -195,7 +195,7 @@ enum status collective_create(const struct collective_request *request, struct c
     TRY_TO(done, NEW(c->table, c->table_size));
     TRY_TO(done, wire_state_create(request, c->team->rank, c->mail->segment, &c->wire));
     TRY_TO(done, check_format(c));
-    if (c->wire != NULL)
+    if (c->wire != nullptr)
         c->shape = c->wire->shape;
     c->slice = slice_elements(c->shape, c->count, c->size, c->team->comm->request.scratch);
     TRY_TO(done, find_greetings(c));
@@ -206,7 +206,7 @@ enum status collective_create(const struct collective_request *request, struct c
         c->lent_bytes = planes;
     else if (planes > 0)
         TRY_TO(done, scratch_allocate(c, planes, &c->scratch));
-    if (c->wire != NULL && wire_format_has_pages(&c->wire->format))
+    if (c->wire != nullptr && wire_format_has_pages(&c->wire->format))
         TRY_TO(done, wire_state_open_pages(c->wire, request, planes / c->size, &c->pages));
     c->signature = call_signature(c);
     *out = c;
@@ -231,12 +231,12 @@ static void abort_run(struct collective *c)
 
 void collective_destroy(struct collective *c)
 {
-    if (c == NULL)
+    if (c == nullptr)
         return;
     struct comm *comm = c->team->comm;
     comm_enter(comm);
-    const bool queued = c->running != NULL && c->on_device;
-    if (c->running != NULL)
+    const bool queued = c->running != nullptr && c->on_device;
+    if (c->running != nullptr)
         abort_run(c);
     const bool in_use = executor_clear(c) || queued;
     scratch_return(c, in_use);
@@ -270,28 +270,28 @@ static enum status check_memory_kinds(const struct collective *c, const void *in
 static enum status check_buffers(const struct collective *c, const void *input, const void *output)
 {
     const uintptr_t in = (uintptr_t)input, out = (uintptr_t)output, bytes = c->count * c->size;
-    if (c->running != NULL)
+    if (c->running != nullptr)
         return fail(STATUS_USAGE, "%s: started again before its previous run had finished", c->name);
     if (c->count == 0)
         return STATUS_OK;
-    if (input == NULL || output == NULL || ((in | out) & (c->size - 1)) != 0) /* sizes are powers of two */
+    if (input == nullptr || output == nullptr || ((in | out) & (c->size - 1)) != 0) /* sizes are powers of two */
         return fail(STATUS_USAGE, "%s: a buffer is missing or not aligned to the element size of %zu bytes", c->name,
                     c->size);
     if (in != out && in < out + bytes && out < in + bytes)
         return fail(STATUS_USAGE, "%s: input and output overlap partly: they must be identical or disjoint", c->name);
-    return c->link != NULL ? check_memory_kinds(c, input, output) : STATUS_OK;
+    return c->link != nullptr ? check_memory_kinds(c, input, output) : STATUS_OK;
 }
 
 static enum status prepare_slices(struct collective *c, bool aliased)
 {
     struct slices **slices = &c->slices[aliased];
-    if (*slices != NULL) {
+    if (*slices != nullptr) {
         if (!c->exchanges)
             slices_restart(*slices);
         c->running = *slices;
         return STATUS_OK;
     }
-    const size_t segment = c->wire != NULL ? c->wire->segment : c->mail->segment / c->size;
+    const size_t segment = c->wire != nullptr ? c->wire->segment : c->mail->segment / c->size;
     const struct progression_params params = {.count = c->count,
                                               .segment = segment > 0 ? segment : 1,
                                               .window = comm_window(c->team->comm),
@@ -318,7 +318,7 @@ static enum status fill_sent(struct collective *c, const void *input, const void
         return fail(STATUS_USAGE, "%s: `sent` is also the input or the output: give it its own buffer", c->name);
     TRY(check_buffers(c, input, sent));
     TRY(check_buffers(c, sent, output));
-    if (c->wire != NULL)
+    if (c->wire != nullptr)
         return wire_state_round_all(c->wire, sent, input, c->count, c->slice);
     if (c->on_device) {
         struct device *device = c->team->comm->request.device;
@@ -338,14 +338,14 @@ static enum status start_locked(struct collective *c, const void *input, void *o
     if (!TAILQ_EMPTY(&team->running) && team->next_epoch - TAILQ_FIRST(&team->running)->owner.epoch >= WIRE_EPOCHS)
         return fail(STATUS_USAGE, "%s: %d collectives are under way already: wait for the oldest first", c->name,
                     WIRE_EPOCHS);
-    if (c->compressed != (compression != NULL))
+    if (c->compressed != (compression != nullptr))
         return fail(STATUS_USAGE, "%s: use collective_start_compressed() exactly if the request sets `compressed`",
                     c->name);
-    if (c->wire != NULL) {
-        c->wire->key = compression != NULL ? compression->key : ++c->wire->run;
-        c->wire->statistics = (struct codec_statistics){0};
+    if (c->wire != nullptr) {
+        c->wire->key = compression != nullptr ? compression->key : ++c->wire->run;
+        c->wire->statistics = (struct codec_statistics){};
     }
-    if (compression != NULL) {
+    if (compression != nullptr) {
         TRY(fill_sent(c, input, output, compression->sent));
         input = compression->sent;
     }
@@ -358,7 +358,7 @@ static enum status start_locked(struct collective *c, const void *input, void *o
     TRY(prepare_slices(c, input == output));
     c->input = input;
     c->output = output;
-    c->traffic = (struct collective_traffic){0};
+    c->traffic = (struct collective_traffic){};
     collective_link(c);
     comm->moved = true;
     const uint64_t began_ns = comm_issue_begin(comm);
@@ -372,7 +372,7 @@ enum status collective_start(struct collective *c, const void *input, void *outp
     struct comm *comm = c->team->comm;
     TRY(scratch_borrow(c));
     comm_enter(comm);
-    const enum status status = start_locked(c, input, output, NULL);
+    const enum status status = start_locked(c, input, output, nullptr);
     comm_leave(comm);
     return status;
 }
@@ -393,10 +393,10 @@ enum status collective_test(struct collective *c)
     bool moved = false;
     comm_enter(comm);
     enum status status = comm_failed(comm);
-    if (status >= 0 && c->running != NULL)
+    if (status >= 0 && c->running != nullptr)
         status = comm_progress(comm, &moved);
     if (status >= 0)
-        status = c->running == NULL ? STATUS_OK : STATUS_AGAIN;
+        status = c->running == nullptr ? STATUS_OK : STATUS_AGAIN;
     comm_leave(comm);
     return status;
 }
@@ -404,7 +404,7 @@ enum status collective_test(struct collective *c)
 static bool all_running(struct collective *const *collectives, size_t count)
 {
     for (size_t k = 0; k < count; k++)
-        if (collectives[k]->running == NULL)
+        if (collectives[k]->running == nullptr)
             return false;
     return true;
 }
@@ -435,21 +435,21 @@ void collective_traffic(const struct collective *c, struct collective_traffic *t
 {
     *traffic = c->traffic;
     traffic->control_messages = c->owner.control_messages;
-    if (c->wire != NULL)
+    if (c->wire != nullptr)
         traffic->wire = c->wire->statistics;
 }
 
 struct collective_feedback collective_feedback(struct collective *c)
 {
-    struct collective_feedback feedback = {.residual = NULL};
-    if (c->wire != NULL)
+    struct collective_feedback feedback = {.residual = nullptr};
+    if (c->wire != nullptr)
         feedback = (struct collective_feedback){.residual = c->wire->residual, .runs = &c->wire->run};
     return feedback;
 }
 
 void collective_use_residual(struct collective *c, float *residual)
 {
-    if (c->wire != NULL && c->wire->residual != NULL)
+    if (c->wire != nullptr && c->wire->residual != nullptr)
         c->wire->residual = residual;
 }
 

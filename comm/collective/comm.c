@@ -109,7 +109,7 @@ static enum status progress_node(struct calls *calls, bool *moved)
         TRY(executor_arrived(calls, &header, message.payload));
     }
     *moved = taken > 0;
-    if (calls->mail.backlog != NULL)
+    if (calls->mail.backlog != nullptr)
         TRY(mail_post_sends(&calls->mail, moved));
     if (!*moved)
         return STATUS_OK;
@@ -141,7 +141,7 @@ static enum status release_senders(struct comm *comm)
 
 static enum status progress_host(struct comm *comm, bool *moved)
 {
-    if (comm->calls.mail.node == NULL)
+    if (comm->calls.mail.node == nullptr)
         return progress_transport(&comm->calls, moved);
     TRY(comm->calls.mail.mixed ? progress_both(&comm->calls, moved) : progress_node(&comm->calls, moved));
     comm->quiet = *moved ? 0 : comm->quiet + 1;
@@ -151,7 +151,7 @@ static enum status progress_host(struct comm *comm, bool *moved)
 static enum status progress_once(struct comm *comm, bool *moved)
 {
     bool device_moved = false;
-    if (comm->calls.link == NULL)
+    if (comm->calls.link == nullptr)
         return progress_host(comm, moved);
     TRY(executor_device_progress(&comm->calls, &device_moved));
     TRY(progress_host(comm, moved));
@@ -192,7 +192,7 @@ bool comm_has_thread(const struct comm *comm)
 /* Send a list of this worker's pending collectives to the control server, which writes the timeout report. */
 static void report_pending(struct comm *comm)
 {
-    struct text text = {0};
+    struct text text = {};
     text_addf(&text,
               "%.3f s without any progress, segments of %zu bytes: ", (double)(clock_ns() - comm->progressed_ns) / 1e9,
               comm->request.segment);
@@ -206,7 +206,7 @@ static enum status check_deadline(struct comm *comm)
     struct job *job = comm->request.job;
     const uint64_t now = clock_ns(), gap = now - comm->checked_ns;
     comm->checked_ns = now;
-    if (comm->moved || (job != NULL && job_extends_deadline(job)))
+    if (comm->moved || (job != nullptr && job_extends_deadline(job)))
         comm->progressed_ns = now;
     else if (gap > STANDSTILL_NS) /* this process was stopped, or the machine suspended */
         comm->progressed_ns += gap - STANDSTILL_NS;
@@ -222,8 +222,8 @@ static enum status check_deadline(struct comm *comm)
         comm->progressed_ns = now - (uint64_t)(quiet_s * 1e9);
         return STATUS_OK;
     }
-    struct text text = {0};
-    if (job != NULL)
+    struct text text = {};
+    if (job != nullptr)
         report_pending(comm);
     calls_describe(&comm->calls, NAMED_OPS, &text);
     const enum status status = fail(
@@ -239,9 +239,9 @@ static enum status idle_check(struct comm *comm, unsigned idle)
     struct job *job = comm->request.job;
     if (idle % 64 != 63)
         return STATUS_OK;
-    enum status status = job != NULL ? job_check(job) : STATUS_OK;
+    enum status status = job != nullptr ? job_check(job) : STATUS_OK;
     /* Answer the control server's request for pending operations only if this worker is blocked in a wait. */
-    if (job != NULL && comm->waiters > 0 && job_wants_pending(job))
+    if (job != nullptr && comm->waiters > 0 && job_wants_pending(job))
         report_pending(comm);
     if (status >= 0)
         status = check_deadline(comm);
@@ -250,12 +250,12 @@ static enum status idle_check(struct comm *comm, unsigned idle)
 
 static uint64_t longest_wait(const struct comm *comm, uint64_t ns)
 {
-    return comm->calls.link != NULL || comm->request.drive != NULL ? POLLED_WAIT_NS : ns;
+    return comm->calls.link != nullptr || comm->request.drive != nullptr ? POLLED_WAIT_NS : ns;
 }
 
 static bool is_crowded(const struct comm *comm)
 {
-    return comm->request.job != NULL && job_is_crowded(comm->request.job);
+    return comm->request.job != nullptr && job_is_crowded(comm->request.job);
 }
 
 /* Set *ns to the longest sleep on shared memory, or to 0 if a message is waiting. Only a message ends that sleep. So it
@@ -269,8 +269,9 @@ static enum status prepare_sleep(struct comm *comm, unsigned sleeps, uint64_t po
         return comm_fail(comm, status);
     if (!node_prepare_sleep(mail->node))
         return STATUS_OK;
-    *ns = mail->mixed || mail->backlog != NULL ? idle_sleep_ns(sleeps, SHORTEST_SLEEP_NS, longest_wait(comm, polled_ns))
-                                               : longest_wait(comm, LONGEST_WAIT_NS);
+    *ns = mail->mixed || mail->backlog != nullptr
+              ? idle_sleep_ns(sleeps, SHORTEST_SLEEP_NS, longest_wait(comm, polled_ns))
+              : longest_wait(comm, LONGEST_WAIT_NS);
     return STATUS_OK;
 }
 
@@ -290,9 +291,9 @@ static enum status wait_on_node(struct comm *comm, unsigned idle)
 static enum status back_off(struct comm *comm, unsigned idle)
 {
     TRY(idle_check(comm, idle));
-    if (comm->request.drive != NULL && (idle >= DRIVE_ROUNDS || is_crowded(comm) || idle_has_slept()))
+    if (comm->request.drive != nullptr && (idle >= DRIVE_ROUNDS || is_crowded(comm) || idle_has_slept()))
         TRY(comm->request.drive(comm->request.context));
-    if (comm->calls.mail.node != NULL)
+    if (comm->calls.mail.node != nullptr)
         return wait_on_node(comm, idle);
     comm->request.transport->ops->wait(comm->request.transport, longest_wait(comm, LONGEST_WAIT_NS), idle);
     return STATUS_OK;
@@ -302,7 +303,7 @@ enum status comm_wait_step(struct comm *comm, unsigned *idle)
 {
     bool moved = false;
     TRY(comm_progress(comm, &moved));
-    if (comm->request.polled != NULL)
+    if (comm->request.polled != nullptr)
         comm->request.polled(comm->request.context, moved);
     *idle = moved ? 0 : *idle + 1;
     return moved ? STATUS_OK : back_off(comm, *idle);
@@ -319,9 +320,9 @@ void comm_enter(struct comm *comm)
 
 void comm_leave(struct comm *comm)
 {
-    if (comm->calls.mail.node != NULL)
+    if (comm->calls.mail.node != nullptr)
         node_kick(comm->calls.mail.node);
-    if (comm->calls.mail.open != NULL && comm->status == STATUS_OK) {
+    if (comm->calls.mail.open != nullptr && comm->status == STATUS_OK) {
         const enum status status = mail_flush(&comm->calls.mail);
         if (status < 0)
             (void)!comm_fail(comm, status);
@@ -341,10 +342,10 @@ static void thread_wait(struct comm *comm, unsigned idle)
     uint64_t ns = 0;
     pthread_mutex_unlock(&comm->lock);
     const unsigned sleeps = idle_pause(&(struct idle_limits){.yields = THREAD_YIELDS}, idle);
-    if (sleeps > 0 && node == NULL)
+    if (sleeps > 0 && node == nullptr)
         clock_sleep_ns(idle_sleep_ns(sleeps, SHORTEST_SLEEP_NS, longest));
     pthread_mutex_lock(&comm->lock);
-    if (sleeps == 0 || node == NULL || comm->status != STATUS_OK || comm->waiters > 0 || comm->stop)
+    if (sleeps == 0 || node == nullptr || comm->status != STATUS_OK || comm->waiters > 0 || comm->stop)
         return;
     if (prepare_sleep(comm, sleeps, longest, &ns) < 0 || ns == 0)
         return;
@@ -381,7 +382,7 @@ static void *progress_thread(void *context)
         }
     }
     pthread_mutex_unlock(&comm->lock);
-    return NULL;
+    return nullptr;
 }
 
 /* ---- memory for vectors ---- */
@@ -398,7 +399,7 @@ static enum status plain_alloc(struct comm *comm, size_t bytes, void **out)
     enum status status = STATUS_OK;
     struct plain *plain;
     const uint64_t available = host_memory_available();
-    *out = NULL;
+    *out = nullptr;
     if (available != 0 && bytes > available)
         return fail(STATUS_NO_MEMORY, "out of memory: a buffer of %zu MiB is needed, but only %llu MiB are available",
                     bytes >> 20, (unsigned long long)(available >> 20));
@@ -416,7 +417,7 @@ done:
 
 static void plain_free(struct comm *comm, void *memory)
 {
-    for (struct plain **at = &comm->plains; *at != NULL; at = &(*at)->next) {
+    for (struct plain **at = &comm->plains; *at != nullptr; at = &(*at)->next) {
         struct plain *plain = *at;
         if (plain->memory != memory)
             continue;
@@ -431,7 +432,7 @@ enum status comm_alloc(struct comm *comm, size_t bytes, void **memory)
 {
     comm_enter(comm);
     enum status status =
-        comm->calls.mail.node != NULL ? node_alloc(comm->calls.mail.node, bytes, ARENA_HOST, memory) : STATUS_AGAIN;
+        comm->calls.mail.node != nullptr ? node_alloc(comm->calls.mail.node, bytes, ARENA_HOST, memory) : STATUS_AGAIN;
     if (status == STATUS_AGAIN)
         status = plain_alloc(comm, bytes, memory);
     comm_leave(comm);
@@ -440,7 +441,7 @@ enum status comm_alloc(struct comm *comm, size_t bytes, void **memory)
 
 enum status comm_adopt(struct comm *comm, void *memory, size_t bytes, int fd)
 {
-    if (comm->calls.mail.node == NULL)
+    if (comm->calls.mail.node == nullptr)
         return fail(STATUS_UNAVAILABLE, "adopt memory: no other worker shares memory with this one");
     comm_enter(comm);
     const enum status status = node_adopt(comm->calls.mail.node, memory, bytes, fd);
@@ -450,17 +451,17 @@ enum status comm_adopt(struct comm *comm, void *memory, size_t bytes, int fd)
 
 void comm_free(struct comm *comm, void *memory)
 {
-    if (memory == NULL)
+    if (memory == nullptr)
         return;
     comm_enter(comm);
-    if (comm->calls.mail.node == NULL || !node_free(comm->calls.mail.node, memory))
+    if (comm->calls.mail.node == nullptr || !node_free(comm->calls.mail.node, memory))
         plain_free(comm, memory);
     comm_leave(comm);
 }
 
 enum status comm_device_alloc(struct comm *comm, size_t bytes, void **memory)
 {
-    if (comm->calls.link == NULL)
+    if (comm->calls.link == nullptr)
         return fail(STATUS_USAGE, "comm: can't allocate device memory: the communicator has no device");
     comm_enter(comm);
     const enum status status = device_memory_alloc(comm->calls.link, bytes, false, memory);
@@ -470,7 +471,7 @@ enum status comm_device_alloc(struct comm *comm, size_t bytes, void **memory)
 
 void comm_device_free(struct comm *comm, void *memory)
 {
-    if (memory == NULL || comm->calls.link == NULL)
+    if (memory == nullptr || comm->calls.link == nullptr)
         return;
     comm_enter(comm);
     device_memory_free(comm->calls.link, memory);
@@ -481,10 +482,10 @@ bool comm_owns_host(const struct comm *comm, const void *memory)
 {
     const unsigned char *at = memory;
     struct arena_ref ref;
-    for (const struct plain *p = comm->plains; p != NULL; p = p->next)
+    for (const struct plain *p = comm->plains; p != nullptr; p = p->next)
         if (at >= (const unsigned char *)p->memory && at < (const unsigned char *)p->memory + p->bytes)
             return true;
-    return comm->calls.mail.node != NULL && node_locate(comm->calls.mail.node, memory, 1, &ref) &&
+    return comm->calls.mail.node != nullptr && node_locate(comm->calls.mail.node, memory, 1, &ref) &&
            !device_memory_owns(comm->calls.link, memory);
 }
 
@@ -521,7 +522,7 @@ static unsigned host_window(const struct transport *transport, size_t segment)
 
 static struct comm_request with_defaults(struct comm_request request)
 {
-    const bool by_device = request.segment == 0 && request.device != NULL;
+    const bool by_device = request.segment == 0 && request.device != nullptr;
     if (request.segment == 0)
         request.segment = by_device ? DEVICE_SEGMENT : request.transport->segment;
     if (request.segment == 0)
@@ -538,7 +539,7 @@ static struct comm_request with_defaults(struct comm_request request)
 static enum status start_thread(struct comm *comm)
 {
     comm->has_thread = true;
-    const int error = pthread_create(&comm->thread, NULL, progress_thread, comm);
+    const int error = pthread_create(&comm->thread, nullptr, progress_thread, comm);
     if (error == 0)
         return STATUS_OK;
     comm->has_thread = false;
@@ -559,15 +560,15 @@ enum status comm_open(const struct comm_request *request, struct comm **out)
     comm->calls.window =
         comm->request.window < PROGRESSION_OUTSTANDING ? comm->request.window : PROGRESSION_OUTSTANDING;
     TAILQ_INIT(&comm->calls.transient);
-    pthread_mutex_init(&comm->lock, NULL);
-    pthread_cond_init(&comm->work, NULL);
+    pthread_mutex_init(&comm->lock, nullptr);
+    pthread_cond_init(&comm->work, nullptr);
     if (comm->request.window > PROGRESSION_WINDOW_MOST || comm->request.segment < 8)
         TRY_TO(done, fail(STATUS_USAGE,
                           "comm: the segment size must be at least 8 bytes, and the receive window from 1 to %d",
                           PROGRESSION_WINDOW_MOST));
     TRY_TO(done, world_create(comm));
     TRY_TO(done, mail_open(&comm->calls.mail, comm->request.segment));
-    if (request->device != NULL)
+    if (request->device != nullptr)
         TRY_TO(done, device_link_open(&comm->request, &comm->calls.mail, &comm->calls.link));
     comm->progressed_ns = comm->checked_ns = clock_ns();
     if (request->progress_thread && comm->request.transport->size > 1)
@@ -581,18 +582,18 @@ done:
 
 void comm_close(struct comm *comm)
 {
-    if (comm == NULL)
+    if (comm == nullptr)
         return;
     if (comm->has_thread) {
         comm_enter(comm);
         comm->stop = true;
         comm_leave(comm);
-        pthread_join(comm->thread, NULL);
+        pthread_join(comm->thread, nullptr);
     }
     device_link_release(comm->calls.link, comm->status == STATUS_OK);
     mail_close(&comm->calls.mail);
     device_link_close(comm->calls.link);
-    while (comm->plains != NULL)
+    while (comm->plains != nullptr)
         plain_free(comm, comm->plains->memory);
     scratch_close(comm);
     early_free(&comm->calls.early);
@@ -629,13 +630,13 @@ const char *comm_transport(const struct comm *comm)
 
 bool comm_lacks_shared_memory(const struct comm *comm)
 {
-    return comm != NULL && comm->request.transport->node == NULL;
+    return comm != nullptr && comm->request.transport->node == nullptr;
 }
 
 struct comm_network comm_network(const struct comm *comm)
 {
     const struct transport *transport = comm->request.transport;
-    const enum peer_access access = comm->calls.link != NULL ? comm->calls.link->peer_access : PEER_ACCESS_UNKNOWN;
+    const enum peer_access access = comm->calls.link != nullptr ? comm->calls.link->peer_access : PEER_ACCESS_UNKNOWN;
     return (struct comm_network){.provider = transport->provider,
                                  .adapters = transport->adapters,
                                  .passed_over = transport->passed_over,
@@ -648,7 +649,7 @@ void comm_describe(const struct comm *comm, struct text *text)
 {
     comm->request.transport->ops->describe(comm->request.transport, text);
     text_addf(text, ", segment %zu B, window %u", comm->request.segment, comm->request.window);
-    if (comm->calls.link != NULL)
+    if (comm->calls.link != nullptr)
         device_link_describe(comm->calls.link, text);
 }
 
@@ -684,7 +685,7 @@ void comm_revoke(struct comm *comm)
 {
     struct transport *transport = comm->request.transport;
     comm_enter(comm);
-    if (transport->ops->revoke != NULL)
+    if (transport->ops->revoke != nullptr)
         transport->ops->revoke(transport);
     comm_leave(comm);
 }

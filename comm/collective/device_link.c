@@ -21,7 +21,7 @@ struct device_slab {
 static enum status mark_make(struct device_link *link, enum side side, struct device_mark **out)
 {
     struct device_mark *mark = link->spare[side];
-    if (mark == NULL) {
+    if (mark == nullptr) {
         TRY(NEW_IN(&link->region, mark, 1));
         TRY(link->device->ops->event_create(link->device, &mark->event));
         mark->older = link->marks;
@@ -35,7 +35,7 @@ static enum status mark_make(struct device_link *link, enum side side, struct de
 
 void device_mark_give(struct device_link *link, struct device_mark *mark)
 {
-    if (mark == NULL || --mark->users > 0)
+    if (mark == nullptr || --mark->users > 0)
         return;
     mark->next = link->spare[mark->side];
     link->spare[mark->side] = mark;
@@ -64,7 +64,7 @@ static bool needs_event(const struct device_link *link, enum side side)
     const struct device_side *s = &link->side[side];
     const uint64_t known = s->done > s->recorded ? s->done : s->recorded;
     const uint64_t sharing_most = side == SIDE_OUT ? 1 : OPERATIONS_PER_EVENT;
-    const bool is_awaited = s->latest != NULL && s->latest->users > 1;
+    const bool is_awaited = s->latest != nullptr && s->latest->users > 1;
     return is_awaited && s->latest->number >= known + sharing_most;
 }
 
@@ -80,8 +80,8 @@ struct device_queue *device_enqueue(struct device_link *link, enum side side)
 enum status device_mark_take(struct device_link *link, enum side side, struct device_mark **out)
 {
     struct device_side *s = &link->side[side];
-    struct device_mark *mark = NULL;
-    if (s->latest == NULL || s->latest->number != s->number) {
+    struct device_mark *mark = nullptr;
+    if (s->latest == nullptr || s->latest->number != s->number) {
         TRY(mark_make(link, side, &mark));
         mark->number = s->number;
         device_mark_give(link, s->latest);
@@ -95,7 +95,7 @@ enum status device_mark_take(struct device_link *link, enum side side, struct de
 enum status device_mark_compute(struct device_link *link, struct device_mark **out)
 {
     const struct device_ops *ops = link->device->ops;
-    struct device_mark *mark = NULL;
+    struct device_mark *mark = nullptr;
     TRY(mark_make(link, SIDES, &mark));
     TRY(ops->record(ops->compute(link->device), mark->event));
     *out = mark;
@@ -107,18 +107,18 @@ enum status device_poll(struct device_link *link, enum side side)
     const struct device_ops *ops = link->device->ops;
     struct device_side *s = &link->side[side];
     const struct task *task = TAILQ_FIRST(&s->waiting);
-    while (task != NULL && !task->mark->recorded)
+    while (task != nullptr && !task->mark->recorded)
         task = TAILQ_NEXT(task, entry);
-    const enum status status = task != NULL ? ops->query(task->mark->event) : ops->query_queue(s->queue);
+    const enum status status = task != nullptr ? ops->query(task->mark->event) : ops->query_queue(s->queue);
     if (status == STATUS_OK)
-        s->done = task != NULL ? task->mark->number : s->number;
+        s->done = task != nullptr ? task->mark->number : s->number;
     return status;
 }
 
 enum status device_after(struct device_link *link, enum side side, struct device_mark *mark)
 {
     struct device_side *s = &link->side[side];
-    if (mark == NULL || mark->side == side || device_has_done(link, mark->side, mark->number) ||
+    if (mark == nullptr || mark->side == side || device_has_done(link, mark->side, mark->number) ||
         s->after[mark->side] >= mark->number)
         return STATUS_OK;
     TRY(mark_record(link, mark));
@@ -129,7 +129,7 @@ enum status device_after(struct device_link *link, enum side side, struct device
 
 enum status device_after_all(struct device_link *link, enum side side, enum side other)
 {
-    struct device_mark *mark = NULL;
+    struct device_mark *mark = nullptr;
     if (link->side[side].after[other] >= link->side[other].number)
         return STATUS_OK;
     TRY(device_mark_take(link, other, &mark));
@@ -151,7 +151,7 @@ static enum status slab_memory(struct device_link *link, struct device_slab *sla
     const struct device_ops *ops = link->device->ops;
     if (slab->shelf == SHELF_SLOT)
         return device_memory_alloc(link, bytes, true, &slab->memory);
-    if (slab->shelf == SHELF_SMALL || link->mail->node == NULL)
+    if (slab->shelf == SHELF_SMALL || link->mail->node == nullptr)
         return ops->host_alloc(link->device, bytes, &slab->memory);
     const enum status status = node_alloc(link->mail->node, bytes, ARENA_STAGING, &slab->memory);
     if (status != STATUS_OK)
@@ -203,14 +203,14 @@ void device_buffer_give(struct device_link *link, struct device_buffer *buffer, 
 
 static void task_release(struct device_link *link, struct task *task)
 {
-    if (task->staging != NULL)
-        device_buffer_give(link, task->staging, NULL);
-    if (task->slot != NULL)
+    if (task->staging != nullptr)
+        device_buffer_give(link, task->staging, nullptr);
+    if (task->slot != nullptr)
         device_buffer_give(link, task->slot, task->mark);
     else
         device_mark_give(link, task->mark);
-    task->staging = task->slot = NULL;
-    task->mark = NULL;
+    task->staging = task->slot = nullptr;
+    task->mark = nullptr;
 }
 
 enum status device_link_open(const struct comm_request *request, struct mail *mail, struct device_link **out)
@@ -239,9 +239,9 @@ enum status device_link_open(const struct comm_request *request, struct mail *ma
 void device_link_describe(const struct device_link *link, struct text *text)
 {
     text_add(text, ", device memory ");
-    text_add(text, link->shares               ? "read in place by neighbours"
-                   : link->mail->node != NULL ? "through pinned memory read by neighbours"
-                                              : "through pinned memory");
+    text_add(text, link->shares                  ? "read in place by neighbours"
+                   : link->mail->node != nullptr ? "through pinned memory read by neighbours"
+                                                 : "through pinned memory");
     text_add(text, " (");
     link->device->ops->describe(link->device, text);
     text_add(text, ")");
@@ -251,9 +251,9 @@ void device_link_describe(const struct device_link *link, struct text *text)
 
 static void drain(struct device_link *link)
 {
-    struct device_mark *mark = NULL;
+    struct device_mark *mark = nullptr;
     for (int side = 0; side < SIDES; side++) {
-        if (link->side[side].queue == NULL || device_mark_take(link, (enum side)side, &mark) < 0)
+        if (link->side[side].queue == nullptr || device_mark_take(link, (enum side)side, &mark) < 0)
             continue;
         if (mark_record(link, mark) >= 0)
             (void)!link->device->ops->wait(mark->event); /* best effort during shutdown */
@@ -263,10 +263,10 @@ static void drain(struct device_link *link)
 
 void device_link_release(struct device_link *link, bool wait)
 {
-    if (link == NULL || link->stuck)
+    if (link == nullptr || link->stuck)
         return;
     drain(link);
-    for (struct device_slab *slab = link->slabs; slab != NULL; slab = slab->next)
+    for (struct device_slab *slab = link->slabs; slab != nullptr; slab = slab->next)
         if (slab->registered)
             link->device->ops->host_unregister(link->device, slab->memory);
     device_unshare(link, wait);
@@ -274,17 +274,17 @@ void device_link_release(struct device_link *link, bool wait)
 
 void device_link_close(struct device_link *link)
 {
-    if (link == NULL)
+    if (link == nullptr)
         return;
     const struct device_ops *ops = link->device->ops;
-    for (struct device_slab *slab = link->slabs; slab != NULL; slab = slab->next)
+    for (struct device_slab *slab = link->slabs; slab != nullptr; slab = slab->next)
         if (slab->shelf != SHELF_SLOT && !slab->of_node) /* only these came from host_alloc() */
             ops->host_free(link->device, slab->memory);
     for (int side = 0; side < SIDES && !link->stuck; side++) {
         ops->queue_destroy(link->side[side].queue);
         ops->free(link->device, link->half_buffer[side]);
     }
-    for (struct device_mark *mark = link->marks; mark != NULL; mark = mark->older)
+    for (struct device_mark *mark = link->marks; mark != nullptr; mark = mark->older)
         ops->event_destroy(mark->event);
     device_memory_close(link);
     region_release(&link->region);

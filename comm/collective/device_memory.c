@@ -48,7 +48,7 @@ static void sweep(struct device_link *link)
 {
     if (link->shares)
         node_release_imports(link->mail->node, false);
-    for (struct device_memory **at = &link->vectors; *at != NULL;) {
+    for (struct device_memory **at = &link->vectors; *at != nullptr;) {
         struct device_memory *memory = *at;
         if (!memory->freed || is_imported(link, memory)) {
             at = &memory->next;
@@ -98,7 +98,7 @@ done:
 
 void device_memory_free(struct device_link *link, void *memory)
 {
-    for (struct device_memory *m = link->vectors; m != NULL; m = m->next) {
+    for (struct device_memory *m = link->vectors; m != nullptr; m = m->next) {
         if (m->memory == memory) {
             withdraw(link, m);
             m->freed = true;
@@ -109,7 +109,7 @@ void device_memory_free(struct device_link *link, void *memory)
 
 bool device_memory_owns(const struct device_link *link, const void *memory)
 {
-    for (const struct device_memory *m = link->vectors; m != NULL; m = m->next)
+    for (const struct device_memory *m = link->vectors; m != nullptr; m = m->next)
         if (!m->freed && (uintptr_t)memory - (uintptr_t)m->memory < m->bytes)
             return true;
     return false;
@@ -117,7 +117,7 @@ bool device_memory_owns(const struct device_link *link, const void *memory)
 
 void device_memory_close(struct device_link *link)
 {
-    while (link->vectors != NULL) {
+    while (link->vectors != nullptr) {
         struct device_memory *memory = link->vectors;
         link->vectors = memory->next;
         memory_drop(link, memory);
@@ -129,12 +129,12 @@ void device_unshare(struct device_link *link, bool wait)
 {
     struct node *node = link->mail->node;
     const uint64_t until = clock_ns() + IMPORTS_NS;
-    if (node == NULL)
+    if (node == nullptr)
         return;
     node_release_imports(node, true);
-    for (struct device_memory *m = link->vectors; m != NULL; m = m->next)
+    for (struct device_memory *m = link->vectors; m != nullptr; m = m->next)
         withdraw(link, m);
-    for (struct device_memory *m = link->vectors; m != NULL; m = m->next)
+    for (struct device_memory *m = link->vectors; m != nullptr; m = m->next)
         while (wait && is_imported(link, m) && clock_ns() < until)
             clock_sleep_ns(1000000);
 }

@@ -91,7 +91,7 @@ static void ask_for_peer_access(struct probe *probe, int peer, const struct offe
 {
     struct device *device = probe->link->device;
     const bool shares_gpu = memcmp(offer->gpu, device->identity, sizeof offer->gpu) == 0;
-    if (shares_gpu || device->ops->peer_access == NULL)
+    if (shares_gpu || device->ops->peer_access == nullptr)
         return;
     const enum peer_access access = device->ops->peer_access(device, offer->gpu);
     probe->mine.peers[access]++;
@@ -103,7 +103,7 @@ static void ask_for_peer_access(struct probe *probe, int peer, const struct offe
 static enum status try_neighbour(struct probe *probe, int peer, const struct offer *offer)
 {
     struct device *device = probe->link->device;
-    void *theirs = NULL;
+    void *theirs = nullptr;
     if (offer->exported == 0 || offer->pid == getpid()) /* The owner reports the first. The second needs no import. */
         return STATUS_OK;
     if (device->ops->import_memory(device, &offer->handle, &theirs) < 0) {
@@ -124,7 +124,7 @@ static void warn(const struct device_link *link, const char *reason)
 {
     char line[DEVICE_REASON_BYTES + 80];
     snprintf(line, sizeof line, "no CUDA IPC on this node, so GPU data passes through pinned memory: %s", reason);
-    if (link->request->note != NULL)
+    if (link->request->note != nullptr)
         link->request->note(link->request->context, line);
 }
 
@@ -154,7 +154,7 @@ static void decide(struct device_link *link, const struct verdict *all, bool off
             lacks_access |= is_near(link->mail, r) && all[r].peers[PEER_ACCESS_MISSING] > 0;
         }
     }
-    link->shares = link->mail->node != NULL && near < 0;
+    link->shares = link->mail->node != nullptr && near < 0;
     link->peer_access = peer_access_of_job(all, transport->size);
     if (first >= 0)
         snprintf(link->no_ipc, sizeof link->no_ipc, "%.*s", DEVICE_REASON_BYTES - 1,
@@ -196,10 +196,10 @@ static enum status make_offer(struct probe *probe, struct offer *offer)
     struct device *device = probe->link->device;
     const char *setting = environment_variable("CHORALE_CUDA_IPC");
     const int rank = probe->link->mail->transport->rank;
-    if (setting != NULL && strcmp(setting, "0") != 0 && strcmp(setting, "1") != 0)
+    if (setting != nullptr && strcmp(setting, "0") != 0 && strcmp(setting, "1") != 0)
         return fail(STATUS_USAGE, "CHORALE_CUDA_IPC=%.40s: use 0 or 1", setting);
     TRY(device->ops->alloc(device, BYTES, &probe->pattern));
-    if (setting != NULL && strcmp(setting, "0") == 0)
+    if (setting != nullptr && strcmp(setting, "0") == 0)
         snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d has CHORALE_CUDA_IPC=0", rank);
     else if (device->ops->export_memory(device, probe->pattern, &offer->handle) != STATUS_OK)
         snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d: %.200s", rank, status_message());
@@ -214,15 +214,15 @@ enum status device_share(struct device_link *link)
     const struct device_ops *ops = link->device->ops;
     struct probe probe = {.link = link, .queue = link->side[SIDE_WORK].queue};
     struct offer offer = {.pid = getpid()};
-    if (mail->node == NULL && !mail->mixed)
+    if (mail->node == nullptr && !mail->mixed)
         return STATUS_OK;
-    if (mail->node != NULL)
+    if (mail->node != nullptr)
         node_use_device(mail->node, link->device);
     enum status status = make_offer(&probe, &offer);
-    if (status >= 0 && link->request->job != NULL)
+    if (status >= 0 && link->request->job != nullptr)
         status = try_neighbours(&probe, &offer);
     else /* Without a job, all workers are in this process. */
-        link->shares = mail->node != NULL && offer.exported != 0;
+        link->shares = mail->node != nullptr && offer.exported != 0;
     region_release(&probe.memory);
     link->stuck = status == STATUS_TIMEOUT;
     if (link->stuck)

@@ -58,7 +58,7 @@ static void table_insert(struct collective *c, struct task *task)
 /* If allocation fails, the table keeps working at its old size. */
 static void table_grow(struct collective *c)
 {
-    struct task **larger = NULL;
+    struct task **larger = nullptr;
     if (c->tabled < 2 * c->table_size || NEW(larger, c->table_size * 4) < 0)
         return;
     struct task **old = c->table;
@@ -67,7 +67,7 @@ static void table_grow(struct collective *c)
     c->table_size *= 4;
     c->tabled = 0;
     for (size_t i = 0; i < table_size; i++) {
-        while (old[i] != NULL) {
+        while (old[i] != nullptr) {
             struct task *task = old[i];
             old[i] = task->link;
             table_insert(c, task);
@@ -86,7 +86,7 @@ void table_add(struct collective *c, struct task *task)
 static struct task *table_take(struct collective *c, bool sending, int peer, uint16_t lane, uint64_t sequence)
 {
     struct task **at = &c->table[table_index(c, sending, peer, lane, sequence)];
-    for (; *at != NULL; at = &(*at)->link) {
+    for (; *at != nullptr; at = &(*at)->link) {
         struct task *task = *at;
         if (task->peer != peer || task->action.op.lane != lane || task->action.sequence != sequence ||
             is_sending(task) != sending)
@@ -95,23 +95,23 @@ static struct task *table_take(struct collective *c, bool sending, int peer, uin
         c->tabled--;
         return task;
     }
-    return NULL;
+    return nullptr;
 }
 
 /* Offers can share a bounce buffer. The last of them keeps it, so that task_give() recycles it once. */
 static void offer_remove(struct collective *c, struct task *task)
 {
     TAILQ_REMOVE(&c->offers, task, entry);
-    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL && task->buffer != NULL;
+    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr && task->buffer != nullptr;
          sent = TAILQ_NEXT(sent, entry))
         if (sent->buffer == task->buffer)
-            task->buffer = NULL;
+            task->buffer = nullptr;
 }
 
 bool executor_clear(struct collective *c)
 {
-    for (size_t i = 0; c->table != NULL && i < c->table_size; i++) {
-        while (c->table[i] != NULL) {
+    for (size_t i = 0; c->table != nullptr && i < c->table_size; i++) {
+        while (c->table[i] != nullptr) {
             struct task *task = c->table[i];
             c->table[i] = task->link;
             if (task->borrowed)
@@ -157,12 +157,12 @@ bool is_eager(const struct collective *c, int peer, size_t bytes)
 
 static enum status send_hellos(struct collective *c)
 {
-    const struct action none = {0};
+    const struct action none = {};
     c->hellos = 0;
     for (int r = 0; r < c->shape->workers; r++) {
         c->hellos += c->awaits[r];
         if (c->greets[r])
-            TRY(mail_send_for(c->mail, &c->owner, c->team->ranks[r], WIRE_HELLO, &none, NULL, 0));
+            TRY(mail_send_for(c->mail, &c->owner, c->team->ranks[r], WIRE_HELLO, &none, nullptr, 0));
     }
     return STATUS_OK;
 }
@@ -171,7 +171,7 @@ enum status check_sender(const struct collective *c, int peer)
 {
     if (!node_is_revoked(c->mail->node, peer))
         return STATUS_OK;
-    if (c->calls->job != NULL)
+    if (c->calls->job != nullptr)
         TRY(job_await_cause(c->calls->job));
     return fail(STATUS_PEER_LOST, "rank %s failed while this worker read its shared memory",
                 peer_name(c->mail, peer).text);
@@ -182,7 +182,7 @@ enum status check_sender(const struct collective *c, int peer)
 enum status acknowledge(struct collective *c, const struct task *task)
 {
     TRY(check_sender(c, task->peer));
-    return mail_send_for(c->mail, &c->owner, task->peer, WIRE_READ, &task->action, NULL, 0);
+    return mail_send_for(c->mail, &c->owner, task->peer, WIRE_READ, &task->action, nullptr, 0);
 }
 
 /* ---- reductions ---- */
@@ -224,7 +224,7 @@ static enum status chain_close(struct collective *c, struct chain *chain)
 
 static bool keeps_error(const struct collective *c, const struct action *action)
 {
-    return c->wire != NULL && op_keeps_error(&action->op);
+    return c->wire != nullptr && op_keeps_error(&action->op);
 }
 
 static enum status keep_error(struct collective *c, const struct action *action)
@@ -258,7 +258,7 @@ static enum status chain_add(struct collective *c, struct chain *chain, const st
     const bool extends = chain->open && (action->op.flags & OP_BLEND) == 0 && chain->terms < DEVICE_TERMS &&
                          action->operand.storage == action->dst.storage && chain->dst.storage == action->dst.storage &&
                          chain->dst.offset == action->dst.offset && chain->dst.count == action->dst.count &&
-                         (task != NULL || !overlap(data, bytes, span_write(c, &chain->dst), bytes));
+                         (task != nullptr || !overlap(data, bytes, span_write(c, &chain->dst), bytes));
     if (!extends) {
         TRY(chain_close(c, chain));
         TRY(chain_open(c, chain, action));
@@ -266,7 +266,7 @@ static enum status chain_add(struct collective *c, struct chain *chain, const st
     chain->term[chain->terms].data = data;
     chain->term[chain->terms].weight = action->op.weight;
     chain->term[chain->terms++].divisor = divisor_of(c, &action->op);
-    if (task != NULL)
+    if (task != nullptr)
         chain->task[chain->tasks++] = task;
     slices_complete(c->running, action);
     return STATUS_OK;
@@ -289,7 +289,7 @@ static enum status add_reduce(struct collective *c, struct chain *chain, const s
 {
     const int peer = c->team->ranks[action->op.peer];
     struct task *task = table_take(c, false, peer, action->op.lane, action->sequence);
-    if (task == NULL)
+    if (task == nullptr)
         return fail(STATUS_INTERNAL, "%s: the operand of a reduction is missing", c->name);
     if (task->borrowed)
         TAILQ_REMOVE(&c->borrowed, task, entry);
@@ -313,7 +313,7 @@ static enum status round_pages(struct collective *c, const struct action *action
 static enum status do_local(struct collective *c, struct chain *chain, const struct action *action)
 {
     if (action->op.kind == OP_REDUCE)
-        return chain_add(c, chain, action, span_read(c, &action->src), NULL);
+        return chain_add(c, chain, action, span_read(c, &action->src), nullptr);
     TRY(chain_close(c, chain));
     if (action->op.kind == OP_SCALE && action->op.coding != 0)
         return round_pages(c, action);
@@ -323,7 +323,7 @@ static enum status do_local(struct collective *c, struct chain *chain, const str
         TRY(keep_error(c, action));
     else if (c->on_device)
         return device_local(c, action);
-    else if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != NULL)
+    else if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != nullptr)
         TRY(wire_state_round(c->wire, (float *)(void *)span_write(c, &action->dst),
                              (const float *)(const void *)span_read(c, &action->operand), action->dst.offset,
                              action->dst.count));
@@ -357,7 +357,7 @@ static enum status copy_to_bounce(struct mail *mail, struct task *task)
 
 static bool length_fits(const struct collective *c, const struct task *task, size_t bytes)
 {
-    const bool codec_checks = c->wire != NULL && !c->on_device && !collective_has_pages(c);
+    const bool codec_checks = c->wire != nullptr && !c->on_device && !collective_has_pages(c);
     return codec_checks ? bytes <= task->bytes : bytes == task->bytes;
 }
 
@@ -392,7 +392,7 @@ static enum status decode(struct collective *c, struct task *task, const void *b
     if (is_paged(&task->action))
         return decode_pages(c, task, bytes, offered);
     const size_t count = task->action.dst.count;
-    const bool reduces = task->action.op.kind == OP_RECV_REDUCE, moves = reduces && task->buffer != NULL;
+    const bool reduces = task->action.op.kind == OP_RECV_REDUCE, moves = reduces && task->buffer != nullptr;
     void *to = span_write(c, &task->action.dst);
     if (reduces && !moves)
         TRY(bounce_take(c->mail, &task->buffer));
@@ -436,7 +436,7 @@ static enum status deliver(struct collective *c, struct task *task, const void *
 static enum status take_offer(struct collective *c, struct task *task, const void *payload, size_t bytes)
 {
     struct offer offer;
-    const void *data = NULL;
+    const void *data = nullptr;
     if (bytes != sizeof offer)
         return fail(STATUS_FORMAT, "%s: malformed shared-memory address (%zu bytes) from rank %s", c->name, bytes,
                     peer_name(c->mail, task->peer).text);
@@ -497,8 +497,8 @@ static enum status copy_borrowed(struct collective *c, struct task *task)
 
 enum status executor_copy_borrowed(struct calls *calls)
 {
-    for (struct team *team = calls->teams; team != NULL; team = team->next)
-        for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry))
+    for (struct team *team = calls->teams; team != nullptr; team = team->next)
+        for (struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry))
             /* Wait while the device is busy: the reduction might then become ready and make copying unnecessary. */
             while (!TAILQ_EMPTY(&c->borrowed) && !(c->on_device && calls->link->waiting > 0))
                 TRY(copy_borrowed(c, TAILQ_FIRST(&c->borrowed)));
@@ -509,10 +509,10 @@ enum status executor_copy_borrowed(struct calls *calls)
  * before overwriting it. To break the cycle, copy the peer's data and acknowledge at once. */
 static enum status copy_crossed(struct collective *c)
 {
-    for (struct task *task = TAILQ_FIRST(&c->borrowed); task != NULL;) {
+    for (struct task *task = TAILQ_FIRST(&c->borrowed); task != nullptr;) {
         struct task *next = TAILQ_NEXT(task, entry);
         const unsigned char *dst = span_write(c, &task->action.dst);
-        for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry)) {
+        for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr; sent = TAILQ_NEXT(sent, entry)) {
             if (!overlap(dst, task->action.dst.count * c->size, sent->data, sent->bytes))
                 continue;
             TRY(copy_borrowed(c, task));
@@ -528,7 +528,7 @@ static enum status copy_crossed(struct collective *c)
 /* Store early data until this worker starts the receive, or an early grant until it starts the send. */
 static enum status keep_early(struct collective *c, const struct wire_header *header, const void *payload)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     if (header->bytes > c->mail->small.bytes)
         return fail(STATUS_FORMAT, "%s: oversized message of %u bytes from rank %s", c->name, (unsigned)header->bytes,
                     peer_name(c->mail, header->source).text);
@@ -586,8 +586,8 @@ static bool is_on(const struct task *task, int peer, uint16_t lane)
 static bool may_copy(const struct collective *c, const struct task *task)
 {
     unsigned copies = 0;
-    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry))
-        copies += sent->buffer != NULL && is_on(sent, task->peer, task->action.op.lane);
+    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr; sent = TAILQ_NEXT(sent, entry))
+        copies += sent->buffer != nullptr && is_on(sent, task->peer, task->action.op.lane);
     return copies < c->calls->window;
 }
 
@@ -595,18 +595,18 @@ static bool may_copy(const struct collective *c, const struct task *task)
 static void *find_copy(const struct collective *c, const struct task *task)
 {
     const struct span *src = &task->action.src;
-    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != NULL; sent = TAILQ_NEXT(sent, entry))
-        if (sent->buffer != NULL && !is_paged(&sent->action) && sent->writes == task->writes &&
+    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr; sent = TAILQ_NEXT(sent, entry))
+        if (sent->buffer != nullptr && !is_paged(&sent->action) && sent->writes == task->writes &&
             sent->action.src.storage == src->storage && sent->action.src.offset == src->offset &&
             sent->action.src.count == src->count)
             return sent->buffer;
-    return NULL;
+    return nullptr;
 }
 
 static enum status copy_segment(struct collective *c, struct task *task)
 {
     task->buffer = find_copy(c, task);
-    if (task->buffer == NULL) {
+    if (task->buffer == nullptr) {
         TRY(bounce_take(c->mail, &task->buffer));
         copy_for_neighbour(&c->calls->copy_costs, task->buffer, task->data, task->bytes);
     }
@@ -630,9 +630,9 @@ static enum status offer_copy(struct collective *c, struct task *task)
 static enum status copy_next(struct collective *c, int peer, uint16_t lane)
 {
     struct task *task = TAILQ_FIRST(&c->uncopied);
-    while (task != NULL && !is_on(task, peer, lane))
+    while (task != nullptr && !is_on(task, peer, lane))
         task = TAILQ_NEXT(task, entry);
-    if (task == NULL)
+    if (task == nullptr)
         return STATUS_OK;
     TAILQ_REMOVE(&c->uncopied, task, entry);
     return offer_copy(c, task);
@@ -644,7 +644,7 @@ static enum status offer_acknowledged(struct collective *c, struct task *task)
     if (task->kind != TASK_OFFER)
         return fail(STATUS_FORMAT, "%s: rank %s acknowledged a segment that was not sent to it", c->name,
                     peer_name(c->mail, task->peer).text);
-    const bool copied = task->buffer != NULL;
+    const bool copied = task->buffer != nullptr;
     offer_remove(c, task);
     if (device_carries(c, &task->action)) {
         device_acknowledged(c, task);
@@ -731,7 +731,7 @@ static enum status dispatch(struct collective *c, const struct wire_header *head
     if (c->exchanges)
         return take_exchanged(c, header, payload);
     struct task *task = table_take(c, sending, header->source, header->lane, header->sequence);
-    if (task == NULL)
+    if (task == nullptr)
         return keep_early(c, header, payload);
     if (header->class == WIRE_GRANT) {
         TRY(wire_decode_grant(payload, header->bytes, &task->grant));
@@ -745,12 +745,12 @@ enum status executor_arrived(struct calls *calls, const struct wire_header *head
     if (header->source >= calls->mail.transport->size)
         return fail(STATUS_FORMAT, "wire: a message from unknown rank %d", (int)header->source);
     struct team *team = team_find(calls, header->team);
-    struct collective *c = team != NULL ? collective_find(team, header->epoch) : NULL;
+    struct collective *c = team != nullptr ? collective_find(team, header->epoch) : nullptr;
     if (header->class == WIRE_CALL)
         return mismatch_received(calls, c, header, payload);
-    if (team == NULL || header->class == WIRE_TEAM)
+    if (team == nullptr || header->class == WIRE_TEAM)
         return early_add(&calls->early, header, payload);
-    if (c != NULL)
+    if (c != nullptr)
         return dispatch(c, header, payload);
     if ((int32_t)(header->epoch - team->next_epoch) >= 0)
         return early_add(&team->early[header->epoch % EARLY_LISTS], header, payload);
@@ -760,7 +760,7 @@ enum status executor_arrived(struct calls *calls, const struct wire_header *head
 bool executor_is_ahead(struct calls *calls, const struct wire_header *header)
 {
     const struct team *team = team_find(calls, header->team);
-    return team != NULL && (int32_t)(header->epoch - team->next_epoch) >= 0;
+    return team != nullptr && (int32_t)(header->epoch - team->next_epoch) >= 0;
 }
 
 /* ---- starting ---- */
@@ -789,7 +789,7 @@ static enum status start_offer(struct collective *c, struct task *task)
 enum status await_grant(struct collective *c, struct task *task)
 {
     struct task *early = table_take(c, true, task->peer, task->action.op.lane, task->action.sequence);
-    if (early == NULL) {
+    if (early == nullptr) {
         table_add(c, task);
         return STATUS_OK;
     }
@@ -800,7 +800,7 @@ enum status await_grant(struct collective *c, struct task *task)
 
 enum status start_send(struct collective *c, const struct action *action)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     const void *data = span_read(c, &action->src);
     const int peer = c->team->ranks[action->op.peer];
     size_t bytes = most_bytes(c, action);
@@ -828,7 +828,7 @@ enum status start_send(struct collective *c, const struct action *action)
 static enum status start_expecting(struct collective *c, struct task *task)
 {
     struct task *early = table_take(c, false, task->peer, task->action.op.lane, task->action.sequence);
-    if (early == NULL) {
+    if (early == nullptr) {
         table_add(c, task);
         return STATUS_OK;
     }
@@ -850,7 +850,7 @@ static bool receives_in_destination(const struct collective *c, const struct act
 
 static enum status start_post(struct collective *c, const struct action *action)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     const size_t bytes = most_bytes(c, action);
     const int peer = c->team->ranks[action->op.peer];
     const bool expect = is_near(c->mail, peer) || is_eager(c, peer, bytes);
@@ -980,7 +980,7 @@ enum status executor_advance(struct collective *c, bool *moved)
 {
     if (c->held)
         try_release(c);
-    if (c->held || c->gate != NULL)
+    if (c->held || c->gate != nullptr)
         return STATUS_OK;
     enum status status = c->exchanges || c->relay.state != RELAY_OFF ? STATUS_OK : start_all(c, moved);
     if (status >= 0 && !TAILQ_EMPTY(&c->borrowed))
@@ -999,7 +999,7 @@ enum status executor_advance(struct collective *c, bool *moved)
 /* Handle the messages that arrived before this worker started the collective. */
 static enum status adopt_early(struct collective *c, bool *moved)
 {
-    for (struct early **at = &c->team->early[c->owner.epoch % EARLY_LISTS]; *at != NULL && c->running != NULL;) {
+    for (struct early **at = &c->team->early[c->owner.epoch % EARLY_LISTS]; *at != nullptr && c->running != nullptr;) {
         struct early *early = *at;
         if (early->header.epoch != c->owner.epoch) {
             at = &early->next;
@@ -1048,8 +1048,8 @@ enum status executor_start(struct collective *c)
 
 enum status executor_advance_all(struct calls *calls, bool *moved)
 {
-    for (struct team *team = calls->teams; team != NULL; team = team->next) {
-        for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL;) {
+    for (struct team *team = calls->teams; team != nullptr; team = team->next) {
+        for (struct collective *c = TAILQ_FIRST(&team->running); c != nullptr;) {
             struct collective *next = TAILQ_NEXT(c, entry);
             TRY(executor_advance(c, moved));
             c = next;
@@ -1061,7 +1061,7 @@ enum status executor_advance_all(struct calls *calls, bool *moved)
 enum status executor_task_done(struct calls *calls, struct task *task)
 {
     struct collective *c = collective_of(task);
-    if (c == NULL || c->running == NULL) {
+    if (c == nullptr || c->running == nullptr) {
         task_give(&calls->mail, task);
         return STATUS_OK;
     }

@@ -62,7 +62,7 @@ static enum status copy(const struct collective *c, enum side side, void *to, co
 /* True if the device converts the messages to and from f16 or bf16. */
 static bool converts(const struct collective *c)
 {
-    return c->wire != NULL && !collective_has_pages(c);
+    return c->wire != nullptr && !collective_has_pages(c);
 }
 
 /* ---- waiting for queues ---- */
@@ -84,13 +84,13 @@ static enum status defer(struct collective *c, enum side side, struct task *task
 /* Like defer(), but `step` runs on a copy of the task `of`. The copy becomes the owner of the staging buffer. */
 static enum status defer_for(struct collective *c, enum side side, struct task *of, enum device_step step)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     TRY(task_take(c->mail, TASK_EXPECT, &task));
     task->owner = &c->owner;
     task->action = of->action;
     task->peer = of->peer;
     task->staging = of->staging;
-    of->staging = NULL;
+    of->staging = nullptr;
     return defer(c, side, task, step);
 }
 
@@ -117,7 +117,7 @@ static enum status compute(struct collective *c, const struct chain *chain)
 static enum status computed(struct collective *c, struct task *task)
 {
     device_mark_give(c->link, task->mark);
-    task->mark = NULL;
+    task->mark = nullptr;
     if (task->borrowed)
         return defer(c, SIDE_WORK, task, STEP_ACKNOWLEDGE);
     TRY(device_mark_take(c->link, SIDE_WORK, &task->mark));
@@ -165,8 +165,8 @@ static enum status keep_error_in(struct collective *c, const struct action *acti
 
 enum status device_keep_error(struct collective *c, const struct action *action)
 {
-    struct device_buffer *slot = NULL;
-    struct device_mark *last_use = NULL;
+    struct device_buffer *slot = nullptr;
+    struct device_mark *last_use = nullptr;
     TRY(device_buffer_take(c->link, SHELF_SLOT, &slot));
     enum status status = keep_error_in(c, action, slot);
     if (status >= 0)
@@ -179,7 +179,7 @@ enum status device_local(struct collective *c, const struct action *action)
 {
     void *to = span_write(c, &action->dst);
     TRY(device_after(c->link, SIDE_WORK, c->link->vector_copy));
-    if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != NULL)
+    if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != nullptr)
         TRY(round_operand(c, action, to));
     else if (action->op.kind == OP_COPY)
         TRY(copy(c, SIDE_WORK, to, span_read(c, &action->src), action->dst.count * c->size));
@@ -224,7 +224,7 @@ static enum status stage_out(struct collective *c, struct task *task, enum shelf
 static enum status offer_in_place(struct collective *c, struct task *task)
 {
     const struct device_link *link = c->link;
-    if (link->vector_copy == NULL || device_has_done(link, SIDE_IN, link->vector_copy->number))
+    if (link->vector_copy == nullptr || device_has_done(link, SIDE_IN, link->vector_copy->number))
         return defer(c, SIDE_WORK, task, STEP_OFFER);
     if (device_has_done(link, SIDE_WORK, link->side[SIDE_WORK].number))
         return defer(c, SIDE_IN, task, STEP_OFFER);
@@ -266,7 +266,7 @@ enum status device_granted(struct collective *c, struct task *task)
 
 enum status device_start_send(struct collective *c, const struct action *action)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     TRY(new_task(c, TASK_SEND, action, &task));
     task->data = span_read(c, &action->src);
     task->bytes = most_bytes(c, action); /* exact, because device formats have a fixed size */
@@ -282,13 +282,13 @@ enum status device_start_send(struct collective *c, const struct action *action)
 
 enum status device_refused(struct collective *c, struct task *task)
 {
-    if (task->staging != NULL)
+    if (task->staging != nullptr)
         return fail(STATUS_FORMAT, "%s: rank %s could not map a segment, even from pinned host memory", c->name,
                     peer_name(c->mail, task->peer).text);
     c->owner.outgoing--;
-    if (task->slot != NULL)
-        device_buffer_give(c->link, task->slot, NULL);
-    task->slot = NULL;
+    if (task->slot != nullptr)
+        device_buffer_give(c->link, task->slot, nullptr);
+    task->slot = nullptr;
     task->kind = TASK_SEND;
     task->data = span_read(c, &task->action.src);
     c->link->staged[task->peer] = true;
@@ -297,7 +297,7 @@ enum status device_refused(struct collective *c, struct task *task)
 
 void device_acknowledged(struct collective *c, struct task *task)
 {
-    if (task->staging == NULL) /* send_staged() has already completed a send that uses a staging buffer */
+    if (task->staging == nullptr) /* send_staged() has already completed a send that uses a staging buffer */
         slices_complete(c->running, &task->action);
     c->owner.outgoing--;
     task_give(c->mail, task);
@@ -307,7 +307,7 @@ void device_acknowledged(struct collective *c, struct task *task)
 
 static enum status order_copy_in(struct collective *c, const struct task *task)
 {
-    if (task->slot != NULL)
+    if (task->slot != nullptr)
         return device_after(c->link, SIDE_IN, task->slot->mark);
     return device_after_all(c->link, SIDE_IN, SIDE_WORK);
 }
@@ -336,7 +336,7 @@ static enum status enqueue_copy_in(struct collective *c, const struct task *task
 static enum status received_to_vector(struct collective *c, struct task *task)
 {
     device_mark_give(c->link, c->link->vector_copy);
-    c->link->vector_copy = NULL;
+    c->link->vector_copy = nullptr;
     TRY(device_mark_take(c->link, SIDE_IN, &c->link->vector_copy));
     return task_finish(c, task);
 }
@@ -394,8 +394,8 @@ enum status device_take_offer(struct collective *c, struct task *task, const voi
 
 static void warn_import_failed(const struct device_link *link, int peer)
 {
-    struct text line = {NULL};
-    if (link->request->note == NULL)
+    struct text line = {};
+    if (link->request->note == nullptr)
         return;
     text_addf(&line,
               "rank %d: device memory of rank %d can't be read in place any more (%s): it sends copies through pinned "
@@ -432,7 +432,7 @@ enum status device_fetch(struct collective *c, const struct action *action)
 {
     const bool sends = action->kind == ACTION_SEND;
     const struct span *values = sends ? &action->src : &action->operand;
-    struct task *task = NULL;
+    struct task *task = nullptr;
     TRY(task_take(c->mail, TASK_EXPECT, &task));
     task->owner = &c->owner;
     task->action = *action;
@@ -502,7 +502,7 @@ static enum status resume(struct task *task)
 static enum status resume_side(struct device_link *link, enum side side, bool *moved)
 {
     struct task_list *waiting = &link->side[side].waiting;
-    while (TAILQ_FIRST(waiting) != NULL) {
+    while (TAILQ_FIRST(waiting) != nullptr) {
         struct task *task = TAILQ_FIRST(waiting);
         const bool is_done = device_has_done(link, side, task->mark->number);
         const enum status status = is_done ? STATUS_OK : device_poll(link, side);
@@ -511,7 +511,7 @@ static enum status resume_side(struct device_link *link, enum side side, bool *m
         TAILQ_REMOVE(waiting, task, entry);
         link->waiting--;
         device_mark_give(link, task->mark);
-        task->mark = NULL;
+        task->mark = nullptr;
         *moved = true;
         TRY(resume(task));
     }
@@ -523,7 +523,7 @@ static enum status resume_side(struct device_link *link, enum side side, bool *m
 static void drop_gate(struct collective *c)
 {
     device_mark_give(c->link, c->gate);
-    c->gate = NULL;
+    c->gate = nullptr;
     c->link->gated--;
 }
 
@@ -532,7 +532,7 @@ bool device_orphan(struct collective *c)
     bool any = false;
     for (int side = 0; side < SIDES; side++)
         any = tasks_orphan(c->mail, &c->link->side[side].waiting, &c->owner) || any;
-    if (c->gate != NULL)
+    if (c->gate != nullptr)
         drop_gate(c);
     return any;
 }
@@ -570,7 +570,7 @@ enum status device_start(struct collective *c)
 /* Wait for the collective's last kernels in the WORK queue. Its transfers in IN and OUT have already finished. */
 enum status device_close(struct collective *c)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     if (c->closing)
         return STATUS_OK;
     TRY(task_take(c->mail, TASK_EXPECT, &task));
@@ -584,14 +584,14 @@ enum status executor_device_progress(struct calls *calls, bool *moved)
 {
     for (int side = 0; side < SIDES; side++)
         TRY(resume_side(calls->link, (enum side)side, moved));
-    for (struct team *team = calls->teams; team != NULL && calls->link->gated > 0; team = team->next)
-        for (struct collective *c = TAILQ_FIRST(&team->running); c != NULL; c = TAILQ_NEXT(c, entry))
-            if (c->gate != NULL)
+    for (struct team *team = calls->teams; team != nullptr && calls->link->gated > 0; team = team->next)
+        for (struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry))
+            if (c->gate != nullptr)
                 TRY(try_gate(c, moved));
     if (!*moved)
         return STATUS_OK;
     TRY(executor_advance_all(calls, moved));
-    if (calls->mail.node != NULL)
+    if (calls->mail.node != nullptr)
         node_kick(calls->mail.node);
     return mail_flush(&calls->mail);
 }

@@ -38,7 +38,7 @@ static inline const unsigned char *span_read(const struct collective *c, const s
 /* True if the message of a send or receive travels in the wire format. */
 static inline bool is_encoded(const struct collective *c, const struct action *action)
 {
-    return c->wire != NULL && wire_format_encodes(&c->wire->format, &action->op);
+    return c->wire != nullptr && wire_format_encodes(&c->wire->format, &action->op);
 }
 
 /* True if the message is encoded in pages. The host sends and receives it, even for a device vector. */

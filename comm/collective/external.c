@@ -39,20 +39,21 @@ struct external_library {
 
 const char *external_manager(void)
 {
-    if (environment_variable("OMPI_COMM_WORLD_RANK") != NULL && environment_variable("OMPI_COMM_WORLD_SIZE") != NULL)
+    if (environment_variable("OMPI_COMM_WORLD_RANK") != nullptr &&
+        environment_variable("OMPI_COMM_WORLD_SIZE") != nullptr)
         return "openmpi";
-    if (environment_variable("PMI_RANK") != NULL && environment_variable("PMI_SIZE") != NULL)
+    if (environment_variable("PMI_RANK") != nullptr && environment_variable("PMI_SIZE") != nullptr)
         return "mpich";
     /* srun --mpi=pmix sets neither MPI's own variables. Open MPI speaks PMIx, and MPICH by default does not. */
-    return environment_variable("PMIX_RANK") != NULL ? "openmpi" : NULL;
+    return environment_variable("PMIX_RANK") != nullptr ? "openmpi" : nullptr;
 }
 
 /* An MPI that cannot talk to the launcher starts every worker as a job of its own. */
 static enum status check_not_alone(const struct job_manager *manager)
 {
     const char *rank = environment_variable("PMIX_RANK"), *tasks = environment_variable("SLURM_STEP_NUM_TASKS");
-    const bool by_srun = rank != NULL && tasks != NULL && environment_variable("OMPI_COMM_WORLD_SIZE") == NULL;
-    if (manager->size > 1 || !((rank != NULL && strcmp(rank, "0") != 0) || (by_srun && strcmp(tasks, "1") != 0)))
+    const bool by_srun = rank != nullptr && tasks != nullptr && environment_variable("OMPI_COMM_WORLD_SIZE") == nullptr;
+    if (manager->size > 1 || !((rank != nullptr && strcmp(rank, "0") != 0) || (by_srun && strcmp(tasks, "1") != 0)))
         return STATUS_OK;
     return fail(STATUS_UNAVAILABLE, "MPI sees one worker, but the launcher started several: this MPI cannot use the "
                                     "launcher's PMIx: start the job with the MPI's own mpiexec");
@@ -61,7 +62,7 @@ static enum status check_not_alone(const struct job_manager *manager)
 /* The module stays loaded even after a failure: MPI libraries cannot be unloaded safely. */
 static enum status create(const char *stem, bool joins, struct external_library **library)
 {
-    struct external_library loaded = {.module = NULL};
+    struct external_library loaded = {.module = nullptr};
     char file[64];
     snprintf(loaded.name, sizeof loaded.name, "external %s", stem);
     snprintf(file, sizeof file, "chorale-external-%s", stem);
@@ -72,10 +73,10 @@ static enum status create(const char *stem, bool joins, struct external_library 
         .version = EXTERNAL_VERSION,
         .cure = "install libopenmpi-dev, libmpich-dev, or NCCL and the CUDA toolkit, then rebuild",
         .global = true}; /* Open MPI's plugins need libmpi's symbols */
-    const void *table = NULL;
+    const void *table = nullptr;
     TRY(module_load(&request, &table));
     loaded.module = table;
-    if (joins ? loaded.module->join == NULL : loaded.module->open == NULL) {
+    if (joins ? loaded.module->join == nullptr : loaded.module->open == nullptr) {
         (void)fail(STATUS_UNAVAILABLE, "%s: the module cannot %s a job", loaded.name, joins ? "join" : "start");
         return STATUS_UNAVAILABLE;
     }
@@ -94,7 +95,7 @@ static enum status named(const struct external_library *library, enum status sta
 
 enum status external_open(const char *stem, bool threads, struct external_library **out)
 {
-    struct external_library *library = NULL;
+    struct external_library *library = nullptr;
     TRY(create(stem, false, &library));
     library->threads = threads;
     if (library->module->open(threads, &library->manager) < 0 || check_not_alone(&library->manager) < 0) {
@@ -115,7 +116,7 @@ enum status external_job(struct external_library *library, const struct job_opti
 /* Hand the first failure of a joined library to its callback, which does not return. */
 static enum status give_up(struct external_library *library, enum status status)
 {
-    if (status >= 0 || library->watchers.stuck == NULL)
+    if (status >= 0 || library->watchers.stuck == nullptr)
         return status;
     if (!atomic_exchange(&library->reported, true))
         library->watchers.stuck(library->job, status);
@@ -136,7 +137,7 @@ static void note_slow_start(const struct external_library *library)
     (void)snprintf(line, sizeof line, "NCCL is still starting after %g s; it may take up to %g s",
                    job_deadline(library->job), present_deadline(library));
     if (job_rank(library->job) == 0)
-        library->watchers.note(NULL, line);
+        library->watchers.note(nullptr, line);
 }
 
 static void *watch(void *argument)
@@ -163,7 +164,7 @@ static void *watch(void *argument)
             has_noted = true;
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 static void watch_begin(struct external_library *library, const char *call)
@@ -180,9 +181,9 @@ static enum status watch_end(struct external_library *library, enum status statu
 
 void external_abandon(struct external_library *library)
 {
-    if (library != NULL && library->watchers.stuck != NULL) {
+    if (library != nullptr && library->watchers.stuck != nullptr) {
         atomic_store(&library->closing, true);
-        (void)pthread_join(library->watchdog, NULL);
+        (void)pthread_join(library->watchdog, nullptr);
     }
     free(library);
 }
@@ -200,14 +201,14 @@ static enum status allgather(void *context, const void *mine, size_t bytes, void
 enum status external_join(const char *stem, struct job *job, struct device *device, struct external_watchers watchers,
                           struct external_library **out)
 {
-    struct external_library *library = NULL;
+    struct external_library *library = nullptr;
     TRY(create(stem, true, &library));
     const struct job_manager manager = {
         .rank = job_rank(job), .size = job_size(job), .allgather = allgather, .context = library};
     library->job = job;
     library->device = device;
     library->watchers = watchers;
-    const int error = pthread_create(&library->watchdog, NULL, watch, library);
+    const int error = pthread_create(&library->watchdog, nullptr, watch, library);
     if (error != 0) {
         free(library);
         return fail(STATUS_INTERNAL, "external %s: can't start the watchdog thread: %s", stem, strerror(error));
@@ -225,8 +226,8 @@ enum status external_allreduce(struct external_library *library, const void *inp
                                enum dtype dtype, enum reduce_op op, struct device_queue *queue)
 {
     struct device *device = library->device;
-    if (device == NULL)
-        return named(library, library->module->allreduce(input, output, count, dtype, op, NULL));
+    if (device == nullptr)
+        return named(library, library->module->allreduce(input, output, count, dtype, op, nullptr));
     void *stream = device->ops->native(queue);
     watch_begin(library, "allreduce");
     const enum status status = watch_end(library, library->module->allreduce(input, output, count, dtype, op, stream));
@@ -236,7 +237,7 @@ enum status external_allreduce(struct external_library *library, const void *inp
 
 bool external_prefers_sums(const struct external_library *library)
 {
-    return library != NULL && library->device != NULL;
+    return library != nullptr && library->device != nullptr;
 }
 
 enum status external_query(struct external_library *library, struct device_event *event)
@@ -248,7 +249,7 @@ enum status external_query(struct external_library *library, struct device_event
 static enum status query_either(const struct device_ops *ops, struct device_event *event, struct device_event *other)
 {
     const enum status status = ops->query(event);
-    return status == STATUS_AGAIN && other != NULL ? ops->query(other) : status;
+    return status == STATUS_AGAIN && other != nullptr ? ops->query(other) : status;
 }
 
 static enum status poll_events(struct external_library *library, struct device_event *event, struct device_event *other)
@@ -260,7 +261,7 @@ static enum status poll_events(struct external_library *library, struct device_e
         if (clock_ns() - began_ns < SPIN_NS)
             continue;
         TRY(job_check(library->job));
-        if (library->module->check != NULL)
+        if (library->module->check != nullptr)
             TRY(named(library, library->module->check()));
         clock_sleep_ns(PAUSE_NS);
     }
@@ -297,18 +298,18 @@ void external_set_network(struct external_library *library, const char *name)
 
 const char *external_network(const struct external_library *library)
 {
-    return library != NULL && library->network[0] != '\0' ? library->network : NULL;
+    return library != nullptr && library->network[0] != '\0' ? library->network : nullptr;
 }
 
 void external_abort(struct external_library *library, int exit_code)
 {
-    if (library->module->abort != NULL)
+    if (library->module->abort != nullptr)
         library->module->abort(exit_code);
 }
 
 void external_close(struct external_library *library)
 {
-    if (library == NULL)
+    if (library == nullptr)
         return;
     watch_begin(library, "finalisation");
     library->module->close();

@@ -31,17 +31,17 @@ struct outbox {
 enum status task_take(struct mail *mail, enum task_kind kind, struct task **out)
 {
     struct task *task = TAILQ_FIRST(&mail->spare);
-    if (task != NULL)
+    if (task != nullptr)
         TAILQ_REMOVE(&mail->spare, task, entry);
     else
         TRY(NEW_IN(&mail->region, task, 1));
     /* Tasks are large, so only these fields are reset. The caller sets the others that it needs. */
     task->kind = kind;
-    task->owner = NULL;
-    task->data = task->buffer = NULL;
+    task->owner = nullptr;
+    task->data = task->buffer = nullptr;
     task->transient = task->borrowed = false;
-    task->staging = task->slot = NULL;
-    task->mark = NULL;
+    task->staging = task->slot = nullptr;
+    task->mark = nullptr;
     task->transfer.context = task;
     *out = task;
     return STATUS_OK;
@@ -51,10 +51,10 @@ void task_give(struct mail *mail, struct task *task)
 {
     const bool small = task->kind == TASK_SMALL || task->kind == TASK_POOL || task->kind == TASK_EARLY;
     struct buffer_stack *stack = small ? &mail->small : &mail->bounce;
-    if (task->buffer != NULL)
+    if (task->buffer != nullptr)
         stack->buffer[stack->count++] = task->buffer;
-    task->buffer = NULL;
-    if (mail->release != NULL)
+    task->buffer = nullptr;
+    if (mail->release != nullptr)
         mail->release(mail->link, task);
     TAILQ_INSERT_TAIL(&mail->spare, task, entry);
 }
@@ -64,7 +64,7 @@ static enum status stack_refill(struct mail *mail, struct buffer_stack *stack, b
 {
     const size_t bytes = (stack->bytes + ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT;
     const size_t slots = shared && bytes < SLAB_BYTES ? SLAB_BYTES / bytes : 1;
-    void *memory = NULL;
+    void *memory = nullptr;
     TRY(GROW_IN(&mail->region, stack->buffer, stack->capacity, stack->allocated + slots));
     if (!shared)
         memory = region_new(&mail->region, 1, bytes + ALIGNMENT);
@@ -73,7 +73,7 @@ static enum status stack_refill(struct mail *mail, struct buffer_stack *stack, b
                     "comm: out of shared memory for a send buffer of %zu bytes: free some shared buffers, or use "
                     "the transport tcp",
                     bytes);
-    if (memory == NULL)
+    if (memory == nullptr)
         return STATUS_NO_MEMORY;
     unsigned char *aligned = (unsigned char *)memory + -(uintptr_t)memory % ALIGNMENT;
     for (size_t i = 0; i < slots; i++)
@@ -97,14 +97,14 @@ enum status small_take(struct mail *mail, void **buffer)
 
 enum status bounce_take(struct mail *mail, void **buffer)
 {
-    return stack_pop(mail, &mail->bounce, mail->node != NULL, buffer);
+    return stack_pop(mail, &mail->bounce, mail->node != nullptr, buffer);
 }
 
 /* ---- posting ---- */
 
 static unsigned own_connections(const struct task *task)
 {
-    return task->owner != NULL ? task->owner->connections : 1;
+    return task->owner != nullptr ? task->owner->connections : 1;
 }
 
 /* A send uses no more connections than either end allows. */
@@ -156,7 +156,7 @@ static enum status post(struct mail *mail, struct task_list *list, struct task *
  * owner, but mail->outgoing does not include them. */
 static void small_sent(struct mail *mail, const struct task *task)
 {
-    if (task->owner != NULL)
+    if (task->owner != nullptr)
         task->owner->outgoing--;
     else if (mail->outgoing > 0)
         mail->outgoing--;
@@ -180,7 +180,8 @@ static enum status send_first(struct mail *mail, struct task_list *list)
 static bool may_post_payload(const struct mail *mail, const struct outbox *outbox)
 {
     const struct task *next = TAILQ_FIRST(&outbox->payload);
-    return next != NULL && outbox->posted < mail->ahead * agreed_connections(next) && mail->sending < mail->send_limit;
+    return next != nullptr && outbox->posted < mail->ahead * agreed_connections(next) &&
+           mail->sending < mail->send_limit;
 }
 
 static enum status flush_outbox(struct mail *mail, struct outbox *outbox, bool *moved)
@@ -200,7 +201,7 @@ static bool is_empty(const struct outbox *outbox)
 
 enum status mail_post_sends(struct mail *mail, bool *moved)
 {
-    for (struct outbox **at = &mail->backlog; *at != NULL;) {
+    for (struct outbox **at = &mail->backlog; *at != nullptr;) {
         struct outbox *outbox = *at;
         TRY(flush_outbox(mail, outbox, moved));
         if (!is_empty(outbox)) {
@@ -218,7 +219,8 @@ enum status mail_post_sends(struct mail *mail, bool *moved)
 static struct task *next_receive(const struct mail *mail)
 {
     struct task *task = TAILQ_FIRST(&mail->receives);
-    while (task != NULL && mail->receiving >= mail->receive_limit && (task->owner == NULL || !task->owner->oldest))
+    while (task != nullptr && mail->receiving >= mail->receive_limit &&
+           (task->owner == nullptr || !task->owner->oldest))
         task = TAILQ_NEXT(task, entry);
     return task;
 }
@@ -227,7 +229,7 @@ enum status mail_post_receives(struct mail *mail, bool *moved)
 {
     for (;;) {
         struct task *task = !TAILQ_EMPTY(&mail->pool) ? TAILQ_FIRST(&mail->pool) : next_receive(mail);
-        if (task == NULL)
+        if (task == nullptr)
             return STATUS_OK;
         const enum status status = post(mail, task->kind == TASK_POOL ? &mail->pool : &mail->receives, task);
         if (status != STATUS_OK)
@@ -238,16 +240,16 @@ enum status mail_post_receives(struct mail *mail, bool *moved)
 
 static bool is_older(const struct task_owner *a, const struct task_owner *b)
 {
-    return b != NULL && a->team == b->team && (int32_t)(a->epoch - b->epoch) < 0;
+    return b != nullptr && a->team == b->team && (int32_t)(a->epoch - b->epoch) < 0;
 }
 
 /* Queue a payload before those of later collectives. Each has its own tag, so the receiver accepts any order. */
 static void insert_payload(struct task_list *list, struct task *task)
 {
     struct task *before = TAILQ_LAST(list, task_list);
-    while (before != NULL && is_older(task->owner, before->owner))
+    while (before != nullptr && is_older(task->owner, before->owner))
         before = TAILQ_PREV(before, task_list, entry);
-    if (before != NULL)
+    if (before != nullptr)
         TAILQ_INSERT_AFTER(list, before, task, entry);
     else
         TAILQ_INSERT_HEAD(list, task, entry);
@@ -258,7 +260,7 @@ static enum status submit_send(struct mail *mail, struct task *task)
     struct outbox *outbox = &mail->outbox[task->peer];
     struct task_list *list = task->kind == TASK_SEND ? &outbox->payload : &outbox->small;
     bool moved = false;
-    if (task->kind == TASK_SEND && task->owner != NULL && task->owner->overtakes)
+    if (task->kind == TASK_SEND && task->owner != nullptr && task->owner->overtakes)
         insert_payload(list, task);
     else
         TAILQ_INSERT_TAIL(list, task, entry);
@@ -277,7 +279,7 @@ enum status task_submit(struct mail *mail, struct task *task)
     struct task_list *list = task->kind == TASK_POOL ? &mail->pool : &mail->receives;
     bool moved = false;
     /* A grant that followed the payload would wait for it on a slow link, so the two directions would take turns. */
-    if (task->kind == TASK_SEND && mail->outbox[task->peer].open != NULL)
+    if (task->kind == TASK_SEND && mail->outbox[task->peer].open != nullptr)
         TRY(mail_flush(mail));
     if (task->kind != TASK_POOL && task->kind != TASK_RECEIVE)
         return submit_send(mail, task);
@@ -318,14 +320,14 @@ static void small_append(struct task *task, const struct wire_header *header, co
 
 static enum status small_task(struct mail *mail, struct task_owner *owner, int peer, struct task **out)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     TRY(task_take(mail, TASK_SMALL, &task));
     TRY(small_take(mail, &task->buffer));
     task->owner = owner;
     task->peer = peer;
     task->data = task->buffer;
     task->bytes = 0;
-    if (owner != NULL)
+    if (owner != nullptr)
         owner->outgoing++;
     else
         mail->outgoing++;
@@ -336,13 +338,13 @@ static enum status small_task(struct mail *mail, struct task_owner *owner, int p
 static enum status outbox_close(struct mail *mail, struct outbox *outbox)
 {
     struct task *task = outbox->open;
-    outbox->open = NULL;
-    return task != NULL ? task_submit(mail, task) : STATUS_OK;
+    outbox->open = nullptr;
+    return task != nullptr ? task_submit(mail, task) : STATUS_OK;
 }
 
 enum status mail_flush(struct mail *mail)
 {
-    while (mail->open != NULL) {
+    while (mail->open != nullptr) {
         struct outbox *outbox = mail->open;
         mail->open = outbox->next_open;
         TRY(outbox_close(mail, outbox));
@@ -355,13 +357,13 @@ static enum status send_on_network(struct mail *mail, struct task_owner *owner, 
 {
     struct outbox *outbox = &mail->outbox[peer];
     struct task *task = outbox->open;
-    const bool listed = task != NULL;
-    if (task != NULL &&
+    const bool listed = task != nullptr;
+    if (task != nullptr &&
         (task->owner != owner || task->bytes + WIRE_HEADER_BYTES + header->bytes > mail->network_bytes)) {
         TRY(outbox_close(mail, outbox));
-        task = NULL;
+        task = nullptr;
     }
-    if (task == NULL)
+    if (task == nullptr)
         TRY(small_task(mail, owner, peer, &task));
     small_append(task, header, payload);
     outbox->open = task;
@@ -375,7 +377,7 @@ static enum status send_on_network(struct mail *mail, struct task_owner *owner, 
 enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, struct wire_header *header,
                       const void *payload, size_t bytes)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     header->source = (uint16_t)mail->transport->rank;
     header->bytes = (uint32_t)bytes;
     if (!is_near(mail, peer))
@@ -393,9 +395,9 @@ enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, str
 
 enum status mail_grant(struct mail *mail, const struct task *receive)
 {
-    const struct wire_grant for_neighbour = {0};
+    const struct wire_grant for_neighbour = {};
     unsigned char bytes[WIRE_GRANT_BYTES];
-    if (receive->owner == NULL)
+    if (receive->owner == nullptr)
         return STATUS_OK;
     wire_encode_grant(receive->kind == TASK_RECEIVE ? receive->grant : for_neighbour, bytes);
     return mail_send_for(mail, receive->owner, receive->peer, WIRE_GRANT, &receive->action, bytes, sizeof bytes);
@@ -406,11 +408,11 @@ enum status mail_grant(struct mail *mail, const struct task *receive)
 bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_owner *owner)
 {
     bool any = false;
-    for (struct task *task = TAILQ_FIRST(list); task != NULL; task = TAILQ_NEXT(task, entry)) {
+    for (struct task *task = TAILQ_FIRST(list); task != nullptr; task = TAILQ_NEXT(task, entry)) {
         if (task->owner != owner)
             continue;
         any = true;
-        task->owner = NULL;
+        task->owner = nullptr;
         if (list == &mail->posted && task->kind == TASK_RECEIVE)
             mail->transport->ops->cancel(mail->transport, &task->transfer);
     }
@@ -421,19 +423,19 @@ bool mail_orphan(struct mail *mail, const struct task_owner *owner)
 {
     bool any = tasks_orphan(mail, &mail->posted, owner);
     any = tasks_orphan(mail, &mail->receives, owner) || any;
-    for (struct outbox *outbox = mail->backlog; outbox != NULL; outbox = outbox->next) {
+    for (struct outbox *outbox = mail->backlog; outbox != nullptr; outbox = outbox->next) {
         any = tasks_orphan(mail, &outbox->small, owner) || any;
         any = tasks_orphan(mail, &outbox->payload, owner) || any;
     }
-    for (struct outbox *outbox = mail->open; outbox != NULL; outbox = outbox->next_open)
-        if (outbox->open != NULL && outbox->open->owner == owner)
-            outbox->open->owner = NULL;
+    for (struct outbox *outbox = mail->open; outbox != nullptr; outbox = outbox->next_open)
+        if (outbox->open != nullptr && outbox->open->owner == owner)
+            outbox->open->owner = nullptr;
     return any;
 }
 
 static enum status pool_post(struct mail *mail)
 {
-    struct task *task = NULL;
+    struct task *task = nullptr;
     TRY(task_take(mail, TASK_POOL, &task));
     TRY(small_take(mail, &task->buffer));
     task->data = task->buffer;
@@ -453,7 +455,7 @@ static size_t eager_bytes(const struct mail *mail)
 enum status mail_open(struct mail *mail, size_t segment)
 {
     const struct transport *transport = mail->transport;
-    const bool uses_network = transport->node == NULL || transport->mixed;
+    const bool uses_network = transport->node == nullptr || transport->mixed;
     mail->node = transport->node;
     mail->mixed = transport->mixed;
     mail->segment = mail->bounce.bytes = segment;
@@ -462,7 +464,7 @@ enum status mail_open(struct mail *mail, size_t segment)
     mail->receive_limit = transport->receives > 0 ? transport->receives : DEFAULT_RECEIVES;
     mail->network_bytes = eager_bytes(mail);
     mail->small.bytes = uses_network ? mail->network_bytes : 0;
-    if (mail->node != NULL && mail->small.bytes < WIRE_HEADER_BYTES + NODE_PAYLOAD_BYTES_MOST)
+    if (mail->node != nullptr && mail->small.bytes < WIRE_HEADER_BYTES + NODE_PAYLOAD_BYTES_MOST)
         mail->small.bytes = WIRE_HEADER_BYTES + NODE_PAYLOAD_BYTES_MOST;
     TAILQ_INIT(&mail->pool);
     TAILQ_INIT(&mail->receives);

@@ -89,7 +89,7 @@ struct mail {
 /* True if the peer is reached through shared memory instead of the transport. */
 static inline bool is_near(const struct mail *mail, int peer)
 {
-    return mail->node != NULL && (!mail->mixed || node_has(mail->node, peer));
+    return mail->node != nullptr && (!mail->mixed || node_has(mail->node, peer));
 }
 
 /* The name of a worker of the communicator in messages. */

@@ -131,7 +131,7 @@ static enum status fill_slots(struct collective *c)
     if (!node_locate(c->mail->node, relay->task->buffer, c->mail->segment, &relay->ref))
         return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
     for (size_t at = 0; at < relay->sent.bytes && at < c->calls->window * relay->piece; at += relay->piece) {
-        copy_through(NULL, (unsigned char *)relay->task->buffer + at, c->input + relay->sent.offset + at,
+        copy_through(nullptr, (unsigned char *)relay->task->buffer + at, c->input + relay->sent.offset + at,
                      piece_bytes(relay, at));
         TRY(announce_piece(c, at));
     }
@@ -155,7 +155,7 @@ static enum status take_sums(struct collective *c, uint64_t at, const struct off
         copy_through(out, slot, c->input + relay->sent.offset + next, refill);
         TRY(announce_piece(c, next));
     }
-    copy_through(out + refill, slot + refill, NULL, offer->bytes - refill);
+    copy_through(out + refill, slot + refill, nullptr, offer->bytes - refill);
     relay->sent.done += offer->bytes;
     if (relay->sent.done == relay->sent.bytes)
         relay_release(c);
@@ -188,7 +188,7 @@ static void sum_piece(const struct collective *c, size_t offset, unsigned char *
 static enum status take_piece(struct collective *c, uint64_t at, const struct offer *offer)
 {
     struct relay_half *half = &c->relay.reduced;
-    void *slot = NULL;
+    void *slot = nullptr;
     if (at != half->done || offer->bytes > half->bytes - half->done || offer->bytes % c->size != 0)
         return unexpected(c);
     TRY(node_map_writable(c->mail->node, peer_of(c), &offer->ref, offer->bytes, &slot));
@@ -202,12 +202,12 @@ static enum status take_piece(struct collective *c, uint64_t at, const struct of
 
 enum status relay_start(struct collective *c, bool wanted)
 {
-    const struct action none = {0};
+    const struct action none = {};
     c->relay.sent.done = c->relay.reduced.done = 0;
     if (wanted)
         return fill_slots(c);
     c->relay.state = RELAY_ASKING;
-    return mail_send_for(c->mail, &c->owner, peer_of(c), WIRE_HELLO, &none, NULL, 0);
+    return mail_send_for(c->mail, &c->owner, peer_of(c), WIRE_HELLO, &none, nullptr, 0);
 }
 
 enum status relay_arrived(struct collective *c, const struct wire_header *header, const void *payload)
@@ -236,7 +236,7 @@ bool relay_is_complete(const struct collective *c)
 
 void relay_release(struct collective *c)
 {
-    if (c->relay.task != NULL)
+    if (c->relay.task != nullptr)
         task_give(c->mail, c->relay.task);
-    c->relay.task = NULL;
+    c->relay.task = nullptr;
 }

@@ -26,15 +26,15 @@ void scratch_free(const struct collective *c, void *memory)
 static bool suits(const struct loan *loan, const struct collective *c)
 {
     const struct collective *user = loan->last_user;
-    const bool is_free = user == NULL || user->running == NULL || user->scratch != loan->memory;
+    const bool is_free = user == nullptr || user->running == nullptr || user->scratch != loan->memory;
     return is_free && loan->on_device == c->on_device && loan->bytes >= c->lent_bytes;
 }
 
 static struct loan *smallest_suitable(const struct collective *c)
 {
-    struct loan *best = NULL;
-    for (struct loan *loan = c->team->comm->loans; loan != NULL; loan = loan->next)
-        if (suits(loan, c) && (best == NULL || loan->bytes < best->bytes))
+    struct loan *best = nullptr;
+    for (struct loan *loan = c->team->comm->loans; loan != nullptr; loan = loan->next)
+        if (suits(loan, c) && (best == nullptr || loan->bytes < best->bytes))
             best = loan;
     return best;
 }
@@ -58,12 +58,12 @@ enum status scratch_borrow(struct collective *c)
     if (c->lent_bytes == 0)
         return STATUS_OK;
     comm_enter(comm);
-    const bool is_running = c->running != NULL; /* The start then refuses the call. */
+    const bool is_running = c->running != nullptr; /* The start then refuses the call. */
     struct loan *loan = smallest_suitable(c);
     comm_leave(comm);
     if (is_running)
         return STATUS_OK;
-    if (loan == NULL)
+    if (loan == nullptr)
         TRY(add_loan(c, &loan));
     loan->last_user = c;
     c->scratch = loan->memory;
@@ -72,10 +72,10 @@ enum status scratch_borrow(struct collective *c)
 
 void scratch_return(const struct collective *c, bool in_use)
 {
-    for (struct loan *loan = c->team->comm->loans; loan != NULL; loan = loan->next) {
+    for (struct loan *loan = c->team->comm->loans; loan != nullptr; loan = loan->next) {
         if (loan->last_user != c)
             continue;
-        loan->last_user = NULL;
+        loan->last_user = nullptr;
         if (in_use)
             loan->bytes = 0;
     }
@@ -83,7 +83,7 @@ void scratch_return(const struct collective *c, bool in_use)
 
 void scratch_close(struct comm *comm)
 {
-    while (comm->loans != NULL) {
+    while (comm->loans != nullptr) {
         struct loan *loan = comm->loans;
         comm->loans = loan->next;
         free(loan);

@@ -35,14 +35,14 @@ enum status slices_scratch(const struct shape *shape, size_t count, size_t size,
 
 static enum status start_slice(struct slices *s, struct run *run)
 {
-    run->running = NULL;
+    run->running = nullptr;
     if (s->next == s->number)
         return STATUS_OK;
     const bool last = s->next == s->number - 1;
     struct progression **kept = last ? &s->last : &run->whole;
     struct progression_params params = s->params;
     params.count = last ? params.count - s->next * s->slice : s->slice;
-    if (*kept != NULL)
+    if (*kept != nullptr)
         progression_restart(*kept);
     else
         TRY(progression_create(s->shape, s->rank, &params, kept));
@@ -73,10 +73,10 @@ static void translate(const struct slices *s, const struct run *run, struct acti
 /* Store the next operation of `run` in *action. If the current slice is finished, start the next slice first. */
 static enum status run_next(struct slices *s, struct run *run, struct action *action)
 {
-    while (run->running != NULL || s->next < s->number) {
-        if (run->running == NULL || progression_finished(run->running))
+    while (run->running != nullptr || s->next < s->number) {
+        if (run->running == nullptr || progression_finished(run->running))
             TRY(start_slice(s, run));
-        if (run->running == NULL)
+        if (run->running == nullptr)
             break;
         const enum status status = progression_next(run->running, action);
         if (status != STATUS_AGAIN || !progression_finished(run->running)) {
@@ -92,7 +92,7 @@ enum status slices_next(struct slices *s, struct action *action)
 {
     if (s->number == 1)
         return progression_next(s->run[0].running, action);
-    const int older = s->run[1].running != NULL && s->run[0].running != NULL && s->run[1].slice < s->run[0].slice;
+    const int older = s->run[1].running != nullptr && s->run[0].running != nullptr && s->run[1].slice < s->run[0].slice;
     const enum status status = run_next(s, &s->run[older], action);
     return status == STATUS_AGAIN ? run_next(s, &s->run[!older], action) : status;
 }
@@ -124,14 +124,14 @@ bool slices_finished(const struct slices *s)
 {
     bool finished = s->next == s->number;
     for (int i = 0; i < 2; i++)
-        finished = finished && (s->run[i].running == NULL || progression_finished(s->run[i].running));
+        finished = finished && (s->run[i].running == nullptr || progression_finished(s->run[i].running));
     return finished;
 }
 
 void slices_describe(const struct slices *s, size_t limit, struct text *text)
 {
     for (int i = 0; i < 2; i++) {
-        if (s->run[i].running == NULL || progression_finished(s->run[i].running))
+        if (s->run[i].running == nullptr || progression_finished(s->run[i].running))
             continue;
         if (s->number > 1)
             text_addf(text, "slice %zu of %zu: ", s->run[i].slice, s->number);
@@ -146,7 +146,7 @@ void slices_restart(struct slices *s)
         return;
     }
     s->next = 0;
-    s->run[0].running = s->run[1].running = NULL;
+    s->run[0].running = s->run[1].running = nullptr;
 }
 
 enum status slices_create(const struct shape *shape, int rank, const struct progression_params *params, size_t slice,
@@ -167,7 +167,7 @@ enum status slices_create(const struct shape *shape, int rank, const struct prog
 
 void slices_destroy(struct slices *s)
 {
-    if (s == NULL)
+    if (s == nullptr)
         return;
     progression_destroy(s->run[0].whole);
     progression_destroy(s->run[1].whole);

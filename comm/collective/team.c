@@ -37,7 +37,7 @@ struct agreement {
 /* Consume one WIRE_TEAM message for the team that is being created. Returns false if none has arrived. */
 static bool take_message(struct calls *calls, struct agreement *agreement)
 {
-    for (struct early **at = &calls->early; *at != NULL; at = &(*at)->next) {
+    for (struct early **at = &calls->early; *at != nullptr; at = &(*at)->next) {
         struct early *early = *at;
         if (early->header.class != WIRE_TEAM || early->header.hash != agreement->header.hash)
             continue;
@@ -80,16 +80,16 @@ static enum status agree_on_id(struct comm *comm, struct team *team)
     struct mail *mail = &comm->calls.mail;
     const uint64_t hash = hash_bytes(HASH_START, team->ranks, (size_t)team->size * sizeof *team->ranks);
     struct agreement agreement = {.header = {.class = WIRE_TEAM, .hash = hash}};
-    for (const struct team *other = comm->calls.teams; other != NULL; other = other->next)
+    for (const struct team *other = comm->calls.teams; other != nullptr; other = other->next)
         agreement.used[other->id / 8] |= (unsigned char)(1U << (other->id % 8));
     if (team->rank == 0) {
         TRY(await_messages(comm, &agreement, team->size - 1));
         agreement.header.sequence = lowest_free(agreement.used);
         for (int i = 1; i < team->size; i++)
-            TRY(mail_send(mail, NULL, team->ranks[i], &agreement.header, NULL, 0));
+            TRY(mail_send(mail, nullptr, team->ranks[i], &agreement.header, nullptr, 0));
         TRY(await_messages(comm, &agreement, 0));
     } else {
-        TRY(mail_send(mail, NULL, team->ranks[0], &agreement.header, agreement.used, TEAM_ID_BYTES));
+        TRY(mail_send(mail, nullptr, team->ranks[0], &agreement.header, agreement.used, TEAM_ID_BYTES));
         TRY(await_messages(comm, &agreement, 1));
     }
     if (agreement.header.sequence >= TEAM_IDS)
@@ -128,7 +128,7 @@ done:
 
 void team_destroy(struct team *team)
 {
-    if (team == NULL || team == &team->comm->world)
+    if (team == nullptr || team == &team->comm->world)
         return;
     comm_enter(team->comm);
     calls_remove_team(&team->comm->calls, team);

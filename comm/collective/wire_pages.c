@@ -41,9 +41,9 @@ static void measure_sample(const struct wire_pages *pages, uint8_t coding, const
                            const unsigned char *bytes)
 {
     float decoded[CODEC_PAGE_MOST];
-    if (bytes != NULL && wire_format_decode(pages->format, bytes, bytes_of(pages, count), decoded, count) < 0)
+    if (bytes != nullptr && wire_format_decode(pages->format, bytes, bytes_of(pages, count), decoded, count) < 0)
         return; /* The receiver reports it. */
-    const struct codec_squares squares = codec_squares_of(values, bytes != NULL ? decoded : values, count);
+    const struct codec_squares squares = codec_squares_of(values, bytes != nullptr ? decoded : values, count);
     struct codec_statistics *statistics = pages->statistics;
     const bool is_complete = (coding & CODING_COMPLETE) != 0;
     statistics->sum.error += is_complete ? squares.error : squares.error / (pages->divisor * pages->divisor);
@@ -62,7 +62,8 @@ static void measure(const struct wire_pages *pages, uint8_t coding, size_t posit
     for (size_t at = 0, length = 0; at < count; at += length) {
         length = smaller(block - (position + at) % block, count - at);
         if (((position + at) / block + *pages->key) % SAMPLE_EVERY == 0)
-            measure_sample(pages, coding, values + at, length, bytes != NULL ? bytes + bytes_of(pages, at) : NULL);
+            measure_sample(pages, coding, values + at, length,
+                           bytes != nullptr ? bytes + bytes_of(pages, at) : nullptr);
     }
 }
 
@@ -129,7 +130,7 @@ enum status wire_pages_round(const struct wire_pages *pages, const struct action
 {
     const size_t count = round->dst.count;
     if ((round->op.coding & CODING_KEEPS) == 0) {
-        measure(pages, round->op.coding, position, from, count, NULL);
+        measure(pages, round->op.coding, position, from, count, nullptr);
         return STATUS_OK;
     }
     unsigned char *bytes = kept_at(pages, &round->dst);

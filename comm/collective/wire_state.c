@@ -58,7 +58,7 @@ enum status wire_state_create(const struct collective_request *request, int rank
     struct wire_state *state = *out;
     const bool by_element = wire_format_by_element(format);
     state->format.codec = format->codec;
-    if (format->options.table != NULL)
+    if (format->options.table != nullptr)
         TRY(option_values_copy(&state->format.options, &format->options));
     wire_format_canonical(format, &state->name);
     TRY(text_check(&state->name));
@@ -77,7 +77,7 @@ enum status wire_state_create(const struct collective_request *request, int rank
         return STATUS_OK;
     state->decay = (float)wire_format_decay(format);
     state->residual = request->residual;
-    return state->residual != NULL ? STATUS_OK : NEW_IN(&state->region, state->residual, request->count);
+    return state->residual != nullptr ? STATUS_OK : NEW_IN(&state->region, state->residual, request->count);
 }
 
 enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
@@ -92,7 +92,7 @@ enum status wire_state_open_pages(struct wire_state *state, const struct collect
 
 void wire_state_destroy(struct wire_state *state)
 {
-    if (state == NULL)
+    if (state == nullptr)
         return;
     wire_format_release(&state->format);
     shape_destroy(state->rounded);
@@ -103,7 +103,7 @@ void wire_state_destroy(struct wire_state *state)
 
 const char *wire_state_name(const struct wire_state *state)
 {
-    return state != NULL ? text_string(&state->name) : "";
+    return state != nullptr ? text_string(&state->name) : "";
 }
 
 /* The random seed does not depend on the rank, so all workers encode the same values to the same bytes. */
@@ -153,11 +153,11 @@ static void keep_residual(struct wire_state *state, const float *values, const f
 
 enum status wire_state_round(struct wire_state *state, float *to, const float *from, size_t offset, size_t count)
 {
-    const float *values = state->residual != NULL ? add_residual(state, from, offset, count) : from;
+    const float *values = state->residual != nullptr ? add_residual(state, from, offset, count) : from;
     const size_t length = encode(state, values, offset, count, state->buffer);
     TRY(wire_format_decode(&state->format, state->buffer, length, state->decoded, count));
     examine(state, values, count);
-    if (state->residual != NULL)
+    if (state->residual != nullptr)
         keep_residual(state, values, state->decoded, offset, count);
     memcpy(to, state->decoded, count * sizeof(float));
     return STATUS_OK;

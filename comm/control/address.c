@@ -21,7 +21,7 @@ enum { LISTEN_TRIES = 8, LISTEN_PAUSE_MOST_NS = 1000000 };
 
 enum status address_print(const char *host, int port, char *address)
 {
-    const bool colons = strchr(host, ':') != NULL;
+    const bool colons = strchr(host, ':') != nullptr;
     if (strlen(host) >= ADDRESS_HOST_BYTES)
         return fail(STATUS_USAGE, "address %.60s...: too long", host);
     (void)snprintf(address, ADDRESS_BYTES, colons ? "[%s]:%d" : "%s:%d", host, port);
@@ -32,7 +32,7 @@ enum status address_split(const char *what, const char *address, char *host, int
 {
     const char *colon = strrchr(address, ':');
     long long number = 0;
-    size_t length = colon != NULL ? (size_t)(colon - address) : 0;
+    size_t length = colon != nullptr ? (size_t)(colon - address) : 0;
     if (length == 0 || parse_int(colon + 1, &number) != STATUS_OK || number < 1 || number > 65535)
         return fail(STATUS_USAGE, "%s=%.80s: expected HOST:PORT with a port from 1 to 65535", what, address);
     if (address[0] == '[' && address[length - 1] == ']') {
@@ -57,7 +57,7 @@ void address_of(int fd, bool other_end, char *address)
     if ((other_end ? getpeername(fd, where, &bytes) : getsockname(fd, where, &bytes)) != 0 ||
         getnameinfo(where, bytes, host, sizeof host, port, sizeof port, NI_NUMERICHOST | NI_NUMERICSERV) != 0)
         return;
-    (void)snprintf(address, ADDRESS_BYTES, strchr(host, ':') != NULL ? "[%s]:%s" : "%s:%s", host, port);
+    (void)snprintf(address, ADDRESS_BYTES, strchr(host, ':') != nullptr ? "[%s]:%s" : "%s:%s", host, port);
 }
 
 enum status address_resolve(const char *host, int port, struct addrinfo **list)
@@ -219,7 +219,7 @@ bool address_towards(const struct addrinfo *address, char *host)
 int address_connect(const struct addrinfo *list, uint64_t deadline, int *out)
 {
     int error = EADDRNOTAVAIL;
-    for (; list != NULL; list = list->ai_next) {
+    for (; list != nullptr; list = list->ai_next) {
         int fd = socket(list->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
         if (fd < 0) {
             error = errno;

@@ -11,8 +11,8 @@
 
 enum status blob_create(struct blob **out, enum control_type type, size_t payload)
 {
-    struct blob *blob = region_new(NULL, 1, sizeof(struct blob) + CONTROL_HEADER_BYTES + payload);
-    if (blob == NULL)
+    struct blob *blob = region_new(nullptr, 1, sizeof(struct blob) + CONTROL_HEADER_BYTES + payload);
+    if (blob == nullptr)
         return STATUS_NO_MEMORY;
     blob->references = 1;
     blob->length = CONTROL_HEADER_BYTES + payload;
@@ -28,7 +28,7 @@ unsigned char *blob_payload(struct blob *blob)
 
 void blob_release(struct blob *blob)
 {
-    if (blob != NULL && --blob->references == 0)
+    if (blob != nullptr && --blob->references == 0)
         free(blob);
 }
 
@@ -102,7 +102,7 @@ void connection_send(struct connection *connection, struct blob *blob)
 enum status connection_send_copy(struct connection *connection, enum control_type type, const void *payload,
                                  size_t length)
 {
-    struct blob *blob = NULL;
+    struct blob *blob = nullptr;
     TRY(blob_create(&blob, type, length));
     memcpy(blob_payload(blob), payload, length);
     connection_send(connection, blob);

@@ -23,8 +23,8 @@ enum status control_thread_start(pthread_t *thread, int *wake, void *(*run)(void
         return fail(STATUS_IO, "control channel: eventfd: %s", strerror(errno));
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
-    const int error = pthread_create(thread, NULL, run, argument);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    const int error = pthread_create(thread, nullptr, run, argument);
+    pthread_sigmask(SIG_SETMASK, &before, nullptr);
     return error == 0 ? STATUS_OK : fail(STATUS_IO, "control channel: cannot start a thread: %s", strerror(error));
 }
 
@@ -261,7 +261,7 @@ int control_hex_get(const char *text, unsigned char *bytes, size_t most)
         return -1;
     for (size_t i = 0; i < count; i++) {
         const char *high = strchr(digits, text[2 * i]), *low = strchr(digits, text[2 * i + 1]);
-        if (high == NULL || low == NULL)
+        if (high == nullptr || low == nullptr)
             return -1;
         bytes[i] = (unsigned char)((high - digits) * 16 + (low - digits));
     }

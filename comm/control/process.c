@@ -29,7 +29,7 @@ int process_open(pid_t pid)
 void process_signal(int pidfd, pid_t pid, int signal)
 {
     if (pidfd >= 0)
-        (void)syscall(SYS_pidfd_send_signal, pidfd, signal, NULL, 0);
+        (void)syscall(SYS_pidfd_send_signal, pidfd, signal, nullptr, 0);
     else
         (void)kill(pid, signal);
 }
@@ -57,5 +57,5 @@ const char *process_signal_name(int signal)
         NAMED(SIGXFSZ), NAMED(SIGVTALRM), NAMED(SIGPROF), NAMED(SIGWINCH),  NAMED(SIGPOLL), NAMED(SIGPWR),
         NAMED(SIGSYS)};
 #undef NAMED
-    return signal > 0 && (size_t)signal < sizeof names / sizeof *names ? names[signal] : NULL;
+    return signal > 0 && (size_t)signal < sizeof names / sizeof *names ? names[signal] : nullptr;
 }

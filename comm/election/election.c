@@ -189,7 +189,7 @@ void election_report_left_out(struct election *election, struct text *text)
 
 static enum status listen_at(const struct election_request *request, enum job_port which, int *fd)
 {
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     const int port = request->port + (int)which;
     TRY(address_resolve(request->host, port, &list));
     const int error = address_listen(list, fd);
@@ -219,7 +219,7 @@ static enum status claim_ports(const struct election_request *request, int *list
 static void init_state(const struct election_request *request, struct election *election)
 {
     pthread_condattr_t monotonic;
-    pthread_mutex_init(&election->lock, NULL);
+    pthread_mutex_init(&election->lock, nullptr);
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_cond_init(&election->changed, &monotonic);
@@ -257,14 +257,14 @@ enum status election_open(const struct election_request *request, struct electio
     const enum status status = start(*election);
     if (status < 0) {
         election_close(*election);
-        *election = NULL;
+        *election = nullptr;
     }
     return status;
 }
 
 void election_close(struct election *election)
 {
-    if (election == NULL)
+    if (election == nullptr)
         return;
     monitor_stop(election->monitor);
     if (election->listener >= 0)

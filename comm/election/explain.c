@@ -110,7 +110,7 @@ static const char *explain_missing(const struct election *election, const struct
         text_add(text, ", because the others are no majority");
         return "unless the job has ended without this site, check the network and restart the missing sites";
     }
-    if (election->stranger.cure != NULL) {
+    if (election->stranger.cure != nullptr) {
         text_addf(text, ", because a site that tried to join has %s", election->stranger.what);
         return election->stranger.cure;
     }

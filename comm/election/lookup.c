@@ -17,13 +17,14 @@ struct lookup {
 static void resolve(const char *name, struct lookup_result *result)
 {
     char host[ADDRESS_HOST_BYTES];
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     int port = 0;
     if (address_split("a peer", name, host, &port) < 0 || address_resolve(host, port, &list) < 0)
         return;
-    for (const struct addrinfo *each = list; each != NULL && result->count < LOOKUP_ADDRESSES; each = each->ai_next) {
+    for (const struct addrinfo *each = list; each != nullptr && result->count < LOOKUP_ADDRESSES;
+         each = each->ai_next) {
         const bool has_text =
-            getnameinfo(each->ai_addr, each->ai_addrlen, host, sizeof host, NULL, 0, NI_NUMERICHOST) == 0;
+            getnameinfo(each->ai_addr, each->ai_addrlen, host, sizeof host, nullptr, 0, NI_NUMERICHOST) == 0;
         if (has_text && address_print(host, port, result->address[result->count]) == STATUS_OK)
             result->count++;
     }
@@ -35,7 +36,7 @@ static void *run(void *context)
     struct lookup *lookup = context;
     resolve(lookup->name, &lookup->result);
     lookup_release(lookup);
-    return NULL;
+    return nullptr;
 }
 
 struct lookup *lookup_begin(const char *address)
@@ -43,12 +44,12 @@ struct lookup *lookup_begin(const char *address)
     struct lookup *lookup;
     pthread_t thread;
     if (NEW(lookup, 1) < 0)
-        return NULL;
+        return nullptr;
     atomic_init(&lookup->owners, 2);
     (void)snprintf(lookup->name, sizeof lookup->name, "%s", address);
-    if (pthread_create(&thread, NULL, run, lookup) != 0) {
+    if (pthread_create(&thread, nullptr, run, lookup) != 0) {
         free(lookup);
-        return NULL;
+        return nullptr;
     }
     (void)pthread_detach(thread);
     return lookup;
@@ -56,11 +57,11 @@ struct lookup *lookup_begin(const char *address)
 
 const struct lookup_result *lookup_result(struct lookup *lookup)
 {
-    return atomic_load(&lookup->owners) == 1 ? &lookup->result : NULL;
+    return atomic_load(&lookup->owners) == 1 ? &lookup->result : nullptr;
 }
 
 void lookup_release(struct lookup *lookup)
 {
-    if (lookup != NULL && atomic_fetch_sub(&lookup->owners, 1) == 1)
+    if (lookup != nullptr && atomic_fetch_sub(&lookup->owners, 1) == 1)
         free(lookup);
 }

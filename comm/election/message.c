@@ -130,5 +130,5 @@ struct difference message_difference(const struct election_request *request, con
         if (theirs->hash != ours->hash)
             return differs_in(request->setting[i].name, theirs->text, ours->text, request->setting[i].cure);
     }
-    return (struct difference){.cure = NULL};
+    return (struct difference){.cure = nullptr};
 }

@@ -110,19 +110,19 @@ static double look_up_names(struct monitor *monitor)
     for (int i = 0; i < election->request->peers; i++) {
         struct name *name = &monitor->name[i];
         const bool is_due = !is_member(election->own) && election->now_s - name->looked_up_s > UNREACHED_PROBE_S;
-        if (name->lookup == NULL && is_due)
+        if (name->lookup == nullptr && is_due)
             *name = (struct name){lookup_begin(election->request->peer[i]), election->now_s};
-        if (name->lookup == NULL)
+        if (name->lookup == nullptr)
             continue;
         const struct lookup_result *result = lookup_result(name->lookup);
-        if (result == NULL) {
+        if (result == nullptr) {
             sleep_s = fmin(sleep_s, LOOKUP_TICK_S + election->now_s - name->looked_up_s);
             continue;
         }
         for (int k = 0; k < result->count; k++)
             learn(monitor, result->address[k], false);
         lookup_release(name->lookup);
-        name->lookup = NULL;
+        name->lookup = nullptr;
     }
     return sleep_s;
 }
@@ -162,7 +162,7 @@ static void take_message(struct monitor *monitor, const struct message *message,
     const struct peer *known = &election->peer[from->site];
     peers_hear(election, message, probed);
     const bool is_reached = set_has(election->own->reaches, from->site) && known->incarnation == from->incarnation;
-    const bool probes_back = probed == NULL && !is_reached && from->site != election->request->site;
+    const bool probes_back = probed == nullptr && !is_reached && from->site != election->request->site;
     learn(monitor, from->address, probes_back);
     learn(monitor, known->address, probes_back); /* The site may have moved, or may be running twice. */
     learn(monitor, from->other_address, false);
@@ -177,13 +177,13 @@ static void answer(struct monitor *monitor, const struct caller *caller)
     const struct difference difference = message_difference(election->request, &election->blank, &caller->probe);
     char seen[ADDRESS_BYTES];
     struct message reply;
-    if (difference.cure != NULL) {
+    if (difference.cure != nullptr) {
         election->stranger = difference;
         compose(monitor, -1, &reply);
         reply.greeting.kind = MESSAGE_REFUSAL;
     } else {
         const int site = probe->greeting.site;
-        take_message(monitor, probe, NULL);
+        take_message(monitor, probe, nullptr);
         voting_decide(election); /* An answer with the new vote saves a round trip. */
         compose(monitor, site, &reply);
         const bool is_twin = election->peer[site].incarnation != probe->greeting.incarnation;
@@ -226,7 +226,7 @@ static struct caller *free_caller(struct monitor *monitor)
 static void accept_callers(struct monitor *monitor)
 {
     for (int i = 0; i < JOB_SITES_MOST; i++) {
-        const int fd = accept4(monitor->listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
+        const int fd = accept4(monitor->listener, nullptr, nullptr, SOCK_CLOEXEC | SOCK_NONBLOCK);
         if (fd < 0)
             return;
         struct caller *caller = free_caller(monitor);
@@ -240,7 +240,7 @@ static void accept_callers(struct monitor *monitor)
 static void begin_probe(struct monitor *monitor, struct target *target)
 {
     char host[ADDRESS_HOST_BYTES];
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     int port = 0;
     target->probed_s = monitor->election->now_s;
     target->is_urgent = false;
@@ -283,7 +283,7 @@ static void take_answer(struct monitor *monitor, const struct target *target)
     if (greeting->to_incarnation != election->blank.greeting.incarnation || greeting->to_nonce != target->nonce)
         return;
     const struct difference difference = message_difference(election->request, &election->blank, &target->answer);
-    if (difference.cure != NULL) {
+    if (difference.cure != nullptr) {
         peers_hear_refusal(election, greeting, target->address, &difference);
         return;
     }
@@ -386,7 +386,7 @@ static void *run(void *context)
         serve(monitor, fmin(names_s, probes_s));
     }
     pthread_mutex_unlock(&monitor->election->lock);
-    return NULL;
+    return nullptr;
 }
 
 enum status monitor_start(struct election *election, int listener)
@@ -412,12 +412,12 @@ void monitor_wake(const struct monitor *monitor)
 
 void monitor_stop(struct monitor *monitor)
 {
-    if (monitor == NULL)
+    if (monitor == nullptr)
         return;
     if (monitor->has_thread) {
         atomic_store(&monitor->stops, true);
         monitor_wake(monitor);
-        pthread_join(monitor->thread, NULL);
+        pthread_join(monitor->thread, nullptr);
     }
     for (int i = 0; i < monitor->election->request->peers; i++)
         lookup_release(monitor->name[i].lookup);

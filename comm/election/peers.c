@@ -173,19 +173,19 @@ void peers_hear(struct election *election, const struct message *message, const 
     const struct greeting *from = &message->greeting;
     struct peer *peer = &election->peer[from->site];
     if (from->site == election->request->site) {
-        if (from->incarnation != peer->incarnation && probed != NULL)
+        if (from->incarnation != peer->incarnation && probed != nullptr)
             hear_twin(election, message);
         return;
     }
     if (from->incarnation != peer->incarnation) {
-        if (probed != NULL) /* A new process has this address, so the one before it has ended. */
+        if (probed != nullptr) /* A new process has this address, so the one before it has ended. */
             peers_lose_address(election, probed);
         if (set_has(election->own->reaches, from->site)) /* A process keeps its number while it answers. */
             return;
         replace_process(peer, from);
     }
     take_status(election, peer, message);
-    if (probed != NULL && strcmp(probed, peer->address) == 0) {
+    if (probed != nullptr && strcmp(probed, peer->address) == 0) {
         peer->answered_s = election->now_s;
         election->own->reaches |= set_of(from->site);
     }

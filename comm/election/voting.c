@@ -61,7 +61,7 @@ static void demote(struct election *election)
 static bool listen_for_members(struct election *election)
 {
     char host[ADDRESS_HOST_BYTES];
-    struct addrinfo *list = NULL;
+    struct addrinfo *list = nullptr;
     int port = 0;
     if (address_split("this site", election->blank.greeting.address, host, &port) < 0 ||
         address_resolve(host, port + JOB_CONTROL_PORT, &list) < 0)

@@ -20,10 +20,10 @@ static enum status record_event(struct device *device, struct timed_event *timed
 static enum status poll_event(const struct exchanges *exchanges, struct timed_event *timed)
 {
     const struct exchange_request *request = &exchanges->request;
-    if (request->device == NULL || timed->seen_ns > 0)
+    if (request->device == nullptr || timed->seen_ns > 0)
         return STATUS_OK;
-    const enum status status = request->library != NULL ? external_query(request->library, timed->event)
-                                                        : request->device->ops->query(timed->event);
+    const enum status status = request->library != nullptr ? external_query(request->library, timed->event)
+                                                           : request->device->ops->query(timed->event);
     if (status == STATUS_OK)
         timed->seen_ns = clock_ns();
     return status < 0 ? status : STATUS_OK;
@@ -60,7 +60,7 @@ static enum status find_call(const struct exchanges *exchanges, size_t r, uint64
 {
     struct collective_request request = {.team = exchanges->queue[exchanges->routes.route[r].number].team,
                                          .wire = exchanges->request.wire,
-                                         .on_device = exchanges->request.device != NULL};
+                                         .on_device = exchanges->request.device != nullptr};
     if (exchanges->feedback.count > 0)
         request.residual = exchanges->feedback.residuals + exchanges->request.bucket[b].offset +
                            feedback_set(exchanges, r, turn) * exchanges->request.parameters;
@@ -129,7 +129,7 @@ static enum status open_library(struct exchanges *exchanges)
         if (route->act.sent != NO_VECTOR || route->carrier->allreduce.external != library)
             return fail(STATUS_REFUSED, "%s: the method needs more than the plain allreduce of %s: use %s=all-pairs",
                         exchanges->name.data, library->name, request->plan->carrier[0].key);
-    if (request->device != NULL)
+    if (request->device != nullptr)
         return request->device->ops->queue_create(request->device, &exchanges->library_queue);
     if (!external_allows_thread(request->library))
         return STATUS_OK;
@@ -142,7 +142,7 @@ static enum status open_library_wire(struct exchanges *exchanges)
 {
     const struct exchange_request *request = &exchanges->request;
     size_t largest = 0;
-    if (request->device == NULL)
+    if (request->device == nullptr)
         return fail(STATUS_REFUSED, "%s: MPI supports no wire format; remove --wire=", exchanges->name.data);
     if (!wire_format_by_element(request->wire))
         return fail(STATUS_REFUSED, "%s: NCCL can add no other wire format than f16 and bf16", exchanges->name.data);
@@ -173,9 +173,9 @@ static enum status add_queue(struct exchanges *exchanges)
         queue->team = comm_world(exchanges->request.comm);
     else
         TRY(open_team(exchanges, &queue->team));
-    for (size_t b = 0; device != NULL && b < exchanges->request.buckets; b++)
+    for (size_t b = 0; device != nullptr && b < exchanges->request.buckets; b++)
         TRY(device->ops->event_create(device, &queue->flight[b].ready.event));
-    for (size_t b = 0; device != NULL && exchanges->library_queue != NULL && b < exchanges->request.buckets; b++)
+    for (size_t b = 0; device != nullptr && exchanges->library_queue != nullptr && b < exchanges->request.buckets; b++)
         TRY(device->ops->event_create(device, &queue->flight[b].done.event));
     return STATUS_OK;
 }
@@ -185,12 +185,12 @@ static enum status prepare(struct exchanges *exchanges)
     const struct exchange_request *request = &exchanges->request;
     spec_canonical(request->spec, &exchanges->name);
     TRY(text_check(&exchanges->name));
-    if (request->library != NULL)
+    if (request->library != nullptr)
         TRY(open_library(exchanges));
-    if (request->library != NULL && request->wire != NULL)
+    if (request->library != nullptr && request->wire != nullptr)
         TRY(open_library_wire(exchanges));
     TRY(traffic_check_method(request->plan, request->wire));
-    if (request->device != NULL)
+    if (request->device != nullptr)
         TRY(request->device->ops->event_create(request->device, &exchanges->idle.event));
     TRY(NEW_IN(&exchanges->memory, exchanges->member, (size_t)comm_size(request->comm)));
     TRY(NEW_IN(&exchanges->memory, exchanges->queue, (size_t)request->plan->facts.exchanges));
@@ -198,7 +198,7 @@ static enum status prepare(struct exchanges *exchanges)
         TRY(add_queue(exchanges));
     if (request->sums && comm_size(request->comm) > 1)
         TRY(open_team(exchanges, &exchanges->sums_team));
-    return request->library == NULL && request->plan->gathering == NULL ? open_routes(exchanges) : STATUS_OK;
+    return request->library == nullptr && request->plan->gathering == nullptr ? open_routes(exchanges) : STATUS_OK;
 }
 
 enum status exchanges_create(const struct exchange_request *request, struct exchanges **out)
@@ -206,11 +206,11 @@ enum status exchanges_create(const struct exchange_request *request, struct exch
     TRY(NEW(*out, 1));
     (*out)->request = *request;
     if (!wire_format_changes(request->wire, DTYPE_F32))
-        (*out)->request.wire = NULL;
+        (*out)->request.wire = nullptr;
     const enum status status = prepare(*out);
     if (status < 0) {
         exchanges_destroy(*out);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
@@ -232,7 +232,7 @@ static void release_device(const struct exchanges *exchanges, const struct devic
 
 void exchanges_destroy(struct exchanges *exchanges)
 {
-    if (exchanges == NULL)
+    if (exchanges == nullptr)
         return;
     struct device *device = exchanges->request.device;
     library_thread_destroy(exchanges->library_thread);
@@ -242,7 +242,7 @@ void exchanges_destroy(struct exchanges *exchanges)
     team_destroy(exchanges->sums_team);
     for (size_t q = 1; q < exchanges->queues; q++)
         team_destroy(exchanges->queue[q].team);
-    if (device != NULL)
+    if (device != nullptr)
         release_device(exchanges, device->ops);
     region_release(&exchanges->memory);
     text_release(&exchanges->name);
@@ -257,7 +257,7 @@ bool exchanges_leave_sums(const struct spec *spec, const struct wire_format *wir
 
 bool exchanges_share_team(const struct exchanges *exchanges)
 {
-    return exchanges->request.library != NULL;
+    return exchanges->request.library != nullptr;
 }
 
 const struct bucket *exchanges_buckets(const struct exchanges *exchanges, size_t *count)
@@ -276,12 +276,12 @@ struct exchange_feedback exchanges_feedback(const struct exchanges *exchanges)
 /* Describe the algorithm that a selector like `auto` chose for bucket `b`. Returns a string to free, or NULL. */
 static char *decision_of(const struct exchanges *exchanges, size_t b)
 {
-    struct text text = {0};
+    struct text text = {};
     for (size_t r = 0; r < exchanges->routes.count; r++)
         if (shape_describe(exchanges->calls.cache[r].call[b].shape, &text) && !text.failed)
             return text.data;
     text_release(&text);
-    return NULL;
+    return nullptr;
 }
 
 /* Append the algorithm chosen for bucket `first` to `text`, with the number and sizes of that algorithm's buckets. Skip
@@ -290,9 +290,9 @@ static void add_decision(const struct exchanges *exchanges, size_t first, struct
 {
     char *decision = decision_of(exchanges, first);
     size_t count = 0, least = SIZE_MAX, most = 0;
-    for (size_t b = 0; decision != NULL && b < exchanges->request.buckets; b++) {
+    for (size_t b = 0; decision != nullptr && b < exchanges->request.buckets; b++) {
         char *other = decision_of(exchanges, b);
-        const bool same = other != NULL && strcmp(decision, other) == 0;
+        const bool same = other != nullptr && strcmp(decision, other) == 0;
         const size_t bytes = exchanges->request.bucket[b].count * sizeof(float);
         free(other);
         if (!same)
@@ -313,7 +313,7 @@ static void add_decision(const struct exchanges *exchanges, size_t first, struct
 
 void exchanges_describe(const struct exchanges *exchanges, struct text *text)
 {
-    if (exchanges->request.library != NULL)
+    if (exchanges->request.library != nullptr)
         external_describe(exchanges->request.library, text);
     for (size_t b = 0; b < exchanges->request.buckets; b++)
         add_decision(exchanges, b, text);
@@ -326,13 +326,13 @@ static struct flight *flight_at(const struct exchanges *exchanges, size_t q, siz
 {
     const struct queue *queue = &exchanges->queue[q];
     return queue->finished + k < queue->started ? &queue->flight[(queue->finished + k) % exchanges->request.buckets]
-                                                : NULL;
+                                                : nullptr;
 }
 
 /* Return the start time of the bucket's exchange, or UINT64_MAX if the GPU has not computed the bucket yet. */
 static uint64_t flight_start(const struct exchanges *exchanges, const struct flight *flight)
 {
-    if (exchanges->request.device == NULL)
+    if (exchanges->request.device == nullptr)
         return flight->started_ns;
     return flight->ready.seen_ns > 0 ? flight->ready.seen_ns : UINT64_MAX;
 }
@@ -340,10 +340,10 @@ static uint64_t flight_start(const struct exchanges *exchanges, const struct fli
 /* Return the bucket in flight that started first, or NULL. */
 static struct flight *oldest_flight(const struct exchanges *exchanges)
 {
-    struct flight *oldest = NULL;
+    struct flight *oldest = nullptr;
     for (size_t q = 0; q < exchanges->queues; q++) {
         struct flight *flight = flight_at(exchanges, q, 0);
-        if (flight != NULL && (oldest == NULL || flight->started_ns < oldest->started_ns))
+        if (flight != nullptr && (oldest == nullptr || flight->started_ns < oldest->started_ns))
             oldest = flight;
     }
     return oldest;
@@ -363,7 +363,7 @@ void exchanges_count_flight(struct exchanges *exchanges, uint64_t from_ns, uint6
 static void count_blocked(struct exchanges *exchanges, uint64_t before_ns)
 {
     const bool replay_computes = exchanges->request.emulated && exchanges->in_pass && !exchanges->stalled;
-    if (exchanges->request.device != NULL || replay_computes)
+    if (exchanges->request.device != nullptr || replay_computes)
         return;
     const uint64_t ns = clock_ns() - before_ns;
     exchanges->tally.blocked_ns += ns;
@@ -423,20 +423,20 @@ static enum status call_library(struct exchanges *exchanges, struct flight *flig
                                 size_t count)
 {
     const struct device *device = exchanges->request.device;
-    if (exchanges->library_thread != NULL) {
+    if (exchanges->library_thread != nullptr) {
         flight->ticket = library_thread_start(exchanges->library_thread, (struct library_mean){from, to, count});
         flight->in_library = true;
         return STATUS_OK;
     }
-    if (device == NULL) {
-        TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, REDUCE_AVG, NULL));
+    if (device == nullptr) {
+        TRY(external_allreduce(exchanges->request.library, from, to, count, DTYPE_F32, REDUCE_AVG, nullptr));
         exchanges_count_flight(exchanges, flight->started_ns, clock_ns());
         return STATUS_OK;
     }
     TRY(device->ops->order(exchanges->library_queue, flight->ready.event));
     flight->in_library = true;
-    TRY(exchanges->half != NULL ? enqueue_in_half(exchanges, from, to, count)
-                                : enqueue_in_f32(exchanges, from, to, count));
+    TRY(exchanges->half != nullptr ? enqueue_in_half(exchanges, from, to, count)
+                                   : enqueue_in_f32(exchanges, from, to, count));
     return device->ops->record(exchanges->library_queue, flight->done.event);
 }
 
@@ -444,22 +444,22 @@ enum status exchanges_start(struct exchanges *exchanges, const struct act_task *
 {
     const struct exchange_request *request = &exchanges->request;
     const struct bucket *bucket = &exchanges->request.bucket[task->bucket];
-    float *from = arena[task->from[0]], *to = arena[task->to], *sent = task->sent >= 0 ? arena[task->sent] : NULL;
+    float *from = arena[task->from[0]], *to = arena[task->to], *sent = task->sent >= 0 ? arena[task->sent] : nullptr;
     if (task->number >= exchanges->queues)
         return outside_cycle(exchanges, task);
     struct queue *queue = &exchanges->queue[task->number];
     struct flight *flight = &queue->flight[queue->started++ % exchanges->request.buckets];
     *flight = (struct flight){
         .task = *task, .started_ns = clock_ns(), .ready = flight->ready, .done.event = flight->done.event};
-    if (request->device != NULL && comm_size(request->comm) == 1 && from == to && sent == NULL)
+    if (request->device != nullptr && comm_size(request->comm) == 1 && from == to && sent == nullptr)
         return STATUS_OK; /* A single worker has nothing to exchange, and its host should not wait for the GPU. */
-    if (request->device != NULL)
+    if (request->device != nullptr)
         TRY(record_event(request->device, &flight->ready));
-    TRY(request->library != NULL
+    TRY(request->library != nullptr
             ? call_library(exchanges, flight, from + bucket->offset, to + bucket->offset, bucket->count)
             : start_call(exchanges, flight, (float *[]){from, to, sent}));
     count_blocked(exchanges, flight->started_ns);
-    if (request->device == NULL && !exchanges->in_pass)
+    if (request->device == nullptr && !exchanges->in_pass)
         timeline_add(request->timeline, "start", TIMELINE_STEPS, task->when.step, flight->started_ns, clock_ns());
     return STATUS_OK;
 }
@@ -468,8 +468,8 @@ enum status exchanges_start(struct exchanges *exchanges, const struct act_task *
 static uint64_t flight_release(const struct exchanges *exchanges, const struct flight *flight)
 {
     const uint64_t start_ns = flight_start(exchanges, flight);
-    struct collective_traffic traffic = {0};
-    if (flight->call != NULL && exchanges->request.overlaps_forward)
+    struct collective_traffic traffic = {};
+    if (flight->call != nullptr && exchanges->request.overlaps_forward)
         collective_traffic(flight->call->collective, &traffic);
     return traffic.started_ns > start_ns ? traffic.started_ns : start_ns;
 }
@@ -486,7 +486,7 @@ static void count_finished(struct exchanges *exchanges, const struct flight *fli
 /* Check and count the traffic of a finished collective. */
 static enum status count_call(struct exchanges *exchanges, const struct flight *flight)
 {
-    struct collective_traffic traffic = {0};
+    struct collective_traffic traffic = {};
     TRY(exchange_call_traffic(flight->call, &traffic));
     codec_statistics_add(&exchanges->encoded, &traffic.wire);
     count_finished(exchanges, flight, traffic.finished_ns);
@@ -496,7 +496,7 @@ static enum status count_call(struct exchanges *exchanges, const struct flight *
 /* False for a bucket whose exchange was skipped, or done by a blocking call. */
 static bool is_asynchronous(const struct flight *flight)
 {
-    return flight->call != NULL || flight->in_library;
+    return flight->call != nullptr || flight->in_library;
 }
 
 /* Record which buckets the GPU has computed by now. It computes them in order. */
@@ -504,7 +504,7 @@ static enum status poll_device(const struct exchanges *exchanges)
 {
     struct flight *flight;
     for (size_t q = 0; q < exchanges->queues; q++) {
-        for (size_t k = 0; (flight = flight_at(exchanges, q, k)) != NULL && is_asynchronous(flight); k++) {
+        for (size_t k = 0; (flight = flight_at(exchanges, q, k)) != nullptr && is_asynchronous(flight); k++) {
             TRY(poll_event(exchanges, &flight->ready));
             if (flight->ready.seen_ns == 0)
                 break;
@@ -517,8 +517,8 @@ static enum status poll_device(const struct exchanges *exchanges)
 static enum status test_flight(const struct exchanges *exchanges, struct flight *flight)
 {
     if (!flight->in_library)
-        return flight->call != NULL ? collective_test(flight->call->collective) : STATUS_OK;
-    if (exchanges->library_thread != NULL)
+        return flight->call != nullptr ? collective_test(flight->call->collective) : STATUS_OK;
+    if (exchanges->library_thread != nullptr)
         return library_thread_test(exchanges->library_thread, flight->ticket, &flight->done.seen_ns);
     if (flight->ready.seen_ns > 0)
         TRY(poll_event(exchanges, &flight->done));
@@ -529,7 +529,7 @@ static enum status test_flight(const struct exchanges *exchanges, struct flight 
 static enum status find_finished(const struct exchanges *exchanges, struct flight **found)
 {
     enum status status = STATUS_AGAIN;
-    if (exchanges->request.device != NULL)
+    if (exchanges->request.device != nullptr)
         TRY(poll_device(exchanges));
     if (exchanges_share_team(exchanges)) { /* The library finishes the buckets of all queues in order. */
         *found = oldest_flight(exchanges);
@@ -537,7 +537,7 @@ static enum status find_finished(const struct exchanges *exchanges, struct fligh
     }
     for (size_t q = 0; status == STATUS_AGAIN && q < exchanges->queues; q++) {
         *found = flight_at(exchanges, q, 0);
-        if (*found != NULL)
+        if (*found != nullptr)
             status = test_flight(exchanges, *found);
     }
     return status;
@@ -547,7 +547,7 @@ enum status exchanges_poll(struct exchanges *exchanges, struct act_task *task)
 {
     const uint64_t before = clock_ns();
     struct flight *flight = oldest_flight(exchanges);
-    if (flight == NULL)
+    if (flight == nullptr)
         return STATUS_AGAIN;
     if (exchanges->in_pass)
         TRY(comm_drive(exchanges->request.comm));
@@ -555,7 +555,7 @@ enum status exchanges_poll(struct exchanges *exchanges, struct act_task *task)
     count_blocked(exchanges, before);
     if (status != STATUS_OK)
         return status;
-    if (flight->call != NULL)
+    if (flight->call != nullptr)
         TRY(count_call(exchanges, flight));
     if (flight->in_library)
         count_finished(exchanges, flight, flight->done.seen_ns);
@@ -571,7 +571,7 @@ static enum status wait_calls(const struct exchanges *exchanges)
     size_t count = 0;
     for (size_t q = 0; q < exchanges->queues; q++) {
         const struct flight *flight = flight_at(exchanges, q, 0);
-        if (flight != NULL)
+        if (flight != nullptr)
             oldest[count++] = flight->call->collective;
     }
     return collective_wait_any(oldest, count);
@@ -601,11 +601,11 @@ static enum status wait_library(struct exchanges *exchanges, struct flight *flig
 {
     struct external_library *library = exchanges->request.library;
     TRY(record_idle(exchanges));
-    TRY(external_wait(library, flight->ready.event, NULL));
+    TRY(external_wait(library, flight->ready.event, nullptr));
     TRY(poll_event(exchanges, &flight->ready));
     TRY(external_wait(library, flight->done.event, exchanges->idle.event));
     TRY(poll_event(exchanges, &exchanges->idle));
-    TRY(external_wait(library, flight->done.event, NULL));
+    TRY(external_wait(library, flight->done.event, nullptr));
     if (exchanges->idle.seen_ns > 0)
         count_idle(exchanges);
     return poll_event(exchanges, &flight->done);
@@ -615,11 +615,11 @@ enum status exchanges_wait(struct exchanges *exchanges)
 {
     const uint64_t before = clock_ns();
     struct flight *oldest = oldest_flight(exchanges);
-    if (oldest == NULL)
+    if (oldest == nullptr)
         return fail(STATUS_INTERNAL, "no exchange is in flight");
-    if (exchanges->library_thread != NULL)
+    if (exchanges->library_thread != nullptr)
         TRY(library_thread_wait(exchanges->library_thread, oldest->ticket));
-    else if (exchanges->request.device == NULL)
+    else if (exchanges->request.device == nullptr)
         TRY(wait_calls(exchanges));
     else
         TRY(oldest->in_library ? wait_library(exchanges, oldest) : wait_on_device(exchanges));
@@ -630,12 +630,12 @@ enum status exchanges_wait(struct exchanges *exchanges)
 
 bool exchanges_in_flight(const struct exchanges *exchanges)
 {
-    return oldest_flight(exchanges) != NULL || exchanges->lost;
+    return oldest_flight(exchanges) != nullptr || exchanges->lost;
 }
 
 bool exchanges_need_driving(const struct exchanges *exchanges)
 {
-    return oldest_flight(exchanges) != NULL && !comm_has_thread(exchanges->request.comm);
+    return oldest_flight(exchanges) != nullptr && !comm_has_thread(exchanges->request.comm);
 }
 
 /* ---- the tally ---- */
@@ -661,7 +661,7 @@ enum status exchanges_count_running(struct exchanges *exchanges, uint64_t now_ns
 {
     struct flight *flight;
     for (size_t q = 0; q < exchanges->queues; q++) {
-        for (size_t k = 0; (flight = flight_at(exchanges, q, k)) != NULL && is_asynchronous(flight); k++) {
+        for (size_t k = 0; (flight = flight_at(exchanges, q, k)) != nullptr && is_asynchronous(flight); k++) {
             struct collective_traffic traffic = {.finished_ns = now_ns};
             const enum status status = test_flight(exchanges, flight);
             if (status == STATUS_OK && flight->in_library)

@@ -11,11 +11,11 @@
 static enum status run_group(struct exchanges *exchanges, struct meeting meeting, bool counted, float *vector)
 {
     meeting.comm = exchanges->request.comm;
-    meeting.request.on_device = exchanges->request.device != NULL;
+    meeting.request.on_device = exchanges->request.device != nullptr;
     meeting.request.input_ready = exchanges->request.meets_beside_passes;
     meeting.member = exchanges->member;
     meeting.lost = &exchanges->lost;
-    meeting.bytes = counted ? &exchanges->tally.bytes : NULL;
+    meeting.bytes = counted ? &exchanges->tally.bytes : nullptr;
     meeting.encoded = &exchanges->encoded;
     return meeting_run(&meeting, vector);
 }
@@ -62,7 +62,7 @@ enum status exchanges_copy_state(struct exchanges *exchanges, const struct meeti
 enum status exchanges_copy_count(struct exchanges *exchanges, const struct meetings_entry *entry, uint64_t *count)
 {
     float *bits;
-    void *memory = NULL;
+    void *memory = nullptr;
     struct meeting meeting = {.comm = exchanges->request.comm,
                               .bucket = &(struct bucket){.count = sizeof *count / sizeof *bits},
                               .buckets = 1,
@@ -98,7 +98,7 @@ static enum status find_sums(struct exchanges *exchanges, size_t count, struct c
 {
     for (size_t k = 0; k < exchanges->sums_made; k++) {
         *collective = exchanges->sums[k].collective;
-        if (exchanges->sums[k].bytes == count * sizeof(double) && *collective != NULL)
+        if (exchanges->sums[k].bytes == count * sizeof(double) && *collective != nullptr)
             return STATUS_OK;
     }
     TRY(GROW_IN(&exchanges->memory, exchanges->sums, exchanges->sums_capacity, exchanges->sums_made + 1));
@@ -119,9 +119,9 @@ static enum status find_sums(struct exchanges *exchanges, size_t count, struct c
 enum status exchanges_add(void *context, double *values, size_t count)
 {
     struct exchanges *exchanges = context;
-    struct collective *collective = NULL;
+    struct collective *collective = nullptr;
     const uint64_t before = clock_ns();
-    if (exchanges->sums_team == NULL)
+    if (exchanges->sums_team == nullptr)
         return STATUS_OK;
     TRY(find_sums(exchanges, count, &collective));
     TRY(collective_start(collective, values, values));
@@ -143,9 +143,9 @@ static enum status reduce_once(struct exchanges *exchanges, const char *what, fl
                                                .name = what,
                                                .count = count,
                                                .op = op,
-                                               .on_device = exchanges->request.device != NULL};
-    struct exchange_call call = {0};
-    if (exchanges->request.alive != NULL)
+                                               .on_device = exchanges->request.device != nullptr};
+    struct exchange_call call = {};
+    if (exchanges->request.alive != nullptr)
         return reduce_living(exchanges, request, vector, count);
     enum status status = mean_shape(exchanges, count, &call.shape);
     if (status >= 0)

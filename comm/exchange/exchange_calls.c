@@ -5,7 +5,7 @@ void exchange_call_release(struct exchange_call *call)
 {
     collective_destroy(call->collective);
     shape_destroy(call->shape);
-    *call = (struct exchange_call){.shape = NULL};
+    *call = (struct exchange_call){.shape = nullptr};
 }
 
 /* Create the collective of call->shape on `request.count` floats. */
@@ -25,7 +25,7 @@ enum status exchange_call_run(struct comm *comm, struct collective_request reque
     enum status status = collective_start(call->collective, input, output);
     if (status >= 0)
         status = collective_wait(call->collective);
-    if (status < 0 && lost != NULL)
+    if (status < 0 && lost != nullptr)
         *lost = true;
     return status;
 }
@@ -41,7 +41,7 @@ enum status exchange_call_traffic(const struct exchange_call *call, struct colle
 
 size_t exchange_cached_period(const struct plan_route *route)
 {
-    const uint64_t period = route->carrier->mixing != NULL ? mixing_period(route->carrier->mixing) : 1;
+    const uint64_t period = route->carrier->mixing != nullptr ? mixing_period(route->carrier->mixing) : 1;
     return period <= MAX_CACHED_PERIOD ? (size_t)period : 0;
 }
 
@@ -58,7 +58,7 @@ enum status exchange_calls_open(struct exchange_calls *calls, struct region *mem
 
 void exchange_calls_clear(const struct exchange_calls *calls)
 {
-    for (size_t r = 0; calls->cache != NULL && r < calls->routes->count; r++)
+    for (size_t r = 0; calls->cache != nullptr && r < calls->routes->count; r++)
         for (size_t k = 0; k < calls->cache[r].slots * calls->buckets; k++)
             exchange_call_release(&calls->cache[r].call[k]);
 }
@@ -70,19 +70,19 @@ enum status exchange_calls_find(const struct exchange_calls *calls, size_t r, ui
     const uint64_t phase = carrier_phase(route->carrier, turn);
     struct exchange_call *call = *found = &calls->cache[r].call[phase % calls->cache[r].slots * calls->buckets + b];
     struct act act = route->act;
-    struct text name = {0};
-    if (call->collective != NULL && call->phase == phase)
+    struct text name = {};
+    if (call->collective != nullptr && call->phase == phase)
         return STATUS_OK;
     exchange_call_release(call);
     call->phase = phase;
     act.turn = turn;
     request.count = calls->bucket[b].count;
-    request.op = route->carrier->mixing != NULL ? REDUCE_SUM : REDUCE_AVG;
+    request.op = route->carrier->mixing != nullptr ? REDUCE_SUM : REDUCE_AVG;
     request.compressed = act.sent != NO_VECTOR;
     TRY(plan_route_shape(calls->plan, &act, request.count, request.wire, &call->shape));
     if (calls->limits_in_flight)
         TRY(overlap_in_flight(call->shape, &calls->plan->layout, &request.in_flight));
-    if (request.name == NULL) {
+    if (request.name == nullptr) {
         spec_call_name(calls->spec, call->shape, &name);
         request.name = text_string(&name);
     }
@@ -98,9 +98,9 @@ enum status exchange_calls_start(const struct exchange_calls *calls, size_t r, c
     const uint64_t key =
         plan_route_key(calls->plan, &calls->routes->route[r], task->when.step, task->bucket, calls->buckets, runs);
     uint32_t *own = collective_feedback(call->collective).runs;
-    if (vector[2] != NULL)
+    if (vector[2] != nullptr)
         return collective_start_compressed(call->collective, vector[0] + at, vector[1] + at, vector[2] + at, key);
-    if (own != NULL)
+    if (own != nullptr)
         *own = (uint32_t)key - 1; /* The start counts this run. */
     return collective_start(call->collective, vector[0] + at, vector[1] + at);
 }

@@ -43,7 +43,7 @@ static void run_oldest(struct library_thread *thread)
     const struct library_mean mean = slot->mean;
     (void)pthread_mutex_unlock(&thread->lock);
     const enum status status =
-        external_allreduce(thread->library, mean.from, mean.to, mean.count, DTYPE_F32, REDUCE_AVG, NULL);
+        external_allreduce(thread->library, mean.from, mean.to, mean.count, DTYPE_F32, REDUCE_AVG, nullptr);
     (void)pthread_mutex_lock(&thread->lock);
     if (status < 0)
         (void)snprintf(thread->message, sizeof thread->message, "%s", status_message());
@@ -64,7 +64,7 @@ static void *run(void *argument)
             (void)pthread_cond_wait(&thread->changed, &thread->lock);
     }
     (void)pthread_mutex_unlock(&thread->lock);
-    return NULL;
+    return nullptr;
 }
 
 static void release(struct library_thread *thread)
@@ -78,7 +78,7 @@ static void release(struct library_thread *thread)
 static enum status launch(struct library_thread *thread)
 {
     TRY(NEW(thread->slot, thread->capacity));
-    const int error = pthread_create(&thread->id, NULL, run, thread);
+    const int error = pthread_create(&thread->id, nullptr, run, thread);
     return error == 0 ? STATUS_OK : fail(STATUS_INTERNAL, "can't start the thread for MPI: %s", strerror(error));
 }
 
@@ -88,7 +88,7 @@ enum status library_thread_create(struct external_library *library, size_t capac
     pthread_condattr_t monotonic;
     TRY(NEW(thread, 1));
     *thread = (struct library_thread){.library = library, .capacity = capacity};
-    (void)pthread_mutex_init(&thread->lock, NULL);
+    (void)pthread_mutex_init(&thread->lock, nullptr);
     (void)pthread_condattr_init(&monotonic);
     (void)pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     (void)pthread_cond_init(&thread->changed, &monotonic);
@@ -103,7 +103,7 @@ enum status library_thread_create(struct external_library *library, size_t capac
 
 void library_thread_destroy(struct library_thread *thread)
 {
-    if (thread == NULL)
+    if (thread == nullptr)
         return;
     (void)pthread_mutex_lock(&thread->lock);
     const bool is_in_call = is_pending(thread, thread->finished);
@@ -112,7 +112,7 @@ void library_thread_destroy(struct library_thread *thread)
     (void)pthread_mutex_unlock(&thread->lock);
     if (is_in_call)
         return;
-    (void)pthread_join(thread->id, NULL);
+    (void)pthread_join(thread->id, nullptr);
     release(thread);
 }
 

@@ -33,7 +33,7 @@ static enum status broadcast_shape(int members, struct shape **shape)
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting)
 {
     meeting->request.name = copies ? "copy of the latest vector" : "mean of the partners";
-    meeting->request.op = copies || meeting->spares || meeting->graph_plan != NULL ? REDUCE_SUM : REDUCE_AVG;
+    meeting->request.op = copies || meeting->spares || meeting->graph_plan != nullptr ? REDUCE_SUM : REDUCE_AVG;
     meeting->copies = copies;
     meeting->member = member;
     meeting->members = 0;
@@ -48,7 +48,7 @@ static enum status create_shape(const struct meeting *meeting, struct shape **sh
 {
     if (meeting->copies)
         return broadcast_shape(meeting->members, shape);
-    if (meeting->graph_plan != NULL)
+    if (meeting->graph_plan != nullptr)
         return plan_shape(meeting->graph_plan, meeting->exchange, meeting->bucket[0].count, shape);
     return (meeting->spares ? mixing_spared_mean : meetings_shape)(meeting->members, shape);
 }
@@ -56,11 +56,11 @@ static enum status create_shape(const struct meeting *meeting, struct shape **sh
 static enum status run_bucket(const struct meeting *meeting, struct collective_request request, const float *input,
                               float *output)
 {
-    struct exchange_call call = {0};
+    struct exchange_call call = {};
     struct collective_traffic traffic;
     TRY(create_shape(meeting, &call.shape));
     const enum status status = exchange_call_run(meeting->comm, request, &call, input, output, meeting->lost);
-    if (status >= 0 && meeting->bytes != NULL) {
+    if (status >= 0 && meeting->bytes != nullptr) {
         collective_traffic(call.collective, &traffic);
         *meeting->bytes += traffic.bytes_sent;
         codec_statistics_add(meeting->encoded, &traffic.wire);
@@ -73,7 +73,7 @@ static enum status run_bucket(const struct meeting *meeting, struct collective_r
 enum status meeting_run(const struct meeting *meeting, float *vector)
 {
     struct collective_request request = meeting->request;
-    const float *input = meeting->input != NULL ? meeting->input : vector;
+    const float *input = meeting->input != nullptr ? meeting->input : vector;
     enum status status = STATUS_OK;
     bool listed = false;
     for (int k = 0; k < meeting->members; k++)

@@ -30,11 +30,11 @@ enum status timeline_create(const char *folder, int rank, int size, struct timel
 {
     struct timeline *timeline;
     enum status status = STATUS_OK;
-    *out = NULL;
+    *out = nullptr;
     TRY(timeline_files_remove(folder, rank, size));
     TRY(NEW(timeline, 1));
     timeline->rank = rank;
-    pthread_mutex_init(&timeline->lock, NULL);
+    pthread_mutex_init(&timeline->lock, nullptr);
     text_addf(&timeline->path, "%s/trace.%d.json", folder, rank);
     TRY_TO(failed, text_check(&timeline->path));
     TRY_TO(failed, folder_create(folder));
@@ -48,7 +48,7 @@ failed:
 
 void timeline_destroy(struct timeline *timeline)
 {
-    if (timeline == NULL)
+    if (timeline == nullptr)
         return;
     text_release(&timeline->path);
     pthread_mutex_destroy(&timeline->lock);
@@ -64,7 +64,7 @@ void timeline_mark_simulated(struct timeline *timeline)
 void timeline_add(struct timeline *timeline, const char *name, size_t row, uint64_t step, uint64_t from_ns,
                   uint64_t to_ns)
 {
-    if (timeline == NULL)
+    if (timeline == nullptr)
         return;
     const uint64_t suspended_ns = suspension_total_ns(); /* A suspension appears as a gap. */
     from_ns += suspended_ns;
@@ -112,7 +112,7 @@ static void add_event(const struct timeline *timeline, const struct event *event
 
 enum status timeline_write(const struct timeline *timeline)
 {
-    struct text text = {0};
+    struct text text = {};
     if (timeline->failed)
         return fail(STATUS_NO_MEMORY, "out of memory for the trace of rank %d: trace fewer steps", timeline->rank);
     text_add(&text, "[\n");

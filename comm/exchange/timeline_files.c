@@ -14,7 +14,7 @@ typedef enum status (*file_action)(const char *folder, int number, const char *p
 static enum status for_each_file(const char *folder, int rank, int size, file_action action)
 {
     enum status status = STATUS_OK;
-    struct text path = {0};
+    struct text path = {};
     for (int number = rank;; number += size) {
         text_clear(&path);
         text_addf(&path, "%s/trace.%d.json", folder, number);
@@ -56,7 +56,7 @@ enum status timeline_files_remove(const char *folder, int rank, int size)
 static enum status set_aside(const char *folder, int number, const char *path)
 {
     enum status status = STATUS_OK;
-    struct text target = {0};
+    struct text target = {};
     for (int earlier = 1; target.length == 0 || file_exists(text_string(&target)); earlier++) {
         text_clear(&target);
         text_addf(&target, "%s/earlier-%d", folder, earlier);

@@ -68,7 +68,7 @@ static enum status take_value(struct ensemble *ensemble, struct value **value)
 {
     void *pages;
     *value = ensemble->free;
-    if (*value != NULL) {
+    if (*value != nullptr) {
         ensemble->free = (*value)->next_free;
         return STATUS_OK;
     }
@@ -84,7 +84,7 @@ static void assign(struct ensemble *ensemble, struct worker *worker, int vector,
     struct value *old = worker->vector[vector];
     worker->vector[vector] = value;
     value->users++;
-    if (old != NULL && --old->users == 0) {
+    if (old != nullptr && --old->users == 0) {
         old->next_free = ensemble->free;
         ensemble->free = old;
     }
@@ -132,7 +132,7 @@ static bool covers(const struct act *act, const struct bucket *bucket)
 
 static const struct act *next_act(const struct worker *worker)
 {
-    return worker->next < worker->script.acts ? &worker->script.act[worker->next] : NULL;
+    return worker->next < worker->script.acts ? &worker->script.act[worker->next] : nullptr;
 }
 
 static bool is_at(const struct worker *worker, enum act_kind kind)
@@ -240,7 +240,7 @@ static enum status begin_exchange(struct ensemble *ensemble, const struct act *a
 {
     for (int k = 0; k < members; k++) {
         struct joint_member *member = &ensemble->member[k];
-        *member = (struct joint_member){.vector = NULL};
+        *member = (struct joint_member){.vector = nullptr};
         TRY(claim(ensemble, ensemble->team[k], 1, act->vector, KEEP, &member->vector));
         if (act->sent != NO_VECTOR)
             TRY(claim(ensemble, ensemble->team[k], 1, act->sent, KEEP, &member->sent));
@@ -284,7 +284,7 @@ static enum status exchange_all(struct ensemble *ensemble, const struct act *act
         ensemble->worker[r].next++;
     }
     TRY(begin_exchange(ensemble, act, ensemble->workers));
-    for (int r = 0; r < ensemble->workers && ensemble->feedback[route].residuals != NULL; r++)
+    for (int r = 0; r < ensemble->workers && ensemble->feedback[route].residuals != nullptr; r++)
         ensemble->member[r].residual = ensemble->feedback[route].residuals + (size_t)r * ensemble->count;
     for (size_t b = 0; b < ensemble->request.buckets; b++)
         if (covers(act, &ensemble->request.bucket[b]))
@@ -360,7 +360,7 @@ static const struct act *find_act(const struct ensemble *ensemble, enum act_kind
     for (int r = 0; r < ensemble->workers; r++)
         if (is_at(&ensemble->worker[r], kind))
             return next_act(&ensemble->worker[r]);
-    return NULL;
+    return nullptr;
 }
 
 static enum status begin_step(struct ensemble *ensemble)
@@ -390,10 +390,10 @@ static enum status run_steps(struct ensemble *ensemble)
         TRY(status);
         if (status != STATUS_AGAIN)
             continue;
-        if (find_act(ensemble, ACT_PASS) != NULL)
+        if (find_act(ensemble, ACT_PASS) != nullptr)
             break;
         const struct act *exchange = find_act(ensemble, ACT_EXCHANGE);
-        if (exchange != NULL)
+        if (exchange != nullptr)
             TRY(exchange_all(ensemble, exchange));
         else
             end_step(ensemble);
@@ -532,13 +532,13 @@ static enum status follow_list(struct ensemble *ensemble)
 void ensemble_run_to(struct ensemble *ensemble, uint64_t goal)
 {
     const struct meetings *list = ensemble->request.meetings;
-    ensemble->goal = list != NULL && goal > list->finish_at ? list->finish_at : goal;
+    ensemble->goal = list != nullptr && goal > list->finish_at ? list->finish_at : goal;
 }
 
 void ensemble_finish(struct ensemble *ensemble, double rate)
 {
     const struct meetings *list = ensemble->request.meetings;
-    ensemble->goal = list != NULL ? list->entries : ensemble->reached + 1;
+    ensemble->goal = list != nullptr ? list->entries : ensemble->reached + 1;
     ensemble->finishes = true;
     ensemble->in_step = false;
     ensemble->turns = 0;
@@ -566,7 +566,7 @@ static enum status complete_pass(struct ensemble *ensemble, const struct turn *t
     TRY(weigh(ensemble, worker, &worker->script.act[worker->next]));
     worker->next++;
     TRY(check_finite(ensemble, worker, GRADIENT));
-    return rate_changed && ensemble->request.meetings == NULL ? apply_rate(ensemble, worker) : STATUS_OK;
+    return rate_changed && ensemble->request.meetings == nullptr ? apply_rate(ensemble, worker) : STATUS_OK;
 }
 
 static int by_rank(const void *a, const void *b)
@@ -584,7 +584,7 @@ enum status ensemble_next(struct ensemble *ensemble, struct turn **turn, int *tu
     ensemble->turns = 0;
     for (int r = 0; r < ensemble->workers; r++)
         ensemble->worker[r].waits = false;
-    TRY(ensemble->request.meetings != NULL ? follow_list(ensemble) : run_steps(ensemble));
+    TRY(ensemble->request.meetings != nullptr ? follow_list(ensemble) : run_steps(ensemble));
     if (ensemble->turns == 0)
         TRY(offer_passes(ensemble));
     qsort(ensemble->turn, (size_t)ensemble->turns, sizeof *ensemble->turn, by_rank);
@@ -621,7 +621,7 @@ enum status ensemble_mean(struct ensemble *ensemble, float *const *vector, size_
 
 enum status ensemble_average(struct ensemble *ensemble, float *average)
 {
-    struct region memory = {0};
+    struct region memory = {};
     enum status status;
     float **copy;
     TRY(NEW_IN(&memory, copy, (size_t)ensemble->workers));
@@ -659,7 +659,7 @@ uint32_t *ensemble_runs(struct ensemble *ensemble, size_t route)
 float *ensemble_residual(struct ensemble *ensemble, size_t route, int rank)
 {
     float *residuals = ensemble->feedback[route].residuals;
-    return residuals != NULL ? residuals + (size_t)rank * ensemble->count : NULL;
+    return residuals != nullptr ? residuals + (size_t)rank * ensemble->count : nullptr;
 }
 
 enum status ensemble_set_vector(struct ensemble *ensemble, int rank, int vector, const void *data)
@@ -690,8 +690,8 @@ enum status ensemble_set_step(struct ensemble *ensemble, int rank, uint64_t step
 enum status ensemble_check_exchange(const struct ensemble_request *request, const struct act *act, size_t count)
 {
     const struct carrier *carrier = plan_carrier(request->plan, act->by);
-    struct shape *shape = NULL;
-    if (carrier->mixing == NULL && carrier->allreduce.kind == SPEC_EXTERNAL)
+    struct shape *shape = nullptr;
+    if (carrier->mixing == nullptr && carrier->allreduce.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "%s: an external library needs real processes: use an algorithm such as ring",
                     carrier->allreduce.external->name);
     const enum status status = plan_route_shape(request->plan, act, count, request->encoding.wire, &shape);
@@ -704,7 +704,7 @@ static enum status add_residuals(struct ensemble *ensemble)
     for (size_t r = 0; r < ensemble->routes.count; r++) {
         struct feedback *feedback = &ensemble->feedback[r];
         const bool needed = plan_route_has_residuals(&ensemble->routes.route[r], ensemble->request.encoding.wire);
-        if (needed && feedback->residuals == NULL)
+        if (needed && feedback->residuals == nullptr)
             TRY(NEW_IN(&ensemble->memory, feedback->residuals, (size_t)ensemble->workers * ensemble->count));
     }
     return STATUS_OK;
@@ -736,7 +736,7 @@ static enum status check_request(const struct ensemble_request *request)
     const struct method_plan *plan = request->plan;
     const struct meetings *list = request->meetings;
     TRY(traffic_check_method(plan, request->encoding.wire));
-    if ((plan->gathering != NULL) != (list != NULL) || (list != NULL && list->workers != plan->layout.workers))
+    if ((plan->gathering != nullptr) != (list != nullptr) || (list != nullptr && list->workers != plan->layout.workers))
         return fail(STATUS_USAGE, "%s: pass a list of events for %d workers exactly if the partners depend on time",
                     plan->method->name, plan->layout.workers);
     return STATUS_OK;
@@ -768,7 +768,7 @@ static enum status set_up(struct ensemble *ensemble)
     TRY(NEW_IN(&ensemble->memory, ensemble->team, workers));
     TRY(NEW_IN(&ensemble->memory, ensemble->member, workers));
     TRY(weights_create(ensemble->request.plan, &ensemble->weights));
-    if (ensemble->request.meetings == NULL)
+    if (ensemble->request.meetings == nullptr)
         TRY(open_routes(ensemble));
     return open_workers(ensemble);
 }
@@ -784,16 +784,16 @@ enum status ensemble_create(const struct ensemble_request *request, struct ensem
     const enum status status = set_up(*out);
     if (status < 0) {
         ensemble_destroy(*out);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void ensemble_destroy(struct ensemble *ensemble)
 {
-    if (ensemble == NULL)
+    if (ensemble == nullptr)
         return;
-    for (const struct value *value = ensemble->values; value != NULL; value = value->older)
+    for (const struct value *value = ensemble->values; value != nullptr; value = value->older)
         memory_pages_release(value->data, ensemble->count * sizeof(float));
     region_release(&ensemble->memory);
     free(ensemble->weights);

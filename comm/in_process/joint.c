@@ -71,14 +71,14 @@ static float *place(const struct party *party, const struct span *span)
 static void take_losses(struct wire_state *wire, struct codec_statistics *sum)
 {
     codec_statistics_add(sum, &wire->statistics);
-    wire->statistics = (struct codec_statistics){0};
+    wire->statistics = (struct codec_statistics){};
 }
 
 /* ---- local operations ---- */
 
 static bool keeps_error(const struct joint *joint, const struct action *action)
 {
-    return joint->wire != NULL && op_keeps_error(&action->op);
+    return joint->wire != nullptr && op_keeps_error(&action->op);
 }
 
 static enum status keep_error(const struct joint *joint, struct party *party, const struct action *action)
@@ -102,7 +102,7 @@ static void reduce(const struct joint *joint, struct party *party, const struct 
 
 static enum status round_source(const struct joint *joint, struct party *party, const struct span *span)
 {
-    if (joint->wire->residual != NULL)
+    if (joint->wire->residual != nullptr)
         joint->wire->residual = party->member->residual + joint->request->offset;
     TRY(wire_state_round(joint->wire, place(party, span), place(party, span), span->offset, span->count));
     take_losses(joint->wire, &party->member->wire);
@@ -126,7 +126,7 @@ static enum status run_local(const struct joint *joint, struct party *party, con
         reduce(joint, party, action, place(party, &action->src));
     else if (action->op.kind == OP_SCALE && action->op.coding != 0)
         TRY(round_pages(joint, party, action));
-    else if ((action->op.flags & OP_ROUND_SOURCE) && joint->wire != NULL)
+    else if ((action->op.flags & OP_ROUND_SOURCE) && joint->wire != nullptr)
         TRY(round_source(joint, party, &action->dst));
     else if (keeps_error(joint, action))
         TRY(keep_error(joint, party, action));
@@ -145,7 +145,7 @@ static enum status run_local(const struct joint *joint, struct party *party, con
 
 static bool is_encoded(const struct joint *joint, const struct action *action)
 {
-    return joint->wire != NULL && wire_format_encodes(&joint->wire->format, &action->op);
+    return joint->wire != nullptr && wire_format_encodes(&joint->wire->format, &action->op);
 }
 
 static bool is_paged(const struct action *action)
@@ -161,10 +161,10 @@ static bool is_same_span(const struct span *a, const struct span *b)
 static struct payload *find_payload(const struct party *party, const struct action *send)
 {
     struct payload *at = LIST_FIRST(&party->payloads);
-    for (; at != NULL && at->writes == party->writes; at = LIST_NEXT(at, entry))
+    for (; at != nullptr && at->writes == party->writes; at = LIST_NEXT(at, entry))
         if (is_same_span(&at->source, &send->src) && at->is_paged == is_paged(send))
             return at;
-    return NULL;
+    return nullptr;
 }
 
 static enum status make_payload(const struct joint *joint, struct party *party, const struct action *send,
@@ -175,7 +175,7 @@ static enum status make_payload(const struct joint *joint, struct party *party, 
     const size_t count = send->src.count, position = slices_position(party->slices, send);
     const size_t bytes = is_paged(send) ? wire_format_bound(&wire->format, count) : count * sizeof *from;
     struct payload *payload = *out = malloc(sizeof *payload + bytes);
-    if (payload == NULL)
+    if (payload == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: a message needs %zu bytes", bytes);
     *payload =
         (struct payload){.source = send->src, .writes = party->writes, .is_paged = is_paged(send), .bytes = bytes};
@@ -198,7 +198,7 @@ static enum status make_payload(const struct joint *joint, struct party *party, 
 static struct message **find_message(const struct party *receiver, int sender, const struct action *action)
 {
     struct message **at = &receiver->inbox[sender];
-    while (*at != NULL && ((*at)->sequence != action->sequence || (*at)->lane != action->op.lane))
+    while (*at != nullptr && ((*at)->sequence != action->sequence || (*at)->lane != action->op.lane))
         at = &(*at)->next;
     return at;
 }
@@ -208,7 +208,7 @@ static enum status open_message(const struct party *receiver, int sender, const 
                                 struct message **message)
 {
     struct message **at = find_message(receiver, sender, action);
-    if (*at == NULL) {
+    if (*at == nullptr) {
         TRY(NEW(*at, 1));
         (*at)->sequence = action->sequence;
         (*at)->lane = action->op.lane;
@@ -228,7 +228,7 @@ static void complete_send(struct party *sender, struct message *message, size_t 
 static enum status copy_message(const struct joint *joint, struct party *sender, struct message *message)
 {
     struct payload *payload = find_payload(sender, &message->send);
-    if (payload == NULL)
+    if (payload == nullptr)
         TRY(make_payload(joint, sender, &message->send, &payload));
     payload->readers++;
     message->payload = payload;
@@ -257,16 +257,16 @@ static enum status store(const struct joint *joint, struct party *party, const s
 static enum status consume(const struct joint *joint, struct party *party, const struct action *action)
 {
     struct message **at = find_message(party, action->op.peer, action), *message = *at;
-    if (message == NULL)
+    if (message == nullptr)
         return fail(STATUS_INTERNAL, "the operand of a reduction is missing");
     struct party *sender = &joint->party[action->op.peer];
     struct payload *payload = message->payload;
-    const float *value = payload != NULL ? payload->value : place(sender, &message->send.src);
+    const float *value = payload != nullptr ? payload->value : place(sender, &message->send.src);
     const size_t bytes = action->dst.count * sizeof *value;
     TRY(store(joint, party, action, value));
     party->writes++;
     slices_complete(party->slices, action);
-    if (payload == NULL) {
+    if (payload == nullptr) {
         complete_send(sender, message, bytes);
     } else if (--payload->readers == 0) {
         LIST_REMOVE(payload, entry);
@@ -366,11 +366,11 @@ static enum status run_all(const struct joint *joint)
 static enum status prepare_input(const struct joint *joint, struct party *party, size_t slice)
 {
     const size_t count = joint->request->count;
-    if (party->member->sent != NULL && joint->wire != NULL) {
+    if (party->member->sent != nullptr && joint->wire != nullptr) {
         TRY(wire_state_round_all(joint->wire, party->vector, party->vector, count, slice));
         take_losses(joint->wire, &party->member->wire);
     }
-    if (party->member->sent != NULL)
+    if (party->member->sent != nullptr)
         memcpy(party->member->sent + joint->request->offset, party->vector, count * sizeof(float));
     if (joint->scales)
         kernel_scale(DTYPE_F32, party->vector, party->vector, mean_scale(joint->workers), count);
@@ -396,7 +396,7 @@ static enum status open_parties(struct joint *joint, const struct collective_req
         party->vector = party->member->vector + request->offset;
         TRY(NEW_IN(&joint->memory, party->inbox, (size_t)joint->workers));
         TRY(NEW_IN(&joint->memory, party->scratch, scratch / sizeof(float)));
-        if (joint->wire != NULL && wire_format_has_pages(&joint->wire->format))
+        if (joint->wire != nullptr && wire_format_has_pages(&joint->wire->format))
             TRY(wire_state_open_pages(joint->wire, collective, scratch / sizeof(float), &party->pages));
         TRY(slices_create(shape, r, &params, slice, &party->slices));
         TRY(prepare_input(joint, party, slice));
@@ -413,10 +413,10 @@ static enum status open_joint(struct joint *joint)
                                                   .dtype = DTYPE_F32,
                                                   .op = joint->mixes ? REDUCE_SUM : REDUCE_AVG,
                                                   .wire = request->encoding.wire,
-                                                  .compressed = request->member[0].sent != NULL,
+                                                  .compressed = request->member[0].sent != nullptr,
                                                   .residual = request->member[0].residual};
     TRY(wire_state_create(&collective, ROUNDING_ALL_RANKS, segment, &joint->wire));
-    if (joint->wire == NULL)
+    if (joint->wire == nullptr)
         return open_parties(joint, &collective, request->shape, segment / sizeof(float));
     joint->wire->key = request->key;
     joint->scales = !joint->mixes && joint->wire->half != DTYPE_F32 && joint->workers > 1 && request->shape->rounds > 0;
@@ -425,12 +425,12 @@ static enum status open_joint(struct joint *joint)
 
 static void close_party(struct party *party, int workers)
 {
-    for (struct payload *payload = LIST_FIRST(&party->payloads), *next; payload != NULL; payload = next) {
+    for (struct payload *payload = LIST_FIRST(&party->payloads), *next; payload != nullptr; payload = next) {
         next = LIST_NEXT(payload, entry);
         free(payload);
     }
-    for (int r = 0; party->inbox != NULL && r < workers; r++) {
-        for (struct message *message = party->inbox[r], *next; message != NULL; message = next) {
+    for (int r = 0; party->inbox != nullptr && r < workers; r++) {
+        for (struct message *message = party->inbox[r], *next; message != nullptr; message = next) {
             next = message->next;
             free(message);
         }
@@ -446,7 +446,7 @@ enum status joint_run(const struct joint_request *request)
     enum status status = open_joint(&joint);
     if (status >= 0)
         status = run_all(&joint);
-    for (int r = 0; joint.party != NULL && r < joint.workers; r++)
+    for (int r = 0; joint.party != nullptr && r < joint.workers; r++)
         close_party(&joint.party[r], joint.workers);
     wire_state_destroy(joint.wire);
     region_release(&joint.memory);

@@ -71,12 +71,12 @@ copy_lines(unsigned char *out, unsigned char *slot, const unsigned char *in, siz
 
 void copy_through(void *out, void *slot, const void *in, size_t bytes)
 {
-    if (out != NULL && in != NULL)
+    if (out != nullptr && in != nullptr)
         copy_lines(out, slot, in, bytes, true, true);
-    else if (out != NULL)
-        copy_lines(out, slot, NULL, bytes, true, false);
-    else if (in != NULL)
-        copy_lines(NULL, slot, in, bytes, false, true);
+    else if (out != nullptr)
+        copy_lines(out, slot, nullptr, bytes, true, false);
+    else if (in != nullptr)
+        copy_lines(nullptr, slot, in, bytes, false, true);
 }
 
 bool copy_costs_choose_streaming(const struct copy_costs *costs)

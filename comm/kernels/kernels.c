@@ -95,8 +95,8 @@ static atomic_int plain_forced;
 static const struct kernel_set *kernels(void)
 {
     const struct kernel_set *best =
-        atomic_load_explicit(&plain_forced, memory_order_relaxed) ? NULL : AVX2_OR_ZERO(&kernel_set_avx2);
-    return best != NULL ? best : &kernel_set_plain;
+        atomic_load_explicit(&plain_forced, memory_order_relaxed) ? nullptr : AVX2_OR_ZERO(&kernel_set_avx2);
+    return best != nullptr ? best : &kernel_set_plain;
 }
 
 void kernel_reduce(enum dtype dtype, enum reduce_op op, void *out, const void *a, const void *b, size_t count,
@@ -122,7 +122,7 @@ void kernel_axpy(enum dtype dtype, void *out, const void *a, const void *b, doub
 
 void kernel_scale(enum dtype dtype, void *out, const void *a, double weight, size_t count)
 {
-    assert(kernels()->scale[dtype] != NULL);
+    assert(kernels()->scale[dtype] != nullptr);
     kernels()->scale[dtype](out, a, weight, count);
 }
 

@@ -26,7 +26,7 @@ struct kernel_set {
 #define KERNELS(set)                                                                                                   \
     .sum = {EACH_DTYPE(set##_sum)}, .min = {EACH_DTYPE(set##_min)}, .max = {EACH_DTYPE(set##_max)},                    \
     .average = {EACH_DTYPE(set##_average)}, .axpy = {set##_axpy_f32, set##_axpy_f64},                                  \
-    .scale = {set##_scale_f32, set##_scale_f64, NULL, NULL, set##_scale_f16, set##_scale_bf16}
+    .scale = {set##_scale_f32, set##_scale_f64, nullptr, nullptr, set##_scale_f16, set##_scale_bf16}
 
 extern const struct kernel_set kernel_set_plain;
 extern const struct kernel_set kernel_set_avx2; /* defined on x86-64 only */

@@ -78,7 +78,7 @@ static void unlock_groups(void)
 
 static void disown_groups(void)
 {
-    for (chorale_group *group = LIST_FIRST(&process.groups); group != NULL; group = LIST_NEXT(group, link)) {
+    for (chorale_group *group = LIST_FIRST(&process.groups); group != nullptr; group = LIST_NEXT(group, link)) {
         job_disown(group->job);
         queue_disown(group->queue);
     }
@@ -93,7 +93,7 @@ static void watch_forks(void)
 
 static enum status check_group(const chorale_group *group)
 {
-    if (group != NULL)
+    if (group != nullptr)
         return queue_check_owner(group->queue);
     (void)fail(STATUS_USAGE, "the group is NULL: check the status of chorale_open()");
     return STATUS_USAGE;
@@ -134,7 +134,7 @@ static enum status report_failure(chorale_group *group, enum status status)
 void chorale_abort(chorale_group *group, const char *cause)
 {
     if (check_group(group) >= 0)
-        (void)end_group(group, fail(STATUS_PEER_LOST, "%s", cause != NULL ? cause : "aborted"));
+        (void)end_group(group, fail(STATUS_PEER_LOST, "%s", cause != nullptr ? cause : "aborted"));
 }
 
 /* ---- collectives ---- */
@@ -174,18 +174,18 @@ static enum status complete_call(const chorale_group *group, struct call *call, 
     if (!checked_multiply(count, call_element_bytes(call), &call->bytes) ||
         call->bytes > SIZE_MAX / 4 / (size_t)workers)
         return fail(STATUS_USAGE, "%s: a length of %zu exceeds the address space: check the argument", name, count);
-    if (call->spec == NULL)
+    if (call->spec == nullptr)
         call->spec = call_default_spec(call->kind);
     return STATUS_OK;
 }
 
 static enum status submit(chorale_group *group, struct call call, size_t count, chorale_work **work)
 {
-    if (work != NULL)
-        *work = NULL;
+    if (work != nullptr)
+        *work = nullptr;
     TRY(check_group(group));
     TRY(complete_call(group, &call, count));
-    if (count > 0 && call.kind < CALL_BARRIER && (call.input == NULL || call.output == NULL))
+    if (count > 0 && call.kind < CALL_BARRIER && (call.input == nullptr || call.output == nullptr))
         return fail(STATUS_USAGE, "%s: a buffer is NULL: pass the same buffer twice to work in place",
                     call_name(call.kind));
     call.deadline = atomic_load(&group->deadline);
@@ -266,7 +266,7 @@ int chorale_check(chorale_group *group, chorale_collective collective, const cha
     TRY(check_group(group));
     if ((unsigned)kind > CALL_MIX)
         return fail(STATUS_USAGE, "check: collective %d is unknown: use the constants of chorale.h", (int)kind);
-    struct call call = {.kind = kind, .spec = spec != NULL ? spec : call_default_spec(kind), .bytes = sizeof(float)};
+    struct call call = {.kind = kind, .spec = spec != nullptr ? spec : call_default_spec(kind), .bytes = sizeof(float)};
     TRY(runner_check(&group->runner, &call));
     call.bytes = (size_t)32 << 20; /* Some specs choose another schedule for long vectors. */
     return runner_check(&group->runner, &call);
@@ -301,7 +301,7 @@ int chorale_resolve_allreduce(const chorale_group *group, const char *spec, size
                               chorale_op op, char *schedule, char *wire, size_t bytes)
 {
     struct call call = {CALL_ALLREDUCE, spec, .dtype = (enum dtype)dtype, .op = (enum reduce_op)op};
-    struct text schedule_name = {0}, wire_name = {0};
+    struct text schedule_name = {}, wire_name = {};
     enum status status;
     TRY(check_group(group));
     TRY(complete_call(group, &call, count));
@@ -318,7 +318,7 @@ done:
 
 int chorale_alloc(chorale_group *group, size_t bytes, void **memory)
 {
-    *memory = NULL;
+    *memory = nullptr;
     TRY(check_group(group));
     queue_pause(group->queue);
     const enum status status = comm_alloc(group->runner.comm, bytes, memory);
@@ -337,7 +337,7 @@ int chorale_adopt(chorale_group *group, void *memory, size_t bytes, int fd)
 
 void chorale_free(chorale_group *group, void *memory)
 {
-    if (memory == NULL || check_group(group) < 0)
+    if (memory == nullptr || check_group(group) < 0)
         return;
     queue_pause(group->queue);
     comm_free(group->runner.comm, memory);
@@ -382,7 +382,7 @@ static enum status join_store(const chorale_store *store, struct job_options opt
 {
     const struct named_store named = {store, options.names};
     const struct job_store adapter = {store->rank, store->size, store_put, store_get, &named};
-    if (store->set == NULL || store->get == NULL)
+    if (store->set == nullptr || store->get == nullptr)
         return fail(STATUS_USAGE, "open: the store lacks a function: provide both set and get");
     options.store = &adapter;
     return job_join(&options, job);
@@ -406,7 +406,7 @@ static enum status place_sites(chorale_group *group)
     const char *name = environment_variable("CHORALE_PLATFORM");
     struct platform platform;
     TRY(layout_set_sites(&group->layout, job_layout(group->job)->site_of));
-    if (name == NULL)
+    if (name == nullptr)
         return STATUS_OK;
     const enum status status = method_read_platform(name, &platform);
     return status < 0 ? fail_context(status, "CHORALE_PLATFORM") : platform_place(&platform, &group->layout);
@@ -415,7 +415,7 @@ static enum status place_sites(chorale_group *group)
 static enum status open_comm(chorale_group *group, const chorale_options *options)
 {
     const struct fabric_request fabric = {.job = group->job,
-                                          .name = options->transport != NULL ? options->transport : "auto",
+                                          .name = options->transport != nullptr ? options->transport : "auto",
                                           .interface = options->interface,
                                           .measured = &process.measured_connections};
     struct comm_request request = {.job = group->job, .deadline = job_deadline(group->job)};
@@ -441,7 +441,7 @@ static enum status read_options(const chorale_options *given, chorale_options *o
 {
     const size_t first_size = offsetof(chorale_options, job_ranks);
     *options = (chorale_options){.size = sizeof *options};
-    if (given == NULL)
+    if (given == nullptr)
         return STATUS_OK;
     if (given->size < first_size)
         return fail(STATUS_USAGE, "open: options.size is %zu: set it to sizeof(chorale_options)", given->size);
@@ -455,9 +455,9 @@ static enum status read_options(const chorale_options *given, chorale_options *o
 /* Copy options->job_ranks into the group, and let *names refer to the copy. */
 static enum status keep_job_ranks(chorale_group *group, const chorale_options *options, struct rank_names *names)
 {
-    if (options->job_ranks == NULL)
+    if (options->job_ranks == nullptr)
         return STATUS_OK;
-    if (options->store == NULL)
+    if (options->store == nullptr)
         return fail(STATUS_USAGE, "open: job_ranks is set, but the group is the whole job: pass a store too");
     const int size = options->store->size;
     if (size < 1 || size > CONTROL_WORKERS)
@@ -474,11 +474,11 @@ static enum status open_group(chorale_group *group, const chorale_options *optio
     TRY(keep_job_ranks(group, options, &joining.names));
     if (!(options->deadline >= 0))
         return fail(STATUS_USAGE, "open: the deadline is negative or NaN: use seconds, or 0 for the default");
-    if (options->wire != NULL)
+    if (options->wire != nullptr)
         TRY(wire_format_parse(options->wire, &group->runner.wire));
     TRY(queue_open(run_call, group, &group->queue));
-    TRY(options->store != NULL ? join_store(options->store, joining, &group->job)
-                               : join_launcher(joining, &group->job));
+    TRY(options->store != nullptr ? join_store(options->store, joining, &group->job)
+                                  : join_launcher(joining, &group->job));
     const enum status status = open_comm(group, options);
     return status < 0 ? report_failure(group, status) : STATUS_OK;
 }
@@ -506,12 +506,12 @@ static enum status destroy(chorale_group *group, enum status status)
 int chorale_open(const chorale_options *options, chorale_group **out)
 {
     chorale_options known;
-    chorale_group *group = NULL;
-    *out = NULL;
+    chorale_group *group = nullptr;
+    *out = nullptr;
     TRY(read_options(options, &known));
     TRY(NEW(group, 1));
-    pthread_mutex_init(&group->failing, NULL);
-    pthread_mutex_init(&group->programs.lock, NULL);
+    pthread_mutex_init(&group->failing, nullptr);
+    pthread_mutex_init(&group->programs.lock, nullptr);
     runner_init(&group->runner);
     const enum status status = open_group(group, &known);
     if (status < 0)
@@ -534,7 +534,7 @@ int chorale_place(chorale_group *group, int node_workers)
     group->layout.nodes = (group->layout.workers - 1) / node_workers + 1;
     group->placed = true;
     pthread_mutex_lock(&group->programs.lock);
-    group->programs.cache = (struct program_cache){0}; /* Its steps were for the former nodes. */
+    group->programs.cache = (struct program_cache){}; /* Its steps were for the former nodes. */
     pthread_mutex_unlock(&group->programs.lock);
     return place_sites(group);
 }
@@ -556,7 +556,7 @@ bool group_has_failed(const chorale_group *group)
 
 struct rank_names group_names(const chorale_group *group)
 {
-    return group != NULL ? job_names(group->job) : (struct rank_names){0};
+    return group != nullptr ? job_names(group->job) : (struct rank_names){};
 }
 
 struct queue *group_queue(const chorale_group *group)
@@ -590,14 +590,14 @@ const char *chorale_describe(const chorale_group *group)
 
 static enum status leave(chorale_group *group)
 {
-    TRY(submit(group, (struct call){.kind = CALL_CLOSE, .dtype = DTYPE_I32}, 1, NULL));
+    TRY(submit(group, (struct call){.kind = CALL_CLOSE, .dtype = DTYPE_I32}, 1, nullptr));
     TRY(job_barrier(group->job)); /* All transfers must finish before any endpoint closes. */
     return job_leave(group->job);
 }
 
 int chorale_close(chorale_group *group)
 {
-    if (group == NULL || check_group(group) < 0)
+    if (group == nullptr || check_group(group) < 0)
         return STATUS_OK;
     TRY(queue_drain(group->queue));
     const enum status status = leave(group);

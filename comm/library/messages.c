@@ -42,8 +42,8 @@ enum status messages_report(const struct shape *shape, int rank, size_t offset, 
 int chorale_messages(chorale_group *group, const char *graph, uint64_t step, size_t count, chorale_on_message *report,
                      void *context)
 {
-    const struct call call = {.kind = graph != NULL ? CALL_MIX : CALL_ALLREDUCE,
-                              .spec = graph != NULL ? graph : "ring",
+    const struct call call = {.kind = graph != nullptr ? CALL_MIX : CALL_ALLREDUCE,
+                              .spec = graph != nullptr ? graph : "ring",
                               .bytes = count * sizeof(float),
                               .step = step};
     struct shape *shape;

@@ -8,13 +8,13 @@
 
 enum status method_check(const chorale_method *method)
 {
-    if (method == NULL || method->ops == NULL) {
+    if (method == nullptr || method->ops == nullptr) {
         (void)fail(STATUS_USAGE, "the method has no workers: call chorale_method_open() with options.start");
         return STATUS_USAGE;
     }
     if (method->failure < 0)
         return fail(method->failure, "%s", text_string(&method->cause));
-    return method->group != NULL ? queue_check_owner(group_queue(method->group)) : STATUS_OK;
+    return method->group != nullptr ? queue_check_owner(group_queue(method->group)) : STATUS_OK;
 }
 
 enum status method_check_rest(const chorale_method *method, const char *what)
@@ -31,7 +31,7 @@ enum status method_record(chorale_method *method, enum status status)
         return status;
     method->failure = status;
     text_add(&method->cause, status_message());
-    if (method->group != NULL)
+    if (method->group != nullptr)
         chorale_abort(method->group, text_string(&method->cause));
     return fail(status, "%s", text_string(&method->cause));
 }
@@ -47,7 +47,7 @@ enum status method_allocate(const chorale_method *method, float **vector)
 enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint)
 {
     int64_t range[2] = {(int64_t)value, (int64_t)~value};
-    TRY(chorale_allreduce(method->group, "ring", range, range, 2, CHORALE_I64, CHORALE_MAX, NULL));
+    TRY(chorale_allreduce(method->group, "ring", range, range, 2, CHORALE_I64, CHORALE_MAX, nullptr));
     return range[0] == ~range[1] ? STATUS_OK : fail(STATUS_MISMATCH, "%s: %s", method->facts.method, complaint);
 }
 
@@ -75,7 +75,7 @@ static enum status advance(chorale_method *method)
     if (!method->finishes)
         method->step_rate = method->rate;
     method->turn = (chorale_turn){.kind = method->finishes ? CHORALE_OVER : CHORALE_STEP_END,
-                                  .rank = method->group != NULL ? chorale_rank(method->group) : 0,
+                                  .rank = method->group != nullptr ? chorale_rank(method->group) : 0,
                                   .step = method->step,
                                   .rate = method->step_rate};
     method->step += !method->finishes;
@@ -117,7 +117,7 @@ int chorale_method_finish(chorale_method *method)
 const float *chorale_method_parameters(const chorale_method *method, int rank)
 {
     if (method_check_rest(method, "parameters") < 0 || !method->ops->is_alive(method, rank))
-        return NULL;
+        return nullptr;
     const bool renews_pass = method->turn_is_stale && method->turn.kind == CHORALE_PASS && method->turn.rank == rank;
     return method->ops->vector(method, rank, renews_pass ? method->facts.pass_vector : PARAMETERS);
 }
@@ -132,7 +132,7 @@ int chorale_method_assign(chorale_method *method, const float *parameters)
     TRY(method_check_rest(method, "assign"));
     if (method->lists_acts)
         return fail(STATUS_USAGE, "assign: the caller owns the vectors: change its parameters directly");
-    if (method->ops->assign == NULL)
+    if (method->ops->assign == nullptr)
         return fail(STATUS_USAGE, "assign: simulated workers share their vectors: open the method with a group");
     if (method->plan->facts.weighted)
         return fail(STATUS_REFUSED, "%s: push-sum would undo a change of the weights between steps: use gossip",

@@ -81,10 +81,10 @@ enum status method_next_acts(chorale_method *method)
 static chorale_carrier carrier_of(const chorale_method *method, const struct act *act)
 {
     const struct carrier *carrier = plan_carrier(method->plan, act->by);
-    const bool rounds = method->encoding.wire != NULL;
+    const bool rounds = method->encoding.wire != nullptr;
     if (method->facts.asynchronous || (rounds && strcmp(method->wire.codec->name, "bf16") != 0))
         return CHORALE_BY_LIBRARY;
-    if (carrier->mixing != NULL)
+    if (carrier->mixing != nullptr)
         return plan_spares_in_graph(method->plan, act) ? CHORALE_BY_LIBRARY : CHORALE_BY_MESSAGES;
     if (!carrier->averages || option_given(&method->plan->spec.options, carrier->key))
         return CHORALE_BY_LIBRARY;
@@ -172,7 +172,7 @@ static enum status list_kinds(chorale_method *method)
 {
     const struct cycle cycle = method->plan->cycle;
     const uint64_t steps = cycle.start + cycle.period;
-    uint64_t *outline = NULL;
+    uint64_t *outline = nullptr;
     size_t outlines = 0, capacity = 0;
     for (uint64_t k = 0; k < 2 * steps; k++) {
         const bool final = k >= steps;
@@ -242,9 +242,9 @@ enum status method_check_exchange(const chorale_method *method, size_t index)
 
 int chorale_method_exchange(chorale_method *method, size_t index, float *vector, float *sent, chorale_work **work)
 {
-    *work = NULL;
+    *work = nullptr;
     TRY(method_check_exchange(method, index));
-    if (vector == NULL || (sent == NULL) != (method->script.act[index].sent == NO_VECTOR))
+    if (vector == nullptr || (sent == nullptr) != (method->script.act[index].sent == NO_VECTOR))
         return fail(STATUS_USAGE, "exchange: the vectors are not those of act %zu: pass the ones that it names", index);
     return method_record(method, method->ops->exchange(method, (int)index, vector, sent, work));
 }

@@ -46,13 +46,13 @@ static enum status simulate(const struct calls *calls, const chorale_call *own, 
 {
     const struct platform platform = share_of(method_platform(calls->method, own->compressed), own->spacing);
     const enum call_kind kind = (enum call_kind)own->collective;
-    struct call call = {kind, own->spec != NULL ? own->spec : call_default_spec(kind), .dtype = (enum dtype)own->dtype,
-                        .step = own->turn};
-    struct layout layout = {0};
+    struct call call = {kind, own->spec != nullptr ? own->spec : call_default_spec(kind),
+                        .dtype = (enum dtype)own->dtype, .step = own->turn};
+    struct layout layout = {};
     struct runner runner = {.layout = &layout};
     struct sim_request request = {
         .platform = &platform, .layout = &layout, .segment = DEFAULT_SEGMENT, .overlap_reduction = true};
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct operand operand;
     struct sim_result result;
     enum status status;
@@ -64,7 +64,7 @@ static enum status simulate(const struct calls *calls, const chorale_call *own, 
     request.wire = operand.wire;
     TRY_TO(done, sim_schedule(&request, shape, operand.count, operand.element_bytes, start_s, done_s, &result));
     const double copies_s = 2 * platform.copy_s_per_byte * (double)call.bytes; /* to the host and back */
-    for (int r = 0; done_s != NULL && r < own->workers; r++)
+    for (int r = 0; done_s != nullptr && r < own->workers; r++)
         done_s[r] += copies_s;
     *cost = (struct cost){own, result.time_s + copies_s, (double)result.bytes / own->workers};
 done:
@@ -77,7 +77,7 @@ static bool cost_alike(const chorale_call *a, const chorale_call *b)
 {
     return a->collective == b->collective && a->count == b->count && a->dtype == b->dtype &&
            a->compressed == b->compressed && a->workers == b->workers && a->spacing == b->spacing &&
-           strcmp(a->spec != NULL ? a->spec : "", b->spec != NULL ? b->spec : "") == 0;
+           strcmp(a->spec != nullptr ? a->spec : "", b->spec != nullptr ? b->spec : "") == 0;
 }
 
 static enum status find_cost(struct calls *calls, const chorale_call *call, struct cost *cost)
@@ -87,7 +87,7 @@ static enum status find_cost(struct calls *calls, const chorale_call *call, stru
         if (cost_alike(cost->call, call))
             return STATUS_OK;
     }
-    TRY(simulate(calls, call, NULL, NULL, cost));
+    TRY(simulate(calls, call, nullptr, nullptr, cost));
     TRY(GROW_IN(&calls->memory, calls->known, calls->capacity, calls->knowns + 1));
     calls->known[calls->knowns++] = *cost;
     return STATUS_OK;
@@ -99,7 +99,7 @@ static enum status run_call(struct calls *calls, const chorale_call *call, const
 {
     const int workers = calls->method->facts.workers;
     const bool mixes = call->collective == CHORALE_MIX;
-    struct cost cost = {0};
+    struct cost cost = {};
     double last_s = 0;
     for (int r = 0; r < workers; r++) {
         const double ready_s =
@@ -124,7 +124,7 @@ static enum status start_call(struct calls *calls, size_t index, const struct si
 {
     const size_t workers = (size_t)calls->method->facts.workers;
     TRY(run_call(calls, &calls->event[index].call, step, calls->non_blocking_s, bytes));
-    if (calls->done_s[index] == NULL)
+    if (calls->done_s[index] == nullptr)
         TRY(NEW(calls->done_s[index], workers));
     memcpy(calls->done_s[index], calls->non_blocking_s, workers * sizeof *calls->non_blocking_s);
     return STATUS_OK;
@@ -133,10 +133,10 @@ static enum status start_call(struct calls *calls, size_t index, const struct si
 /* After a restart, a wait can repeat without its start. That call has long ended. */
 static void end_call(struct calls *calls, size_t start, const struct sim_step *step)
 {
-    if (calls->done_s[start] != NULL)
+    if (calls->done_s[start] != nullptr)
         wait_until(calls, step, calls->done_s[start]);
     free(calls->done_s[start]);
-    calls->done_s[start] = NULL;
+    calls->done_s[start] = nullptr;
 }
 
 static enum status run_event(struct calls *calls, size_t index, const struct sim_step *step, double *bytes)
@@ -225,7 +225,7 @@ static enum status allocate_times(struct calls *calls)
 
 static void release_times(struct calls *calls)
 {
-    for (size_t k = 0; calls->done_s != NULL && k < calls->count; k++)
+    for (size_t k = 0; calls->done_s != nullptr && k < calls->count; k++)
         free(calls->done_s[k]);
     region_release(&calls->memory);
 }
@@ -236,7 +236,7 @@ int chorale_method_times_with_events(chorale_method *method, int shards, const c
     struct calls calls = {.method = method, .shards = shards, .event = events, .count = count};
     struct profile profile;
     struct sim_train_request request;
-    struct sim_clock clock = {0};
+    struct sim_clock clock = {};
     enum status status;
     if (shards == 1 && count == 0)
         return chorale_method_times(method, seconds, bytes);

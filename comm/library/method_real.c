@@ -72,14 +72,14 @@ static enum status run_exchange(struct comm *comm, void *context)
     const struct collective_request request = {.team = comm_world(comm),
                                                .name = name,
                                                .wire = method->encoding.wire,
-                                               .residual = residual != NULL ? residual + bucket->offset : NULL};
+                                               .residual = residual != nullptr ? residual + bucket->offset : nullptr};
     real->calls.comm = comm;
     real->calls.plan = real->queue_plan;
     TRY(exchange_calls_find(&real->calls, exchange->route, task->act.turn, task->bucket, request, &call));
     TRY(exchange_calls_start(&real->calls, exchange->route, task, call,
                              (float *[]){exchange->input, exchange->output, exchange->sent}, &exchange->runs));
     TRY(collective_wait(call->collective));
-    return exchange_call_traffic(call, &(struct collective_traffic){0});
+    return exchange_call_traffic(call, &(struct collective_traffic){});
 }
 
 struct mean {
@@ -94,9 +94,9 @@ static enum status run_mean(struct comm *comm, void *context)
     const struct mean *mean = context;
     const struct collective_request request = {
         .team = comm_world(comm), .name = "average model", .count = mean->count, .op = REDUCE_AVG};
-    struct exchange_call call = {0};
+    struct exchange_call call = {};
     TRY(meetings_shape(comm_size(comm), &call.shape));
-    const enum status status = exchange_call_run(comm, request, &call, mean->input, mean->output, NULL);
+    const enum status status = exchange_call_run(comm, request, &call, mean->input, mean->output, nullptr);
     exchange_call_release(&call);
     return status;
 }
@@ -112,8 +112,8 @@ static enum status submit(struct exchange *exchange)
 static enum status await(struct exchange *exchange)
 {
     chorale_work *work = exchange->work;
-    exchange->work = NULL;
-    return work != NULL ? chorale_wait(work, 0) : STATUS_OK;
+    exchange->work = nullptr;
+    return work != nullptr ? chorale_wait(work, 0) : STATUS_OK;
 }
 
 static enum status end_early(struct real *real)
@@ -128,7 +128,7 @@ bool method_mixes_early(const chorale_method *method, const struct act *act)
         method->facts.workers == 1)
         return false;
     const size_t route = plan_routes_find(&method->routes, act, 0);
-    return route < method->routes.count && method->routes.route[route].carrier->mixing != NULL &&
+    return route < method->routes.count && method->routes.route[route].carrier->mixing != nullptr &&
            !plan_route_has_residuals(&method->routes.route[route], &method->wire);
 }
 
@@ -141,7 +141,7 @@ static enum status start_early(const chorale_method *method, struct real *real)
     if (script.acts < 2 || !method_mixes_early(method, act))
         return STATUS_OK;
     const size_t route = plan_routes_find(&method->routes, act, 0);
-    if (real->mixed == NULL)
+    if (real->mixed == nullptr)
         TRY(method_allocate(method, &real->mixed));
     real->early = (struct exchange){.method = method,
                                     .task.act = *act,
@@ -167,7 +167,7 @@ static enum status start(const chorale_method *method, struct real *real, struct
     }
     exchange->input = real->arena[task->from[0]];
     exchange->output = real->arena[task->to];
-    exchange->sent = task->sent >= 0 ? real->arena[task->sent] : NULL;
+    exchange->sent = task->sent >= 0 ? real->arena[task->sent] : nullptr;
     return submit(exchange);
 }
 
@@ -180,7 +180,7 @@ static enum status add_exchange(const chorale_method *method, struct real *real,
     TRY(NEW(exchange, 1));
     *exchange = (struct exchange){.method = method, .task = *task, .route = route};
     STAILQ_INSERT_TAIL(&real->ready, exchange, link);
-    while (exchange != NULL) {
+    while (exchange != nullptr) {
         const bool due = exchange->task.number == real->started;
         if (due)
             TRY(start(method, real, exchange));
@@ -192,7 +192,7 @@ static enum status add_exchange(const chorale_method *method, struct real *real,
 static enum status await_oldest(struct real *real)
 {
     struct exchange *exchange = STAILQ_FIRST(&real->running);
-    if (exchange == NULL)
+    if (exchange == nullptr)
         return fail(STATUS_INTERNAL, "the method waits, but no exchange is running");
     TRY(await(exchange));
     agenda_done(real->agenda, &exchange->task);
@@ -220,8 +220,8 @@ static enum status real_exchange(chorale_method *method, int index, float *vecto
                                       .output = vector,
                                       .sent = sent};
         TRY(submit(exchange));
-        if (*work != NULL)
-            chorale_forget(*work, NULL, NULL);
+        if (*work != nullptr)
+            chorale_forget(*work, nullptr, nullptr);
         *work = exchange->work;
     }
     return STATUS_OK;
@@ -369,7 +369,7 @@ static enum status real_average(chorale_method *method, size_t offset, size_t co
 {
     struct mean mean = {method->lists_acts ? slice : vector_of(method->workers, PARAMETERS) + offset, slice, count};
     return queue_submit(group_queue(method->group), &(struct call){.spec = "", .own = run_mean, .context = &mean},
-                        NULL);
+                        nullptr);
 }
 
 static enum status real_settle(chorale_method *method)
@@ -430,13 +430,13 @@ static enum status copy_plan(const chorale_method *method, struct method_plan **
 {
     TRY(plan_create(&method->plan->spec, &method->plan->layout, method->plan->seed, copy));
     const bool uses_wire = method->plan->spares_weights || method->plan->page > 0;
-    return plan_use_wire(*copy, uses_wire ? &method->wire : NULL);
+    return plan_use_wire(*copy, uses_wire ? &method->wire : nullptr);
 }
 
 static enum status add_residuals(chorale_method *method, struct real *real)
 {
     for (size_t r = 0; r < method->routes.count; r++)
-        if (plan_route_has_residuals(&method->routes.route[r], &method->wire) && real->route[r].residual == NULL)
+        if (plan_route_has_residuals(&method->routes.route[r], &method->wire) && real->route[r].residual == nullptr)
             TRY(NEW_IN(&method->memory, real->route[r].residual, method->facts.count));
     return STATUS_OK;
 }
@@ -489,7 +489,7 @@ static enum status open_vectors(const chorale_method *method, struct real *real,
     const size_t bytes = method->facts.count * sizeof(float);
     TRY(method_allocate(method, &real->gradient));
     memcpy(real->gradient, initial, bytes);
-    TRY(chorale_broadcast(method->group, NULL, real->gradient, bytes, 0, NULL));
+    TRY(chorale_broadcast(method->group, nullptr, real->gradient, bytes, 0, nullptr));
     for (int v = 0; v < agenda_arenas(method->plan); v++) {
         if (!method_has_vector(method, v))
             continue;
@@ -519,7 +519,7 @@ static enum status real_open(chorale_method *method, const float *initial)
 /* The group keeps the cause if an exchange fails here. */
 static void drop_exchanges(struct exchanges *list)
 {
-    for (struct exchange *exchange = STAILQ_FIRST(list), *next; exchange != NULL; exchange = next) {
+    for (struct exchange *exchange = STAILQ_FIRST(list), *next; exchange != nullptr; exchange = next) {
         next = STAILQ_NEXT(exchange, link);
         (void)await(exchange);
         free(exchange);

@@ -46,12 +46,12 @@ static enum status attend(const chorale_method *method, struct meeting meeting, 
     visit.meeting.bucket = &whole;
     visit.meeting.buckets = 1;
     return queue_submit(group_queue(method->group), &(struct call){.spec = "", .own = run_visit, .context = &visit},
-                        NULL);
+                        nullptr);
 }
 
 static enum status meet(const chorale_method *method, struct repeat *repeat, bool copies, float *vector, size_t count)
 {
-    struct meeting meeting = {.request.wire = copies ? NULL : method->encoding.wire,
+    struct meeting meeting = {.request.wire = copies ? nullptr : method->encoding.wire,
                               .spares = method->plan->spares_weights};
     meeting_of_entry(repeat->entry, copies, repeat->member, &meeting);
     return attend(method, meeting, vector, count);
@@ -61,7 +61,7 @@ static enum status join(chorale_method *method, struct repeat *repeat)
 {
     const struct meetings_entry *entry = repeat->entry;
     for (int v = 0; v < method->plan->vectors; v++)
-        if (repeat->vector[v] != NULL)
+        if (repeat->vector[v] != nullptr)
             TRY(meet(method, repeat, true, repeat->vector[v], method->facts.count));
     memcpy(repeat->scratch, &repeat->counts, sizeof repeat->counts);
     TRY(meet(method, repeat, true, repeat->scratch, sizeof repeat->counts / sizeof(float)));
@@ -199,7 +199,7 @@ static enum status repeat_average(chorale_method *method, size_t offset, size_t 
     TRY(attend(method, meeting, slice, count));
     if (meeting.members == method->facts.workers)
         return STATUS_OK;
-    return chorale_broadcast(method->group, NULL, slice, count * sizeof *slice, repeat->member[0], NULL);
+    return chorale_broadcast(method->group, nullptr, slice, count * sizeof *slice, repeat->member[0], nullptr);
 }
 
 static enum status repeat_assign(chorale_method *method, const float *parameters)
@@ -211,7 +211,7 @@ static enum status repeat_assign(chorale_method *method, const float *parameters
 static struct counters repeat_counters(chorale_method *method, int rank)
 {
     (void)rank;
-    return (struct counters){&((struct repeat *)method->workers)->counts.updates, NULL};
+    return (struct counters){&((struct repeat *)method->workers)->counts.updates, nullptr};
 }
 
 /* ---- open, close ---- */
@@ -234,7 +234,7 @@ static enum status repeat_open(chorale_method *method, const float *start)
         if (method_has_vector(method, v))
             TRY(method_allocate(method, &repeat->vector[v]));
     memcpy(repeat->vector[PARAMETERS], start, bytes);
-    TRY(chorale_broadcast(method->group, NULL, repeat->vector[PARAMETERS], bytes, 0, NULL));
+    TRY(chorale_broadcast(method->group, nullptr, repeat->vector[PARAMETERS], bytes, 0, nullptr));
     for (int v = OWN; v < method->plan->vectors; v++)
         if (plan_starts_as_parameters(method->plan, v))
             memcpy(repeat->vector[v], repeat->vector[PARAMETERS], bytes);

@@ -16,7 +16,7 @@ const char *chorale_method_name(size_t index)
 {
     size_t count;
     const struct method *const *methods = catalogue_methods(&count);
-    return index < count ? methods[index]->name : NULL;
+    return index < count ? methods[index]->name : nullptr;
 }
 
 static enum status check_options(const chorale_group *group, const chorale_method_options *options)
@@ -30,13 +30,13 @@ static enum status check_options(const chorale_group *group, const chorale_metho
     if (!isfinite(options->pass_seconds) || options->pass_seconds < 0)
         return fail(STATUS_USAGE,
                     "method: the time of a forward and backward pass is negative or not finite: use seconds");
-    if (group == NULL && (options->workers < 1 || options->workers > WORKERS_MOST))
+    if (group == nullptr && (options->workers < 1 || options->workers > WORKERS_MOST))
         return fail(STATUS_USAGE, "method: %d workers cannot be simulated: use 1 to %d", options->workers,
                     WORKERS_MOST);
-    if (group == NULL)
+    if (group == nullptr)
         return STATUS_OK;
-    if ((options->workers != 0 && options->workers != chorale_size(group)) || options->platform != NULL ||
-        options->inject != NULL)
+    if ((options->workers != 0 && options->workers != chorale_size(group)) || options->platform != nullptr ||
+        options->inject != nullptr)
         return fail(STATUS_USAGE, "method: workers, platform and inject are for simulations: remove them or the group");
     return queue_check_owner(group_queue(group));
 }
@@ -45,7 +45,7 @@ static enum status copy_tensors(chorale_method *method, const chorale_method_opt
 {
     size_t *count = &method->facts.count;
     TRY(NEW_IN(&method->memory, method->tensor, options->tensors));
-    for (size_t t = 0; options->tensor_sizes != NULL && t < options->tensors; t++) {
+    for (size_t t = 0; options->tensor_sizes != nullptr && t < options->tensors; t++) {
         if (!checked_add(*count, options->tensor_sizes[t], count) || *count > SIZE_MAX / sizeof(float) / WORKERS_MOST)
             return fail(STATUS_USAGE, "method: the tensors exceed the address space: check their sizes");
         if (options->tensor_sizes[t] > 0)
@@ -56,12 +56,12 @@ static enum status copy_tensors(chorale_method *method, const chorale_method_opt
 
 static enum status place_workers(chorale_method *method, const chorale_method_options *options, struct layout *layout)
 {
-    if (method->group != NULL)
+    if (method->group != nullptr)
         return layout_copy(group_layout(method->group), layout);
-    if (options->inject != NULL && options->inject[0] != '\0')
+    if (options->inject != nullptr && options->inject[0] != '\0')
         TRY(inject_parse(options->inject, &method->inject));
     TRY(inject_check_simulated(&method->inject, options->workers));
-    if (options->platform == NULL)
+    if (options->platform == nullptr)
         return layout_flat(options->workers, layout);
     TRY(method_read_platform(options->platform, &method->platform));
     if (platform_is_rate(options->platform))
@@ -77,7 +77,7 @@ static enum status create_plan(chorale_method *method, const char *text, const s
 {
     struct spec spec;
     TRY(spec_parse(text, &spec));
-    enum status status = spec_read_files(&spec, file_read_for_spec, NULL);
+    enum status status = spec_read_files(&spec, file_read_for_spec, nullptr);
     if (status >= 0)
         status = spec_resolve(&spec, method->can_predict);
     if (status >= 0)
@@ -88,8 +88,8 @@ static enum status create_plan(chorale_method *method, const char *text, const s
 
 static enum status plan_workers(chorale_method *method, const chorale_method_options *options)
 {
-    const char *text = options->method != NULL ? options->method : "synchronous";
-    struct layout layout = {0};
+    const char *text = options->method != nullptr ? options->method : "synchronous";
+    struct layout layout = {};
     char *typed;
     TRY(NEW_IN(&method->memory, typed, strlen(text) + 1));
     method->typed = memcpy(typed, text, strlen(text) + 1);
@@ -121,12 +121,12 @@ static enum status plan_exchanges(chorale_method *method, const char *wire)
     TRY(wire_format_parse(traffic_wire(&plan->spec, wire), &method->wire));
     TRY(plan_use_wire(plan, &method->wire));
     method->encoding =
-        (struct encoding){wire_format_changes(&method->wire, DTYPE_F32) ? &method->wire : NULL, DEFAULT_SEGMENT};
+        (struct encoding){wire_format_changes(&method->wire, DTYPE_F32) ? &method->wire : nullptr, DEFAULT_SEGMENT};
     TRY(traffic_check_method(plan, method->encoding.wire));
     TRY(buckets_cut(method->tensor, method->tensors, BUCKET_WHOLE, plan->facts.fragments, &method->bucket,
                     &method->buckets));
     TRY(list_fragments(method));
-    if (plan->gathering != NULL)
+    if (plan->gathering != nullptr)
         return STATUS_OK;
     const struct ensemble_request request = {.plan = plan, .encoding = method->encoding};
     TRY(plan_routes_list(plan, &method->memory, &method->routes));
@@ -147,7 +147,7 @@ static enum status examine_step(chorale_method *method, struct plan_step when)
     if (!when.finishes && script.act[0].kind != ACT_PASS)
         return fail(STATUS_REFUSED, "%s: the library needs steps that begin with the pass: call emit_pass() first",
                     method->plan->method->name);
-    uint64_t written[MAX_VECTORS] = {0}; /* bit f stands for fragment f */
+    uint64_t written[MAX_VECTORS] = {}; /* bit f stands for fragment f */
     for (const struct act *act = script.act; act < script.act + script.acts; act++) {
         const uint64_t part = act->fragments > 1 ? UINT64_C(1) << act->fragment : UINT64_MAX;
         method->facts.uses_momentum |= act->vector == MOMENTUM || act->sent == MOMENTUM;
@@ -185,7 +185,7 @@ static void find_vectors(chorale_method *method)
 
 static uint64_t hash_sites(const struct layout *layout)
 {
-    if (layout->site_of == NULL)
+    if (layout->site_of == nullptr)
         return HASH_START;
     return hash_bytes(HASH_START, layout->site_of, (size_t)layout->workers * sizeof *layout->site_of);
 }
@@ -200,7 +200,7 @@ static enum status find_facts(chorale_method *method)
         TRY(examine_step(method, (struct plan_step){.step = step + 1, .rate = 1, .finishes = true}));
     }
     facts->workers = plan->layout.workers;
-    facts->asynchronous = plan->gathering != NULL;
+    facts->asynchronous = plan->gathering != nullptr;
     facts->exact = plan->facts.exact && !facts->asynchronous;
     facts->replicated = plan->facts.replicated && !facts->asynchronous;
     facts->uses_squares = plan->facts.uses_squares;
@@ -235,11 +235,11 @@ uint64_t method_identity(const chorale_method *method, const char *name)
     hash = hash_bytes(hash, name, strlen(name));
     /* In earlier releases, a format without this last option rounded the weights. A colon or comma precedes it. */
     const char *wire = method->facts.wire, *rounded = strstr(wire, CODEC_ROUNDED_OPTION);
-    hash = hash_bytes(hash, wire, rounded != NULL ? (size_t)(rounded - 1 - wire) : strlen(wire));
+    hash = hash_bytes(hash, wire, rounded != nullptr ? (size_t)(rounded - 1 - wire) : strlen(wire));
     if (method->plan->spares_weights)
         hash = hash_bytes(hash, ":weights=exact", strlen(":weights=exact"));
     const struct node_order *order = plan_graph_order(method->plan);
-    if (order != NULL && stores_sums_over_neighbours(method->plan->method))
+    if (order != nullptr && stores_sums_over_neighbours(method->plan->method))
         hash = hash_bytes(hash, order->rank, (size_t)method->facts.workers * sizeof *order->rank);
     return hash_bytes(hash, method->tensor, method->tensors * sizeof *method->tensor);
 }
@@ -257,19 +257,19 @@ static enum status identify(chorale_method *method)
 
 static enum status plan_meetings(chorale_method *method, const chorale_method_options *options)
 {
-    const bool stored = options->meetings != NULL && options->meetings[0] != '\0';
+    const bool stored = options->meetings != nullptr && options->meetings[0] != '\0';
     if (!method->facts.asynchronous)
         return stored ? fail(STATUS_USAGE, "%s: its partners are fixed: remove the meetings.txt to replay",
                              method->facts.method)
                       : STATUS_OK;
-    if (!stored && options->start == NULL && !method->lists_acts && options->steps == 0)
+    if (!stored && options->start == nullptr && !method->lists_acts && options->steps == 0)
         return STATUS_OK;
-    if (method->group != NULL && !stored)
+    if (method->group != nullptr && !stored)
         return fail(STATUS_REFUSED,
                     "%s: partner selection by timing works only on simulated workers: simulate it, and pass the stored "
                     "meetings",
                     method->facts.method);
-    return method_list_meetings(method, stored ? options->meetings : NULL);
+    return method_list_meetings(method, stored ? options->meetings : nullptr);
 }
 
 static enum status set_up(chorale_method *method, const chorale_method_options *options)
@@ -282,10 +282,10 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
     method->first_state_bytes = method->facts.state_bytes;
     TRY(identify(method));
     TRY(plan_meetings(method, options));
-    if (options->start == NULL && !method->lists_acts)
+    if (options->start == nullptr && !method->lists_acts)
         return STATUS_OK;
-    method->ops = method->group == NULL ? &simulated_ops : method->facts.asynchronous ? &repeat_ops : &real_ops;
-    if (method->group != NULL) {
+    method->ops = method->group == nullptr ? &simulated_ops : method->facts.asynchronous ? &repeat_ops : &real_ops;
+    if (method->group != nullptr) {
         const uint64_t run = hash_bytes(method->identity, method->facts.meetings, strlen(method->facts.meetings));
         TRY(method_record(
             method, method_agree(
@@ -298,7 +298,7 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
 /* The workers keep their vectors, so the reference stays in the plan, although no act uses it and no state holds it. */
 static enum status round_weights(chorale_method *twin, const chorale_method *method)
 {
-    struct text wire = {0};
+    struct text wire = {};
     wire_format_canonical_rounded(&method->wire, &wire);
     enum status status = text_check(&wire);
     if (status >= 0)
@@ -327,13 +327,13 @@ enum status method_twin(const chorale_method *method, const struct twin_request 
 static enum status open_method(chorale_group *group, const chorale_method_options *given, bool lists_acts,
                                chorale_method **out)
 {
-    chorale_method_options whole = {0}; /* An older caller lacks the last fields. */
+    chorale_method_options whole = {}; /* An older caller lacks the last fields. */
     const chorale_method_options *options = &whole;
     chorale_method *method;
-    *out = NULL;
+    *out = nullptr;
     TRY(check_options(group, given));
     memcpy(&whole, given, given->size < sizeof whole ? given->size : sizeof whole);
-    if (lists_acts && group == NULL)
+    if (lists_acts && group == nullptr)
         return fail(STATUS_USAGE, "method: only a real worker can own its vectors: pass a group");
     TRY(NEW(method, 1));
     *method = (chorale_method){.facts = {.platform = method->platform.name, .meetings = "", .steps = options->steps},
@@ -377,9 +377,9 @@ int chorale_method_stability(chorale_method *method, double rate, double momentu
 
 void chorale_method_close(chorale_method *method)
 {
-    if (method == NULL || (method->group != NULL && queue_check_owner(group_queue(method->group)) < 0))
+    if (method == nullptr || (method->group != nullptr && queue_check_owner(group_queue(method->group)) < 0))
         return;
-    if (method->workers != NULL)
+    if (method->workers != nullptr)
         method->ops->close(method);
     sim_clock_release(&method->clock);
     plan_destroy(method->plan);

@@ -58,7 +58,7 @@ static enum status simulated_begin(chorale_method *method)
     all->turns = all->next = 0;
     all->begun++;
     if (!method->finishes) {
-        ensemble_run_to(all->ensemble, list != NULL ? meetings_after(list, all->begun) : all->begun);
+        ensemble_run_to(all->ensemble, list != nullptr ? meetings_after(list, all->begun) : all->begun);
         return STATUS_OK;
     }
     ensemble_finish(all->ensemble, method->step_rate);

@@ -89,7 +89,7 @@ static enum status check_worker(const chorale_method *method, int rank, const ch
 
 static char *put(char *at, const void *part, size_t bytes)
 {
-    if (bytes > 0 && part != NULL) /* A caller that owns the vectors has stored them. */
+    if (bytes > 0 && part != nullptr) /* A caller that owns the vectors has stored them. */
         memcpy(at, part, bytes);
     return at + bytes;
 }
@@ -114,7 +114,7 @@ static void put_header(const chorale_method *method, int rank, uint64_t updates,
 int chorale_method_save(chorale_method *method, int rank, void *state)
 {
     TRY(check_worker(method, rank, "save"));
-    if (method->ops->settle != NULL)
+    if (method->ops->settle != nullptr)
         TRY(method_record(method, method->ops->settle(method)));
     const struct counters counters = method->ops->counters(method, rank);
     char *at = (char *)state + HEADER_BYTES;
@@ -234,8 +234,8 @@ static enum status restore(chorale_method *method, int rank, const struct state_
 
 static enum status load(chorale_method *method, int rank, const void *state, size_t bytes, bool copy)
 {
-    struct state_header header = {0};
-    chorale_method *twin = NULL;
+    struct state_header header = {};
+    chorale_method *twin = nullptr;
     TRY(check_worker(method, rank, "load"));
     if (method->facts.asynchronous)
         return fail(STATUS_REFUSED, "load: an asynchronous run cannot resume: replay it from its meetings.txt");
@@ -244,14 +244,14 @@ static enum status load(chorale_method *method, int rank, const void *state, siz
     TRY(read_header(state, bytes, &header));
     header.rank = copy ? (uint64_t)rank : header.rank;
     TRY(method_upgrade(method, &header, &twin));
-    enum status status = check_state(twin != NULL ? twin : method, rank, state, bytes, &header);
+    enum status status = check_state(twin != nullptr ? twin : method, rank, state, bytes, &header);
     if (status >= 0)
         status = method_record(method, method->ops->restart(method, rank, header.step));
     if (status < 0) {
         chorale_method_close(twin);
         return status;
     }
-    if (twin != NULL)
+    if (twin != nullptr)
         TRY(method_record(method, method_adopt(method, twin)));
     return method_record(method, restore(method, rank, &header, (const char *)state + HEADER_BYTES));
 }

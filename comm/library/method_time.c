@@ -16,14 +16,14 @@ static const struct {
 
 const char *chorale_platform_name(size_t index)
 {
-    return index < PLATFORMS ? platforms[index].name : NULL;
+    return index < PLATFORMS ? platforms[index].name : nullptr;
 }
 
 enum status method_read_platform(const char *name, struct platform *platform)
 {
     const char *names[PLATFORMS];
     int index;
-    if (strchr(name, '/') != NULL || file_is_plain(name) || platform_is_rate(name))
+    if (strchr(name, '/') != nullptr || file_is_plain(name) || platform_is_rate(name))
         return platform_read(name, platform);
     for (size_t i = 0; i < PLATFORMS; i++)
         names[i] = platforms[i].name;
@@ -36,7 +36,7 @@ enum status method_read_platform(const char *name, struct platform *platform)
 /* NCCL can send f32 and 16-bit floats. Only the library has the other formats, so they pass through host memory. */
 struct platform method_platform(const chorale_method *method, bool compressed)
 {
-    const struct wire_format *wire = compressed ? method->encoding.wire : NULL;
+    const struct wire_format *wire = compressed ? method->encoding.wire : nullptr;
     const bool needs_host = wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
     const struct path_request request = {.profile = &(struct profile){.cpu = !method->reduces_on_gpu},
                                          .reducer =
@@ -53,8 +53,8 @@ enum status method_request(const chorale_method *method, uint64_t steps, struct 
     const char *missing = steps == 0                         ? "the number of steps"
                           : method->platform.name[0] == '\0' ? "a platform"
                           : method->pass_s == 0              ? "the time of a forward and backward pass"
-                                                             : NULL;
-    if (missing != NULL)
+                                                             : nullptr;
+    if (missing != nullptr)
         return fail(STATUS_USAGE, "%s: simulating time needs %s: add that option", method->facts.method, missing);
     if (steps > INT_MAX)
         return fail(STATUS_REFUSED, "%s: the steps are too many to simulate: use at most %d", method->facts.method,
@@ -123,7 +123,7 @@ static enum status recall_meetings(chorale_method *method, const char *text, uin
 enum status method_list_meetings(chorale_method *method, const char *text)
 {
     const uint64_t passes = method->facts.steps;
-    TRY(text != NULL ? recall_meetings(method, text, passes) : simulate_meetings(method, passes));
+    TRY(text != nullptr ? recall_meetings(method, text, passes) : simulate_meetings(method, passes));
     meetings_text(method->clock.meetings, &method->meetings);
     method->facts.meetings = text_string(&method->meetings);
     method->facts.steps = method->clock.steps;

@@ -32,12 +32,12 @@ static enum spec_origin release_of(uint64_t version)
 /* Replace a release's identity by today's if the state belongs to `candidate`. Return true if it does. */
 static bool belongs_to(const chorale_method *candidate, struct state_header *header)
 {
-    struct text name = {0};
+    struct text name = {};
     uint64_t identity = candidate->identity;
     bool known = true;
     if (header->version < STATE_VERSION) {
         const enum spec_origin release = release_of(header->version);
-        struct text again = {0};
+        struct text again = {};
         /* The round trip rejects a method that the release would have spelled alike, but run differently. */
         known = spec_downgrade(release, candidate->facts.method, &name) >= 0 &&
                 spec_upgrade(release, text_string(&name), &again) >= 0 &&
@@ -62,7 +62,7 @@ static bool same_structure(const chorale_method *a, const chorale_method *b)
 static enum status open_former(const chorale_method *method, uint32_t first_version, bool rounds_weights,
                                chorale_method **twin)
 {
-    struct text spec = {0};
+    struct text spec = {};
     enum status status = STATUS_OK;
     const bool is_former = first_version < STATE_VERSION;
     if (is_former)
@@ -85,7 +85,7 @@ static enum status try_former(const chorale_method *method, bool rounds_weights,
     if (status >= 0 && belongs_to(*twin, header))
         return STATUS_OK;
     chorale_method_close(*twin);
-    *twin = NULL;
+    *twin = nullptr;
     return status == STATUS_NO_MEMORY ? status : STATUS_OK;
 }
 
@@ -95,7 +95,7 @@ static enum status find_former(const chorale_method *method, struct state_header
     const bool spares = method->plan->spares_weights;
     if (!spares || header->first_version >= FIRST_WITH_SITES)
         TRY(try_former(method, false, header, twin));
-    return spares && *twin == NULL ? try_former(method, true, header, twin) : STATUS_OK;
+    return spares && *twin == nullptr ? try_former(method, true, header, twin) : STATUS_OK;
 }
 
 /* Return false if the state needs no other plan, or if no other plan could help. */
@@ -106,20 +106,20 @@ static bool needs_twin(const chorale_method *method, struct state_header *header
     const struct layout *layout = &method->plan->layout;
     const bool ignored_sites = layout->sites > 0 && header->first_version < FIRST_WITH_SITES;
     const bool ignored_order = !node_order_is_by_rank(layout) && header->first_version < FIRST_IN_NODE_ORDER;
-    const bool sees_layout = method->plan->gathering == NULL;
+    const bool sees_layout = method->plan->gathering == nullptr;
     return (sees_layout && (ignored_sites || ignored_order)) || !belongs_to(method, header);
 }
 
 enum status method_upgrade(const chorale_method *method, struct state_header *header, chorale_method **twin)
 {
-    *twin = NULL;
+    *twin = nullptr;
     if (header->version == 1)
         header->first_version = 1;
     if (!needs_twin(method, header))
         return STATUS_OK;
-    if (method->former == NULL)
+    if (method->former == nullptr)
         TRY(find_former(method, header, twin));
-    if (*twin == NULL) {
+    if (*twin == nullptr) {
         header->identity = ~method->identity; /* An equal name does not make it the same method. */
         return STATUS_OK;
     }
@@ -128,7 +128,7 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
     const enum status status =
         fail(STATUS_USAGE, "load: the state is from an earlier release: open the method as %s", (*twin)->facts.method);
     chorale_method_close(*twin);
-    *twin = NULL;
+    *twin = nullptr;
     return status;
 }
 
@@ -151,5 +151,5 @@ enum status method_adopt(chorale_method *method, chorale_method *twin)
     method->facts.schedules = twin->facts.schedules;
     method->identity = twin->identity;
     sim_clock_release(&method->clock);
-    return method->ops->replan != NULL ? method->ops->replan(method) : STATUS_OK;
+    return method->ops->replan != nullptr ? method->ops->replan(method) : STATUS_OK;
 }

@@ -27,7 +27,7 @@ struct setting {
 static enum status find_mail_type(const struct setting *setting, chorale_dtype *type)
 {
     *type = (chorale_dtype)setting->dtype;
-    if (setting->wire == NULL)
+    if (setting->wire == nullptr)
         return STATUS_OK;
     const char *name = setting->wire->codec->name;
     if (strcmp(name, "f16") != 0 && strcmp(name, "bf16") != 0)
@@ -40,7 +40,7 @@ static enum status find_mail_type(const struct setting *setting, chorale_dtype *
 static enum status add_schedule(const struct setting *setting, const struct shape *shape, size_t offset, size_t count,
                                 struct batches *batches)
 {
-    const bool is_narrow = setting->wire != NULL || dtype_is_half(setting->dtype);
+    const bool is_narrow = setting->wire != nullptr || dtype_is_half(setting->dtype);
     const bool scales = setting->averages && is_narrow && shape->workers > 1 && shape->rounds > 0;
     const double divisor = scales ? mean_divisor(shape->workers) : shape->workers;
     const struct batches_request request = {
@@ -50,7 +50,7 @@ static enum status add_schedule(const struct setting *setting, const struct shap
         .count = count,
         .slice = slice_elements(shape, count, dtype_size(setting->dtype), SLICES_SCRATCH),
         .room = setting->room,
-        .rounds = setting->wire != NULL,
+        .rounds = setting->wire != nullptr,
         .scale = scales ? mean_scale(shape->workers) : 1,
         .divisor = setting->averages ? divisor : 1};
     return batches_add(&request, batches);
@@ -93,14 +93,14 @@ static enum status check_call(chorale_collective collective, chorale_dtype dtype
 /* Find after how many turns a call's schedule repeats; 0 = never. */
 static enum status find_period(const struct layout *layout, const struct call *call, uint64_t *period)
 {
-    struct spec spec = {0};
-    struct mixing *mixing = NULL;
+    struct spec spec = {};
+    struct mixing *mixing = nullptr;
     enum status status;
     *period = 1;
     if (call->kind != CALL_MIX)
         return STATUS_OK;
     TRY_TO(done, spec_parse_graph(call->spec, &spec));
-    TRY_TO(done, spec_read_files(&spec, file_read_for_spec, NULL));
+    TRY_TO(done, spec_read_files(&spec, file_read_for_spec, nullptr));
     TRY_TO(done, mixing_from_spec(&spec, layout, 0, &mixing));
     *period = mixing_period(mixing);
 done:
@@ -127,7 +127,7 @@ static enum status fill_from_kept(struct shared_programs *programs, const struct
 {
     pthread_mutex_lock(&programs->lock);
     const struct batches *kept = program_cache_find(&programs->cache, key);
-    const enum status status = kept != NULL ? fill_program(kept, program) : STATUS_OK;
+    const enum status status = kept != nullptr ? fill_program(kept, program) : STATUS_OK;
     pthread_mutex_unlock(&programs->lock);
     return status;
 }
@@ -150,7 +150,7 @@ int chorale_program_create(chorale_group *group, chorale_collective collective, 
     TRY(check_call(collective, dtype, op, count));
     TRY(group_programs(group, &programs));
     const struct call call = {.kind = kind,
-                              .spec = spec != NULL ? spec : call_default_spec(kind),
+                              .spec = spec != nullptr ? spec : call_default_spec(kind),
                               .bytes = count * dtype_size((enum dtype)dtype),
                               .dtype = (enum dtype)dtype,
                               .op = (enum reduce_op)op,
@@ -161,7 +161,7 @@ int chorale_program_create(chorale_group *group, chorale_collective collective, 
     const struct setting setting = {.rank = chorale_rank(group),
                                     .dtype = (enum dtype)dtype,
                                     .averages = op == CHORALE_AVG && !program->mixes,
-                                    .wire = runner_wire_applies(&runner, &call) ? &runner.wire : NULL,
+                                    .wire = runner_wire_applies(&runner, &call) ? &runner.wire : nullptr,
                                     .room = room};
     const struct program_key key = {.schedule = call.spec,
                                     .turn = turn,
@@ -171,9 +171,9 @@ int chorale_program_create(chorale_group *group, chorale_collective collective, 
                                     .mixes = program->mixes,
                                     .averages = setting.averages};
     TRY(fill_from_kept(programs, &key, program));
-    if (program->step != NULL) /* This call has passed the checks below before. */
+    if (program->step != nullptr) /* This call has passed the checks below before. */
         return find_mail_type(&setting, &program->mail_type);
-    struct batches batches = {.step = NULL};
+    struct batches batches = {.step = nullptr};
     uint64_t period;
     enum status status;
     TRY(chorale_check(group, collective, spec));
@@ -207,12 +207,12 @@ static enum status add_bucket(chorale_method *method, const struct act *act, con
                                     .count = bucket->count,
                                     .room = setting->room,
                                     .spares_weights = plan_spares_in_graph(method->plan, act),
-                                    .has_old_plan = method->former != NULL};
+                                    .has_old_plan = method->former != nullptr};
     const struct batches *kept = program_cache_find(&method->programs, &key);
-    if (kept != NULL)
+    if (kept != nullptr)
         return append_steps(kept, batches);
-    const uint64_t period = carrier->mixing != NULL ? mixing_period(carrier->mixing) : 1;
-    struct batches part = {.step = NULL};
+    const uint64_t period = carrier->mixing != nullptr ? mixing_period(carrier->mixing) : 1;
+    struct batches part = {.step = nullptr};
     struct shape *shape;
     enum status status;
     TRY(plan_shape(method->plan, act, bucket->count, &shape));
@@ -236,19 +236,19 @@ static enum status add_buckets(chorale_method *method, const struct act *act, co
 
 int chorale_method_program(chorale_method *method, size_t index, size_t room, chorale_program *program)
 {
-    *program = (chorale_program){.step = NULL};
+    *program = (chorale_program){.step = nullptr};
     TRY(method_check_exchange(method, index));
     if (method->facts.asynchronous)
         return fail(STATUS_REFUSED,
                     "program: only libchorale can run an asynchronous exchange: use chorale_method_exchange()");
     const struct act *act = &method->script.act[index];
-    program->mixes = plan_carrier(method->plan, act->by)->mixing != NULL;
+    program->mixes = plan_carrier(method->plan, act->by)->mixing != nullptr;
     const struct setting setting = {.rank = chorale_rank(method->group),
                                     .dtype = DTYPE_F32,
                                     .averages = !program->mixes,
                                     .wire = method->encoding.wire,
                                     .room = room};
-    struct batches batches = {.step = NULL};
+    struct batches batches = {.step = nullptr};
     TRY(find_mail_type(&setting, &program->mail_type));
     enum status status = add_buckets(method, act, &setting, &batches);
     if (status >= 0)
@@ -260,5 +260,5 @@ int chorale_method_program(chorale_method *method, size_t index, size_t room, ch
 void chorale_program_release(chorale_program *program)
 {
     free((void *)program->step);
-    *program = (chorale_program){.step = NULL};
+    *program = (chorale_program){.step = nullptr};
 }

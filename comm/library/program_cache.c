@@ -31,10 +31,10 @@ static bool entry_matches(const struct program_entry *entry, const struct progra
 
 const struct batches *program_cache_find(const struct program_cache *cache, const struct program_key *key)
 {
-    for (const struct program_entry *entry = cache->chain[chain_of(key)]; entry != NULL; entry = entry->next)
+    for (const struct program_entry *entry = cache->chain[chain_of(key)]; entry != nullptr; entry = entry->next)
         if (entry_matches(entry, key))
             return &entry->batches;
-    return NULL;
+    return nullptr;
 }
 
 enum status program_cache_keep(struct program_cache *cache, const struct program_key *key, uint64_t period,
@@ -46,7 +46,7 @@ enum status program_cache_keep(struct program_cache *cache, const struct program
     const size_t name_bytes = strlen(key->schedule) + 1, step_bytes = batches->count * sizeof *steps;
     const size_t bytes = sizeof *entry + name_bytes + step_bytes;
     const bool fits = bytes <= PROGRAM_CACHE_BYTES - cache->bytes;
-    if (period == 0 || !fits || program_cache_find(cache, key) != NULL)
+    if (period == 0 || !fits || program_cache_find(cache, key) != nullptr)
         return STATUS_OK;
     TRY(NEW_IN(memory, entry, 1));
     TRY(NEW_IN(memory, schedule, name_bytes));

@@ -89,7 +89,7 @@ static const char *error_of(const chorale_work *work)
 {
     if (work->status >= 0)
         return "";
-    return work->error != NULL ? work->error : status_name(work->status);
+    return work->error != nullptr ? work->error : status_name(work->status);
 }
 
 static enum status result_of(const chorale_work *work)
@@ -100,7 +100,7 @@ static enum status result_of(const chorale_work *work)
 /* Call the work's callback and free it. This function needs the lock to be released. */
 static void finish(chorale_work *work)
 {
-    if (work->done != NULL)
+    if (work->done != nullptr)
         work->done(work->context, work->status, error_of(work));
     free(work->error);
     free(work);
@@ -139,7 +139,7 @@ static void *serve(void *context)
         queue->working--;
     }
     pthread_mutex_unlock(&queue->lock);
-    return NULL;
+    return nullptr;
 }
 
 static enum status add_thread(struct queue *queue)
@@ -148,8 +148,8 @@ static enum status add_thread(struct queue *queue)
     TRY(GROW(queue->thread, queue->capacity, queue->threads + 1));
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
-    const int error = pthread_create(&queue->thread[queue->threads], NULL, serve, queue);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    const int error = pthread_create(&queue->thread[queue->threads], nullptr, serve, queue);
+    pthread_sigmask(SIG_SETMASK, &before, nullptr);
     if (error != 0)
         return fail(STATUS_UNAVAILABLE, "start the group's thread: %s: check ulimit -u", strerror(error));
     queue->threads++;
@@ -190,14 +190,14 @@ static bool is_own_thread(const struct queue *queue)
 enum status queue_submit(struct queue *queue, const struct call *call, chorale_work **out)
 {
     const size_t length = strlen(call->spec) + 1;
-    void *memory = NULL;
+    void *memory = nullptr;
     TRY(memory_zeroed(&memory, 1, sizeof(chorale_work) + length));
     chorale_work *work = memory;
     *work = (chorale_work){.queue = queue, .call = *call, .status = STATUS_AGAIN};
     work->call.spec = memcpy(work->spec, call->spec, length);
     pthread_mutex_lock(&queue->lock);
     TAILQ_INSERT_TAIL(&queue->pending, work, link);
-    if (out == NULL)
+    if (out == nullptr)
         return await_and_unlock(work, NEVER);
     if (is_own_thread(queue)) /* This callback may now wait for the new call's callback. */
         queue->callback_due = 0;
@@ -209,7 +209,7 @@ enum status queue_submit(struct queue *queue, const struct call *call, chorale_w
 
 static enum status check_work(const chorale_work *work)
 {
-    if (work != NULL)
+    if (work != nullptr)
         return queue_check_owner(work->queue);
     (void)fail(STATUS_USAGE, "the work is NULL: check the status of the call that should have started it");
     return STATUS_USAGE;
@@ -234,7 +234,7 @@ int chorale_wait(chorale_work *work, double seconds)
 void chorale_forget(chorale_work *work, chorale_done *done, void *context)
 {
     if (check_work(work) < 0) {
-        if (done != NULL)
+        if (done != nullptr)
             done(context, STATUS_USAGE, status_message());
         return;
     }
@@ -287,14 +287,14 @@ enum status queue_check_owner(const struct queue *queue)
 
 enum status queue_open(queue_run_fn *run, void *context, struct queue **out)
 {
-    struct queue *queue = NULL;
+    struct queue *queue = nullptr;
     pthread_condattr_t monotonic;
     TRY(NEW(queue, 1));
     *queue = (struct queue){.run = run, .context = context};
     TAILQ_INIT(&queue->pending);
     TAILQ_INIT(&queue->complete);
     TAILQ_INIT(&queue->callbacks);
-    pthread_mutex_init(&queue->lock, NULL);
+    pthread_mutex_init(&queue->lock, nullptr);
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_cond_init(&queue->wanted, &monotonic);
@@ -321,15 +321,15 @@ enum status queue_drain(struct queue *queue)
 
 void queue_close(struct queue *queue)
 {
-    if (queue == NULL)
+    if (queue == nullptr)
         return;
     pthread_mutex_lock(&queue->lock);
     queue->stop = true;
     pthread_cond_broadcast(&queue->wanted);
     pthread_mutex_unlock(&queue->lock);
     for (size_t i = 0; i < queue->threads; i++)
-        pthread_join(queue->thread[i], NULL);
-    for (chorale_work *work = TAILQ_FIRST(&queue->complete), *next; work != NULL; work = next) {
+        pthread_join(queue->thread[i], nullptr);
+    for (chorale_work *work = TAILQ_FIRST(&queue->complete), *next; work != nullptr; work = next) {
         next = TAILQ_NEXT(work, link);
         finish(work);
     }

@@ -37,7 +37,7 @@ void residuals_init(struct residuals *residuals)
 
 void residuals_release(struct residuals *residuals)
 {
-    for (struct residual *residual = TAILQ_FIRST(&residuals->list), *next; residual != NULL; residual = next) {
+    for (struct residual *residual = TAILQ_FIRST(&residuals->list), *next; residual != nullptr; residual = next) {
         next = TAILQ_NEXT(residual, link);
         residual_free(residual);
     }
@@ -72,7 +72,7 @@ static void sweep(struct residuals *residuals)
 static enum status create(struct residuals *residuals, const struct call *call, struct residual **out)
 {
     const size_t count = call->bytes / call_element_bytes(call);
-    struct residual *residual = NULL;
+    struct residual *residual = nullptr;
     TRY(NEW(residual, 1));
     enum status status = memory_string(&residual->spec, call->spec);
     if (status >= 0)
@@ -94,7 +94,7 @@ static enum status create(struct residuals *residuals, const struct call *call, 
 
 enum status residuals_use(struct residuals *residuals, const struct call *call, float **values)
 {
-    struct residual *residual, *found = NULL;
+    struct residual *residual, *found = nullptr;
     TAILQ_FOREACH(residual, &residuals->list, link)
     {
         if (residual->call.input == call->input && calls_are_alike(&residual->call, call))
@@ -102,7 +102,7 @@ enum status residuals_use(struct residuals *residuals, const struct call *call, 
         else if (overlap(&residual->call, call))
             residual->stale = true;
     }
-    if (found != NULL)
+    if (found != nullptr)
         TAILQ_REMOVE(&residuals->list, found, link);
     else
         TRY(create(residuals, call, &found));
@@ -124,7 +124,7 @@ const float *residuals_surplus(const struct residuals *residuals)
         if (++count > STALE_COUNT || bytes > STALE_BYTES + STALE_VECTORS * residuals->largest)
             return residual->values;
     }
-    return NULL;
+    return nullptr;
 }
 
 void residuals_drop(struct residuals *residuals, const float *values)

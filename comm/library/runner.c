@@ -66,7 +66,7 @@ static size_t vector_bytes(const struct runner *runner, const struct call *call)
 
 bool runner_wire_applies(const struct runner *runner, const struct call *call)
 {
-    if (runner->wire.codec == NULL || call->kind != CALL_ALLREDUCE || call->is_exact)
+    if (runner->wire.codec == nullptr || call->kind != CALL_ALLREDUCE || call->is_exact)
         return false;
     const bool adds = call->op == REDUCE_SUM || call->op == REDUCE_AVG;
     const bool fits_f32 = call->dtype == DTYPE_F32 || dtype_is_half(call->dtype);
@@ -86,10 +86,10 @@ static bool is_widened(const struct cached *entry)
 
 static enum status plan_mixing(const struct runner *runner, struct spec *spec, struct cached *entry)
 {
-    struct mixing *mixing = NULL;
+    struct mixing *mixing = nullptr;
     enum status status;
     TRY(spec_parse_graph(entry->call.spec, spec));
-    TRY(spec_read_files(spec, file_read_for_spec, NULL));
+    TRY(spec_read_files(spec, file_read_for_spec, nullptr));
     TRY(mixing_from_spec(spec, runner->layout, 0, &mixing));
     entry->period = mixing_period(mixing);
     const uint64_t turn = entry->period > 0 ? entry->call.step % entry->period : entry->call.step;
@@ -103,12 +103,12 @@ done:
 
 static enum status parse_schedule(const struct call *call, struct spec *spec)
 {
-    struct text text = {0};
+    struct text text = {};
     if (kinds[call->kind].goal == GOAL_ALLREDUCE)
         return spec_parse(call->spec, spec);
     text_add(&text, call->spec);
     if (call->kind == CALL_BROADCAST)
-        text_addf(&text, "%croot=%d", strchr(call->spec, ':') != NULL ? ',' : ':', call->root);
+        text_addf(&text, "%croot=%d", strchr(call->spec, ':') != nullptr ? ',' : ':', call->root);
     enum status status = text_check(&text);
     if (status >= 0)
         status = spec_parse_collective(text_string(&text), spec);
@@ -139,7 +139,7 @@ static enum status plan_encoding(const struct runner *runner, struct spec *spec,
         return wire_format_check(encoded.wire, encoded.dtype, call->op, entry->shape);
     }
     shape_destroy(entry->shape);
-    entry->shape = NULL;
+    entry->shape = nullptr;
     return create_shape(runner, spec, &entry->operand, &entry->shape);
 }
 
@@ -151,7 +151,7 @@ static enum status plan_collective(const struct runner *runner, struct spec *spe
     if (spec->kind != SPEC_SCHEDULE || spec->algorithm->goal != kinds[call->kind].goal)
         return fail(STATUS_REFUSED, "%s is not a schedule for this collective: use %s, or see `chorale list`",
                     call->spec, call_default_spec(call->kind));
-    TRY(spec_read_files(spec, file_read_for_spec, NULL));
+    TRY(spec_read_files(spec, file_read_for_spec, nullptr));
     if (runner_wire_applies(runner, call))
         return plan_encoding(runner, spec, entry);
     return create_shape(runner, spec, &entry->operand, &entry->shape);
@@ -160,11 +160,11 @@ static enum status plan_collective(const struct runner *runner, struct spec *spe
 /* Set the entry's shape, operand, period and name. Workers compare the name, so it has all that they must agree on. */
 static enum status plan(const struct runner *runner, struct cached *entry)
 {
-    struct spec spec = {0};
+    struct spec spec = {};
     const enum call_kind kind = entry->call.kind;
     const size_t element_bytes = call_element_bytes(&entry->call);
     const size_t count = vector_bytes(runner, &entry->call) / element_bytes;
-    entry->operand = (struct operand){count, element_bytes, entry->call.dtype, NULL};
+    entry->operand = (struct operand){count, element_bytes, entry->call.dtype, nullptr};
     text_add(&entry->name, call_name(kind));
     const enum status status = (kind == CALL_MIX ? plan_mixing : plan_collective)(runner, &spec, entry);
     if (status >= 0) {
@@ -206,7 +206,7 @@ enum status runner_shape(const struct runner *runner, const struct call *call, s
     if (status >= 0) {
         *operand = entry.operand;
         *shape = entry.shape;
-        entry.shape = NULL;
+        entry.shape = nullptr;
     }
     entry_release(&entry);
     return status;
@@ -215,15 +215,15 @@ enum status runner_shape(const struct runner *runner, const struct call *call, s
 enum status runner_resolve(const struct runner *runner, const struct call *call, struct text *schedule,
                            struct text *wire)
 {
-    struct shape *shape = NULL;
-    struct spec spec = {0};
+    struct shape *shape = nullptr;
+    struct spec spec = {};
     struct operand operand;
     enum status status;
     TRY(runner_shape(runner, call, &shape, &operand));
-    TRY_TO(done, spec_parse(shape->chosen != NULL ? shape->chosen : call->spec, &spec));
+    TRY_TO(done, spec_parse(shape->chosen != nullptr ? shape->chosen : call->spec, &spec));
     spec_canonical(&spec, schedule);
     const bool has_peers = runner->layout->workers > 1;
-    if (has_peers && operand.wire != NULL)
+    if (has_peers && operand.wire != nullptr)
         wire_format_canonical(&runner->wire, wire);
     else
         text_add(wire, dtype_name(call->dtype));
@@ -250,7 +250,7 @@ static enum status entry_fill(struct runner *runner, const struct call *call, st
     entry->call.spec = entry->spec;
     TRY(plan(runner, entry));
     const struct operand operand = entry->operand;
-    if (operand.wire != NULL && wire_format_has_feedback(operand.wire) && call->residual == NULL)
+    if (operand.wire != nullptr && wire_format_has_feedback(operand.wire) && call->residual == nullptr)
         TRY(residuals_use(&runner->residuals, call, &entry->residual));
     const struct collective_request request = {.team = comm_world(runner->comm),
                                                .shape = entry->shape,
@@ -259,7 +259,8 @@ static enum status entry_fill(struct runner *runner, const struct call *call, st
                                                .dtype = operand.dtype,
                                                .op = call->op,
                                                .wire = operand.wire,
-                                               .residual = call->residual != NULL ? call->residual : entry->residual};
+                                               .residual =
+                                                   call->residual != nullptr ? call->residual : entry->residual};
     TRY(collective_create(&request, &entry->collective));
     entry->scratch = collective_scratch(entry->shape, operand.count, operand.element_bytes);
     return STATUS_OK;
@@ -277,7 +278,7 @@ static void evict(struct runner *runner, struct cached *entry)
 /* Evict the least recently used entries, and those of graphs that never repeat. */
 static void make_room(struct runner *runner)
 {
-    for (struct cached *entry = TAILQ_LAST(&runner->cache, cache), *newer; entry != NULL; entry = newer) {
+    for (struct cached *entry = TAILQ_LAST(&runner->cache, cache), *newer; entry != nullptr; entry = newer) {
         newer = TAILQ_PREV(entry, cache, link);
         if (runner->entries >= ENTRIES_MOST || entry->period == 0 ||
             (runner->scratch > SCRATCH_MOST && entry->scratch > 0))
@@ -288,8 +289,8 @@ static void make_room(struct runner *runner)
 /* The `newest` entry heads the cache, and keeps its residual. */
 static void drop_surplus_residuals(struct runner *runner, const struct cached *newest)
 {
-    for (const float *residual; (residual = residuals_surplus(&runner->residuals)) != NULL;) {
-        for (struct cached *entry = TAILQ_NEXT(newest, link), *next; entry != NULL; entry = next) {
+    for (const float *residual; (residual = residuals_surplus(&runner->residuals)) != nullptr;) {
+        for (struct cached *entry = TAILQ_NEXT(newest, link), *next; entry != nullptr; entry = next) {
             next = TAILQ_NEXT(entry, link);
             if (entry->residual == residual)
                 evict(runner, entry);
@@ -301,8 +302,8 @@ static void drop_surplus_residuals(struct runner *runner, const struct cached *n
 static bool serves(const struct cached *entry, const struct call *call)
 {
     const struct call *own = &entry->call;
-    const bool has_same_owner = (own->residual == NULL) == (call->residual == NULL);
-    return has_same_owner && (entry->residual == NULL || own->input == call->input) &&
+    const bool has_same_owner = (own->residual == nullptr) == (call->residual == nullptr);
+    return has_same_owner && (entry->residual == nullptr || own->input == call->input) &&
            (own->step == call->step ||
             (entry->period > 0 && own->step % entry->period == call->step % entry->period)) &&
            calls_are_alike(own, call);
@@ -311,10 +312,10 @@ static bool serves(const struct cached *entry, const struct call *call)
 static enum status find_entry(struct runner *runner, const struct call *call, const struct cached **found)
 {
     struct cached *entry = TAILQ_FIRST(&runner->cache);
-    while (entry != NULL && !serves(entry, call))
+    while (entry != nullptr && !serves(entry, call))
         entry = TAILQ_NEXT(entry, link);
-    if (entry != NULL) {
-        if (entry->residual != NULL)
+    if (entry != nullptr) {
+        if (entry->residual != nullptr)
             TRY(residuals_use(&runner->residuals, call, &entry->residual));
         TAILQ_REMOVE(&runner->cache, entry, link);
     } else {
@@ -331,7 +332,7 @@ static enum status find_entry(struct runner *runner, const struct call *call, co
     }
     TAILQ_INSERT_HEAD(&runner->cache, entry, link);
     *found = entry;
-    if (entry->residual != NULL)
+    if (entry->residual != nullptr)
         drop_surplus_residuals(runner, entry);
     return STATUS_OK;
 }
@@ -344,7 +345,7 @@ void runner_init(struct runner *runner)
 
 void runner_release(struct runner *runner)
 {
-    for (struct cached *entry = TAILQ_FIRST(&runner->cache), *next; entry != NULL; entry = next) {
+    for (struct cached *entry = TAILQ_FIRST(&runner->cache), *next; entry != nullptr; entry = next) {
         next = TAILQ_NEXT(entry, link);
         evict(runner, entry);
     }
@@ -358,11 +359,11 @@ void runner_release(struct runner *runner)
 static void prepare_compression(struct runner *runner, const struct cached *entry, const struct call *call)
 {
     uint32_t *seed = collective_feedback(entry->collective).runs;
-    if (seed == NULL)
+    if (seed == nullptr)
         return;
     /* Random wire formats need the same seed on all workers, whose caches can differ. */
-    *seed = call->residual != NULL ? (uint32_t)call->step : runner->runs++;
-    if (call->residual != NULL)
+    *seed = call->residual != nullptr ? (uint32_t)call->step : runner->runs++;
+    if (call->residual != nullptr)
         collective_use_residual(entry->collective, call->residual);
 }
 
@@ -377,7 +378,7 @@ static enum status stage(struct runner *runner, const struct call *call, unsigne
     const size_t bytes = vector_bytes(runner, call);
     if (bytes > runner->staging_bytes) {
         comm_free(runner->comm, runner->staging);
-        runner->staging = NULL;
+        runner->staging = nullptr;
         runner->staging_bytes = 0;
         TRY(comm_alloc(runner->comm, bytes, &runner->staging));
         runner->staging_bytes = bytes;
@@ -395,7 +396,7 @@ static enum status run_whole(struct runner *runner, const struct cached *entry, 
 {
     const uintptr_t in = (uintptr_t)call->input, out = (uintptr_t)call->output;
     const bool overlap = in != out && in < out + call->bytes && out < in + call->bytes;
-    unsigned char *vector = NULL;
+    unsigned char *vector = nullptr;
     if (is_aligned(call, call->input) && is_aligned(call, call->output) && !overlap)
         return exchange(entry, call->input, call->output);
     TRY(stage(runner, call, &vector));
@@ -426,7 +427,7 @@ static enum status run_allgather(struct runner *runner, const struct cached *ent
 /* The schedule needs a whole vector for its partial sums, but the caller's output holds only one block. */
 static enum status run_reduce_scatter(struct runner *runner, const struct cached *entry, const struct call *call)
 {
-    unsigned char *vector = NULL;
+    unsigned char *vector = nullptr;
     const void *input = call->input;
     TRY(stage(runner, call, &vector));
     if (!is_aligned(call, input))
@@ -438,7 +439,7 @@ static enum status run_reduce_scatter(struct runner *runner, const struct cached
 
 static enum status run_barrier(struct runner *runner, const struct cached *entry, const struct call *call)
 {
-    unsigned char *vector = NULL;
+    unsigned char *vector = nullptr;
     TRY(stage(runner, call, &vector));
     memset(vector, 0, vector_bytes(runner, call));
     return exchange(entry, vector, vector);
@@ -446,13 +447,13 @@ static enum status run_barrier(struct runner *runner, const struct cached *entry
 
 enum status runner_run(struct runner *runner, const struct call *call)
 {
-    if (call->own != NULL)
+    if (call->own != nullptr)
         return call->own(runner->comm, call->context);
-    const struct cached *entry = NULL;
+    const struct cached *entry = nullptr;
     TRY(find_entry(runner, call, &entry));
     prepare_compression(runner, entry, call);
     if (call->bytes == 0) /* The workers still compare their calls. */
-        return exchange(entry, NULL, NULL);
+        return exchange(entry, nullptr, nullptr);
     switch (call->kind) {
     case CALL_ALLGATHER:
         return run_allgather(runner, entry, call);

@@ -21,7 +21,7 @@ static enum status parse(const char *text, chorale_unit unit, double *value)
 int chorale_parse(const char *text, chorale_unit unit, double *value)
 {
     double parsed = 0;
-    if (text == NULL || value == NULL)
+    if (text == nullptr || value == nullptr)
         return fail(STATUS_USAGE, "parse: an argument is NULL: pass a text and the address of a double");
     TRY(parse(text, unit, &parsed));
     if (!isfinite(parsed) || parsed < 0)

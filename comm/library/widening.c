@@ -18,7 +18,7 @@ enum {
 void widening_release(struct widening *widening)
 {
     free(widening->values);
-    *widening = (struct widening){.values = NULL};
+    *widening = (struct widening){.values = nullptr};
 }
 
 static enum status reserve(struct widening *widening, size_t count)
@@ -68,7 +68,7 @@ static uint64_t count_overflows(const uint16_t block[BLOCK], uint16_t infinity, 
 uint64_t widening_store(const struct widening *widening, enum dtype dtype, void *vector, size_t count)
 {
     const uint16_t infinity = dtype == DTYPE_F16 ? F16_INFINITY : BF16_INFINITY;
-    uint16_t block[BLOCK] = {0};
+    uint16_t block[BLOCK] = {};
     uint64_t overflows = 0;
     for (size_t at = 0; at < count; at += BLOCK) {
         const size_t length = block_length(at, count);

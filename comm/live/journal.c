@@ -98,7 +98,7 @@ enum status journal_get(const char *bytes, size_t length, int workers, struct me
     *used = HEAD_BYTES + value_bytes + (size_t)record->entry.members * MEMBER_BYTES;
     if (length < *used)
         return STATUS_AGAIN;
-    unsigned char values[MOST_VALUE_BYTES] = {0};
+    unsigned char values[MOST_VALUE_BYTES] = {};
     const unsigned char *value = memcpy(values, at, value_bytes);
     get_values(&value, record);
     at += value_bytes;

@@ -112,7 +112,7 @@ static enum status write_lines(struct ledger *ledger)
 {
     const struct text *lines = &ledger->lines;
     ledger->log_due_ns = deadline_after(LOG_EVERY_S);
-    if (ledger->log == NULL || ledger->written == lines->length)
+    if (ledger->log == nullptr || ledger->written == lines->length)
         return STATUS_OK;
     const struct text rest = {.data = lines->data + ledger->written, .length = lines->length - ledger->written};
     ledger->written = lines->length;
@@ -123,14 +123,14 @@ static enum status sync_lines(struct ledger *ledger)
 {
     struct meetings_log_mark end;
     TRY(write_lines(ledger));
-    return ledger->log != NULL ? meetings_log_save(ledger->log, &end) : STATUS_OK;
+    return ledger->log != nullptr ? meetings_log_save(ledger->log, &end) : STATUS_OK;
 }
 
 /* The last line is not among the kept ones, because a death can still follow it. */
 static enum status write_end(struct ledger *ledger)
 {
-    struct text line = {0};
-    if (ledger->log == NULL)
+    struct text line = {};
+    if (ledger->log == nullptr)
         return STATUS_OK;
     meetings_text_end(ledger->list, &line);
     const enum status status = meetings_log_add(ledger->log, &line);
@@ -217,7 +217,7 @@ static enum status add_entry(struct ledger *ledger, const struct meetings_entry 
         ledger->is_exchanging = false;
     if (is_own && entry.kind == ENTRY_DEATH)
         ledger_drop_work(ledger);
-    entry.member = entry.owned_member = NULL;
+    entry.member = entry.owned_member = nullptr;
     const struct matchmaker_order order = {.kind = ORDER_ENTRY, .entry = entry};
     return is_own && is_own_work(&order) ? add_order(ledger, order) : STATUS_OK;
 }
@@ -416,7 +416,7 @@ enum status ledger_connect(struct ledger *ledger, const struct star *star, uint6
     if (ledger->pass == PASS_HAS_ENDED)
         send_report(ledger, ledger->pass_report);
     pthread_mutex_unlock(&ledger->lock);
-    return star->hub != NULL ? create_matchmaker(ledger, star, seed, matchmaker) : STATUS_OK;
+    return star->hub != nullptr ? create_matchmaker(ledger, star, seed, matchmaker) : STATUS_OK;
 }
 
 void ledger_disconnect(struct ledger *ledger)
@@ -424,9 +424,9 @@ void ledger_disconnect(struct ledger *ledger)
     pthread_mutex_lock(&ledger->lock);
     ledger->socket = -1;
     pthread_mutex_unlock(&ledger->lock);
-    ledger->log = NULL;
+    ledger->log = nullptr;
     meetings_destroy(ledger->matchmakers_list);
-    ledger->matchmakers_list = NULL;
+    ledger->matchmakers_list = nullptr;
 }
 
 /* ---- queries ---- */
@@ -438,7 +438,7 @@ const struct meetings *ledger_list(const struct ledger *ledger)
 
 bool ledger_is_alive(const struct ledger *ledger)
 {
-    return ledger->list != NULL && ledger->list->worker[ledger->request.self].alive;
+    return ledger->list != nullptr && ledger->list->worker[ledger->request.self].alive;
 }
 
 uint64_t ledger_epoch(const struct ledger *ledger)
@@ -591,18 +591,18 @@ enum status ledger_create(const struct ledger_request *request, struct ledger **
     TRY(NEW(*out, 1));
     (*out)->request = *request;
     (*out)->socket = -1;
-    pthread_mutex_init(&(*out)->lock, NULL);
+    pthread_mutex_init(&(*out)->lock, nullptr);
     const enum status status = set_up(*out);
     if (status < 0) {
         ledger_destroy(*out);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void ledger_destroy(struct ledger *ledger)
 {
-    if (ledger == NULL)
+    if (ledger == nullptr)
         return;
     ledger_disconnect(ledger);
     meetings_destroy(ledger->list);

@@ -114,7 +114,7 @@ static enum status record_generation(struct ledger *ledger, const struct catch_u
 {
     struct journal_record record = {
         .kind = RECORD_GENERATION, .entry = {.member = ledger->member, .time_s = plan->now_s}, .nonce = plan->nonce};
-    struct text bytes = {0};
+    struct text bytes = {};
     for (int worker = 0; worker < ledger->request.workers; worker++)
         if (ledger->rank_of[worker] >= 0 && plan->has_prefix[ledger->rank_of[worker]])
             ledger->member[record.entry.members++] = (struct meeting_member){.rank = worker};
@@ -128,13 +128,13 @@ static enum status record_generation(struct ledger *ledger, const struct catch_u
 
 static enum status agree(struct ledger *ledger, struct job *job, struct log_end *all, struct text *bytes)
 {
-    const struct log_end mine = {ledger->list != NULL, ledger_epoch(ledger), ledger->state.journal_end};
+    const struct log_end mine = {ledger->list != nullptr, ledger_epoch(ledger), ledger->state.journal_end};
     struct catch_up plan = {.nonce = 0};
     TRY(job_allgather(job, &mine, sizeof mine, all));
     const int source = find_source(all, job_size(job));
     if (source < 0)
         return fail(STATUS_MISMATCH, "all workers that had the model are lost");
-    if (job_rank(job) == source && ledger->list != NULL)
+    if (job_rank(job) == source && ledger->list != nullptr)
         TRY(plan_catch_up(ledger, all, job_size(job), &plan, bytes));
     TRY(job_broadcast(job, source, &plan, sizeof plan));
     TRY(broadcast_bytes(job, source, plan.suffix_bytes + plan.snapshot_bytes, bytes));
@@ -145,7 +145,7 @@ static enum status agree(struct ledger *ledger, struct job *job, struct log_end 
 enum status ledger_regroup(struct ledger *ledger, struct job *job, const struct method_plan *plan, bool *undoes)
 {
     struct log_end *all;
-    struct text bytes = {0};
+    struct text bytes = {};
     *undoes = false;
     ledger->plan = plan;
     for (int worker = 0; worker < ledger->request.workers; worker++)

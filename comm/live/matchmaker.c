@@ -165,7 +165,7 @@ static enum status connect_worker(struct matchmaker *maker, int rank)
         return fail(STATUS_IO, "the coordinator: epoll_ctl: %s", strerror(errno));
     if (!maker->list->worker[rank].alive)
         matching_admit(maker->loop, rank);
-    if (request->passing != NULL && request->passing[rank])
+    if (request->passing != nullptr && request->passing[rank])
         matching_expect_pass(maker->loop, rank);
     return STATUS_OK;
 }
@@ -178,7 +178,7 @@ static enum status set_up(struct matchmaker *maker)
                                               .list = request->list,
                                               .seed = request->seed,
                                               .runs_out = note_running_out,
-                                              .propose = tolerant ? propose : NULL,
+                                              .propose = tolerant ? propose : nullptr,
                                               .context = maker};
     maker->epoll = epoll_create1(EPOLL_CLOEXEC);
     if (maker->epoll < 0)
@@ -201,18 +201,18 @@ enum status matchmaker_create(const struct matchmaker_request *request, struct m
     const enum status status = set_up(*out);
     if (status < 0) {
         matchmaker_destroy(*out);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void matchmaker_destroy(struct matchmaker *maker)
 {
-    if (maker == NULL)
+    if (maker == nullptr)
         return;
     if (maker->epoll >= 0)
         (void)close(maker->epoll);
-    if (maker->sender != NULL)
+    if (maker->sender != nullptr)
         maker->sender->ops->close(maker->sender);
     matching_destroy(maker->loop);
     free(maker);

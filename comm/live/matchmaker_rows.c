@@ -27,13 +27,13 @@ enum status matchmaker_rows_create(int workers, uint64_t first_step, struct matc
     TRY(NEW(*rows, 1));
     (*rows)->workers = workers;
     (*rows)->first_step = first_step;
-    pthread_mutex_init(&(*rows)->lock, NULL);
+    pthread_mutex_init(&(*rows)->lock, nullptr);
     return STATUS_OK;
 }
 
 void matchmaker_rows_destroy(struct matchmaker_rows *rows)
 {
-    if (rows == NULL)
+    if (rows == nullptr)
         return;
     pthread_mutex_destroy(&rows->lock);
     free(rows->row);
@@ -130,8 +130,8 @@ static struct matchmaker_row means_of(const struct open_row *row, int workers)
 bool matchmaker_rows_take(struct matchmaker_rows *rows, struct matchmaker_row *row)
 {
     pthread_mutex_lock(&rows->lock);
-    const struct open_row *next = rows->taken < rows->count ? &rows->row[rows->taken] : NULL;
-    const bool is_complete = next != NULL && next->ended && next->unreported == 0;
+    const struct open_row *next = rows->taken < rows->count ? &rows->row[rows->taken] : nullptr;
+    const bool is_complete = next != nullptr && next->ended && next->unreported == 0;
     if (is_complete)
         *row = means_of(next, rows->workers);
     if (is_complete && rows->keeps) {

@@ -27,7 +27,7 @@ static void put_entry(unsigned char **at, const struct meetings_entry *entry)
 
 void matchmaker_order_put(const struct matchmaker_order *order, struct text *outbox)
 {
-    unsigned char bytes[ORDER_BYTES] = {0}, *at = bytes;
+    unsigned char bytes[ORDER_BYTES] = {}, *at = bytes;
     put_u32(&at, order->kind);
     if (order->kind == ORDER_ENTRY) {
         put_entry(&at, &order->entry);

@@ -45,17 +45,17 @@ static enum status copy_lines(struct meetings_log *log, FILE *from, uint64_t byt
 static enum status write_start(struct meetings_log *log, const struct meetings_log_request *request,
                                struct file_writer *writer)
 {
-    struct text head = {0};
+    struct text head = {};
     meetings_text_head(request->list, &head);
     enum status status = text_check(&head);
     if (status >= 0)
         status = file_append(writer, head.data, head.length);
     log->file_hash = hash_bytes(HASH_START, text_string(&head), head.length);
     text_release(&head);
-    if (status < 0 || request->saved == NULL || !file_is_plain(request->saved_path))
+    if (status < 0 || request->saved == nullptr || !file_is_plain(request->saved_path))
         return status;
     FILE *from = fopen(request->saved_path, "re");
-    if (from == NULL)
+    if (from == nullptr)
         return STATUS_OK;
     status = copy_lines(log, from, request->saved->bytes, writer);
     (void)fclose(from);
@@ -74,7 +74,7 @@ static enum status start(struct meetings_log *log, const struct meetings_log_req
     TRY(memory_string(&log->path, request->path));
     TRY(file_begin(log->path, &writer));
     const enum status status = write_start(log, request, writer);
-    const bool is_lost = saved != NULL && (log->mark.bytes != saved->bytes || log->mark.hash != saved->hash);
+    const bool is_lost = saved != nullptr && (log->mark.bytes != saved->bytes || log->mark.hash != saved->hash);
     if (is_lost)
         log->mark = *saved;
     if (status < 0 || is_lost) {
@@ -83,7 +83,7 @@ static enum status start(struct meetings_log *log, const struct meetings_log_req
     }
     TRY(file_commit(writer));
     log->file = fopen(log->path, "ae");
-    return log->file != NULL ? STATUS_OK : write_error(log);
+    return log->file != nullptr ? STATUS_OK : write_error(log);
 }
 
 enum status meetings_log_open(const struct meetings_log_request *request, struct meetings_log **log)
@@ -93,16 +93,16 @@ enum status meetings_log_open(const struct meetings_log_request *request, struct
     const enum status status = start(*log, request);
     if (status < 0) {
         meetings_log_close(*log);
-        *log = NULL;
+        *log = nullptr;
     }
     return status;
 }
 
 void meetings_log_close(struct meetings_log *log)
 {
-    if (log == NULL)
+    if (log == nullptr)
         return;
-    if (log->file != NULL)
+    if (log->file != nullptr)
         (void)fclose(log->file); /* every line has been flushed */
     free(log->path);
     free(log);
@@ -112,7 +112,7 @@ enum status meetings_log_add(struct meetings_log *log, const struct text *lines)
 {
     TRY(text_check(lines));
     count_lines(log, text_string(lines), lines->length);
-    if (log->file == NULL)
+    if (log->file == nullptr)
         return STATUS_OK;
     if (fwrite(text_string(lines), 1, lines->length, log->file) != lines->length || fflush(log->file) != 0)
         return write_error(log);
@@ -122,7 +122,7 @@ enum status meetings_log_add(struct meetings_log *log, const struct text *lines)
 enum status meetings_log_save(const struct meetings_log *log, struct meetings_log_mark *mark)
 {
     *mark = log->mark;
-    if (log->file != NULL && fsync(fileno(log->file)) != 0 && errno != EINVAL)
+    if (log->file != nullptr && fsync(fileno(log->file)) != 0 && errno != EINVAL)
         return write_error(log);
     return STATUS_OK;
 }
@@ -130,5 +130,5 @@ enum status meetings_log_save(const struct meetings_log *log, struct meetings_lo
 bool meetings_log_hash(const struct meetings_log *log, uint64_t *hash)
 {
     *hash = log->file_hash;
-    return log->file != NULL;
+    return log->file != nullptr;
 }

@@ -150,7 +150,7 @@ static enum status orders_pause(struct sender *sender, struct matchmaker_pause p
 static void orders_close(struct sender *sender)
 {
     struct orders *orders = orders_of(sender);
-    for (int rank = 0; orders->client != NULL && rank < orders->list->workers; rank++)
+    for (int rank = 0; orders->client != nullptr && rank < orders->list->workers; rank++)
         text_release(&orders->client[rank].outbox);
     matchmaker_rows_destroy(sender->rows);
     text_release(&orders->lines);

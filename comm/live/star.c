@@ -85,11 +85,11 @@ static int listen_on(const char *host, int port, int *listener)
 enum status star_listen(const char *host, int *listener, int *port)
 {
     char address[ADDRESS_BYTES], bound[ADDRESS_HOST_BYTES];
-    int error = listen_on(host != NULL ? host : "::", *port, listener);
-    if (error != 0 && host == NULL)
+    int error = listen_on(host != nullptr ? host : "::", *port, listener);
+    if (error != 0 && host == nullptr)
         error = listen_on("0.0.0.0", *port, listener);
     if (error != 0)
-        return fail(STATUS_IO, "listen on %s: %s", host != NULL ? host : "all addresses", strerror(error));
+        return fail(STATUS_IO, "listen on %s: %s", host != nullptr ? host : "all addresses", strerror(error));
     address_of(*listener, false, address);
     return address_split("the listening socket", address, bound, port);
 }
@@ -119,7 +119,7 @@ static void drop(struct reception *reception, size_t slot)
 /* Slots are used in turn, so a silent stranger loses its slot long after any worker has answered. */
 static enum status greet(struct reception *reception, int listener)
 {
-    const int socket = accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
+    const int socket = accept4(listener, nullptr, nullptr, SOCK_CLOEXEC | SOCK_NONBLOCK);
     if (socket < 0 && (errno == EMFILE || errno == ENFILE))
         return fail(STATUS_IO, "accept: %s: raise ulimit -n", strerror(errno));
     if (socket < 0)
@@ -180,7 +180,7 @@ static enum status receive_workers(struct reception *reception, int listener)
 {
     const uint64_t due = deadline_after(reception->key->deadline);
     while (first_missing(reception) >= 0) {
-        if (reception->key->job != NULL)
+        if (reception->key->job != nullptr)
             TRY(job_check(reception->key->job));
         if (deadline_passed(due))
             return fail(STATUS_TIMEOUT, "rank %d has not connected within %g s: let it reach all ports of rank 0",
@@ -199,7 +199,7 @@ static enum status receive_workers(struct reception *reception, int listener)
 enum status star_accept(int listener, const struct star_key *key, int workers, int *hub)
 {
     struct reception reception = {.key = key, .workers = workers, .slots = (size_t)workers + STRANGERS};
-    struct region memory = {0};
+    struct region memory = {};
     enum status status;
     reception.hub = hub;
     TRY_TO(done, NEW_IN(&memory, reception.caller, reception.slots));
@@ -267,7 +267,7 @@ static enum status listen_for(const struct server_address *known, int workers, i
     reserve_files(workers + STRANGERS);
     if (agree && star_listen(known[1].text, listener, port) >= 0)
         return STATUS_OK;
-    return star_listen(NULL, listener, port);
+    return star_listen(nullptr, listener, port);
 }
 
 static enum status connect_others(struct job *job, struct star *star)
@@ -281,11 +281,11 @@ static enum status connect_others(struct job *job, struct star *star)
     job_control_addresses(job, own.text, server.text, sizeof server.text);
     TRY(NEW(known, (size_t)star->workers));
     TRY_TO(done, job_gather(job, &server, sizeof server, known));
-    if (star->hub != NULL)
+    if (star->hub != nullptr)
         TRY_TO(done, listen_for(known, star->workers, &listener, &port));
     TRY_TO(done, job_broadcast(job, 0, &port, sizeof port));
-    status = star->hub != NULL ? star_accept(listener, &key, star->workers, star->hub)
-                               : star_connect(server.text, port, &key, job_rank(job), &star->own);
+    status = star->hub != nullptr ? star_accept(listener, &key, star->workers, star->hub)
+                                  : star_connect(server.text, port, &key, job_rank(job), &star->own);
     star->lacks_contact = star->own < 0;
 done:
     if (listener >= 0)
@@ -317,7 +317,7 @@ enum status star_open(struct job *job, struct star *star)
 
 void star_close(struct star *star)
 {
-    for (int rank = 0; star->hub != NULL && rank < star->workers; rank++)
+    for (int rank = 0; star->hub != nullptr && rank < star->workers; rank++)
         if (star->hub[rank] >= 0)
             (void)close(star->hub[rank]);
     if (star->own >= 0)

@@ -17,7 +17,7 @@ enum status device_module_load(const char *name, const struct device_module **mo
         .version = DEVICE_MODULE_VERSION,
         .cure = "it is built when CMake finds the CUDA toolkit, cuBLAS and cuDNN 9",
         .library_cure = "load the site's CUDA modules, or install chorale's wheel with its extra [cuda]"};
-    const void *table = NULL;
+    const void *table = nullptr;
     TRY(module_load(&request, &table));
     *module = table;
     (*module)->share(status_buffer());

@@ -37,7 +37,7 @@ static uint64_t mix_link(uint64_t hash, const char *path)
 
 static uint64_t mix_name(uint64_t hash)
 {
-    char name[256] = {0};
+    char name[256] = {};
     return gethostname(name, sizeof name - 1) == 0 ? hash_bytes(hash, name, strlen(name)) : hash;
 }
 
@@ -46,7 +46,7 @@ static uint64_t mix_given(uint64_t hash)
     static const char *const variables[] = {"CHORALE_NODE", "SLURM_NODEID"};
     for (size_t i = 0; i < sizeof variables / sizeof variables[0]; i++) {
         const char *value = getenv(variables[i]);
-        if (value != NULL && value[0] != '\0')
+        if (value != nullptr && value[0] != '\0')
             hash = hash_bytes(hash_bytes(hash, variables[i], strlen(variables[i])), value, strlen(value));
     }
     return hash;
@@ -55,7 +55,7 @@ static uint64_t mix_given(uint64_t hash)
 /* If the boot id or a namespace cannot be read, the hashes are computed without it. */
 void host_identify(struct host_identity *identity)
 {
-    char *boot = NULL;
+    char *boot = nullptr;
     size_t length = 0;
     struct stat folder;
     if (file_read(BOOT_ID, 1024, &boot, &length) == STATUS_OK && length > 0)
@@ -76,7 +76,7 @@ void host_identify(struct host_identity *identity)
 
 bool host_process(long pid, struct host_process *process)
 {
-    char path[64], line[1024], *rest = NULL;
+    char path[64], line[1024], *rest = nullptr;
     (void)snprintf(path, sizeof path, "/proc/%ld/stat", pid);
     const int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
@@ -85,12 +85,12 @@ bool host_process(long pid, struct host_process *process)
     (void)close(fd);
     line[count > 0 ? count : 0] = '\0';
     const char *end = strrchr(line, ')'); /* skip the name in "PID (NAME) STATE PARENT GROUP ..." */
-    if (end == NULL || end[1] != ' ' || end[2] == '\0' || end[3] != ' ')
+    if (end == nullptr || end[1] != ' ' || end[2] == '\0' || end[3] != ' ')
         return false;
     process->state = end[2];
     process->parent = strtol(end + 4, &rest, 10);
     process->group = strtol(rest, &rest, 10);
-    unsigned long field[32] = {0}; /* numbered as in proc(5) */
+    unsigned long field[32] = {}; /* numbered as in proc(5) */
     for (int number = 6; number < 32; number++)
         field[number] = strtoul(rest, &rest, 10);
     process->dying = (field[9] & EXITING) != 0 || (field[31] & KILLED) != 0;
@@ -99,7 +99,7 @@ bool host_process(long pid, struct host_process *process)
 
 bool host_process_has(long pid, const char *variable)
 {
-    char path[64], *all = NULL;
+    char path[64], *all = nullptr;
     size_t length = 0;
     bool found = false;
     (void)snprintf(path, sizeof path, "/proc/%ld/environ", pid);
@@ -128,14 +128,14 @@ uint64_t host_shared_memory(void)
 /* Returns the number after `key` in a file, times `unit`. Returns `missing` if no number is found there. */
 static uint64_t number_in(const char *path, const char *key, uint64_t unit, uint64_t missing)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     if (file_read(path, 65536, &text, &length) < 0)
         return missing;
     const char *at = strstr(text, key);
-    char *end = NULL;
-    const unsigned long long number = at != NULL ? strtoull(at + strlen(key), &end, 10) : 0;
-    const bool found = at != NULL && end != at + strlen(key);
+    char *end = nullptr;
+    const unsigned long long number = at != nullptr ? strtoull(at + strlen(key), &end, 10) : 0;
+    const bool found = at != nullptr && end != at + strlen(key);
     free(text);
     return found ? number * unit : missing;
 }
@@ -153,11 +153,11 @@ static double least_above(const char *lines, const struct hierarchy *hierarchy, 
     char folder[4300];
     double least = INFINITY;
     const char *group = strstr(lines, hierarchy->key);
-    if (group == NULL)
+    if (group == nullptr)
         return least;
     group += strlen(hierarchy->key);
     (void)snprintf(folder, sizeof folder, "%s%.*s", hierarchy->root, (int)strcspn(group, "\n"), group);
-    while (strstr(folder, "..") == NULL && strlen(folder) >= strlen(hierarchy->root)) {
+    while (strstr(folder, "..") == nullptr && strlen(folder) >= strlen(hierarchy->root)) {
         least = fmin(least, granted(folder));
         *strrchr(folder, '/') = '\0';
     }
@@ -167,7 +167,7 @@ static double least_above(const char *lines, const struct hierarchy *hierarchy, 
 /* Returns the tightest limit in any of the hierarchies, or INFINITY. */
 static double least_granted(const struct hierarchy *hierarchies, size_t count, double (*granted)(const char *folder))
 {
-    char *lines = NULL;
+    char *lines = nullptr;
     size_t length = 0;
     double least = INFINITY;
     for (size_t i = 0; i < count; i++) /* a container can have its limits directly at the mount point */
@@ -248,7 +248,7 @@ enum status host_bind(const struct host_cpus *cpus)
             CPU_SET(i, &set);
     if (sched_setaffinity(0, sizeof set, &set) == 0)
         return STATUS_OK;
-    struct text text = {0};
+    struct text text = {};
     host_cpus_describe(cpus, &text);
     const enum status status = fail(STATUS_UNAVAILABLE, "bind to CPUs %s: %s", text_string(&text), strerror(errno));
     text_release(&text);
@@ -293,13 +293,13 @@ void host_cpus_describe(const struct host_cpus *cpus, struct text *text)
 /* Returns a cgroup's quota in CPUs. Unlimited is written as "max" in v2 and as -1 in v1. */
 static double quota_in(const char *folder)
 {
-    char path[4400], *text = NULL, *end = NULL;
+    char path[4400], *text = nullptr, *end = nullptr;
     size_t length = 0;
     double quota = 0, period = 0;
     (void)snprintf(path, sizeof path, "%s/cpu.max", folder);
     if (file_read(path, 256, &text, &length) == STATUS_OK) {
         quota = strtod(text, &end);
-        period = strtod(end, NULL);
+        period = strtod(end, nullptr);
         free(text);
     } else {
         const uint64_t units = group_number(folder, "cpu.cfs_quota_us", "", 0);
@@ -333,13 +333,13 @@ int host_cores(void)
 static bool address_text(const struct ifaddrs *entry, int family, char text[HOST_ADDRESS_BYTES])
 {
     const socklen_t length = family == AF_INET ? sizeof(struct sockaddr_in) : sizeof(struct sockaddr_in6);
-    return entry->ifa_addr != NULL && entry->ifa_addr->sa_family == family &&
-           getnameinfo(entry->ifa_addr, length, text, HOST_ADDRESS_BYTES, NULL, 0, NI_NUMERICHOST) == 0;
+    return entry->ifa_addr != nullptr && entry->ifa_addr->sa_family == family &&
+           getnameinfo(entry->ifa_addr, length, text, HOST_ADDRESS_BYTES, nullptr, 0, NI_NUMERICHOST) == 0;
 }
 
 static bool find_address(const struct ifaddrs *list, const char *interface, int family, char *text)
 {
-    for (; list != NULL; list = list->ifa_next)
+    for (; list != nullptr; list = list->ifa_next)
         if (strcmp(list->ifa_name, interface) == 0 && address_text(list, family, text))
             return true;
     return false;
@@ -347,9 +347,9 @@ static bool find_address(const struct ifaddrs *list, const char *interface, int 
 
 static enum status unknown_interface(const struct ifaddrs *list, const char *interface)
 {
-    struct text names = {0};
-    for (; list != NULL; list = list->ifa_next)
-        if (list->ifa_addr != NULL && list->ifa_addr->sa_family == AF_INET)
+    struct text names = {};
+    for (; list != nullptr; list = list->ifa_next)
+        if (list->ifa_addr != nullptr && list->ifa_addr->sa_family == AF_INET)
             text_addf(&names, " %s", list->ifa_name);
     enum status status = fail(STATUS_USAGE, "interface %s: not found, or it has no address; this host has:%s",
                               interface, text_string(&names));
@@ -371,12 +371,12 @@ enum status host_interface_address(const char *interface, char address[HOST_ADDR
 
 bool host_address_interface(const char *address, char interface[HOST_INTERFACE_BYTES])
 {
-    struct ifaddrs *list = NULL;
+    struct ifaddrs *list = nullptr;
     char text[HOST_ADDRESS_BYTES];
     interface[0] = '\0';
     if (getifaddrs(&list) != 0)
         return false;
-    for (const struct ifaddrs *at = list; at != NULL && interface[0] == '\0'; at = at->ifa_next) {
+    for (const struct ifaddrs *at = list; at != nullptr && interface[0] == '\0'; at = at->ifa_next) {
         if (!address_text(at, AF_INET, text) && !address_text(at, AF_INET6, text))
             continue;
         text[strcspn(text, "%")] = '\0';
@@ -390,11 +390,11 @@ bool host_address_interface(const char *address, char interface[HOST_INTERFACE_B
 /* `names` is NULL, or a list in NCCL's syntax. */
 static bool find_outward(const struct ifaddrs *list, const char *names, int family, char *address)
 {
-    for (; list != NULL; list = list->ifa_next) {
+    for (; list != nullptr; list = list->ifa_next) {
         const bool is_outward = (list->ifa_flags & IFF_UP) != 0 && (list->ifa_flags & IFF_LOOPBACK) == 0;
-        const bool is_allowed = names == NULL || nccl_names_allow(names, list->ifa_name, 1);
+        const bool is_allowed = names == nullptr || nccl_names_allow(names, list->ifa_name, 1);
         if (is_outward && is_allowed && find_address(list, list->ifa_name, family, address) &&
-            strchr(address, '%') == NULL) /* not link-local */
+            strchr(address, '%') == nullptr) /* not link-local */
             return true;
     }
     return false;
@@ -412,11 +412,11 @@ static enum status outward_address(const char *names, char address[HOST_ADDRESS_
 
 enum status host_outward_address(char address[HOST_ADDRESS_BYTES])
 {
-    return outward_address(NULL, address);
+    return outward_address(nullptr, address);
 }
 
 bool host_nccl_address(char address[HOST_ADDRESS_BYTES])
 {
     const char *names = getenv("NCCL_SOCKET_IFNAME");
-    return names != NULL && names[0] != '\0' && outward_address(names, address) == STATUS_OK;
+    return names != nullptr && names[0] != '\0' && outward_address(names, address) == STATUS_OK;
 }

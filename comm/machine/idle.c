@@ -90,7 +90,7 @@ void idler_was_delayed(struct idler *idler, const struct idle_limits *limits, ui
 
 static void yield(const struct idle_limits *limits, uint64_t before)
 {
-    struct timespec ran = {0};
+    struct timespec ran = {};
     (void)sched_yield();
     const uint64_t now = clock_ns();
     if (!idler_yielded(&mine, limits, now - before))

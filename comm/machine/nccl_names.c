@@ -8,7 +8,7 @@
 static bool matches(const char *entry, bool exact, const char *name, int port)
 {
     const size_t length = strcspn(entry, ":,");
-    const long wanted_port = entry[length] == ':' ? strtol(entry + length + 1, NULL, 10) : 0;
+    const long wanted_port = entry[length] == ':' ? strtol(entry + length + 1, nullptr, 10) : 0;
     const bool has_prefix = length > 0 && strncmp(name, entry, length) == 0;
     const bool has_name = has_prefix && (!exact || name[length] == '\0');
     return has_name && (wanted_port <= 0 || wanted_port == port);
@@ -20,7 +20,7 @@ bool nccl_names_allow(const char *list, const char *name, int port)
     const char *entry = list + negated + exact;
     while (!matches(entry, exact, name, port)) {
         entry = strchr(entry, ',');
-        if (entry == NULL)
+        if (entry == nullptr)
             return negated;
         entry++;
     }

@@ -20,10 +20,10 @@ static long read_numa(const char *folder)
     char path[PATH_MAX], value[16];
     (void)snprintf(path, sizeof path, "%s/numa_node", folder);
     FILE *stream = fopen(path, "re");
-    const bool read = stream != NULL && fgets(value, sizeof value, stream) != NULL;
-    if (stream != NULL)
+    const bool read = stream != nullptr && fgets(value, sizeof value, stream) != nullptr;
+    if (stream != nullptr)
         (void)fclose(stream);
-    return read ? strtol(value, NULL, 10) : -1;
+    return read ? strtol(value, nullptr, 10) : -1;
 }
 
 static bool find(const struct topology_pci *pci, struct place *place)
@@ -32,12 +32,13 @@ static bool find(const struct topology_pci *pci, struct place *place)
     char folder[PATH_BYTES];
     *place = (struct place){.numa = -1};
     (void)snprintf(folder, sizeof folder, "%s/bus/pci/devices/%04x:%02x:%02x.%x",
-                   root != NULL && root[0] != '\0' ? root : "/sys", pci->domain, pci->bus, pci->device, pci->function);
+                   root != nullptr && root[0] != '\0' ? root : "/sys", pci->domain, pci->bus, pci->device,
+                   pci->function);
     if (!pci->known || readlink(folder, place->link, sizeof place->link - 1) <= 0)
         return false;
     place->path = strstr(place->link, "/pci");
     place->numa = read_numa(folder);
-    return place->path != NULL;
+    return place->path != nullptr;
 }
 
 /* Count the leading folders that both paths have. The first is the host bridge. */

@@ -13,8 +13,8 @@ enum { VALUE_BYTES = 64, FOLDER_BYTES = 1024 };
 static bool read_value(const char *path, char value[VALUE_BYTES])
 {
     FILE *stream = fopen(path, "re");
-    const bool read = stream != NULL && fgets(value, VALUE_BYTES, stream) != NULL;
-    if (stream != NULL)
+    const bool read = stream != nullptr && fgets(value, VALUE_BYTES, stream) != nullptr;
+    if (stream != nullptr)
         (void)fclose(stream);
     return read;
 }
@@ -39,7 +39,7 @@ static int is_visible(const struct dirent *entry)
 
 static struct listing list_folder(const char *path)
 {
-    struct dirent **entry = NULL;
+    struct dirent **entry = nullptr;
     const int count = scandir(path, &entry, is_visible, alphasort);
     return (struct listing){entry, count > 0 ? (size_t)count : 0};
 }
@@ -69,9 +69,9 @@ static struct topology_pci read_pci(const char *folder)
     char path[PATH_MAX], target[PATH_MAX] = "";
     unsigned part[4];
     (void)snprintf(path, sizeof path, "%s/device", folder);
-    char *at = readlink(path, target, sizeof target - 1) > 0 ? strrchr(target, '/') : NULL;
+    char *at = readlink(path, target, sizeof target - 1) > 0 ? strrchr(target, '/') : nullptr;
     for (int i = 0; i < 4; i++) {
-        if (at == NULL || *at != "/::."[i])
+        if (at == nullptr || *at != "/::."[i])
             return (struct topology_pci){.known = false};
         part[i] = (unsigned)strtoul(at + 1, &at, 16);
     }
@@ -82,17 +82,17 @@ static bool is_efa(const char *folder)
 {
     char path[PATH_MAX], target[PATH_MAX] = "";
     (void)snprintf(path, sizeof path, "%s/device/driver", folder);
-    const char *driver = readlink(path, target, sizeof target - 1) > 0 ? strrchr(target, '/') : NULL;
-    return driver != NULL && strcmp(driver, "/efa") == 0;
+    const char *driver = readlink(path, target, sizeof target - 1) > 0 ? strrchr(target, '/') : nullptr;
+    return driver != nullptr && strcmp(driver, "/efa") == 0;
 }
 
 /* The files hold "4: ACTIVE" and "2.5 Gb/sec (1X SDR)". strtod() would follow the program's locale. */
 static void read_infiniband(const char *folder, struct rdma_device *device)
 {
-    char value[VALUE_BYTES], *rest = NULL;
+    char value[VALUE_BYTES], *rest = nullptr;
     device->kind = is_efa(folder) ? RDMA_EFA : RDMA_VERBS;
     for (int port = 1; !device->active && read_port(folder, port, "state", value); port++) {
-        device->active = strstr(value, "ACTIVE") != NULL;
+        device->active = strstr(value, "ACTIVE") != nullptr;
         device->port = device->active ? port : 0;
         if (device->active && read_port(folder, port, "rate", value)) {
             const long whole = strtol(value, &rest, 10);
@@ -105,8 +105,8 @@ static void read_infiniband(const char *folder, struct rdma_device *device)
 static void read_slingshot(const char *folder, struct rdma_device *device)
 {
     char value[VALUE_BYTES];
-    const bool is_down = read_interface(folder, "operstate", value) && strstr(value, "down") != NULL;
-    const long megabits_per_s = !is_down && read_interface(folder, "speed", value) ? strtol(value, NULL, 10) : 0;
+    const bool is_down = read_interface(folder, "operstate", value) && strstr(value, "down") != nullptr;
+    const long megabits_per_s = !is_down && read_interface(folder, "speed", value) ? strtol(value, nullptr, 10) : 0;
     device->kind = RDMA_SLINGSHOT;
     device->active = !is_down;
     device->port = is_down ? 0 : 1;
@@ -124,7 +124,7 @@ enum { CLASSES = sizeof classes / sizeof classes[0] };
 static void find_folder(const struct device_class *of, const char *device, char folder[FOLDER_BYTES])
 {
     const char *root = getenv("SYSFS_PATH");
-    (void)snprintf(folder, FOLDER_BYTES, "%.512s/class/%s/%.63s", root != NULL && root[0] != '\0' ? root : "/sys",
+    (void)snprintf(folder, FOLDER_BYTES, "%.512s/class/%s/%.63s", root != nullptr && root[0] != '\0' ? root : "/sys",
                    of->name, device);
 }
 

@@ -35,7 +35,7 @@ static size_t read_command(long pid, char words[COMMAND_BYTES])
 static bool is_shell(const char *program)
 {
     const char *slash = strrchr(program, '/');
-    const char *name = slash != NULL ? slash + 1 : program;
+    const char *name = slash != nullptr ? slash + 1 : program;
     name += name[0] == '-'; /* a login shell */
     return choice_index("sh|ash|bash|dash|zsh|ksh|mksh|csh|tcsh|fish", name) >= 0;
 }

@@ -29,7 +29,7 @@ static void read_core(struct topology *topology, hwloc_topology_t machine, hwloc
 {
     struct topology_core core = {.socket = 0};
     const hwloc_obj_t package = hwloc_get_ancestor_obj_by_type(machine, HWLOC_OBJ_PACKAGE, object);
-    core.socket = package != NULL ? (int)package->logical_index : 0;
+    core.socket = package != nullptr ? (int)package->logical_index : 0;
     core.numa = hwloc_bitmap_first(object->nodeset);
     for (int cpu = hwloc_bitmap_first(object->cpuset); cpu >= 0 && cpu < HOST_CPUS;
          cpu = hwloc_bitmap_next(object->cpuset, cpu))
@@ -43,10 +43,10 @@ static int load_machine(hwloc_topology_t *machine)
 {
     static const char variable[] = "HWLOC_PLUGINS_PATH";
     const char *was = getenv(variable); /* NOLINT(concurrency-mt-unsafe): see the header */
-    if (was == NULL && setenv(variable, "/", 1) != 0)
+    if (was == nullptr && setenv(variable, "/", 1) != 0)
         return -1;
     const int failed = hwloc_topology_init(machine);
-    if (was == NULL)
+    if (was == nullptr)
         (void)unsetenv(variable);
     if (failed == 0 && hwloc_topology_load(*machine) == 0)
         return 0;
@@ -58,11 +58,11 @@ static int load_machine(hwloc_topology_t *machine)
 static void read_cores(struct topology *topology, const struct host_cpus *allowed)
 {
     hwloc_topology_t machine;
-    hwloc_obj_t object = NULL;
+    hwloc_obj_t object = nullptr;
     if (load_machine(&machine) != 0)
         return;
     const bool cores = hwloc_get_nbobjs_by_type(machine, HWLOC_OBJ_CORE) > 0;
-    while ((object = hwloc_get_next_obj_by_type(machine, cores ? HWLOC_OBJ_CORE : HWLOC_OBJ_PU, object)) != NULL)
+    while ((object = hwloc_get_next_obj_by_type(machine, cores ? HWLOC_OBJ_CORE : HWLOC_OBJ_PU, object)) != nullptr)
         if (topology->cores < HOST_CPUS)
             read_core(topology, machine, object, allowed);
     hwloc_topology_destroy(machine);
@@ -80,11 +80,11 @@ static bool meets(hwloc_obj_t object, const struct host_cpus *cpus)
 static uint8_t distance_of(hwloc_topology_t machine, const struct host_cpus *cpus, const struct topology_pci *pci)
 {
     hwloc_obj_t object =
-        pci->known ? hwloc_get_pcidev_by_busid(machine, pci->domain, pci->bus, pci->device, pci->function) : NULL;
-    if (object == NULL || meets(object = hwloc_get_non_io_ancestor_obj(machine, object), cpus))
+        pci->known ? hwloc_get_pcidev_by_busid(machine, pci->domain, pci->bus, pci->device, pci->function) : nullptr;
+    if (object == nullptr || meets(object = hwloc_get_non_io_ancestor_obj(machine, object), cpus))
         return TOPOLOGY_NEAR;
     object = hwloc_get_ancestor_obj_by_type(machine, HWLOC_OBJ_PACKAGE, object);
-    return object != NULL && meets(object, cpus) ? TOPOLOGY_SAME_SOCKET : TOPOLOGY_FAR;
+    return object != nullptr && meets(object, cpus) ? TOPOLOGY_SAME_SOCKET : TOPOLOGY_FAR;
 }
 
 /* Libraries call this too, so it cannot use load_machine(). hwloc's plugins stay idle unless OS devices are wanted. */
@@ -108,7 +108,7 @@ void topology_distances(const struct host_cpus *cpus, const struct topology_pci 
 
 const char *topology_library(void)
 {
-    return NULL;
+    return nullptr;
 }
 
 void topology_distances(const struct host_cpus *cpus, const struct topology_pci *devices, int count, uint8_t *distance)
@@ -165,7 +165,7 @@ enum status topology_read(const struct host_cpus *allowed, struct topology *topo
 void topology_release(struct topology *topology)
 {
     free(topology->core);
-    *topology = (struct topology){.core = NULL};
+    *topology = (struct topology){.core = nullptr};
 }
 
 static const char *why_not(const struct bind_request *request, const struct topology *topology)
@@ -183,7 +183,7 @@ static const char *why_not(const struct bind_request *request, const struct topo
         return "CPU quota is below the thread count";
     if (2 * wanted <= topology->cores)
         return "half of the cores or more are free";
-    return NULL;
+    return nullptr;
 }
 
 static void assign_cores(const struct bind_request *request, const struct topology *topology, struct host_cpus *cpus)
@@ -212,8 +212,8 @@ enum status bind_plan(const struct bind_request *request, const struct topology 
     *why = "the machine has too many CPUs";
     if (topology->cores == 0)
         return STATUS_OK;
-    *why = request->bind == BIND_AUTO ? why_not(request, topology) : NULL;
-    if (*why != NULL)
+    *why = request->bind == BIND_AUTO ? why_not(request, topology) : nullptr;
+    if (*why != nullptr)
         return STATUS_OK;
     if (request->bind == BIND_SOCKET) {
         assign_socket(request, topology, cpus);

@@ -12,13 +12,13 @@
  * instead, which lasts as long as the process. */
 void variable_set_default(const char *name, const char *value)
 {
-    while (getenv(name) == NULL) {
+    while (getenv(name) == nullptr) {
         char **old = __atomic_load_n(&environ, __ATOMIC_ACQUIRE);
         size_t count = 0;
-        while (old != NULL && old[count] != NULL)
+        while (old != nullptr && old[count] != nullptr)
             count++;
         const size_t length = strlen(name) + strlen(value) + sizeof "=", bytes = (count + 2) * sizeof *old + length;
-        char **list = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+        char **list = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
         if (list == MAP_FAILED)
             return;
         for (size_t i = 0; i < count; i++)
@@ -35,5 +35,5 @@ void variable_set_default(const char *name, const char *value)
 bool variable_set(const char *name, const char *value)
 {
     variable_set_default(name, value);
-    return getenv(name) != NULL && setenv(name, value, 1) == 0;
+    return getenv(name) != nullptr && setenv(name, value, 1) == 0;
 }

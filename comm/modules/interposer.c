@@ -124,7 +124,7 @@ static void must(enum status status)
 static enum status read_spec(void)
 {
     const char *text = environment_variable("CHORALE_ALLREDUCE");
-    if (text == NULL)
+    if (text == nullptr)
         return fail(STATUS_USAGE, "not set: set this variable to an algorithm from `chorale list`");
     TRY(spec_parse(text, &ours.spec));
     if (ours.spec.kind != SPEC_SCHEDULE || !spec_is_exact(&ours.spec))
@@ -132,13 +132,13 @@ static enum status read_spec(void)
                     "%s: MPI_Allreduce needs an exact allreduce algorithm, such as ring or rhd; see "
                     "`chorale list`",
                     text);
-    return spec_read_files(&ours.spec, file_read_for_spec, NULL);
+    return spec_read_files(&ours.spec, file_read_for_spec, nullptr);
 }
 
 /* Fail in MPI_Init if the algorithm cannot run on this node layout. */
 static enum status check_spec(void)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     TRY(spec_shape(&ours.spec, job_layout(ours.job), 0, 1, &shape));
     shape_destroy(shape);
     return STATUS_OK;
@@ -156,8 +156,8 @@ static enum status gather(void *context, const void *mine, size_t bytes, void *a
 static enum status compare(bool many_threads)
 {
     enum status status = STATUS_OK;
-    struct text text = {0};
-    uint64_t mine[2] = {0, many_threads}, *all = NULL;
+    struct text text = {};
+    uint64_t mine[2] = {0, many_threads}, *all = nullptr;
     spec_identity(&ours.spec, &text);
     TRY_TO(done, text_check(&text));
     TRY_TO(done, NEW(all, 2 * (size_t)ours.size));
@@ -196,13 +196,13 @@ static enum status name_missing(MPI_Request *requests, int first, int count, str
 static enum status await_presence(int first, int count)
 {
     enum status status = STATUS_OK;
-    MPI_Request *requests = NULL;
-    struct text names = {0};
+    MPI_Request *requests = nullptr;
+    struct text names = {};
     int heard = 0;
     unsigned idle = 0;
     TRY(NEW(requests, (size_t)count));
     for (int i = 0; i < count; i++)
-        TRY_TO(done, check(PMPI_Irecv(NULL, 0, MPI_BYTE, first + i, PRESENCE_TAG, MPI_COMM_WORLD, &requests[i]),
+        TRY_TO(done, check(PMPI_Irecv(nullptr, 0, MPI_BYTE, first + i, PRESENCE_TAG, MPI_COMM_WORLD, &requests[i]),
                            "MPI_Irecv"));
     for (uint64_t end = clock_ns() + PRESENCE_NS; heard < count && clock_ns() < end;) {
         int here = 0;
@@ -231,7 +231,7 @@ done:
 static enum status send_presence(int rank)
 {
     MPI_Request request = MPI_REQUEST_NULL;
-    TRY(check(PMPI_Isend(NULL, 0, MPI_BYTE, rank, PRESENCE_TAG, MPI_COMM_WORLD, &request), "MPI_Isend"));
+    TRY(check(PMPI_Isend(nullptr, 0, MPI_BYTE, rank, PRESENCE_TAG, MPI_COMM_WORLD, &request), "MPI_Isend"));
     return check(PMPI_Request_free(&request), "MPI_Request_free");
 }
 
@@ -249,7 +249,7 @@ static enum status check_presence(void)
     if (ours.rank > 0) {
         TRY(send_presence(0));
         TRY(await_presence(0, 1));
-        return check(PMPI_Recv(NULL, 0, MPI_BYTE, 0, PRESENCE_TAG, MPI_COMM_WORLD, MPI_STATUS_IGNORE), "MPI_Recv");
+        return check(PMPI_Recv(nullptr, 0, MPI_BYTE, 0, PRESENCE_TAG, MPI_COMM_WORLD, MPI_STATUS_IGNORE), "MPI_Recv");
     }
     TRY(send_presence_to_all());
     TRY(await_presence(1, ours.size - 1));
@@ -265,9 +265,9 @@ static enum status drive_mpi(void *context)
 
 static enum status open_comm(void)
 {
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     const char *name = environment_variable("CHORALE_TRANSPORT");
-    const struct fabric_request fabric = {.job = ours.job, .name = name != NULL ? name : "auto"};
+    const struct fabric_request fabric = {.job = ours.job, .name = name != nullptr ? name : "auto"};
     enum status status = fabric_open(&fabric, &transport);
     if (status < 0)
         return fail_context(status, "CHORALE_TRANSPORT");
@@ -279,7 +279,7 @@ static enum status open_comm(void)
 static void group_destroy(struct group *group)
 {
     if (ours.latest == group)
-        ours.latest = NULL;
+        ours.latest = nullptr;
     LIST_REMOVE(group, link);
     for (size_t i = 0; i < CALLS_MOST; i++) {
         collective_destroy(group->calls[i].collective);
@@ -315,8 +315,9 @@ static enum status open_all(bool many_threads)
     /* Test whether this MPI rejects sendbuf == recvbuf. All ranks must take part, in case MPI accepts the call. */
     int one = 1;
     ours.refuses_aliases = PMPI_Allreduce(&one, &one, 1, MPI_INT, MPI_MAX, ours.world) != MPI_SUCCESS;
-    TRY(check(PMPI_Comm_create_keyval(MPI_COMM_NULL_COPY_FN, forget, &ours.keyval, NULL), "MPI_Comm_create_keyval"));
-    TRY(job_adopt(&(struct job_manager){.rank = ours.rank, .size = ours.size, .allgather = gather}, NULL, &ours.job));
+    TRY(check(PMPI_Comm_create_keyval(MPI_COMM_NULL_COPY_FN, forget, &ours.keyval, nullptr), "MPI_Comm_create_keyval"));
+    TRY(job_adopt(&(struct job_manager){.rank = ours.rank, .size = ours.size, .allgather = gather}, nullptr,
+                  &ours.job));
     status = compare(many_threads);
     if (status >= 0)
         status = check_spec();
@@ -348,7 +349,7 @@ static enum status find_members(MPI_Comm comm, int *ranks, int *indices, int siz
 static enum status make_team(MPI_Comm comm, int size, struct group *group)
 {
     enum status status = STATUS_OK;
-    int *ranks = NULL;
+    int *ranks = nullptr;
     bool outside = false;
     TRY(NEW(ranks, 2 * (size_t)size));
     TRY_TO(done, find_members(comm, ranks, ranks + size, size, &outside));
@@ -371,7 +372,7 @@ static enum status make_group(MPI_Comm comm, struct group **out)
 {
     enum status status = STATUS_OK;
     int between = 0, size = 0;
-    struct group *group = NULL;
+    struct group *group = nullptr;
     TRY(NEW(group, 1));
     LIST_INSERT_HEAD(&ours.groups, group, link);
     TRY_TO(done, check(PMPI_Comm_test_inter(comm, &between), "MPI_Comm_test_inter"));
@@ -392,12 +393,12 @@ done:
 static enum status find_group(MPI_Comm comm, struct group **group)
 {
     int found = 0;
-    if (ours.latest != NULL && ours.latest_comm == comm) {
+    if (ours.latest != nullptr && ours.latest_comm == comm) {
         *group = ours.latest;
         return STATUS_OK;
     }
     if (PMPI_Comm_get_attr(comm, ours.keyval, (void *)group, &found) != MPI_SUCCESS) {
-        *group = NULL;
+        *group = nullptr;
         return STATUS_OK;
     }
     if (!found)
@@ -443,14 +444,14 @@ static bool find_operator(MPI_Op op, enum reduce_op *reduce_op)
 /* Create the collective for a call. For an unsupported call, leave call->shape NULL, so that MPI handles the call. */
 static enum status make_call(const struct group *group, struct call *call)
 {
-    struct text name = {0};
+    struct text name = {};
     const struct shape_request wanted = {.layout = &group->layout,
                                          .count = call->count,
                                          .element_bytes = dtype_size(call->dtype),
                                          .no_shared_memory = comm_lacks_shared_memory(ours.comm)};
     enum status status = spec_shape_for(&ours.spec, &wanted, &call->shape);
     if (status == STATUS_REFUSED) {
-        call->shape = NULL;
+        call->shape = nullptr;
         return STATUS_OK;
     }
     TRY(status);
@@ -477,7 +478,7 @@ static enum status find_call(struct group *group, const struct call *wanted, str
 {
     const size_t kept = group->made < CALLS_MOST ? group->made : CALLS_MOST;
     *call = group->latest;
-    if (*call != NULL && is_same(*call, wanted))
+    if (*call != nullptr && is_same(*call, wanted))
         return STATUS_OK;
     for (size_t i = 0; i < kept; i++) {
         if (is_same(&group->calls[i], wanted)) {
@@ -510,7 +511,7 @@ static bool is_usable(const void *input, const void *output, size_t bytes, size_
 static enum status exchange_copy(struct call *call, const void *input, void *output, size_t bytes)
 {
     void *copy = malloc(bytes);
-    if (copy == NULL)
+    if (copy == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: %zu bytes for a copy of the vector", bytes);
     memcpy(copy, input, bytes);
     const enum status status = exchange(call, copy, copy);
@@ -522,14 +523,14 @@ static enum status exchange_copy(struct call *call, const void *input, void *out
 static enum status run(struct group *group, const void *input, void *output, const struct call *wanted,
                        enum route *route)
 {
-    struct call *call = NULL;
+    struct call *call = nullptr;
     const size_t size = dtype_size(wanted->dtype), bytes = wanted->count * size;
-    if (group->team == NULL) {
+    if (group->team == nullptr) {
         memmove(output, input, bytes);
         return STATUS_OK;
     }
     TRY(find_call(group, wanted, &call));
-    if (call->shape == NULL) {
+    if (call->shape == nullptr) {
         *route = REFUSED;
         return STATUS_OK;
     }
@@ -540,14 +541,14 @@ static enum status run(struct group *group, const void *input, void *output, con
 /* True if the buffers are invalid. Such a call is passed to MPI, which returns its usual error. */
 static bool is_refused(const void *input, const void *output)
 {
-    return input == NULL || output == NULL || output == MPI_IN_PLACE || (input == output && ours.refuses_aliases);
+    return input == nullptr || output == nullptr || output == MPI_IN_PLACE || (input == output && ours.refuses_aliases);
 }
 
 /* Run the allreduce and return OURS, or return the reason why MPI must run it. */
 static enum route try_allreduce(const void *input, void *output, long long count, MPI_Datatype type, MPI_Op op,
                                 MPI_Comm comm)
 {
-    struct group *group = NULL;
+    struct group *group = nullptr;
     struct call wanted = {.count = (size_t)count};
     enum route route = OURS;
     if (!ours.open || count <= 0 || comm == MPI_COMM_NULL)
@@ -561,7 +562,7 @@ static enum route try_allreduce(const void *input, void *output, long long count
     if (is_refused(input, output))
         return UNCOUNTED;
     must(find_group(comm, &group));
-    if (group == NULL)
+    if (group == nullptr)
         return UNCOUNTED;
     if (group->route != OURS)
         return group->route;
@@ -598,8 +599,8 @@ static int count_fallback(int code, enum route route, MPI_Datatype type)
 
 static enum status print_counts(void)
 {
-    unsigned long long mine[ROUTE_COUNT], all[ROUTE_COUNT] = {0}, others = 0;
-    struct text line = {0};
+    unsigned long long mine[ROUTE_COUNT], all[ROUTE_COUNT] = {}, others = 0;
+    struct text line = {};
     for (int w = 0; w < ROUTE_COUNT; w++)
         mine[w] = atomic_load(&ours.calls[w]);
     TRY(check(PMPI_Reduce(mine, all, ROUTE_COUNT, MPI_UNSIGNED_LONG_LONG, MPI_SUM, 0, ours.world), "MPI_Reduce"));
@@ -609,7 +610,8 @@ static enum status print_counts(void)
         others += all[w];
     text_addf(&line, "chorale: MPI_Allreduce on %d workers, total calls: %llu by ", ours.size, all[OURS]);
     spec_canonical(&ours.spec, &line);
-    text_addf(&line, " over %s, %llu by MPI itself", ours.comm != NULL ? comm_transport(ours.comm) : "nothing", others);
+    text_addf(&line, " over %s, %llu by MPI itself", ours.comm != nullptr ? comm_transport(ours.comm) : "nothing",
+              others);
     const char *between = " (";
     for (int w = OURS + 1; w < ROUTE_COUNT; w++) {
         if (all[w] == 0)
@@ -629,7 +631,7 @@ static enum status close_all(void)
 {
     TRY(print_counts());
     TRY(job_barrier(ours.job)); /* all transfers must finish before any endpoint closes */
-    for (struct group *group = LIST_FIRST(&ours.groups), *next; group != NULL; group = next) {
+    for (struct group *group = LIST_FIRST(&ours.groups), *next; group != nullptr; group = next) {
         next = LIST_NEXT(group, link);
         group_destroy(group);
     }

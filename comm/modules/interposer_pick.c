@@ -44,7 +44,7 @@ struct found {
 static int look_at(struct dl_phdr_info *object, size_t size, void *context)
 {
     struct found *found = context;
-    const char *slash = strrchr(object->dlpi_name, '/'), *name = slash != NULL ? slash + 1 : object->dlpi_name;
+    const char *slash = strrchr(object->dlpi_name, '/'), *name = slash != nullptr ? slash + 1 : object->dlpi_name;
     (void)size;
     if (strncmp(name, "libmpi.so", strlen("libmpi.so")) != 0 &&
         strncmp(name, "libmpich.so", strlen("libmpich.so")) != 0)
@@ -57,8 +57,8 @@ static int look_at(struct dl_phdr_info *object, size_t size, void *context)
 static bool is_open_mpi(const char *path)
 {
     void *library = dlopen(path, RTLD_LAZY | RTLD_NOLOAD);
-    const bool is = library != NULL && dlsym(library, "ompi_mpi_comm_world") != NULL;
-    if (library != NULL)
+    const bool is = library != nullptr && dlsym(library, "ompi_mpi_comm_world") != nullptr;
+    if (library != nullptr)
         (void)dlclose(library);
     return is;
 }
@@ -76,13 +76,13 @@ static void pick(void)
     if (dladdr(&once, &self) == 0)
         give_up("cannot find its own path", "", dlerror());
     const char *slash = strrchr(self.dli_fname, '/');
-    snprintf(path, sizeof path, "%.*slibchorale-mpi-%s.so", slash != NULL ? (int)(slash + 1 - self.dli_fname) : 0,
+    snprintf(path, sizeof path, "%.*slibchorale-mpi-%s.so", slash != nullptr ? (int)(slash + 1 - self.dli_fname) : 0,
              self.dli_fname, open_mpi ? "openmpi" : "mpich");
     /* Make the program's MPI globally visible, because Python loads it with RTLD_LOCAL. Without this, the interposer
      * could call a different MPI installation than the program does. */
     (void)dlopen(found.path, RTLD_LAZY | RTLD_NOLOAD | RTLD_GLOBAL);
     interposer = dlopen(path, RTLD_NOW | RTLD_LOCAL);
-    if (interposer == NULL)
+    if (interposer == nullptr)
         give_up("no interposer for ", found.path, dlerror());
 }
 
@@ -91,7 +91,7 @@ static void *ours(const char *name)
 {
     (void)pthread_once(&once, pick);
     void *function = dlsym(interposer, name);
-    if (function == NULL)
+    if (function == nullptr)
         give_up("cannot call ", name, "the interposer built for this MPI lacks that function");
     return function;
 }
@@ -121,7 +121,7 @@ int MPI_Allreduce(const void *input, void *output, int count, handle type, handl
 {
     static _Atomic(void *) function; /* cached: dlsym() would slow down small calls */
     void *address = function;
-    if (address == NULL)
+    if (address == nullptr)
         function = address = ours("MPI_Allreduce");
     if (open_mpi) {
         int (*call)(const void *, void *, int, handle, handle, handle);

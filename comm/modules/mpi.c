@@ -51,7 +51,7 @@ static enum status broadcast(void *context, void *data, size_t bytes)
 static enum status mpi_open(bool threads, struct job_manager *job)
 {
     int provided = 0;
-    TRY(check(MPI_Init_thread(NULL, NULL, threads ? MPI_THREAD_MULTIPLE : MPI_THREAD_FUNNELED, &provided),
+    TRY(check(MPI_Init_thread(nullptr, nullptr, threads ? MPI_THREAD_MULTIPLE : MPI_THREAD_FUNNELED, &provided),
               "MPI_Init_thread"));
     if (threads && provided < MPI_THREAD_MULTIPLE)
         return fail(STATUS_UNAVAILABLE,

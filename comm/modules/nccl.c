@@ -15,8 +15,9 @@ static enum status check(ncclResult_t code, const char *what)
 {
     if (code == ncclSuccess)
         return STATUS_OK;
-    const char *detail = ncclGetLastError(joined ? communicator : NULL);
-    return fail(STATUS_IO, "%s: %.180s", what, detail != NULL && detail[0] != '\0' ? detail : ncclGetErrorString(code));
+    const char *detail = ncclGetLastError(joined ? communicator : nullptr);
+    return fail(STATUS_IO, "%s: %.180s", what,
+                detail != nullptr && detail[0] != '\0' ? detail : ncclGetErrorString(code));
 }
 
 /* Workers exchange this struct before they initialise NCCL. If one worker reports an error, all of them stop. NCCL
@@ -66,7 +67,7 @@ static enum status nccl_allreduce(const void *input, void *output, size_t count,
         [DTYPE_I64] = ncclInt64,   [DTYPE_F16] = ncclFloat16, [DTYPE_BF16] = ncclBfloat16};
     static const ncclRedOp_t operators[REDUCE_OP_COUNT] = {
         [REDUCE_SUM] = ncclSum, [REDUCE_MIN] = ncclMin, [REDUCE_MAX] = ncclMax, [REDUCE_AVG] = ncclAvg};
-    if (queue == NULL)
+    if (queue == nullptr)
         return fail(STATUS_IO, "NCCL needs buffers in device memory: use --device=cuda");
     if (count == 0)
         return STATUS_OK;

@@ -25,9 +25,9 @@ static enum status check(pmix_status_t code, const char *what)
 static enum status job_size(int *size)
 {
     pmix_proc_t all;
-    pmix_value_t *value = NULL;
+    pmix_value_t *value = nullptr;
     PMIX_LOAD_PROCID(&all, self.nspace, PMIX_RANK_WILDCARD);
-    TRY(check(PMIx_Get(&all, PMIX_JOB_SIZE, NULL, 0, &value), "PMIx: job size"));
+    TRY(check(PMIx_Get(&all, PMIX_JOB_SIZE, nullptr, 0, &value), "PMIx: job size"));
     const bool fits = value->type == PMIX_UINT32 && value->data.uint32 <= INT32_MAX;
     *size = fits ? (int)value->data.uint32 : 0;
     PMIX_VALUE_RELEASE(value);
@@ -36,13 +36,13 @@ static enum status job_size(int *size)
 
 static void pmix_close(void)
 {
-    (void)PMIx_Finalize(NULL, 0);
+    (void)PMIx_Finalize(nullptr, 0);
 }
 
 static enum status pmix_open(double seconds, int *rank, int *size)
 {
     timeout = seconds;
-    TRY(check(PMIx_Init(&self, NULL, 0), "PMIx_Init"));
+    TRY(check(PMIx_Init(&self, nullptr, 0), "PMIx_Init"));
     *rank = (int)self.rank;
     const enum status status = job_size(size);
     if (status < 0)
@@ -74,7 +74,7 @@ static enum status pmix_fence(void)
     const bool yes = true;
     PMIX_INFO_LOAD(&collect, PMIX_COLLECT_DATA, &yes, PMIX_BOOL);
     atomic_store(&fence_done, false);
-    TRY(check(PMIx_Fence_nb(NULL, 0, &collect, 1, on_fence, NULL), "PMIx_Fence"));
+    TRY(check(PMIx_Fence_nb(nullptr, 0, &collect, 1, on_fence, nullptr), "PMIx_Fence"));
     for (const uint64_t deadline = deadline_after(timeout + 1); !atomic_load(&fence_done); clock_sleep_ns(1000000))
         if (deadline_passed(deadline))
             return check(PMIX_ERR_TIMEOUT, "PMIx_Fence: not all workers arrived within the deadline");
@@ -85,11 +85,11 @@ static enum status pmix_get(int rank, const char *key, char *text, size_t bytes)
 {
     pmix_proc_t other;
     pmix_key_t name;
-    pmix_value_t *value = NULL;
+    pmix_value_t *value = nullptr;
     PMIX_LOAD_PROCID(&other, self.nspace, (pmix_rank_t)rank);
     (void)snprintf(name, sizeof name, "%s", key);
-    TRY(check(PMIx_Get(&other, name, NULL, 0, &value), "PMIx_Get"));
-    const bool fits = value->type == PMIX_STRING && value->data.string != NULL && strlen(value->data.string) < bytes;
+    TRY(check(PMIx_Get(&other, name, nullptr, 0, &value), "PMIx_Get"));
+    const bool fits = value->type == PMIX_STRING && value->data.string != nullptr && strlen(value->data.string) < bytes;
     if (fits)
         memcpy(text, value->data.string, strlen(value->data.string) + 1);
     PMIX_VALUE_RELEASE(value);

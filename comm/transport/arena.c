@@ -22,7 +22,7 @@ static uint64_t needed(const struct node *node, size_t bytes)
     const uint64_t mine = atomic_load(&node->block->arena_bytes) + bytes;
     uint64_t sum = bytes;
     for (int local = 0; local < node->count; local++) {
-        if (local == node->self || node->neighbour[local].block == NULL)
+        if (local == node->self || node->neighbour[local].block == nullptr)
             continue;
         const uint64_t theirs = atomic_load(&node->neighbour[local].block->arena_bytes);
         sum += theirs < mine ? mine - theirs : 0;
@@ -45,7 +45,7 @@ static enum status arena_make(struct node *node, struct arena *arena, size_t byt
         fcntl(arena->fd, F_ADD_SEALS, F_SEAL_SHRINK) != 0)
         return fail(STATUS_NO_MEMORY, "out of memory: cannot allocate %zu bytes of shared memory: %s", bytes,
                     strerror(errno));
-    void *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_POPULATE, arena->fd, 0);
+    void *memory = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_POPULATE, arena->fd, 0);
     if (memory == MAP_FAILED)
         return fail(STATUS_NO_MEMORY, "out of memory: cannot map %zu bytes: %s", bytes, strerror(errno));
     arena->memory = memory;
@@ -56,7 +56,7 @@ static enum status arena_make(struct node *node, struct arena *arena, size_t byt
 static void arena_drop(struct arena *arena)
 {
     const bool ours = arena->kind != ARENA_ADOPTED;
-    if (ours && arena->memory != NULL)
+    if (ours && arena->memory != nullptr)
         (void)munmap(arena->memory, arena->bytes);
     if (arena->fd >= 0) {
         if (ours)
@@ -71,7 +71,7 @@ static int free_entry(const struct node *node, bool buffers)
 {
     const int end = buffers ? NODE_ARENAS : NODE_ARENAS - RESERVED;
     int k = 0;
-    while (k < end && (node->arena[k].memory != NULL || node_imports(node, k) > 0))
+    while (k < end && (node->arena[k].memory != nullptr || node_imports(node, k) > 0))
         k++;
     return k < end ? k : NODE_ARENAS;
 }
@@ -117,20 +117,20 @@ enum status node_alloc(struct node *node, size_t bytes, enum arena_kind kind, vo
 static bool maps_file(const void *memory, size_t bytes, int fd)
 {
     struct stat file;
-    char *line = NULL;
+    char *line = nullptr;
     size_t capacity = 0;
     uintptr_t checked = (uintptr_t)memory;
     if (bytes == 0 || fstat(fd, &file) != 0 || (uint64_t)file.st_size < bytes)
         return false;
     FILE *maps = fopen("/proc/self/maps", "re");
-    if (maps == NULL)
+    if (maps == nullptr)
         return false;
     while (getline(&line, &capacity, maps) > 0) { /* A line reads "BEGIN-END rw-s OFFSET DEVICE INODE PATH". */
-        char *at = NULL;
+        char *at = nullptr;
         const uintptr_t begin = strtoull(line, &at, 16), end = strtoull(at + 1, &at, 16);
         const bool shared = at[4] == 's';
         const uintptr_t offset = strtoull(at + 5, &at, 16);
-        const ino_t inode = strtoull(at + 1 + strcspn(at + 1, " "), NULL, 10);
+        const ino_t inode = strtoull(at + 1 + strcspn(at + 1, " "), nullptr, 10);
         if (begin == checked && shared && offset == begin - (uintptr_t)memory && inode == file.st_ino)
             checked = end;
     }
@@ -169,7 +169,7 @@ static void withdraw(struct node *node, int k)
 
 bool node_free(struct node *node, void *memory)
 {
-    for (int k = 0; memory != NULL && k < NODE_ARENAS; k++) {
+    for (int k = 0; memory != nullptr && k < NODE_ARENAS; k++) {
         if (node->arena[k].memory == memory && node->arena[k].kind != ARENA_DEVICE) {
             withdraw(node, k);
             return true;
@@ -183,7 +183,7 @@ bool node_locate(const struct node *node, const void *data, size_t bytes, struct
     const unsigned char *at = data;
     for (uint32_t k = 0; k < node->entries; k++) {
         const struct arena *arena = &node->arena[k];
-        if (arena->memory == NULL || at < arena->memory || at >= arena->memory + arena->bytes)
+        if (arena->memory == nullptr || at < arena->memory || at >= arena->memory + arena->bytes)
             continue;
         if (bytes > (size_t)(arena->memory + arena->bytes - at))
             return false;
@@ -261,14 +261,14 @@ static void unmap(struct node *node, struct neighbour *n, int k)
     }
     if (arena->mapped)
         (void)munmap(arena->memory, arena->bytes);
-    *arena = (struct foreign_arena){.memory = NULL};
+    *arena = (struct foreign_arena){.memory = nullptr};
 }
 
 void node_release_imports(struct node *node, bool all)
 {
     for (int local = 0; local < node->count; local++) {
         struct neighbour *n = &node->neighbour[local];
-        for (int k = 0; n->arena != NULL && k < NODE_ARENAS; k++)
+        for (int k = 0; n->arena != nullptr && k < NODE_ARENAS; k++)
             if (n->arena[k].imported && (all || atomic_load(&n->block->arena[k].serial) != n->arena[k].serial))
                 unmap(node, n, k);
     }
@@ -280,12 +280,12 @@ static enum status import(struct node *node, struct neighbour *n, int k, uint32_
 {
     struct foreign_arena *arena = &n->arena[k];
     struct published_arena *published = &n->block->arena[k];
-    void *memory = NULL;
+    void *memory = nullptr;
     atomic_fetch_add(&published->imports, 1);
     enum status status = STATUS_OK;
     if (atomic_load(&published->serial) != serial)
         status = fail(STATUS_PEER_LOST, "this peer's send buffer was already freed");
-    else if (node->device == NULL)
+    else if (node->device == nullptr)
         status = fail(STATUS_FORMAT, "this peer's send buffer is in device memory, but the receiver has no device");
     else
         status = node->device->ops->import_memory(node->device, &published->handle, &memory);
@@ -334,7 +334,7 @@ static enum status foreign_map(struct node *node, int peer, const struct arena_r
     const size_t bytes = atomic_load(&published->bytes);
     if (node_open_fd(n->pid, atomic_load(&published->fd), bytes, kind != ARENA_ADOPTED, &file) < 0)
         return fail_context(STATUS_PEER_LOST, "worker %s", rank_name(node->names, peer).text);
-    void *memory = mmap(NULL, bytes, access, MAP_SHARED | MAP_POPULATE, file, 0);
+    void *memory = mmap(nullptr, bytes, access, MAP_SHARED | MAP_POPULATE, file, 0);
     const int error = errno;
     (void)close(file);
     if (memory == MAP_FAILED)
@@ -342,7 +342,7 @@ static enum status foreign_map(struct node *node, int peer, const struct arena_r
                     rank_name(node->names, peer).text, strerror(error));
     *arena = (struct foreign_arena){.memory = memory, .bytes = bytes, .serial = ref->serial, .mapped = true};
     arena->writable = kind == ARENA_BUFFERS;
-    if (kind == ARENA_STAGING && node->device != NULL)
+    if (kind == ARENA_STAGING && node->device != nullptr)
         arena->registered = node->device->ops->host_register(node->device, memory, bytes) == STATUS_OK;
     return STATUS_OK;
 }
@@ -353,10 +353,10 @@ enum status node_map(struct node *node, int peer, const struct arena_ref *ref, s
     if (ref->arena == 0 || ref->arena > NODE_ARENAS || ref->serial == 0)
         return fail(STATUS_FORMAT, "node memory: worker %s refers to invalid shared buffer %u",
                     rank_name(node->names, peer).text, (unsigned)ref->arena);
-    if (n->arena == NULL)
+    if (n->arena == nullptr)
         TRY(NEW_IN(&node->region, n->arena, NODE_ARENAS));
     struct foreign_arena *arena = &n->arena[ref->arena - 1];
-    if (arena->memory == NULL || arena->serial != ref->serial)
+    if (arena->memory == nullptr || arena->serial != ref->serial)
         TRY(foreign_map(node, peer, ref));
     if (ref->offset > arena->bytes || bytes > arena->bytes - ref->offset)
         return fail(STATUS_FORMAT,
@@ -368,7 +368,7 @@ enum status node_map(struct node *node, int peer, const struct arena_ref *ref, s
 
 enum status node_map_writable(struct node *node, int peer, const struct arena_ref *ref, size_t bytes, void **data)
 {
-    const void *readable = NULL;
+    const void *readable = nullptr;
     TRY(node_map(node, peer, ref, bytes, &readable));
     const struct foreign_arena *arena = &neighbour_of(node, peer)->arena[ref->arena - 1];
     if (!arena->writable)
@@ -381,7 +381,7 @@ enum status node_map_writable(struct node *node, int peer, const struct arena_re
 /* As in a sequence lock, the two fences ensure that a reader who saw later data also sees the flag. */
 void node_revoke(struct node *node)
 {
-    if (node == NULL)
+    if (node == nullptr)
         return;
     atomic_store(&node->block->revoked, 1);
     atomic_thread_fence(memory_order_seq_cst);
@@ -402,16 +402,16 @@ void arenas_close(struct node *node)
 {
     int entry;
     for (int k = 0; k < NODE_ARENAS; k++) {
-        if (node->arena[k].memory == NULL)
+        if (node->arena[k].memory == nullptr)
             continue;
         if (node->arena[k].kind == ARENA_DEVICE) /* Stop sharing the GPU buffer; device_memory.c frees it. */
             (void)node_withdraw(node, node->arena[k].memory, &entry);
         else
             withdraw(node, k);
     }
-    for (int p = 0; node->neighbour != NULL && p < node->count; p++) {
+    for (int p = 0; node->neighbour != nullptr && p < node->count; p++) {
         struct neighbour *n = &node->neighbour[p];
-        for (int k = 0; n->arena != NULL && k < NODE_ARENAS; k++)
+        for (int k = 0; n->arena != nullptr && k < NODE_ARENAS; k++)
             unmap(node, n, k);
     }
 }

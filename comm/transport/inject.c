@@ -120,7 +120,7 @@ static uint64_t due_of(struct impaired *impaired, int peer, size_t bytes)
     const double late =
         inject_lateness(&impaired->inject, impaired->seed, impaired->transport.rank, peer, link->messages++);
     link->free_ns = begin + (uint64_t)((double)bytes * link->seconds_per_byte * 1e9);
-    const uint64_t passed = now + (impaired->nodes != NULL ? node_link_delay_ns(impaired, peer, bytes) : 0);
+    const uint64_t passed = now + (impaired->nodes != nullptr ? node_link_delay_ns(impaired, peer, bytes) : 0);
     const uint64_t due = (passed > link->free_ns ? passed : link->free_ns) + (uint64_t)(late * 1e9);
     link->last_due = due > link->last_due ? due : link->last_due;
     return link->last_due;
@@ -136,7 +136,7 @@ static enum status impaired_send(struct transport *transport, int peer, uint64_t
     const struct held held = {
         .data = data, .bytes = bytes, .tag = tag, .due = due_of(impaired, peer, bytes), .peer = peer};
     memcpy(transfer->provider, &held, sizeof held);
-    if (link->first == NULL) {
+    if (link->first == nullptr) {
         link->first = transfer;
         if (impaired->holds == 0 || held.due < impaired->next_due)
             impaired->next_due = held.due;
@@ -160,7 +160,7 @@ static enum status impaired_receive(struct transport *transport, int peer, uint6
 /* Send the messages that are due, until the inner transport is full. */
 static enum status release_link(struct impaired *impaired, struct link *link, uint64_t now)
 {
-    while (link->first != NULL) {
+    while (link->first != nullptr) {
         struct transfer *transfer = link->first;
         const struct held held = held_of(transfer);
         if (held.due > now)
@@ -187,7 +187,7 @@ static enum status release_due(struct impaired *impaired)
     for (int peer = 0; peer < impaired->transport.size; peer++) {
         TRY(release_link(impaired, &impaired->links[peer], now));
         const struct transfer *first = impaired->links[peer].first;
-        if (first != NULL && held_of(first).due < impaired->next_due)
+        if (first != nullptr && held_of(first).due < impaired->next_due)
             impaired->next_due = held_of(first).due;
     }
     return STATUS_OK;
@@ -222,13 +222,13 @@ static void impaired_describe(const struct transport *transport, struct text *te
     impaired->inner->ops->describe(impaired->inner, text);
     text_add(text, ", impaired by ");
     inject_describe(&impaired->inject, text);
-    if (!inject_spares_nodes(&impaired->inject) && (impaired->inner->node != NULL || impaired->inner->mixed))
+    if (!inject_spares_nodes(&impaired->inject) && (impaired->inner->node != nullptr || impaired->inner->mixed))
         text_add(text, ", which switches node memory off");
 }
 
 static void impaired_close(struct transport *transport)
 {
-    if (transport == NULL)
+    if (transport == nullptr)
         return;
     struct impaired *impaired = impaired_of(transport);
     impaired->inner->ops->close(impaired->inner);
@@ -248,15 +248,15 @@ static const struct transport_ops impaired_ops = {.close = impaired_close,
 enum status inject_open(const struct inject *inject, uint64_t seed, struct transport *inner, struct transport **out)
 {
     enum status status = STATUS_OK;
-    struct impaired *impaired = NULL;
+    struct impaired *impaired = nullptr;
     TRY_TO(done, NEW(impaired, 1));
     TRY_TO(done, NEW(impaired->links, (size_t)inner->size));
     impaired->transport = *inner;
     impaired->transport.ops = &impaired_ops;
     if (!inject_spares_nodes(inject)) { /* turn off shared memory, because it would bypass the delays */
-        impaired->transport.node = NULL;
+        impaired->transport.node = nullptr;
         impaired->transport.mixed = false;
-        if (inner->network != NULL)
+        if (inner->network != nullptr)
             impaired->transport.name = inner->network;
     }
     impaired->inner = inner;

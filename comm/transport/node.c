@@ -53,7 +53,7 @@ static enum status block_make(struct node *node)
         fcntl(node->fd, F_ADD_SEALS, F_SEAL_SHRINK) != 0)
         return fail(STATUS_UNAVAILABLE, "node memory: cannot create a memfd of %zu bytes: %s", node->block_bytes,
                     strerror(errno));
-    void *memory = mmap(NULL, node->block_bytes, PROT_READ | PROT_WRITE, MAP_SHARED, node->fd, 0);
+    void *memory = mmap(nullptr, node->block_bytes, PROT_READ | PROT_WRITE, MAP_SHARED, node->fd, 0);
     if (memory == MAP_FAILED)
         return fail(STATUS_UNAVAILABLE, "node memory: cannot map %zu bytes: %s", node->block_bytes, strerror(errno));
     node->block = memory;
@@ -70,7 +70,7 @@ static enum status neighbours_make(struct node *node, int rank, const int *node_
 {
     TRY(NEW_IN(&node->region, node->local, (size_t)node->size));
     for (int r = 0; r < node->size; r++) {
-        const bool here = node_of == NULL || node_of[r] == node_of[rank];
+        const bool here = node_of == nullptr || node_of[r] == node_of[rank];
         node->local[r] = here ? node->count++ : NOT_HERE;
     }
     if (node->count > NODE_WORDS * 64)
@@ -136,7 +136,7 @@ static enum status neighbour_attach(struct node *node, int local, const struct n
         return fail(STATUS_UNAVAILABLE, "node memory: worker %s has no usable shared memory",
                     rank_name(node->names, peer).text);
     TRY(node_open_fd(address->pid, address->fd, address->bytes, true, &file));
-    void *memory = mmap(NULL, address->bytes, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    void *memory = mmap(nullptr, address->bytes, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     (void)close(file);
     if (memory == MAP_FAILED)
         return fail(STATUS_UNAVAILABLE, "node memory: cannot map the shared memory of worker %s: %s",
@@ -175,13 +175,13 @@ bool node_has(const struct node *node, int peer)
 
 void node_close(struct node *node)
 {
-    if (node == NULL)
+    if (node == nullptr)
         return;
     arenas_close(node);
-    for (int k = 0; node->neighbour != NULL && k < node->count; k++)
-        if (node->neighbour[k].block != NULL)
+    for (int k = 0; node->neighbour != nullptr && k < node->count; k++)
+        if (node->neighbour[k].block != nullptr)
             (void)munmap(node->neighbour[k].block, node->block_bytes);
-    if (node->block != NULL)
+    if (node->block != nullptr)
         (void)munmap(node->block, node->block_bytes);
     if (node->fd >= 0)
         (void)close(node->fd);
@@ -264,7 +264,7 @@ void node_kick(struct node *node)
         if (atomic_load_explicit(&n->block->asleep, memory_order_relaxed) == 0)
             continue;
         atomic_store(&n->block->asleep, 0);
-        (void)syscall(SYS_futex, &n->block->asleep, FUTEX_WAKE, INT32_MAX, NULL, NULL, 0);
+        (void)syscall(SYS_futex, &n->block->asleep, FUTEX_WAKE, INT32_MAX, nullptr, nullptr, 0);
     }
     node->dirties = 0;
 }
@@ -273,8 +273,8 @@ void node_kick(struct node *node)
 
 static bool has_message(const struct neighbour *n)
 {
-    return n->in != NULL && atomic_load_explicit(&n->in->cell[n->polled % NODE_CELLS].lap, memory_order_acquire) ==
-                                (uint32_t)(n->polled / NODE_CELLS + 1);
+    return n->in != nullptr && atomic_load_explicit(&n->in->cell[n->polled % NODE_CELLS].lap, memory_order_acquire) ==
+                                   (uint32_t)(n->polled / NODE_CELLS + 1);
 }
 
 static void read_cell(const struct node *node, int local, struct node_message *message)
@@ -311,7 +311,7 @@ static bool peek_bells(struct node *node, struct node_message *message)
 /* Prefetch the next message's payload while polling for it. This cuts a 64-byte allreduce from 0.60 to 0.48 us. */
 static void prefetch_payload(const struct node *node, const struct neighbour *n)
 {
-    if (n->in == NULL)
+    if (n->in == nullptr)
         return;
     const unsigned char *next = n->in->payload + ring_offset(n->polled_payload, node->block->payload_bytes);
     for (int line = 0; line < LINES_AHEAD; line++)
@@ -375,7 +375,7 @@ bool node_prepare_sleep(struct node *node)
 void node_sleep(struct node *node, uint64_t ns)
 {
     const struct timespec most = {.tv_sec = (time_t)(ns / 1000000000), .tv_nsec = (long)(ns % 1000000000)};
-    (void)syscall(SYS_futex, &node->block->asleep, FUTEX_WAIT, 1, &most, NULL, 0);
+    (void)syscall(SYS_futex, &node->block->asleep, FUTEX_WAIT, 1, &most, nullptr, 0);
     atomic_store(&node->block->asleep, 0);
 }
 

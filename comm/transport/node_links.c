@@ -43,17 +43,17 @@ static void map_clocks(struct node_links *links, const struct whereabouts *first
     const int file = open(path, O_RDWR | O_CLOEXEC);
     if (file < 0)
         return;
-    void *memory = mmap(NULL, links->bytes, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
-    links->clocks = memory != MAP_FAILED ? memory : NULL;
+    void *memory = mmap(nullptr, links->bytes, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    links->clocks = memory != MAP_FAILED ? memory : nullptr;
     (void)close(file);
 }
 
 static enum status share_clocks(struct job *job, struct node_links *links, int file)
 {
     struct host_identity identity;
-    struct stat facts = {0};
-    struct whereabouts *all = NULL;
-    bool *mapped = NULL;
+    struct stat facts = {};
+    struct whereabouts *all = nullptr;
+    bool *mapped = nullptr;
     enum status status;
     host_identify(&identity);
     if (file >= 0 && ftruncate(file, (off_t)links->bytes) == 0)
@@ -64,7 +64,7 @@ static enum status share_clocks(struct job *job, struct node_links *links, int f
     TRY_TO(done, job_allgather(job, &mine, sizeof mine, all));
     if (all[0].machine == mine.machine)
         map_clocks(links, &all[0]);
-    const bool here = links->clocks != NULL;
+    const bool here = links->clocks != nullptr;
     TRY_TO(done, job_allgather(job, &here, sizeof here, mapped));
     for (int rank = 0; rank < job_size(job) && status == STATUS_OK; rank++)
         if (!mapped[rank])
@@ -80,7 +80,7 @@ done:
 
 enum status node_links_open(struct job *job, double bytes_per_s, struct node_links **links)
 {
-    *links = NULL;
+    *links = nullptr;
     if (job_layout(job)->nodes == 1 && job_generation(job) == 0)
         return fail(STATUS_USAGE, "--inject: node-bandwidth=: all workers are on one node: give them different values "
                                   "of CHORALE_NODE, or use bandwidth=");
@@ -93,14 +93,14 @@ enum status node_links_open(struct job *job, double bytes_per_s, struct node_lin
         (void)close(file);
     if (status < 0) {
         node_links_close(*links);
-        *links = NULL;
+        *links = nullptr;
     }
     return status;
 }
 
 void node_links_close(struct node_links *links)
 {
-    if (links != NULL && links->clocks != NULL)
+    if (links != nullptr && links->clocks != nullptr)
         (void)munmap(links->clocks, links->bytes);
     free(links);
 }

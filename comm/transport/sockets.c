@@ -50,11 +50,11 @@ typedef void visit_fn(const struct sockets *sockets, int fd, void *context);
 static void visit_descriptors(const struct sockets *sockets, visit_fn *visit, void *context)
 {
     DIR *folder = opendir("/proc/self/fd");
-    if (folder == NULL)
+    if (folder == nullptr)
         return;
     /* NOLINTNEXTLINE(concurrency-mt-unsafe): no other thread has this stream */
-    for (const struct dirent *entry; (entry = readdir(folder)) != NULL;)
-        visit(sockets, (int)strtol(entry->d_name, NULL, 10), context);
+    for (const struct dirent *entry; (entry = readdir(folder)) != nullptr;)
+        visit(sockets, (int)strtol(entry->d_name, nullptr, 10), context);
     (void)closedir(folder);
 }
 
@@ -71,7 +71,7 @@ static void keep_alive(const struct sockets *sockets, int fd, void *context)
 
 void sockets_keep_alive(const struct sockets *sockets)
 {
-    visit_descriptors(sockets, keep_alive, NULL);
+    visit_descriptors(sockets, keep_alive, nullptr);
 }
 
 /* Data sent into an outage gets no acknowledgements, and a keepalive probe gets one without any data. */
@@ -89,7 +89,7 @@ static void note_traffic(const struct sockets *sockets, int fd, void *context)
 double sockets_quiet_seconds(const struct sockets *sockets)
 {
     double quiet_ms = INFINITY;
-    if (sockets != NULL)
+    if (sockets != nullptr)
         visit_descriptors(sockets, note_traffic, &quiet_ms);
     return quiet_ms / 1e3;
 }

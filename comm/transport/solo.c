@@ -11,7 +11,7 @@
 
 static void solo_close(struct transport *transport)
 {
-    if (transport != NULL)
+    if (transport != nullptr)
         node_close(transport->node);
     free(transport);
 }
@@ -52,7 +52,8 @@ static void solo_cancel(struct transport *transport, struct transfer *transfer)
 
 static void solo_describe(const struct transport *transport, struct text *text)
 {
-    text_addf(text, "%s, %s", transport->name, transport->node != NULL ? "node memory yes, no libfabric" : "in order");
+    text_addf(text, "%s, %s", transport->name,
+              transport->node != nullptr ? "node memory yes, no libfabric" : "in order");
 }
 
 enum status solo_open(struct transport **transport)

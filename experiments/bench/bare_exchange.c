@@ -53,7 +53,7 @@ static void need(bool fine, const char *step)
 
 static double seconds(void)
 {
-    struct timespec now = {0};
+    struct timespec now = {};
     (void)clock_gettime(CLOCK_MONOTONIC, &now);
     return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
 }
@@ -145,7 +145,7 @@ static bool measure(struct side *side, size_t bytes, long calls, long warmup)
         double seconds, wrong;
     } mine = {0, 0}, theirs = {0, 0};
     unsigned char *input = malloc(bytes), *output = calloc(bytes, 1);
-    need(input != NULL && output != NULL, "allocate two vectors");
+    need(input != nullptr && output != nullptr, "allocate two vectors");
     for (size_t i = 0; i < bytes; i++)
         input[i] = byte_at(side->rank, i);
     (void)time_calls(side, input, output, bytes, warmup);
@@ -172,7 +172,7 @@ static void connect_pair(int ends[2])
          "listen on 127.0.0.1");
     ends[0] = socket(AF_INET, SOCK_STREAM, 0);
     need(ends[0] >= 0 && connect(ends[0], (struct sockaddr *)&address, length) == 0, "connect");
-    ends[1] = accept(listener, NULL, NULL);
+    ends[1] = accept(listener, nullptr, nullptr);
     need(ends[1] >= 0, "accept the connection");
     (void)close(listener);
     for (int k = 0; k < 2; k++)
@@ -198,7 +198,7 @@ static void bind_to_cpu(int rank)
 static int read_numbers(const char *text, long least, long most, long *numbers, int capacity)
 {
     for (int count = 0; count < capacity;) {
-        char *end = NULL;
+        char *end = nullptr;
         const long number = strtol(text, &end, 10);
         if (end == text || number < least || number > most || (*end != ',' && *end != '\0'))
             break;
@@ -222,7 +222,8 @@ int main(int argc, char **argv)
         return 2;
     }
     int ends[2] = {-1, -1}, code = 0;
-    void *cells = mmap(NULL, sizeof(struct cell[2][CELLS]), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    void *cells =
+        mmap(nullptr, sizeof(struct cell[2][CELLS]), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     need(cells != MAP_FAILED, "map shared memory");
     if (tcp)
         connect_pair(ends);

@@ -28,7 +28,7 @@ static void check(enum status status)
 static void *allocate(size_t count, size_t size)
 {
     void *memory = calloc(count, size);
-    if (memory == NULL)
+    if (memory == nullptr)
         check(fail(STATUS_NO_MEMORY, "out of memory"));
     return memory;
 }
@@ -36,9 +36,9 @@ static void *allocate(size_t count, size_t size)
 /* Returns the first `wanted` of the file's `rows`, and sets the values in each. */
 static float *read_rows(const char *path, size_t rows, size_t wanted, size_t *count)
 {
-    struct stat facts = {0};
+    struct stat facts = {};
     FILE *file = fopen(path, "rb");
-    if (file == NULL || stat(path, &facts) != 0)
+    if (file == nullptr || stat(path, &facts) != 0)
         check(fail(STATUS_IO, "cannot read %s: %s", path, strerror(errno)));
     *count = (size_t)facts.st_size / sizeof(float) / rows;
     float *values = allocate(wanted * *count + 1, sizeof(float));
@@ -74,8 +74,8 @@ struct squares {
 
 static struct squares squares_of_piece(const float *rows, size_t count, size_t workers, const float *result)
 {
-    double sums[PIECE] = {0}, energy = 0;
-    struct squares squares = {0};
+    double sums[PIECE] = {}, energy = 0;
+    struct squares squares = {};
     for (size_t w = 0; w < workers; w++)
         for (size_t i = 0; i < PIECE; i++) {
             const double value = rows[w * count + i];
@@ -93,7 +93,7 @@ static struct squares squares_of_piece(const float *rows, size_t count, size_t w
 
 static void print_errors(const float *rows, size_t count, size_t workers, const float *result)
 {
-    struct squares whole = {0};
+    struct squares whole = {};
     double errors = 0, noises = 0, pieces = 0;
     for (size_t at = 0; at + PIECE <= count; at += PIECE) {
         const struct squares piece = squares_of_piece(rows + at, count, workers, result + at);
@@ -118,7 +118,7 @@ int main(int argc, char **argv)
     }
     struct layout layout;
     check(layout_parse(argv[3], 0, &layout));
-    const size_t rows = strtoul(argv[2], NULL, 10), workers = (size_t)layout.workers;
+    const size_t rows = strtoul(argv[2], nullptr, 10), workers = (size_t)layout.workers;
     if (workers < 2 || workers > rows)
         check(fail(STATUS_USAGE, "NODES has %zu workers: use from 2 to ROWS", workers));
     size_t count = 0;

@@ -18,7 +18,7 @@
 static enum status add_layers(const char *path, struct text *text)
 {
     struct profile profile;
-    struct model *model = NULL;
+    struct model *model = nullptr;
     TRY(text_check(text));
     TRY(profile_parse(text_string(text), path, &profile));
     const enum status status = model_create(profile.model, profile.classes, profile.image_size, &model);
@@ -33,11 +33,11 @@ static enum status rewrite(const char *path)
 {
     char *old;
     size_t length;
-    struct text text = {0};
+    struct text text = {};
     enum status status;
     TRY(file_read(path, FILE_MOST, &old, &length));
     const char *before_layers = strstr(old, "\nlayer ");
-    text_add_bytes(&text, old, before_layers != NULL ? (size_t)(before_layers + 1 - old) : length);
+    text_add_bytes(&text, old, before_layers != nullptr ? (size_t)(before_layers + 1 - old) : length);
     TRY_TO(done, add_layers(path, &text));
     status = file_write_atomic(path, text.data, text.length);
 done:

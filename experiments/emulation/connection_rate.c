@@ -14,7 +14,7 @@ static unsigned long bytes_per_s;
 __attribute__((constructor)) static void read_rate(void)
 {
     const char *text = getenv("CHORALE_HOSTS_PACING");
-    bytes_per_s = text != NULL ? strtoul(text, NULL, 10) : 0;
+    bytes_per_s = text != nullptr ? strtoul(text, nullptr, 10) : 0;
 }
 
 int socket(int domain, int type, int protocol)

@@ -61,8 +61,8 @@ static size_t read_frame(struct line *line, int fd)
 
 static void hold(struct line *line, size_t bytes)
 {
-    struct frame *frame = line->held_bytes < HELD_BYTES_MOST ? malloc(sizeof *frame + bytes) : NULL;
-    if (frame == NULL)
+    struct frame *frame = line->held_bytes < HELD_BYTES_MOST ? malloc(sizeof *frame + bytes) : nullptr;
+    if (frame == nullptr)
         return;
     frame->due_ns = clock_ns() + line->delay_ns;
     frame->bytes = bytes;
@@ -93,7 +93,7 @@ static void pass_frames(struct line *line)
     const uint64_t wait_ns = deliver_due(line);
     const struct timespec wait = {(time_t)(wait_ns / NS_PER_S), (long)(wait_ns % NS_PER_S)};
     size_t bytes;
-    if (ppoll(ends, 2, &wait, NULL) <= 0)
+    if (ppoll(ends, 2, &wait, nullptr) <= 0)
         return;
     for (int i = 0; ends[0].revents != 0 && i < BATCH && (bytes = read_frame(line, line->near)) > 0; i++)
         hold(line, bytes);
@@ -106,7 +106,7 @@ int main(int argc, char **argv)
     static struct line line;
     if (argc != 4)
         errx(2, "expected SECONDS NEAR FAR");
-    line.delay_ns = (uint64_t)(strtod(argv[1], NULL) * NS_PER_S);
+    line.delay_ns = (uint64_t)(strtod(argv[1], nullptr) * NS_PER_S);
     line.near = open_tap(argv[2]);
     line.far = open_tap(argv[3]);
     STAILQ_INIT(&line.held);

@@ -4,7 +4,7 @@
 static enum status absent_open(const struct backend_request *request, struct backend **backend)
 {
     (void)request;
-    *backend = NULL;
+    *backend = nullptr;
     return fail(STATUS_UNAVAILABLE, "device cpu: this build has no oneDNN: install it (apt: libdnnl-dev, dnf: "
                                     "onednn-devel, conda: onednn) and build again");
 }

@@ -24,7 +24,7 @@ void bias_forward(const struct bias *of, const float *bias, float *y)
     for (int c = 0; c < (int)blocks; c++) {
         for (size_t n = 0; n < value->images; n++) {
             float *at = y + value_offset(value, n, (size_t)c);
-            if (bias != NULL)
+            if (bias != nullptr)
                 add_bias(at, bias + (size_t)c * block, pixels, block);
             if (of->relu)
                 apply_relu(at, pixels * block);
@@ -52,15 +52,15 @@ void bias_backward(const struct bias *of, const float *result, float *gradient, 
     const size_t pixels = value_pixels(value), block = value->block, blocks = value->channels / block;
 #pragma omp parallel for schedule(static) num_threads(of->threads)
     for (int c = 0; c < (int)blocks; c++) {
-        double sum[BLOCK_MOST] = {0};
+        double sum[BLOCK_MOST] = {};
         for (size_t n = 0; n < value->images; n++) {
             const size_t at = value_offset(value, n, (size_t)c);
             if (of->relu)
                 mask(gradient + at, result + at, pixels * block);
-            if (bias_gradient != NULL)
+            if (bias_gradient != nullptr)
                 add_sums(gradient + at, pixels, block, sum);
         }
-        for (size_t k = 0; bias_gradient != NULL && k < block; k++)
+        for (size_t k = 0; bias_gradient != nullptr && k < block; k++)
             bias_gradient[(size_t)c * block + k] = (float)sum[k];
     }
 }

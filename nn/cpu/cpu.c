@@ -62,7 +62,7 @@ static enum status check_request(const struct backend_request *request)
     const struct model *model = request->model;
     if (request->precision != PRECISION_F32)
         return fail(STATUS_REFUSED, "precision %s: the CPU supports only f32", precision_name(request->precision));
-    if (request->device != NULL)
+    if (request->device != nullptr)
         return fail(STATUS_INTERNAL, "the cpu backend can't use device memory");
     if (request->threads < 1 || request->threads > MOST_THREADS)
         return fail(STATUS_USAGE, "threads %d: use 1 to %d", request->threads, MOST_THREADS);
@@ -74,7 +74,7 @@ static enum status check_request(const struct backend_request *request)
 static void warn_if_slow(const struct backend_request *request, const char *layer)
 {
     char line[320];
-    if (layer == NULL || request->note == NULL)
+    if (layer == nullptr || request->note == nullptr)
         return;
     (void)snprintf(line, sizeof line,
                    "layer %s: oneDNN has only its slow reference implementation on this processor: results are right, "
@@ -85,10 +85,10 @@ static void warn_if_slow(const struct backend_request *request, const char *laye
 
 static enum status cpu_open(const struct backend_request *request, struct backend **backend)
 {
-    *backend = NULL;
+    *backend = nullptr;
     TRY(check_request(request));
-    void *memory = NULL;
-    struct backend *made = NULL;
+    void *memory = nullptr;
+    struct backend *made = nullptr;
     TRY(NEW(made, 1));
     made->model = request->model;
     made->batch = request->batch;
@@ -152,7 +152,7 @@ static enum status cpu_step(struct backend *backend, const float *parameters, fl
                             float *gradients, const struct gradient_watch *watch)
 {
     struct step_result *result = &backend->result;
-    if (batch->canonical == NULL || batch->count < 0 || batch->count > backend->batch || backend->uncollected)
+    if (batch->canonical == nullptr || batch->count < 0 || batch->count > backend->batch || backend->uncollected)
         return fail(STATUS_INTERNAL,
                     "step: the batch must have at most %d float images, and collect() must follow each step",
                     backend->batch);
@@ -162,7 +162,7 @@ static enum status cpu_step(struct backend *backend, const float *parameters, fl
     float *gradient = net_last_gradient(backend->net);
     net_set_images(backend->net, batch->count, loss.divisor);
     TRY(net_train(backend->net, parameters, state, pad_batch(backend, batch), watch));
-    TRY(cross_entropy(&loss, &result->loss, &result->correct, NULL, gradient));
+    TRY(cross_entropy(&loss, &result->loss, &result->correct, nullptr, gradient));
     memset(gradient + loss.count * loss.classes, 0,
            ((size_t)backend->batch - loss.count) * loss.classes * sizeof(float));
     result->loss /= loss.divisor;
@@ -189,13 +189,13 @@ static enum status cpu_collect(struct backend *backend, struct step_result *resu
 static enum status cpu_evaluate(struct backend *backend, const float *parameters, const float *state,
                                 const struct batch *batch, struct evaluation *sum)
 {
-    if (batch->canonical == NULL || batch->count < 1 || batch->count > backend->batch)
+    if (batch->canonical == nullptr || batch->count < 1 || batch->count > backend->batch)
         return fail(STATUS_INTERNAL, "evaluate: the batch has %d images, but batch->canonical must hold 1 to %d",
                     batch->count, backend->batch);
     set_threads(backend->threads);
     TRY(net_evaluate(backend->net, parameters, state, pad_batch(backend, batch)));
     const struct cross_entropy loss = loss_of(backend, batch, 0);
-    return cross_entropy(&loss, &sum->loss_sum, &sum->top1, &sum->top5, NULL);
+    return cross_entropy(&loss, &sum->loss_sum, &sum->top1, &sum->top5, nullptr);
 }
 
 static void cpu_describe(struct backend *backend, struct text *text)
@@ -206,7 +206,7 @@ static void cpu_describe(struct backend *backend, struct text *text)
 
 static enum status cpu_profile(struct backend *backend, struct text *text)
 {
-    struct text device = {0};
+    struct text device = {};
     text_addf(&device, "cpu threads=%d ", backend->threads);
     onednn_describe(&device);
     enum status status;

@@ -102,8 +102,8 @@ BODY scale_shift_runs(const struct runs *runs, const float *x, const float *add,
     for (size_t r = runs->count; r-- > 0;) { /* the sums have left the last runs in the cache */
         size_t start = r * runs->stride, end = start + runs->length, i = start;
         for (; i + LANES <= end; i += LANES)
-            scale_shift_trip(x + i, add ? add + i : NULL, scale, shift, relu, VECTORS, y + i);
-        scale_shift_trip(x + i, add ? add + i : NULL, scale, shift, relu, (int)((end - i) / WIDTH), y + i);
+            scale_shift_trip(x + i, add ? add + i : nullptr, scale, shift, relu, VECTORS, y + i);
+        scale_shift_trip(x + i, add ? add + i : nullptr, scale, shift, relu, (int)((end - i) / WIDTH), y + i);
     }
 }
 
@@ -116,9 +116,9 @@ BODY scale_shift_body(const struct runs *runs, const float *x, const float *add,
     else if (add)
         scale_shift_runs(runs, x, add, scale, shift, false, y);
     else if (relu)
-        scale_shift_runs(runs, x, NULL, scale, shift, true, y);
+        scale_shift_runs(runs, x, nullptr, scale, shift, true, y);
     else
-        scale_shift_runs(runs, x, NULL, scale, shift, false, y);
+        scale_shift_runs(runs, x, nullptr, scale, shift, false, y);
 }
 
 /* ---- backward ---- */
@@ -179,11 +179,11 @@ BODY reduce_masked(const struct runs *runs, const struct norm_gradient *in, enum
     if (in->more && masked)
         reduce_runs(runs, in, mask, true, masked, sum, product);
     else if (in->more)
-        reduce_runs(runs, in, mask, true, NULL, sum, product);
+        reduce_runs(runs, in, mask, true, nullptr, sum, product);
     else if (masked)
         reduce_runs(runs, in, mask, false, masked, sum, product);
     else
-        reduce_runs(runs, in, mask, false, NULL, sum, product);
+        reduce_runs(runs, in, mask, false, nullptr, sum, product);
 }
 
 BODY norm_reduce_body(const struct runs *runs, const struct norm_gradient *operands, float *masked, double *sum,

@@ -66,7 +66,7 @@ enum status cross_entropy(const struct cross_entropy *of, double *loss_sum, size
             gradient[n * classes + k] = (float)((probability - target) / divisor);
         }
     }
-    if (top5 != NULL)
+    if (top5 != nullptr)
         *top5 = among_five;
     return STATUS_OK;
 }

@@ -130,7 +130,7 @@ static enum status set_windows(struct net *net, const struct node *node, struct 
                                      .padding = (size_t)layer->padding,
                                      .threads = net->threads};
     work->windows.columns.channels = (size_t)layer->in_channels * (size_t)(layer->kernel * layer->kernel);
-    work->windows.columns.data = NULL;
+    work->windows.columns.data = nullptr;
     size_t count = 0;
     if (!checked_multiply(output_of(net, node)->images * value_pixels(output_of(net, node)),
                           work->windows.columns.channels, &count))
@@ -164,7 +164,7 @@ static enum status make_weights_conv(struct net *net, const struct node *node, s
     if (conv_same_order(work->conv, work->weights_conv))
         return set_windows(net, node, work);
     conv_destroy(work->weights_conv);
-    work->weights_conv = NULL;
+    work->weights_conv = nullptr;
     return STATUS_OK;
 }
 
@@ -282,7 +282,7 @@ static void *carve(struct carver *carver, size_t count, size_t size)
     if (!checked_multiply(count, size, &bytes) || !checked_add(bytes, LINE - 1, &bytes) ||
         !checked_add(carver->used, bytes / LINE * LINE, &carver->used))
         carver->overflow = true;
-    return carver->base ? carver->base + start : NULL;
+    return carver->base ? carver->base + start : nullptr;
 }
 
 static void carve_work(struct net *net, struct carver *carver, int k)
@@ -306,7 +306,7 @@ static void carve_work(struct net *net, struct carver *carver, int k)
 static void carve_all(struct net *net, struct carver *carver)
 {
     struct plan *plan = net->plan;
-    if (net->sums != NULL)
+    if (net->sums != nullptr)
         net->exchanged = carve(carver, norm_exchanged(net->most_channels), sizeof(double));
     if (!plan->plain_images)
         plan->value[0].data = carve(carver, plan->value[0].count, sizeof(float));
@@ -334,14 +334,14 @@ static void join_gradients(struct net *net, int k)
 {
     const struct plan *plan = net->plan;
     const int end = producer_of(plan, plan->node[k].input);
-    if (net->work[k].pointwise.source == NULL || net->work[k].im2col || end < 0)
+    if (net->work[k].pointwise.source == nullptr || net->work[k].im2col || end < 0)
         return;
     const struct node *norm = &plan->node[end];
     if (norm->second < 0 || !norm->relu || norm->more != plan->node[k].input_gradient)
         return;
     net->work[k].joins = net->work[end].joined = true;
     net->work[k].into = net->work[end].gradient;
-    net->work[end].more = NULL;
+    net->work[end].more = nullptr;
     const int before = producer_of(plan, norm->input);
     if (before >= 0 && plan->node[before].kind == LAYER_CONV && !plan->node[before].relu && plan->node[before].more < 0)
         net->work[end].into = net->work[before].gradient = input_of(net, norm)->data;
@@ -352,8 +352,8 @@ static void assign_gradients(struct net *net)
     for (int k = 0; k < net->plan->nodes; k++) {
         const struct node *node = &net->plan->node[k];
         net->work[k].gradient = net->gradient[node->gradient];
-        net->work[k].more = node->more < 0 ? NULL : net->gradient[node->more];
-        net->work[k].into = node->input_gradient < 0 ? NULL : net->gradient[node->input_gradient];
+        net->work[k].more = node->more < 0 ? nullptr : net->gradient[node->more];
+        net->work[k].into = node->input_gradient < 0 ? nullptr : net->gradient[node->input_gradient];
         join_gradients(net, k);
     }
 }
@@ -369,7 +369,7 @@ static enum status prepare(struct net *net, const struct net_request *request)
     TRY(NEW_IN(&net->tables, net->seconds.weights, layers));
     TRY(onednn_create(&net->library));
     TRY(make_work(net));
-    struct carver carver = {0};
+    struct carver carver = {};
     carve_all(net, &carver);
     if (carver.overflow)
         return fail(STATUS_USAGE, "model %s: this batch does not fit in memory", net->model->name);
@@ -393,7 +393,7 @@ enum status net_create(const struct net_request *request, struct net **net)
     const enum status status = prepare(*net, request);
     if (status < 0) {
         net_destroy(*net);
-        *net = NULL;
+        *net = nullptr;
     }
     return status;
 }
@@ -404,7 +404,7 @@ static enum conv_way way_of(const struct net *net, const struct node *node, cons
         return CONV_TILES_OF_STRIDE_2;
     if (work->winograd.tile > 0)
         return work->winograd.tile == 2 ? CONV_TILES_OF_2 : CONV_TILES_OF_4;
-    if (work->pointwise.source != NULL)
+    if (work->pointwise.source != nullptr)
         return CONV_POINTWISE;
     if (input_of(net, node)->block == 1)
         return CONV_PLAIN;
@@ -412,7 +412,7 @@ static enum conv_way way_of(const struct net *net, const struct node *node, cons
         return input_of(net, node)->folded ? CONV_COLUMNS : CONV_COLUMNS_OF_BLOCKED;
     if (output_of(net, node)->folded)
         return CONV_IN_PLACE;
-    return work->weights_conv != NULL ? CONV_WEIGHTS_BY_COLUMNS : CONV_DIRECT;
+    return work->weights_conv != nullptr ? CONV_WEIGHTS_BY_COLUMNS : CONV_DIRECT;
 }
 
 enum conv_way net_first_conv_way(const struct net *net)
@@ -556,12 +556,12 @@ static enum status forward_conv(struct net *net, const struct node *node, struct
     float *result = output_of(net, node)->data;
     if (work->winograd.tile > 0)
         winograd_forward(&work->winograd, source, weights, result, net->columns);
-    else if (work->pointwise.source != NULL)
+    else if (work->pointwise.source != nullptr)
         pointwise_forward(&work->pointwise, source, weights, result);
     else
         TRY(conv_forward(work->conv, source, weights, result, net->scratch));
     if (layer->bias || node->relu)
-        bias_forward(&bias, layer->bias ? weights + weights_of(net, layer) : NULL, result);
+        bias_forward(&bias, layer->bias ? weights + weights_of(net, layer) : nullptr, result);
     return STATUS_OK;
 }
 
@@ -577,7 +577,7 @@ static enum status forward_linear(struct net *net, const struct node *node, cons
     TRY(onednn_product(&product, in->data, parameters, out->data));
     const struct bias relu = bias_of(net, node);
     if (node->relu)
-        bias_forward(&relu, NULL, out->data);
+        bias_forward(&relu, nullptr, out->data);
     return STATUS_OK;
 }
 
@@ -589,7 +589,7 @@ static enum status forward_node(struct net *net, int k, const float *parameters,
     struct work *work = &net->work[k];
     const float *own = parameters + parameter_offset(net, layer);
     float *output = output_of(net, node)->data;
-    const float *addend = node->second < 0 ? NULL : net->plan->value[node->second].data;
+    const float *addend = node->second < 0 ? nullptr : net->plan->value[node->second].data;
     switch (node->kind) {
     case LAYER_CONV:
         return forward_conv(net, node, work, own);
@@ -618,12 +618,12 @@ static enum status forward(struct net *net, const float *parameters, float *stat
     else
         to_layout(input, images, input->data);
     for (int k = 0; k < net->plan->nodes; k++) {
-        if (watch != NULL && watch->need != NULL)
+        if (watch != nullptr && watch->need != nullptr)
             TRY(watch->need(watch->context, parameter_end(net, layer_of(net, &net->plan->node[k]))));
         double start = clock_seconds();
         TRY(forward_node(net, k, parameters, state, training));
         net->seconds.forward[net->plan->node[k].layer] = clock_seconds() - start;
-        if (watch != NULL)
+        if (watch != nullptr)
             TRY(watch->ready(watch->context, net->model->parameters));
     }
     return STATUS_OK;
@@ -642,7 +642,7 @@ enum status net_train(struct net *net, const float *parameters, float *state, co
 
 enum status net_evaluate(struct net *net, const float *parameters, const float *state, const float *images)
 {
-    return forward(net, parameters, (float *)(size_t)state, images, false, NULL);
+    return forward(net, parameters, (float *)(size_t)state, images, false, nullptr);
 }
 
 /* ---- backward ---- */
@@ -655,7 +655,7 @@ static enum status backward_conv(struct net *net, const struct node *node, struc
     float *gradient = work->gradient, *into = work->into;
     if (layer->bias || node->relu)
         bias_backward(&bias, output_of(net, node)->data, gradient,
-                      layer->bias ? weights_gradient + weights_of(net, layer) : NULL);
+                      layer->bias ? weights_gradient + weights_of(net, layer) : nullptr);
     const double start = clock_seconds();
     if (work->winograd.tile > 0) {
         winograd_backward_weights(&work->winograd, input_of(net, node)->data, gradient, weights_gradient, net->columns);
@@ -666,7 +666,7 @@ static enum status backward_conv(struct net *net, const struct node *node, struc
     }
     bool columns = work->im2col || work->weights_conv;
     const float *source = columns ? gather_columns(net, node, work) : input_of(net, node)->data;
-    if (work->pointwise.source != NULL)
+    if (work->pointwise.source != nullptr)
         pointwise_backward_weights(&work->pointwise, source, gradient, weights_gradient);
     else
         TRY(conv_backward_weights(work->weights_conv ? work->weights_conv : work->conv, source, gradient,
@@ -677,7 +677,7 @@ static enum status backward_conv(struct net *net, const struct node *node, struc
     float *source_gradient = work->im2col ? net->columns : into;
     if (work->joins)
         pointwise_backward_join(&work->pointwise, gradient, weights, source, into, net->rearranged);
-    else if (work->pointwise.source != NULL)
+    else if (work->pointwise.source != nullptr)
         pointwise_backward_data(&work->pointwise, gradient, weights, source_gradient, net->rearranged);
     else
         TRY(conv_backward_data(work->conv, gradient, weights, source_gradient, net->scratch, net->rearranged));
@@ -751,7 +751,7 @@ enum status net_backward(struct net *net, const float *parameters, float *gradie
         double start = clock_seconds();
         TRY(backward_node(net, k, parameters, gradients));
         net->seconds.backward[net->plan->node[k].layer] = clock_seconds() - start;
-        if (watch != NULL)
+        if (watch != nullptr)
             TRY(watch->ready(watch->context, net->work[k].complete_from));
     }
     return STATUS_OK;

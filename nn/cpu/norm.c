@@ -16,7 +16,7 @@ static struct runs runs_of_block(const struct value *value, size_t images)
 
 static size_t trained_images(const struct norm *norm)
 {
-    return norm->share != NULL ? norm->share->images : norm->x->images;
+    return norm->share != nullptr ? norm->share->images : norm->x->images;
 }
 
 /* Zero a block's values for the images that pad a partial batch. */
@@ -67,7 +67,7 @@ static void block_moments(const struct norm *norm, const float *x, const struct 
     size_t block = norm->x->block;
     double count = values_of(norm);
     float center[LANES];
-    double sum[LANES] = {0}, square[LANES] = {0};
+    double sum[LANES] = {}, square[LANES] = {};
     spread(x, block, center);
     norm->kernels->statistics(runs, x, center, sum, square);
     gather(sum, block);
@@ -108,7 +108,7 @@ static void block_result(const struct norm *norm, int k, const struct runs *runs
     float scale[LANES], shift[LANES];
     spread(norm->scale + first, norm->x->block, scale);
     spread(norm->shift + first, norm->x->block, shift);
-    norm->kernels->scale_shift(runs, norm->x->data + offset, addend ? addend + offset : NULL, scale, shift, relu,
+    norm->kernels->scale_shift(runs, norm->x->data + offset, addend ? addend + offset : nullptr, scale, shift, relu,
                                result + offset);
 }
 
@@ -175,7 +175,7 @@ enum status norm_train(struct norm *norm, const float *parameters, float *state,
     const struct value *x = norm->x;
     struct runs runs = runs_of_block(x, trained_images(norm));
     int blocks = (int)(x->channels / x->block);
-    if (norm->sums != NULL)
+    if (norm->sums != nullptr)
         return train_synchronised(norm, parameters, state, addend, relu, result);
 #pragma omp parallel for schedule(static) num_threads(norm->threads)
     for (int k = 0; k < blocks; k++) {
@@ -246,16 +246,16 @@ static void block_open(const struct norm *norm, const struct norm_backward *in, 
     enum mask_kind by = in->addend ? MASK_BY_RESULT : MASK_BY_INPUT;
     block->operands = (struct norm_gradient){
         .x = norm->x->data + offset,
-        .result = in->addend ? in->result + offset : NULL,
+        .result = in->addend ? in->result + offset : nullptr,
         .gradient = in->gradient + offset,
-        .more = in->more ? in->more + offset : NULL,
+        .more = in->more ? in->more + offset : nullptr,
         .scale = block->scale,
         .shift = block->shift,
         .mean = block->mean,
         .next = value_block_stride(norm->x),
         .mask = in->relu ? by : MASK_NONE,
     };
-    block->masked = in->addend ? in->gradient + offset : NULL;
+    block->masked = in->addend ? in->gradient + offset : nullptr;
     block->input_gradient = in->input_gradient + offset;
 }
 
@@ -283,7 +283,7 @@ static void block_apply(const struct norm *norm, const struct norm_backward *in,
         return;
     solve(norm, in, block->first, sum, product, count, &coefficients);
     if (in->addend) { /* block_reduce() has already summed the output gradients and applied the ReLU mask */
-        block->operands.more = NULL;
+        block->operands.more = nullptr;
         block->operands.mask = MASK_NONE;
     }
     norm->kernels->norm_apply(block->runs, &block->operands, coefficients.a, coefficients.b, coefficients.c,
@@ -296,7 +296,7 @@ static enum status backward_synchronised(struct norm *norm, const struct norm_ba
 {
     const struct value *x = norm->x;
     const struct runs runs = runs_of_block(x, trained_images(norm));
-    const double divisor = norm->share != NULL ? norm->share->divisor : (double)x->images;
+    const double divisor = norm->share != nullptr ? norm->share->divisor : (double)x->images;
     double *sum = norm->exchanged, *product = sum + x->channels;
     int blocks = (int)(x->channels / x->block);
 #pragma omp parallel for schedule(static) num_threads(norm->threads)
@@ -326,7 +326,7 @@ enum status norm_backward(struct norm *norm, const struct norm_backward *in)
     const struct value *x = norm->x;
     const struct runs runs = runs_of_block(x, trained_images(norm));
     int blocks = (int)(x->channels / x->block);
-    if (norm->sums != NULL)
+    if (norm->sums != nullptr)
         return backward_synchronised(norm, in);
 #pragma omp parallel for schedule(static) num_threads(norm->threads)
     for (int k = 0; k < blocks; k++) {

@@ -61,8 +61,8 @@ static enum status check(dnnl_status_t result, const char *what)
 
 enum status onednn_create(struct onednn **library)
 {
-    *library = NULL;
-    struct onednn *made = NULL;
+    *library = nullptr;
+    struct onednn *made = nullptr;
     TRY(NEW(made, 1));
     enum status status;
     TRY_TO(failed, check(dnnl_engine_create(&made->engine, dnnl_cpu, 0), "engine"));
@@ -117,7 +117,7 @@ void onednn_describe(struct text *text)
 
 const char *onednn_slow_layer(const struct onednn *library)
 {
-    return library->slow[0] != '\0' ? library->slow : NULL;
+    return library->slow[0] != '\0' ? library->slow : nullptr;
 }
 
 /* ---- actions ---- */
@@ -234,7 +234,7 @@ static enum status make_column_layouts(struct conv *conv, const struct conv_shap
 
 static enum status make_layouts(struct conv *conv, const struct conv_shape *shape, struct onednn_operands *layouts)
 {
-    *layouts = (struct onednn_operands){0};
+    *layouts = (struct onednn_operands){};
     TRY(shape->columns ? make_column_layouts(conv, shape, layouts) : make_direct_layouts(conv, shape, layouts));
     return make_layout(conv, &layouts->result, shape->name, blocked_data(), shape->batch, shape->out_channels,
                        shape->out_height, shape->out_width);
@@ -366,8 +366,8 @@ bool conv_same_order(const struct conv *a, const struct conv *b)
 
 enum status conv_create(struct onednn *library, const struct conv_shape *shape, struct conv **conv)
 {
-    *conv = NULL;
-    struct conv *made = NULL;
+    *conv = nullptr;
+    struct conv *made = nullptr;
     TRY(NEW(made, 1));
     made->library = library;
     struct onednn_operands layouts;
@@ -380,7 +380,7 @@ enum status conv_create(struct onednn *library, const struct conv_shape *shape, 
     if (shape->data_gradient)
         TRY_TO(done, make_backward_data(made, shape, &layouts));
     *conv = made;
-    made = NULL;
+    made = nullptr;
 done:
     conv_destroy(made);
     return status;
@@ -436,11 +436,11 @@ enum status conv_reorder_weights(struct conv *conv, bool to_native, const float 
 {
     onednn_layout from_layout = to_native ? conv->canonical : conv->native;
     onednn_layout to_layout = to_native ? conv->native : conv->canonical;
-    struct action action = {0};
+    struct action action = {};
     enum status status;
-    TRY_TO(done, begin_reorder(&action, conv, from_layout, to_layout, NULL));
+    TRY_TO(done, begin_reorder(&action, conv, from_layout, to_layout, nullptr));
     TRY_TO(done, check(dnnl_primitive_create(&action.primitive, action.description), "weights reorder"));
-    TRY_TO(done, action_run(&action, conv, (const void *[]){from, to}, 2, NULL));
+    TRY_TO(done, action_run(&action, conv, (const void *[]){from, to}, 2, nullptr));
 done:
     action_release(&action);
     return status;

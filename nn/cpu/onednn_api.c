@@ -40,11 +40,11 @@ dnnl_status_t onednn_pass_create(dnnl_primitive_desc_t *description, enum onednn
     if (pass == ONEDNN_FORWARD)
         status =
             dnnl_convolution_forward_desc_init(&operation, dnnl_forward_training, dnnl_convolution_direct, of->source,
-                                               of->weights, NULL, of->result, of->strides, of->before, of->after);
+                                               of->weights, nullptr, of->result, of->strides, of->before, of->after);
     else if (pass == ONEDNN_BACKWARD_WEIGHTS)
         status =
             dnnl_convolution_backward_weights_desc_init(&operation, dnnl_convolution_direct, of->source, of->weights,
-                                                        NULL, of->result, of->strides, of->before, of->after);
+                                                        nullptr, of->result, of->strides, of->before, of->after);
     else
         status = dnnl_convolution_backward_data_desc_init(&operation, dnnl_convolution_direct, of->source, of->weights,
                                                           of->result, of->strides, of->before, of->after);
@@ -91,15 +91,15 @@ dnnl_status_t onednn_pass_create(dnnl_primitive_desc_t *description, enum onednn
 {
     if (pass == ONEDNN_FORWARD)
         return dnnl_convolution_forward_primitive_desc_create(
-            description, engine, dnnl_forward_training, dnnl_convolution_direct, of->source, of->weights, NULL,
-            of->result, of->strides, NULL, of->before, of->after, attributes);
+            description, engine, dnnl_forward_training, dnnl_convolution_direct, of->source, of->weights, nullptr,
+            of->result, of->strides, nullptr, of->before, of->after, attributes);
     if (pass == ONEDNN_BACKWARD_WEIGHTS)
         return dnnl_convolution_backward_weights_primitive_desc_create(
-            description, engine, dnnl_convolution_direct, of->source, of->weights, NULL, of->result, of->strides, NULL,
-            of->before, of->after, forward, attributes);
+            description, engine, dnnl_convolution_direct, of->source, of->weights, nullptr, of->result, of->strides,
+            nullptr, of->before, of->after, forward, attributes);
     return dnnl_convolution_backward_data_primitive_desc_create(description, engine, dnnl_convolution_direct,
-                                                                of->source, of->weights, of->result, of->strides, NULL,
-                                                                of->before, of->after, forward, attributes);
+                                                                of->source, of->weights, of->result, of->strides,
+                                                                nullptr, of->before, of->after, forward, attributes);
 }
 
 #endif

@@ -126,13 +126,13 @@ static struct block block_at(const struct product *of, struct place place)
                               .b = tensor_region(of->out, of->b, panel, depth),
                               .c = weights_region(of->in->channels, of->c, panel, rows),
                               .add = place.depth > 0};
-    const bool masks = of->relu != NULL && place.depth + 1 == of->depth.parts;
+    const bool masks = of->relu != nullptr && place.depth + 1 == of->depth.parts;
     return (struct block){.a = tensor_region(of->in, of->a, depth, rows),
                           .b = of->pass == FORWARD ? weights_region(of->in->channels, of->b, panel, depth)
                                                    : weights_region(of->out->channels, of->b, depth, panel),
                           .c = tensor_region(of->out, of->c, panel, rows),
-                          .relu = masks ? tensor_region(of->out, of->relu, panel, rows) : (struct lines){0},
-                          .add = place.depth > 0 || of->relu != NULL};
+                          .relu = masks ? tensor_region(of->out, of->relu, panel, rows) : (struct lines){},
+                          .add = place.depth > 0 || of->relu != nullptr};
 }
 
 /* ---- products ---- */
@@ -163,7 +163,7 @@ BODY void store(int rows, size_t groups, __m512 sum[TALL_ROWS][GROUPS], bool add
         {
             const size_t at = g * stride + (size_t)r * WIDTH;
             __m512 value = add ? _mm512_add_ps(sum[r][g], _mm512_loadu_ps(c + at)) : sum[r][g];
-            if (relu != NULL)
+            if (relu != nullptr)
                 value = _mm512_maskz_mov_ps(
                     _mm512_cmp_ps_mask(_mm512_setzero_ps(), _mm512_loadu_ps(relu + at), _CMP_NGE_UQ), value);
             _mm512_storeu_ps(c + at, value);
@@ -205,12 +205,12 @@ BODY void tile(int rows, bool by_weights, const struct block *block, size_t firs
     for (size_t k = 0; by_weights && k < left; k++)
         step(rows, by_weights, k, a, b, b_stride, sum);
     ahead->cursor = cursor;
-    if (!by_weights && block->relu.start != NULL)
+    if (!by_weights && block->relu.start != nullptr)
         store(rows, groups, sum, true, block->relu.start + first * WIDTH, c, c_stride);
     else if (block->add)
-        store(rows, groups, sum, true, NULL, c, c_stride);
+        store(rows, groups, sum, true, nullptr, c, c_stride);
     else
-        store(rows, groups, sum, false, NULL, c, c_stride);
+        store(rows, groups, sum, false, nullptr, c, c_stride);
 }
 
 TARGET static void multiply_pixels(const struct block *block, struct ahead *ahead)
@@ -289,14 +289,14 @@ static struct share panels_in(const struct product *of, struct share share, size
 static void multiply_panels(const struct product *of, struct place place, size_t end, const struct place *next,
                             float *scratch)
 {
-    const struct block later = next != NULL ? block_at(of, *next) : (struct block){0};
+    const struct block later = next != nullptr ? block_at(of, *next) : (struct block){};
     const size_t first = place.panel, panels = end - first;
     struct block block = block_at(of, place);
     while (place.panel < end) {
         const size_t from = later.a.runs * (place.panel - first) / panels;
         const size_t to = later.a.runs * (++place.panel - first) / panels;
         const struct block following = place.panel < end ? block_at(of, place) : later;
-        struct ahead ahead = {0};
+        struct ahead ahead = {};
         if (from < to)
             ahead_add(&ahead,
                       (struct lines){later.a.start + from * later.a.stride, to - from, later.a.lines, later.a.stride});
@@ -322,7 +322,7 @@ static void multiply_share(const struct product *of, struct share share, float *
         struct place next = {.row = place.row + (place.depth + 1) / depths, .depth = (place.depth + 1) % depths};
         more = next.row * of->panels < share.end;
         next.panel = more ? panels_in(of, share, next.row).first : 0;
-        multiply_panels(of, place, panels_in(of, share, place.row).end, more ? &next : NULL, scratch);
+        multiply_panels(of, place, panels_in(of, share, place.row).end, more ? &next : nullptr, scratch);
         place = next;
     }
 }
@@ -340,7 +340,7 @@ static void multiply(struct product of, int threads, float *scratch)
     for (int thread = 0; thread < threads; thread++) {
         const size_t k = (size_t)thread;
         const struct share share = {.first = blocks * k / (size_t)threads, .end = blocks * (k + 1) / (size_t)threads};
-        multiply_share(&of, share, scratch != NULL ? scratch + k * MOST_DEPTH * PANEL : NULL);
+        multiply_share(&of, share, scratch != nullptr ? scratch + k * MOST_DEPTH * PANEL : nullptr);
     }
 }
 
@@ -349,7 +349,7 @@ void pointwise_forward(const struct pointwise *pointwise, const float *source, c
     multiply(
         (struct product){
             .pass = FORWARD, .in = pointwise->source, .out = pointwise->result, .a = source, .b = weights, .c = result},
-        pointwise->threads, NULL);
+        pointwise->threads, nullptr);
 }
 
 void pointwise_backward_join(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
@@ -374,7 +374,7 @@ void pointwise_backward_weights(const struct pointwise *pointwise, const float *
                               .a = source,
                               .b = result_gradient,
                               .c = weights_gradient},
-             pointwise->threads, NULL);
+             pointwise->threads, nullptr);
 }
 
 #else /* pointwise_supported() is false, so the passes are never called */
@@ -407,5 +407,5 @@ void pointwise_backward_weights(const struct pointwise *pointwise, const float *
 void pointwise_backward_data(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
                              float *source_gradient, float *scratch)
 {
-    pointwise_backward_join(pointwise, result_gradient, weights, NULL, source_gradient, scratch);
+    pointwise_backward_join(pointwise, result_gradient, weights, nullptr, source_gradient, scratch);
 }

@@ -41,7 +41,7 @@ void max_pool_forward(const struct pool *pool, const float *x, float *y)
         size_t n = (size_t)task / blocks, c = (size_t)task % blocks;
         const float *from = x + value_offset(pool->x, n, c);
         size_t to = value_offset(pool->y, n, c);
-        ptrdiff_t offset[POOL_TAPS] = {0};
+        ptrdiff_t offset[POOL_TAPS] = {};
         for (size_t oy = 0; oy < pool->y->height; oy++) {
             for (size_t ox = 0; ox < pool->y->width; ox++, to += block) {
                 const int taps = next_window(pool, oy, ox, offset);
@@ -61,7 +61,7 @@ void max_pool_backward(const struct pool *pool, const float *gradient, float *in
         float *into = input_gradient + value_offset(pool->x, n, c);
         size_t from = value_offset(pool->y, n, c);
         memset(into, 0, value_pixels(pool->x) * block * sizeof *into);
-        ptrdiff_t offset[POOL_TAPS] = {0};
+        ptrdiff_t offset[POOL_TAPS] = {};
         for (size_t oy = 0; oy < pool->y->height; oy++) {
             for (size_t ox = 0; ox < pool->y->width; ox++, from += block) {
                 const int taps = next_window(pool, oy, ox, offset);

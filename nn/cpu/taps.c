@@ -35,7 +35,7 @@ static void find_pairs(const struct taps *taps, size_t tap, struct pairs *pairs)
 {
     const struct value *source = taps->source, *result = taps->result;
     const size_t stride = (size_t)taps->stride;
-    *pairs = (struct pairs){0};
+    *pairs = (struct pairs){};
     for (size_t p = 0; p < value_pixels(result); p++) {
         const size_t y = p / result->width * stride + tap / KERNEL; /* padded coordinates */
         const size_t x = p % result->width * stride + tap % KERNEL;

@@ -679,7 +679,7 @@ static struct lines pixels_under(const struct grid *grid, const struct value *va
                                  size_t count, size_t step, size_t margin)
 {
     if (!PREFETCH || count == 0)
-        return (struct lines){0};
+        return (struct lines){};
     const struct spot top = spot_of(grid, first, step), bottom = spot_of(grid, first + count - 1, step);
     const size_t images = value->folded ? bottom.image - top.image : 0;
     const size_t end =
@@ -700,7 +700,7 @@ BODY void convolve_chunk(enum scheme scheme, bool turned, const struct pass *pas
     for (size_t block = 0; block < in / WIDTH; block++)
         source_tiles(scheme, turned, &pass->grid, pass->way.in, pass->input, block, first, &v);
     const size_t fetches = product_fetches(in, count) * (out / PANEL), end = first + count;
-    struct wanted wanted = {0};
+    struct wanted wanted = {};
     ahead_add(&wanted.later, pixels_under(&pass->grid, pass->way.in, pass->input, end,
                                           smaller(count, pass->grid.tiles - end), READ_STEP(scheme, turned), 1));
     ahead_add(&wanted.later,
@@ -746,7 +746,7 @@ TARGET static void transform_source(const struct pass *pass, size_t block, const
 static struct lines panel_weights(const struct pass *pass, size_t number, size_t first, size_t count)
 {
     if (!PREFETCH || number * PANEL == pass->way.out->channels)
-        return (struct lines){0};
+        return (struct lines){};
     const size_t in = pass->way.in->channels, out = pass->way.out->channels;
     if (pass->way.turned)
         return (struct lines){pass->weights + weights_offset(WIDTH, out, first / WIDTH, number * HALVES), count / WIDTH,
@@ -767,7 +767,7 @@ BODY void panel_results(enum scheme scheme, bool turned, const struct pass *pass
         const size_t count = smaller(some, in - c);
         panel(scheme, &pass->way, pass->weights, number, c / WIDTH, count / WIDTH, scratch, stride);
         const size_t fetches = product_fetches(count, v->tiles), next = c + count < in ? c + count : 0;
-        struct wanted wanted = {0};
+        struct wanted wanted = {};
         ahead_only(&wanted.later, panel_weights(pass, next > 0 ? number : number + 1, next, smaller(some, in - next)),
                    points_of(scheme) * fetches);
         for (size_t k = 0; k < points_of(scheme); k++) {
@@ -909,7 +909,7 @@ static void sum_group(const struct chunk *chunk, size_t weight, size_t group)
     for (size_t point = 0; point < points; point++) {
         if (weight_of(chunk->grid.scheme, point) != weight)
             continue;
-        struct wanted wanted = {0};
+        struct wanted wanted = {};
         of.v = chunk->v.data + point * chunk->v.point;
         of.d = chunk->d.data + point * chunk->d.point + o * count * WIDTH;
         if (o + of.groups < blocks) { /* the next group follows */
@@ -968,7 +968,7 @@ static void finish_part(const struct chunk *chunk, size_t group, size_t first, f
     const enum scheme scheme = chunk->grid.scheme;
     bool begun[MOST_POINTS] = {false};
     const size_t fetches = gradient_fetches(count, tiles);
-    struct wanted wanted = {0};
+    struct wanted wanted = {};
     ahead_add(&wanted.later, (struct lines){to + weights_offset(b, in, o, first / WIDTH), PREFETCH * groups,
                                             count * TAPS, in * TAPS * WIDTH});
     ahead_pace(&wanted.later, points_of(scheme) * fetches);
@@ -981,7 +981,7 @@ static void finish_part(const struct chunk *chunk, size_t group, size_t first, f
                                     .d = chunk->d.data + point * chunk->d.point + o * tiles * WIDTH,
                                     .add = begun[weight],
                                     .to = sums + weight * part_stride()};
-        wanted.next = (struct ahead){0};
+        wanted.next = (struct ahead){};
         if (point + 1 < points_of(scheme)) {
             ahead_add(&wanted.next, floats_at(of.v + chunk->v.point, count * tiles));
             ahead_add(&wanted.next, floats_at(of.d + chunk->d.point, groups * WIDTH * tiles));
@@ -1077,5 +1077,5 @@ const struct winograd_wide WINOGRAD_WIDE = {.scratch = scratch_floats,
                                             .backward_weights = backward_weights};
 
 #else /* winograd_supported() is false, so these are never called */
-const struct winograd_wide WINOGRAD_WIDE = {0};
+const struct winograd_wide WINOGRAD_WIDE = {};
 #endif

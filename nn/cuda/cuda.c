@@ -88,9 +88,10 @@ static bool power_of_two(float value)
 
 static enum status check_request(const struct backend_request *request)
 {
-    if (request->device == NULL || request->device->ops == NULL || strcmp(request->device->ops->name, "cuda") != 0)
+    if (request->device == nullptr || request->device->ops == nullptr ||
+        strcmp(request->device->ops->name, "cuda") != 0)
         return fail(STATUS_INTERNAL, "the cuda backend needs a cuda device");
-    if (request->sums != NULL)
+    if (request->sums != nullptr)
         return fail(STATUS_REFUSED, "the cuda backend can't exchange batch norm statistics during a step: "
                                     "use --bn=averaged or local");
     if (request->device->lacks_bf16 && (request->precision == PRECISION_BF16 || request->precision == PRECISION_TF32))
@@ -135,7 +136,7 @@ static enum status open_net(struct backend *backend, const struct backend_reques
 
 static enum status provide_events(struct cuda_region *region, struct slot *slot, int part)
 {
-    if (slot->middle[part] != NULL)
+    if (slot->middle[part] != nullptr)
         return STATUS_OK;
     TRY(cuda_region_event(region, cudaEventBlockingSync, &slot->begin[part]));
     return cuda_region_event(region, cudaEventBlockingSync, &slot->middle[part]);
@@ -161,13 +162,13 @@ static enum status open_rest(struct backend *backend, const struct backend_reque
 
 static enum status cuda_open(const struct backend_request *request, struct backend **backend)
 {
-    *backend = NULL;
+    *backend = nullptr;
     TRY(check_request(request));
     TRY(cuda_device_use(request->device));
     const char *sync = getenv("CHORALE_CUDA_SYNC"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
     struct backend *made;
     TRY(NEW(made, 1));
-    made->synchronous = sync != NULL && strcmp(sync, "1") == 0;
+    made->synchronous = sync != nullptr && strcmp(sync, "1") == 0;
     made->model = request->model;
     made->device = made->region.device = request->device;
     made->stream = cuda_device_stream(request->device);
@@ -188,14 +189,14 @@ static enum status cuda_open(const struct backend_request *request, struct backe
 static void finish_streams(const struct backend *backend)
 {
     (void)cudaStreamSynchronize(backend->stream);
-    if (backend->filter_stream != NULL)
+    if (backend->filter_stream != nullptr)
         (void)cudaStreamSynchronize(backend->filter_stream);
 }
 
 /* Wait for queued work first: it uses the memory that is freed here. */
 static void cuda_close(struct backend *backend)
 {
-    if (backend == NULL)
+    if (backend == nullptr)
         return;
     if (cuda_device_use(backend->device) == STATUS_OK)
         finish_streams(backend);
@@ -203,7 +204,7 @@ static void cuda_close(struct backend *backend)
     cuda_input_destroy(backend->input);
     cuda_net_destroy(backend->net);
     dnn_close(backend->dnn);
-    if (backend->filter_stream != NULL)
+    if (backend->filter_stream != nullptr)
         (void)cudaStreamDestroy(backend->filter_stream);
     cuda_region_release(&backend->region);
     free(backend);
@@ -222,7 +223,7 @@ static enum status copy_and_wait(struct backend *backend, void *to, const void *
 static enum status cuda_to_native(struct backend *backend, const float *canonical, float *native)
 {
     const size_t bytes = backend->model->parameters * sizeof(float);
-    void *between = NULL;
+    void *between = nullptr;
     TRY(memory_pages(&between, bytes));
     cuda_weights_reorder(backend->model, canonical, between, true);
     cuda_weights_changed(cuda_net_weights(backend->net), native);
@@ -234,7 +235,7 @@ static enum status cuda_to_native(struct backend *backend, const float *canonica
 static enum status cuda_to_canonical(struct backend *backend, const float *native, float *canonical)
 {
     const size_t bytes = backend->model->parameters * sizeof(float);
-    void *between = NULL;
+    void *between = nullptr;
     TRY(memory_pages(&between, bytes));
     const enum status status = copy_and_wait(backend, between, native, bytes);
     if (status >= 0)
@@ -272,7 +273,7 @@ static enum status launch_graph(struct launch *launch, int number)
         .number = number,
         .begin = launch->begin,
         .end = launch->end,
-        .address = {pass->parameters, number == FORWARD ? pass->state : NULL,
+        .address = {pass->parameters, number == FORWARD ? pass->state : nullptr,
                     number == FORWARD ? pass->parameters + launch->to : pass->gradients}};
     nvtxRangePushA(number == FORWARD ? "forward" : "backward");
     const enum status status = cuda_graphs_launch(launch->backend->graphs, &key,
@@ -283,7 +284,7 @@ static enum status launch_graph(struct launch *launch, int number)
 
 static bool overlaps_forward(const struct gradient_watch *watch)
 {
-    return watch != NULL && watch->need != NULL;
+    return watch != nullptr && watch->need != nullptr;
 }
 
 /* Return the fewest nodes that get a graph of their own. Forward overlap has smaller buckets, which must not wait. */
@@ -300,7 +301,7 @@ static enum status enqueue_backward_parts(struct launch *launch, const struct gr
     const struct cuda_net *net = launch->backend->net;
     const int nodes = cuda_net_nodes(net), least = least_nodes(net, watch);
     launch->end = nodes;
-    for (size_t k = 0; watch != NULL && k < watch->cuts; k++) {
+    for (size_t k = 0; watch != nullptr && k < watch->cuts; k++) {
         launch->begin = cuda_net_needs(net, watch->cut[k]);
         if (launch->end - launch->begin < least || launch->begin == 0)
             continue;
@@ -310,7 +311,7 @@ static enum status enqueue_backward_parts(struct launch *launch, const struct gr
     }
     launch->begin = 0;
     TRY(launch_graph(launch, BACKWARD));
-    return watch != NULL ? watch->ready(watch->context, 0) : STATUS_OK;
+    return watch != nullptr ? watch->ready(watch->context, 0) : STATUS_OK;
 }
 
 static enum status record(const struct backend *backend, cudaEvent_t event)
@@ -376,7 +377,7 @@ static enum status enqueue_step(struct launch *launch, const struct batch *batch
     struct slot *slot = &backend->slot[number];
     if (backend->uploaded != batch)
         TRY(cuda_input_copy(backend->input, input_slot(backend, 0), batch));
-    backend->uploaded = NULL;
+    backend->uploaded = nullptr;
     TRY(cuda_input_await(backend->input, input_slot(backend, 0)));
     TRY(enqueue_forward_parts(launch, batch, number, watch));
     /* Workers must agree on the flag, and only between the passes have they all enqueued the same updates. */
@@ -394,7 +395,7 @@ static enum status cuda_step(struct backend *backend, const float *parameters, f
     if (batch->count != backend->batch)
         return fail(STATUS_INTERNAL, "step: the batch has %d images, but the backend was opened for %d", batch->count,
                     backend->batch);
-    if (backend->uploaded != NULL && backend->uploaded != batch)
+    if (backend->uploaded != nullptr && backend->uploaded != batch)
         return fail(STATUS_INTERNAL, "step: another batch has been uploaded");
     TRY(cuda_input_check(backend->input, batch));
     TRY(cuda_device_use(backend->device));
@@ -411,7 +412,7 @@ static enum status cuda_step(struct backend *backend, const float *parameters, f
 
 static enum status cuda_upload(struct backend *backend, const struct batch *batch)
 {
-    if (backend->uploaded != NULL)
+    if (backend->uploaded != nullptr)
         return fail(STATUS_INTERNAL, "upload: no step has used the previous batch");
     if (cuda_input_check(backend->input, batch) < 0) /* The steps before it, and their checkpoints, must not fail. */
         return STATUS_OK;
@@ -470,7 +471,7 @@ static int launch_update(struct backend *backend, const struct optimizer_setting
                                .bias_decay = (float)settings->bias_decay,
                                .nesterov = settings->rule == UPDATE_NESTEROV,
                                .not_finite = backend->not_finite};
-    if (update->predicted != NULL)
+    if (update->predicted != nullptr)
         cuda_weights_changed(weights, update->predicted);
     else if (backend->only_updates)
         cuda_weights_pack_in(weights, &with, update->offset, update->offset + update->count);
@@ -497,7 +498,7 @@ static enum status cuda_update_parameters(struct backend *backend, const struct 
 {
     const int tensors = backend->model->tensors;
     TRY(cuda_device_use(backend->device));
-    if (settings->rule == UPDATE_LARS && backend->rates == NULL) {
+    if (settings->rule == UPDATE_LARS && backend->rates == nullptr) {
         TRY(DEVICE_ALLOC(&backend->region, backend->lars_workspace, cuda_lars_workspace(tensors)));
         TRY(DEVICE_ALLOC(&backend->region, backend->rates, (size_t)tensors * sizeof(float)));
     }
@@ -511,7 +512,7 @@ static enum status cuda_combine_vectors(struct backend *backend, const struct co
 {
     TRY(cuda_device_use(backend->device));
     cuda_weights_changed(cuda_net_weights(backend->net), sum->to);
-    return check_launch(backend, cuda_combine(backend->stream, sum, checked ? backend->not_finite : NULL),
+    return check_launch(backend, cuda_combine(backend->stream, sum, checked ? backend->not_finite : nullptr),
                         "adding vectors");
 }
 
@@ -637,7 +638,7 @@ static enum status profile_step(struct profiler *profiler)
 static enum status cuda_profile(struct backend *backend, struct text *text)
 {
     struct profiler profiler = {.backend = backend, .region = {.device = backend->device}};
-    struct text device = {0};
+    struct text device = {};
     enum status status;
     if (backend->enqueued == 0)
         return fail(STATUS_REFUSED, "profile: no step has run yet");

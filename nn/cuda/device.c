@@ -33,7 +33,7 @@ struct cuda_device {
     int driver, runtime; /* CUDA versions; 13000 means 13.0 */
 };
 
-static_assert(sizeof(cudaUUID_t) == sizeof((struct device *)NULL)->identity, "the identity holds a GPU's UUID");
+static_assert(sizeof(cudaUUID_t) == sizeof((struct device *)nullptr)->identity, "the identity holds a GPU's UUID");
 static_assert(sizeof(cudaIpcMemHandle_t) <= sizeof(struct device_export), "an IPC handle fits");
 static_assert(DEVICE_TERMS <= CUDA_TERMS_MOST, "DEVICE_TERMS terms must fit into two kernel launches");
 
@@ -140,7 +140,7 @@ static enum status make_stream(struct device_queue *queue, bool first)
 
 enum status cuda_device_open(const struct device_request *request, struct device **device)
 {
-    *device = NULL;
+    *device = nullptr;
     struct cuda_device *made;
     TRY(NEW(made, 1));
     made->base.ops = &cuda_ops;
@@ -163,7 +163,7 @@ failed:
 
 static void cuda_close(struct device *device)
 {
-    if (device == NULL)
+    if (device == nullptr)
         return;
     if (cuda_device_use(device) == STATUS_OK) {
         (void)cudaStreamDestroy(cuda_of(device)->compute.stream);
@@ -199,7 +199,7 @@ static enum status no_memory(const struct device *device, size_t bytes)
 static enum status cuda_alloc(struct device *device, size_t bytes, void **memory)
 {
     const cudaStream_t stream = cuda_of(device)->zeroing.stream;
-    *memory = NULL;
+    *memory = nullptr;
     bytes += bytes == 0;
     TRY(cuda_device_use(device));
     const cudaError_t code = cudaMalloc(memory, bytes);
@@ -212,19 +212,19 @@ static enum status cuda_alloc(struct device *device, size_t bytes, void **memory
     return STATUS_OK;
 failed:
     (void)cudaFree(*memory);
-    *memory = NULL;
+    *memory = nullptr;
     return status;
 }
 
 static void cuda_free(struct device *device, void *memory)
 {
-    if (memory != NULL && cuda_device_use(device) == STATUS_OK)
+    if (memory != nullptr && cuda_device_use(device) == STATUS_OK)
         (void)cudaFree(memory);
 }
 
 static enum status cuda_host_alloc(struct device *device, size_t bytes, void **memory)
 {
-    *memory = NULL;
+    *memory = nullptr;
     bytes += bytes == 0;
     TRY(cuda_device_use(device));
     TRY(cuda_check(cudaHostAlloc(memory, bytes, cudaHostAllocPortable), "allocating pinned memory"));
@@ -234,7 +234,7 @@ static enum status cuda_host_alloc(struct device *device, size_t bytes, void **m
 
 static void cuda_host_free(struct device *device, void *memory)
 {
-    if (memory != NULL && cuda_device_use(device) == STATUS_OK)
+    if (memory != nullptr && cuda_device_use(device) == STATUS_OK)
         (void)cudaFreeHost(memory);
 }
 
@@ -271,7 +271,7 @@ static enum status cuda_export(struct device *device, void *memory, struct devic
 static enum status cuda_import(struct device *device, const struct device_export *exported, void **memory)
 {
     cudaIpcMemHandle_t handle;
-    *memory = NULL;
+    *memory = nullptr;
     memcpy(&handle, exported->bytes, sizeof handle);
     TRY(cuda_device_use(device));
     return optional(cudaIpcOpenMemHandle(memory, handle, cudaIpcMemLazyEnablePeerAccess),
@@ -280,7 +280,7 @@ static enum status cuda_import(struct device *device, const struct device_export
 
 static void cuda_import_release(struct device *device, void *memory)
 {
-    if (memory != NULL && cuda_device_use(device) == STATUS_OK)
+    if (memory != nullptr && cuda_device_use(device) == STATUS_OK)
         (void)cudaIpcCloseMemHandle(memory);
 }
 
@@ -313,7 +313,7 @@ static enum peer_access cuda_peer_access(struct device *device, const unsigned c
 
 static enum status cuda_queue_create(struct device *device, struct device_queue **queue)
 {
-    *queue = NULL;
+    *queue = nullptr;
     struct device_queue *made;
     TRY(NEW(made, 1));
     made->device = cuda_of(device);
@@ -327,7 +327,7 @@ static enum status cuda_queue_create(struct device *device, struct device_queue 
 
 static void cuda_queue_destroy(struct device_queue *queue)
 {
-    if (queue == NULL)
+    if (queue == nullptr)
         return;
     if (cuda_device_use(&queue->device->base) == STATUS_OK)
         (void)cudaStreamDestroy(queue->stream);
@@ -347,7 +347,7 @@ static void *cuda_native(struct device_queue *queue)
 /* Create an event whose waiters sleep instead of spinning, because a host can have more workers than cores. */
 static enum status cuda_event_create(struct device *device, struct device_event **event)
 {
-    *event = NULL;
+    *event = nullptr;
     struct device_event *made;
     TRY(NEW(made, 1));
     made->device = cuda_of(device);
@@ -364,7 +364,7 @@ failed:
 
 static void cuda_event_destroy(struct device_event *event)
 {
-    if (event == NULL)
+    if (event == nullptr)
         return;
     if (cuda_device_use(&event->device->base) == STATUS_OK)
         (void)cudaEventDestroy(event->event);

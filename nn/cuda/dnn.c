@@ -40,7 +40,7 @@ enum status dnn_status(cudnnStatus_t code, const char *call)
 
 enum status dnn_need_device(const struct dnn *dnn, const char *what)
 {
-    if (dnn->handle == NULL)
+    if (dnn->handle == nullptr)
         return fail(STATUS_UNAVAILABLE, "cuDNN: %s needs a GPU, but the handle was opened for planning only", what);
     return STATUS_OK;
 }
@@ -86,7 +86,7 @@ static enum status open_handle(cudaStream_t stream, cudnnHandle_t *handle)
     enum status status = dnn_status(cudnnCreate(handle), "cudnnCreate");
     if (status < 0) {
         int devices = 0;
-        *handle = NULL;
+        *handle = nullptr;
         return fail(STATUS_UNAVAILABLE, "%s (CUDA: %s)", status_message(),
                     cudaGetErrorString(cudaGetDeviceCount(&devices)));
     }
@@ -96,7 +96,7 @@ static enum status open_handle(cudaStream_t stream, cudnnHandle_t *handle)
 
 void dnn_load_compiler(const struct dnn *dnn, const char *name)
 {
-    if (dlopen(name, RTLD_LAZY | RTLD_GLOBAL) == NULL)
+    if (dlopen(name, RTLD_LAZY | RTLD_GLOBAL) == nullptr)
         dnn_warn(dnn,
                  "cuDNN: %s was not found, so engines compiled at run time are skipped: install it with the CUDA "
                  "toolkit, or add its folder to LD_LIBRARY_PATH",
@@ -105,9 +105,9 @@ void dnn_load_compiler(const struct dnn *dnn, const char *name)
 
 enum status dnn_open(const struct dnn_request *request, struct dnn **dnn)
 {
-    struct dnn *made = NULL;
+    struct dnn *made = nullptr;
     enum status status = STATUS_OK;
-    *dnn = NULL;
+    *dnn = nullptr;
     size_t version = cudnnGetVersion();
     TRY(dnn_check_version(version));
     TRY(NEW(made, 1));
@@ -115,17 +115,17 @@ enum status dnn_open(const struct dnn_request *request, struct dnn **dnn)
     made->note = request->note;
     made->context = request->context;
     snprintf(made->version, sizeof made->version, "%zu.%zu.%zu", version / 10000, version / 100 % 100, version % 100);
-    if (request->planning && request->description == NULL)
+    if (request->planning && request->description == nullptr)
         TRY_TO(fail, fail(STATUS_INTERNAL, "cuDNN: planning without a device needs a device description"));
     if (!request->planning) {
         char compiler[32];
         snprintf(compiler, sizeof compiler, "libnvrtc.so.%zu", cudnnGetCudartVersion() / 1000);
         dnn_load_compiler(made, compiler);
         TRY_TO(fail, open_handle(request->stream, &made->handle));
-        if (request->filter_stream != NULL)
+        if (request->filter_stream != nullptr)
             TRY_TO(fail, open_handle(request->filter_stream, &made->filter_handle));
     }
-    if (request->description != NULL)
+    if (request->description != nullptr)
         TRY_TO(fail, describe_device(made, request->description));
     *dnn = made;
     return STATUS_OK;
@@ -136,13 +136,13 @@ fail:
 
 void dnn_close(struct dnn *dnn)
 {
-    if (dnn == NULL)
+    if (dnn == nullptr)
         return;
-    if (dnn->device != NULL)
+    if (dnn->device != nullptr)
         cudnnBackendDestroyDescriptor(dnn->device);
-    if (dnn->filter_handle != NULL)
+    if (dnn->filter_handle != nullptr)
         cudnnDestroy(dnn->filter_handle);
-    if (dnn->handle != NULL)
+    if (dnn->handle != nullptr)
         cudnnDestroy(dnn->handle);
     free(dnn);
 }
@@ -154,7 +154,7 @@ void dnn_warn(const struct dnn *dnn, const char *format, ...)
     va_start(arguments, format);
     (void)vsnprintf(line, sizeof line, format, arguments);
     va_end(arguments);
-    if (dnn->note != NULL)
+    if (dnn->note != nullptr)
         dnn->note(dnn->context, line);
 }
 
@@ -188,7 +188,7 @@ static enum status measure(const struct stopwatch *watch, enum status (*work)(vo
                            double *microseconds)
 {
     double once = 0, samples[SAMPLES];
-    if (microseconds == NULL)
+    if (microseconds == nullptr)
         return sample(watch, work, argument, 1, &once);
     TRY(sample(watch, work, argument, WARM_UPS, &once));
     TRY(sample(watch, work, argument, 1, &once));

@@ -71,7 +71,7 @@ static void shape_release(struct dnn *dnn, struct shape *shape)
 
 static enum status find_shape(struct dnn *dnn, const struct dnn_convolution_request *request, struct shape **shape)
 {
-    for (*shape = dnn->shapes; *shape != NULL; *shape = (*shape)->next) {
+    for (*shape = dnn->shapes; *shape != nullptr; *shape = (*shape)->next) {
         if (same_shape(&(*shape)->request, request)) {
             (*shape)->users++;
             return STATUS_OK;
@@ -79,7 +79,7 @@ static enum status find_shape(struct dnn *dnn, const struct dnn_convolution_requ
     }
     TRY(NEW(*shape, 1));
     (*shape)->request = *request;
-    (*shape)->request.name = NULL;
+    (*shape)->request.name = nullptr;
     (*shape)->users = 1;
     (*shape)->next = dnn->shapes;
     dnn->shapes = *shape;
@@ -113,7 +113,7 @@ enum status dnn_convolution_create(struct dnn *dnn, const struct dnn_convolution
                                    struct dnn_convolution **convolution)
 {
     enum status status = check_request(request);
-    *convolution = NULL;
+    *convolution = nullptr;
     if (status < 0)
         return fail_context(status, "%s", request->name);
     struct dnn_convolution *made;
@@ -134,9 +134,9 @@ fail:
 
 void dnn_convolution_destroy(struct dnn_convolution *convolution)
 {
-    if (convolution == NULL)
+    if (convolution == nullptr)
         return;
-    if (convolution->shape != NULL) {
+    if (convolution->shape != nullptr) {
         for (size_t k = 0; k < DNN_DIRECTIONS; k++)
             dnn_pack_release(&convolution->pack[k]);
         shape_release(convolution->dnn, convolution->shape);
@@ -163,7 +163,7 @@ static size_t missing_workspace(const struct direction *direction)
 void dnn_warn_of_workspace(const struct dnn *dnn)
 {
     size_t passes = 0, needed = 0;
-    for (const struct shape *shape = dnn->shapes; shape != NULL; shape = shape->next) {
+    for (const struct shape *shape = dnn->shapes; shape != nullptr; shape = shape->next) {
         for (size_t k = 0; k < DNN_DIRECTIONS; k++) {
             const size_t bytes = missing_workspace(&shape->direction[k]);
             passes += bytes > 0 ? shape->users : 0;
@@ -200,7 +200,7 @@ size_t dnn_convolution_workspace(const struct dnn_convolution *convolution)
 
 const struct dnn_choice *dnn_convolution_choice(const struct dnn_convolution *convolution, enum dnn_direction direction)
 {
-    return convolution->planned[direction] ? &convolution->shape->direction[direction].plan[0].choice : NULL;
+    return convolution->planned[direction] ? &convolution->shape->direction[direction].plan[0].choice : nullptr;
 }
 
 /* ---- running ---- */
@@ -212,7 +212,7 @@ static enum status run(struct dnn_convolution *convolution, enum dnn_direction w
         return fail(STATUS_INTERNAL, "%s: %s was not planned when the convolution was created", convolution->name,
                     dnn_direction_name(which));
     const struct dnn *dnn = convolution->dnn;
-    const bool aside = which == DNN_BACKWARD_FILTER && dnn->filter_handle != NULL;
+    const bool aside = which == DNN_BACKWARD_FILTER && dnn->filter_handle != nullptr;
     const enum status status =
         dnn_plan_run(aside ? dnn->filter_handle : dnn->handle, &convolution->shape->direction[which].plan[0],
                      &convolution->pack[which], addresses);
@@ -280,21 +280,22 @@ static enum status choose(struct dnn_convolution *convolution, enum dnn_directio
     void *w = which == DNN_BACKWARD_FILTER ? buffers->dw : buffers->w;
     struct trial trial = {
         .convolution = convolution, .direction = which, .addresses = {buffers->x, w, buffers->y, buffers->workspace}};
-    struct plan *best = NULL;
+    struct plan *best = nullptr;
     status_clear();
-    for (size_t k = 0; k < direction->plans && (measure || best == NULL); k++) {
+    for (size_t k = 0; k < direction->plans && (measure || best == nullptr); k++) {
         trial.plan = &direction->plan[k];
         struct dnn_choice *choice = &trial.plan->choice;
         if (choice->workspace > buffers->workspace_bytes)
             continue;
-        const bool runs = dnn_measure(convolution->dnn, trial_run, &trial, measure ? &choice->microseconds : NULL) >= 0;
-        if (runs && (best == NULL || choice->microseconds < best->choice.microseconds))
+        const bool runs =
+            dnn_measure(convolution->dnn, trial_run, &trial, measure ? &choice->microseconds : nullptr) >= 0;
+        if (runs && (best == nullptr || choice->microseconds < best->choice.microseconds))
             best = trial.plan;
         if (!runs && !measure && k + 1 < direction->plans)
             dnn_warn(convolution->dnn, "%s, %s: engine %s failed (%s): trying the next one", convolution->name,
                      dnn_direction_name(which), choice->engine, status_message());
     }
-    if (best == NULL)
+    if (best == nullptr)
         return fail(STATUS_REFUSED, "%s, %s: none of %zu engines runs with %zu bytes of workspace%s%s",
                     convolution->name, dnn_direction_name(which), direction->plans, buffers->workspace_bytes,
                     status_message()[0] != '\0' ? ": " : "", status_message());

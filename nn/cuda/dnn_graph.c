@@ -29,9 +29,9 @@ struct attribute {
 
 static void destroy(descriptor *made)
 {
-    if (*made != NULL)
+    if (*made != nullptr)
         cudnnBackendDestroyDescriptor(*made);
-    *made = NULL;
+    *made = nullptr;
 }
 
 /* Create and finalise a descriptor, destroying any previous one in *made. */
@@ -139,13 +139,13 @@ static enum status make_graph(struct dnn *dnn, struct operation *operation)
         {CUDNN_ATTR_OPERATIONGRAPH_OPS, CUDNN_TYPE_BACKEND_DESCRIPTOR, 1, &operation->node},
         {CUDNN_ATTR_OPERATIONGRAPH_HANDLE, CUDNN_TYPE_HANDLE, 1, &dnn->handle},
     };
-    return make(CUDNN_BACKEND_OPERATIONGRAPH_DESCRIPTOR, attributes, dnn->device != NULL ? 1 : 2, &operation->graph);
+    return make(CUDNN_BACKEND_OPERATIONGRAPH_DESCRIPTOR, attributes, dnn->device != nullptr ? 1 : 2, &operation->graph);
 }
 
 static enum status prepare(struct dnn *dnn, struct shape *shape, enum dnn_direction direction)
 {
     struct operation *operation = &shape->operation[direction];
-    if (operation->graph != NULL)
+    if (operation->graph != nullptr)
         return STATUS_OK;
     TRY(make_tensors(&shape->request, operation));
     TRY(make_convolution(&shape->request, &operation->convolution));
@@ -188,10 +188,10 @@ static enum status read_notes(descriptor handle, struct engine *engine)
 
 static enum status read_engine(descriptor config, struct engine *engine)
 {
-    descriptor handle = NULL;
+    descriptor handle = nullptr;
     int64_t count = 0;
     enum status status = STATUS_OK;
-    *engine = (struct engine){0};
+    *engine = (struct engine){};
     DNN_TRY(cudnnBackendCreateDescriptor(CUDNN_BACKEND_ENGINE_DESCRIPTOR, &handle));
     DNN_TRY_TO(out, cudnnBackendGetAttribute(config, CUDNN_ATTR_ENGINECFG_ENGINE, CUDNN_TYPE_BACKEND_DESCRIPTOR, 1,
                                              &count, &handle));
@@ -221,7 +221,7 @@ static const char *reason_to_skip(const struct dnn_convolution_request *request,
         return "it computes in a smaller type";
     if (request->type == DTYPE_F32 && !request->tf32 && engine->note[CUDNN_NUMERICAL_NOTE_TENSOR_CORE])
         return "it rounds to tf32";
-    return NULL;
+    return nullptr;
 }
 
 static enum status finalise_plan(struct dnn *dnn, struct plan *plan)
@@ -231,7 +231,7 @@ static enum status finalise_plan(struct dnn *dnn, struct plan *plan)
         {CUDNN_ATTR_EXECUTION_PLAN_HANDLE, CUDNN_TYPE_HANDLE, 1, &dnn->handle},
     };
 #if DNN_DESCRIBES_DEVICES
-    if (dnn->device != NULL)
+    if (dnn->device != nullptr)
         attributes[1] =
             (struct attribute){CUDNN_ATTR_EXECUTION_PLAN_DEVICEPROP, CUDNN_TYPE_BACKEND_DESCRIPTOR, 1, &dnn->device};
 #endif
@@ -252,7 +252,7 @@ static enum status complete_plan(struct dnn *dnn, const struct dnn_convolution_r
     TRY(read_engine(plan->config, &engine));
     snprintf(plan->choice.engine, sizeof plan->choice.engine, "%" PRId64 " (candidate %zu)", engine.index, rank + 1);
     const char *reason = reason_to_skip(request, &engine);
-    if (reason != NULL)
+    if (reason != nullptr)
         return fail(STATUS_REFUSED, "engine %s: %s", plan->choice.engine, reason);
     TRY(finalise_plan(dnn, plan));
     plan->choice.tensor_core = engine.note[CUDNN_NUMERICAL_NOTE_TENSOR_CORE];
@@ -274,7 +274,7 @@ static enum status make_heuristics(struct dnn *dnn, descriptor graph, cudnnBacke
         {CUDNN_ATTR_ENGINEHEUR_DEVICEPROP, CUDNN_TYPE_BACKEND_DESCRIPTOR, 1, &dnn->device},
 #endif
     };
-    return make(CUDNN_BACKEND_ENGINEHEUR_DESCRIPTOR, attributes, dnn->device != NULL ? COUNT(attributes) : 2, made);
+    return make(CUDNN_BACKEND_ENGINEHEUR_DESCRIPTOR, attributes, dnn->device != nullptr ? COUNT(attributes) : 2, made);
 }
 
 /* Turn cuDNN's suggested engines into plans, until `direction` has `wanted` plans. `asked` is the number of suggestions
@@ -283,7 +283,7 @@ static enum status make_heuristics(struct dnn *dnn, descriptor graph, cudnnBacke
 static enum status add_candidates(struct dnn *dnn, struct shape *shape, struct direction *direction,
                                   descriptor heuristics, size_t first, size_t asked, size_t wanted, size_t *got)
 {
-    descriptor configs[ASKED_MAX] = {NULL};
+    descriptor configs[ASKED_MAX] = {};
     int64_t count = 0;
     enum status status = STATUS_OK;
     for (size_t k = 0; k < asked; k++)
@@ -293,7 +293,7 @@ static enum status add_candidates(struct dnn *dnn, struct shape *shape, struct d
     *got = count < 0 ? 0 : (size_t)count < asked ? (size_t)count : asked;
     for (size_t k = first; k < *got && direction->plans < wanted; k++) {
         struct plan plan = {.config = configs[k]};
-        configs[k] = NULL;
+        configs[k] = nullptr;
         if (complete_plan(dnn, &shape->request, k, &plan) >= 0) {
             direction->plan[direction->plans++] = plan;
             continue;
@@ -315,7 +315,7 @@ static enum status ask(struct dnn *dnn, struct shape *shape, enum dnn_direction 
                        size_t wanted)
 {
     struct direction *direction = &shape->direction[which];
-    descriptor heuristics = NULL;
+    descriptor heuristics = nullptr;
     size_t seen = 0, asked = wanted, got = 0;
     enum status status = STATUS_OK;
     TRY(make_heuristics(dnn, shape->operation[which].graph, mode, &heuristics));
@@ -376,7 +376,7 @@ static bool same_addresses(const struct addresses *a, const struct addresses *b)
 enum status dnn_plan_run(cudnnHandle_t handle, const struct plan *plan, struct pack *pack,
                          const struct addresses *addresses)
 {
-    if (pack->variant == NULL || !same_addresses(&pack->addresses, addresses))
+    if (pack->variant == nullptr || !same_addresses(&pack->addresses, addresses))
         TRY(make_pack(pack, addresses));
     DNN_TRY(cudnnBackendExecute(handle, plan->execution, pack->variant));
     return STATUS_OK;

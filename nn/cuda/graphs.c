@@ -42,15 +42,15 @@ enum status cuda_graphs_create(cudaStream_t stream, const struct dnn *dnn, bool 
 void cuda_graphs_forget(struct cuda_graphs *graphs)
 {
     for (int k = 0; k < graphs->entries; k++) {
-        if (graphs->entry[k].graph != NULL)
+        if (graphs->entry[k].graph != nullptr)
             (void)cudaGraphExecDestroy(graphs->entry[k].graph);
-        graphs->entry[k].graph = NULL;
+        graphs->entry[k].graph = nullptr;
     }
 }
 
 void cuda_graphs_destroy(struct cuda_graphs *graphs)
 {
-    if (graphs != NULL)
+    if (graphs != nullptr)
         cuda_graphs_forget(graphs);
     free(graphs);
 }
@@ -72,7 +72,7 @@ static struct entry *find(struct cuda_graphs *graphs, const struct cuda_graph_ke
             return &graphs->entry[k];
     }
     if (graphs->entries == ENTRIES_MOST)
-        return NULL;
+        return nullptr;
     struct entry *entry = &graphs->entry[graphs->entries++];
     *entry = (struct entry){.key = *key};
     return entry;
@@ -92,7 +92,7 @@ static bool is_warm(const struct cuda_graphs *graphs, const struct cuda_graph_ke
 static enum status capture(struct cuda_graphs *graphs, struct entry *entry, enum status (*enqueue)(void *argument),
                            void *argument)
 {
-    cudaGraph_t graph = NULL;
+    cudaGraph_t graph = nullptr;
     TRY(cuda_check(cudaStreamBeginCapture(graphs->stream, cudaStreamCaptureModeThreadLocal), "starting a capture"));
     enum status status = enqueue(argument);
     /* End the capture even after a failure. */
@@ -102,8 +102,8 @@ static enum status capture(struct cuda_graphs *graphs, struct entry *entry, enum
     if (status >= 0)
         status = cuda_check(cudaGraphInstantiate(&entry->graph, graph, 0), "instantiating a graph");
     if (status < 0)
-        entry->graph = NULL;
-    if (graph != NULL)
+        entry->graph = nullptr;
+    if (graph != nullptr)
         (void)cudaGraphDestroy(graph);
     (void)cudaGetLastError();
     return status;
@@ -112,16 +112,16 @@ static enum status capture(struct cuda_graphs *graphs, struct entry *entry, enum
 enum status cuda_graphs_launch(struct cuda_graphs *graphs, const struct cuda_graph_key *key,
                                enum status (*enqueue)(void *argument), void *argument)
 {
-    struct entry *entry = graphs->capture ? find(graphs, key) : NULL;
-    if (entry == NULL)
+    struct entry *entry = graphs->capture ? find(graphs, key) : nullptr;
+    if (entry == nullptr)
         return enqueue(argument);
-    if (entry->graph == NULL && is_warm(graphs, key) && capture(graphs, entry, enqueue, argument) < 0) {
+    if (entry->graph == nullptr && is_warm(graphs, key) && capture(graphs, entry, enqueue, argument) < 0) {
         graphs->capture = false;
         snprintf(graphs->reason, sizeof graphs->reason, "%s", status_message());
         dnn_warn(graphs->dnn, "no CUDA graphs, so kernels are launched one by one, which is slower: %s",
                  graphs->reason);
     }
-    if (entry->graph != NULL)
+    if (entry->graph != nullptr)
         return cuda_check(cudaGraphLaunch(entry->graph, graphs->stream), "launching a graph");
     entry->warm_ups++;
     return enqueue(argument);

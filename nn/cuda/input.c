@@ -43,9 +43,9 @@ enum status cuda_input_create(const struct model *model, int batch, struct cuda_
 
 void cuda_input_destroy(struct cuda_input *input)
 {
-    if (input == NULL)
+    if (input == nullptr)
         return;
-    if (input->queue != NULL) /* No step has waited for a batch that was uploaded ahead. */
+    if (input->queue != nullptr) /* No step has waited for a batch that was uploaded ahead. */
         (void)cudaStreamSynchronize(input->ops->native(input->queue));
     for (int k = 0; k < CUDA_INPUT_SLOTS; k++)
         input->ops->event_destroy(input->slot[k].copied);
@@ -62,7 +62,7 @@ static enum status check_stored(const struct stored_images *images, int count)
 {
     if (images->channels != 1 && images->channels != 3)
         return fail(STATUS_INTERNAL, "device cuda: stored images have %d channels, expected 1 or 3", images->channels);
-    for (int n = 0; images->box != NULL && n < count; n++) {
+    for (int n = 0; images->box != nullptr && n < count; n++) {
         if (!inside(&images->box[n], images))
             return fail(STATUS_FORMAT, "image %d: the crop box exceeds the image of %d x %d pixels", n, images->width,
                         images->height);
@@ -76,21 +76,21 @@ enum status cuda_input_check(const struct cuda_input *input, const struct batch 
     if (batch->count < 1 || batch->count > input->batch)
         return fail(STATUS_INTERNAL, "device cuda: the batch has %d images, but the backend was opened for 1 to %d",
                     batch->count, input->batch);
-    if ((batch->canonical == NULL) == (batch->stored == NULL))
+    if ((batch->canonical == nullptr) == (batch->stored == nullptr))
         return fail(STATUS_INTERNAL, "device cuda: a batch must set exactly one of `canonical` and `stored`");
     for (int n = 0; n < batch->count; n++) {
         if (batch->labels[n] < 0 || batch->labels[n] >= classes)
             return fail(STATUS_FORMAT, "label %d of image %d is out of range: the model has classes 0 to %d",
                         batch->labels[n], n, classes - 1);
     }
-    return batch->stored != NULL ? check_stored(batch->stored, batch->count) : STATUS_OK;
+    return batch->stored != nullptr ? check_stored(batch->stored, batch->count) : STATUS_OK;
 }
 
 static size_t image_bytes(const struct cuda_input *input, const struct batch *batch)
 {
     const struct model *model = input->model;
     const size_t size = (size_t)model->image_size;
-    if (batch->canonical != NULL)
+    if (batch->canonical != nullptr)
         return (size_t)model->channels * size * size * sizeof(float);
     return (size_t)batch->stored->height * (size_t)batch->stored->width * (size_t)batch->stored->channels;
 }
@@ -109,7 +109,7 @@ static enum status make_room(struct cuda_input *input, struct slot *slot, size_t
 static enum status copy_boxes(struct cuda_input *input, struct slot *slot, const struct batch *batch)
 {
     const struct image_box *box = batch->stored->box;
-    if (box == NULL)
+    if (box == nullptr)
         return STATUS_OK;
     for (int n = 0; n < batch->count; n++) {
         slot->pinned_crops[n] = (struct cuda_crop){.top = box[n].top,
@@ -127,10 +127,10 @@ enum status cuda_input_copy(struct cuda_input *input, int slot, const struct bat
     struct slot *to = &input->slot[slot];
     const size_t count = (size_t)batch->count, image = image_bytes(input, batch);
     TRY(make_room(input, to, (size_t)input->batch * image));
-    const void *from = batch->canonical != NULL ? (const void *)batch->canonical : batch->stored->bytes;
+    const void *from = batch->canonical != nullptr ? (const void *)batch->canonical : batch->stored->bytes;
     TRY(input->ops->copy(input->queue, to->images, from, count * image));
     TRY(input->ops->copy(input->queue, to->labels, batch->labels, count * sizeof *batch->labels));
-    if (batch->stored != NULL)
+    if (batch->stored != nullptr)
         TRY(copy_boxes(input, to, batch));
     return input->ops->record(input->queue, to->copied);
 }
@@ -160,7 +160,7 @@ static enum status convert_stored(const struct cuda_input *input, const struct s
         .height = images->height,
         .width = images->width,
         .channels = images->channels,
-        .crops = images->box != NULL ? slot->crops : NULL,
+        .crops = images->box != nullptr ? slot->crops : nullptr,
         .to = to->images,
         .out_height = input->model->image_size,
         .out_width = input->model->image_size,
@@ -178,7 +178,7 @@ enum status cuda_input_convert(struct cuda_input *input, int slot, const struct 
     const struct slot *from = &input->slot[slot];
     TRY(input->ops->copy(input->ops->compute(input->device), to->labels, from->labels,
                          (size_t)batch->count * sizeof *batch->labels));
-    if (batch->canonical != NULL)
+    if (batch->canonical != nullptr)
         return convert_canonical(input, from, batch->count, to);
     return convert_stored(input, from, batch, to);
 }

@@ -24,7 +24,7 @@ static enum status check(cublasStatus_t code, const char *what)
 
 enum status cuda_linear_open(struct cuda_region *region, enum dtype storage, bool tf32, struct cuda_linear **linear)
 {
-    void *workspace = NULL;
+    void *workspace = nullptr;
     TRY(NEW_IN(&region->host, *linear, 1));
     struct cuda_linear *made = *linear;
     made->storage = storage == DTYPE_F32 ? CUDA_R_32F : storage == DTYPE_BF16 ? CUDA_R_16BF : CUDA_R_16F;
@@ -39,7 +39,7 @@ enum status cuda_linear_open(struct cuda_region *region, enum dtype storage, boo
 
 void cuda_linear_close(struct cuda_linear *linear)
 {
-    if (linear != NULL && linear->library != NULL)
+    if (linear != nullptr && linear->library != nullptr)
         (void)cublasDestroy(linear->library);
 }
 

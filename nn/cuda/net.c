@@ -59,7 +59,7 @@ static const struct cuda_value *output_of(const struct cuda_net *net, const stru
 
 static void *address(const struct cuda_net *net, int span)
 {
-    return span == CUDA_NO_SPAN ? NULL : net->arena + net->plan->span[span].offset;
+    return span == CUDA_NO_SPAN ? nullptr : net->arena + net->plan->span[span].offset;
 }
 
 static void *data_of(const struct cuda_net *net, int value)
@@ -263,7 +263,7 @@ static enum status fit_workspace(struct cuda_net *net)
 /* Choose a cuDNN engine for each convolution. The engines are run here to detect faulty ones before training. */
 static enum status choose_convolutions(struct cuda_net *net, uint64_t until)
 {
-    void *w = NULL, *dw = NULL; /* scratch filters and their gradients */
+    void *w = nullptr, *dw = nullptr; /* scratch filters and their gradients */
     TRY(DEVICE_ALLOC(net->region, w, largest_filter(net)));
     TRY(DEVICE_ALLOC(net->region, dw, largest_filter(net)));
     TRY(choose_all(net, w, dw, until));
@@ -301,9 +301,9 @@ enum status cuda_net_create(const struct cuda_net_request *request, struct cuda_
 
 void cuda_net_destroy(struct cuda_net *net)
 {
-    if (net == NULL)
+    if (net == nullptr)
         return;
-    for (int k = 0; net->work != NULL && k < net->plan->nodes; k++)
+    for (int k = 0; net->work != nullptr && k < net->plan->nodes; k++)
         dnn_convolution_destroy(net->work[k].convolution);
     cuda_linear_close(net->linear);
 }
@@ -358,7 +358,7 @@ static struct cuda_norm_input norm_input_of(const struct cuda_net *net, int k, i
                                     .running_mean = pass->state + layer->state_offset,
                                     .running_variance = pass->state + layer->state_offset + channels,
                                     .dx = address(net, i == 0 ? node->input_gradient : node->gradient)};
-    if (pass->gradients != NULL) {
+    if (pass->gradients != nullptr) {
         input.dgamma = pass->gradients + offset;
         input.dbeta = pass->gradients + offset + channels;
     }
@@ -386,7 +386,7 @@ static enum status forward_norm(struct cuda_net *net, int k, const struct cuda_p
     const struct cuda_node *node = &net->plan->node[k];
     const struct cuda_norm norm = norm_of(net, k, pass);
     const bool has_addend = node->second >= 0 && node->second_norm < 0;
-    const struct cuda_norm_forward forward = {.addend = has_addend ? data_of(net, node->second) : NULL,
+    const struct cuda_norm_forward forward = {.addend = has_addend ? data_of(net, node->second) : nullptr,
                                               .y = data_of(net, node->output),
                                               .momentum = momentum};
     return cuda_launched(training ? cuda_norm_forward(net->stream, &norm, &forward)
@@ -447,7 +447,7 @@ static enum status after_node(struct cuda_net *net, int k, enum status status, c
 
 static enum status record(const struct cuda_net *net, const struct cuda_pass *pass, int event)
 {
-    if (pass->event == NULL)
+    if (pass->event == nullptr)
         return STATUS_OK;
     return cuda_check(cudaEventRecord(pass->event[event], net->stream), "recording a layer's event");
 }
@@ -476,7 +476,7 @@ static enum status loss(struct cuda_net *net, const struct cuda_pass *pass, size
         .classes = (size_t)net->model->classes,
         .smoothing = training ? net->request.label_smoothing : 0,
         .scale = net->request.loss_scale / (float)rows,
-        .gradient = training ? products : NULL,
+        .gradient = training ? products : nullptr,
         .stored_gradient = address(net, linear->gradient),
         .storage = net->request.storage,
         .row_loss = net->row_loss,
@@ -601,7 +601,7 @@ static enum status backward_node(struct cuda_net *net, int k, struct backward *b
     case CUDA_NORM:
         return backward_norm(net, k, backward->pass);
     case CUDA_AVERAGE_POOL:
-        if (dx == NULL)
+        if (dx == nullptr)
             return STATUS_OK;
         return cuda_launched(cuda_average_pool_backward(net->stream, storage, &shape, dy, dx), "average pool");
     case CUDA_LINEAR:

@@ -89,7 +89,7 @@ static enum status check_linear(const struct model *model, int k)
 /* Refuse layer variants that have no kernel. */
 static enum status check_kernels(const struct layer *layer)
 {
-    const char *lacks = NULL;
+    const char *lacks = nullptr;
     if (layer->kind == LAYER_CONV && layer->bias)
         lacks = "convolutions with bias";
     if (layer->kind == LAYER_BATCH_NORM && layer->out_channels % 8 != 0)
@@ -98,9 +98,9 @@ static enum status check_kernels(const struct layer *layer)
         lacks = "max pooling other than 3x3";
     if (layer->kind == LAYER_AVERAGE_POOL && layer->out_height != 1)
         lacks = "average pooling to more than one pixel";
-    return lacks == NULL ? STATUS_OK
-                         : fail(STATUS_REFUSED, "layer %s: the cuda backend does not support %s: use --device=cpu",
-                                layer->name, lacks);
+    return lacks == nullptr ? STATUS_OK
+                            : fail(STATUS_REFUSED, "layer %s: the cuda backend does not support %s: use --device=cpu",
+                                   layer->name, lacks);
 }
 
 static enum status list_layer(struct cuda_plan *plan, int k)
@@ -340,7 +340,7 @@ enum status cuda_plan_create(const struct cuda_plan_request *request, struct reg
 {
     const size_t values = (size_t)request->model->layers + 1;
     struct walk walk = {.request = request};
-    *plan = NULL;
+    *plan = nullptr;
     if (request->batch < 1)
         return fail(STATUS_USAGE, "batch %d: must be at least 1", request->batch);
     TRY(NEW_IN(region, walk.pending, values));

@@ -47,7 +47,7 @@ static void release(struct cuda_region *region, struct cuda_resource *resource)
 {
     region->device->ops->free(region->device, resource->memory);
     region->device->ops->host_free(region->device, resource->pinned);
-    if (resource->event != NULL)
+    if (resource->event != nullptr)
         (void)cudaEventDestroy(resource->event);
     region->device_bytes -= resource->device_bytes;
     *resource = (struct cuda_resource){.older = resource->older};
@@ -55,16 +55,16 @@ static void release(struct cuda_region *region, struct cuda_resource *resource)
 
 void cuda_region_free(struct cuda_region *region, void **memory)
 {
-    for (struct cuda_resource *at = region->newest; at != NULL && *memory != NULL; at = at->older) {
+    for (struct cuda_resource *at = region->newest; at != nullptr && *memory != nullptr; at = at->older) {
         if (at->memory == *memory)
             release(region, at);
     }
-    *memory = NULL;
+    *memory = nullptr;
 }
 
 void cuda_region_release(struct cuda_region *region)
 {
-    for (; region->newest != NULL; region->newest = region->newest->older)
+    for (; region->newest != nullptr; region->newest = region->newest->older)
         release(region, region->newest);
     region_release(&region->host);
 }

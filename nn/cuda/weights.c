@@ -59,7 +59,7 @@ enum status cuda_weights_create(struct cuda_region *region, const struct model *
                                 int image_channels, struct cuda_weights **weights)
 {
     const size_t bytes = (size_t)model->tensors * sizeof(struct cuda_tensor);
-    struct cuda_tensor *table = NULL;
+    struct cuda_tensor *table = nullptr;
     TRY(NEW_IN(&region->host, *weights, 1));
     struct cuda_weights *made = *weights;
     *made = (struct cuda_weights){.model = model, .stream = cuda_device_stream(region->device), .storage = storage};
@@ -111,7 +111,7 @@ void cuda_weights_changed(struct cuda_weights *weights, const float *parameters)
 {
     for (int t = 0; t < weights->arena.tensors; t++) {
         if (weights->source[t] == parameters)
-            weights->source[t] = NULL;
+            weights->source[t] = nullptr;
     }
 }
 
@@ -130,7 +130,7 @@ enum status cuda_weights_pack(struct cuda_weights *weights, const float *paramet
     const struct cuda_arena part = cuda_weights_arena(weights, from, to - from);
     if (is_up_to_date(weights, &part, parameters))
         return STATUS_OK;
-    set_source(weights, &part, NULL);
+    set_source(weights, &part, nullptr);
     return cuda_launched(cuda_pack(weights->stream, &part, parameters, weights->storage, weights->copy),
                          "converting weights");
 }

@@ -60,7 +60,7 @@ static bool sample_suffices(const struct check *check)
 
 static enum status refuse_undecodable(const struct check *check, const char *which, size_t example)
 {
-    struct text name = {0};
+    struct text name = {};
     data_name(check->data, check->test, example, &name);
     const enum status status = fail(STATUS_REFUSED, "data %s: %s can't be decoded, such as %s: " DATA_REPAIR,
                                     check->facts.path, which, text_string(&name));
@@ -108,7 +108,7 @@ enum status data_check(const struct data *data, bool test)
     const char *fault = test ? check.facts.test_fault : check.facts.train_fault;
     if (!check.facts.checked)
         return STATUS_OK;
-    if (fault != NULL)
+    if (fault != nullptr)
         return fail(STATUS_REFUSED, "data %s: %s" DATA_ACCEPT, check.facts.path, fault);
     if (test && check.facts.checks_leaks && !check.facts.repeats)
         TRY(data_check_copies(data));

@@ -85,7 +85,7 @@ void data_set_normalisation(struct data *data, const struct normalisation *norma
     static const struct normalisation grey = {{DATA_MEAN, DATA_MEAN, DATA_MEAN},
                                               {DATA_DEVIATION, DATA_DEVIATION, DATA_DEVIATION}};
     const struct normalisation own = stretched(data, data->set.channels == 1 ? grey : DATA_IMAGENET);
-    const struct normalisation chosen = normalisation != NULL ? *normalisation : own;
+    const struct normalisation chosen = normalisation != nullptr ? *normalisation : own;
     const struct byte_scale bytes = byte_scale_of(data);
     data->normalisation = chosen;
     data->planes = data->form.channels;
@@ -114,7 +114,7 @@ struct normalisation data_normalisation(const struct data *data)
 static uint64_t hash_classes(const struct data_set *set)
 {
     uint64_t hash = hash_bytes(HASH_START, &set->classes, sizeof set->classes);
-    for (int c = 0; set->class_name != NULL && c < set->classes; c++)
+    for (int c = 0; set->class_name != nullptr && c < set->classes; c++)
         hash = hash_bytes(hash, set->class_name[c], strlen(set->class_name[c]) + 1);
     return hash;
 }
@@ -139,9 +139,9 @@ static enum status open_set(const struct data_request *request, struct data *dat
     set->rules = request->rules > 0 ? request->rules : DATA_RULES_NEWEST;
     TRY(reader_choose(&set->memory, request->path, &set->reader, &data->path));
     set->traits = (set->reader->photographs ? DATA_PHOTOGRAPHS : 0U) | (set->reader->repeats ? DATA_REPEATS : 0U) |
-                  (set->reader->encoded != NULL ? DATA_DECODED : 0U);
+                  (set->reader->encoded != nullptr ? DATA_DECODED : 0U);
     TRY(set->reader->open(data->path, set));
-    data->encoded = set->reader->encoded != NULL;
+    data->encoded = set->reader->encoded != nullptr;
     data->decoded = (set->traits & DATA_DECODED) != 0;
     TRY(set_check_classes(set, data->path));
     set->levels = LEVELS_WHOLE;
@@ -155,7 +155,7 @@ static enum status open_set(const struct data_request *request, struct data *dat
     TRY(set_find_single_class(&data->set));
     if (!set->has_jpeg)
         return STATUS_OK;
-    struct jpeg *jpeg = NULL; /* fail early if the build has no JPEG support */
+    struct jpeg *jpeg = nullptr; /* fail early if the build has no JPEG support */
     enum status status = jpeg_open(&jpeg);
     jpeg_close(jpeg);
     return status;
@@ -164,7 +164,7 @@ static enum status open_set(const struct data_request *request, struct data *dat
 /* Return the set as it was before a holdout divided it. */
 static const struct data_set *whole_set(const struct data *data)
 {
-    return data->whole.reader != NULL ? &data->whole : &data->set;
+    return data->whole.reader != nullptr ? &data->whole : &data->set;
 }
 
 /* With a holdout, the survey still covers all training images, so that the holdout changes no default. */
@@ -200,8 +200,8 @@ static enum status open_all(const struct data_request *request, struct data *dat
 
 enum status data_open(const struct data_request *request, struct data **out)
 {
-    *out = NULL;
-    struct data *data = NULL;
+    *out = nullptr;
+    struct data *data = nullptr;
     TRY(NEW(data, 1));
     const enum status status = open_all(request, data);
     if (status < 0) {
@@ -213,14 +213,14 @@ enum status data_open(const struct data_request *request, struct data **out)
     data->form = (struct stored_images){.height = data->decoded ? data->size : data->set.height,
                                         .width = data->decoded ? data->size : data->set.width,
                                         .channels = data->decoded ? CHANNELS : data->set.channels};
-    data_set_normalisation(data, NULL);
+    data_set_normalisation(data, nullptr);
     *out = data;
     return STATUS_OK;
 }
 
 void data_close(struct data *data)
 {
-    if (data == NULL)
+    if (data == nullptr)
         return;
     set_release(&data->set);
     set_release(&data->whole);
@@ -293,7 +293,7 @@ void data_facts(const struct data *data, struct data_facts *facts)
 
 static uint64_t hash_lengths(uint64_t hash, const struct data_set *set, enum part part)
 {
-    for (size_t i = 0; set->reader->length != NULL && i < set->count[part]; i++) {
+    for (size_t i = 0; set->reader->length != nullptr && i < set->count[part]; i++) {
         const uint64_t length = set->reader->length(set, part, i);
         hash = hash_bytes(hash, &length, sizeof length);
     }
@@ -303,7 +303,7 @@ static uint64_t hash_lengths(uint64_t hash, const struct data_set *set, enum par
 /* Read an image file, or the raw pixels. */
 static enum status read_stored(const struct data_set *set, enum part part, size_t index, struct bytes *bytes)
 {
-    if (set->reader->encoded != NULL)
+    if (set->reader->encoded != nullptr)
         return set->reader->encoded(set, part, index, bytes);
     TRY(bytes_reserve(bytes, (size_t)set->height * (size_t)set->width * (size_t)set->channels));
     return set->reader->pixels(set, part, index, bytes->data);
@@ -322,7 +322,7 @@ static enum status hash_part(const struct data_set *set, enum part part, uint64_
     enum { SAMPLES = 64 };
     const size_t count = set->count[part];
     const uint64_t key = rng_key(0, "contents", 0, 0);
-    struct bytes bytes = {.data = NULL};
+    struct bytes bytes = {.data = nullptr};
     TRY(bytes_reserve(&bytes, 1));
     *hash = hash_lengths(*hash, set, part);
     for (size_t k = 0; k < count && k < SAMPLES; k++)
@@ -458,8 +458,8 @@ void data_form(const struct data *data, struct stored_images *form)
 
 enum status data_scratch_open(const struct data *data, struct data_scratch **out)
 {
-    struct data_scratch *scratch = NULL;
-    *out = NULL;
+    struct data_scratch *scratch = nullptr;
+    *out = nullptr;
     TRY(NEW(scratch, 1));
     enum status status = STATUS_OK;
     scratch->data = data;
@@ -478,7 +478,7 @@ failed:
 
 void data_scratch_close(struct data_scratch *scratch)
 {
-    if (scratch == NULL)
+    if (scratch == nullptr)
         return;
     region_release(&scratch->memory);
     decoder_close(scratch->decoder);
@@ -526,7 +526,7 @@ static enum part part_of(bool test)
 /* Convert the callers' index of an image to that in data->set. */
 static size_t index_in_set(const struct data *data, bool test, size_t index)
 {
-    return test && data->tested != NULL ? data->tested[index] : index;
+    return test && data->tested != nullptr ? data->tested[index] : index;
 }
 
 static void mark_undecodable(const struct data *data, enum part part, size_t index)
@@ -581,7 +581,7 @@ enum status data_test_image(const struct data *data, struct data_scratch *scratc
 {
     index = index_in_set(data, true, index);
     enum status status = load_image(data, scratch, PART_TEST, 0, index, to);
-    if (status == STATUS_OK && data->test_labels != NULL)
+    if (status == STATUS_OK && data->test_labels != nullptr)
         *to->label = data->test_labels[*to->label];
     if (status != STATUS_FORMAT || !data->encoded)
         return status;

@@ -13,7 +13,7 @@ enum status set_fault(struct data_set *set, enum part part, const char *format, 
 {
     char line[FAULT_BYTES];
     va_list arguments;
-    if (set->fault[part] != NULL)
+    if (set->fault[part] != nullptr)
         return STATUS_OK;
     va_start(arguments, format);
     (void)vsnprintf(line, sizeof line, format, arguments);
@@ -33,10 +33,10 @@ enum status set_fault_same_file(struct data_set *set, const char *tested, const 
 enum status set_find_unused_split(struct data_set *set, const char *root)
 {
     struct names names;
-    TRY(folder_names(&set->memory, root, NULL, &names));
-    for (size_t i = 0; set->unused_split == NULL && i < names.count; i++) {
+    TRY(folder_names(&set->memory, root, nullptr, &names));
+    for (size_t i = 0; set->unused_split == nullptr && i < names.count; i++) {
         const char *name = names.name[i];
-        char *path = NULL;
+        char *path = nullptr;
         TRY(format_in(&set->memory, &path, "%s/%s", root, name));
         const bool may_hold_images = is_archive(name) || (file_is_folder(path) && !is_archive_litter(name));
         if (may_hold_images && split_of(name) != SPLIT_TRAIN)
@@ -52,7 +52,7 @@ size_t images_tolerated(size_t count)
 
 static const char *name_class(const struct data_set *set, int label, char name[NAME_BYTES])
 {
-    if (set->class_name != NULL)
+    if (set->class_name != nullptr)
         return set->class_name[label];
     (void)snprintf(name, NAME_BYTES, "%d", label);
     return name;

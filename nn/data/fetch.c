@@ -32,9 +32,9 @@ static const struct {
 enum status fetch_folder(struct text *folder)
 {
     const char *cache = getenv("XDG_CACHE_HOME"), *home = getenv("HOME");
-    if (cache != NULL && cache[0] == '/')
+    if (cache != nullptr && cache[0] == '/')
         text_add(folder, cache);
-    else if (home != NULL && home[0] != '\0')
+    else if (home != nullptr && home[0] != '\0')
         text_addf(folder, "%s/.cache", home);
     else
         return fail(STATUS_USAGE, "data fetch: neither XDG_CACHE_HOME nor HOME is set; pass --out=FOLDER");
@@ -44,7 +44,7 @@ enum status fetch_folder(struct text *folder)
 
 void fetch_find(const char *installed, struct text *folder)
 {
-    struct text cache = {0};
+    struct text cache = {};
     const bool cached = !file_exists(installed) && fetch_folder(&cache) >= 0 &&
                         path_has(text_string(&cache), files[FETCH_FILES - 1].name);
     text_add(folder, cached ? text_string(&cache) : installed);
@@ -61,7 +61,7 @@ static bool is_correct(const char *path, int file)
     struct sha256_ctx context;
     uint8_t digest[SHA256_DIGEST_SIZE];
     char hex[2 * SHA256_DIGEST_SIZE + 1];
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     if (!file_is_plain(path) || file_read_gzip(path, LARGEST_FILE, &bytes, &length) < 0)
         return false;
@@ -76,7 +76,7 @@ static bool is_correct(const char *path, int file)
 
 enum status fetch_check_folder(const char *folder)
 {
-    struct text path = {0};
+    struct text path = {};
     enum status status = STATUS_OK;
     for (int file = 0; status >= 0 && file < FETCH_FILES; file++) {
         text_clear(&path);
@@ -96,7 +96,7 @@ static int start(char *words, char *path, char *url, int errors, pid_t *child)
     posix_spawn_file_actions_t actions;
     char *arguments[16] = {words}, end[] = "--";
     size_t count = 1;
-    for (char *blank = strchr(words, ' '); blank != NULL; blank = strchr(blank, ' ')) {
+    for (char *blank = strchr(words, ' '); blank != nullptr; blank = strchr(blank, ' ')) {
         *blank++ = '\0';
         arguments[count++] = blank;
     }
@@ -107,7 +107,7 @@ static int start(char *words, char *path, char *url, int errors, pid_t *child)
     if (error != 0)
         return error;
     error = posix_spawn_file_actions_adddup2(&actions, errors, STDERR_FILENO);
-    error = error != 0 ? error : posix_spawnp(child, words, &actions, NULL, arguments, environ);
+    error = error != 0 ? error : posix_spawnp(child, words, &actions, nullptr, arguments, environ);
     (void)posix_spawn_file_actions_destroy(&actions);
     return error;
 }
@@ -157,26 +157,26 @@ static enum status download(char *url, char *path)
 static enum status download_from_any(struct region *scratch, const char *urls, int file, char *part)
 {
     enum status status = STATUS_USAGE;
-    char *failures = NULL;
+    char *failures = nullptr;
     for (const char *url = urls + strspn(urls, " "); *url != '\0'; url += strspn(url, " ")) {
         const int length = (int)strcspn(url, " ");
-        char *from = NULL;
+        char *from = nullptr;
         TRY(format_in(scratch, &from, "%.*s%s%s", length, url, url[length - 1] == '/' ? "" : "/", files[file].name));
         status = download(from, part);
         if (status == STATUS_OK && !is_correct(part, file))
             status = fail(STATUS_FORMAT, "%s has the wrong SHA-256 hash", from);
         if (status == STATUS_OK || status == STATUS_UNAVAILABLE)
             return status;
-        TRY(format_in(scratch, &failures, "%s%s; ", failures != NULL ? failures : "", status_message()));
+        TRY(format_in(scratch, &failures, "%s%s; ", failures != nullptr ? failures : "", status_message()));
         url += length;
     }
     return fail(status, "data fetch: %scheck the network, https_proxy and http_proxy, or name a mirror with --url",
-                failures != NULL ? failures : "no address: ");
+                failures != nullptr ? failures : "no address: ");
 }
 
 static enum status fetch_in(struct region *scratch, const char *urls, int file, const char *folder, bool *downloaded)
 {
-    char *path = NULL, *part = NULL;
+    char *path = nullptr, *part = nullptr;
     TRY(format_in(scratch, &path, "%s/%s", folder, files[file].name));
     TRY(format_in(scratch, &part, "%s.part.%ld", path, (long)getpid()));
     *downloaded = !is_correct(path, file);
@@ -194,7 +194,7 @@ static enum status fetch_in(struct region *scratch, const char *urls, int file, 
 
 enum status fetch_file(const char *urls, int file, const char *folder, bool *downloaded)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     const enum status status = fetch_in(&scratch, urls, file, folder, downloaded);
     region_release(&scratch);
     return status;

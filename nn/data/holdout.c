@@ -39,7 +39,7 @@ static void view_name(const struct data_set *view, enum part part, size_t index,
 enum status holdout_choose(const struct data_set *set, enum part part, size_t count, size_t *chosen)
 {
     const uint64_t all = set->count[part], key = rng_key(0, "holdout", 0, 0);
-    uint32_t *sorted = NULL;
+    uint32_t *sorted = nullptr;
     const enum status status = data_sort_by_label(set->label[part], all, set->classes, &sorted);
     for (size_t k = 0; status >= 0 && k < count; k++)
         chosen[rng_permute(key, count, k)] = sorted[(k * all + all / 2) / count];
@@ -50,7 +50,7 @@ enum status holdout_choose(const struct data_set *set, enum part part, size_t co
 static enum status divide(struct holdout *holdout, size_t count)
 {
     const size_t all = holdout->whole->count[PART_TRAIN];
-    bool *held = NULL;
+    bool *held = nullptr;
     TRY(holdout_choose(holdout->whole, PART_TRAIN, count, holdout->source[PART_TEST]));
     TRY(NEW(held, all));
     for (size_t k = 0; k < count; k++)
@@ -66,12 +66,12 @@ enum status holdout_open(const struct data_set *whole, size_t count, struct data
 {
     const struct reader *reader = whole->reader;
     const size_t all = whole->count[PART_TRAIN];
-    struct holdout *holdout = NULL;
+    struct holdout *holdout = nullptr;
     *view = *whole;
-    view->memory = (struct region){0};
-    view->notes = (struct text){0};
-    view->files = NULL;
-    view->state = NULL;
+    view->memory = (struct region){};
+    view->notes = (struct text){};
+    view->files = nullptr;
+    view->state = nullptr;
     view->fault[PART_TEST] = whole->fault[PART_TRAIN];
     if (count == DATA_HOLD_OUT_ALL)
         count = all;
@@ -80,9 +80,9 @@ enum status holdout_open(const struct data_set *whole, size_t count, struct data
                     plural(all));
     TRY(NEW_IN(&view->memory, holdout, 1));
     *holdout = (struct holdout){.reader = {.name = reader->name,
-                                           .pixels = reader->pixels != NULL ? view_pixels : NULL,
-                                           .encoded = reader->encoded != NULL ? view_encoded : NULL,
-                                           .length = reader->length != NULL ? view_length : NULL,
+                                           .pixels = reader->pixels != nullptr ? view_pixels : nullptr,
+                                           .encoded = reader->encoded != nullptr ? view_encoded : nullptr,
+                                           .length = reader->length != nullptr ? view_length : nullptr,
                                            .name_of = view_name},
                                 .whole = whole};
     view->reader = &holdout->reader;

@@ -67,7 +67,7 @@ static uint64_t batches_per_step(const struct loader_request *request)
 /* The mean size of all workers' batches in the step of batch b; see struct batch. */
 static double divisor_of(const struct loader_request *request, uint64_t b)
 {
-    if (request->order == NULL)
+    if (request->order == nullptr)
         return 0;
     const uint64_t per_step = batches_per_step(request);
     return (double)data_order_all_images(request->order, request->first + b / per_step) /
@@ -79,7 +79,7 @@ static int images_of(const struct loader *loader, uint64_t b)
 {
     const struct loader_request *request = &loader->request;
     size_t before, images;
-    if (request->order != NULL) {
+    if (request->order != nullptr) {
         const uint64_t per_step = batches_per_step(request);
         before = (size_t)(b % per_step) * (size_t)request->batch;
         images = (size_t)data_order_images(request->order, request->first + b / per_step, request->rank);
@@ -103,7 +103,7 @@ static enum status make_image(const struct loader *loader, struct data_scratch *
         const size_t number = (shared ? (size_t)request->rank * (size_t)request->batch : 0) + (size_t)i;
         TRY(data_train_image(request->data, scratch, &loader->any, number % data_order_batches(&loader->any),
                              shared ? 0 : request->rank, 0, &to));
-    } else if (request->order != NULL) {
+    } else if (request->order != nullptr) {
         const uint64_t per_step = batches_per_step(request);
         TRY(data_train_image(request->data, scratch, request->order, request->first + b / per_step, request->rank,
                              (int)(b % per_step) * request->batch + i, &to));
@@ -143,7 +143,7 @@ static void drop_bad_images(const struct loader *loader, struct slot *slot)
             slot->box[count] = slot->box[i];
             memcpy(slot->bytes + (size_t)count * loader->image_bytes, slot->bytes + (size_t)i * loader->image_bytes,
                    loader->image_bytes);
-            if (slot->canonical != NULL)
+            if (slot->canonical != nullptr)
                 memcpy(slot->canonical + (size_t)count * loader->image_elements,
                        slot->canonical + (size_t)i * loader->image_elements, loader->image_elements * sizeof(float));
         }
@@ -185,11 +185,11 @@ static void *run_thread(void *argument)
 {
     const struct thread *thread = argument;
     struct loader *loader = thread->loader;
-    if (loader->request.device != NULL)
+    if (loader->request.device != nullptr)
         give_way();
     pthread_mutex_lock(&loader->mutex);
     while (!loader->stops) {
-        struct slot *slot = NULL;
+        struct slot *slot = nullptr;
         uint64_t b = 0;
         int i = 0;
         if (!claim_image(loader, &slot, &b, &i)) {
@@ -204,7 +204,7 @@ static void *run_thread(void *argument)
             pthread_cond_broadcast(&loader->ready);
     }
     pthread_mutex_unlock(&loader->mutex);
-    return NULL;
+    return nullptr;
 }
 
 static void stop_threads(struct loader *loader)
@@ -214,7 +214,7 @@ static void stop_threads(struct loader *loader)
     pthread_cond_broadcast(&loader->work);
     pthread_mutex_unlock(&loader->mutex);
     for (int t = 0; t < loader->started; t++)
-        pthread_join(loader->thread[t].id, NULL);
+        pthread_join(loader->thread[t].id, nullptr);
 }
 
 static enum status allocate(const struct loader *loader, size_t count, size_t size, void **memory)
@@ -224,13 +224,13 @@ static enum status allocate(const struct loader *loader, size_t count, size_t si
     if (!checked_multiply(count, size, &bytes))
         return fail(STATUS_NO_MEMORY, "loader: a batch of %d images does not fit in memory", request->batch);
     struct device *device = request->device;
-    return device != NULL ? device->ops->host_alloc(device, bytes, memory) : memory_pages(memory, bytes);
+    return device != nullptr ? device->ops->host_alloc(device, bytes, memory) : memory_pages(memory, bytes);
 }
 
 static void release(const struct loader *loader, void *memory, size_t bytes)
 {
     struct device *device = loader->request.device;
-    if (device != NULL)
+    if (device != nullptr)
         device->ops->host_free(device, memory);
     else
         memory_pages_release(memory, bytes);
@@ -239,7 +239,7 @@ static void release(const struct loader *loader, void *memory, size_t bytes)
 static enum status open_slot(struct loader *loader, struct slot *slot)
 {
     const size_t batch = (size_t)loader->request.batch;
-    void *bytes = NULL, *canonical = NULL, *labels = NULL;
+    void *bytes = nullptr, *canonical = nullptr, *labels = nullptr;
     TRY(allocate(loader, batch, loader->image_bytes, &bytes));
     slot->bytes = bytes;
     TRY(allocate(loader, batch, sizeof(int32_t), &labels));
@@ -267,7 +267,7 @@ static void measure(struct loader *loader, int size)
     data_facts(loader->request.data, &facts);
     loader->image_bytes = (size_t)form.height * (size_t)form.width * (size_t)form.channels;
     loader->image_elements = CHANNELS * (size_t)size * (size_t)size;
-    loader->repeats = facts.repeats && loader->request.order != NULL;
+    loader->repeats = facts.repeats && loader->request.order != nullptr;
     if (loader->repeats) {
         loader->any = *loader->request.order;
         loader->any.workers = loader->any.shard == SHARD_GLOBAL ? 1 : loader->any.workers;
@@ -291,7 +291,7 @@ static enum status open_all(struct loader *loader)
     for (; loader->started < threads; loader->started++) {
         struct thread *thread = &loader->thread[loader->started];
         thread->loader = loader;
-        if (pthread_create(&thread->id, NULL, run_thread, thread) != 0)
+        if (pthread_create(&thread->id, nullptr, run_thread, thread) != 0)
             return fail(STATUS_IO, "loader: thread %d of %d can't be started; use fewer --loaders", loader->started + 1,
                         threads);
     }
@@ -300,15 +300,15 @@ static enum status open_all(struct loader *loader)
 
 enum status loader_open(const struct loader_request *request, struct loader **out)
 {
-    struct loader *loader = NULL;
-    *out = NULL;
+    struct loader *loader = nullptr;
+    *out = nullptr;
     assert(request->held >= 1 && (request->threads == 0 || request->ahead >= 1));
     TRY(NEW(loader, 1));
     loader->request = *request;
     measure(loader, data_size(request->data));
-    pthread_mutex_init(&loader->mutex, NULL);
-    pthread_cond_init(&loader->work, NULL);
-    pthread_cond_init(&loader->ready, NULL);
+    pthread_mutex_init(&loader->mutex, nullptr);
+    pthread_cond_init(&loader->work, nullptr);
+    pthread_cond_init(&loader->ready, nullptr);
     enum status status = open_all(loader);
     if (status < 0) {
         loader_close(loader);
@@ -320,12 +320,12 @@ enum status loader_open(const struct loader_request *request, struct loader **ou
 
 void loader_close(struct loader *loader)
 {
-    if (loader == NULL)
+    if (loader == nullptr)
         return;
     stop_threads(loader);
-    for (int t = 0; loader->thread != NULL && t <= loader->request.threads; t++)
+    for (int t = 0; loader->thread != nullptr && t <= loader->request.threads; t++)
         data_scratch_close(loader->thread[t].scratch);
-    for (size_t s = 0; loader->slot != NULL && s < loader->slots; s++) {
+    for (size_t s = 0; loader->slot != nullptr && s < loader->slots; s++) {
         const size_t batch = (size_t)loader->request.batch;
         release(loader, loader->slot[s].bytes, batch * loader->image_bytes);
         release(loader, loader->slot[s].canonical, batch * loader->image_elements * sizeof(float));
@@ -364,7 +364,7 @@ const struct batch *loader_peek(struct loader *loader)
     pthread_mutex_lock(&loader->mutex);
     const bool is_ready = next_is_loaded(loader) && loader->slot[loader->given % loader->slots].status >= 0;
     pthread_mutex_unlock(&loader->mutex);
-    return is_ready ? complete_next(loader) : NULL;
+    return is_ready ? complete_next(loader) : nullptr;
 }
 
 enum status loader_next(struct loader *loader, const struct batch **batch)

@@ -144,8 +144,8 @@ size_t data_order_substitute(const struct data_order *order, uint64_t epoch, int
 
 enum status data_sort_by_label(const int32_t *labels, size_t count, int classes, uint32_t **sorted)
 {
-    size_t *next = NULL; /* counting sort: the next output position for each label */
-    *sorted = NULL;
+    size_t *next = nullptr; /* counting sort: the next output position for each label */
+    *sorted = nullptr;
     if (count > UINT32_MAX)
         return fail(STATUS_REFUSED, "the data set has %zu samples, but sharding by label supports at most 2^32-1",
                     count);
@@ -223,10 +223,10 @@ enum status data_deal_dirichlet(const struct data_order *order, const int32_t *l
     const uint64_t class_key = rng_key(order->seed, "dirichlet", 0, 0),
                    sample_key = rng_key(order->seed, "dirichlet", 1, 0);
     struct urns urns = {.workers = (size_t)order->workers, .classes = (size_t)classes};
-    uint32_t *sorted = NULL;
+    uint32_t *sorted = nullptr;
     enum status status;
     TRY_TO(done, data_sort_by_label(labels, order->samples, classes, &sorted));
-    assert(sorted != NULL);
+    assert(sorted != nullptr);
     TRY_TO(done, fill_urns(&urns, labels, order->samples, alpha));
     TRY_TO(done, NEW(*dealt, order->samples));
     for (size_t i = 0; i < order->samples; i++) { /* Workers draw in turn, so no rank gets only the leftovers. */

@@ -19,8 +19,8 @@
 
 #define LARGEST_NAMES ((size_t)16 << 20)
 
-const struct reader *const readers[] = {&reader_idx,       &reader_cifar, &reader_folder, &reader_tar, &reader_pack,
-                                        &reader_synthetic, NULL};
+const struct reader *const readers[] = {&reader_idx,  &reader_cifar,     &reader_folder, &reader_tar,
+                                        &reader_pack, &reader_synthetic, nullptr};
 
 const char *part_name(enum part part)
 {
@@ -29,9 +29,9 @@ const char *part_name(enum part part)
 
 void set_release(struct data_set *set)
 {
-    if (set->state != NULL && set->reader->close != NULL)
+    if (set->state != nullptr && set->reader->close != nullptr)
         set->reader->close(set);
-    for (const struct data_file *file = set->files; file != NULL; file = file->next)
+    for (const struct data_file *file = set->files; file != nullptr; file = file->next)
         (void)close(file->fd);
     text_release(&set->notes);
     region_release(&set->memory);
@@ -40,7 +40,7 @@ void set_release(struct data_set *set)
 enum status set_begin_image(const struct data_set *set, enum part part, size_t index, struct decoder *decoder,
                             struct bytes *bytes, int *width, int *height)
 {
-    if (set->reader->encoded != NULL) {
+    if (set->reader->encoded != nullptr) {
         TRY(set->reader->encoded(set, part, index, bytes));
         return decoder_begin(decoder, bytes->data, bytes->length, width, height);
     }
@@ -76,7 +76,7 @@ static enum status parse_class_names(struct data_set *set, const char *path, con
 
 enum status set_class_names(struct data_set *set, const char *folder, const char *name)
 {
-    char *path = NULL, *text = NULL;
+    char *path = nullptr, *text = nullptr;
     size_t length = 0;
     TRY(format_in(&set->memory, &path, "%s/%s", folder, name));
     if (!file_exists(path))
@@ -109,7 +109,7 @@ static size_t largest_label(const struct data_set *set, enum part part)
 static enum status wrong_label(const struct data_set *set, const char *path, enum part part, size_t index,
                                const char *what)
 {
-    struct text name = {0};
+    struct text name = {};
     set->reader->name_of(set, part, index, &name);
     enum status status = fail(STATUS_FORMAT, "data %s: invalid label %d of %s: %s", path, (int)set->label[part][index],
                               text_string(&name), what);
@@ -134,8 +134,8 @@ static enum status check_range(const struct data_set *set, const char *path, enu
 static enum status note_empty(struct data_set *set, enum part part, int *empty)
 {
     enum { NAMED = 3 };
-    bool *used = NULL;
-    struct text which = {0};
+    bool *used = nullptr;
+    struct text which = {};
     *empty = 0;
     if (set->count[part] == 0)
         return STATUS_OK;
@@ -146,7 +146,7 @@ static enum status note_empty(struct data_set *set, enum part part, int *empty)
         if (used[c] || ++*empty > NAMED)
             continue;
         text_add(&which, *empty > 1 ? ", " : "");
-        if (set->class_name != NULL)
+        if (set->class_name != nullptr)
             text_add(&which, set->class_name[c]);
         else
             text_addf(&which, "%d", c);
@@ -188,7 +188,7 @@ enum status format_in(struct region *region, char **string, const char *format, 
 {
     va_list arguments;
     va_start(arguments, format);
-    const size_t bytes = (size_t)vsnprintf(NULL, 0, format, arguments) + 1;
+    const size_t bytes = (size_t)vsnprintf(nullptr, 0, format, arguments) + 1;
     va_end(arguments);
     TRY(NEW_IN(region, *string, bytes));
     va_start(arguments, format);
@@ -201,17 +201,17 @@ enum status folder_names(struct region *region, const char *path, bool (*want)(c
 {
     size_t capacity = 0;
     enum status status = STATUS_OK;
-    const struct dirent *entry = NULL;
+    const struct dirent *entry = nullptr;
     DIR *folder = opendir(path);
     *names = (struct names){.count = 0};
-    if (folder == NULL && errno == ENOTDIR && file_exists(path))
+    if (folder == nullptr && errno == ENOTDIR && file_exists(path))
         return fail(STATUS_IO, "data %s: this is %s, not a folder: pass the folder that contains the data set", path,
                     file_is_plain(path) ? "a file" : "a pipe or a device");
-    if (folder == NULL)
+    if (folder == nullptr)
         return fail(STATUS_IO, "data %s: %s", path, strerror(errno));
     TRY_TO(done, file_log_input(path));
-    for (errno = 0; (entry = readdir(folder)) != NULL; errno = 0) {
-        if (want != NULL ? !want(entry->d_name) : entry->d_name[0] == '.')
+    for (errno = 0; (entry = readdir(folder)) != nullptr; errno = 0) {
+        if (want != nullptr ? !want(entry->d_name) : entry->d_name[0] == '.')
             continue;
         TRY_TO(done, GROW_IN(region, names->name, capacity, names->count + 1));
         TRY_TO(done, format_in(region, &names->name[names->count++], "%s", entry->d_name));
@@ -234,7 +234,7 @@ enum status folder_subfolders(struct region *region, const char *path, struct na
 {
     struct names all;
     *folders = (struct names){.count = 0};
-    TRY(folder_names(region, path, NULL, &all));
+    TRY(folder_names(region, path, nullptr, &all));
     folders->name = all.name;
     for (size_t i = 0; i < all.count; i++) {
         char inner[PATH_MAX];
@@ -265,7 +265,7 @@ bool ends_with(const char *name, const char *ending)
 const char *base_name(const char *path)
 {
     const char *slash = strrchr(path, '/');
-    return slash != NULL ? slash + 1 : path;
+    return slash != nullptr ? slash + 1 : path;
 }
 
 enum image_kind image_kind_of(const char *name)
@@ -277,7 +277,7 @@ enum image_kind image_kind_of(const char *name)
 
 static bool ends_with_any(const char *name, const char *const *endings)
 {
-    for (; *endings != NULL; endings++)
+    for (; *endings != nullptr; endings++)
         if (ends_with(name, *endings))
             return true;
     return false;
@@ -286,19 +286,20 @@ static bool ends_with_any(const char *name, const char *const *endings)
 bool is_foreign_image(const char *name)
 {
     static const char *const endings[] = {".avif", ".bmp", ".dcm", ".gif", ".heic", ".heif", ".jfif", ".jp2",  ".jpe",
-                                          ".jxl",  ".pbm", ".pgm", ".pnm", ".ppm",  ".tga",  ".tif",  ".tiff", NULL};
+                                          ".jxl",  ".pbm", ".pgm", ".pnm", ".ppm",  ".tga",  ".tif",  ".tiff", nullptr};
     return ends_with_any(name, endings);
 }
 
 bool is_archive(const char *name)
 {
-    static const char *const endings[] = {".tar", ".tar.gz", ".tgz", ".tar.zst", ".tar.xz", ".tar.bz2", ".zip", NULL};
+    static const char *const endings[] = {".tar",    ".tar.gz",  ".tgz", ".tar.zst",
+                                          ".tar.xz", ".tar.bz2", ".zip", nullptr};
     return name[0] != '.' && ends_with_any(name, endings);
 }
 
 void into_one_line(char *text)
 {
-    for (; text != NULL && *text != '\0'; text++)
+    for (; text != nullptr && *text != '\0'; text++)
         if ((unsigned char)*text < ' ' || *text == 127)
             *text = '?';
 }

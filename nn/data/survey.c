@@ -57,8 +57,8 @@ static void survey_sample(const struct data_set *set, struct decoder *decoder, s
 {
     const size_t count = set->count[PART_TRAIN];
     const uint64_t key = rng_key(0, "survey", 0, 0);
-    struct bytes bytes = {.data = NULL};
-    int sides[IMAGES] = {0};
+    struct bytes bytes = {.data = nullptr};
+    int sides[IMAGES] = {};
     size_t seen = 0;
     size_t photographs = 0;
     for (size_t k = 0; k < count && k < IMAGES; k++) {
@@ -76,7 +76,7 @@ static void survey_sample(const struct data_set *set, struct decoder *decoder, s
 
 enum status survey_images(const struct data_set *set, struct survey *survey)
 {
-    struct decoder *decoder = NULL;
+    struct decoder *decoder = nullptr;
     *survey = (struct survey){.side = set->width < set->height ? set->width : set->height};
     if ((set->traits & DATA_PHOTOGRAPHS) == 0 || set->channels == 1)
         return STATUS_OK;

@@ -28,7 +28,7 @@ static enum status named_model(const char *path, const struct profile *profile, 
              "classes= or parameters= in the profile's model line",
              path, profile->model, classes, (*model)->parameters, profile->parameters);
     model_destroy(*model);
-    *model = NULL;
+    *model = nullptr;
     return status;
 }
 
@@ -53,7 +53,7 @@ static enum status foreign_model(const struct profile *profile, struct model **o
 
 enum status emulated_model(const char *profile_path, struct model **model)
 {
-    *model = NULL;
+    *model = nullptr;
     struct profile profile = {.layers = 0};
     TRY(profile_read(profile_path, &profile));
     enum status status = choice_index(MODEL_CHOICES, profile.model) >= 0 ? named_model(profile_path, &profile, model)
@@ -76,14 +76,14 @@ struct backend {
 
 static enum status emulated_open(const struct backend_request *request, struct backend **out)
 {
-    *out = NULL;
+    *out = nullptr;
     struct profile profile = {.layers = 0};
     if (request->precision != PRECISION_F32)
         return fail(STATUS_REFUSED, "precision %s: --device=replay computes nothing, so it has no precision to set",
                     precision_name(request->precision));
-    if (request->sums != NULL)
+    if (request->sums != nullptr)
         return fail(STATUS_REFUSED, "--device=replay: an emulated device has no batch norms; remove --bn");
-    if (request->profile == NULL)
+    if (request->profile == nullptr)
         return fail(STATUS_USAGE, "--device=replay: no profile of compute times was given; use --device=replay:FILE");
     TRY(profile_read(request->profile, &profile));
     enum status status = NEW(*out, 1);
@@ -106,7 +106,7 @@ static enum status emulated_open(const struct backend_request *request, struct b
 
 static void emulated_close(struct backend *backend)
 {
-    if (backend != NULL)
+    if (backend != nullptr)
         profile_release(&backend->profile);
     free(backend);
 }
@@ -158,20 +158,20 @@ static enum status await_buckets(const struct backend *backend, uint64_t *start_
  * times imitate this overlap. */
 static enum status sleep_backward(const struct backend *backend, uint64_t start_ns, const struct gradient_watch *watch)
 {
-    for (size_t k = 0; watch != NULL && k < watch->cuts; k++) {
+    for (size_t k = 0; watch != nullptr && k < watch->cuts; k++) {
         const double until_s = profile_backward_until(&backend->profile, backend->batch, watch->cut[k]);
         sleep_until(start_ns + (uint64_t)(until_s * 1e9));
         TRY(watch->ready(watch->context, watch->cut[k]));
     }
     sleep_until(start_ns + backend->backward_ns);
-    return watch != NULL ? watch->ready(watch->context, 0) : STATUS_OK;
+    return watch != nullptr ? watch->ready(watch->context, 0) : STATUS_OK;
 }
 
 static enum status emulated_step(struct backend *backend, const float *parameters, float *state,
                                  const struct batch *batch, float *gradients, const struct gradient_watch *watch)
 {
     (void)parameters, (void)state, (void)batch;
-    const bool overlaps_forward = watch != NULL && watch->need != NULL;
+    const bool overlaps_forward = watch != nullptr && watch->need != nullptr;
     uint64_t waited_ns = 0;
     if (!is_filled(backend, gradients)) {
         const uint64_t before_ns = clock_ns();
@@ -182,7 +182,7 @@ static enum status emulated_step(struct backend *backend, const float *parameter
     }
     const uint64_t began = clock_ns();
     uint64_t start = began;
-    if (watch != NULL) /* No gradient is ready yet, but exchanges of other vectors can start. */
+    if (watch != nullptr) /* No gradient is ready yet, but exchanges of other vectors can start. */
         TRY(watch->ready(watch->context, backend->parameters));
     if (overlaps_forward)
         TRY(await_buckets(backend, &start, watch));

@@ -37,8 +37,8 @@ const char model_names[] =
 
 enum status model_create(const char *name, int classes, int image_size, struct model **model)
 {
-    *model = NULL;
-    const struct family *family = NULL;
+    *model = nullptr;
+    const struct family *family = nullptr;
     const char *names[FAMILIES];
     for (size_t k = 0; k < FAMILIES; k++) {
         names[k] = families[k].name;
@@ -116,7 +116,7 @@ enum status build_end(struct build *build, struct model **model)
         model_destroy(build->model);
     else
         *model = build->model;
-    build->model = NULL;
+    build->model = nullptr;
     return build->status;
 }
 
@@ -125,15 +125,15 @@ static struct layer *add_layer(struct build *build, enum layer_kind kind, const 
 {
     struct model *model = build->model;
     if (build->status < 0)
-        return NULL;
+        return nullptr;
     if (input < BUILD_IMAGES || input >= model->layers) {
         build->status = fail(STATUS_INTERNAL, "layer %s: input index %d is out of range; the model has %d layers", name,
                              input, model->layers);
-        return NULL;
+        return nullptr;
     }
     build->status = GROW(model->layer, build->layer_capacity, (size_t)model->layers + 1);
     if (build->status < 0)
-        return NULL;
+        return nullptr;
 
     struct layer *layer = &model->layer[model->layers++];
     *layer = (struct layer){.kind = kind, .input = input, .second = BUILD_IMAGES, .first_tensor = model->tensors};
@@ -233,7 +233,7 @@ int build_add_relu(struct build *build, int input, int second, const char *name)
     if (!layer)
         return newest(build);
     layer->second = second;
-    const struct layer *other = second < 0 || second >= build->model->layers ? NULL : &build->model->layer[second];
+    const struct layer *other = second < 0 || second >= build->model->layers ? nullptr : &build->model->layer[second];
     if (!other || other->out_channels != layer->in_channels || other->out_height != layer->in_height ||
         other->out_width != layer->in_width)
         build->status = fail(STATUS_INTERNAL, "layer %s: its two inputs differ in shape", name);

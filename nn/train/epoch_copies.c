@@ -22,7 +22,7 @@ static uint64_t least(uint64_t a, uint64_t b)
 static uint64_t room(const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
-    const bool can_lose_workers = settings->tolerate > 0 || trainer->plan->gathering != NULL;
+    const bool can_lose_workers = settings->tolerate > 0 || trainer->plan->gathering != nullptr;
     const bool pauses_anyway = settings->eval == EVAL_EPOCH || strcmp(settings->checkpoint, "epoch") == 0;
     if (trainer->exact || can_lose_workers || pauses_anyway)
         return 0;
@@ -73,7 +73,7 @@ enum status epoch_copies_compare(struct trainer *trainer)
     struct epoch_copies *copies = trainer->copies;
     const struct evaluation_results *results = &trainer->results;
     const size_t parameters = trainer->model->parameters;
-    float *arena = NULL;
+    float *arena = nullptr;
     enum status status = STATUS_OK;
     if (copies->count == 0)
         return STATUS_OK;

@@ -47,7 +47,7 @@ bool evaluate_statistics_equal(const struct trainer *trainer, uint64_t step)
 /* A worker that has died in the list of --meetings counts in no result. */
 static bool is_alive(const struct trainer *trainer, int rank)
 {
-    return trainer->alive == NULL || trainer->alive[rank];
+    return trainer->alive == nullptr || trainer->alive[rank];
 }
 
 static int living_below(const struct trainer *trainer, int end)
@@ -84,10 +84,10 @@ static double on_grid(double loss)
 enum status evaluate_part(const struct trainer *trainer, struct backend *backend, struct test_part *part)
 {
     struct loader_request request = steps_loader_request(trainer);
-    struct loader *loader = NULL;
-    const struct batch *batch = NULL;
+    struct loader *loader = nullptr;
+    const struct batch *batch = nullptr;
     const uint64_t batches = (data_test_count(trainer->data) + (size_t)request.batch - 1) / (size_t)request.batch;
-    request.order = NULL;
+    request.order = nullptr;
     request.first = (uint64_t)part->index;
     request.stride = part->parts > 1 ? (size_t)part->parts : 1;
     request.batches = batches > request.first ? (batches - request.first + request.stride - 1) / request.stride : 0;
@@ -141,7 +141,7 @@ static enum status sum_scores(struct job *job, double score[SCORES], struct accu
 static enum status test_own_model(struct trainer *trainer)
 {
     struct evaluation_results *results = &trainer->results;
-    double score[SCORES] = {0};
+    double score[SCORES] = {};
     TRY(score_batches(trainer, acts_vector(trainer->acts, PARAMETERS), trainer->state, trainer->exact, score));
     const double own = score[SCORE_TOP1] / score[SCORE_IMAGES];
     TRY(sum_scores(trainer->job, score, &results->accuracy));
@@ -161,12 +161,12 @@ static enum status test_averaged_model(struct trainer *trainer, const float *par
                                        struct accuracy *accuracy)
 {
     const struct model *model = trainer->model;
-    float *mean = NULL, *mean_state = NULL;
-    double score[SCORES] = {0};
+    float *mean = nullptr, *mean_state = nullptr;
+    double score[SCORES] = {};
     if (!trainer->exact)
         TRY(average_arena(trainer, "mean of the parameters", parameters, model->parameters, &mean));
     TRY(average_arena(trainer, "mean of the running statistics", state, model->state, &mean_state));
-    const enum status status = score_batches(trainer, mean != NULL ? mean : parameters, mean_state, true, score);
+    const enum status status = score_batches(trainer, mean != nullptr ? mean : parameters, mean_state, true, score);
     arena_destroy(&trainer->space, mean);
     arena_destroy(&trainer->space, mean_state);
     return status < 0 ? status : sum_scores(trainer->job, score, accuracy);
@@ -191,7 +191,7 @@ static enum status test_models(struct trainer *trainer, uint64_t step)
 {
     struct evaluation_results *results = &trainer->results;
     const float *parameters = acts_vector(trainer->acts, PARAMETERS);
-    const double passes = (trainer->exact ? 1 : 1 + job_size(trainer->job)) + (trainer->ema != NULL);
+    const double passes = (trainer->exact ? 1 : 1 + job_size(trainer->job)) + (trainer->ema != nullptr);
     const double images_per_s = 3 * steps_images_per_s(trainer); /* evaluation is about 3x as fast as training */
     struct train_progress progress = {.event = PROGRESS_EVALUATING, .images = data_test_count(trainer->data)};
     progress.left_s = images_per_s > 0 ? passes * (double)progress.images / images_per_s : 0;
@@ -204,14 +204,14 @@ static enum status test_models(struct trainer *trainer, uint64_t step)
     }
     if (!trainer->exact)
         TRY(test_averaged_model(trainer, parameters, trainer->state, &results->average));
-    if (trainer->ema != NULL)
+    if (trainer->ema != nullptr)
         TRY(test_averaged_model(trainer, trainer->ema, trainer->state + trainer->model->state, &trainer->results.ema));
     return evaluate_record(trainer, step, trainer->exact ? &results->accuracy : &results->average);
 }
 
 enum status evaluate_record(const struct trainer *trainer, uint64_t step, const struct accuracy *shown)
 {
-    if (shown == NULL)
+    if (shown == nullptr)
         return flush_results(trainer);
     const double epoch = data_order_epochs(&trainer->order, step + 1);
     steps_report(trainer, &(struct train_progress){.event = PROGRESS_EVALUATED,
@@ -243,15 +243,15 @@ uint64_t evaluate_hash(const float *values, size_t count)
 static enum status hash_arena(const struct trainer *trainer, const float *arena, size_t count, uint64_t *hash)
 {
     const struct backend_ops *ops = trainer->settings->backend;
-    const bool reorders = arena == acts_vector(trainer->acts, PARAMETERS) && ops->to_canonical != NULL;
-    float *copy = NULL;
+    const bool reorders = arena == acts_vector(trainer->acts, PARAMETERS) && ops->to_canonical != nullptr;
+    float *copy = nullptr;
     enum status status = STATUS_OK;
-    if (reorders || trainer->space.device != NULL) {
+    if (reorders || trainer->space.device != nullptr) {
         TRY(NEW(copy, count));
         status = reorders ? ops->to_canonical(trainer->backend, arena, copy)
                           : arena_copy(&trainer->space, copy, arena, count);
     }
-    *hash = evaluate_hash(copy != NULL ? copy : arena, count);
+    *hash = evaluate_hash(copy != nullptr ? copy : arena, count);
     free(copy);
     return status;
 }
@@ -326,7 +326,7 @@ static enum status reduce_distances(struct trainer *trainer, double own)
 static enum status measure_consensus(struct trainer *trainer, const float *parameters)
 {
     const size_t count = trainer->model->parameters;
-    float *mean = NULL, *host = NULL;
+    float *mean = nullptr, *host = nullptr;
     enum status status;
     if (!trainer->results.parameters_differ)
         return reduce_distances(trainer, 0);
@@ -353,7 +353,7 @@ enum status evaluate_save_model(const struct trainer *trainer)
 {
     const struct model *model = trainer->model;
     const float *parameters = acts_vector(trainer->acts, PARAMETERS);
-    float *mean = NULL, *mean_state = NULL;
+    float *mean = nullptr, *mean_state = nullptr;
     enum status status = STATUS_OK;
     job_enter(trainer->job, JOB_COMPUTES);
     if (trainer->results.parameters_differ)
@@ -362,8 +362,8 @@ enum status evaluate_save_model(const struct trainer *trainer)
         TRY(average_arena(trainer, "mean of the running statistics", trainer->state, model->state, &mean_state));
     job_enter(trainer->job, JOB_FILES);
     if (is_alive(trainer, job_rank(trainer->job)) && living_below(trainer, job_rank(trainer->job)) == 0)
-        status = output_write_model(trainer, mean != NULL ? mean : parameters,
-                                    mean_state != NULL ? mean_state : trainer->state);
+        status = output_write_model(trainer, mean != nullptr ? mean : parameters,
+                                    mean_state != nullptr ? mean_state : trainer->state);
     arena_destroy(&trainer->space, mean);
     arena_destroy(&trainer->space, mean_state);
     return status;
@@ -378,8 +378,8 @@ enum status evaluate_model(struct trainer *trainer, uint64_t step, bool test)
     if (!trainer->exact || evaluate_statistics_equal(trainer, step))
         TRY(compare_hashes(trainer, step, "running statistics", trainer->state, model->state, results->state_hash,
                            &results->states_differ));
-    if (test && trainer->data != NULL && data_test_count(trainer->data) > 0 &&
-        trainer->settings->backend->evaluate != NULL)
+    if (test && trainer->data != nullptr && data_test_count(trainer->data) > 0 &&
+        trainer->settings->backend->evaluate != nullptr)
         return test_models(trainer, step);
     return flush_results(trainer);
 }

@@ -59,7 +59,7 @@ static void note_pace(struct follower *follower, double pass_s)
 static enum status send_report(struct follower *follower, struct matchmaker_report report)
 {
     report.sigterm = trainer_got_sigterm(follower->trainer);
-    if (follower->ledger != NULL) {
+    if (follower->ledger != nullptr) {
         ledger_report(follower->ledger, report);
         return STATUS_OK;
     }
@@ -132,13 +132,13 @@ static enum status hand_over(struct follower *follower, const struct meetings_en
 {
     pthread_mutex_lock(&follower->lock);
     follower->entry = *entry;
-    follower->entry.member = NULL; /* the next order overwrites the members */
+    follower->entry.member = nullptr; /* the next order overwrites the members */
     follower->passes = follower->passes || entry->kind == ENTRY_PASS;
     follower->is_taken = false;
     pthread_mutex_unlock(&follower->lock);
     set_flag(follower, &follower->offers, true);
     const enum status status = await_main_thread(follower, &follower->offers);
-    if (status >= 0 || follower->ledger == NULL)
+    if (status >= 0 || follower->ledger == nullptr)
         return status;
     /* The main thread completes whatever it has begun. Anything else is left to the next generation. */
     pthread_mutex_lock(&follower->lock);
@@ -170,18 +170,18 @@ static enum status meet(struct follower *follower, const struct meetings_entry *
 {
     const struct trainer *trainer = follower->trainer;
     struct script script;
-    if (follower->undo != NULL)
+    if (follower->undo != nullptr)
         undo_begin(follower->undo);
     TRY(meetings_script(trainer->plan, entry, learning_rate_at(&trainer->rate, entry->rate_step), &script));
     for (const struct act *act = script.act; act < script.act + script.acts; act++) {
         if (act->vector == GRADIENT)
             TRY(await_main_thread(follower, &follower->passes));
         const bool changes = act->latest ? is_behind(follower, entry) : entry->members > 1;
-        if (follower->undo != NULL && changes)
+        if (follower->undo != nullptr && changes)
             TRY(undo_keep(follower->undo, act->vector));
         TRY(exchanges_meet(trainer->exchanges, entry, act->latest, acts_vector(trainer->acts, act->vector)));
     }
-    if (follower->undo != NULL)
+    if (follower->undo != nullptr)
         undo_end(follower->undo);
     return report_transfer(follower, entry);
 }
@@ -232,7 +232,7 @@ static enum status follow(struct follower *follower)
 {
     struct matchmaker_order order;
     for (;;) {
-        TRY((follower->ledger != NULL ? next_in_ledger : receive_order)(follower, &order));
+        TRY((follower->ledger != nullptr ? next_in_ledger : receive_order)(follower, &order));
         if (order.kind == ORDER_PAUSE)
             break;
         if (order.kind == ORDER_PACE)
@@ -254,7 +254,7 @@ static void *run_thread(void *context)
     follower->status = follow(follower);
     (void)snprintf(follower->message, sizeof follower->message, "%s", status_message());
     set_flag(follower, &follower->ended, true);
-    return NULL;
+    return nullptr;
 }
 
 /* ---- the main thread ---- */
@@ -262,7 +262,7 @@ static void *run_thread(void *context)
 enum status follower_start(struct follower *follower)
 {
     follower->ended = follower->stopped = false;
-    const int error = pthread_create(&follower->thread, NULL, run_thread, follower);
+    const int error = pthread_create(&follower->thread, nullptr, run_thread, follower);
     return error == 0 ? STATUS_OK : fail(STATUS_IO, "cannot start a thread for the exchanges: %s", strerror(error));
 }
 
@@ -300,7 +300,7 @@ void follower_watch(struct follower *follower, bool computes)
 enum status follower_join(struct follower *follower, struct matchmaker_pause *pause)
 {
     set_flag(follower, &follower->stopped, true);
-    pthread_join(follower->thread, NULL);
+    pthread_join(follower->thread, nullptr);
     *pause = follower->pause;
     return follower->status < 0 ? fail(follower->status, "%s", follower->message) : STATUS_OK;
 }
@@ -331,8 +331,8 @@ enum status follower_create(const struct follower_request *request, struct follo
     follower->ledger = request->ledger;
     follower->undo = request->undo;
     follower->computes_since_s = NAN;
-    pthread_mutex_init(&follower->send_lock, NULL);
-    pthread_mutex_init(&follower->lock, NULL);
+    pthread_mutex_init(&follower->send_lock, nullptr);
+    pthread_mutex_init(&follower->lock, nullptr);
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_cond_init(&follower->changed, &monotonic);
@@ -340,14 +340,14 @@ enum status follower_create(const struct follower_request *request, struct follo
     const enum status status = NEW(follower->member, (size_t)job_size(trainer->job));
     if (status < 0) {
         follower_destroy(follower);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void follower_destroy(struct follower *follower)
 {
-    if (follower == NULL)
+    if (follower == nullptr)
         return;
     pthread_cond_destroy(&follower->changed);
     pthread_mutex_destroy(&follower->lock);

@@ -53,7 +53,7 @@ static enum status open_log(struct live *live, const struct meetings *list, cons
                             const char *saved_folder)
 {
     const struct trainer *trainer = live->trainer;
-    struct text path = {0}, saved_path = {0};
+    struct text path = {}, saved_path = {};
     uint64_t hash;
     const struct meetings_log_request request = {.path = run_folder_file(tolerance_folder(trainer), LIST_NAME, &path),
                                                  .list = list,
@@ -101,19 +101,19 @@ static enum status open_list(struct live *live, const struct resumed *resumed)
 {
     struct trainer *trainer = live->trainer;
     struct live_point point;
-    if (resumed != NULL)
+    if (resumed != nullptr)
         TRY(read_point(trainer, resumed, &point));
     TRY(meetings_create(trainer->plan, trainer->steps, &live->list));
     live->list->live = true;
     TRY(common_threads(trainer, &live->list->threads));
     const enum status status =
-        resumed != NULL ? meetings_continue(live->list, trainer->plan, point.worker, point.time_s) : STATUS_OK;
+        resumed != nullptr ? meetings_continue(live->list, trainer->plan, point.worker, point.time_s) : STATUS_OK;
     if (status < 0)
         return fail_context(status, "--resume");
     if (job_rank(trainer->job) != 0)
         return STATUS_OK;
-    return open_log(live, live->list, resumed != NULL ? &point.log : NULL,
-                    resumed != NULL ? resume_folder(resumed) : "");
+    return open_log(live, live->list, resumed != nullptr ? &point.log : nullptr,
+                    resumed != nullptr ? resume_folder(resumed) : "");
 }
 
 /* Collective. */
@@ -142,10 +142,10 @@ static enum status begin_ledger(struct live *live, const struct resumed *resumed
 {
     struct meetings_log_mark mark = {.bytes = 0};
     TRY(open_list(live, resumed));
-    if (live->log != NULL)
+    if (live->log != nullptr)
         TRY(meetings_log_save(live->log, &mark));
     struct meetings *list = live->list;
-    live->list = NULL;
+    live->list = nullptr;
     return survivor_begin(live->survivor, live->trainer, list, mark);
 }
 
@@ -162,10 +162,10 @@ static enum status open_ledger(struct live *live, const struct resumed *resumed)
 {
     const struct trainer *trainer = live->trainer;
     live->ledger = survivor_ledger(live->survivor);
-    if (trainer->optimizer != NULL)
+    if (trainer->optimizer != nullptr)
         TRY(undo_create(trainer, &live->undo));
     TRY(tolerance_continues(trainer) ? reopen_log(live) : begin_ledger(live, resumed));
-    if (live->log != NULL)
+    if (live->log != nullptr)
         TRY(ledger_write_to(live->ledger, live->log));
     live->first_pass = ledger_next_batch(live->ledger);
     TRY(open_star(live));
@@ -181,9 +181,9 @@ enum status live_open(struct trainer *trainer, const struct resumed *resumed)
     struct live *live = trainer->live;
     *live = (struct live){
         .trainer = trainer, .star.own = -1, .injected_steps = trainer->first, .survivor = tolerance_survivor(trainer)};
-    if (trainer->optimizer != NULL)
+    if (trainer->optimizer != nullptr)
         TRY(arena_create(&trainer->space, trainer->model->parameters, &live->frozen));
-    TRY(live->survivor != NULL ? open_ledger(live, resumed) : open_matchmaker(live, resumed));
+    TRY(live->survivor != nullptr ? open_ledger(live, resumed) : open_matchmaker(live, resumed));
     const struct follower_request request = {trainer, live->star.own, live->ledger, live->undo};
     return follower_create(&request, &live->follower);
 }
@@ -191,10 +191,10 @@ enum status live_open(struct trainer *trainer, const struct resumed *resumed)
 void live_close(struct trainer *trainer)
 {
     struct live *live = trainer->live;
-    if (live == NULL)
+    if (live == nullptr)
         return;
     matchmaker_destroy(live->matchmaker);
-    if (live->ledger != NULL)
+    if (live->ledger != nullptr)
         ledger_disconnect(live->ledger);
     undo_destroy(live->undo);
     meetings_log_close(live->log);
@@ -207,8 +207,8 @@ void live_close(struct trainer *trainer)
 enum status live_keep(const struct trainer *trainer)
 {
     const struct live *live = trainer->live;
-    const bool has_joined = live != NULL && live->follower != NULL && follower_has_joined(live->follower);
-    return survivor_keep(tolerance_survivor(trainer), trainer, live != NULL ? live->undo : NULL, has_joined);
+    const bool has_joined = live != nullptr && live->follower != nullptr && follower_has_joined(live->follower);
+    return survivor_keep(tolerance_survivor(trainer), trainer, live != nullptr ? live->undo : nullptr, has_joined);
 }
 
 uint64_t live_first_pass(const struct live *live)
@@ -222,7 +222,7 @@ uint64_t live_first_pass(const struct live *live)
 static void inject_up_to(struct live *live, uint64_t steps)
 {
     const struct trainer *trainer = live->trainer;
-    for (; trainer->settings->inject != NULL && live->injected_steps < steps; live->injected_steps++)
+    for (; trainer->settings->inject != nullptr && live->injected_steps < steps; live->injected_steps++)
         inject_step(trainer->settings->inject, trainer->job, live->injected_steps);
 }
 
@@ -238,11 +238,11 @@ static enum status compute_batch(void *context, uint64_t step, const float *para
     follower_watch(live->follower, false);
     TRY(steps_load(trainer, step, &batch));
     follower_watch(live->follower, true);
-    TRY(steps_compute(trainer, step, batch, live->frozen != NULL ? live->frozen : parameters, gradient, &result));
+    TRY(steps_compute(trainer, step, batch, live->frozen != nullptr ? live->frozen : parameters, gradient, &result));
     live->pass.loss += result.loss / settings->accumulate;
     live->pass.busy_s += result.compute_s;
     follower_watch(live->follower, false);
-    if (settings->inject != NULL)
+    if (settings->inject != nullptr)
         inject_compute(settings->inject, settings->seed, job_rank(trainer->job), live->batch, result.compute_s);
     follower_watch(live->follower, true);
     return STATUS_OK;
@@ -265,7 +265,7 @@ static enum status perform_pass(struct live *live, const struct meetings_entry *
 {
     struct trainer *trainer = live->trainer;
     inject_up_to(live, entry->rate_step + 1);
-    if (live->frozen != NULL)
+    if (live->frozen != nullptr)
         TRY(arena_copy(&trainer->space, live->frozen, acts_vector(trainer->acts, PARAMETERS),
                        trainer->model->parameters));
     follower_release(live->follower);
@@ -288,15 +288,15 @@ static enum status perform(struct live *live, const struct meetings_entry *entry
 
 static bool take_row(const struct live *live, struct matchmaker_row *row)
 {
-    if (live->matchmaker == NULL)
+    if (live->matchmaker == nullptr)
         return false;
-    return live->ledger != NULL ? ledger_take_row(live->ledger, row) : matchmaker_take_row(live->matchmaker, row);
+    return live->ledger != nullptr ? ledger_take_row(live->ledger, row) : matchmaker_take_row(live->matchmaker, row);
 }
 
 static enum status record_rows(struct live *live)
 {
     struct matchmaker_row row;
-    if (live->survivor != NULL)
+    if (live->survivor != nullptr)
         survivor_tell(live->survivor, live->trainer);
     while (take_row(live, &row))
         TRY(steps_record(live->trainer, (struct step_row){.loss = row.loss,
@@ -359,7 +359,7 @@ static void *run_matchmaker(void *context)
          stretch->steps > 0 ? matchmaker_run(live->matchmaker, stretch->steps) : matchmaker_finish(live->matchmaker));
     if (stretch->matchmaker.status < 0)
         (void)shutdown(live->star.hub[0], SHUT_RDWR); /* This ends the follower of rank 0. */
-    return NULL;
+    return nullptr;
 }
 
 static enum status run_worker(struct live *live, struct matchmaker_pause *pause)
@@ -376,9 +376,9 @@ static enum status run_worker(struct live *live, struct matchmaker_pause *pause)
 static enum status await_cause(const struct live *live, const struct outcome *symptom)
 {
     struct job *job = live->trainer->job;
-    if (live->ledger != NULL && !follower_admits(live->follower))
+    if (live->ledger != nullptr && !follower_admits(live->follower))
         TRY(job_await_cause(job));
-    if (live->ledger != NULL)
+    if (live->ledger != nullptr)
         return restore(symptom);
     for (const uint64_t due = deadline_after(job_deadline(job)); !deadline_passed(due);)
         TRY(job_await_cause(job));
@@ -392,14 +392,14 @@ static enum status run_stretch(struct live *live, uint64_t steps, struct matchma
     struct matchmaker *matchmaker = live->matchmaker;
     pthread_t thread;
     TRY(job_barrier(job)); /* The matchmaker's clock must not count a worker's files or evaluation. */
-    const int error = matchmaker != NULL ? pthread_create(&thread, NULL, run_matchmaker, &stretch) : 0;
+    const int error = matchmaker != nullptr ? pthread_create(&thread, nullptr, run_matchmaker, &stretch) : 0;
     if (error != 0)
         return fail(STATUS_IO, "cannot start a thread for the coordinator: %s", strerror(error));
     keep(&stretch.worker, run_worker(live, pause));
-    if (matchmaker != NULL && stretch.worker.status < 0)
+    if (matchmaker != nullptr && stretch.worker.status < 0)
         matchmaker_stop(matchmaker);
-    if (matchmaker != NULL)
-        pthread_join(thread, NULL);
+    if (matchmaker != nullptr)
+        pthread_join(thread, nullptr);
     const bool matchmaker_failed = stretch.matchmaker.status < 0 && stretch.matchmaker.status != STATUS_INTERRUPTED;
     const bool worker_knows = stretch.worker.status < 0 && stretch.worker.status != STATUS_PEER_LOST;
     const struct outcome *outcome = matchmaker_failed && !worker_knows ? &stretch.matchmaker : &stretch.worker;
@@ -409,7 +409,7 @@ static enum status run_stretch(struct live *live, uint64_t steps, struct matchma
 enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_pause *pause)
 {
     TRY(run_stretch(trainer->live, steps, pause));
-    if (trainer->live->survivor != NULL)
+    if (trainer->live->survivor != nullptr)
         TRY(survivor_enter_pause(trainer->live->survivor, trainer, pause->steps));
     inject_up_to(trainer->live, pause->steps);
     return record_rows(trainer->live);
@@ -418,7 +418,7 @@ enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_
 enum status live_leave_pause(struct trainer *trainer)
 {
     struct survivor *survivor = trainer->live->survivor;
-    return survivor != NULL ? survivor_leave_pause(survivor, trainer) : STATUS_OK;
+    return survivor != nullptr ? survivor_leave_pause(survivor, trainer) : STATUS_OK;
 }
 
 enum status live_finish(struct trainer *trainer)
@@ -426,7 +426,7 @@ enum status live_finish(struct trainer *trainer)
     const struct live *live = trainer->live;
     struct matchmaker_pause pause;
     TRY(run_stretch(trainer->live, 0, &pause));
-    if (live->survivor == NULL)
+    if (live->survivor == nullptr)
         return metrics_add_final(trainer->metrics, (double)follower_final_bytes(live->follower));
     TRY(survivor_enter_pause(live->survivor, trainer, trainer->steps + 1));
     return metrics_add_final(trainer->metrics, (double)ledger_final_bytes(live->ledger) / trainer->order.workers);
@@ -436,7 +436,7 @@ enum status live_finish(struct trainer *trainer)
 
 static const struct meetings *list_of(const struct live *live)
 {
-    return live->ledger != NULL ? ledger_list(live->ledger) : live->list;
+    return live->ledger != nullptr ? ledger_list(live->ledger) : live->list;
 }
 
 enum status live_save(const struct live *live, json_t **saved)
@@ -448,7 +448,7 @@ enum status live_save(const struct live *live, json_t **saved)
                                .tolerant = list->tolerant};
     TRY(meetings_log_save(live->log, &point.log));
     *saved = live_point_json(&point);
-    return *saved != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the checkpoint's header");
+    return *saved != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the checkpoint's header");
 }
 
 json_t *live_add_summary(json_t *object, const struct trainer *trainer)

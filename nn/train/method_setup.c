@@ -26,7 +26,7 @@ enum status method_setup_open(struct trainer *trainer)
         TRY(plan_create(&settings->spec, settings->layout, settings->seed, &trainer->plan));
     TRY(plan_use_wire(trainer->plan, &settings->wire));
     trainer->exact = trainer->plan->facts.exact;
-    if (trainer->plan->gathering != NULL && settings->keep_last)
+    if (trainer->plan->gathering != nullptr && settings->keep_last)
         return fail(STATUS_REFUSED, "--last=keep: asynchronous workers share no last batch: use --last=drop");
     const enum update_rule rule = settings->optimizer.rule;
     if (trainer->plan->method->needs_sgd && rule != UPDATE_SGD && rule != UPDATE_NESTEROV)
@@ -57,7 +57,7 @@ enum status method_setup_limit_rate(struct trainer *trainer)
     const struct train_settings *settings = trainer->settings;
     const bool is_users_rate = option_given(settings->options, "lr") || option_given(settings->options, "lr-batch");
     const bool began_earlier = settings->first_version > 0;
-    const bool is_replayed = settings->profile != NULL;
+    const bool is_replayed = settings->profile != nullptr;
     if (is_users_rate || began_earlier || is_replayed || !is_sgd(&settings->optimizer))
         return STATUS_OK;
     int workers;
@@ -80,7 +80,7 @@ void method_setup_report(const struct trainer *trainer)
     const struct sgd_setting sgd = {learning_rate_at(&trainer->rate, peak), optimizer->momentum,
                                     optimizer->rule == UPDATE_NESTEROV};
     const struct train_settings *settings = trainer->settings;
-    struct text warning = {0};
+    struct text warning = {};
     if (!is_sgd(optimizer) || trainer->first >= trainer->steps)
         return;
     enum status status = stability_warning(trainer->plan, sgd, &warning);

@@ -38,7 +38,7 @@ static enum status on_rank_0(struct trainer *trainer, enum status (*action)(stru
 
 static bool holds_run(const char *folder)
 {
-    uint64_t *steps = NULL;
+    uint64_t *steps = nullptr;
     size_t checkpoints = 0;
     const bool has_checkpoints = checkpoint_list(folder, &steps, &checkpoints) >= 0 && checkpoints > 0;
     free(steps);
@@ -49,20 +49,20 @@ static bool holds_run(const char *folder)
 static enum status create_folder(struct trainer *trainer, bool *continues)
 {
     const struct train_settings *settings = trainer->settings;
-    struct text from = {0};
-    if (settings->out != NULL)
+    struct text from = {};
+    if (settings->out != nullptr)
         TRY(checkpoint_check_versions(settings->out));
-    if (settings->resume == NULL || settings->resume[0] == '\0') {
-        if (settings->resume != NULL && settings->out == NULL)
+    if (settings->resume == nullptr || settings->resume[0] == '\0') {
+        if (settings->resume != nullptr && settings->out == nullptr)
             return fail(STATUS_USAGE, "--resume needs the run's folder; pass --out=FOLDER or --resume=FOLDER");
-        TRY(run_folder(settings->out, settings->resume != NULL, &trainer->folder, &trainer->log));
+        TRY(run_folder(settings->out, settings->resume != nullptr, &trainer->folder, &trainer->log));
         *continues = holds_run(text_string(&trainer->folder));
         return STATUS_OK;
     }
     enum status status = checkpoint_folder(settings->resume, &from);
-    const char *out = settings->out != NULL ? settings->out : text_string(&from);
+    const char *out = settings->out != nullptr ? settings->out : text_string(&from);
     *continues = file_is_same(out, text_string(&from));
-    if (status >= 0 && settings->out == NULL)
+    if (status >= 0 && settings->out == nullptr)
         status = checkpoint_check_versions(out);
     if (status >= 0)
         status = run_folder(out, *continues, &trainer->folder, &trainer->log);
@@ -76,13 +76,13 @@ static enum status check_free_names(const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
     const char *folder = text_string(&trainer->folder);
-    const bool lists_meetings = trainer->plan->gathering != NULL && settings->meetings == NULL;
-    const bool measures_profile = settings->platform != NULL && settings->timed_profile == NULL;
-    struct text path = {0};
+    const bool lists_meetings = trainer->plan->gathering != nullptr && settings->meetings == nullptr;
+    const bool measures_profile = settings->platform != nullptr && settings->timed_profile == nullptr;
+    struct text path = {};
     enum status status = STATUS_OK;
     if (lists_meetings)
         TRY_TO(done, output_check_new("--out", run_folder_file(folder, "meetings.txt", &path)));
-    if (measures_profile && settings->meetings == NULL)
+    if (measures_profile && settings->meetings == nullptr)
         TRY_TO(done, output_check_new("--out", run_folder_file(folder, "profile.txt", &path)));
     if (settings->has_checkpoints)
         TRY_TO(done, output_check_new("--out", run_folder_file(folder, METRICS_ORIGINAL, &path)));
@@ -153,9 +153,9 @@ static uint64_t log_bytes(const struct trainer *trainer)
 static uint64_t record_bytes(const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
-    if (settings->platform != NULL)
+    if (settings->platform != nullptr)
         return SMALL_FILES + log_bytes(trainer) * (settings->has_checkpoints ? 3 : 2);
-    const bool lists_meetings = trainer->plan->gathering != NULL && settings->meetings == NULL;
+    const bool lists_meetings = trainer->plan->gathering != nullptr && settings->meetings == nullptr;
     const uint64_t meetings = lists_meetings ? steps_to_log(trainer) * (uint64_t)trainer->order.workers : 0;
     return SMALL_FILES + log_bytes(trainer) + meetings * MEETING_BYTES;
 }
@@ -194,7 +194,7 @@ static bool saves_to_same_disk(const struct trainer *trainer)
 {
     char parent[PATH_MAX];
     struct stat folder, save;
-    if (trainer->settings->save == NULL)
+    if (trainer->settings->save == nullptr)
         return false;
     file_folder_of(trainer->settings->save, parent);
     return stat(text_string(&trainer->folder), &folder) == 0 && stat(parent, &save) == 0 &&
@@ -222,13 +222,13 @@ static enum status check_room(struct trainer *trainer)
     const char *save = trainer->settings->save;
     const uint64_t model_bytes = (trainer->model->parameters + trainer->model->state) * sizeof(float);
     const enum status status =
-        save != NULL ? output_check_room(save, (struct output_size){model_bytes, model_bytes}) : STATUS_OK;
+        save != nullptr ? output_check_room(save, (struct output_size){model_bytes, model_bytes}) : STATUS_OK;
     return status < 0 ? fail_context(status, "--save") : check_folder_room(trainer, model_bytes);
 }
 
 static enum status check_shared(const struct trainer *trainer)
 {
-    const bool any_may_write = trainer->settings->tolerate > 0 || trainer->alive != NULL;
+    const bool any_may_write = trainer->settings->tolerate > 0 || trainer->alive != nullptr;
     const bool all_write = trainer->settings->has_checkpoints && save_has_worker_files(trainer);
     int rank;
     if (job_size(trainer->job) == 1 || !(any_may_write || all_write))
@@ -265,10 +265,11 @@ static enum status copy_to_host(const struct trainer *trainer, const float *para
 enum status output_check_finite(const struct trainer *trainer, const float *parameters, const float *state)
 {
     const size_t count = trainer->model->parameters + trainer->model->state;
-    const bool is_dead = trainer->ensemble == NULL && trainer->alive != NULL && !trainer->alive[job_rank(trainer->job)];
+    const bool is_dead =
+        trainer->ensemble == nullptr && trainer->alive != nullptr && !trainer->alive[job_rank(trainer->job)];
     float *values;
     int diverged;
-    if (trainer->settings->profile != NULL) /* --device=replay has no weights */
+    if (trainer->settings->profile != nullptr) /* --device=replay has no weights */
         return STATUS_OK;
     TRY(NEW(values, count));
     const enum status status = copy_to_host(trainer, parameters, state, values);
@@ -281,7 +282,7 @@ enum status output_check_finite(const struct trainer *trainer, const float *para
 
 bool output_wants_model(const struct trainer *trainer)
 {
-    return trainer->settings->keeps_model || trainer->settings->save != NULL;
+    return trainer->settings->keeps_model || trainer->settings->save != nullptr;
 }
 
 enum status output_write_model(const struct trainer *trainer, const float *parameters, const float *state)
@@ -295,7 +296,7 @@ enum status output_write_model(const struct trainer *trainer, const float *param
     status = trainer->is_interrupted ? run_model_write_interrupted(files.folder, &weights)
                                      : run_model_write(&files, &weights);
 done:
-    weights.model = NULL; /* it is borrowed */
+    weights.model = nullptr; /* it is borrowed */
     weights_release(&weights);
     return status;
 }

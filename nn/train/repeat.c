@@ -33,7 +33,7 @@ static void warn_of_threads(const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
     const int theirs = trainer->meetings->threads;
-    const int ours = settings->platform != NULL ? 1 : settings->threads;
+    const int ours = settings->platform != nullptr ? 1 : settings->threads;
     char line[160];
     if (!trainer->meetings->live || settings->on_device || theirs == ours || job_rank(trainer->job) != 0)
         return;
@@ -51,7 +51,7 @@ static void warn_of_threads(const struct trainer *trainer)
 enum status repeat_read(struct trainer *trainer)
 {
     int rank;
-    if (trainer->settings->meetings == NULL)
+    if (trainer->settings->meetings == nullptr)
         return STATUS_OK;
     job_enter(trainer->job, JOB_FILES);
     const enum status status = read_list(trainer);
@@ -69,7 +69,7 @@ enum status repeat_read(struct trainer *trainer)
 enum status repeat_open(struct trainer *trainer)
 {
     const size_t workers = (size_t)job_size(trainer->job);
-    if (trainer->meetings == NULL)
+    if (trainer->meetings == nullptr)
         return STATUS_OK;
     TRY(NEW_IN(&trainer->memory, trainer->repeat, 1));
     TRY(NEW_IN(&trainer->memory, trainer->repeat->clock, workers));
@@ -83,7 +83,7 @@ enum status repeat_open(struct trainer *trainer)
 
 enum status repeat_barrier(const struct trainer *trainer)
 {
-    if (trainer->repeat == NULL)
+    if (trainer->repeat == nullptr)
         return STATUS_OK;
     memset(trainer->repeat->clock, 0, (size_t)job_size(trainer->job) * sizeof(uint64_t));
     return job_barrier(trainer->job);
@@ -106,7 +106,7 @@ static enum status limit_lag(const struct trainer *trainer, const struct meeting
 enum status repeat_join(const struct trainer *trainer, const struct meetings_entry *entry)
 {
     for (int v = 0; v < trainer->plan->vectors; v++)
-        if (acts_vector(trainer->acts, v) != NULL)
+        if (acts_vector(trainer->acts, v) != nullptr)
             TRY(exchanges_meet(trainer->exchanges, entry, true, acts_vector(trainer->acts, v)));
     TRY(exchanges_copy_state(trainer->exchanges, entry, trainer->state, trainer->state_count));
     return exchanges_copy_count(trainer->exchanges, entry, &acts_state(trainer->acts)->updates);

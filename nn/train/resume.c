@@ -79,7 +79,7 @@ static bool may_differ(const struct train_settings *settings, const char *key)
         return !settings->change_workers;
     if (strcmp(key, "epochs") == 0)
         return !settings->change_workers || settings->steps > 0 || settings->schedule == RATE_CONSTANT ||
-               (settings->schedule == RATE_STEP && settings->decay_epochs != NULL);
+               (settings->schedule == RATE_STEP && settings->decay_epochs != nullptr);
     if (strcmp(key, "nodes") == 0 && settings->live && settings->tolerate > 0)
         return true; /* They lack the dead workers, and change no result. */
     if (strcmp(key, "batch") == 0 || strcmp(key, "accumulate") == 0)
@@ -90,11 +90,12 @@ static bool may_differ(const struct train_settings *settings, const char *key)
 static enum status compare_option(const struct train_settings *settings, const char *path, const char *key,
                                   const char *ours, const char *theirs)
 {
-    const bool is_default = option_find(settings->options->table, key) != NULL && !option_given(settings->options, key);
+    const bool is_default =
+        option_find(settings->options->table, key) != nullptr && !option_given(settings->options, key);
     /* Older checkpoints lack newer options. Accept such an option if the user has left it at its default. */
-    if (may_differ(settings, key) || (theirs != NULL ? strcmp(ours, theirs) == 0 : is_default || ours[0] == '\0'))
+    if (may_differ(settings, key) || (theirs != nullptr ? strcmp(ours, theirs) == 0 : is_default || ours[0] == '\0'))
         return STATUS_OK;
-    if (theirs == NULL)
+    if (theirs == nullptr)
         return fail(STATUS_USAGE,
                     "--%s: checkpoint %s was made without this option; omit the option, or start a new run", key, path);
     if (strcmp(key, "data") == 0 || strcmp(key, IMAGES_KEY) == 0)
@@ -119,7 +120,7 @@ static enum status compare_options(const struct trainer *trainer, const struct r
     if (!json_is_object(theirs))
         return resume_bad_header(resumed, "options");
     json_t *value, *ours = save_options(trainer);
-    enum status status = ours != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the options");
+    enum status status = ours != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the options");
     json_object_foreach(ours, key, value)
     {
         if (status >= 0)
@@ -136,10 +137,10 @@ static enum status compare_milestones(const struct trainer *trainer, const struc
 {
     const struct train_settings *settings = trainer->settings;
     const char *theirs = string_at(resumed->header, "milestones");
-    struct text ours = {0};
-    if (settings->change_workers && (settings->steps == 0 || settings->decay_epochs != NULL))
+    struct text ours = {};
+    if (settings->change_workers && (settings->steps == 0 || settings->decay_epochs != nullptr))
         return STATUS_OK;
-    if (theirs == NULL)
+    if (theirs == nullptr)
         return resume_bad_header(resumed, "milestones");
     save_milestones(&trainer->rate, &ours);
     enum status status = text_check(&ours);
@@ -156,7 +157,7 @@ static enum status compare_milestones(const struct trainer *trainer, const struc
 static void warn_if_changed(const struct trainer *trainer, const char *path, const char *name, struct text *ours,
                             const char *theirs)
 {
-    if (theirs != NULL && strcmp(text_string(ours), theirs) != 0)
+    if (theirs != nullptr && strcmp(text_string(ours), theirs) != 0)
         warn(trainer, "checkpoint %s was made with %s %s, not %s: rounding may differ from here on", path, name, theirs,
              text_string(ours));
     text_release(ours);
@@ -165,12 +166,12 @@ static void warn_if_changed(const struct trainer *trainer, const char *path, con
 static void warn_of_changes(const struct trainer *trainer, const struct resumed *resumed)
 {
     const json_t *versions = json_object_get(resumed->header, "versions");
-    struct text backend = {0}, threads = {0};
+    struct text backend = {}, threads = {};
     text_addf(&threads, "%d", trainer->settings->threads);
     warn_if_changed(trainer, resumed->path, "--threads", &threads, string_at(resumed->header, "threads"));
     trainer->settings->backend->describe(trainer->backend, &backend);
     warn_if_changed(trainer, resumed->path, "the backend", &backend, string_at(versions, "backend"));
-    if (trainer->settings->inherited != NULL && job_generation(trainer->job) == 0)
+    if (trainer->settings->inherited != nullptr && job_generation(trainer->job) == 0)
         warn(trainer, "checkpoint %s belongs to a run of an earlier release, which continues unchanged with%s",
              resumed->path, trainer->settings->inherited);
     if (!resumed->same)
@@ -275,7 +276,7 @@ static enum status read_candidate(struct trainer *trainer, struct resumed *resum
 
 void resume_close(struct resumed *resumed)
 {
-    if (resumed == NULL)
+    if (resumed == nullptr)
         return;
     for (int f = 0; f < resumed->files; f++)
         checkpoint_close(resumed->file[f]);
@@ -318,8 +319,8 @@ static enum status list_candidates(const struct trainer *trainer, struct candida
 
 static enum status broadcast_candidate(struct job *job, const struct candidates *candidates, size_t k, char *path)
 {
-    struct text text = {0};
-    if (candidates->step != NULL)
+    struct text text = {};
+    if (candidates->step != nullptr)
         checkpoint_path(candidates->path, candidates->step[k], -1, &text);
     else
         text_add(&text, candidates->path);
@@ -358,7 +359,7 @@ static enum status open_newest_valid(struct trainer *trainer, struct candidates 
         bool is_damaged;
         resume_close(*resumed);
         TRY(NEW(*resumed, 1));
-        (*resumed)->is_named = candidates->step == NULL;
+        (*resumed)->is_named = candidates->step == nullptr;
         TRY(broadcast_candidate(trainer->job, candidates, k, (*resumed)->path));
         const enum status status = open_candidate(trainer, *resumed, &is_damaged);
         if (!is_damaged)
@@ -405,7 +406,7 @@ static enum status check_plausible(const struct trainer *trainer, const struct r
     if (!trainer->settings->change_workers && (at.epoch != epoch || at.position != position))
         return resume_bad_header(resumed, "position");
     const json_t *exact = json_object_get(resumed->header, "exact");
-    if (exact != NULL && json_is_true(exact) != trainer->exact)
+    if (exact != nullptr && json_is_true(exact) != trainer->exact)
         return resume_bad_header(resumed, "exact");
     return resumed->shared || resumed->files > 0 ? STATUS_OK : resume_bad_header(resumed, "worker_files");
 }
@@ -414,14 +415,14 @@ static enum status check_plausible(const struct trainer *trainer, const struct r
 static enum status restore_init(struct trainer *trainer, const struct resumed *resumed)
 {
     const char *path = string_at(resumed->header, "init"), *hash = string_at(resumed->header, "init_hash");
-    const uint64_t stored = hash != NULL ? strtoull(hash, NULL, 16) : 0;
-    if (trainer->settings->weights != NULL && (path == NULL || stored != trainer->init.hash))
+    const uint64_t stored = hash != nullptr ? strtoull(hash, nullptr, 16) : 0;
+    if (trainer->settings->weights != nullptr && (path == nullptr || stored != trainer->init.hash))
         return fail(
             STATUS_USAGE,
             "--init=%s: the run of checkpoint %s began with other weights (%s); omit --init, or start a new run",
-            trainer->settings->init, resumed->path, path != NULL ? path : "random ones");
+            trainer->settings->init, resumed->path, path != nullptr ? path : "random ones");
     trainer->init.hash = stored;
-    (void)snprintf(trainer->init.path, sizeof trainer->init.path, "%s", path != NULL ? path : "");
+    (void)snprintf(trainer->init.path, sizeof trainer->init.path, "%s", path != nullptr ? path : "");
     return STATUS_OK;
 }
 
@@ -430,9 +431,9 @@ static enum status restore_normalisation(struct trainer *trainer, const struct r
 {
     const json_t *stored = json_object_get(resumed->header, "normalisation");
     struct normalisation normalisation;
-    if (stored != NULL && !weights_parse_normalisation(stored, &normalisation))
+    if (stored != nullptr && !weights_parse_normalisation(stored, &normalisation))
         return resume_bad_header(resumed, "normalisation");
-    data_set_normalisation(trainer->data, stored != NULL ? &normalisation : NULL);
+    data_set_normalisation(trainer->data, stored != nullptr ? &normalisation : nullptr);
     return STATUS_OK;
 }
 
@@ -440,7 +441,7 @@ static enum status restore_normalisation(struct trainer *trainer, const struct r
 static enum status restore_rate_limit(struct trainer *trainer, const struct resumed *resumed)
 {
     const json_t *stored = json_object_get(resumed->header, "rate_limit");
-    if (stored != NULL && (!json_is_number(stored) || json_number_value(stored) < 0))
+    if (stored != nullptr && (!json_is_number(stored) || json_number_value(stored) < 0))
         return resume_bad_header(resumed, "rate_limit");
     trainer->rate.limit = json_number_value(stored);
     return STATUS_OK;
@@ -451,7 +452,7 @@ enum status resume_find(struct trainer *trainer, struct resumed **resumed)
     struct candidates candidates = {.path = ""};
     const enum status status = open_newest_valid(trainer, &candidates, resumed);
     free(candidates.step);
-    if (status < 0 || *resumed == NULL)
+    if (status < 0 || *resumed == nullptr)
         return status;
     TRY(check_workers(trainer, *resumed));
     TRY(restore_init(trainer, *resumed));
@@ -505,14 +506,14 @@ static enum status restore_model(struct trainer *trainer, struct resumed *resume
     float *buffer;
     TRY(NEW_IN(&resumed->memory, buffer, trainer->model->parameters));
     for (int v = 0; v < trainer->plan->vectors; v++) {
-        for (int rank = first; rank < worker_state_end(trainer) && worker_state_vector(trainer, rank, v) != NULL;
+        for (int rank = first; rank < worker_state_end(trainer) && worker_state_vector(trainer, rank, v) != nullptr;
              rank++) {
             if (rank == first || !resumed->shared)
                 TRY(read_vector(trainer, resumed, rank, plan_vector_name(trainer->plan, v), buffer));
             TRY(worker_state_set_vector(trainer, rank, v, buffer));
         }
     }
-    if (trainer->ema == NULL)
+    if (trainer->ema == nullptr)
         return STATUS_OK;
     TRY(read_vector(trainer, resumed, first, "ema", buffer));
     return trainer_to_native(trainer, buffer, trainer->ema);

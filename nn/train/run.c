@@ -32,7 +32,7 @@ static enum status compare_layouts(const struct trainer *trainer)
 {
     const uint64_t hash = evaluate_hash(acts_vector(trainer->acts, PARAMETERS), trainer->model->parameters);
     char first[64] = "", other[64];
-    struct text backend = {0};
+    struct text backend = {};
     int rank;
     TRY(together_equal(trainer->job, &hash, sizeof hash, &rank));
     if (rank < 0)
@@ -64,7 +64,7 @@ static enum status initialise(struct trainer *trainer)
     for (int v = 0; v < trainer->plan->vectors; v++)
         if (plan_starts_as_parameters(trainer->plan, v))
             TRY_TO(done, trainer_to_native(trainer, parameters, acts_vector(trainer->acts, v)));
-    if (ops->to_native != NULL && trainer->request->device == NULL)
+    if (ops->to_native != nullptr && trainer->request->device == nullptr)
         status = compare_layouts(trainer);
 done:
     free(parameters);
@@ -77,9 +77,10 @@ static enum status open_optimizer(struct trainer *trainer)
     const struct optimizer_device on = {.ops = settings->backend, .backend = trainer->backend};
     struct optimizer_settings optimizer = settings->optimizer;
     optimizer.threads = settings->threads;
-    if (settings->profile != NULL) /* --device=replay computes nothing, so it needs no optimizer or initial weights */
+    if (settings->profile !=
+        nullptr) /* --device=replay computes nothing, so it needs no optimizer or initial weights */
         return STATUS_OK;
-    return optimizer_create(trainer->model, &optimizer, trainer->space.device != NULL ? &on : NULL,
+    return optimizer_create(trainer->model, &optimizer, trainer->space.device != nullptr ? &on : nullptr,
                             &trainer->optimizer);
 }
 
@@ -88,7 +89,7 @@ static enum status open_vectors(struct trainer *trainer)
     struct acts_request acts = steps_acts_request(trainer);
     const bool ema = trainer->settings->ema > 0;
     const int snapshot = trainer->settings->tolerate > 0 && trainer->plan->facts.mixes ? 2 + acts.squares + ema : 0;
-    const int initial = trainer->settings->profile == NULL; /* for initialise(), and then for a live run's passes */
+    const int initial = trainer->settings->profile == nullptr; /* for initialise(), and then for a live run's passes */
     const int undo = trainer->settings->live && trainer->plan->tolerant ? trainer->plan->facts.exchanges : 0;
     const int vectors = acts_arenas(&acts) + ema + snapshot + initial + undo;
     const int workers = job_local_size(trainer->job);
@@ -99,7 +100,7 @@ static enum status open_vectors(struct trainer *trainer)
     TRY(arena_create(&trainer->space, trainer->state_count, &trainer->state));
     if (ema)
         TRY(arena_create(&trainer->space, trainer->model->parameters, &trainer->ema));
-    return trainer->optimizer != NULL ? initialise(trainer) : STATUS_OK;
+    return trainer->optimizer != nullptr ? initialise(trainer) : STATUS_OK;
 }
 
 static enum status open_exchanges(struct trainer *trainer)
@@ -114,7 +115,7 @@ static enum status open_exchanges(struct trainer *trainer)
                                               .parameters = trainer->model->parameters,
                                               .sums = settings->bn == BN_SYNC,
                                               .has_scaled_loss = settings->dynamic_scale || settings->loss_scale > 1,
-                                              .emulated = settings->profile != NULL,
+                                              .emulated = settings->profile != nullptr,
                                               .meets_beside_passes = settings->live,
                                               .alive = trainer->alive,
                                               .wire = &settings->wire,
@@ -161,7 +162,7 @@ static enum status restore_and_open_metrics(struct trainer *trainer, struct run 
     struct metrics_request metrics = {.job = trainer->job,
                                       .memory = &trainer->memory,
                                       .log = trainer->log,
-                                      .counts_bytes = trainer->request->library == NULL,
+                                      .counts_bytes = trainer->request->library == nullptr,
                                       .origin = trainer->order.origin.step,
                                       .lockstep = trainer->exact,
                                       .timed_from = first_timed_step(trainer)};
@@ -169,14 +170,14 @@ static enum status restore_and_open_metrics(struct trainer *trainer, struct run 
     if (tolerance_continues(trainer) && trainer->first > 0)
         run->averaged = trainer_statistics_due(trainer, trainer->first - 1);
     job_enter(trainer->job, JOB_FILES);
-    if (run->resumed != NULL) {
+    if (run->resumed != nullptr) {
         TRY(resume_restore(trainer, run->resumed, &metrics));
         run->averaged = resume_at_epoch_end(run->resumed) && !trainer_defers_statistics(trainer);
     }
     TRY(resume_open_metrics(trainer, &metrics));
     TRY(live_open(trainer, run->resumed));
     resume_close(run->resumed);
-    run->resumed = NULL;
+    run->resumed = nullptr;
     job_enter(trainer->job, JOB_COMPUTES);
     return STATUS_OK;
 }
@@ -205,7 +206,7 @@ static enum status open_timeline(struct trainer *trainer)
 {
     const char *folder = trainer->settings->trace;
     const int rank = job_rank(trainer->job), size = job_size(trainer->job);
-    if (trainer->settings->resume != NULL)
+    if (trainer->settings->resume != nullptr)
         TRY(timeline_files_set_aside(folder, rank, size));
     return timeline_create(folder, rank, size, &trainer->timeline);
 }
@@ -215,7 +216,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     const struct train_settings *settings = trainer->settings;
     struct job *job = trainer->job;
     tolerance_position(trainer);
-    if (trainer->settings->resume != NULL) {
+    if (trainer->settings->resume != nullptr) {
         job_enter(job, JOB_FILES);
         TRY(resume_find(trainer, &run->resumed));
         job_enter(job, JOB_COMPUTES);
@@ -223,7 +224,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     TRY(trainer_plan_steps(trainer)); /* depends on the checkpoint's position in the data */
     TRY(repeat_read(trainer));
     TRY(repeat_open(trainer));
-    if (settings->trace != NULL)
+    if (settings->trace != nullptr)
         TRY(open_timeline(trainer));
     TRY(open_exchanges(trainer)); /* must precede the backend, which uses the --bn=sync allreduce */
     TRY(trainer_open_backend(trainer, settings->threads, &trainer->backend));
@@ -234,7 +235,7 @@ static enum status trainer_open(struct trainer *trainer, struct run *run)
     TRY(steps_open(trainer));
     TRY(evaluate_open(trainer));
     TRY(epoch_copies_open(trainer));
-    return trainer->space.device != NULL ? describe_device(trainer, trainer->space.device) : STATUS_OK;
+    return trainer->space.device != nullptr ? describe_device(trainer, trainer->space.device) : STATUS_OK;
 }
 
 /* ---- running ---- */
@@ -412,7 +413,7 @@ static void stop_at_multiple(uint64_t steps, uint64_t interval, uint64_t *end)
 static uint64_t next_pause(const struct trainer *trainer, uint64_t steps)
 {
     const struct train_settings *settings = trainer->settings;
-    const bool can_test = trainer->data != NULL && data_test_count(trainer->data) > 0;
+    const bool can_test = trainer->data != nullptr && data_test_count(trainer->data) > 0;
     const bool averages = has_statistics_to_average(trainer);
     uint64_t end = trainer->steps;
     if ((can_test && settings->eval == EVAL_EPOCH) || averages || strcmp(settings->checkpoint, "epoch") == 0)
@@ -442,13 +443,13 @@ static enum status train(struct trainer *trainer, struct run *run)
     steps_restart_clock(trainer);
     if (trainer->settings->saves_on_signal)
         trainer->request->sigterm.watch();
-    return trainer->live != NULL ? run_live(trainer, run) : run_steps(trainer, run);
+    return trainer->live != nullptr ? run_live(trainer, run) : run_steps(trainer, run);
 }
 
 static enum status run_final_acts(struct trainer *trainer)
 {
     struct exchange_tally tally;
-    if (trainer->live != NULL)
+    if (trainer->live != nullptr)
         return live_finish(trainer);
     TRY(steps_finish(trainer));
     TRY(exchanges_take(trainer->exchanges, clock_ns(), &tally));
@@ -469,7 +470,7 @@ static enum status finish(struct trainer *trainer, const struct run *run)
 
 static enum status write_profile(const struct trainer *trainer)
 {
-    struct text text = {0};
+    struct text text = {};
     enum status status = trainer->settings->backend->profile(trainer->backend, &text);
     if (status >= 0)
         status = text_check(&text);
@@ -484,9 +485,9 @@ static enum status write_profile(const struct trainer *trainer)
 enum status train_run(const struct train_request *request, json_t **summary, struct text *folder)
 {
     struct trainer trainer;
-    struct run run = {.resumed = NULL};
+    struct run run = {.resumed = nullptr};
     enum status status;
-    *summary = NULL;
+    *summary = nullptr;
     TRY_TO(done, trainer_prepare(request, &trainer));
     TRY_TO(done, trainer_open(&trainer, &run));
     if (!tolerance_announce(&trainer))
@@ -499,9 +500,9 @@ enum status train_run(const struct train_request *request, json_t **summary, str
     TRY_TO(done, summary_write(&trainer, &run.used, summary)); /* written first, as the trace could fill the disk */
     if (output_wants_model(&trainer))
         TRY_TO(done, evaluate_save_model(&trainer));
-    if (request->settings->profile_out != NULL && job_rank(request->job) == 0)
+    if (request->settings->profile_out != nullptr && job_rank(request->job) == 0)
         TRY_TO(done, write_profile(&trainer));
-    if (trainer.timeline != NULL)
+    if (trainer.timeline != nullptr)
         TRY_TO(done, timeline_write(trainer.timeline));
 done:
     job_enter(request->job, JOB_COMPUTES);

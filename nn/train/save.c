@@ -66,9 +66,9 @@ static void add_model(const struct trainer *trainer, const struct saving *saving
                  workers = trainer->plan->facts.replicated ? (size_t)trainer->order.workers : 1;
     const size_t bytes = trainer->model->parameters * sizeof(float);
     for (int v = 0; v < trainer->plan->vectors; v++)
-        if (worker_state_vector(trainer, rank, v) != NULL)
+        if (worker_state_vector(trainer, rank, v) != nullptr)
             add_section(contents, plan_vector_name(trainer->plan, v), worker_state_vector(trainer, rank, v), bytes);
-    if (trainer->ema != NULL)
+    if (trainer->ema != nullptr)
         add_section(contents, "ema", trainer->ema, bytes);
     contents->arenas = contents->count;
     add_section(contents, "statistics", saving->statistics + (size_t)(rank - job_rank(trainer->job)) * each,
@@ -89,8 +89,8 @@ enum { MAIN_FILE = -1 };
 static enum status write_file(const struct trainer *trainer, struct saving *saving, int rank, json_t *header,
                               const struct contents *contents)
 {
-    struct checkpoint_writer *writer = NULL;
-    struct text path = {0};
+    struct checkpoint_writer *writer = nullptr;
+    struct text path = {};
     checkpoint_path(tolerance_folder(trainer), saving->step, rank >= 0 ? trainer_worker(trainer, rank) : rank, &path);
     enum status status = text_check(&path);
     if (status >= 0)
@@ -99,7 +99,7 @@ static enum status write_file(const struct trainer *trainer, struct saving *savi
         status = s < contents->arenas ? write_arena(trainer, saving, writer, contents->data[s])
                                       : checkpoint_put(writer, contents->data[s]);
     if (status >= 0 && saving->finite)
-        status = checkpoint_commit(writer, rank >= 0 ? &saving->file[rank] : NULL);
+        status = checkpoint_commit(writer, rank >= 0 ? &saving->file[rank] : nullptr);
     else
         checkpoint_abandon(writer);
     json_decref(header);
@@ -114,7 +114,7 @@ static enum status write_worker_file(const struct trainer *trainer, struct savin
     if (!trainer->plan->facts.replicated)
         add_model(trainer, saving, rank, &contents);
     if (feedback.count > 0) {
-        if (saving->residuals == NULL)
+        if (saving->residuals == nullptr)
             TRY(NEW_IN(&saving->memory, saving->residuals, feedback.count));
         TRY(worker_state_reorder(trainer, false, feedback.residuals, saving->residuals, feedback.count));
         add_section(&contents, "residuals", saving->residuals, feedback.count * sizeof(float));
@@ -129,7 +129,7 @@ static enum status write_worker_file(const struct trainer *trainer, struct savin
 static enum status write_worker_files(const struct trainer *trainer, struct saving *saving)
 {
     for (int rank = job_rank(trainer->job); saving->finite && rank < worker_state_end(trainer); rank++)
-        if (trainer->alive == NULL || trainer->alive[rank])
+        if (trainer->alive == nullptr || trainer->alive[rank])
             TRY(write_worker_file(trainer, saving, rank));
     return STATUS_OK;
 }
@@ -170,9 +170,9 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
     const struct data_cursor at = data_order_cursor(&trainer->order, saving->step);
     const struct data_origin *origin = &trainer->order.origin;
     const int first_version = trainer->settings->first_version;
-    struct text milestones = {0};
+    struct text milestones = {};
     json_t *files = json_array();
-    for (int w = 0; saving->file != NULL && w < trainer->order.workers; w++)
+    for (int w = 0; saving->file != nullptr && w < trainer->order.workers; w++)
         (void)json_array_append_new(files, file_json(saving, trainer_rank_of(trainer, w)));
     save_milestones(&trainer->rate, &milestones);
     json_t *header = JSON_EXTEND(
@@ -196,7 +196,7 @@ static json_t *main_header(const struct trainer *trainer, const struct saving *s
 static enum status write_main_file(const struct trainer *trainer, struct saving *saving)
 {
     struct contents contents = {.count = 0};
-    const double *times = NULL;
+    const double *times = nullptr;
     size_t count = 0;
     TRY(metrics_save(trainer->metrics, &saving->metrics, &times, &count));
     if (trainer->plan->facts.replicated)
@@ -205,11 +205,11 @@ static enum status write_main_file(const struct trainer *trainer, struct saving 
         add_section(&contents, "push-sum weights", worker_state_weights(trainer),
                     (size_t)trainer->plan->vectors * (size_t)trainer->order.workers * sizeof(double));
     add_section(&contents, "step times", count > 0 ? times : &(double){0}, count * sizeof *times);
-    json_t *point = NULL;
-    if (trainer->live != NULL)
+    json_t *point = nullptr;
+    if (trainer->live != nullptr)
         TRY(live_save(trainer->live, &point));
     json_t *header = main_header(trainer, saving);
-    if (point != NULL)
+    if (point != nullptr)
         header = JSON_EXTEND(header, {LIVE_POINT_KEY, point});
     TRY(write_file(trainer, saving, MAIN_FILE, header, &contents));
     if (!saving->finite)
@@ -276,9 +276,9 @@ struct checkpoint_bytes save_bytes(const struct trainer *trainer)
 {
     const int rank = job_rank(trainer->job);
     const uint64_t workers = (uint64_t)trainer->order.workers;
-    uint64_t vectors = trainer->ema != NULL;
+    uint64_t vectors = trainer->ema != nullptr;
     for (int v = 0; v < trainer->plan->vectors; v++)
-        vectors += worker_state_vector(trainer, rank, v) != NULL;
+        vectors += worker_state_vector(trainer, rank, v) != nullptr;
     const uint64_t model = vectors * trainer->model->parameters * sizeof(float);
     const uint64_t residuals = worker_state_feedback(trainer, rank).count * sizeof(float);
     const uint64_t main_file = trainer->plan->facts.replicated ? model : 0;
@@ -310,7 +310,7 @@ static enum status write_files(const struct trainer *trainer, struct saving *sav
 enum status resume_save(struct trainer *trainer, uint64_t steps)
 {
     struct saving saving = {.step = steps, .finite = true};
-    if (trainer->stepper != NULL) /* A GPU reports its loss too late for the step itself. */
+    if (trainer->stepper != nullptr) /* A GPU reports its loss too late for the step itself. */
         TRY(all_succeeded(trainer->job, steps_check_loss(trainer)));
     enum status status = collect_state(trainer, &saving);
     job_enter(trainer->job, JOB_FILES);

@@ -46,7 +46,7 @@ static void describe_shard(const struct train_settings *settings, struct text *t
 static void describe_decay(const struct train_settings *settings, struct text *text)
 {
     /* Do not reword the default text: --resume compares it with the text in existing checkpoints. */
-    text_add(text, settings->decay_epochs != NULL ? settings->decay_epochs : "the usual ones");
+    text_add(text, settings->decay_epochs != nullptr ? settings->decay_epochs : "the usual ones");
 }
 
 static void describe_bucket(const struct train_settings *settings, struct text *text)
@@ -77,7 +77,7 @@ static void describe_eval(const struct train_settings *settings, struct text *te
 
 static void describe_resume(const struct train_settings *settings, struct text *text)
 {
-    text_add(text, settings->resume != NULL ? "yes" : "no");
+    text_add(text, settings->resume != nullptr ? "yes" : "no");
 }
 
 static void describe_nodes(const struct train_settings *settings, struct text *text)
@@ -98,7 +98,7 @@ static void describe_sites(const struct train_settings *settings, struct text *t
 
 static void describe_inject(const struct train_settings *settings, struct text *text)
 {
-    if (settings->inject != NULL)
+    if (settings->inject != nullptr)
         inject_describe(settings->inject, text);
 }
 
@@ -129,12 +129,12 @@ struct setting {
     }
 /* clang-format off */
 #define FIELD(member) .offset = offsetof(struct train_settings, member), \
-    .type = _Generic(((struct train_settings *)NULL)->member, bool: BOOL_FIELD, int: INT_FIELD, unsigned: INT_FIELD, \
+    .type = _Generic(((struct train_settings *)nullptr)->member, bool: BOOL_FIELD, int: INT_FIELD, unsigned: INT_FIELD, \
                      uint64_t: U64_FIELD, double: REAL_FIELD, const char *: STRING_FIELD)
 /* clang-format on */
 #define CUSTOM(function) .describe = (function)
 #define VALUE(kind, initial) .option.type = OPTION_##kind, .option.default_text = (initial)
-#define FLAG VALUE(FLAG, NULL)
+#define FLAG VALUE(FLAG, nullptr)
 #define STRING(initial) VALUE(STRING, initial)
 #define INT(initial, low, high) VALUE(INT, initial), .option.min = (low), .option.max = (high)
 #define REAL(initial, low, high) VALUE(REAL, initial), .option.min = (low), .option.max = (high)
@@ -151,10 +151,10 @@ static const struct setting table[] = {
     {.option.key = "allreduce", CUSTOM(describe_typed_spec), .uses = SUMMARY},
     {.option.key = "resolved-method", CUSTOM(describe_spec), .uses = SUMMARY},
     ROW("model", FIELD(model), COMPARED, "basics", CHOICE("resnet50", MODEL_CHOICES), "model to train"),
-    ROW("data", FIELD(data), LOCAL, "basics", STRING(NULL),
+    ROW("data", FIELD(data), LOCAL, "basics", STRING(nullptr),
         "data set as PATH, FORMAT:PATH or synthetic; see chorale data --help (default Debian's Fashion-MNIST)"),
     ROW("batch", FIELD(batch), RESULT, "basics", INT("16", 1, 65536), "batch size per worker, in images"),
-    ROW("steps", FIELD(steps), WORKERS, "basics", INT(NULL, 1, 1e12), "run length in steps, instead of --epochs"),
+    ROW("steps", FIELD(steps), WORKERS, "basics", INT(nullptr, 1, 1e12), "run length in steps, instead of --epochs"),
     ROW("epochs", FIELD(epochs), COMPARED, "basics", REAL("1", 1e-6, 1e6), "run length in epochs"),
     ROW("optimizer", FIELD(optimizer.rule), RESULT, "basics", CHOICE("sgd", "sgd|nesterov|lars|adamw"),
         "optimizer; adamw changes three defaults to match PyTorch: --lr=0.001 --lr-batch=0 --weight-decay=0.01"),
@@ -165,16 +165,16 @@ static const struct setting table[] = {
         "cpu, cuda, cuda:NUMBER, or replay:FILE, which computes nothing and sleeps for the compute times of a profile"),
     ROW("eval", CUSTOM(describe_eval), WORKERS, "basics", STRING("epoch"),
         "interval of evaluations on the test set: epoch, a number of steps, end or never"),
-    ROW("recipe", FIELD(recipe), SUMMARY, "basics", STRING(NULL),
+    ROW("recipe", FIELD(recipe), SUMMARY, "basics", STRING(nullptr),
         "bundled recipe (e.g. goyal) or file with one key=value option per line; the command line overrides it"),
-    ROW("out", FIELD(out), LOCAL, "basics", STRING(NULL), "output folder (default: a new one under results/)"),
+    ROW("out", FIELD(out), LOCAL, "basics", STRING(nullptr), "output folder (default: a new one under results/)"),
     ROW("json", FIELD(json), LOCAL, "basics", FLAG, "print only the summary, as JSON"),
 
     /* Workers compare these two once the data has completed them, because a restarted one reads them from a checkpoint. */
-    ROW("image-size", FIELD(image_size), CHECKPOINT, "data", INT(NULL, 8, 1024),
+    ROW("image-size", FIELD(image_size), CHECKPOINT, "data", INT(nullptr, 8, 1024),
         "resize images to this width and height in pixels (default: the images' own size, but at least 64 and at most "
         "224)"),
-    ROW("augment", FIELD(augment), LOCAL, "data", CHOICE(NULL, "none|crop-flip"),
+    ROW("augment", FIELD(augment), LOCAL, "data", CHOICE(nullptr, "none|crop-flip"),
         "augmentation of training images (default crop-flip for colour photographs, otherwise none)"),
     ROW("shard", CUSTOM(describe_shard), RESULT, "data", STRING("global"),
         "how the data is split among workers: global = reshuffled every epoch; fixed = each worker keeps one random "
@@ -189,17 +189,17 @@ static const struct setting table[] = {
         "keep this many training images out of training, and evaluate on them instead of the test set; 0 = off"),
     ROW("eval-images", FIELD(eval_images), WORKERS | SUMMARY, "data", INT("0", 0, 1e9),
         "evaluate on this many test images, of which each class has its share; 0 = all"),
-    ROW("loaders", FIELD(loaders), LOCAL, "data", INT(NULL, 0, 1024),
+    ROW("loaders", FIELD(loaders), LOCAL, "data", INT(nullptr, 0, 1024),
         "image-loading threads per worker; 0 = load in the training thread (default 0; with a GPU, two fewer than the "
         "worker's CPUs)"),
 
-    ROW("init", FIELD(init), SUMMARY, MODEL, STRING(NULL),
+    ROW("init", FIELD(init), SUMMARY, MODEL, STRING(nullptr),
         "start from the weights in this safetensors file or checkpoint; sets the defaults of --model and --image-size"),
-    ROW("save", FIELD(save), WORKERS, MODEL, STRING(NULL),
+    ROW("save", FIELD(save), WORKERS, MODEL, STRING(nullptr),
         "also write the final model, averaged over the workers, to this new safetensors file"),
     ROW("momentum", FIELD(optimizer.momentum), RESULT, MODEL, REAL("0.9", 0, 1),
         "momentum of the optimizer; for adamw, beta1"),
-    ROW("beta2", FIELD(optimizer.beta2), RESULT, MODEL, REAL(NULL, 1e-6, 0.999999),
+    ROW("beta2", FIELD(optimizer.beta2), RESULT, MODEL, REAL(nullptr, 1e-6, 0.999999),
         "decay of adamw's mean of squared gradients (default 0.999)"),
     ROW("weight-decay", FIELD(optimizer.weight_decay), RESULT, MODEL, REAL("0.0001", 0, 1),
         "weight decay of convolution and linear weights"),
@@ -209,9 +209,9 @@ static const struct setting table[] = {
         "weight decay of convolution and linear biases"),
     ROW("accumulate", FIELD(accumulate), RESULT, MODEL, INT("1", 1, 4096),
         "average the gradients of this many batches in each step; multiplies the global batch size"),
-    ROW("clip", FIELD(optimizer.clip), RESULT, MODEL, REAL(NULL, 0, 1e9),
+    ROW("clip", FIELD(optimizer.clip), RESULT, MODEL, REAL(nullptr, 0, 1e9),
         "clip the gradient norm to this value; 0 = off"),
-    ROW("ema", FIELD(ema), RESULT, MODEL, REAL(NULL, 0, 0.999999),
+    ROW("ema", FIELD(ema), RESULT, MODEL, REAL(nullptr, 0, 0.999999),
         "also evaluate an exponential moving average of the model with this decay per step, e.g. 0.999; 0 = off"),
     ROW("label-smoothing", FIELD(label_smoothing), RESULT, MODEL, REAL("0", 0, 0.999),
         "fraction of the target probability that is spread evenly over all classes"),
@@ -225,7 +225,7 @@ static const struct setting table[] = {
         "global batch size that --lr refers to; 0 turns the scaling off"),
     ROW("lr-schedule", FIELD(schedule), COMPARED, MODEL, CHOICE("step", "constant|step|cosine|polynomial"),
         "learning-rate schedule after the warm-up"),
-    ROW("decay-epochs", FIELD(decay_epochs), COMPARED, MODEL, STRING(NULL),
+    ROW("decay-epochs", FIELD(decay_epochs), COMPARED, MODEL, STRING(nullptr),
         "epochs after which the step schedule lowers the learning rate, e.g. 30,60,80 (default 1/3, 2/3 and 8/9 of the "
         "run)",
         .schedules = "step", CUSTOM(describe_decay)),
@@ -239,7 +239,7 @@ static const struct setting table[] = {
         .schedules = "polynomial"),
     ROW("warmup-steps", FIELD(warmup_steps), COMPARED, MODEL, INT("0", 0, 1e12),
         "length of the linear learning-rate warm-up in steps; not rescaled by --change-workers"),
-    ROW("warmup-epochs", FIELD(warmup_epochs), COMPARED, MODEL, REAL(NULL, 0, 1e6),
+    ROW("warmup-epochs", FIELD(warmup_epochs), COMPARED, MODEL, REAL(nullptr, 0, 1e6),
         "length of the warm-up in epochs, instead of --warmup-steps"),
     ROW("warmup-lr", FIELD(warmup_lr), COMPARED, MODEL, REAL("0", 0, 1e6),
         "learning rate at the start of the warm-up; not scaled with the batch, but lowered to the scaled learning rate "
@@ -248,14 +248,14 @@ static const struct setting table[] = {
     ROW("lr-cap", FIELD(lr_cap), RESULT, MODEL, CHOICE("yes", "no|yes"),
         "whether the scaled learning rate limits the first and the final one", HIDDEN),
 
-    ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(NULL, OVERLAP_CHOICES),
+    ROW("overlap", FIELD(overlap), WORKERS | SUMMARY, "exchange", CHOICE(nullptr, OVERLAP_CHOICES),
         "overlap of communication and computation: none = exchange after the backward pass; bucket = exchange and "
         "update each bucket as soon as its gradients are ready; forward = also exchange during the next forward pass, "
         "in which each layer waits only for its own bucket (default bucket, except with MPI)"),
-    ROW("bucket", CUSTOM(describe_bucket), COMPARED, "exchange", STRING(NULL),
+    ROW("bucket", CUSTOM(describe_bucket), COMPARED, "exchange", STRING(nullptr),
         "gradient bucket size in bytes; tensor = one bucket per tensor; all or 0 = one bucket " BUCKET_DEFAULT_TEXT),
-    ROW("tiny-buckets", FIELD(joins_tiny), RESULT, "exchange", CHOICE(NULL, "keep|join"), BUCKET_TINY_TEXT),
-    ROW("wire", CUSTOM(describe_wire), RESULT, "exchange", STRING(NULL),
+    ROW("tiny-buckets", FIELD(joins_tiny), RESULT, "exchange", CHOICE(nullptr, "keep|join"), BUCKET_TINY_TEXT),
+    ROW("wire", CUSTOM(describe_wire), RESULT, "exchange", STRING(nullptr),
         "wire format, which compresses the data that is sent, e.g. f16 or top-k:ratio=0.01; see chorale list (default "
         "f32, or the method's own)"),
     ROW("residuals", FIELD(residual_per_turn), RESULT, "exchange", CHOICE("shared", "shared|per-turn"),
@@ -263,19 +263,19 @@ static const struct setting table[] = {
         "neighbours change from step to step: shared = in one vector for all neighbours; per-turn = in a separate "
         "vector for each step of the graph's repeating cycle, which takes more memory",
         HIDDEN),
-    ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(NULL),
+    ROW("trace", FIELD(trace), LOCAL, "exchange", STRING(nullptr),
         "write each worker's timeline to this folder, which no other run may have used; view them at ui.perfetto.dev"),
-    ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(NULL, 0, 1e9),
+    ROW("timing-skip", FIELD(timing_skip), LOCAL, "exchange", INT(nullptr, 0, 1e9),
         "initial steps to exclude from the timings (default 2; more on GPUs, fewer in very short runs)"),
 
-    ROW("threads", FIELD(threads), SUMMARY, "device", INT(NULL, 1, 4096),
+    ROW("threads", FIELD(threads), SUMMARY, "device", INT(nullptr, 1, 4096),
         "compute threads per worker (default OMP_NUM_THREADS, otherwise the cores per worker)"),
-    ROW("precision", FIELD(precision), RESULT, "device", CHOICE(NULL, "f32|tf32|bf16|f16"),
+    ROW("precision", FIELD(precision), RESULT, "device", CHOICE(nullptr, "f32|tf32|bf16|f16"),
         "precision of activations; weights and sums are always f32 (default bf16 on cuda, f16 on a GPU without bf16, "
         "f32 on the cpu)"),
-    ROW("loss-scale", FIELD(loss_scale), RESULT, "device", REAL(NULL, 1, 16777216),
+    ROW("loss-scale", FIELD(loss_scale), RESULT, "device", REAL(nullptr, 1, 16777216),
         "loss scale for --precision=f16, a power of two (default 1024)"),
-    ROW("loss-scaling", FIELD(dynamic_scale), RESULT, "device", CHOICE(NULL, "fixed|dynamic"),
+    ROW("loss-scaling", FIELD(dynamic_scale), RESULT, "device", CHOICE(nullptr, "fixed|dynamic"),
         "response to an overflow of f16: fixed = the run fails; dynamic = all workers skip that step and halve the "
         "loss scale (default dynamic, but fixed with --loss-scale, --overlap=forward or an asynchronous method)"),
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
@@ -283,20 +283,20 @@ static const struct setting table[] = {
         "implementation of 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds "
         "differently",
         HIDDEN),
-    ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, NULL),
+    ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, nullptr),
         "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
     ROW("pointwise", FIELD(onednn_pointwise), SUMMARY, "device", CHOICE("auto", "auto|onednn"),
         "implementation of 1x1 convolutions on the CPU; onednn is slower on processors with AVX-512, and rounds "
         "differently",
         HIDDEN),
-    ROW("profile-out", FIELD(profile_out), LOCAL, "device", STRING(NULL),
+    ROW("profile-out", FIELD(profile_out), LOCAL, "device", STRING(nullptr),
         "write the measured layer times to this new file, for --device=replay and chorale sim"),
 
-    ROW("checkpoint", FIELD(checkpoint), WORKERS, "checkpoints", STRING(NULL),
+    ROW("checkpoint", FIELD(checkpoint), WORKERS, "checkpoints", STRING(nullptr),
         "checkpoint interval: epoch, a number of steps, end or never (default epoch). Ctrl-C, SIGTERM and a "
         "scheduler's warning also save a checkpoint. With never, the run keeps no checkpoint, and no model except that "
         "of --save"),
-    ROW("resume", FIELD(resume), WORKERS, "checkpoints", STRING(NULL),
+    ROW("resume", FIELD(resume), WORKERS, "checkpoints", STRING(nullptr),
         "resume from the newest valid checkpoint in --out, or from this file or folder. You can resume with more "
         "--steps or --epochs only if the run was started with --lr-schedule=constant or --decay-epochs",
         .option.bare = "", CUSTOM(describe_resume)),
@@ -308,26 +308,26 @@ static const struct setting table[] = {
     ROW("max-restarts", FIELD(max_restarts), LOCAL, "checkpoints", INT("0", 0, 1e6),
         "with -n and --tolerate: total number of times that killed workers are restarted"),
 
-    ROW("platform", FIELD(platform), LOCAL, "simulated time", STRING(NULL),
+    ROW("platform", FIELD(platform), LOCAL, "simulated time", STRING(nullptr),
         "train with simulated time on these clusters, given as platform files or bundled names such as "
         "ethernet-1g,ethernet-10g. All workers then run in one process and share its --threads"),
-    ROW("profile", FIELD(timed_profile), LOCAL, "simulated time", STRING(NULL),
+    ROW("profile", FIELD(timed_profile), LOCAL, "simulated time", STRING(nullptr),
         "compute times and gradient size for the simulated clock, as a profile file or a bundled name such as "
         "p100-fp32 (default: measure --model on this host)"),
-    ROW("reduce-on", .type = NO_FIELD, LOCAL, "simulated time", CHOICE(NULL, "platform|gpu"),
+    ROW("reduce-on", .type = NO_FIELD, LOCAL, "simulated time", CHOICE(nullptr, "platform|gpu"),
         "where the simulated reductions run, as in chorale sim train (default: gpu for a GPU's --profile)"),
     ROW("eval-workers", FIELD(eval_workers), LOCAL, "simulated time", INT("8", 0, 1024),
         "number of workers, evenly spaced by rank, whose local models are tested in the last evaluation"),
-    ROW("meetings", FIELD(meetings), SUMMARY, "simulated time", STRING(NULL),
+    ROW("meetings", FIELD(meetings), SUMMARY, "simulated time", STRING(nullptr),
         "replay an asynchronous run from the file meetings.txt in its output folder, which lists the workers of each "
         "exchange. Without --platform, the replay runs on real workers and uses the original run's --threads"),
-    ROW("add-times", FIELD(add_times), LOCAL, "simulated time", STRING(NULL),
+    ROW("add-times", FIELD(add_times), LOCAL, "simulated time", STRING(nullptr),
         "output folder of a finished run: compute how long that run would take with the given --platform and --inject, "
         "and add these times to its results without training again"),
 
     /* These values are not parsed here. They are listed so that they are compared and saved like the options above. */
-    {.option.key = "seed", FIELD(seed), .uses = RESULT, VALUE(INT, NULL)},
-    {.option.key = "data-rules", FIELD(data_rules), .uses = RESULT, VALUE(INT, NULL)},
+    {.option.key = "seed", FIELD(seed), .uses = RESULT, VALUE(INT, nullptr)},
+    {.option.key = "data-rules", FIELD(data_rules), .uses = RESULT, VALUE(INT, nullptr)},
     {.option.key = "nodes", CUSTOM(describe_layout), .uses = COMPARED},
     {.option.key = "nodes", CUSTOM(describe_nodes), .uses = SUMMARY},
     {.option.key = "sites", CUSTOM(describe_sites), .uses = SUMMARY},
@@ -340,7 +340,7 @@ const struct option *settings_options(void)
 {
     static struct option options[ROWS + 1];
     for (size_t k = 0, count = 0; k < ROWS; k++)
-        if (table[k].option.help != NULL)
+        if (table[k].option.help != nullptr)
             options[count++] = table[k].option;
     return options;
 }
@@ -373,10 +373,10 @@ static void fill_field(const struct option_values *options, const struct setting
 const char *settings_unused_by_schedule(const struct option_values *options)
 {
     for (const struct setting *row = table; row < table + ROWS; row++)
-        if (row->schedules != NULL && option_given(options, row->option.key) &&
+        if (row->schedules != nullptr && option_given(options, row->option.key) &&
             choice_index(row->schedules, option_text(options, "lr-schedule")) < 0)
             return row->option.key;
-    return NULL;
+    return nullptr;
 }
 
 /* SGD's rate would make AdamW diverge, and the linear scaling rule does not hold for it. */
@@ -412,7 +412,7 @@ static enum status resolve_method(struct train_settings *settings)
 static enum status resolve_schedule(const struct option_values *options, struct train_settings *settings)
 {
     const char *unused = settings_unused_by_schedule(options);
-    if (unused != NULL)
+    if (unused != nullptr)
         return fail(STATUS_USAGE, "--%s: --lr-schedule=%s does not use this option; remove it", unused,
                     option_text(options, "lr-schedule"));
     if (option_given(options, "warmup-lr") && settings->warmup_steps == 0 && settings->warmup_epochs == 0)
@@ -450,7 +450,7 @@ static enum status check_forward_overlap(const struct train_settings *settings)
 
 static bool is_asynchronous(const struct train_settings *settings)
 {
-    return settings->meetings != NULL || settings->live;
+    return settings->meetings != nullptr || settings->live;
 }
 
 bool settings_can_skip_steps(const struct train_settings *settings)
@@ -486,7 +486,7 @@ static enum status resolve_precision(const struct option_values *options, struct
     if (!settings->on_device && settings->precision != PRECISION_F32)
         return fail(STATUS_REFUSED, "--precision=%s: --device=%s %s; remove the option, or use --device=cuda",
                     precision_name(settings->precision), settings->backend->name,
-                    settings->profile != NULL ? "computes nothing" : "computes in f32");
+                    settings->profile != nullptr ? "computes nothing" : "computes in f32");
     return resolve_loss_scale(options, settings);
 }
 
@@ -516,27 +516,27 @@ int settings_loaders(const struct host_cpus *cpus, const struct layout *hosts, i
 static enum status check_device(const struct option_values *options, const struct train_settings *settings)
 {
     const char *device = settings->backend->name;
-    if (settings->profile != NULL &&
-        (settings->data != NULL || option_given(options, "loaders") || settings->holdout > 0))
+    if (settings->profile != nullptr &&
+        (settings->data != nullptr || option_given(options, "loaders") || settings->holdout > 0))
         return fail(STATUS_REFUSED, "--%s: an emulated device reads no images; remove the option",
-                    settings->data != NULL  ? "data"
-                    : settings->holdout > 0 ? "holdout"
-                                            : "loaders");
-    if (settings->profile != NULL && settings->ema > 0)
+                    settings->data != nullptr ? "data"
+                    : settings->holdout > 0   ? "holdout"
+                                              : "loaders");
+    if (settings->profile != nullptr && settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: an emulated device has no model to average; remove the option");
-    if (settings->profile != NULL && (settings->init != NULL || settings->save != NULL))
+    if (settings->profile != nullptr && (settings->init != nullptr || settings->save != nullptr))
         return fail(STATUS_REFUSED, "--%s: an emulated device has no weights; remove the option",
-                    settings->init != NULL ? "init" : "save");
+                    settings->init != nullptr ? "init" : "save");
     if (settings->keep_last && !settings->backend->partial)
         return fail(STATUS_REFUSED, "--last=keep: --device=%s computes only full batches; use --last=drop", device);
-    if (settings->residual_per_turn && settings->platform != NULL)
+    if (settings->residual_per_turn && settings->platform != nullptr)
         return fail(STATUS_REFUSED, "--residuals=per-turn: simulated workers share residuals; remove the option");
     if (!settings->on_device && option_given(options, "workspace"))
         return fail(STATUS_REFUSED,
                     "--workspace: --device=%s has no workspace; remove the option, or use --device=cuda", device);
-    if (settings->profile_out == NULL)
+    if (settings->profile_out == nullptr)
         return STATUS_OK;
-    if (settings->backend->profile == NULL)
+    if (settings->backend->profile == nullptr)
         return fail(STATUS_REFUSED, "--profile-out=%s: --device=%s measures no layer times", settings->profile_out,
                     device);
     return output_check_new("--profile-out", settings->profile_out);
@@ -545,32 +545,32 @@ static enum status check_device(const struct option_values *options, const struc
 /* Name the kind of run if it cannot be resumed, or return NULL. */
 static const char *run_without_checkpoints(const struct train_settings *settings)
 {
-    if (settings->profile != NULL)
+    if (settings->profile != nullptr)
         return "an emulated device trains no model, so it";
-    if (settings->meetings != NULL)
+    if (settings->meetings != nullptr)
         return "a run with --meetings";
-    return settings->platform != NULL && spec_gathers(&settings->spec) ? "a simulated asynchronous run" : NULL;
+    return settings->platform != nullptr && spec_gathers(&settings->spec) ? "a simulated asynchronous run" : nullptr;
 }
 
 static enum status resolve_checkpoint(struct train_settings *settings)
 {
     long long steps = 0;
-    if (settings->change_workers && settings->resume == NULL)
+    if (settings->change_workers && settings->resume == nullptr)
         return fail(STATUS_USAGE, "--change-workers requires --resume");
-    const bool opts_out = settings->checkpoint != NULL && strcmp(settings->checkpoint, "never") == 0;
+    const bool opts_out = settings->checkpoint != nullptr && strcmp(settings->checkpoint, "never") == 0;
     const char *without = run_without_checkpoints(settings);
-    settings->keeps_model = settings->profile == NULL && !opts_out;
-    if (settings->checkpoint == NULL)
-        settings->checkpoint = without == NULL ? "epoch" : "never";
+    settings->keeps_model = settings->profile == nullptr && !opts_out;
+    if (settings->checkpoint == nullptr)
+        settings->checkpoint = without == nullptr ? "epoch" : "never";
     const char *when = settings->checkpoint;
     if (choice_index("epoch|end|never", when) < 0 && (parse_int(when, &steps) < 0 || steps < 1))
         return fail(STATUS_USAGE, "--checkpoint=%s: expected epoch, a number of steps, end, or never", when);
     settings->checkpoint_steps = (uint64_t)steps;
     settings->has_checkpoints = strcmp(when, "never") != 0;
-    settings->saves_on_signal = settings->keeps_model || settings->save != NULL;
-    if (without != NULL && (settings->resume != NULL || settings->has_checkpoints))
+    settings->saves_on_signal = settings->keeps_model || settings->save != nullptr;
+    if (without != nullptr && (settings->resume != nullptr || settings->has_checkpoints))
         return fail(STATUS_REFUSED, "--%s: %s has no checkpoints: remove the option",
-                    settings->resume != NULL ? "resume" : "checkpoint", without);
+                    settings->resume != nullptr ? "resume" : "checkpoint", without);
     return STATUS_OK;
 }
 
@@ -578,14 +578,14 @@ static enum status check_tolerate(const struct train_settings *settings)
 {
     if (settings->max_restarts > 0 && settings->tolerate == 0)
         return fail(STATUS_USAGE, "--max-restarts requires --tolerate");
-    if (settings->tolerate > 0 && spec_library(&settings->spec) != NULL)
+    if (settings->tolerate > 0 && spec_library(&settings->spec) != nullptr)
         return fail(STATUS_REFUSED, "--tolerate: MPI and NCCL cannot drop a worker: use another --allreduce");
     return STATUS_OK;
 }
 
 static enum status resolve_meetings(struct train_settings *settings)
 {
-    if (settings->meetings == NULL)
+    if (settings->meetings == nullptr)
         return STATUS_OK;
     /* This comes after the choice of buckets, which must be those of the simulated run. */
     settings->overlap = OVERLAP_NONE;
@@ -593,7 +593,7 @@ static enum status resolve_meetings(struct train_settings *settings)
         return fail(STATUS_REFUSED, "--tolerate: the list of --meetings needs all its workers: remove the option");
     if (settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: a run with --meetings keeps no moving average: remove the option");
-    if (settings->profile != NULL)
+    if (settings->profile != nullptr)
         return fail(STATUS_REFUSED, "--meetings: an emulated device has no result to replay: use --device=cpu");
     return STATUS_OK;
 }
@@ -625,8 +625,8 @@ static enum status resolve_eval(const char *when, struct train_settings *setting
 
 static bool has_parsed_value(const struct option_values *options, const struct setting *row)
 {
-    const bool is_option = option_find(options->table, row->option.key) != NULL;
-    return row->type != NO_FIELD && is_option && option_text(options, row->option.key) != NULL;
+    const bool is_option = option_find(options->table, row->option.key) != nullptr;
+    return row->type != NO_FIELD && is_option && option_text(options, row->option.key) != nullptr;
 }
 
 enum status settings_parse(const struct option_values *options, struct train_settings *settings)
@@ -637,7 +637,7 @@ enum status settings_parse(const struct option_values *options, struct train_set
             fill_field(options, row, (char *)settings + row->offset);
     if (settings->data_rules == 0)
         settings->data_rules = DATA_RULES_NEWEST;
-    settings->live = spec_gathers(&settings->spec) && settings->platform == NULL && settings->meetings == NULL;
+    settings->live = spec_gathers(&settings->spec) && settings->platform == nullptr && settings->meetings == nullptr;
     TRY(data_shard_parse(option_text(options, "shard"), &settings->shard, &settings->shard_alpha));
     TRY(resolve_eval(option_text(options, "eval"), settings));
     TRY(resolve_optimizer(options, settings));
@@ -677,12 +677,12 @@ static const char *value_text(const struct train_settings *settings, const struc
 {
     const char *choices = row->option.type == OPTION_FLAG ? "no|yes" : row->option.choices;
     text_clear(text);
-    if (row->describe != NULL) {
+    if (row->describe != nullptr) {
         row->describe(settings, text);
     } else if (row->type == STRING_FIELD) {
         const char *string = *(const char *const *)((const char *)settings + row->offset);
-        text_add(text, string != NULL ? string : "");
-    } else if (choices != NULL) {
+        text_add(text, string != nullptr ? string : "");
+    } else if (choices != nullptr) {
         for (int index = (int)field_number(settings, row); index > 0; index--)
             choices += strcspn(choices, "|") + 1;
         text_add_bytes(text, choices, strcspn(choices, "|"));
@@ -697,27 +697,27 @@ static json_t *typed_json(const struct train_settings *settings, const struct se
 {
     if (row->type == BOOL_FIELD && choice_index("no|yes", value) >= 0)
         return json_boolean(field_number(settings, row) != 0);
-    if (row->type == NO_FIELD || row->type == STRING_FIELD || row->option.choices != NULL)
+    if (row->type == NO_FIELD || row->type == STRING_FIELD || row->option.choices != nullptr)
         return value[0] != '\0' ? json_name(value) : json_null();
     const double number = field_number(settings, row);
     if (row->type != REAL_FIELD)
         return json_integer((json_int_t)number);
-    return number != 0 || row->option.default_text != NULL ? json_number(number) : json_null();
+    return number != 0 || row->option.default_text != nullptr ? json_number(number) : json_null();
 }
 
 static json_t *record(const struct train_settings *settings, unsigned use)
 {
     json_t *object = json_object();
-    struct text text = {0};
+    struct text text = {};
     for (const struct setting *row = table; row < table + ROWS; row++) {
         char key[64];
         if ((row->uses & use) == 0)
             continue;
         (void)snprintf(key, sizeof key, "%s", row->option.key);
-        for (char *dash; use == SUMMARY && (dash = strchr(key, '-')) != NULL;)
+        for (char *dash; use == SUMMARY && (dash = strchr(key, '-')) != nullptr;)
             *dash = '_';
         const char *value = value_text(settings, row, &text);
-        json_t *json = text.failed ? NULL : use == SUMMARY ? typed_json(settings, row, value) : json_name(value);
+        json_t *json = text.failed ? nullptr : use == SUMMARY ? typed_json(settings, row, value) : json_name(value);
         object = JSON_EXTEND(object, {key, json});
     }
     text_release(&text);
@@ -748,8 +748,8 @@ static enum status report_mismatch(struct job *job, const char *key, const char 
 
 enum status settings_agree(const struct train_settings *settings, struct job *job)
 {
-    uint64_t hash[ROWS] = {0};
-    struct text text = {0};
+    uint64_t hash[ROWS] = {};
+    struct text text = {};
     enum status status;
     int differing = -1, rank = -1;
     for (size_t k = 0; k < ROWS; k++) {

@@ -40,9 +40,9 @@ struct stepper {
 /* The most passes that this worker can still make. In a live run, it might make those of all workers. */
 static uint64_t passes_left(const struct trainer *trainer)
 {
-    if (trainer->repeat != NULL)
+    if (trainer->repeat != nullptr)
         return trainer->meetings->worker[job_rank(trainer->job)].passes;
-    return (trainer->steps - trainer->first) * (uint64_t)(trainer->live != NULL ? trainer->order.workers : 1);
+    return (trainer->steps - trainer->first) * (uint64_t)(trainer->live != nullptr ? trainer->order.workers : 1);
 }
 
 struct loader_request steps_loader_request(const struct trainer *trainer)
@@ -50,13 +50,13 @@ struct loader_request steps_loader_request(const struct trainer *trainer)
     return (struct loader_request){.data = trainer->data,
                                    .batch = trainer->settings->batch,
                                    .batches = passes_left(trainer) * (uint64_t)trainer->settings->accumulate,
-                                   .first = trainer->live != NULL ? live_first_pass(trainer->live) : trainer->first,
+                                   .first = trainer->live != nullptr ? live_first_pass(trainer->live) : trainer->first,
                                    .order = &trainer->order,
                                    .rank = trainer_worker(trainer, job_rank(trainer->job)),
                                    .stored = trainer->settings->backend->stored,
                                    .threads = trainer->settings->loaders,
                                    .ahead = 2,
-                                   .held = trainer->space.device != NULL ? 2 : 1,
+                                   .held = trainer->space.device != nullptr ? 2 : 1,
                                    .device = trainer->space.device};
 }
 
@@ -80,23 +80,23 @@ enum status steps_open(struct trainer *trainer)
     TRY(NEW_IN(&trainer->memory, trainer->stepper, 1));
     struct stepper *stepper = trainer->stepper;
     stepper->collected = stepper->recorded = trainer->first;
-    if (device != NULL) {
-        void *pinned = NULL;
+    if (device != nullptr) {
+        void *pinned = nullptr;
         TRY(device->ops->host_alloc(device, sizeof(float), &pinned));
         stepper->nan = pinned;
         *stepper->nan = NAN;
     }
     if (trainer->settings->dynamic_scale) /* A checkpoint or snapshot may have changed the scale. */
         trainer->settings->backend->set_loss_scale(trainer->backend, (float)trainer->loss_scale.scale);
-    return trainer->data != NULL ? loader_open(&loading, &stepper->loader) : STATUS_OK;
+    return trainer->data != nullptr ? loader_open(&loading, &stepper->loader) : STATUS_OK;
 }
 
 void steps_close(struct trainer *trainer)
 {
-    if (trainer->stepper == NULL)
+    if (trainer->stepper == nullptr)
         return;
     loader_close(trainer->stepper->loader);
-    if (trainer->stepper->nan != NULL)
+    if (trainer->stepper->nan != nullptr)
         trainer->space.device->ops->host_free(trainer->space.device, trainer->stepper->nan);
 }
 
@@ -148,7 +148,7 @@ static enum status not_finite(struct trainer *trainer, uint64_t step)
     const bool diverged = steps_diverged(trainer) && !is_consequence;
     if (trainer->plan->facts.replicated) {
         int culprit;
-        TRY(metrics_flush(trainer->metrics, NULL));
+        TRY(metrics_flush(trainer->metrics, nullptr));
         TRY(together_first(trainer->job, diverged, &culprit));
         if (culprit >= 0 && culprit != job_rank(trainer->job))
             TRY(job_barrier(trainer->job));
@@ -164,7 +164,7 @@ static enum status poison(struct trainer *trainer, float *gradient)
 {
     struct device *device = trainer->space.device;
     trainer->stepper->poisons = false;
-    if (device != NULL)
+    if (device != nullptr)
         return device->ops->copy(device->ops->compute(device), gradient, trainer->stepper->nan, sizeof(float));
     gradient[0] = NAN;
     return STATUS_OK;
@@ -174,9 +174,9 @@ enum status steps_load(struct trainer *trainer, uint64_t step, const struct batc
 {
     struct stepper *stepper = trainer->stepper;
     const uint64_t before = clock_ns();
-    *batch = NULL;
+    *batch = nullptr;
     job_enter(trainer->job, JOB_DATA);
-    const enum status loaded = stepper->loader != NULL ? loader_next(stepper->loader, batch) : STATUS_OK;
+    const enum status loaded = stepper->loader != nullptr ? loader_next(stepper->loader, batch) : STATUS_OK;
     job_enter(trainer->job, JOB_COMPUTES);
     TRY(loaded);
     stepper->launch_ns = clock_ns();
@@ -191,7 +191,7 @@ static enum status launch(struct trainer *trainer, const struct batch *batch, co
 {
     const struct train_settings *settings = trainer->settings;
     const struct batch nothing = {.count = settings->batch};
-    TRY(settings->backend->step(trainer->backend, parameters, trainer->state, batch != NULL ? batch : &nothing,
+    TRY(settings->backend->step(trainer->backend, parameters, trainer->state, batch != nullptr ? batch : &nothing,
                                 gradient, watch));
     trainer->stepper->pending++;
     return STATUS_OK;
@@ -210,7 +210,7 @@ static void trace_phases(const struct trainer *trainer, const struct step_result
 {
     struct stepper *stepper = trainer->stepper;
     const uint64_t begin = stepper->launch_ns, middle = begin + (uint64_t)(result->forward_s * 1e9);
-    if (trainer->space.device != NULL)
+    if (trainer->space.device != nullptr)
         return;
     timeline_add(trainer->timeline, "forward", TIMELINE_STEPS, stepper->collected, begin, middle);
     timeline_add(trainer->timeline, "backward", TIMELINE_STEPS, stepper->collected, middle,
@@ -252,13 +252,13 @@ static enum status collect(struct trainer *trainer, int left)
     struct step_result result;
     for (; stepper->pending > left; stepper->pending--) {
         TRY(trainer->settings->backend->collect(trainer->backend, &result));
-        if (stepper->loader != NULL)
+        if (stepper->loader != nullptr)
             loader_done(stepper->loader);
         trace_phases(trainer, &result);
         note_failures(stepper, &result);
         stepper->loss += result.loss;
         stepper->compute_s += result.forward_s + result.backward_s;
-        if (++stepper->fetched == trainer->settings->accumulate && trainer->plan->gathering == NULL)
+        if (++stepper->fetched == trainer->settings->accumulate && trainer->plan->gathering == nullptr)
             close_row(trainer);
     }
     return STATUS_OK;
@@ -282,7 +282,7 @@ static enum status worst_state(struct trainer *trainer, bool finite, enum gradie
 static void note_lost_overlap(const struct trainer *trainer)
 {
     const bool is_wanted = option_given(trainer->settings->options, "loss-scaling");
-    const bool reports = job_rank(trainer->job) == 0 && trainer->request->fallbacks != NULL;
+    const bool reports = job_rank(trainer->job) == 0 && trainer->request->fallbacks != nullptr;
     if (reports && !is_wanted && job_size(trainer->job) > 1)
         fallbacks_keep(trainer->request->fallbacks,
                        "dynamic loss scaling makes the workers wait for each other in every step, so the times are not "
@@ -318,7 +318,7 @@ static bool is_skipped(void *context, uint64_t step)
 struct acts_screen steps_screen(struct trainer *trainer)
 {
     if (!trainer->settings->dynamic_scale)
-        return (struct acts_screen){.inspect = NULL};
+        return (struct acts_screen){.inspect = nullptr};
     return (struct acts_screen){.inspect = inspect_gradient, .discarded = is_skipped, .context = trainer};
 }
 
@@ -370,7 +370,7 @@ double steps_images_per_s(const struct trainer *trainer)
 
 void steps_report(const struct trainer *trainer, const struct train_progress *progress)
 {
-    if (trainer->request->progress == NULL || job_rank(trainer->job) != 0)
+    if (trainer->request->progress == nullptr || job_rank(trainer->job) != 0)
         return;
     job_enter(trainer->job, JOB_PRINTS);
     trainer->request->progress(trainer->request->context, progress);
@@ -424,7 +424,7 @@ enum status steps_record(struct trainer *trainer, struct step_row row)
 static void inject_straggler(const struct trainer *trainer, uint64_t step)
 {
     struct stepper *stepper = trainer->stepper;
-    if (trainer->settings->inject != NULL && stepper->collected > 0)
+    if (trainer->settings->inject != nullptr && stepper->collected > 0)
         inject_compute(trainer->settings->inject, trainer->settings->seed, job_rank(trainer->job), step,
                        stepper->row[(stepper->collected - 1) % 2].compute_s -
                            (double)(exchanges_inside_ns(trainer->exchanges) + acts_report(trainer->acts)->inside_ns) *
@@ -436,8 +436,8 @@ static void inject_straggler(const struct trainer *trainer, uint64_t step)
 static enum status upload_next(const struct trainer *trainer)
 {
     const struct backend_ops *ops = trainer->settings->backend;
-    const struct batch *next = ops->upload != NULL ? loader_peek(trainer->stepper->loader) : NULL;
-    return next != NULL ? ops->upload(trainer->backend, next) : STATUS_OK;
+    const struct batch *next = ops->upload != nullptr ? loader_peek(trainer->stepper->loader) : nullptr;
+    return next != nullptr ? ops->upload(trainer->backend, next) : STATUS_OK;
 }
 
 static enum status run_pass(void *context, uint64_t step, const float *parameters, float *gradient,
@@ -448,7 +448,7 @@ static enum status run_pass(void *context, uint64_t step, const float *parameter
     TRY(collect(trainer, 1)); /* a GPU has room for two batches */
     TRY(forward_backward(trainer, step, parameters, gradient, watch));
     TRY(upload_next(trainer));
-    if (trainer->space.device == NULL) /* without a GPU, backend->step() is synchronous */
+    if (trainer->space.device == nullptr) /* without a GPU, backend->step() is synchronous */
         TRY(collect(trainer, 0));
     if ((stepper->fetched + stepper->pending) % trainer->settings->accumulate == 0)
         inject_straggler(trainer, step);
@@ -464,7 +464,7 @@ static enum status repeat_pass(void *context, uint64_t step, const float *parame
     const double before_s = trainer->stepper->compute_s;
     TRY(forward_backward(trainer, step, parameters, gradient, watch));
     TRY(collect(trainer, 0));
-    if (settings->inject != NULL)
+    if (settings->inject != nullptr)
         inject_compute(settings->inject, settings->seed, job_rank(trainer->job), step,
                        trainer->stepper->compute_s - before_s);
     return steps_diverged(trainer) ? not_finite(trainer, step) : STATUS_OK;
@@ -475,7 +475,7 @@ enum status steps_compute(struct trainer *trainer, uint64_t step, const struct b
 {
     struct stepper *stepper = trainer->stepper;
     stepper->collected = step;
-    TRY(launch(trainer, batch, parameters, gradient, NULL));
+    TRY(launch(trainer, batch, parameters, gradient, nullptr));
     TRY(collect(trainer, 0));
     *result = (struct batch_result){.loss = stepper->loss, .compute_s = stepper->compute_s};
     stepper->loss = stepper->compute_s = stepper->fetched = 0;
@@ -484,7 +484,7 @@ enum status steps_compute(struct trainer *trainer, uint64_t step, const struct b
 
 static enum status run_acts(struct trainer *trainer, struct plan_step when)
 {
-    if (trainer->repeat == NULL)
+    if (trainer->repeat == nullptr)
         return acts_step(trainer->acts, when, run_pass, trainer);
     TRY(repeat_step(trainer, when, repeat_pass));
     if (!when.finishes)
@@ -496,10 +496,10 @@ static enum status run_acts(struct trainer *trainer, struct plan_step when)
 static enum status were_finite(struct trainer *trainer, bool waits, bool *finite)
 {
     /* The peers of a GPU can receive its NaNs. It fails as soon as it sees the loss, so that the error names the origin. */
-    const bool fails_alone = trainer->space.device != NULL && !trainer->plan->facts.replicated;
+    const bool fails_alone = trainer->space.device != nullptr && !trainer->plan->facts.replicated;
     const bool has_failed = trainer->stepper->gpu_failed || (fails_alone && steps_diverged(trainer));
     *finite = acts_report(trainer->acts)->finite && !has_failed;
-    return waits && trainer->optimizer != NULL ? optimizer_finite(trainer->optimizer, finite) : STATUS_OK;
+    return waits && trainer->optimizer != nullptr ? optimizer_finite(trainer->optimizer, finite) : STATUS_OK;
 }
 
 enum status steps_check_finite(struct trainer *trainer, uint64_t step)
@@ -522,7 +522,7 @@ static enum status update_ema(struct trainer *trainer, struct plan_step when)
                                     .from = {statistics, trainer->state}};
     TRY(acts_average(trainer->acts, when, trainer->ema, keep));
     exchanges_note_gpu_work(trainer->exchanges);
-    return optimizer_combine(trainer->optimizer, &sum, NULL);
+    return optimizer_combine(trainer->optimizer, &sum, nullptr);
 }
 
 /* Return the step whose update or sum was not finite, if that is noticed at the end of `step`. */
@@ -559,10 +559,10 @@ enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end)
 {
     const struct stepper *stepper = trainer->stepper;
     const struct plan_step when = {.step = step, .rate = learning_rate_at(&trainer->rate, step)};
-    if (trainer->settings->inject != NULL)
+    if (trainer->settings->inject != nullptr)
         inject_step(trainer->settings->inject, trainer->job, step);
     TRY(run_acts(trainer, when));
-    if (trainer->ema != NULL && acts_report(trainer->acts)->finite)
+    if (trainer->ema != nullptr && acts_report(trainer->acts)->finite)
         TRY(update_ema(trainer, when));
     if (end >= STEP_END_UPDATED)
         TRY(acts_catch_up(trainer->acts));

@@ -15,10 +15,10 @@
 enum status summary_counters(const struct trainer *trainer, struct run_counters *total)
 {
     struct data_facts facts = {.skipped = 0};
-    if (trainer->data != NULL)
+    if (trainer->data != nullptr)
         data_facts(trainer->data, &facts);
     struct run_counters mine = {.skipped = facts.skipped}, *all;
-    if (trainer->exchanges != NULL)
+    if (trainer->exchanges != nullptr)
         mine.wire = exchanges_wire(trainer->exchanges);
     const int received = job_rank(trainer->job) == 0 ? job_size(trainer->job) : 0;
     TRY(NEW(all, (size_t)received));
@@ -45,13 +45,13 @@ json_t *summary_hash(uint64_t hash)
 json_t *summary_add_init(json_t *object, const struct trainer *trainer)
 {
     const bool has = trainer->init.path[0] != '\0';
-    return JSON_EXTEND(object, {"init", json_name(has ? trainer->init.path : NULL)},
+    return JSON_EXTEND(object, {"init", json_name(has ? trainer->init.path : nullptr)},
                        {"init_hash", has ? summary_hash(trainer->init.hash) : json_null()});
 }
 
 json_t *summary_versions(const struct trainer *trainer)
 {
-    struct text backend = {0}, transport = {0};
+    struct text backend = {}, transport = {};
     trainer->settings->backend->describe(trainer->backend, &backend);
     comm_describe(trainer->request->comm, &transport);
     json_t *object = json_pack("{ss ss ss*}", "backend", text_string(&backend), "transport", text_string(&transport),
@@ -89,7 +89,7 @@ struct usable_images {
 static enum status count_usable(const struct trainer *trainer, struct usable_images *usable)
 {
     *usable = (struct usable_images){.train = 0};
-    if (trainer->data == NULL)
+    if (trainer->data == nullptr)
         return STATUS_OK;
     TRY(trainer_count_usable(trainer, false, &usable->train));
     return trainer_count_usable(trainer, true, &usable->test);
@@ -100,11 +100,11 @@ static json_t *data_json(const struct trainer *trainer, const struct run_counter
 {
     const struct data *data = trainer->data;
     struct data_facts facts;
-    if (data == NULL)
+    if (data == nullptr)
         return json_null();
     data_facts(data, &facts);
-    json_t *names = facts.class_name != NULL ? json_array() : json_null();
-    for (int c = 0; facts.class_name != NULL && c < data_classes(data); c++)
+    json_t *names = facts.class_name != nullptr ? json_array() : json_null();
+    for (int c = 0; facts.class_name != nullptr && c < data_classes(data); c++)
         (void)json_array_append_new(names, json_name(facts.class_name[c]));
     const double first = fmax((double)trainer->order.origin.step, (double)steps_first_wait(trainer));
     const double steps = fmax((double)trainer->steps - first, 1);
@@ -126,7 +126,9 @@ static json_t *add_run(json_t *object, const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
     const struct model *model = trainer->model;
-    const char *mode = settings->platform != NULL ? "simulated" : settings->profile != NULL ? "replayed" : "measured";
+    const char *mode = settings->platform != nullptr  ? "simulated"
+                       : settings->profile != nullptr ? "replayed"
+                                                      : "measured";
     const char *bn = settings->bn == BN_LOCAL && trainer->exact ? "averaged" : option_text(settings->options, "bn");
     return JSON_EXTEND(
         object, {"workers", json_integer(trainer->order.workers)}, {"mode", json_string(mode)},
@@ -147,8 +149,8 @@ static json_t *add_wire_losses(json_t *object, const struct trainer *trainer, co
 {
     const struct wire_format *format = &trainer->settings->wire;
     const bool rounds = wire_format_changes(format, DTYPE_F32) && !wire_format_has_pages(format);
-    const bool device_rounds = rounds && trainer->request->device != NULL;
-    const bool is_measured = trainer->request->library == NULL && !device_rounds;
+    const bool device_rounds = rounds && trainer->request->device != nullptr;
+    const bool is_measured = trainer->request->library == nullptr && !device_rounds;
     return JSON_EXTEND(object, {"wire_infinite", is_measured ? json_count(wire->infinite) : json_null()},
                        {"wire_nan", is_measured ? json_count(wire->nan) : json_null()},
                        {"wire_flushed", is_measured ? json_count(wire->flushed) : json_null()},
@@ -166,8 +168,8 @@ static json_t *add_exchange(json_t *object, const struct trainer *trainer, const
         object, {"exact", json_boolean(trainer->exact)},
         {"bucket_bytes", bucket == BUCKET_TENSOR ? json_string("tensor") : json_count(bucket)},
         {"files_hash", has_files ? summary_hash(hash) : json_null()},
-        {"meetings_hash", trainer->meetings != NULL ? summary_hash(trainer->meetings_hash) : json_null()},
-        {"decided", json_name(trainer->decided.length > 0 ? trainer->decided.data : NULL)},
+        {"meetings_hash", trainer->meetings != nullptr ? summary_hash(trainer->meetings_hash) : json_null()},
+        {"decided", json_name(trainer->decided.length > 0 ? trainer->decided.data : nullptr)},
         {"transport", json_string(comm_transport(comm))}, {"provider", json_name(comm_network(comm).provider)},
         {"adapter", json_name(comm_network(comm).adapters)},
         {"connections", json_count(comm_network(comm).connections)},
@@ -181,9 +183,9 @@ static size_t device_memory_bytes(const struct trainer *trainer)
 {
     const struct backend_ops *ops = trainer->settings->backend;
     const struct acts_request acts = steps_acts_request(trainer);
-    const size_t vectors = (size_t)acts_arenas(&acts) + (trainer->ema != NULL) + (trainer->live != NULL);
+    const size_t vectors = (size_t)acts_arenas(&acts) + (trainer->ema != nullptr) + (trainer->live != nullptr);
     const size_t arenas = (vectors * trainer->model->parameters + trainer->state_count) * sizeof(float);
-    return trainer->space.device == NULL ? 0 : arenas + (ops->memory != NULL ? ops->memory(trainer->backend) : 0);
+    return trainer->space.device == nullptr ? 0 : arenas + (ops->memory != nullptr ? ops->memory(trainer->backend) : 0);
 }
 
 static json_t *add_moved(json_t *object, const struct trainer *trainer)
@@ -191,7 +193,7 @@ static json_t *add_moved(json_t *object, const struct trainer *trainer)
     const struct backend_ops *ops = trainer->settings->backend;
     struct moved moved;
     uint64_t total = 0;
-    if (ops->moved == NULL)
+    if (ops->moved == nullptr)
         return JSON_EXTEND(object, {"bytes_moved_per_step", json_null()});
     ops->moved(trainer->backend, &moved);
     json_t *parts = json_object();
@@ -232,7 +234,7 @@ static json_t *add_times(json_t *object, const struct trainer *trainer)
     const struct metrics_totals *totals = metrics_totals(trainer->metrics);
     size_t count = 0;
     const double n = totals->timed, *times = metrics_sorted_times(trainer->metrics, &count);
-    const bool counted = trainer->request->library == NULL && totals->byte_steps > 0;
+    const bool counted = trainer->request->library == nullptr && totals->byte_steps > 0;
     return JSON_EXTEND(
         object, {"images_per_s", json_number(totals->images / totals->step_s)},
         {"step_ms", json_number(totals->step_s / n * 1e3)}, {"step_ms_p50", quantile_ms(times, count, 0.5)},
@@ -250,7 +252,7 @@ static json_t *add_losses(json_t *object, const struct trainer *trainer)
     const struct metrics_totals *totals = metrics_totals(trainer->metrics);
     const size_t steps = (size_t)totals->steps, half = steps > 1 ? steps / 2 : 1;
     const size_t count = half < METRICS_LOSSES ? half : METRICS_LOSSES;
-    double first = trainer->settings->profile != NULL ? (double)NAN : 0, last = first;
+    double first = trainer->settings->profile != nullptr ? (double)NAN : 0, last = first;
     for (size_t i = 0; i < count; i++) {
         first += totals->first[i];
         last += totals->last[(steps - count + i) % METRICS_LOSSES];
@@ -294,7 +296,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     struct usable_images usable;
     struct worker_time *all;
     json_t *fallbacks;
-    struct text path = {0};
+    struct text path = {};
     double suspended_s = (double)suspension_total_ns() * 1e-9;
     TRY(together_max(trainer->job, &suspended_s, 1));
     TRY(NEW_IN(&trainer->memory, all, (size_t)job_size(trainer->job)));
@@ -305,7 +307,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
     json_t *object = add_run(summary_add_init(settings_for_summary(trainer->settings), trainer), trainer);
     object = add_exchange(object, trainer, &counters.wire);
     object = add_times(object, trainer);
-    if (trainer->live != NULL && job_rank(trainer->job) == 0)
+    if (trainer->live != nullptr && job_rank(trainer->job) == 0)
         object = live_add_summary(object, trainer);
     object = add_losses(object, trainer);
     object = add_evaluation(object, trainer);
@@ -315,7 +317,7 @@ enum status summary_write(struct trainer *trainer, const struct worker_time *use
                     {"model_file", trainer->settings->keeps_model ? json_string(RUN_MODEL) : json_null()},
                     {"suspended_s", json_number(suspended_s)}, {"fallbacks", fallbacks},
                     {"summary_version", json_integer(SUMMARY_VERSION)});
-    if (*summary == NULL)
+    if (*summary == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory for the summary");
     text_addf(&path, "%s/summary.json", tolerance_folder(trainer));
     enum status status = text_check(&path);

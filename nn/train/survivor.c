@@ -48,7 +48,7 @@ static void release_kept(struct kept *kept)
 
 void survivor_destroy(struct survivor *survivor)
 {
-    if (survivor == NULL)
+    if (survivor == nullptr)
         return;
     ledger_destroy(survivor->ledger);
     release_kept(&survivor->kept);
@@ -66,7 +66,7 @@ struct ledger *survivor_ledger(const struct survivor *survivor)
 static enum status keep_arena(struct kept *kept, const struct trainer *trainer, const float *arena, size_t count,
                               float **host)
 {
-    if (arena == NULL)
+    if (arena == nullptr)
         return STATUS_OK;
     TRY(NEW_IN(&kept->memory, *host, count));
     return arena_copy(&trainer->space, *host, arena, count);
@@ -79,15 +79,15 @@ enum status survivor_keep(struct survivor *survivor, const struct trainer *train
     const bool has_model = ledger_is_alive(survivor->ledger) || has_joined;
     const bool was_loaded = survivor->is_loaded;
     survivor->is_loaded = false;
-    if (!was_loaded || !has_model || trainer->optimizer == NULL) /* --device=replay has no values */
+    if (!was_loaded || !has_model || trainer->optimizer == nullptr) /* --device=replay has no values */
         return STATUS_OK;
-    const bool is_in_doubt = undo != NULL && ledger_may_undo(survivor->ledger);
+    const bool is_in_doubt = undo != nullptr && ledger_may_undo(survivor->ledger);
     const size_t count = trainer->model->parameters;
     for (int v = 0; v < trainer->plan->vectors; v++) {
-        const float *former = is_in_doubt ? undo_former(undo, v) : NULL;
-        const bool is_torn = former != NULL && !undo_has_ended(undo);
+        const float *former = is_in_doubt ? undo_former(undo, v) : nullptr;
+        const bool is_torn = former != nullptr && !undo_has_ended(undo);
         TRY(keep_arena(kept, trainer, is_torn ? former : acts_vector(trainer->acts, v), count, &kept->vector[v]));
-        TRY(keep_arena(kept, trainer, is_torn ? NULL : former, count, &kept->former[v]));
+        TRY(keep_arena(kept, trainer, is_torn ? nullptr : former, count, &kept->former[v]));
     }
     kept->updates = acts_state(trainer->acts)->updates;
     return keep_arena(kept, trainer, trainer->state, trainer->state_count, &kept->statistics);
@@ -110,7 +110,7 @@ static enum status make_metadata(struct trainer *trainer, struct metadata *metad
     TRY(metrics_mark(trainer->metrics, &metadata->metrics));
     metadata->counters = (struct run_counters){.skipped = counters.skipped, .wire = counters.wire};
     metadata->init = trainer->init;
-    if (trainer->data != NULL)
+    if (trainer->data != nullptr)
         metadata->normalisation = data_normalisation(trainer->data);
     return STATUS_OK;
 }
@@ -136,10 +136,10 @@ enum status survivor_begin(struct survivor *survivor, struct trainer *trainer, s
 static enum status load_kept(struct kept *kept, struct trainer *trainer)
 {
     for (int v = 0; v < trainer->plan->vectors; v++)
-        if (kept->vector[v] != NULL)
+        if (kept->vector[v] != nullptr)
             TRY(arena_copy(&trainer->space, acts_vector(trainer->acts, v), kept->vector[v],
                            trainer->model->parameters));
-    if (kept->statistics != NULL)
+    if (kept->statistics != nullptr)
         TRY(arena_copy(&trainer->space, trainer->state, kept->statistics, trainer->state_count));
     acts_state(trainer->acts)->updates = kept->updates;
     release_kept(kept);
@@ -150,7 +150,7 @@ static void load_metadata(const struct metadata *metadata, struct trainer *train
 {
     trainer->counters = metadata->counters;
     trainer->init = metadata->init;
-    if (trainer->data != NULL)
+    if (trainer->data != nullptr)
         data_set_normalisation(trainer->data, &metadata->normalisation);
     metrics->saved = &metadata->metrics;
     metrics->saved_folder = text_string(&trainer->folder);
@@ -170,14 +170,14 @@ enum status survivor_continue(struct survivor *survivor, struct trainer *trainer
 {
     struct ledger *ledger = survivor->ledger;
     struct kept *kept = &survivor->kept;
-    const bool is_new = ledger_list(ledger) == NULL;
+    const bool is_new = ledger_list(ledger) == nullptr;
     bool undoes;
     const enum status status = ledger_regroup(ledger, trainer->job, trainer->plan, &undoes);
     for (int v = 0; undoes && v < MAX_VECTORS; v++)
-        if (kept->former[v] != NULL)
+        if (kept->former[v] != nullptr)
             kept->vector[v] = kept->former[v];
     TRY(status);
-    if (survivor->paused > ledger_settled(ledger) && kept->statistics != NULL)
+    if (survivor->paused > ledger_settled(ledger) && kept->statistics != nullptr)
         kept->statistics = survivor->unaveraged;
     survivor->paused = 0;
     if (is_new)
@@ -194,7 +194,7 @@ enum status survivor_continue(struct survivor *survivor, struct trainer *trainer
 
 enum status survivor_enter_pause(struct survivor *survivor, struct trainer *trainer, uint64_t steps)
 {
-    if (survivor->unaveraged == NULL)
+    if (survivor->unaveraged == nullptr)
         TRY(NEW(survivor->unaveraged, trainer->state_count));
     TRY(arena_copy(&trainer->space, survivor->unaveraged, trainer->state, trainer->state_count));
     survivor->paused = steps;

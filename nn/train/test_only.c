@@ -46,7 +46,7 @@ static enum status needs_data(const struct weights *weights)
 static enum status check_default_data(const struct train_settings *settings)
 {
     const bool has_names = json_array_size(settings->weights->class_names) > 0;
-    return settings->data == NULL && has_names && settings->check_data ? needs_data(settings->weights) : STATUS_OK;
+    return settings->data == nullptr && has_names && settings->check_data ? needs_data(settings->weights) : STATUS_OK;
 }
 
 static enum status check_training_set(const struct trainer *trainer)
@@ -54,7 +54,7 @@ static enum status check_training_set(const struct trainer *trainer)
     const struct train_settings *settings = trainer->settings;
     const struct training_set trained = settings->weights->training_set;
     const bool is_other_data = trained.hash != 0 && trained.hash != trainer->training_set.hash;
-    return is_other_data && settings->data == NULL ? needs_data(settings->weights) : STATUS_OK;
+    return is_other_data && settings->data == nullptr ? needs_data(settings->weights) : STATUS_OK;
 }
 
 static void note_missing_test_set(const struct trainer *trainer)
@@ -123,7 +123,7 @@ static enum status score(struct trainer *trainer, const float *parameters, struc
 enum status train_test(const struct train_request *request, struct train_test *test)
 {
     struct trainer trainer;
-    float *parameters = NULL;
+    float *parameters = nullptr;
     enum status status;
     TRY(check_default_data(request->settings));
     TRY_TO(done, trainer_prepare_test(request, &trainer));

@@ -103,7 +103,7 @@ enum status tolerance_create(const struct job *job, struct tolerance **tolerance
 
 void tolerance_destroy(struct tolerance *tolerance)
 {
-    if (tolerance == NULL)
+    if (tolerance == nullptr)
         return;
     if (tolerance->removes_own_folder)
         (void)rmdir(tolerance->own_folder);
@@ -119,15 +119,15 @@ static enum status depose_others(const char *folder, uint32_t job, int generatio
 {
     DIR *entries = opendir(folder);
     bool has_successor = false;
-    if (entries == NULL)
+    if (entries == nullptr)
         return fail(STATUS_IO, "read %s: %s", folder, strerror(errno));
     /* NOLINTNEXTLINE(concurrency-mt-unsafe): no other thread has this stream */
-    for (const struct dirent *entry; (entry = readdir(entries)) != NULL;) {
+    for (const struct dirent *entry; (entry = readdir(entries)) != nullptr;) {
         char *rest;
         if (strncmp(entry->d_name, GENERATION_PREFIX, strlen(GENERATION_PREFIX)) != 0)
             continue;
         const long other = strtol(entry->d_name + strlen(GENERATION_PREFIX), &rest, 10);
-        const bool is_ours = *rest == '-' && strtoul(rest + 1, NULL, 16) == job;
+        const bool is_ours = *rest == '-' && strtoul(rest + 1, nullptr, 16) == job;
         has_successor = has_successor || (is_ours && other > generation);
         if (is_ours ? other < generation : generation == 0)
             (void)unlinkat(dirfd(entries), entry->d_name, AT_REMOVEDIR);
@@ -149,7 +149,7 @@ static enum status create_own_folder(struct tolerance *tolerance, const char *fo
 enum status tolerance_claim_folder(const struct trainer *trainer)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
-    if (tolerance == NULL || tolerance->claimed)
+    if (tolerance == nullptr || tolerance->claimed)
         return STATUS_OK;
     const char *folder = text_string(&trainer->folder);
     const int generation = job_generation(trainer->job);
@@ -169,18 +169,18 @@ enum status tolerance_claim_folder(const struct trainer *trainer)
 const char *tolerance_folder(const struct trainer *trainer)
 {
     const struct tolerance *tolerance = trainer->request->tolerance;
-    return tolerance != NULL && tolerance->claimed ? tolerance->way : text_string(&trainer->folder);
+    return tolerance != nullptr && tolerance->claimed ? tolerance->way : text_string(&trainer->folder);
 }
 
 /* ---- beginning a generation ---- */
 
 static enum status check_layout(const struct train_settings *settings, const struct layout *layout)
 {
-    struct method_plan *plan = NULL;
+    struct method_plan *plan = nullptr;
     enum status status = plan_create(&settings->spec, layout, settings->seed, &plan);
     for (int c = 0; status >= 0 && c < plan->carriers; c++) {
         const struct act exchange = {.kind = ACT_EXCHANGE, .by = plan->carrier[c].key};
-        struct shape *shape = NULL;
+        struct shape *shape = nullptr;
         if (plan->carrier[c].used)
             status = plan_shape(plan, &exchange, (size_t)layout->workers, &shape);
         shape_destroy(shape);
@@ -198,7 +198,7 @@ static enum status check_fewer_workers(const struct train_settings *settings)
         layout.nodes = layout.sites = 0;
         for (int rank = 0; rank < layout.workers; rank++) {
             layout.nodes += layout.node_of[rank] == layout.nodes;
-            layout.sites += layout.site_of != NULL && layout.site_of[rank] == layout.sites;
+            layout.sites += layout.site_of != nullptr && layout.site_of[rank] == layout.sites;
         }
         const enum status status = check_layout(settings, &layout);
         if (status < 0)
@@ -215,7 +215,7 @@ static enum status choose_recovery(const struct trainer *trainer, struct history
     history->in_memory = plan->facts.mixes && !(plan->facts.averages && plan_own_vectors(plan) > 0);
     const bool has_checkpoints = settings->checkpoint_steps > 0 || strcmp(settings->checkpoint, "epoch") == 0;
     const bool needs_checkpoints = !history->in_memory && !settings->live;
-    if (needs_checkpoints && settings->profile != NULL)
+    if (needs_checkpoints && settings->profile != nullptr)
         return fail(STATUS_REFUSED,
                     "--tolerate: the method %s continues from checkpoints, which an emulated device does not write: "
                     "remove the option, or use gossip or an asynchronous method",
@@ -245,7 +245,7 @@ static enum status share_history(struct tolerance *tolerance, struct job *job)
 /* Collective. Share the history of a live run, and find out whether any worker has a model of it. */
 static enum status share_live_history(struct tolerance *tolerance, struct job *job)
 {
-    if (tolerance->survivor == NULL)
+    if (tolerance->survivor == nullptr)
         TRY(survivor_create(job, &tolerance->survivor));
     tolerance->mine.has_live_model = ledger_is_alive(survivor_ledger(tolerance->survivor));
     TRY(share_history(tolerance, job));
@@ -259,18 +259,18 @@ static enum status share_live_history(struct tolerance *tolerance, struct job *j
 
 struct survivor *tolerance_survivor(const struct trainer *trainer)
 {
-    return trainer->request->tolerance != NULL ? trainer->request->tolerance->survivor : NULL;
+    return trainer->request->tolerance != nullptr ? trainer->request->tolerance->survivor : nullptr;
 }
 
 bool tolerance_continues(const struct trainer *trainer)
 {
-    return trainer->request->tolerance != NULL && trainer->request->tolerance->continues;
+    return trainer->request->tolerance != nullptr && trainer->request->tolerance->continues;
 }
 
 enum status tolerance_begin(struct trainer *trainer)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
-    if (tolerance == NULL)
+    if (tolerance == nullptr)
         return STATUS_OK;
     struct history *history = &tolerance->history;
     const bool live = trainer->settings->live;
@@ -284,7 +284,7 @@ enum status tolerance_begin(struct trainer *trainer)
     tolerance->settings.change_workers |= job_generation(trainer->job) > 0 && !live;
     tolerance->changes_workers = tolerance->settings.change_workers;
     if (history->snapshot.step > 0 || tolerance->continues)
-        tolerance->settings.resume = NULL;
+        tolerance->settings.resume = nullptr;
     else if (history->has_checkpoint)
         tolerance->settings.resume = "";
     trainer->settings = &tolerance->settings;
@@ -297,7 +297,7 @@ enum status tolerance_begin(struct trainer *trainer)
 void tolerance_expect_checkpoint(const struct trainer *trainer, int workers)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
-    if (tolerance == NULL || tolerance->settings.live)
+    if (tolerance == nullptr || tolerance->settings.live)
         return;
     const int missing = job_full_size(trainer->job) - workers;
     const bool is_of_survivors = missing > 0 && missing <= tolerance->settings.tolerate;
@@ -306,7 +306,7 @@ void tolerance_expect_checkpoint(const struct trainer *trainer, int workers)
 
 void tolerance_position(struct trainer *trainer)
 {
-    if (trainer->request->tolerance == NULL)
+    if (trainer->request->tolerance == nullptr)
         return;
     const struct history *history = &trainer->request->tolerance->history;
     trainer->first = history->snapshot.step;
@@ -327,7 +327,7 @@ struct parts {
 
 static void add_part(struct parts *parts, float *arena, size_t count)
 {
-    if (arena == NULL || count == 0)
+    if (arena == nullptr || count == 0)
         return;
     parts->part[parts->count++] = (struct part){arena, parts->floats, count};
     parts->floats += count;
@@ -337,12 +337,12 @@ static enum status find_parts(const struct trainer *trainer, struct parts *parts
 {
     struct tolerance *tolerance = trainer->request->tolerance;
     *parts = (struct parts){.count = 0};
-    const int vectors = trainer->optimizer != NULL ? OWN : 1; /* --device=replay can create the other arenas later */
+    const int vectors = trainer->optimizer != nullptr ? OWN : 1; /* --device=replay can create the other arenas later */
     for (int v = 0; v < vectors; v++)
-        add_part(parts, v != GRADIENT ? acts_vector(trainer->acts, v) : NULL, trainer->model->parameters);
+        add_part(parts, v != GRADIENT ? acts_vector(trainer->acts, v) : nullptr, trainer->model->parameters);
     add_part(parts, trainer->ema, trainer->model->parameters);
     add_part(parts, trainer->state, trainer->state_count);
-    return tolerance->vectors == NULL ? NEW(tolerance->vectors, parts->floats) : STATUS_OK;
+    return tolerance->vectors == nullptr ? NEW(tolerance->vectors, parts->floats) : STATUS_OK;
 }
 
 /* The collective calls come first, so a lost worker cannot leave a partial snapshot behind. */
@@ -367,7 +367,7 @@ static enum status take_snapshot(struct trainer *trainer, uint64_t steps)
     history->loss_scale = trainer->loss_scale;
     history->metrics = mark;
     history->init = trainer->init;
-    if (trainer->data != NULL)
+    if (trainer->data != nullptr)
         history->normalisation = data_normalisation(trainer->data);
     history->version++;
     return STATUS_OK;
@@ -385,7 +385,7 @@ static int donor_of(const struct tolerance *tolerance, int rank, int size)
 /* Send the donor's snapshot to the receiver, as a sum to which all other workers contribute zeros. */
 static enum status donate(const struct trainer *trainer, size_t floats, int donor, int receiver)
 {
-    float *vectors = trainer->request->tolerance->vectors, *arena = NULL;
+    float *vectors = trainer->request->tolerance->vectors, *arena = nullptr;
     TRY(arena_create(&trainer->space, floats, &arena)); /* after a failure, comm_close() frees it */
     if (job_rank(trainer->job) == donor)
         TRY(arena_copy(&trainer->space, arena, vectors, floats));
@@ -405,14 +405,14 @@ static enum status load_snapshot(struct trainer *trainer, const struct parts *pa
     for (const struct part *part = parts->part; part < parts->part + parts->count; part++)
         TRY(arena_copy(&trainer->space, part->arena, tolerance->vectors + part->offset, part->count));
     for (int v = OWN; v < OWN + plan_own_vectors(trainer->plan); v++)
-        if (plan_starts_as_parameters(trainer->plan, v) && acts_vector(trainer->acts, v) != NULL)
+        if (plan_starts_as_parameters(trainer->plan, v) && acts_vector(trainer->acts, v) != nullptr)
             TRY(arena_copy(&trainer->space, acts_vector(trainer->acts, v), tolerance->vectors,
                            trainer->model->parameters));
     acts_state(trainer->acts)->updates = tolerance->history.updates;
     trainer->counters = tolerance->history.counters;
     trainer->loss_scale = tolerance->history.loss_scale;
     trainer->init = tolerance->history.init;
-    if (trainer->data != NULL)
+    if (trainer->data != nullptr)
         data_set_normalisation(trainer->data, &tolerance->history.normalisation);
     return STATUS_OK;
 }
@@ -424,7 +424,7 @@ enum status tolerance_restore(struct trainer *trainer, struct metrics_request *m
     struct parts parts;
     if (tolerance_continues(trainer))
         return survivor_continue(tolerance->survivor, trainer, metrics);
-    if (tolerance == NULL || tolerance->history.snapshot.step == 0)
+    if (tolerance == nullptr || tolerance->history.snapshot.step == 0)
         return STATUS_OK;
     if (donor_of(tolerance, 0, size) < 0)
         return fail(STATUS_MISMATCH, ALL_LOST);
@@ -492,13 +492,13 @@ static void announce_live(const struct trainer *trainer, struct tolerance *toler
 bool tolerance_announce(struct trainer *trainer)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
-    struct text line = {0};
-    if (tolerance == NULL)
+    struct text line = {};
+    if (tolerance == nullptr)
         return false;
     struct history *history = &tolerance->history;
     const char *source = trainer->first > 0 ? "the checkpoint" : "the initial model";
     const bool has_begun = history->has_begun;
-    if (tolerance->survivor != NULL) {
+    if (tolerance->survivor != nullptr) {
         announce_live(trainer, tolerance);
         return has_begun;
     }
@@ -537,7 +537,8 @@ static void measure(const struct trainer *trainer, struct tolerance *tolerance, 
 bool tolerance_snapshot_due(const struct trainer *trainer, uint64_t steps)
 {
     const struct tolerance *tolerance = trainer->request->tolerance;
-    return tolerance != NULL && tolerance->history.in_memory && steps % SNAPSHOT_STEPS == 0 && steps < trainer->steps;
+    return tolerance != nullptr && tolerance->history.in_memory && steps % SNAPSHOT_STEPS == 0 &&
+           steps < trainer->steps;
 }
 
 /* Workers join right after a snapshot or checkpoint, so no step is repeated. */
@@ -552,7 +553,7 @@ static enum status admit_joiner(const struct trainer *trainer, uint64_t steps)
 enum status tolerance_step(struct trainer *trainer, uint64_t steps, bool saved)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
-    if (tolerance == NULL)
+    if (tolerance == nullptr)
         return STATUS_OK;
     struct history *history = &tolerance->history;
     measure(trainer, tolerance, steps);
@@ -580,9 +581,9 @@ static json_t *live_json(const struct trainer *trainer, struct survivor *survivo
 
 json_t *tolerance_json(const struct trainer *trainer)
 {
-    if (trainer->request->tolerance == NULL)
+    if (trainer->request->tolerance == nullptr)
         return json_null();
-    if (tolerance_survivor(trainer) != NULL)
+    if (tolerance_survivor(trainer) != nullptr)
         return live_json(trainer, tolerance_survivor(trainer));
     const struct history *history = &trainer->request->tolerance->history;
     const struct throughput *throughput = &history->throughput;
@@ -600,7 +601,7 @@ json_t *tolerance_json(const struct trainer *trainer)
 enum status tolerance_end(struct trainer *trainer, enum status status)
 {
     struct tolerance *tolerance = trainer->request->tolerance;
-    if (tolerance == NULL)
+    if (tolerance == nullptr)
         return status;
     if (trainer->folder.length > 0)
         (void)snprintf(tolerance->history.folder, PATH_MAX, "%s", text_string(&trainer->folder));
@@ -608,7 +609,7 @@ enum status tolerance_end(struct trainer *trainer, enum status status)
         status = job_barrier(trainer->job);
     if (status < 0)
         (void)snprintf(tolerance->cause, sizeof tolerance->cause, "%.500s", status_message());
-    if (status < 0 && tolerance->survivor != NULL)
+    if (status < 0 && tolerance->survivor != nullptr)
         TRY(live_keep(trainer));
     return status;
 }

@@ -36,20 +36,21 @@ static enum status adopt_weights(struct trainer *trainer, bool only_tests)
 {
     const struct weights *weights = trainer->settings->weights;
     const uint64_t hash =
-        weights != NULL ? evaluate_hash(weights->values, weights->model->parameters + weights->model->state) : 0;
+        weights != nullptr ? evaluate_hash(weights->values, weights->model->parameters + weights->model->state) : 0;
     int rank;
     TRY(together_equal(trainer->job, &hash, sizeof hash, &rank));
     if (rank >= 0)
         return fail(STATUS_MISMATCH,
                     "--init: the weights of rank 0 and rank %d differ: use the same file on all workers", rank);
-    if (weights != NULL)
+    if (weights != nullptr)
         TRY(together_equal(trainer->job, &weights->normalisation, sizeof weights->normalisation, &rank));
     if (rank >= 0)
         return fail(STATUS_MISMATCH, "--init: the normalisation of rank 0 and rank %d differs: copy config.json too",
                     rank);
     trainer->init.hash = hash;
-    (void)snprintf(trainer->init.path, sizeof trainer->init.path, "%s", weights != NULL ? trainer->settings->init : "");
-    if (weights == NULL || !weights->has_normalisation)
+    (void)snprintf(trainer->init.path, sizeof trainer->init.path, "%s",
+                   weights != nullptr ? trainer->settings->init : "");
+    if (weights == nullptr || !weights->has_normalisation)
         return STATUS_OK;
     if (only_tests)
         data_set_normalisation(trainer->data, &weights->normalisation);
@@ -61,8 +62,8 @@ static enum status adopt_weights(struct trainer *trainer, bool only_tests)
 /* The backends' loss reads one output per class. A user's model may have a fixed number instead. */
 static enum status check_outputs(const struct model *model)
 {
-    const struct layer *last = model->layers > 0 ? &model->layer[model->layers - 1] : NULL;
-    if (last != NULL && last->kind == LAYER_LINEAR && last->out_channels == model->classes)
+    const struct layer *last = model->layers > 0 ? &model->layer[model->layers - 1] : nullptr;
+    if (last != nullptr && last->kind == LAYER_LINEAR && last->out_channels == model->classes)
         return STATUS_OK;
     return fail(STATUS_REFUSED,
                 "model %s does not end in a linear layer with %d outputs: end it with build_linear() "
@@ -80,7 +81,7 @@ static enum status compare_profiles(const struct trainer *trainer)
     char *text;
     size_t length;
     int rank;
-    TRY(file_read_for_spec(NULL, path, &text, &length));
+    TRY(file_read_for_spec(nullptr, path, &text, &length));
     mine.contents = hash_bytes(HASH_START, text, length);
     free(text);
     first = mine;
@@ -95,7 +96,7 @@ static enum status compare_profiles(const struct trainer *trainer)
 static enum status make_model(struct trainer *trainer, bool only_tests)
 {
     const struct train_settings *settings = trainer->settings;
-    if (settings->profile == NULL) {
+    if (settings->profile == nullptr) {
         job_enter(trainer->job, JOB_DATA);
         TRY(trainer_open_data(trainer, only_tests));
         job_enter(trainer->job, JOB_COMPUTES);
@@ -159,13 +160,13 @@ static enum status make_rate(struct trainer *trainer, double shift)
                                .uncapped = !settings->lr_cap,
                                .power = settings->lr_power,
                                .factor = settings->decay_factor};
-    if (settings->decay_epochs != NULL)
+    if (settings->decay_epochs != nullptr)
         TRY(learning_rate_milestones(rate, settings->decay_epochs, epoch));
     else if (settings->steps > 0)
         learning_rate_usual_milestones(rate, settings->steps);
     else
         learning_rate_usual_milestones(rate, data_order_steps(settings->epochs, epoch));
-    if (settings->decay_epochs != NULL || settings->steps == 0)
+    if (settings->decay_epochs != nullptr || settings->steps == 0)
         learning_rate_shift(rate, milestones_shift(&trainer->order));
     return STATUS_OK;
 }
@@ -192,13 +193,13 @@ static enum status make_order(struct trainer *trainer)
     const size_t global_batch = (size_t)trainer->plan->layout.workers * (size_t)batch;
     const size_t emulated = global_batch > EMULATED_SAMPLES ? global_batch : EMULATED_SAMPLES;
     *order = (struct data_order){.seed = settings->seed,
-                                 .samples = trainer->data != NULL ? data_train_count(trainer->data) : emulated,
+                                 .samples = trainer->data != nullptr ? data_train_count(trainer->data) : emulated,
                                  .workers = trainer->plan->layout.workers,
                                  .batch = batch,
                                  .shard = settings->shard,
                                  .keep_last = settings->keep_last};
     trainer->skew = NAN;
-    if ((order->shard == SHARD_LABEL || order->shard == SHARD_DIRICHLET) && trainer->data != NULL)
+    if ((order->shard == SHARD_LABEL || order->shard == SHARD_DIRICHLET) && trainer->data != nullptr)
         TRY(shard_by_label(trainer));
     if (data_order_batches(order) == 0)
         return fail(STATUS_USAGE,
@@ -215,7 +216,7 @@ static enum status check_batch_norms(const struct trainer *trainer)
     const struct train_settings *settings = trainer->settings;
     const struct model *model = trainer->model;
     const bool spans_workers = settings->bn == BN_SYNC && trainer->order.workers > 1;
-    if (settings->batch > 1 || spans_workers || settings->profile != NULL || trainer->first > 0)
+    if (settings->batch > 1 || spans_workers || settings->profile != nullptr || trainer->first > 0)
         return STATUS_OK;
     for (const struct layer *layer = model->layer; layer < model->layer + model->layers; layer++)
         if (layer->kind == LAYER_BATCH_NORM && layer->in_height * layer->in_width == 1)
@@ -247,7 +248,7 @@ enum status trainer_plan_steps(struct trainer *trainer)
 /* True if the method changes its parameters only by the optimizer, and computes its gradients at them. */
 static bool only_updates(const struct method_plan *plan)
 {
-    if (plan == NULL || plan->gathering != NULL)
+    if (plan == nullptr || plan->gathering != nullptr)
         return false;
     return plan->facts.replicated && !plan->facts.sends_models && plan->vectors == OWN;
 }
@@ -257,7 +258,7 @@ enum status trainer_open_backend(const struct trainer *trainer, int threads, str
     const struct train_settings *settings = trainer->settings;
     const bool together = settings->bn == BN_SYNC && job_size(trainer->job) > 1;
     struct backend_request backend = {.model = trainer->model,
-                                      .sums = together ? &trainer->sums : NULL,
+                                      .sums = together ? &trainer->sums : nullptr,
                                       .batch = settings->batch,
                                       .threads = threads,
                                       .profile = settings->profile,
@@ -274,7 +275,7 @@ enum status trainer_open_backend(const struct trainer *trainer, int threads, str
                                       .patience = job_size(trainer->job) > 1 ? job_deadline(trainer->job) / 2 : 0,
                                       .note = trainer->request->note,
                                       .note_context = trainer->request->context};
-    if (trainer->request->fallbacks != NULL) {
+    if (trainer->request->fallbacks != nullptr) {
         backend.note = fallbacks_note;
         backend.note_context = trainer->request->fallbacks;
     }
@@ -292,7 +293,7 @@ static void note_other_classes(const struct trainer *trainer)
                        "--init: the weights have %d classes and the data has %d: layer %s starts anew",
                        weights->headless ? 0 : weights->model->classes, model->classes, head);
         note(trainer, line);
-    } else if (trainer->data != NULL && classes_differ(weights, trainer->data, difference)) {
+    } else if (trainer->data != nullptr && classes_differ(weights, trainer->data, difference)) {
         (void)snprintf(line, sizeof line, "--init: %s: layer %s is kept, and has to relearn such classes", difference,
                        head);
         note(trainer, line);
@@ -304,7 +305,7 @@ void trainer_initial_values(const struct trainer *trainer, float *parameters, fl
     const struct weights *weights = trainer->settings->weights;
     const struct model *model = trainer->model;
     model_initialise(model, trainer->settings->seed, parameters, state);
-    if (weights == NULL)
+    if (weights == nullptr)
         return;
     weights_copy(weights, model, parameters, state);
     if (trainer->first == 0 && job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0)
@@ -316,23 +317,23 @@ void trainer_initial_values(const struct trainer *trainer, float *parameters, fl
 enum status trainer_to_native(const struct trainer *trainer, const float *values, float *arena)
 {
     const struct backend_ops *ops = trainer->settings->backend;
-    return ops->to_native != NULL ? ops->to_native(trainer->backend, values, arena)
-                                  : arena_copy(&trainer->space, arena, values, trainer->model->parameters);
+    return ops->to_native != nullptr ? ops->to_native(trainer->backend, values, arena)
+                                     : arena_copy(&trainer->space, arena, values, trainer->model->parameters);
 }
 
 enum status trainer_to_canonical(const struct trainer *trainer, const float *arena, float *values)
 {
     const struct backend_ops *ops = trainer->settings->backend;
-    return ops->to_canonical != NULL ? ops->to_canonical(trainer->backend, arena, values)
-                                     : arena_copy(&trainer->space, values, arena, trainer->model->parameters);
+    return ops->to_canonical != nullptr ? ops->to_canonical(trainer->backend, arena, values)
+                                        : arena_copy(&trainer->space, values, arena, trainer->model->parameters);
 }
 
 /* Error feedback keeps one vector per worker and route. */
 static enum status add_residuals(const struct trainer *trainer, int workers, int *vectors)
 {
-    struct region memory = {0};
+    struct region memory = {};
     struct plan_routes routes = {.count = 0};
-    if (trainer->plan->gathering != NULL)
+    if (trainer->plan->gathering != nullptr)
         return STATUS_OK;
     const enum status status = plan_routes_list(trainer->plan, &memory, &routes);
     for (size_t r = 0; r < routes.count; r++)
@@ -344,14 +345,14 @@ static enum status add_residuals(const struct trainer *trainer, int workers, int
 enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors)
 {
     const struct train_settings *settings = trainer->settings;
-    if (trainer->plan != NULL) /* train_test() has none */
+    if (trainer->plan != nullptr) /* train_test() has none */
         TRY(add_residuals(trainer, workers, &vectors));
     const double available = (double)host_memory_available(), mib = 1 << 20;
-    const size_t taken = settings->backend->memory != NULL ? settings->backend->memory(trainer->backend) : 0;
+    const size_t taken = settings->backend->memory != nullptr ? settings->backend->memory(trainer->backend) : 0;
     const double needed = backends * (double)taken + vectors * (double)trainer->model->parameters * sizeof(float);
     enum status status = STATUS_OK;
     int rank;
-    if (trainer->space.device == NULL && available > 0 && needed > available)
+    if (trainer->space.device == nullptr && available > 0 && needed > available)
         status = fail(STATUS_REFUSED,
                       "--model=%s with --batch=%d needs %.0f MiB for %d worker%s, but only %.0f MiB are "
                       "available on %s; use a smaller --batch or fewer workers",
@@ -376,7 +377,7 @@ void trainer_report_start(const struct trainer *trainer)
                                       .workers_per_gpu = trainer->workers_per_gpu,
                                       .decided = text_string(&trainer->decided)};
     job_enter(trainer->job, JOB_PRINTS);
-    if (trainer->request->started != NULL && job_rank(trainer->job) == 0)
+    if (trainer->request->started != nullptr && job_rank(trainer->job) == 0)
         trainer->request->started(trainer->request->context, &start);
     if (job_rank(trainer->job) == 0 && job_generation(trainer->job) == 0)
         method_setup_report(trainer);
@@ -408,7 +409,7 @@ enum status trainer_prepare_test(const struct train_request *request, struct tra
 static enum status check_all_find_checkpoint(const struct trainer *trainer)
 {
     int rank;
-    if (trainer->settings->resume == NULL || job_generation(trainer->job) > 0)
+    if (trainer->settings->resume == nullptr || job_generation(trainer->job) > 0)
         return STATUS_OK;
     const bool found = inherit_finds_checkpoint(trainer->settings->options);
     TRY(together_equal(trainer->job, &found, sizeof found, &rank));
@@ -440,7 +441,7 @@ enum status trainer_prepare(const struct train_request *request, struct trainer 
 
 void trainer_close(struct trainer *trainer)
 {
-    const bool in_flight = trainer->exchanges != NULL && exchanges_in_flight(trainer->exchanges);
+    const bool in_flight = trainer->exchanges != nullptr && exchanges_in_flight(trainer->exchanges);
     exchanges_destroy(trainer->exchanges);
     trainer->settings->backend->close(trainer->backend); /* waits for the GPU */
     /* After a failure the transport can still access the vectors. In that case the communicator frees them later. */
@@ -457,7 +458,7 @@ void trainer_close(struct trainer *trainer)
     data_close(trainer->data);
     free(trainer->by_label);
     free(trainer->bucket);
-    if (trainer->log != NULL)
+    if (trainer->log != nullptr)
         (void)fclose(trainer->log); /* no data can be lost here, because the log is unbuffered */
     timeline_destroy(trainer->timeline);
     text_release(&trainer->device_name);
@@ -472,7 +473,7 @@ int trainer_worker(const struct trainer *trainer, int rank)
 
 int trainer_rank_of(const struct trainer *trainer, int worker)
 {
-    if (!trainer->settings->live || trainer->alive == NULL)
+    if (!trainer->settings->live || trainer->alive == nullptr)
         return worker;
     for (int rank = 0; rank < job_size(trainer->job); rank++)
         if (job_worker(trainer->job, rank) == worker)
@@ -498,10 +499,10 @@ bool trainer_got_sigterm(const struct trainer *trainer)
 void trainer_report_halt(const struct trainer *trainer, uint64_t steps)
 {
     const char *name = process_signal_name(trainer->request->sigterm.received());
-    struct text line = {0};
+    struct text line = {};
     if (job_rank(trainer->job) != 0)
         return;
-    text_addf(&line, "%s stopped the run after step %llu of %llu: ", name != NULL ? name : "SIGTERM",
+    text_addf(&line, "%s stopped the run after step %llu of %llu: ", name != nullptr ? name : "SIGTERM",
               (unsigned long long)steps, (unsigned long long)trainer->steps);
     text_add(&line, trainer->is_interrupted
                         ? "it has no checkpoints, but its model is saved as " RUN_MODEL_INTERRUPTED WEIGHTS_ENDING
@@ -547,7 +548,7 @@ bool trainer_statistics_due(const struct trainer *trainer, uint64_t step)
 struct worker_time trainer_time_start(const struct trainer *trainer)
 {
     comm_measure_issuing(trainer->request->comm);
-    return trainer_time_since(trainer, (struct worker_time){0});
+    return trainer_time_since(trainer, (struct worker_time){});
 }
 
 struct worker_time trainer_time_since(const struct trainer *trainer, struct worker_time start)

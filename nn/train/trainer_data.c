@@ -13,7 +13,7 @@ static struct data_request request_of(const struct train_settings *settings)
                                    .rules = settings->data_rules,
                                    .holdout = (size_t)settings->holdout,
                                    .unchecked = !settings->check_data};
-    if (settings->augment != NULL)
+    if (settings->augment != nullptr)
         request.augment = strcmp(settings->augment, "none") == 0 ? AUGMENT_NONE : AUGMENT_CROP_FLIP;
     return request;
 }
@@ -29,7 +29,7 @@ static enum status open_for_test(struct trainer *trainer)
         return STATUS_OK;
     TRY(data_check(trainer->data, true));
     data_facts(trainer->data, &facts);
-    if (facts.checked && facts.unused_split != NULL)
+    if (facts.checked && facts.unused_split != nullptr)
         return fail(STATUS_REFUSED,
                     "data %s: there are only training images, because %s is no validation set with labels: pass the "
                     "folder that holds the class folders to test" DATA_ACCEPT,
@@ -69,7 +69,7 @@ static enum status check_holdout_of_weights(const struct trainer *trainer)
     const size_t holdout = trainer->training_set.holdout;
     struct data_facts facts;
     data_facts(trainer->data, &facts);
-    const bool has_same_images = weights != NULL && weights->training_set.hash == trainer->training_set.hash;
+    const bool has_same_images = weights != nullptr && weights->training_set.hash == trainer->training_set.hash;
     if (!facts.checks_leaks || !has_same_images || holdout == 0 || holdout == weights->training_set.holdout)
         return STATUS_OK;
     if (trainer->settings->holdout == 0 && weights->training_set.holdout == 0)
@@ -117,7 +117,7 @@ enum status trainer_count_usable(const struct trainer *trainer, bool test, size_
         next = (size_t)-negated;
         if (next == count)
             break;
-        double marks[BLOCK] = {0};
+        double marks[BLOCK] = {};
         for (size_t k = 0; k < BLOCK && next + k < count; k++)
             marks[k] = data_is_undecodable(data, test, next + k);
         TRY(together_max(trainer->job, marks, BLOCK));

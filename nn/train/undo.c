@@ -22,7 +22,7 @@ enum status undo_create(const struct trainer *trainer, struct undo **out)
     undo->trainer = trainer;
     for (; undo->arenas < trainer->plan->facts.exchanges && undo->arenas < MAX_VECTORS; undo->arenas++)
         TRY(arena_create(&trainer->space, trainer->model->parameters, &undo->arena[undo->arenas]));
-    if (device == NULL)
+    if (device == nullptr)
         return STATUS_OK;
     TRY(device->ops->queue_create(device, &undo->queue));
     return device->ops->event_create(device, &undo->copied);
@@ -30,12 +30,12 @@ enum status undo_create(const struct trainer *trainer, struct undo **out)
 
 void undo_destroy(struct undo *undo)
 {
-    if (undo == NULL)
+    if (undo == nullptr)
         return;
     const struct arena_space *space = &undo->trainer->space;
     for (int i = 0; i < undo->arenas; i++)
         arena_destroy(space, undo->arena[i]);
-    if (space->device != NULL) {
+    if (space->device != nullptr) {
         space->device->ops->event_destroy(undo->copied);
         space->device->ops->queue_destroy(undo->queue);
     }
@@ -54,12 +54,12 @@ enum status undo_keep(struct undo *undo, int vector)
     const struct trainer *trainer = undo->trainer;
     const float *values = acts_vector(trainer->acts, vector);
     const size_t bytes = trainer->model->parameters * sizeof(float);
-    if (undo->former[vector] != NULL)
+    if (undo->former[vector] != nullptr)
         return STATUS_OK;
     if (undo->used == undo->arenas)
         return fail(STATUS_INTERNAL, "%s: the partners make more exchanges than any step", trainer->plan->method->name);
     undo->former[vector] = undo->arena[undo->used++];
-    if (undo->queue == NULL) {
+    if (undo->queue == nullptr) {
         memcpy(undo->former[vector], values, bytes);
         return STATUS_OK;
     }

@@ -9,22 +9,22 @@
 
 int worker_state_end(const struct trainer *trainer)
 {
-    return trainer->settings->platform != NULL ? trainer->order.workers : job_rank(trainer->job) + 1;
+    return trainer->settings->platform != nullptr ? trainer->order.workers : job_rank(trainer->job) + 1;
 }
 
 const float *worker_state_vector(const struct trainer *trainer, int rank, int vector)
 {
     const bool squares = optimizer_needs_squares(&trainer->settings->optimizer) || trainer->plan->facts.uses_squares;
     if ((vector == GRADIENT && !trainer->settings->live) || (vector == SQUARES && !squares))
-        return NULL;
-    return trainer->ensemble != NULL ? ensemble_vector(trainer->ensemble, rank, vector)
-                                     : acts_vector(trainer->acts, vector);
+        return nullptr;
+    return trainer->ensemble != nullptr ? ensemble_vector(trainer->ensemble, rank, vector)
+                                        : acts_vector(trainer->acts, vector);
 }
 
 enum status worker_state_set_vector(const struct trainer *trainer, int rank, int vector, const float *values)
 {
     float *native;
-    if (trainer->ensemble == NULL)
+    if (trainer->ensemble == nullptr)
         return trainer_to_native(trainer, values, acts_vector(trainer->acts, vector));
     TRY(arena_create(&trainer->space, trainer->model->parameters, &native));
     enum status status = trainer_to_native(trainer, values, native);
@@ -36,17 +36,18 @@ enum status worker_state_set_vector(const struct trainer *trainer, int rank, int
 
 float *worker_state_statistics(const struct trainer *trainer, int rank)
 {
-    return trainer->ensemble != NULL ? trainer->states[rank] : trainer->state;
+    return trainer->ensemble != nullptr ? trainer->states[rank] : trainer->state;
 }
 
 uint64_t *worker_state_updates(const struct trainer *trainer, int rank)
 {
-    return trainer->ensemble != NULL ? ensemble_updates(trainer->ensemble, rank) : &acts_state(trainer->acts)->updates;
+    return trainer->ensemble != nullptr ? ensemble_updates(trainer->ensemble, rank)
+                                        : &acts_state(trainer->acts)->updates;
 }
 
 double *worker_state_weights(const struct trainer *trainer)
 {
-    return trainer->ensemble != NULL ? ensemble_weights(trainer->ensemble) : acts_state(trainer->acts)->weights;
+    return trainer->ensemble != nullptr ? ensemble_weights(trainer->ensemble) : acts_state(trainer->acts)->weights;
 }
 
 /* A real worker keeps the feedback of all routes in one array, and an ensemble keeps it route by route. */
@@ -57,7 +58,7 @@ enum status worker_state_open_feedback(struct trainer *trainer)
     bool needed = false;
     TRY(plan_routes_list(trainer->plan, &trainer->memory, &routes));
     for (size_t r = 0; r < routes.count; r++)
-        needed |= ensemble_residual(trainer->ensemble, r, 0) != NULL;
+        needed |= ensemble_residual(trainer->ensemble, r, 0) != nullptr;
     if (!needed || feedback->count > 0)
         return STATUS_OK;
     feedback->count = routes.count * trainer->model->parameters;
@@ -68,7 +69,7 @@ enum status worker_state_open_feedback(struct trainer *trainer)
 
 static void copy(void *ensemble, void *array, size_t bytes, bool to_ensemble)
 {
-    if (ensemble != NULL)
+    if (ensemble != nullptr)
         memcpy(to_ensemble ? ensemble : array, to_ensemble ? array : ensemble, bytes);
 }
 
@@ -110,7 +111,7 @@ enum status worker_state_reorder(const struct trainer *trainer, bool to_native, 
 struct exchange_feedback worker_state_feedback(const struct trainer *trainer, int rank)
 {
     copy_feedback(trainer, rank, false);
-    return trainer->ensemble != NULL ? trainer->feedback : exchanges_feedback(trainer->exchanges);
+    return trainer->ensemble != nullptr ? trainer->feedback : exchanges_feedback(trainer->exchanges);
 }
 
 void worker_state_set_feedback(const struct trainer *trainer, int rank)

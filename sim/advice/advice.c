@@ -44,7 +44,7 @@ static void rank_exact(struct advice *advice)
 
 enum status advice_exact(const struct advice_request *request, struct advice *advice)
 {
-    *advice = (struct advice){0};
+    *advice = (struct advice){};
     TRY(advice_search(request, false, advice));
     if (advice->exact.count == 0)
         return fail(STATUS_REFUSED,
@@ -61,5 +61,5 @@ void advice_release(struct advice *advice)
     free(advice->exact.row);
     free(advice->inexact.row);
     text_release(&advice->untried);
-    *advice = (struct advice){0};
+    *advice = (struct advice){};
 }

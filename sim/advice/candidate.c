@@ -17,7 +17,7 @@ bool advice_shards_span_nodes(const struct advice_request *request)
 
 bool advice_rounds_between_nodes(const struct advice_request *request)
 {
-    struct wire_format wire = {0};
+    struct wire_format wire = {};
     const bool has_pages = wire_format_parse(request->wire, &wire) >= 0 && wire_format_has_pages(&wire);
     wire_format_release(&wire);
     return has_pages && request->train.network.layout->nodes > 1;
@@ -25,9 +25,9 @@ bool advice_rounds_between_nodes(const struct advice_request *request)
 
 enum status candidate_spec(const struct candidate *candidate, struct spec *spec)
 {
-    if (candidate->named != NULL)
+    if (candidate->named != nullptr)
         return spec_copy(candidate->named, spec);
-    if (candidate->outer == NULL)
+    if (candidate->outer == nullptr)
         return spec_parse(candidate->spec, spec);
     TRY(spec_copy(candidate->outer, spec));
     const enum status status = option_set(&spec->options, "inner", candidate->spec);
@@ -54,7 +54,7 @@ bool candidate_compresses(const struct candidate *candidate)
 
 bool candidate_uses_library(const struct candidate *candidate)
 {
-    return candidate->result.library != NULL;
+    return candidate->result.library != nullptr;
 }
 
 bool candidate_stands_in(const struct candidate *candidate)
@@ -71,7 +71,7 @@ const char *candidate_nccl_algo(const struct candidate *candidate)
 {
     static const char prefix[] = "nccl:algo=";
     const size_t length = sizeof prefix - 1;
-    return strncmp(candidate->spec, prefix, length) == 0 ? candidate->spec + length : NULL;
+    return strncmp(candidate->spec, prefix, length) == 0 ? candidate->spec + length : nullptr;
 }
 
 const char *candidate_algorithm(const struct candidate *candidate)
@@ -95,7 +95,7 @@ struct sim_train_request candidate_request(const struct advice_request *request,
     train.as_library |= candidate->ddp || (request->from_gpu && candidate->backend);
     if (candidate->segment > 0)
         train.network.segment = candidate->segment;
-    if (!candidate_is_own(candidate) && request->ddp != NULL)
+    if (!candidate_is_own(candidate) && request->ddp != nullptr)
         train.network.platform = request->ddp;
     return train;
 }
@@ -108,21 +108,21 @@ enum status candidate_prove(const struct advice_request *request, const struct c
     struct verify_result proof = {.ok = true};
     struct candidate allreduce = *candidate;
     struct spec spec;
-    allreduce.outer = NULL;
+    allreduce.outer = nullptr;
     TRY(candidate_spec(&allreduce, &spec));
     const bool is_open = spec.kind == SPEC_SCHEDULE && (request->keeps & KEEPS_SCHEDULE) == 0;
     const enum status status = is_open ? verify_quickly(&spec, &wanted, &proof) : STATUS_OK;
     spec_release(&spec);
     TRY(status);
     *is_right = proof.ok;
-    if (!proof.ok && candidate->named != NULL)
+    if (!proof.ok && candidate->named != nullptr)
         return fail(STATUS_FORMAT, "%s is broken: %s", candidate->spec, proof.reason);
     return STATUS_OK;
 }
 
 enum status candidate_simulate_in(struct sim_train_request train, struct candidate *candidate, double *events_left)
 {
-    struct wire_format wire = {0};
+    struct wire_format wire = {};
     struct spec spec;
     enum status status;
     candidate->simulated = false;

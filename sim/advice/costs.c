@@ -52,7 +52,7 @@ static void remove_latency(struct platform *platform)
 /* On one node, all of a library's time is spent within the node. */
 static void remove_intra(struct platform *platform, bool one_node)
 {
-    platform->intra = (struct link){0};
+    platform->intra = (struct link){};
     platform->intra_pieces.count = 0;
     platform->copy_s_per_byte = 0;
     platform->measured.no_overhead = one_node;
@@ -99,14 +99,14 @@ static double staged_s_per_byte(const struct layout *layout, double copy_rate)
 
 static bool intra_is_assumed(const struct layout *layout, const struct platform *platform, const char *library)
 {
-    const bool has_copies = library == NULL && platform->copy_s_per_byte > 0;
-    const bool uses_link = library != NULL ? layout->nodes == 1 : layout->nodes < layout->workers;
+    const bool has_copies = library == nullptr && platform->copy_s_per_byte > 0;
+    const bool uses_link = library != nullptr ? layout->nodes == 1 : layout->nodes < layout->workers;
     if (has_copies)
         return true;
     const bool is_given = platform->intra_source == INTRA_OPTION || platform->intra_source == INTRA_PROFILE;
     if (!uses_link || is_given)
         return false;
-    if (library != NULL || nccl_mpi_derives(platform))
+    if (library != nullptr || nccl_mpi_derives(platform))
         return !has_log_of_one_node(&platform->measured);
     return is_figure(platform->intra.seconds_per_byte, 1 / ASSUMED_INTRA_RATE);
 }
@@ -128,7 +128,7 @@ bool cost_is_assumed(enum cost cost, const struct layout *layout, const struct p
         return profile->layers == 0;
     if (cost == COST_INTRA)
         return intra_is_assumed(layout, platform, library);
-    if (library != NULL)
+    if (library != nullptr)
         return false;
     if (cost == COST_LATENCY)
         return latency_is_assumed(layout, platform);

@@ -47,7 +47,7 @@ static double exposed_s_of(const struct sim_train_request *request, struct form 
     const struct profile *profile = request->profile;
     double forward_s, backward_s, exposed_s = 0;
     double end_s = 0; /* of the latest exchange, from the start of the backward pass */
-    profile_times(profile, request->batch, &forward_s, &backward_s, NULL);
+    profile_times(profile, request->batch, &forward_s, &backward_s, nullptr);
     for (size_t k = 0; k < count; k++) {
         const struct bucket *bucket = &buckets[order[k]];
         double ready_s = backward_s, needed_s = backward_s;
@@ -65,8 +65,8 @@ static double exposed_s_of(const struct sim_train_request *request, struct form 
 static enum status estimate_step(const struct sim_train_request *request, bool library, struct form form,
                                  double *step_s)
 {
-    struct bucket *bucket = NULL;
-    size_t *order = NULL, buckets = 0;
+    struct bucket *bucket = nullptr;
+    size_t *order = nullptr, buckets = 0;
     double forward_s, backward_s;
     enum status status;
     TRY_TO(done, training_cut(request, library, 1, &bucket, &buckets));
@@ -75,7 +75,7 @@ static enum status estimate_step(const struct sim_train_request *request, bool l
         order[b] = b;
     if (request->overlap == OVERLAP_FORWARD)
         overlap_order(bucket, buckets, order);
-    profile_times(request->profile, request->batch, &forward_s, &backward_s, NULL);
+    profile_times(request->profile, request->batch, &forward_s, &backward_s, nullptr);
     const double compute_s = fmax(1, request->accumulate) * (forward_s + backward_s);
     const double scaling_s = request->profile->per_doubling_s * log2(request->workers);
     *step_s = compute_s + exposed_s_of(request, form, bucket, order, buckets) + scaling_s;
@@ -98,7 +98,7 @@ static double mean_cost(const struct shape *shape, const struct link *link, cons
 static enum status time_on_links(const struct shape *shape, const struct cost_model *link, double *seconds)
 {
     *seconds = (double)NAN;
-    if (shape->algorithm->cost != NULL)
+    if (shape->algorithm->cost != nullptr)
         *seconds = shape->algorithm->cost(shape, link, PROBE * sizeof(float));
     if (!isnan(*seconds))
         return STATUS_OK;
@@ -205,7 +205,7 @@ static enum status raise_to_routes(const struct sim_request *network, const stru
 {
     const size_t resources = sim_resources(network->platform, network->layout);
     struct loads loads = {.network = network};
-    struct form routed = {0};
+    struct form routed = {};
     enum status status = STATUS_OK;
     const struct platform *platform = network->platform;
     if (network->layout->sites == 0 && !unequal_any(&platform->unequal) && !platform_limits_bind(platform))
@@ -291,7 +291,7 @@ static enum status add_library_bucket(const struct advice_request *request, stru
         return STATUS_OK;
     const struct sim_train_request train = candidate_request(request, &made);
     const double bytes = (double)exchange_bytes(request, made.bucket);
-    struct nccl_mpi_time time = {0};
+    struct nccl_mpi_time time = {};
     TRY(nccl_mpi_predict(train.network.platform, made.spec, train.network.layout->nodes, train.workers, bytes, &time));
     const struct form form = {.latency_s = time.overhead_s, .s_per_byte = time.transfer_s / bytes};
     TRY(estimate_step(&train, true, form, &made.estimate_s));
@@ -317,7 +317,7 @@ static enum status add_schedule_bucket(const struct advice_request *request, str
     struct sim_train_request train = candidate_request(request, &made);
     const struct sim_request *network = &train.network;
     const size_t bytes = exchange_bytes(request, made.bucket);
-    struct sim_work work = {0};
+    struct sim_work work = {};
     TRY(sim_work_estimate(shape, bytes / sizeof(float), sizeof(float), sim_segment(network), &work));
     made.segments = work.segments;
     const bool folds = rounds_is_possible(network, shape) && shape_rotates(shape);
@@ -329,7 +329,7 @@ static enum status add_schedule_bucket(const struct advice_request *request, str
     form.s_per_byte += 2 * network->platform->copy_s_per_byte;
     if (training_runs_in_turn(&train))
         form.idle_s = 0;
-    if (made.outer != NULL) /* A method may hide less of its exchanges, so their whole time ranks them. */
+    if (made.outer != nullptr) /* A method may hide less of its exchanges, so their whole time ranks them. */
         train.overlap = OVERLAP_NONE;
     TRY(estimate_step(&train, train.as_library, form, &made.estimate_s));
     return append(made, list);
@@ -340,7 +340,7 @@ static enum status add_schedule(const struct advice_request *request, const stru
                                 const struct shape *shape, double wire_ratio, struct candidates *list)
 {
     const struct sim_request network = candidate_request(request, made).network;
-    struct form form = {0};
+    struct form form = {};
     TRY(form_of(&network, shape, &form));
     TRY(raise_to_routes(&network, shape, &form));
     form.s_per_byte *= wire_ratio;
@@ -404,13 +404,13 @@ const char *candidates_library(const struct advice_request *request)
     const struct platform *platform = request->train.network.platform;
     if (nccl_mpi_is_known(platform, "nccl"))
         return "nccl";
-    return nccl_mpi_is_known(platform, "mpi") ? "mpi" : NULL;
+    return nccl_mpi_is_known(platform, "mpi") ? "mpi" : nullptr;
 }
 
 bool candidates_stand_in(const struct advice_request *request, const char *spec)
 {
     const bool is_ring = strcmp(spec, "ring") == 0;
-    if (request->ddp == NULL || candidates_library(request) != NULL)
+    if (request->ddp == nullptr || candidates_library(request) != nullptr)
         return false;
     if (request->from_gpu)
         return is_ring || strcmp(spec, "double-binary-tree") == 0;
@@ -425,8 +425,8 @@ static enum status add_spec(const struct advice_request *request, const struct s
     const struct shape_request wanted = {.layout = request->train.network.layout,
                                          .count = PROBE,
                                          .rounds_between_nodes = advice_rounds_between_nodes(request)};
-    struct wire_format wire = {0};
-    struct shape *shape = NULL;
+    struct wire_format wire = {};
+    struct shape *shape = nullptr;
     enum status status = STATUS_OK;
     made.wire = request->wire;
     made.outer = request->method;
@@ -436,7 +436,7 @@ static enum status add_spec(const struct advice_request *request, const struct s
     TRY_TO(done, wire_format_parse(request->wire, &wire));
     TRY_TO(done, wire_format_check(&wire, DTYPE_F32, REDUCE_SUM, shape));
     const bool could_drift = (shape->traits & TRAIT_EQUAL_BITS) == 0 && shape->workers > 1;
-    if (could_drift && made.named != NULL)
+    if (could_drift && made.named != nullptr)
         status =
             fail(STATUS_USAGE, "%s can give the workers different sums: simulate it with chorale sim train", made.spec);
     if (could_drift)
@@ -470,7 +470,7 @@ static enum status add_algorithm(const struct advice_request *request, const cha
 static enum status add_named(const struct advice_request *request, const struct spec *spec, struct candidates *list)
 {
     struct candidate made = {.baseline = true, .named = spec};
-    struct text name = {0};
+    struct text name = {};
     spec_canonical(spec, &name);
     const int length = snprintf(made.spec, sizeof made.spec, "%s", text_string(&name));
     const enum status status = text_check(&name);
@@ -507,7 +507,7 @@ enum status candidates_list(const struct advice_request *request, struct candida
     }
     if (advice_rounds_between_nodes(request))
         return add_algorithm(request, ADVICE_FOR_PAGES, true, list);
-    for (size_t i = 0; request->method == NULL && i < MEASURED_LIBRARIES; i++) {
+    for (size_t i = 0; request->method == nullptr && i < MEASURED_LIBRARIES; i++) {
         const char *library = measured_libraries[i];
         if (nccl_mpi_is_measured(platform, library) && nccl_mpi_is_known(platform, library))
             TRY(add_library(request, library, list));

@@ -26,7 +26,7 @@ static void add_subject(const struct library_curve *curve, struct text *text)
     const char *algo = strchr(curve->library, '=');
     const bool is_mpi = strcmp(curve->library, "mpi") == 0;
     text_addf(text, "On %d node%s, %s", curve->nodes, plural((size_t)curve->nodes), is_mpi ? "MPI" : "NCCL");
-    if (algo != NULL)
+    if (algo != nullptr)
         text_addf(text, "'s %s", algo + 1);
 }
 
@@ -44,7 +44,7 @@ static void add_channels(struct channels channels, struct text *text)
 
 static void describe_shortfall(const struct fault *fault, struct text *text)
 {
-    if (fault->curve != NULL)
+    if (fault->curve != nullptr)
         add_subject(fault->curve, text);
     else
         text_add(text, "Between nodes, chorale");
@@ -56,7 +56,7 @@ static void describe_shortfall(const struct fault *fault, struct text *text)
     add_rate(fault->expected, text);
     text_add(text, ".");
     if (fault_can_be_mended(fault)) {
-        if (fault->curve != NULL && fault_lacks_gdr(fault))
+        if (fault->curve != nullptr && fault_lacks_gdr(fault))
             add_channels(fault->curve->channels, text);
         return;
     }
@@ -106,7 +106,7 @@ static void add_host_names(const struct slow_hosts *slow, struct text *text)
 static void describe_slow_hosts(const struct fault *fault, struct text *text)
 {
     const struct slow_hosts *slow = &fault->curve->slow;
-    const bool names_algorithm = strchr(fault->curve->library, '=') != NULL;
+    const bool names_algorithm = strchr(fault->curve->library, '=') != nullptr;
     add_subject(fault->curve, text);
     text_add(text, " is slow with ");
     add_host_names(slow, text);
@@ -136,7 +136,7 @@ void fault_describe(const struct fault *fault, struct text *text)
 static void add_saving(const struct platform *platform, const struct fault *fault, struct text *text)
 {
     const struct library_curve *curve = fault->curve;
-    if (curve == NULL) {
+    if (curve == nullptr) {
         text_addf(text, "At that bandwidth, large vectors would travel up to %.1f times as fast.\n",
                   nccl_mpi_rate(&platform->measured) / fault->reached);
         return;
@@ -162,7 +162,7 @@ void faults_report(const struct platform *platform, struct text *text)
 {
     struct fault fault[FAULT_KINDS];
     bool found = false;
-    faults_find(platform, NULL, NULL, fault);
+    faults_find(platform, nullptr, nullptr, fault);
     for (int kind = 0; kind < FAULT_KINDS; kind++) {
         if (!fault[kind].found)
             continue;

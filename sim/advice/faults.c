@@ -193,14 +193,14 @@ void faults_find(const struct platform *platform, const char *library, const str
                  struct fault fault[static FAULT_KINDS])
 {
     const struct measured *measured = &platform->measured;
-    const struct job job = layout != NULL ? job_of(measured, layout) : (struct job){0};
-    const bool uses_network = layout == NULL || job.nodes > 1;
+    const struct job job = layout != nullptr ? job_of(measured, layout) : (struct job){};
+    const bool uses_network = layout == nullptr || job.nodes > 1;
     for (int kind = 0; kind < FAULT_KINDS; kind++)
         fault[kind] = (struct fault){.kind = (enum fault_kind)kind};
-    if (layout == NULL) {
+    if (layout == nullptr) {
         for (int k = 0; k < measured->curves; k++)
             examine(measured, &measured->curve[k], fault);
-    } else if (library != NULL && job.workers > 1) {
+    } else if (library != nullptr && job.workers > 1) {
         struct nccl_mpi_time time;
         if (nccl_mpi_predict(platform, library, job.nodes, job.workers, NCCL_MPI_SIZE_ENOUGH, &time) < 0)
             return;
@@ -216,14 +216,14 @@ void faults_find(const struct platform *platform, const char *library, const str
 
 bool fault_lacks_gdr(const struct fault *fault)
 {
-    return fault->kind == FAULT_SHORTFALL && fault->curve != NULL && fault->curve->channels.without_gdr > 0;
+    return fault->kind == FAULT_SHORTFALL && fault->curve != nullptr && fault->curve->channels.without_gdr > 0;
 }
 
 void faults_drop_harmless_channels(struct measured *measured)
 {
     for (struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++)
         if (!shortfall_of(measured, curve).found)
-            curve->channels = (struct channels){0};
+            curve->channels = (struct channels){};
 }
 
 /* ---- mending ---- */
@@ -253,7 +253,7 @@ static void set_bandwidth(struct library_curve *curve, double rate)
 void fault_mend(const struct fault *fault, struct platform *platform)
 {
     struct measured *measured = &platform->measured;
-    if (fault->curve == NULL)
+    if (fault->curve == nullptr)
         platform_scale_network(platform, 1, fault->reached / nccl_mpi_rate(measured));
     for (struct library_curve *curve = measured->curve; curve < measured->curve + measured->curves; curve++) {
         mend_falls(curve);

@@ -23,9 +23,9 @@ static const struct candidate *most_usual(const struct candidates *rows)
 
 enum status advice_improve(const struct advice_request *request, struct candidate *way)
 {
-    struct advice advice = {0};
+    struct advice advice = {};
     double events_left = EVENTS_QUICK;
-    const bool is_given = way->wire != NULL;
+    const bool is_given = way->wire != nullptr;
     if (is_given && !way->simulated)
         TRY(candidate_simulate(request, way, &events_left));
     if (way->simulated && advice_hides_exchange(way))

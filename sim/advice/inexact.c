@@ -143,21 +143,21 @@ static const struct candidate *choose_inner(const struct advice_request *request
                                             double events_most)
 {
     const struct candidates *exact = &advice->exact;
-    const struct candidate *best_usable = NULL;
+    const struct candidate *best_usable = nullptr;
     for (size_t i = 0; i < exact->count; i++) {
         const struct candidate *row = &exact->row[i];
-        if (row->named != NULL || row->overlap == OVERLAP_FORWARD ||
+        if (row->named != nullptr || row->overlap == OVERLAP_FORWARD ||
             (candidate_uses_library(row) && !uses_backend(request)))
             continue;
         const bool affordable = row->steps == 0 || candidate_events(row) <= events_most;
         if (affordable)
             return prefer_default(request, exact, row);
-        if (best_usable == NULL)
+        if (best_usable == nullptr)
             best_usable = row;
     }
-    if (best_usable != NULL)
+    if (best_usable != nullptr)
         return best_usable;
-    return advice_winner(advice)->named == NULL ? advice_winner(advice) : &advice->today;
+    return advice_winner(advice)->named == nullptr ? advice_winner(advice) : &advice->today;
 }
 
 /* The backend makes its own allreduce of f32, without the best row's NCCL_ALGO. It sends bf16 around a ring. */
@@ -174,7 +174,7 @@ static const char *inner_spec(const struct advice_request *request, const struct
 static void write_spec(const struct method_choice *method, const char *inner, const struct layout *layout,
                        char spec[static ADVICE_NAME])
 {
-    const bool inner_has_options = strchr(inner, ':') != NULL;
+    const bool inner_has_options = strchr(inner, ':') != nullptr;
     const bool workers_share_sites = layout->sites > 0 && layout->sites < layout->workers;
     if (method->has_inner && inner_has_options)
         (void)snprintf(spec, ADVICE_NAME, "%.32sinner=[%.100s]", method->spec, inner);

@@ -12,7 +12,7 @@
 static double backward_s_of(const struct advice_request *request)
 {
     double forward_s, backward_s;
-    profile_times(request->train.profile, request->train.batch, &forward_s, &backward_s, NULL);
+    profile_times(request->train.profile, request->train.batch, &forward_s, &backward_s, nullptr);
     return backward_s;
 }
 
@@ -166,7 +166,7 @@ enum status advice_find_limit(const struct advice_request *request, struct advic
 /* The layout has at most INVENT_WORKERS_MOST workers. */
 static bool nodes_differ_in_size(const struct layout *layout)
 {
-    int workers_on[INVENT_WORKERS_MOST] = {0};
+    int workers_on[INVENT_WORKERS_MOST] = {};
     for (int rank = 0; rank < layout->workers; rank++)
         workers_on[layout->node_of[rank]]++;
     for (int node = 0; node < layout->nodes; node++) {

@@ -41,9 +41,9 @@ static size_t count_rows(const struct candidates *list, const struct candidate *
 /* Return NULL for an empty list. */
 static const struct candidate *fastest_row(const struct candidates *list)
 {
-    const struct candidate *fastest = NULL;
+    const struct candidate *fastest = nullptr;
     for (const struct candidate *row = list->row; row < list->row + list->count; row++)
-        if (fastest == NULL || row->result.step_s < fastest->result.step_s)
+        if (fastest == nullptr || row->result.step_s < fastest->result.step_s)
             fastest = row;
     return fastest;
 }
@@ -100,7 +100,7 @@ static enum status prove(struct search *search, const struct candidate *candidat
 static enum status add_if_right(struct search *search, const struct candidate *row)
 {
     const struct candidate *fastest = fastest_row(search->simulated);
-    const bool could_be_chosen = !search->quick || fastest == NULL || advice_keeps_up(row, fastest);
+    const bool could_be_chosen = !search->quick || fastest == nullptr || advice_keeps_up(row, fastest);
     bool is_right = true;
     if (could_be_chosen && row->proof == PROOF_OPEN)
         TRY(prove(search, row, &is_right));
@@ -149,7 +149,7 @@ static bool belongs_to_pass(const struct search *search, const struct candidate 
 /* A named algorithm is simulated with its best estimate, and with the bucket size for which schedules are invented. */
 static bool is_owed(const struct candidate *candidate, enum pass pass)
 {
-    return candidate->named != NULL && candidate->baseline &&
+    return candidate->named != nullptr && candidate->baseline &&
            (pass == PASS_ALGORITHMS || candidate->bucket == ADVICE_DDP_BUCKET);
 }
 
@@ -157,7 +157,7 @@ static bool is_owed(const struct candidate *candidate, enum pass pass)
 static bool is_quickly_promising(const struct search *search, const struct candidate *candidate, enum pass pass)
 {
     const struct candidate *fastest = fastest_row(search->simulated);
-    if (fastest == NULL || expected_events(search->request, candidate) <= EVENTS_FREE_QUICK)
+    if (fastest == nullptr || expected_events(search->request, candidate) <= EVENTS_FREE_QUICK)
         return true;
     if (pass == PASS_BUCKETS && !candidate_is_like(candidate, fastest))
         return false;
@@ -219,7 +219,7 @@ static enum status run_pass(struct search *search, enum pass pass)
             continue;
         TRY(try_candidate(search, candidate, pass));
         const bool got_row = search->simulated->count > rows_before;
-        const bool precedes_missed = search->missed == NULL || candidate < search->missed;
+        const bool precedes_missed = search->missed == nullptr || candidate < search->missed;
         if (!got_row && precedes_missed && candidate->proof != PROOF_WRONG)
             search->missed = candidate;
     }
@@ -243,7 +243,7 @@ static const struct candidate *find_row(const struct candidates *list, const str
     for (size_t i = 0; i < list->count; i++)
         if (candidate_is_like(&list->row[i], like) && list->row[i].bucket == like->bucket)
             return &list->row[i];
-    return NULL;
+    return nullptr;
 }
 
 static struct candidate ddp_defaults(const struct advice_request *request, const char *spec)
@@ -251,7 +251,7 @@ static struct candidate ddp_defaults(const struct advice_request *request, const
     struct candidate defaults = {.wire = "f32",
                                  .bucket = ADVICE_DDP_BUCKET,
                                  .overlap = OVERLAP_BUCKET,
-                                 .ddp = candidates_library(request) != NULL || candidates_stand_in(request, spec)};
+                                 .ddp = candidates_library(request) != nullptr || candidates_stand_in(request, spec)};
     (void)snprintf(defaults.spec, sizeof defaults.spec, "%s", spec);
     return defaults;
 }
@@ -262,10 +262,10 @@ static enum status simulate_defaults(const struct advice_request *request, const
                                      struct candidate *defaults)
 {
     const struct platform *platform = request->train.network.platform;
-    const bool library = candidates_library(request) != NULL;
+    const bool library = candidates_library(request) != nullptr;
     *defaults = ddp_defaults(request, spec);
     const struct candidate *known = find_row(&advice->exact, defaults);
-    if (known != NULL) {
+    if (known != nullptr) {
         *defaults = *known;
         return STATUS_OK;
     }
@@ -287,7 +287,7 @@ static enum status simulate_forced(const struct advice_request *request, struct 
 {
     for (int k = 0; k < MEASURED_LIBRARIES; k++) {
         struct candidate rival = ddp_defaults(request, measured_libraries[k]);
-        const bool is_forced = candidate_nccl_algo(&rival) != NULL;
+        const bool is_forced = candidate_nccl_algo(&rival) != nullptr;
         if (!is_forced || !nccl_mpi_is_measured(request->train.network.platform, rival.spec))
             continue;
         double events_left = EVENTS_TODAY;
@@ -303,7 +303,7 @@ static enum status simulate_today(const struct advice_request *request, struct a
 {
     const char *library = candidates_library(request);
     struct candidate *today = &advice->today;
-    TRY(simulate_defaults(request, library != NULL ? library : "ring", advice, today));
+    TRY(simulate_defaults(request, library != nullptr ? library : "ring", advice, today));
     if (candidates_stand_in(request, "double-binary-tree")) {
         struct candidate tree;
         TRY(simulate_defaults(request, "double-binary-tree", advice, &tree));
@@ -353,14 +353,14 @@ static const struct candidate *first_listed(const struct search *search, const s
     for (size_t i = 0; i < search->listed.count; i++)
         if (search->listed.row[i].named == named)
             return &search->listed.row[i];
-    return NULL;
+    return nullptr;
 }
 
 static enum status note_unsimulated_named(const struct search *search, struct advice *advice)
 {
     for (size_t k = 0; k < search->request->named_count; k++) {
         const struct candidate *candidate = first_listed(search, &search->request->named[k]);
-        if (candidate != NULL && count_rows(search->simulated, candidate) == 0)
+        if (candidate != nullptr && count_rows(search->simulated, candidate) == 0)
             text_addf(&advice->untried, "too long to simulate here: %s; use chorale sim train\n", candidate->spec);
     }
     return text_check(&advice->untried);
@@ -388,7 +388,7 @@ static enum status run_search(struct search *search, struct advice *advice)
     TRY(simulate_today(search->request, advice));
     TRY(ensure_one_row(search));
     TRY(note_unsimulated_named(search, advice));
-    return search->missed != NULL ? note_missed(search, advice) : STATUS_OK;
+    return search->missed != nullptr ? note_missed(search, advice) : STATUS_OK;
 }
 
 enum status advice_search(const struct advice_request *request, bool quick, struct advice *advice)

@@ -93,7 +93,7 @@ static struct trust of_library(const struct platform *platform, const char *libr
     else if (!nccl_mpi_is_measured(platform, library))
         trust.unmeasured = "algorithm";
     const bool between_curves = from->nodes <= layout->nodes && layout->nodes <= to->nodes;
-    trust.within = trust.unmeasured == NULL && (between_curves || one_worker);
+    trust.within = trust.unmeasured == nullptr && (between_curves || one_worker);
 
     const bool curves_hold = layout_measured && holds_for(from, bytes) && holds_for(to, bytes);
     if (!curves_hold)
@@ -116,7 +116,7 @@ static struct trust of_schedules(const struct platform *platform, const struct l
         trust.unmeasured = "layout";
     else if (bytes < fit->smallest || bytes > fit->largest)
         trust.unmeasured = "size";
-    trust.within = trust.unmeasured == NULL && layout->nodes <= fit->nodes && layout->workers <= fit->workers;
+    trust.within = trust.unmeasured == nullptr && layout->nodes <= fit->nodes && layout->workers <= fit->workers;
     const bool network_unfitted = fit->nodes == 1 && layout->nodes > 1;
     trust.error = network_unfitted ? ERROR_UNFITTED : error_of_fit(trust.within, layout->nodes, fit->nodes);
     return trust;
@@ -125,7 +125,7 @@ static struct trust of_schedules(const struct platform *platform, const struct l
 struct trust trust_of(const struct platform *platform, const char *library, const struct layout *layout, size_t bytes)
 {
     const struct measured *measured = &platform->measured;
-    const struct fit_record *fit = library != NULL ? &measured->library : &measured->schedules;
+    const struct fit_record *fit = library != nullptr ? &measured->library : &measured->schedules;
     const bool fitted = fit->nodes != 0;
     if (!fitted && measured->curves == 0)
         return (struct trust){.basis = TRUST_DATA_SHEET, .error = ERROR_UNFITTED};
@@ -133,8 +133,8 @@ struct trust trust_of(const struct platform *platform, const char *library, cons
         const struct trust source = of_library(platform, measured->curve[0].library, layout, (double)bytes);
         return (struct trust){.basis = TRUST_DERIVED, .error = ERROR_UNFITTED, .unmeasured = source.unmeasured};
     }
-    struct trust trust = library != NULL ? of_library(platform, library, layout, (double)bytes)
-                                         : of_schedules(platform, layout, (double)bytes);
+    struct trust trust = library != nullptr ? of_library(platform, library, layout, (double)bytes)
+                                            : of_schedules(platform, layout, (double)bytes);
     trust.error = fmax(trust.error, fmax(fit->median, fit->p95 / TAIL));
     return trust;
 }
@@ -166,10 +166,10 @@ static const char *basis_words(const struct trust *trust)
 void trust_describe(const struct trust *trust, struct text *text)
 {
     text_add(text, basis_words(trust));
-    if (trust->unmeasured != NULL)
+    if (trust->unmeasured != nullptr)
         text_addf(text, ": this %s is unmeasured", trust->unmeasured);
     text_addf(text, "; expect an error of about %ld %%", lround(100 * trust->error));
-    if (trust->unmeasured != NULL)
+    if (trust->unmeasured != nullptr)
         text_add(text, " or more");
     text_add(text, " in the time of communication");
 }

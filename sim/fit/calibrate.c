@@ -29,7 +29,7 @@ static double cost_with(const struct shape *shape, size_t bytes, double alpha, d
 /* Build the equation for one measurement. Returns false if the cost formula is missing, zero or not linear. */
 static bool equation_of(const struct shape *shape, const struct calibration_row *row, struct figures *shares)
 {
-    if (shape->algorithm->cost == NULL)
+    if (shape->algorithm->cost == nullptr)
         return false;
     double coefficient[PARAMETERS];
     double sum = 0;
@@ -47,8 +47,8 @@ static bool equation_of(const struct shape *shape, const struct calibration_row 
 static enum status add_row(struct system *system, const struct calibration_row *row, size_t number)
 {
     struct spec spec;
-    struct layout layout = {0};
-    struct shape *shape = NULL;
+    struct layout layout = {};
+    struct shape *shape = nullptr;
     enum status status;
     if (row->workers < 1 || !(row->time_s > 0) || !isfinite(row->time_s))
         return fail(STATUS_USAGE, "row %zu (%s): %d workers in %g s is not a valid measurement: remove the row", number,
@@ -60,7 +60,7 @@ static enum status add_row(struct system *system, const struct calibration_row *
         TRY_TO(done, layout_flat(row->workers, &layout));
         TRY_TO(done, spec_shape(&spec, &layout, 0, row->bytes / sizeof(float), &shape));
     }
-    if (shape != NULL && equation_of(shape, row, &system->shares[system->count])) {
+    if (shape != nullptr && equation_of(shape, row, &system->shares[system->count])) {
         struct fit_record *record = &system->record;
         record->nodes = record->workers = (int)fmax(record->workers, row->workers);
         record->smallest = fmin(record->smallest, (double)row->bytes);
@@ -108,7 +108,7 @@ enum status calibrate_record(const struct calibration_row *rows, size_t count, s
                              struct fit_record *record)
 {
     struct system system = {.record.smallest = INFINITY};
-    double *errors = NULL;
+    double *errors = nullptr;
     enum status status;
     TRY(NEW(system.shares, count));
     TRY_TO(done, NEW(errors, count));

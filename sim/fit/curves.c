@@ -91,7 +91,7 @@ static void insert_spaced_sizes(const struct measurement *rows, size_t count, do
 static const struct measurement *worst_row(const struct measurement *rows, size_t count,
                                            const struct library_curve *curve)
 {
-    const struct measurement *worst = NULL;
+    const struct measurement *worst = nullptr;
     double worst_error = ROUNDING;
     for (size_t i = 0; i < count; i++) {
         if (!is_fastest_of_size(rows, i))
@@ -115,7 +115,7 @@ static void insert_chosen_sizes(const struct measurement *rows, size_t count, st
     insert_spaced_sizes(rows, count, spacing, curve);
     while (curve->points < CURVE_POINTS) {
         const struct measurement *worst = worst_row(rows, count, curve);
-        if (worst == NULL)
+        if (worst == nullptr)
             break;
         insert_point(worst, curve);
     }
@@ -128,7 +128,7 @@ static struct channels channels_of(const struct measurement *rows, size_t count)
     while (!is_fastest_of_size(rows, fastest))
         fastest--;
     const struct logged_run *run = rows[fastest].run;
-    return run != NULL ? run->channels : (struct channels){0};
+    return run != nullptr ? run->channels : (struct channels){};
 }
 
 static void make_curve(const struct measurement *rows, size_t count, struct library_curve *curve)

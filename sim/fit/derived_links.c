@@ -31,12 +31,12 @@ static const struct library_curve *best_curve(const struct measured *measured)
 /* Returns NULL if all curves are of several nodes. */
 static const struct library_curve *best_curve_of_one_node(const struct measured *measured)
 {
-    const struct library_curve *best = NULL;
+    const struct library_curve *best = nullptr;
     for (int i = 0; i < measured->curves; i++) {
         const struct library_curve *curve = &measured->curve[i];
         if (curve->nodes != 1)
             continue;
-        if (best == NULL || is_better_source(curve, best))
+        if (best == nullptr || is_better_source(curve, best))
             best = curve;
     }
     return best;
@@ -100,7 +100,7 @@ static void set_latencies(const struct library_curve *largest, const struct libr
     const double mean_hop_s = overhead_s / (hops_within + hops_between);
     platform->intra.latency_s = mean_hop_s;
     platform->inter.latency_s = mean_hop_s;
-    if (one_node == NULL || one_node == largest)
+    if (one_node == nullptr || one_node == largest)
         return;
 
     const double hop_within_s = smallest_overhead_s(one_node) / chain_hops(one_node->workers);
@@ -112,7 +112,7 @@ void derived_links_set(struct platform *platform)
 {
     const struct library_curve *largest = best_curve(&platform->measured);
     const struct library_curve *one_node = best_curve_of_one_node(&platform->measured);
-    const struct library_curve *source_within = one_node != NULL ? one_node : largest;
+    const struct library_curve *source_within = one_node != nullptr ? one_node : largest;
     platform->node_workers = (largest->workers + largest->nodes - 1) / largest->nodes;
     platform->inter.seconds_per_byte = seconds_per_byte(bandwidth_between_nodes(&platform->measured, largest));
     platform->intra.seconds_per_byte = seconds_per_byte(link_bandwidth(source_within));

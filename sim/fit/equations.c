@@ -78,7 +78,7 @@ static double descend(const struct normal *normal, const double *fitted, double 
 void equations_solve(const struct figures *shares, size_t count, const struct figures *guess, struct figures *figures)
 {
     for (int round = 0; round < REWEIGHTINGS; round++) {
-        struct normal normal = {0};
+        struct normal normal = {};
         for (size_t i = 0; i < count; i++)
             add_row(&normal, &shares[i], figures);
         add_preferences(&normal, guess->value, figures->value);
@@ -89,13 +89,13 @@ void equations_solve(const struct figures *shares, size_t count, const struct fi
 
 struct figures equations_solve_unguided(const struct figures *shares, size_t count)
 {
-    struct figures figures = {0};
+    struct figures figures = {};
     for (int round = 0; round < UNGUIDED_REWEIGHTINGS; round++) {
-        struct normal normal = {0};
+        struct normal normal = {};
         for (size_t i = 0; i < count; i++)
             add_row(&normal, &shares[i], &figures);
         /* Admit one figure after the other, so that each explains only what the earlier ones cannot. */
-        double fitted[FIGURES] = {0};
+        double fitted[FIGURES] = {};
         for (int k = 0; k < FIGURES; k++) {
             fitted[k] = normal.b[k];
             for (int i = 0; fitted[k] > 0 && i < UNGUIDED_DESCENTS; i++)

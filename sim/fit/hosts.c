@@ -35,7 +35,7 @@ struct host_sets {
 /* --node-workers can overrule host names that mislead. */
 static bool knows_hosts(const struct measurement *row)
 {
-    return row->run != NULL && row->run->hosts == (size_t)row->nodes;
+    return row->run != nullptr && row->run->hosts == (size_t)row->nodes;
 }
 
 static int by_hosts_and_size(const void *first, const void *second)
@@ -202,7 +202,7 @@ static void add_suspect(const struct logged_host *host, struct slow_hosts *slow)
 /* A fast run clears its hosts. If that clears all, the path of the slowest set remains. The sets are sorted. */
 static struct slow_hosts find_suspects(const struct host_sets *sets)
 {
-    struct slow_hosts slow = {0};
+    struct slow_hosts slow = {};
     const struct host_set *slowest = &sets->set[0];
     if (!is_slow(slowest))
         return slow;
@@ -320,9 +320,9 @@ static size_t remove_slow_sizes(const struct host_sets *sets, struct measurement
 
 enum status hosts_compare(struct measurement *row, size_t *count, struct hosts_verdict *verdict, struct text *report)
 {
-    struct region memory = {0};
-    struct host_sets sets = {0};
-    *verdict = (struct hosts_verdict){0};
+    struct region memory = {};
+    struct host_sets sets = {};
+    *verdict = (struct hosts_verdict){};
     const enum status status = make_sets(row, *count, &memory, &sets);
     if (status >= 0 && sets.count > 1 && have_one_gpu(&sets)) {
         judge(&sets, *count, verdict, report);

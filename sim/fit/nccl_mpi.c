@@ -146,7 +146,7 @@ static enum status predict_held_out(const struct platform *platform, const struc
     TRY(curves_make(split->seen.row, split->seen.count, &trial.measured));
     for (size_t i = 0; i < split->held_out.count; i++) {
         const struct measurement *row = &split->held_out.row[i];
-        struct nccl_mpi_time time = {0};
+        struct nccl_mpi_time time = {};
         TRY(nccl_mpi_predict(&trial, row->allreduce, row->nodes, row->workers, (double)row->bytes, &time));
         const double predicted_s = time.overhead_s + time.transfer_s;
         errors[i] = fabs(predicted_s / measurement_seconds(row) - 1);
@@ -171,7 +171,7 @@ static void report_error(const char *library, const struct split *split, const s
 static enum status estimate_error(struct rows rows, struct platform *platform, struct text *report)
 {
     struct fit_record *record = &platform->measured.library;
-    struct region memory = {0};
+    struct region memory = {};
     struct split split;
     double *errors;
     enum status status;
@@ -221,7 +221,7 @@ enum status nccl_mpi_fit(const struct measurement *all, size_t count, bool force
     struct rows rows = {.count = 0};
     TRY(NEW(rows.row, count));
     for (size_t i = 0; i < count; i++) {
-        const bool is_of_library = measured_library(all[i].allreduce) != NULL;
+        const bool is_of_library = measured_library(all[i].allreduce) != nullptr;
         if (is_of_library && all[i].workers >= 2) {
             rows.row[rows.count] = all[i];
             rows.count++;

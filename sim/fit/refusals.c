@@ -73,7 +73,7 @@ static void count_size(const struct measurement *row, const struct measurement *
                        struct falls *falls)
 {
     const double ratio = time_ratio(row, least);
-    const bool is_deepest = falls->high == NULL || ratio > time_ratio(falls->high, falls->low);
+    const bool is_deepest = falls->high == nullptr || ratio > time_ratio(falls->high, falls->low);
     if (is_deepest) {
         falls->high = row;
         falls->low = least;
@@ -83,7 +83,7 @@ static void count_size(const struct measurement *row, const struct measurement *
         falls->missed++;
     if (ratio > FAR_APART)
         falls->far_missed++;
-    if (next != NULL && is_much_slower(row, next))
+    if (next != nullptr && is_much_slower(row, next))
         falls->before_fall++;
 }
 
@@ -99,9 +99,9 @@ static bool suggest_misreading(const struct falls *falls)
 
 enum status refuse_misread_times(const struct measurement *row, size_t count)
 {
-    struct falls falls = {0};
-    const struct measurement *least = NULL;
-    const struct measurement *next = NULL;
+    struct falls falls = {};
+    const struct measurement *least = nullptr;
+    const struct measurement *next = nullptr;
     for (size_t i = count; i-- > 0;) {
         const bool has_faster_repeat = i > 0 && row[i - 1].bytes == row[i].bytes;
         if (has_faster_repeat)
@@ -110,12 +110,12 @@ enum status refuse_misread_times(const struct measurement *row, size_t count)
         if ((double)row[i].bytes > IMPOSSIBLE * seconds)
             return fail(STATUS_REFUSED, "%s: %zu B cannot take only %g us: " MISREAD, row[i].origin, row[i].bytes,
                         seconds * 1e6);
-        if (least == NULL || seconds < measurement_seconds(least))
+        if (least == nullptr || seconds < measurement_seconds(least))
             least = &row[i];
         count_size(&row[i], next, least, &falls);
         next = &row[i];
     }
-    if (falls.high == NULL || !suggest_misreading(&falls))
+    if (falls.high == nullptr || !suggest_misreading(&falls))
         return STATUS_OK;
     return fail(STATUS_REFUSED,
                 "the fit misses %d of %d sizes, because the time falls from %g us in %s to %g us in %s: " MISREAD,

@@ -48,7 +48,7 @@ static enum status simulate(struct schedule_fit *fit, const struct fit_row *row,
     if (fidelity == FIDELITY_PREDICTION)
         TRY(sim_time(&request, row->shape, row->floats, sizeof(float), &result));
     else
-        TRY(sim_schedule(&request, row->shape, padded_floats(row), sizeof(float), NULL, NULL, &result));
+        TRY(sim_schedule(&request, row->shape, padded_floats(row), sizeof(float), nullptr, nullptr, &result));
     *seconds = result.time_s;
     return STATUS_OK;
 }
@@ -58,7 +58,7 @@ static enum status linearise(struct schedule_fit *fit, struct fit_row *row, cons
 {
     const struct figures *parameters = task->parameters;
     double *share = row->shares.value;
-    row->shares = (struct figures){0};
+    row->shares = (struct figures){};
 
     double baseline_s = row->simulated_s;
     if (row->coarse_segment != fit->segment)
@@ -124,20 +124,20 @@ static struct fit_row *take_row(struct queue *queue)
 {
     const struct schedule_fit *fit = queue->fit;
     const size_t taken = atomic_fetch_add(&queue->taken, 1);
-    return taken < fit->rows ? &fit->row[fit->rows - 1 - taken] : NULL;
+    return taken < fit->rows ? &fit->row[fit->rows - 1 - taken] : nullptr;
 }
 
 static void *work_on_queue(void *context)
 {
     struct queue *queue = context;
     struct schedule_fit own = *queue->fit; /* Each simulation changes the platform, so a thread needs its own. */
-    for (struct fit_row *row = take_row(queue); row != NULL; row = take_row(queue)) {
+    for (struct fit_row *row = take_row(queue); row != nullptr; row = take_row(queue)) {
         enum status status = STATUS_OK;
         if (fit_row_is_in(row, queue->task->subset))
             status = run_on_row(&own, queue->task, row);
         row->failed = status < 0;
     }
-    return NULL;
+    return nullptr;
 }
 
 static int allowed_cores(void)
@@ -155,14 +155,14 @@ static enum status run_on_rows(struct schedule_fit *fit, const struct task *task
     const int spare_cores = allowed_cores() - 1;
     int started = 0;
     while (started < EXTRA_THREADS_MOST && started < spare_cores) {
-        const int error = pthread_create(&thread[started], NULL, work_on_queue, &queue);
+        const int error = pthread_create(&thread[started], nullptr, work_on_queue, &queue);
         if (error != 0)
             break;
         started++;
     }
     (void)work_on_queue(&queue);
     for (int i = 0; i < started; i++)
-        (void)pthread_join(thread[i], NULL);
+        (void)pthread_join(thread[i], nullptr);
 
     /* A row that failed is run again, so that this thread gets the message. */
     for (struct fit_row *row = fit->row; row < fit->row + fit->rows; row++)

@@ -128,7 +128,7 @@ struct figures fit_guess_parameters(const struct schedule_fit *fit)
 {
     const struct survey survey = survey_rows(fit);
     const struct link inter = survey.has_inter ? survey.fastest_inter : survey.fastest;
-    struct figures guess = {0};
+    struct figures guess = {};
     if (fit->uses_intra)
         set_link_parameters(guess.value + FIGURE_INTRA, 0, guess_intra(&survey));
     if (fit->uses_inter)

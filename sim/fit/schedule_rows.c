@@ -30,7 +30,7 @@ static int workers_per_node(int workers, int nodes)
 static bool is_mpi_algorithm(const char *name)
 {
     const char *suffix = strrchr(name, '_');
-    return suffix != NULL && name_choose(suffix + 1, "ompi|over|mpich", NULL) >= 0;
+    return suffix != nullptr && name_choose(suffix + 1, "ompi|over|mpich", nullptr) >= 0;
 }
 
 /* Write an algorithm's name as a spec. For example, recursive_doubling_ompi becomes recursive-doubling. */
@@ -49,7 +49,7 @@ static void write_spec_name(const char *name, char *spec_name, size_t size)
 
 static enum status build_layout(const struct measurement *measured, struct layout *layout)
 {
-    if (measured->layout != NULL)
+    if (measured->layout != nullptr)
         return layout_copy(measured->layout, layout);
     return layout_groups(measured->workers, workers_per_node(measured->workers, measured->nodes), layout);
 }
@@ -65,7 +65,7 @@ static size_t coarse_segment_of(const struct sim_work *work, size_t segment)
 static enum status build_schedule(struct fit_row *row, struct spec *spec, size_t segment)
 {
     const bool sends_whole_messages = is_mpi_algorithm(row->measured->allreduce);
-    struct sim_work work = {0};
+    struct sim_work work = {};
     TRY(build_layout(row->measured, &row->layout));
     TRY(spec_shape(spec, &row->layout, 0, row->floats, &row->shape));
     TRY(sim_work_check(row->shape, HEADROOM * row->floats, sizeof(float), sends_whole_messages ? 0 : segment, &work));
@@ -108,7 +108,7 @@ static bool calls_overlap(const struct fit_row *row)
     double most = 0;
     for (size_t i = 0; i < sizeof sample / sizeof *sample; i++) {
         size_t bytes = 0;
-        if (shape_traffic(shape, sample[i], shape->chunks, sizeof(float), &bytes, NULL) < 0)
+        if (shape_traffic(shape, sample[i], shape->chunks, sizeof(float), &bytes, nullptr) < 0)
             return false;
         fewest = fmin(fewest, (double)bytes);
         most = fmax(most, (double)bytes);
@@ -125,14 +125,14 @@ static void release_row(struct fit_row *row)
 /* Release a row, and give the reason in `report`, once for each algorithm. */
 static void skip_row(struct fit_row *row, const char *reason, struct text *report)
 {
-    struct text line = {0};
+    struct text line = {};
     text_add(&line, "skipped rows of ");
     for (const char *c = row->measured->allreduce; *c != '\0'; c++) {
         const bool is_printable = *c >= ' ' && *c <= '~';
         text_addf(&line, "%c", is_printable ? *c : '?');
     }
     text_addf(&line, ": %s\n", reason);
-    const bool is_reported = strstr(text_string(report), text_string(&line)) != NULL;
+    const bool is_reported = strstr(text_string(report), text_string(&line)) != nullptr;
     if (!is_reported)
         text_add(report, text_string(&line));
     text_release(&line);
@@ -149,7 +149,7 @@ static void append_row(struct schedule_fit *fit, const struct fit_row *row)
 
 static void add_measurement(struct schedule_fit *fit, const struct measurement *measured, struct text *report)
 {
-    const bool is_of_library = measured_library(measured->allreduce) != NULL;
+    const bool is_of_library = measured_library(measured->allreduce) != nullptr;
     if (measured->workers < 2 || is_of_library)
         return;
     struct fit_row row = {.measured = measured, .floats = (measured->bytes + sizeof(float) - 1) / sizeof(float)};

@@ -231,7 +231,7 @@ static enum status run_trial_fit(struct schedule_fit *fit, struct text *report)
 static enum status run_final_fit(struct schedule_fit *fit, struct text *report)
 {
     struct figures parameters;
-    struct fit_record own = {0};
+    struct fit_record own = {};
     size_t count = 0;
     TRY(fit_parameters(fit, &parameters));
     TRY(measure_errors(fit, FITTED_ROWS, &parameters, &own, &count));
@@ -289,7 +289,7 @@ enum status schedules_fit(const struct measurement *rows, size_t count, size_t s
     fit.hides_fanout = platform_limits_bind(platform);
     fit.given_s_per_byte = platform->inter.seconds_per_byte;
 
-    struct region memory = {0};
+    struct region memory = {};
     enum status status;
     TRY_TO(done, NEW_IN(&memory, fit.row, count));
     TRY_TO(done, NEW_IN(&memory, fit.equations, count));

@@ -10,8 +10,8 @@ typedef enum status timer(const struct sim_request *network, const struct shape 
 static enum status predict(timer *simulate, const struct sim_request *network, const char *spec, size_t count,
                            double *seconds)
 {
-    struct sim_result result = {0};
-    struct shape *shape = NULL;
+    struct sim_result result = {};
+    struct shape *shape = nullptr;
     struct spec parsed;
     TRY(spec_parse(spec, &parsed));
     enum status status = spec_shape(&parsed, network->layout, 0, count, &shape);
@@ -41,7 +41,7 @@ static enum status time_buckets(const struct sim_request *network, const struct 
     struct usage usage;
     enum status status;
     TRY(usage_log_create(network->platform, network->layout, &logged.usage));
-    TRY_TO(done, sim_schedule(&logged, shape, count, sizeof(float), NULL, NULL, result));
+    TRY_TO(done, sim_schedule(&logged, shape, count, sizeof(float), nullptr, nullptr, result));
     TRY_TO(done, usage_summarise(logged.usage, result->time_s, &usage));
     result->time_s = fmax(result->time_s, TIMED_BUCKETS * usage_busiest_s(&usage));
 done:
@@ -62,7 +62,7 @@ enum status schedules_fit_extras(const struct sim_request *network, size_t bytes
 {
     struct timed_schedule *timed = platform->measured.timed;
     const int count = platform->measured.timed_count;
-    double plain_s[TIMED_MOST] = {0}, doubled_s[TIMED_MOST] = {0}, least = INFINITY;
+    double plain_s[TIMED_MOST] = {}, doubled_s[TIMED_MOST] = {}, least = INFINITY;
     int best = 0;
     for (int i = 0; i < count; i++) {
         timed[i].extra = 0;

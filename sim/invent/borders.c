@@ -13,7 +13,7 @@ struct counted {
 double hop_best_rate(const struct hop *hop)
 {
     double s_per_byte = hop->seconds_per_byte;
-    for (int i = 0; hop->pieces != NULL && i < hop->pieces->count; i++)
+    for (int i = 0; hop->pieces != nullptr && i < hop->pieces->count; i++)
         s_per_byte = fmin(s_per_byte, hop->pieces->seconds_per_byte[i]);
     s_per_byte = fmax(s_per_byte, hop->least_s_per_byte);
     return s_per_byte > 0 ? 1 / s_per_byte : INFINITY;
@@ -24,7 +24,7 @@ const struct hop *route_pair_link(const struct sim_route *route, const struct la
     for (const struct hop *hop = route->hop; hop < route->hop + route->hops; hop++)
         if (hop->resource >= sim_ports(layout))
             return hop;
-    return NULL;
+    return nullptr;
 }
 
 /* Return the route's sending or receiving port of a site, or NULL. struct hop explains the numbers of resources. */
@@ -36,7 +36,7 @@ static const struct hop *site_port(const struct sim_route *route, const struct l
     for (const struct hop *hop = route->hop; hop < route->hop + route->hops; hop++)
         if (hop->resource >= first && hop->resource < end)
             return hop;
-    return NULL;
+    return nullptr;
 }
 
 int borders_group(const struct borders *borders, int node)
@@ -73,13 +73,13 @@ static void add_route(struct borders *borders, int node, int peer, struct counte
                                       [CUT_PAIR] = route_pair_link(&route, layout)};
     const struct hop *hop = at_cut[CUT_INTERFACE];
     for (enum cut cut = CUT_INTERFACE; cut < CUTS; cut++) {
-        if (at_cut[cut] != NULL)
+        if (at_cut[cut] != nullptr)
             hop = at_cut[cut];
         count_hop(borders, group, cut, hop, counted);
     }
     borders->border[group].latency_s = fmin(borders->border[group].latency_s, route.latency_s);
     borders->all.latency_s = fmin(borders->all.latency_s, route.latency_s);
-    if (borders->distance_s != NULL)
+    if (borders->distance_s != nullptr)
         borders->distance_s[group][other] = fmin(borders->distance_s[group][other], route.latency_s);
 }
 

@@ -53,13 +53,13 @@ static const char *name_of(const struct borders *borders, int group)
     const struct platform *platform = borders->request->platform;
     const struct unequal *unequal = &platform->unequal;
     if (unequal->sites == 0)
-        return NULL;
+        return nullptr;
     if (borders->grouping == BY_SITE)
         return unequal->site[group].name;
     const int site = platform_site(platform, group);
     for (int node = 0; node < borders->groups; node++)
         if (node != group && platform_site(platform, node) == site)
-            return NULL;
+            return nullptr;
     return unequal->site[site].name;
 }
 
@@ -68,14 +68,14 @@ static void name_link(const struct borders *borders, int group, enum cut cut, st
     const char *kind = borders->grouping == BY_SITE ? "site" : "node";
     const char *name = name_of(borders, group);
     (void)snprintf(bound->link, sizeof bound->link, "%s of %s %d", links_of_one[cut], kind, group);
-    (void)snprintf(bound->site, sizeof bound->site, "%s", name != NULL ? name : "");
+    (void)snprintf(bound->site, sizeof bound->site, "%s", name != nullptr ? name : "");
 }
 
 /* Each sum needs the input of the farthest group. */
 static double latency_of_group(const struct borders *borders, int group)
 {
     double latency_s = borders->border[group].latency_s;
-    for (int other = 0; borders->distance_s != NULL && other < borders->groups; other++)
+    for (int other = 0; borders->distance_s != nullptr && other < borders->groups; other++)
         latency_s = fmax(latency_s, borders->distance_s[group][other]);
     return latency_s;
 }
@@ -120,7 +120,7 @@ static void describe_places(const struct borders *leaving, const struct borders 
                 continue;
             route_find(leaving->request, layout, leaving->worker[sender], leaving->worker[receiver], &route);
             const struct hop *pair = route_pair_link(&route, layout);
-            places->rate[from][to] = pair != NULL ? hop_best_rate(pair) : INFINITY;
+            places->rate[from][to] = pair != nullptr ? hop_best_rate(pair) : INFINITY;
             places->latency_s[from][to] = fmin(places->latency_s[from][to], route.latency_s);
         }
 }
@@ -149,7 +149,7 @@ static void add_groups(const struct borders *borders, const struct partition *pa
 static enum status name_groups(const struct borders *borders, const struct partition *partition, struct bound *bound)
 {
     const char *kind = borders->grouping == BY_SITE ? "sites" : "nodes";
-    struct text text = {0};
+    struct text text = {};
     text_addf(&text, "the links between the %s ", kind);
     add_groups(borders, partition, &text);
     const enum status status = text_check(&text);
@@ -269,7 +269,7 @@ enum status sim_bound(const struct sim_request *request, size_t count, size_t si
     const bool encoded = wire_format_changes(request->wire, DTYPE_F32);
     const double wire_bytes = (double)count * (encoded ? encoded_bytes(request->wire) : (double)size);
     struct between_nodes between;
-    struct region memory = {0};
+    struct region memory = {};
     *bound = (struct bound){.link = "nothing"};
     if (count == 0)
         return STATUS_OK;

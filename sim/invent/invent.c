@@ -35,7 +35,7 @@ static enum status copy_file(void *file, const char *path, char **text, size_t *
 enum status finalist_spec(const struct finalist *finalist, struct spec *spec)
 {
     struct text file = finalist->file;
-    *spec = (struct spec){0};
+    *spec = (struct spec){};
     TRY(spec_parse(finalist->spec, spec));
     return spec_read_files(spec, copy_file, &file);
 }
@@ -69,7 +69,7 @@ static enum status add_send(struct sink *sink, const struct op *op)
     const double bytes = (double)(range_elements(&op->src, loads->request->count, loads->chunks) * sizeof(float));
     route_find(&loads->request->network, loads->request->network.layout, loads->rank, op->peer, &route);
     for (const struct hop *hop = route.hop; hop < route.hop + route.hops; hop++) {
-        loads->busy_s[hop->resource] += hop_occupies_s(&(struct exchange){0}, hop, 0, bytes);
+        loads->busy_s[hop->resource] += hop_occupies_s(&(struct exchange){}, hop, 0, bytes);
         loads->highest_s = fmax(loads->highest_s, loads->busy_s[hop->resource]);
     }
     return STATUS_OK;
@@ -81,7 +81,7 @@ static enum status simulate(const struct invent_request *request, const struct f
 {
     struct loads loads = {.sink = {.op = add_send}, .request = request};
     struct sim_request network = request->network;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     enum status status;
     *result = (struct sim_result){.time_s = INFINITY};
     network.segment = finalist->segment;
@@ -155,7 +155,7 @@ static enum status try_spec(const struct invent_request *request, const char *li
     const char *gap = strstr(line, "chunks=");
     struct trial next = {.segment = request->network.segment};
     struct sim_result result;
-    if (gap != NULL)
+    if (gap != nullptr)
         (void)snprintf(next.spec, sizeof next.spec, "%.*schunks=%d%s", (int)(gap - line), line, chunks,
                        gap + strlen("chunks="));
     else
@@ -179,7 +179,7 @@ static enum status tune_chunks(const struct invent_request *request, const char 
     const int usual = (int)fmin(USUAL_CHUNKS, allowed);
     *trial = (struct trial){.time_s = INFINITY};
     TRY(try_spec(request, line, usual, best_s, trial));
-    for (int doubles = 0; doubles < 2 && strstr(line, "chunks=") != NULL; doubles++) {
+    for (int doubles = 0; doubles < 2 && strstr(line, "chunks=") != nullptr; doubles++) {
         double before_s = INFINITY;
         for (int chunks = usual; trial->time_s < before_s && chunks > 1 && 2 * chunks * doubles <= most;) {
             before_s = trial->time_s;
@@ -220,14 +220,14 @@ static enum status tune_segments(const struct invent_request *request, struct tr
 static enum status tune_catalogue(const struct invent_request *request, struct invention *invention)
 {
     enum status status;
-    struct trial trial[SPECS_MOST] = {0};
-    struct text specs = {0};
+    struct trial trial[SPECS_MOST] = {};
+    struct text specs = {};
     size_t trials = 0;
-    char *rest = NULL;
+    char *rest = nullptr;
     list_specs(request->network.layout, &specs);
     TRY_TO(done, text_check(&specs));
     for (const char *spec;
-         trials < SPECS_MOST && (spec = strtok_r(trials == 0 ? specs.data : NULL, "\n", &rest)) != NULL;) {
+         trials < SPECS_MOST && (spec = strtok_r(trials == 0 ? specs.data : nullptr, "\n", &rest)) != nullptr;) {
         TRY_TO(done, tune_chunks(request, spec, trials > 0 ? trial[0].time_s : INFINITY, &trial[trials]));
         move_up(trial, trials++);
     }
@@ -274,14 +274,14 @@ static uint32_t first_chunks(const struct invent_request *request, const struct 
 static enum status pack_shape(const struct invent_request *request, struct packing packing, struct finalist *best)
 {
     enum status status = STATUS_OK;
-    struct sim_result result = {0};
+    struct sim_result result = {};
     *best = finalist_of("", request->network.segment, INFINITY);
     best->shape = packing.name;
     (void)snprintf(best->spec, sizeof best->spec, "trees:file=%s", request->path);
     for (packing.chunks = first_chunks(request, &packing);
          status >= 0 && packing.chunks > 0 && result.time_s <= NOISE * best->time_s; packing.chunks /= 2) {
         struct finalist one = *best;
-        one.file = (struct text){0};
+        one.file = (struct text){};
         status = pack_trees(&packing, &one.file);
         if (status >= 0)
             status = simulate(request, &one, INFINITY, &result);
@@ -329,7 +329,7 @@ static bool gains(double time_s, double known_s)
 static enum status add_trees(const struct invent_request *request, const struct invent_request *costly, bool differs,
                              struct invention *invention)
 {
-    struct invention other = {0};
+    struct invention other = {};
     invention->why_no_trees = request->network.platform->fanout_s_per_byte > 0
                                   ? "trees gain no more than the simulator's error, but the platform's fanout cost "
                                     "is only a guess for them: run invent under a launcher to measure them"
@@ -446,7 +446,7 @@ enum status invent_choose(const struct invent_request *request, struct invention
 {
     const bool measured = !isnan(invention->finalist[0].measured_s);
     struct verify_result proof;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     double best_s = INFINITY;
     *chosen = invention->finalist;
     for (const struct finalist *one = invention->finalist; one < invention->finalist + invention->finalists; one++) {

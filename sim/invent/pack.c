@@ -21,7 +21,7 @@ struct path {
     struct use {
         size_t resource;
         double ticks, rise; /* `rise` is the relative growth of the resource's price */
-    } use[sizeof((struct sim_route *)NULL)->hop / sizeof(struct hop) + 2];
+    } use[sizeof((struct sim_route *)nullptr)->hop / sizeof(struct hop) + 2];
     double ticks; /* until it has arrived */
     double delay; /* the factor on the price of all edges beyond this one */
 };

@@ -85,7 +85,7 @@ static double time_of(const struct places *places, const struct partition *parti
 /* Renumber the groups after a change, and compute their time. That is 0 for a single group. */
 static void settle(const struct places *places, double bytes, struct partition *partition)
 {
-    int number[PLACES_MOST + 1] = {0}; /* the new number of each group, plus 1 */
+    int number[PLACES_MOST + 1] = {}; /* the new number of each group, plus 1 */
     partition->groups = 0;
     for (int place = 0; place < places->count; place++) {
         int *own = &number[partition->group_of[place]];
@@ -134,7 +134,7 @@ static void join_closest(const struct places *places, double bytes, struct parti
     int first = 0, second = 1;
     double highest = 0;
     for (int group = 0; group < partition->groups; group++) {
-        double rate[PLACES_MOST] = {0}; /* between this group and each other one */
+        double rate[PLACES_MOST] = {}; /* between this group and each other one */
         for (int place = 0; place < places->count; place++)
             for (int other = 0; partition->group_of[place] == group && other < places->count; other++)
                 rate[partition->group_of[other]] +=
@@ -154,7 +154,7 @@ static void join_closest(const struct places *places, double bytes, struct parti
 
 struct partition partition_narrowest(const struct places *places, double bytes)
 {
-    struct partition joined = {0};
+    struct partition joined = {};
     for (int place = 0; place < places->count; place++)
         joined.group_of[place] = place;
     settle(places, bytes, &joined);

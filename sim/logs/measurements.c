@@ -26,14 +26,14 @@ const char *const measured_libraries[MEASURED_LIBRARIES] = {"nccl",
 const char *measured_library(const char *name)
 {
     const int index = name_find(name, measured_libraries, MEASURED_LIBRARIES);
-    return index >= 0 ? measured_libraries[index] : NULL;
+    return index >= 0 ? measured_libraries[index] : nullptr;
 }
 
 const char *measured_forced(const char *algo)
 {
     char name[40];
     (void)snprintf(name, sizeof name, "nccl:algo=%s", name_begins(algo, "allreduce:") ? strchr(algo, ':') + 1 : algo);
-    return measured_library(name) != NULL ? measured_library(name) : "nccl";
+    return measured_library(name) != nullptr ? measured_library(name) : "nccl";
 }
 
 static const char *const skip_reasons[SKIPS] = {
@@ -69,7 +69,7 @@ static size_t noise_at(const char *text)
         return length + (isalpha((unsigned char)text[length]) != 0);
     }
     const bool dated = isupper((unsigned char)text[0]) && strnlen(text, 24) == 24 && text[13] == ':' && text[16] == ':';
-    const char *end = text + (dated && memchr(text, '\n', 24) == NULL ? 24 : 0);
+    const char *end = text + (dated && memchr(text, '\n', 24) == nullptr ? 24 : 0);
     if (*end == '[') {
         end += 1 + strcspn(end + 1, "[] \n");
         end += *end == ']';
@@ -104,8 +104,8 @@ bool log_next(struct log_line *line, struct measurements *list)
     line->next = at + (at[0] == '\r' && at[1] == '\n' ? 2 : line->ended);
     list->at++;
     line->words = 0;
-    char *rest = NULL, *word = line->storage.length > 0 ? strtok_r(line->storage.data, " \t|", &rest) : NULL;
-    for (; word != NULL && line->words < LOG_WORDS; word = strtok_r(NULL, " \t|", &rest))
+    char *rest = nullptr, *word = line->storage.length > 0 ? strtok_r(line->storage.data, " \t|", &rest) : nullptr;
+    for (; word != nullptr && line->words < LOG_WORDS; word = strtok_r(nullptr, " \t|", &rest))
         if (line->words <= 3 && strlen(word) >= 8 && word[2] == ':' && word[5] == ':')
             line->words = 0; /* The words before a time of day are its date. */
         else if (line->words > 0 || !is_label(word))
@@ -116,7 +116,7 @@ bool log_next(struct log_line *line, struct measurements *list)
 int log_find(const struct log_line *line, const char *part)
 {
     for (int k = 0; k < line->words; k++)
-        if (strstr(line->word[k], part) != NULL)
+        if (strstr(line->word[k], part) != nullptr)
             return k;
     return -1;
 }
@@ -124,7 +124,7 @@ int log_find(const struct log_line *line, const char *part)
 double log_number(const char *word)
 {
     double value = NAN;
-    const bool number = strchr("0123456789+-.", word[0]) != NULL && parse_real(word, &value) == STATUS_OK;
+    const bool number = strchr("0123456789+-.", word[0]) != nullptr && parse_real(word, &value) == STATUS_OK;
     return number && isfinite(value) ? value : (double)NAN;
 }
 
@@ -191,13 +191,13 @@ static enum status explain_nothing(const char *text, const struct measurements *
 {
     size_t most = 0;
     for (size_t k = 0; k < sizeof foreign / sizeof *foreign; k++)
-        if (strstr(text, foreign[k].mark) != NULL && list->skipped[SKIP_ALONE] == 0)
+        if (strstr(text, foreign[k].mark) != nullptr && list->skipped[SKIP_ALONE] == 0)
             return fail(STATUS_FORMAT, "%s", foreign[k].advice);
     for (size_t k = 0; k < SKIPS; k++)
         most = list->skipped[k] > list->skipped[most] ? k : most;
-    const bool is_own_table = most == SKIP_UNTITLED && strchr(text, '#') == NULL; /* OSU and IMB print comments. */
+    const bool is_own_table = most == SKIP_UNTITLED && strchr(text, '#') == nullptr; /* OSU and IMB print comments. */
     const bool may_lack_headings = list->skipped[most] == 0 || most == SKIP_UNREADABLE || is_own_table;
-    if (may_lack_headings && list->headings == NULL)
+    if (may_lack_headings && list->headings == nullptr)
         TRY(time_headings_ask(text));
     if (list->skipped[most] > 0)
         return fail(STATUS_FORMAT, "no finished allreduce on several workers was found, only %zu row%s %s%s",
@@ -212,7 +212,7 @@ static enum status explain_nothing(const char *text, const struct measurements *
 enum status measurements_parse(const char *text, const char *name, struct measurements *list)
 {
     const size_t before = list->count;
-    struct text log = {0};
+    struct text log = {};
     list->name = name;
     list->takes_headings = false;
     memset(list->skipped, 0, sizeof list->skipped);
@@ -252,7 +252,7 @@ static bool has_tcp_part(const char *transport)
 void measurements_set_transport(struct measurements *list, const char *transport, const char *inject)
 {
     list->over_tcp = has_tcp_part(transport);
-    if (inject != NULL)
+    if (inject != nullptr)
         (void)snprintf(list->conditions, sizeof list->conditions, "%s with --inject=%s", transport, inject);
     else
         (void)snprintf(list->conditions, sizeof list->conditions, "%s", transport);
@@ -263,7 +263,7 @@ void measurements_release(struct measurements *list)
     free(list->row);
     region_release(&list->runs);
     text_release(&list->notes);
-    *list = (struct measurements){0};
+    *list = (struct measurements){};
 }
 
 double measurement_seconds(const struct measurement *row)

@@ -43,7 +43,7 @@ static const char *find_value(const struct log_line *line, int at)
     const bool has_equals = after_name[0] == '=';
     if (has_equals || log_has(line, "unset"))
         return after_name;
-    return NULL;
+    return nullptr;
 }
 
 /* Copy a value without the quotes and the punctuation around it. */
@@ -60,7 +60,7 @@ void nccl_algo_read(struct nccl_algo *algo, const struct log_line *line)
     if (at < 0 || is_commented_export(line))
         return;
     const char *text = find_value(line, at);
-    if (text == NULL)
+    if (text == nullptr)
         return;
 
     char value[VALUE_SIZE];

@@ -10,13 +10,13 @@
 static const char *after_device(const struct log_line *line, int network_at)
 {
     for (int at = network_at; at < line->words; at++) {
-        for (const char *slash = strchr(line->word[at], '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
+        for (const char *slash = strchr(line->word[at], '/'); slash != nullptr; slash = strchr(slash + 1, '/')) {
             const size_t digits = strspn(slash + 1, "0123456789");
             if (digits > 0)
                 return slash + 1 + digits;
         }
     }
-    return NULL;
+    return nullptr;
 }
 
 void nccl_channels_read(struct nccl_channels *channels, const struct log_line *line)
@@ -30,9 +30,9 @@ void nccl_channels_read(struct nccl_channels *channels, const struct log_line *l
     if (!name_begins(network, "net/") || name_begins(network, "net/socket"))
         return;
     const char *flags = after_device(line, network_at);
-    if (flags == NULL)
+    if (flags == nullptr)
         return;
-    const bool has_gdr = strstr(flags, "GDRDMA") != NULL;
+    const bool has_gdr = strstr(flags, "GDRDMA") != nullptr;
     const bool is_whole = flags[0] == '\0' || strcmp(flags, "/Shared") == 0; /* Other output can cut into a line. */
     if (!has_gdr && !is_whole)
         return;
@@ -45,12 +45,12 @@ void nccl_channels_note_row(struct nccl_channels *channels)
 {
     channels->of_rows.receiving += channels->pending.receiving;
     channels->of_rows.without_gdr += channels->pending.without_gdr;
-    channels->pending = (struct channels){0};
+    channels->pending = (struct channels){};
 }
 
 void nccl_channels_restart(struct nccl_channels *channels, bool drops_pending)
 {
-    channels->of_rows = (struct channels){0};
+    channels->of_rows = (struct channels){};
     if (drops_pending)
-        channels->pending = (struct channels){0};
+        channels->pending = (struct channels){};
 }

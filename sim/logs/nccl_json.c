@@ -31,16 +31,16 @@ static void add_half(const json_t *half, double bytes, struct text *log)
 void nccl_json_as_log(const char *text, struct text *log)
 {
     size_t i;
-    json_t *item, *run = json_loads(text, 0, NULL);
+    json_t *item, *run = json_loads(text, 0, nullptr);
     const json_t *devices = json_object_get(json_object_get(run, "config"), "devices");
-    if (devices != NULL)
+    if (devices != nullptr)
         text_addf(log, "Collective test starting: %s\n", word_of(json_array_get(json_object_get(run, "args"), 0)));
     json_array_foreach(json_object_get(run, "env"), i, item) text_addf(log, "%s\n", word_of(item));
     json_array_foreach(devices, i, item)
         text_addf(log, "Rank %lld Pid 0 on %s device %lld [%s] %s\n", whole_of(item, "rank"),
                   word_of(json_object_get(item, "hostname")), whole_of(item, "device"),
                   word_of(json_object_get(item, "device_hex")), word_of(json_object_get(item, "device_info")));
-    json_array_foreach(devices != NULL ? json_object_get(run, "results") : NULL, i, item)
+    json_array_foreach(devices != nullptr ? json_object_get(run, "results") : nullptr, i, item)
     {
         const long long bytes = whole_of(item, "size");
         text_addf(log, "%lld 0 %s %s %s", bytes, word_of(json_object_get(item, "type")),
@@ -49,7 +49,7 @@ void nccl_json_as_log(const char *text, struct text *log)
         add_half(json_object_get(item, "in_place"), (double)bytes, log);
         text_add(log, "\n");
     }
-    if (devices == NULL)
+    if (devices == nullptr)
         text_clear(log);
     json_decref(run);
 }

@@ -45,7 +45,7 @@ bool nccl_rank_parse(const struct log_line *line, struct nccl_rank *rank)
         .ranks_at_least = (int)(number + 1),
         .host = host,
         .gpu = hash_word(hash_word(host.hash, bus), device_number),
-        .has_pci_address = strchr(bus, ':') != NULL,
+        .has_pci_address = strchr(bus, ':') != nullptr,
         .name_at = device_at + AT_NAME,
     };
     return true;
@@ -53,7 +53,7 @@ bool nccl_rank_parse(const struct log_line *line, struct nccl_rank *rank)
 
 enum status nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line, struct measurements *list)
 {
-    struct text words = {0};
+    struct text words = {};
     for (int k = rank->name_at; k < line->words; k++) {
         if (k > rank->name_at)
             text_add(&words, " ");
@@ -161,5 +161,5 @@ enum status nccl_ranks_copy_hosts(const struct nccl_ranks *ranks, int workers, s
 void nccl_ranks_release(struct nccl_ranks *ranks)
 {
     free(ranks->host);
-    *ranks = (struct nccl_ranks){0};
+    *ranks = (struct nccl_ranks){};
 }

@@ -302,7 +302,7 @@ static enum status read_halves(struct reader *reader, const struct log_line *lin
     const bool has_wrong_column = format->half_columns >= USUAL_HALF_COLUMNS;
     const int debug_at = log_find(line, "NCCL");
     const int end = debug_at >= 0 ? debug_at : line->words;
-    struct window window = {0};
+    struct window window = {};
     int at = from;
     while (at < end) {
         if (!is_half(reader, &window)) {
@@ -326,7 +326,7 @@ static enum status read_halves(struct reader *reader, const struct log_line *lin
 static enum status end_row(struct reader *reader)
 {
     const struct row row = reader->row;
-    reader->row = (struct row){0};
+    reader->row = (struct row){};
     if (!row.is_open)
         return STATUS_OK;
     if (row.halves == 0)

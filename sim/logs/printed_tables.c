@@ -75,7 +75,7 @@ static void read_heading(const struct log_line *line, struct printed *table)
     }
     if (heading.size < 0 || !(log_has(line, "(") || log_has(line, "[") || log_has(line, "bw")))
         return;
-    if (table->tool == NULL || (table->headed && memcmp(&heading, &table->heading, sizeof heading) != 0))
+    if (table->tool == nullptr || (table->headed && memcmp(&heading, &table->heading, sizeof heading) != 0))
         *table = (struct printed){.reason = SKIP_UNTITLED};
     table->heading = heading;
     table->headed = true;
@@ -87,7 +87,7 @@ static void read_heading(const struct log_line *line, struct printed *table)
 static bool fits(const struct printed *table, const struct log_line *line, int cells, double bytes)
 {
     const char *point = strchr(line->word[line->words - 1], '.');
-    if (!line->ended && cells <= table->heading.size + 2 && (point == NULL || strlen(point) < 3))
+    if (!line->ended && cells <= table->heading.size + 2 && (point == nullptr || strlen(point) < 3))
         return false; /* The file ends within the time. */
     if (table->cells == 0)
         return !table->interrupted || !table->headed || line->words == table->heading.columns;
@@ -98,9 +98,9 @@ static bool fits(const struct printed *table, const struct log_line *line, int c
 static enum status read_row(const struct log_line *line, int cells, double bytes, struct printed *table,
                             struct measurements *list)
 {
-    if (table->library != NULL && cells == table->cells && bytes < table->bytes)
+    if (table->library != nullptr && cells == table->cells && bytes < table->bytes)
         *table = (struct printed){.reason = SKIP_UNTITLED, .heading = table->heading};
-    if (table->library == NULL)
+    if (table->library == nullptr)
         return measurements_skip(list, table->reason, 1);
     if (log_has(line, "Fail"))
         TRY(measurements_failed(list));
@@ -123,7 +123,7 @@ static enum status read_row(const struct log_line *line, int cells, double bytes
 
 enum status read_printed_tables(struct log_line *line, struct measurements *list)
 {
-    struct printed table = {0};
+    struct printed table = {};
     while (log_next(line, list)) {
         int cells = 0;
         size_t bytes = 0;

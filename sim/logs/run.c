@@ -42,10 +42,10 @@ void logged_run_sort_hosts(struct logged_run *run)
 
 bool logged_run_has_host(const struct logged_run *run, const struct logged_host *host)
 {
-    return run->hosts > 0 && bsearch(host, run->host, run->hosts, sizeof *host, by_name) != NULL;
+    return run->hosts > 0 && bsearch(host, run->host, run->hosts, sizeof *host, by_name) != nullptr;
 }
 
 bool gpu_names_match(const char *a, const char *b)
 {
-    return strstr(a, b) != NULL || strstr(b, a) != NULL;
+    return strstr(a, b) != nullptr || strstr(b, a) != nullptr;
 }

@@ -55,13 +55,13 @@ static const char *meaning_of(const char *text)
     for (size_t i = 0; i < sizeof lists / sizeof *lists; i++)
         if (record_is_called(text, lists[i]))
             return lists[i];
-    return NULL;
+    return nullptr;
 }
 
 /* True for each column whose numbers read_record() uses. */
 static bool has_figures(const char *text)
 {
-    if (meaning_of(text) != NULL)
+    if (meaning_of(text) != nullptr)
         return !record_is_called(text, HEADINGS_ALGORITHM);
     return names(text, TIMES_IN_PLACE) || names(text, TIMES_ALGBW) ||
            record_is_called(text, "gpus_per_rank|node_gbit_s|wrong|#wrong|defects");
@@ -74,9 +74,9 @@ static double value_with_unit(const char *cell, enum unit_kind kind)
 {
     double value = NAN;
     size_t bytes = 0;
-    if (cell != NULL && kind == UNIT_SIZE)
+    if (cell != nullptr && kind == UNIT_SIZE)
         return parse_size(cell, &bytes) == STATUS_OK ? (double)bytes : value;
-    if (cell != NULL && parse_quantity(cell, kind == UNIT_TIME ? "s" : "B/s", &value) < 0)
+    if (cell != nullptr && parse_quantity(cell, kind == UNIT_TIME ? "s" : "B/s", &value) < 0)
         return NAN;
     return value;
 }
@@ -97,7 +97,7 @@ static struct time_cell read_cell(const json_t *row, const char *key, const stru
 struct time_cells time_cells_of(const json_t *row)
 {
     struct time_cells cells;
-    int best[TIME_QUANTITIES] = {0};
+    int best[TIME_QUANTITIES] = {};
     const char *key;
     json_t *member;
     for (enum time_quantity quantity = 0; quantity < TIME_QUANTITIES; quantity++)
@@ -163,7 +163,7 @@ static enum status complete_rccl_headers(struct table *table)
 static enum status check_distinct(const struct table_row *header)
 {
     for (size_t i = 0; i < header->cells && !has_column(header, TIMES_ALGBW); i++)
-        if (table_column(header, header->cell[i]) > i && meaning_of(header->cell[i]) != NULL)
+        if (table_column(header, header->cell[i]) > i && meaning_of(header->cell[i]) != nullptr)
             return fail(STATUS_FORMAT, "several columns are called \"%.60s\": rename or remove all but one",
                         header->cell[i]);
     return STATUS_OK;
@@ -192,10 +192,10 @@ static enum status rename_column(const struct table_row *header, char *entry, ch
     static char unused[] = "";
     char *equals = strchr(entry, '=');
     size_t column = 0;
-    if (equals != NULL)
+    if (equals != nullptr)
         *equals = '\0';
     const char *meaning = meaning_of(entry);
-    if (meaning == NULL || equals == NULL)
+    if (meaning == nullptr || equals == nullptr)
         return fail(STATUS_USAGE,
                     "%.60s: write a meaning and its column, as in bytes=1, size_mib=1, time_ms=2, workers=3, nodes=4, "
                     "workers_per_node=5 or allreduce=6",
@@ -215,14 +215,14 @@ static enum status rename_column(const struct table_row *header, char *entry, ch
 static enum status rename_columns(struct table *table, struct table_row *header, const char *headings)
 {
     struct text_list entries;
-    char **renamed = NULL;
+    char **renamed = nullptr;
     TRY(NEW_IN(&table->memory, renamed, header->cells));
     memcpy(renamed, header->cell, header->cells * sizeof *renamed);
     enum status status = list_split(headings, &entries);
     if (status < 0)
         return fail_context(STATUS_USAGE, "--headings");
     for (size_t i = 0; status >= 0 && i < entries.count; i++) {
-        char *entry = NULL;
+        char *entry = nullptr;
         TRY_TO(done, NEW_IN(&table->memory, entry, strlen(entries.item[i]) + 1));
         memcpy(entry, entries.item[i], strlen(entries.item[i]) + 1);
         status = rename_column(header, entry, renamed);
@@ -235,8 +235,8 @@ done:
 
 enum status time_headings_ask(const char *text)
 {
-    struct table table = {.name = NULL};
-    struct text columns = {0};
+    struct table table = {.name = nullptr};
+    struct text columns = {};
     enum status status = table_split(text, table_heads_numbers, &table);
     if (status == STATUS_OK && table_tidy(&table) >= 0) {
         for (size_t i = 0; i < table.row->cells && i < COLUMNS_SHOWN; i++)
@@ -259,7 +259,7 @@ enum status time_headings_ask(const char *text)
 static enum status find_table(const char *text, const char *headings, struct table *table)
 {
     enum status status = table_split(text, is_header, table);
-    if (headings == NULL)
+    if (headings == nullptr)
         return status == STATUS_OK && may_be_printed(table) ? STATUS_AGAIN : status;
     if (status == STATUS_AGAIN)
         status = table_split(text, table_heads_numbers, table);
@@ -274,7 +274,7 @@ static enum status read_table(struct table *table, const char *headings, json_t 
     TRY(complete_rccl_headers(table));
     TRY(table_tidy(table));
     for (struct table_row *row = table->row; row < table->row + table->rows; row++) {
-        if (row->header == row && headings != NULL)
+        if (row->header == row && headings != nullptr)
             TRY(rename_columns(table, row, headings));
         if (row->header == row)
             TRY(check_distinct(row));

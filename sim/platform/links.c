@@ -120,7 +120,7 @@ int platform_connections_needed(const struct platform *platform)
 enum status platform_set_connections(struct platform *platform, const char *text)
 {
     unsigned given;
-    if (text == NULL)
+    if (text == nullptr)
         return STATUS_OK;
     TRY(connections_parse("--connections", text, &given));
     platform->limits.connections = given == CONNECTIONS_AUTO ? platform_connections_needed(platform) : (int)given;

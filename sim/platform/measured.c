@@ -20,8 +20,8 @@ enum { POINTS_PER_LINE = 7 };
 static enum status read_library(const struct lines *lines, struct measured *measured)
 {
     struct field fields[] = {COUNT_FIELD("nodes"), COUNT_FIELD("workers")};
-    const char *library = lines->count > 1 ? measured_library(lines->word[1]) : NULL;
-    if (library == NULL)
+    const char *library = lines->count > 1 ? measured_library(lines->word[1]) : nullptr;
+    if (library == nullptr)
         return lines_fail(lines,
                           "unknown library: write library nccl, mpi or nccl:algo=ring, then nodes= and workers=");
     if (measured->curves == CURVES_MOST)
@@ -47,8 +47,8 @@ static enum status read_times(const struct lines *lines, struct measured *measur
         size_t bytes = 0;
         double seconds = 0;
         (void)snprintf(size, sizeof size, "%.*s", (int)strcspn(word, "="), word);
-        if (time == NULL || parse_size(size, &bytes) < 0 || parse_quantity(time + 1, "s", &seconds) < 0 || bytes == 0 ||
-            !(seconds >= 1e-9 && seconds <= 1e9))
+        if (time == nullptr || parse_size(size, &bytes) < 0 || parse_quantity(time + 1, "s", &seconds) < 0 ||
+            bytes == 0 || !(seconds >= 1e-9 && seconds <= 1e9))
             return lines_fail(lines, "\"%s\" is no size with its time: write it like 4M=275us", word);
         if (at == CURVE_POINTS)
             return lines_fail(lines, "more than %d sizes for one node count: remove some", CURVE_POINTS);
@@ -78,7 +78,7 @@ static enum status read_slow(const struct lines *lines, struct measured *measure
 {
     struct field fields[] = {COUNT_FIELD("count"),
                              {.key = "share", .dimension = "", .min = SLOW_SHARE_LEAST, .max = 1}};
-    const int kind = lines->count > 1 ? name_choose(lines->word[1], "hosts|path", NULL) : -1;
+    const int kind = lines->count > 1 ? name_choose(lines->word[1], "hosts|path", nullptr) : -1;
     if (kind < 0)
         return lines_fail(lines, "unknown line: write it like \"slow hosts a,b count=2 share=0.6\", or with path");
     if (measured->curves == 0)
@@ -100,7 +100,7 @@ static enum status read_fit(const struct lines *lines, struct measured *measured
                              {.key = "largest", .dimension = "B", .max = 0x1p60},
                              {.key = "median", .dimension = "", .max = 1e30},
                              {.key = "p95", .dimension = "", .max = 1e30}};
-    const int kind = lines->count > 1 ? name_choose(lines->word[1], "library|schedules", NULL) : -1;
+    const int kind = lines->count > 1 ? name_choose(lines->word[1], "library|schedules", nullptr) : -1;
     if (kind < 0)
         return lines_fail(lines, "unknown fit: write fit library or fit schedules");
     TRY(lines_fields(lines, 2, fields, 6));
@@ -132,7 +132,8 @@ static enum status read_schedule(const struct lines *lines, struct measured *mea
 enum status measured_read(const struct lines *lines, struct measured *measured)
 {
     struct field rate = {.key = "rate", .dimension = "B/s", .min = 1, .max = 1e18};
-    switch (name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived|schedule|channels|slow", NULL)) {
+    switch (
+        name_choose(lines->word[0], "library|times|fit|nominal|conditions|derived|schedule|channels|slow", nullptr)) {
     case 0:
         return read_library(lines, measured);
     case 1:

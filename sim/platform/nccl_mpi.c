@@ -106,7 +106,7 @@ static void split_curve(const struct library_curve *curve, bool keeps_dips, stru
 
 double nccl_mpi_curve_seconds(const struct library_curve *curve, double bytes)
 {
-    struct terms terms = {0};
+    struct terms terms = {};
     split_curve(curve, true, &terms);
     const double transfer_s = share(curve->workers) * bytes * at_size(curve, terms.s_per_byte, bytes);
     return at_size(curve, terms.overhead_s, bytes) + transfer_s;
@@ -124,7 +124,7 @@ static struct nccl_mpi_time from_curve(const struct platform *platform, const st
                                        int workers, double bytes)
 {
     const bool own_layout = nodes == curve->nodes && workers == curve->workers;
-    struct terms terms = {0};
+    struct terms terms = {};
     split_curve(curve, own_layout, &terms);
     const double growth = growth_of(curve, nodes, workers);
     const double own_s = at_size(curve, terms.overhead_s, bytes);
@@ -140,10 +140,10 @@ static struct nccl_mpi_time from_curve(const struct platform *platform, const st
 
 const char *nccl_mpi_name(const struct spec *spec)
 {
-    const char *algo = spec->options.count > 0 ? option_text(&spec->options, "algo") : NULL;
-    for (int k = 0; algo != NULL && k < MEASURED_LIBRARIES; k++) {
+    const char *algo = spec->options.count > 0 ? option_text(&spec->options, "algo") : nullptr;
+    for (int k = 0; algo != nullptr && k < MEASURED_LIBRARIES; k++) {
         const char *equals = strchr(measured_libraries[k], '=');
-        if (equals != NULL && strcmp(equals + 1, algo) == 0)
+        if (equals != nullptr && strcmp(equals + 1, algo) == 0)
             return measured_libraries[k];
     }
     return spec->external->name;
@@ -167,8 +167,8 @@ static double unlikeness(const struct library_curve *curve, int nodes, int worke
 /* True if `a` is a better source than `b`, which may be NULL: nearer in nodes, or else in workers. */
 static bool is_nearer(const struct library_curve *a, const struct library_curve *b, int nodes, int workers)
 {
-    if (b == NULL || a->nodes != b->nodes)
-        return b == NULL || fabs(log2((double)a->nodes / nodes)) < fabs(log2((double)b->nodes / nodes));
+    if (b == nullptr || a->nodes != b->nodes)
+        return b == nullptr || fabs(log2((double)a->nodes / nodes)) < fabs(log2((double)b->nodes / nodes));
     return fabs(log2((double)a->workers / workers)) < fabs(log2((double)b->workers / workers));
 }
 
@@ -176,7 +176,7 @@ static bool is_nearer(const struct library_curve *a, const struct library_curve 
 static bool from_curves(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
                         struct nccl_mpi_time *time)
 {
-    const struct library_curve *below = NULL, *above = NULL;
+    const struct library_curve *below = nullptr, *above = nullptr;
     double least = INFINITY;
     for (const struct library_curve *curve = platform->measured.curve;
          curve < platform->measured.curve + platform->measured.curves; curve++) {
@@ -185,15 +185,15 @@ static bool from_curves(const struct platform *platform, const char *library, in
         if (strcmp(curve->library, library) != 0 || unlike > least)
             continue;
         if (unlike < least)
-            below = above = NULL;
+            below = above = nullptr;
         least = unlike;
         *side = is_nearer(curve, *side, nodes, workers) ? curve : *side;
     }
-    below = below != NULL ? below : above;
-    if (below == NULL)
+    below = below != nullptr ? below : above;
+    if (below == nullptr)
         return false;
     *time = from_curve(platform, below, nodes, workers, bytes);
-    if (above != NULL && below->nodes < nodes) {
+    if (above != nullptr && below->nodes < nodes) {
         const struct nccl_mpi_time other = from_curve(platform, above, nodes, workers, bytes);
         const double weight = log2((double)nodes / below->nodes) / log2((double)above->nodes / below->nodes);
         time->overhead_s += weight * (other.overhead_s - time->overhead_s);
@@ -281,7 +281,7 @@ double nccl_mpi_further_s(const struct platform *platform, const struct layout *
 enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,
                               const struct wire_format *wire, size_t count, double *seconds, size_t *sent)
 {
-    struct nccl_mpi_time time = {0};
+    struct nccl_mpi_time time = {};
     const bool encodes = wire_format_changes(wire, DTYPE_F32);
     if (encodes && !wire_format_by_element(wire))
         return fail(STATUS_REFUSED, "%s cannot add vectors in the wire format %s: use f16 or bf16", library,

@@ -113,7 +113,7 @@ static enum status read_piece(struct reading *reading)
     const struct lines *lines = &reading->lines;
     struct field fields[] = {{.key = "until", .dimension = "B", .min = 1, .max = 0x1p60},
                              {.key = "cost", .dimension = "s/B", .max = SLOWEST_REDUCE}};
-    const int link = lines->count > 1 ? name_choose(lines->word[1], "intra|inter", NULL) : -1;
+    const int link = lines->count > 1 ? name_choose(lines->word[1], "intra|inter", nullptr) : -1;
     if (link < 0)
         return lines_fail(lines, "a piece needs its link: write it like piece inter until=4KiB cost=0.6ns/B");
     struct pieces *pieces = link == 0 ? &reading->platform->intra_pieces : &reading->platform->inter_pieces;
@@ -226,7 +226,7 @@ static int count_required_lines(const struct reading *reading)
 
 static enum status read_table(struct reading *reading)
 {
-    if (reading->notes == NULL)
+    if (reading->notes == nullptr)
         return lines_fail(&reading->lines, "only a platform file can name a table: use link pair");
     reading->has_table = true;
     return unequal_read_table(&reading->lines, &reading->platform->unequal, reading->notes);
@@ -260,7 +260,7 @@ static enum status read_line(struct reading *reading)
     status = measured_read(&reading->lines, &platform->measured);
     if (status != STATUS_AGAIN)
         return status;
-    const bool may_mean_table = reading->notes != NULL && !reading->has_table && count_required_lines(reading) == 0;
+    const bool may_mean_table = reading->notes != nullptr && !reading->has_table && count_required_lines(reading) == 0;
     return lines_fail(
         &reading->lines,
         "unknown word \"%s\": a platform has lines of platform, node, link, reduce, overhead, "
@@ -282,8 +282,8 @@ static enum status complete_sites(struct reading *reading)
     const bool has_far_latency = reading->far_line != 0 || reading->platform->assumed.far_latency;
     for (int a = 0; !has_far_latency && a < unequal->sites; a++) {
         for (int b = 0; b < unequal->sites; b++) {
-            const struct pair *pair = unequal->pairs_of_nodes ? NULL : unequal_pair(unequal, a, b);
-            if (a != b && (pair == NULL || pair->link.latency_s < 0))
+            const struct pair *pair = unequal->pairs_of_nodes ? nullptr : unequal_pair(unequal, a, b);
+            if (a != b && (pair == nullptr || pair->link.latency_s < 0))
                 return fail(STATUS_FORMAT,
                             "%s has no latency from %s to %s: add a line such as \"link far latency=20ms\"",
                             reading->lines.name, unequal->site[a].name, unequal->site[b].name);
@@ -304,7 +304,7 @@ static enum status check_required(const struct reading *reading)
         {reading->inter_line, "link inter latency=2us bandwidth=6GB/s"},
         {reading->reduce_line, "reduce cost=0.02ns/B"},
     };
-    struct text examples = {0};
+    struct text examples = {};
     size_t missing = 0;
     for (size_t i = 0; i < sizeof required / sizeof required[0]; i++)
         if (required[i].line == 0)
@@ -336,9 +336,9 @@ static enum status read_lines(struct reading *reading)
  * search for a header may replace the latest error, so that is restored. */
 static bool is_bare_table(const struct reading *reading, const char *text, enum status status)
 {
-    if (status >= 0 || reading->notes == NULL || count_required_lines(reading) > 1)
+    if (status >= 0 || reading->notes == nullptr || count_required_lines(reading) > 1)
         return false;
-    struct text error = {0};
+    struct text error = {};
     text_add(&error, status_message());
     const bool is_table = unequal_is_table(text);
     (void)fail(status, "%s", text_string(&error));
@@ -352,7 +352,7 @@ static enum status read_bare_table(const char *text, const char *name, struct pa
 {
     char line[LINE_BYTES];
     (void)snprintf(line, sizeof line, "the line \"table %.200s\" of a new platform file", name);
-    *platform = (struct platform){0};
+    *platform = (struct platform){};
     pairs_notes_release(notes);
     TRY(unequal_parse_table(text, name, &(struct pairs_options){.line = line}, &platform->unequal, notes));
     platform_assume_for_pairs(name, false, platform);
@@ -366,7 +366,7 @@ static void warn_of_assumptions(const struct platform *platform, const char *nam
     if (platform->assumed.nodes) {
         platform_pairs_note(platform, warnings);
         text_add(warnings, ". To change these values, edit the output of: chorale parse network ");
-        text_add_shell_word(warnings, strpbrk(name, "\r\n") == NULL ? name : "FILE");
+        text_add_shell_word(warnings, strpbrk(name, "\r\n") == nullptr ? name : "FILE");
         text_add(warnings, "\n");
     } else if (!has_far_rate && unequal_describe_unmeasured(&platform->unequal, warnings) > 0) {
         text_add(warnings, "\n");
@@ -376,7 +376,7 @@ static void warn_of_assumptions(const struct platform *platform, const char *nam
 static enum status parse(const char *text, const char *name, struct pairs_notes *notes, struct platform *platform)
 {
     struct reading reading = {.lines = {.name = name, .next = text}, .platform = platform, .notes = notes};
-    *platform = (struct platform){0};
+    *platform = (struct platform){};
     enum status status = read_lines(&reading);
     if (is_bare_table(&reading, text, status))
         status = read_bare_table(text, name, notes, platform);
@@ -384,28 +384,29 @@ static enum status parse(const char *text, const char *name, struct pairs_notes 
     const bool has_far_rate = platform->far.seconds_per_byte > 0; /* It holds for the pairs without their own. */
     if (!has_far_rate)
         unequal_guess_rates(&platform->unequal);
-    if (notes != NULL)
+    if (notes != nullptr)
         warn_of_assumptions(platform, name, &notes->warnings);
     return STATUS_OK;
 }
 
 enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform)
 {
-    return parse(text, name_for_messages, NULL, platform);
+    return parse(text, name_for_messages, nullptr, platform);
 }
 
 bool platform_is_rate(const char *name)
 {
     double rate;
     const enum status status = parse_quantity(name, "B/s", &rate);
-    const bool meant = status >= 0 || (status == STATUS_USAGE && strchr(name, '/') != NULL); /* 1mb/s is ambiguous. */
-    const bool is_bundled = name_choose(name, "ethernet-1g|ethernet-10g|ethernet-25g|ethernet-100g", NULL) >= 0;
+    const bool meant =
+        status >= 0 || (status == STATUS_USAGE && strchr(name, '/') != nullptr); /* 1mb/s is ambiguous. */
+    const bool is_bundled = name_choose(name, "ethernet-1g|ethernet-10g|ethernet-25g|ethernet-100g", nullptr) >= 0;
     return meant && !is_bundled && !file_is_plain(name);
 }
 
 enum status platform_read_noted(const char *path, struct platform *platform, struct pairs_notes *notes)
 {
-    char *text = NULL;
+    char *text = nullptr;
     if (platform_is_rate(path))
         return platform_assume_for_rate(path, platform);
     TRY(lines_load(path, PLATFORM_FILE_LIMIT, &text));
@@ -416,7 +417,7 @@ enum status platform_read_noted(const char *path, struct platform *platform, str
 
 enum status platform_read(const char *path, struct platform *platform)
 {
-    struct pairs_notes notes = {0};
+    struct pairs_notes notes = {};
     const enum status status = platform_read_noted(path, platform, &notes);
     pairs_notes_release(&notes);
     return status;

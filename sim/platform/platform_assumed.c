@@ -32,10 +32,10 @@ enum status platform_assume_for_rate(const char *text, struct platform *platform
     TRY(parse_quantity(text, "B/s", &rate));
     if (!(rate >= 1 && rate <= FASTEST_RATE))
         return fail(STATUS_USAGE, "platform %s: the bandwidth is out of range: use one such as 940Mbit/s", text);
-    *platform = (struct platform){0};
+    *platform = (struct platform){};
     assume_nodes(rate, platform);
 
-    struct text number = {0};
+    struct text number = {};
     const bool is_below_gigabit = 8 * rate < 1e9;
     text_add_real(&number, 8 * rate / (is_below_gigabit ? 1e6 : 1e9), 9);
     (void)snprintf(platform->name, sizeof platform->name, "%s%sbit/s", text_string(&number),
@@ -57,15 +57,15 @@ void platform_rate_note(const struct platform *platform, struct text *text)
 static void name_after_file(const char *path, struct platform *platform)
 {
     const char *slash = strrchr(path, '/');
-    const char *at = slash != NULL ? slash + 1 : path;
+    const char *at = slash != nullptr ? slash + 1 : path;
     const char *point = strrchr(at, '.');
-    const char *end = point != NULL && point > at ? point : at + strlen(at);
+    const char *end = point != nullptr && point > at ? point : at + strlen(at);
     size_t length = 0;
     while (at < end) {
         utf8proc_int32_t code = 0;
         const utf8proc_ssize_t valid_bytes = utf8proc_iterate((const utf8proc_uint8_t *)at, end - at, &code);
         const size_t bytes = valid_bytes > 0 ? (size_t)valid_bytes : 1;
-        const bool is_plain = valid_bytes > 0 && code > ' ' && name_blanks(at) == 0 && strchr("#=\"'", *at) == NULL;
+        const bool is_plain = valid_bytes > 0 && code > ' ' && name_blanks(at) == 0 && strchr("#=\"'", *at) == nullptr;
         if (length + bytes >= sizeof platform->name)
             break;
         memcpy(platform->name + length, is_plain ? at : "-", is_plain ? bytes : 1);
@@ -99,7 +99,7 @@ static bool sites_lack_latency(const struct unequal *unequal)
     for (int from = 0; from < unequal->sites; from++) {
         for (int to = 0; to < unequal->sites; to++) {
             const struct pair *pair = unequal_pair(unequal, from, to);
-            if (from != to && (pair == NULL || pair->link.latency_s < 0))
+            if (from != to && (pair == nullptr || pair->link.latency_s < 0))
                 return true;
         }
     }
@@ -160,7 +160,7 @@ void platform_pairs_note(const struct platform *platform, struct text *text)
     add_value(text, " and ", 1e-9 / platform->intra.seconds_per_byte, " GB/s within a node");
     add_latencies(platform, text);
 
-    struct text unmeasured = {0};
+    struct text unmeasured = {};
     const bool has_far_bandwidth = platform->far.seconds_per_byte > 0;
     if (!has_far_bandwidth && unequal_describe_unmeasured(unequal, &unmeasured) > 0)
         text_addf(text, "; %s", text_string(&unmeasured));

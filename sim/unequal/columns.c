@@ -42,7 +42,7 @@ const struct role_words role_words[ROLES] = {
 
 const char *columns_line(const struct pairs_options *options)
 {
-    return options->line != NULL ? options->line : "the line \"table\"";
+    return options->line != nullptr ? options->line : "the line \"table\"";
 }
 
 /* ---- one heading ---- */
@@ -70,16 +70,17 @@ static enum fit fit_of_end(const struct heading *heading, enum role role)
 static bool is_other_figure(const struct heading *heading)
 {
     const char *samples = heading_find(heading, "samples");
-    const bool follows_number = samples != NULL && samples > heading->words + 1 && isdigit((unsigned char)samples[-2]);
-    return heading_has(heading, OTHER_FIGURE) || (samples != NULL && !follows_number);
+    const bool follows_number =
+        samples != nullptr && samples > heading->words + 1 && isdigit((unsigned char)samples[-2]);
+    return heading_has(heading, OTHER_FIGURE) || (samples != nullptr && !follows_number);
 }
 
 /* "Round" can also number a repetition, and "lat" can be a latitude. So both need a unit of time. */
 static bool names_round_trip(const struct heading *heading)
 {
     const char *round = heading_find(heading, "round");
-    const bool is_numbered = round != NULL && isdigit((unsigned char)round[strlen("round ")]);
-    return heading_has(heading, ROUND_TRIP) || (round != NULL && !is_numbered && heading->has_unit[UNIT_TIME]);
+    const bool is_numbered = round != nullptr && isdigit((unsigned char)round[strlen("round ")]);
+    return heading_has(heading, ROUND_TRIP) || (round != nullptr && !is_numbered && heading->has_unit[UNIT_TIME]);
 }
 
 static bool names(const struct heading *heading, enum role role)
@@ -181,7 +182,7 @@ struct search {
 static bool is_named(const struct search *search, enum role role)
 {
     const char *name = search->options->column[role];
-    return name != NULL && name[0] != '\0';
+    return name != nullptr && name[0] != '\0';
 }
 
 static bool is_taken(const struct columns *columns, size_t column)
@@ -198,7 +199,7 @@ static bool has_unit_in_cells(const struct table *table, size_t first, size_t en
     for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
         for (size_t column = first; column < end && column < row->cells; column++) {
             const char *unit = cell_unit(row->cell[column]);
-            if (unit != NULL && unit_value(unit, role_words[role].unit_kind) > 0)
+            if (unit != nullptr && unit_value(unit, role_words[role].unit_kind) > 0)
                 return true;
         }
     }
@@ -296,7 +297,7 @@ static bool may_have_role(const struct table *table, size_t column, enum role ro
         return false;
     for (const struct table_row *row = table->row + 1; row < table->row + table->rows; row++) {
         const char *unit = cell_unit(row->cell[column]);
-        if (unit != NULL && (cell_is_number(row->cell[column]) || is_name(unit)))
+        if (unit != nullptr && (cell_is_number(row->cell[column]) || is_name(unit)))
             return true;
     }
     return false;
@@ -411,7 +412,7 @@ static enum status read_matrix(const struct search *search)
     const struct table *table = search->table;
     const size_t labels = first_filled(table->row + 1);
     const struct heading corner = heading_read(table->row->cell[labels]);
-    struct heading title = heading_read(table->title != NULL ? table->title : "");
+    struct heading title = heading_read(table->title != nullptr ? table->title : "");
     if (speaks_of(&title, ROLE_DELAY) == speaks_of(&title, ROLE_RATE))
         title = heading_read("");
     bool holds[ROLES] = {[ROLE_DELAY] = search->options->ways > 0};
@@ -429,7 +430,7 @@ static enum status read_matrix(const struct search *search)
 
     const enum role role = holds[ROLE_DELAY] ? ROLE_DELAY : ROLE_RATE;
     const char *sender = heading_find(&corner, FROM "|" OTHER_FROM), *receiver = heading_find(&corner, TO "|" OTHER_TO);
-    search->columns->is_transposed = sender != NULL && receiver != NULL && receiver < sender;
+    search->columns->is_transposed = sender != nullptr && receiver != nullptr && receiver < sender;
     search->columns->of[ROLE_FROM].index = labels;
     search->columns->of[role].index = labels + 1;
     return find_meaning(search, role, table->row->cell[labels], &title);

@@ -31,7 +31,7 @@ void site_key(const char *name, char key[static SITE_KEY_BYTES])
     char *folded = (char *)utf8proc_NFKC_Casefold((const utf8proc_uint8_t *)name);
     size_t length = 0;
     bool after_separator = false;
-    for (const char *at = folded != NULL ? folded : name; *at != '\0' && length + 2 < SITE_KEY_BYTES;) {
+    for (const char *at = folded != nullptr ? folded : name; *at != '\0' && length + 2 < SITE_KEY_BYTES;) {
         const size_t separator = separator_length(at);
         if (separator > 0) {
             after_separator = true;

@@ -59,7 +59,7 @@ static enum status check_column_of_units(const struct entry *entry, enum role ro
 static enum status read_figure(const struct reading *reading, const struct entry *entry, enum role role, double *value)
 {
     const struct role_words *words = &role_words[role];
-    const char *cell = entry->cell[role], *own_unit = NULL, *line = columns_line(reading->options);
+    const char *cell = entry->cell[role], *own_unit = nullptr, *line = columns_line(reading->options);
     const enum status status =
         cell_quantity(&reading->table.decimals, reading->magnitude[role], cell, value, &own_unit);
     if (status == STATUS_USAGE)
@@ -122,7 +122,7 @@ static bool lacks_value(const struct entry *entry, enum role role)
     const char *cell = entry->cell[role];
     const bool has_no_ends = entry->cell[ROLE_FROM][0] == '\0' && entry->cell[ROLE_TO][0] == '\0';
     const bool is_remark =
-        has_no_ends && cell_unit(cell) == NULL && !heading_read(cell).has_unit[role_words[role].unit_kind];
+        has_no_ends && cell_unit(cell) == nullptr && !heading_read(cell).has_unit[role_words[role].unit_kind];
     return is_remark || cell_is_missing(cell);
 }
 
@@ -155,7 +155,7 @@ static bool is_summary(const struct reading *reading, const struct entry *entry)
 
 static void note_assumed_comma(struct reading *reading, const struct entry *entry)
 {
-    for (enum role role = ROLE_DELAY; role < ROLES && reading->assumed_comma == NULL; role++)
+    for (enum role role = ROLE_DELAY; role < ROLES && reading->assumed_comma == nullptr; role++)
         if (decimals_assume_comma(&reading->table.decimals, entry->cell[role]))
             reading->assumed_comma = entry->cell[role];
 }
@@ -165,7 +165,7 @@ static enum status add_entry(struct reading *reading, const struct entry *entry)
 {
     const char *from = entry->cell[ROLE_FROM], *to = entry->cell[ROLE_TO];
     struct link link;
-    int end[2] = {0};
+    int end[2] = {};
     if (!names_no_place(from) && site_names_are_same(from, to))
         return skip(reading, SKIP_SELF);
     if (lacks_value(entry, ROLE_DELAY) && lacks_value(entry, ROLE_RATE))
@@ -314,25 +314,25 @@ static bool is_triangle(const struct unequal *pairs)
 static enum status check_square(const struct reading *reading, int first_new, struct text *warnings)
 {
     const char *first_column = reading->table.row->cell[reading->columns.of[ROLE_FROM].index + 1];
-    const char *without_row = NULL, *without_column = NULL;
+    const char *without_row = nullptr, *without_column = nullptr;
     for (int site = reading->pairs->sites; site-- > first_new;) {
         const char *name = reading->pairs->site[site].name;
         without_row = has_row(reading, name) ? without_row : name;
         without_column = has_column(reading, name) ? without_column : name;
     }
     const bool omits_empty_parts =
-        is_triangle(reading->pairs) && (without_column == NULL || !has_row(reading, first_column));
-    if (omits_empty_parts || (without_row == NULL && without_column == NULL))
+        is_triangle(reading->pairs) && (without_column == nullptr || !has_row(reading, first_column));
+    if (omits_empty_parts || (without_row == nullptr && without_column == nullptr))
         return STATUS_OK;
-    if (without_row != NULL && without_column != NULL)
+    if (without_row != nullptr && without_column != nullptr)
         return fail(
             STATUS_FORMAT,
             "\"%s\" has a column but no row, and \"%s\" a row but no column: spell both alike, or add the empty "
             "row and column if they are two sites",
             without_row, without_column);
     add_table_name(reading, warnings);
-    text_addf(warnings, "\"%s\" has no %s, but counts as a site\n", without_row != NULL ? without_row : without_column,
-              without_row != NULL ? "row" : "column");
+    text_addf(warnings, "\"%s\" has no %s, but counts as a site\n",
+              without_row != nullptr ? without_row : without_column, without_row != nullptr ? "row" : "column");
     return STATUS_OK;
 }
 
@@ -344,7 +344,7 @@ static enum status check_similar_sites(const struct unequal *pairs, int first_ne
         site_key(pairs->site[site].name, key);
         for (int earlier = 0; earlier < site; earlier++) {
             site_key(pairs->site[earlier].name, other);
-            if (site_keys_resemble(key, other) && unequal_pair(pairs, earlier, site) == NULL)
+            if (site_keys_resemble(key, other) && unequal_pair(pairs, earlier, site) == nullptr)
                 return fail(STATUS_FORMAT,
                             "%s and %s may be one site: spell them alike, or, if they are two, list all sites like "
                             "\"site %s nodes=1\" above %s",
@@ -414,7 +414,7 @@ static void note_skipped(const struct reading *reading, struct pairs_notes *note
 static void note_assumptions(const struct reading *reading, struct text *warnings)
 {
     const char *line = columns_line(reading->options);
-    if (reading->assumed_comma != NULL) {
+    if (reading->assumed_comma != nullptr) {
         add_table_name(reading, warnings);
         text_addf(warnings, "the comma in %.*s marks decimals: for thousands, add decimal=point to %s\n",
                   (int)strspn(reading->assumed_comma, "0123456789,~ "), reading->assumed_comma, line);

@@ -16,7 +16,7 @@ static const char *const keys[KEYS] = {"from", "to", "delay", "rate", "delay-uni
 static size_t first_option(const struct lines *lines)
 {
     size_t index = 1;
-    for (; index < lines->count && strchr(lines->word[index], '=') == NULL; index++)
+    for (; index < lines->count && strchr(lines->word[index], '=') == nullptr; index++)
         if (lines_rest(lines, index + 1)[0] == '=' || name_same(lines->word[index], "delays"))
             break;
     return index;
@@ -45,10 +45,10 @@ static enum status read_options(const struct lines *lines, char value[KEYS][LINE
         options->column[role] = name_unquote(value[role]);
     TRY(read_unit(lines, &field[KEY_DELAY_UNIT], ROLE_DELAY, &options->unit[ROLE_DELAY]));
     TRY(read_unit(lines, &field[KEY_RATE_UNIT], ROLE_RATE, &options->unit[ROLE_RATE]));
-    options->ways = name_choose(value[KEY_DELAYS], "one-way|round-trip", NULL) + 1;
+    options->ways = name_choose(value[KEY_DELAYS], "one-way|round-trip", nullptr) + 1;
     if (field[KEY_DELAYS].given && options->ways == 0)
         return lines_fail(lines, "delays=%s is unknown: use delays=one-way or delays=round-trip", value[KEY_DELAYS]);
-    const int decimal = name_choose(value[KEY_DECIMAL], "point|comma", NULL);
+    const int decimal = name_choose(value[KEY_DECIMAL], "point|comma", nullptr);
     if (field[KEY_DECIMAL].given && decimal < 0)
         return lines_fail(lines, "decimal=%s is unknown: use decimal=point or decimal=comma", value[KEY_DECIMAL]);
     if (decimal >= 0)
@@ -64,16 +64,16 @@ static void add_path(const struct lines *lines, struct text *path)
     (void)snprintf(file, sizeof file, "%.*s", (int)length, rest);
     const char *name = name_unquote(file);
     const char *slash = strrchr(lines->name, '/');
-    if (name[0] != '/' && name[0] != '~' && slash != NULL)
+    if (name[0] != '/' && name[0] != '~' && slash != nullptr)
         text_add_bytes(path, lines->name, (size_t)(slash + 1 - lines->name));
     path_expand(path, name);
 }
 
 enum status unequal_read_table(const struct lines *lines, struct unequal *unequal, struct pairs_notes *notes)
 {
-    char value[KEYS][LINE_BYTES] = {""}, *text = NULL;
+    char value[KEYS][LINE_BYTES] = {""}, *text = nullptr;
     struct pairs_options options = {.ways = 0};
-    struct text path = {0};
+    struct text path = {};
     enum status status = read_options(lines, value, &options);
     if (status >= 0) {
         add_path(lines, &path);

@@ -30,13 +30,13 @@ static int pair_place(const struct unequal *unequal, int from, int to)
 const struct pair *unequal_pair(const struct unequal *unequal, int from, int to)
 {
     const struct pair *pair = unequal->pair + pair_place(unequal, from, to);
-    return pair < unequal->pair + unequal->pairs && pair->from == from && pair->to == to ? pair : NULL;
+    return pair < unequal->pair + unequal->pairs && pair->from == from && pair->to == to ? pair : nullptr;
 }
 
 static void store_pair(struct unequal *unequal, struct pair pair)
 {
     const int at = pair_place(unequal, pair.from, pair.to);
-    if (unequal_pair(unequal, pair.from, pair.to) == NULL)
+    if (unequal_pair(unequal, pair.from, pair.to) == nullptr)
         memmove(unequal->pair + at + 1, unequal->pair + at, (size_t)(unequal->pairs++ - at) * sizeof pair);
     unequal->pair[at] = pair;
 }
@@ -46,11 +46,11 @@ enum status unequal_add_pair(struct unequal *unequal, int from, int to, struct l
     const struct pair *known = unequal_pair(unequal, from, to);
     if (from == to)
         return fail(STATUS_FORMAT, "both ends of the pair are the same: use link intra or link inter for that");
-    if (known != NULL && !known->mirrored)
+    if (known != nullptr && !known->mirrored)
         return fail(STATUS_FORMAT, "this pair appears twice in the same direction: keep one");
-    if (known == NULL && unequal->pairs + 2 > PAIRS_MOST)
+    if (known == nullptr && unequal->pairs + 2 > PAIRS_MOST)
         return fail(STATUS_FORMAT, "more than %d pairs: group the nodes into sites", PAIRS_MOST / 2);
-    if (known == NULL)
+    if (known == nullptr)
         store_pair(unequal, (struct pair){to, from, link, .mirrored = true});
     store_pair(unequal, (struct pair){from, to, link, .mirrored = false});
     return STATUS_OK;
@@ -92,7 +92,7 @@ enum status unequal_merge(struct unequal *unequal, const struct unequal *added)
     unequal->sites = added->sites;
     memcpy(unequal->site, added->site, sizeof unequal->site);
     for (const struct pair *pair = added->pair; pair < added->pair + added->pairs; pair++) {
-        if (unequal_pair(unequal, pair->from, pair->to) != NULL)
+        if (unequal_pair(unequal, pair->from, pair->to) != nullptr)
             TRY(merge_pair(&unequal->pair[pair_place(unequal, pair->from, pair->to)], pair));
         else if (unequal->pairs == PAIRS_MOST)
             return fail(STATUS_FORMAT, "more than %d pairs: group the nodes into sites", PAIRS_MOST / 2);
@@ -145,7 +145,7 @@ static int find_site(const struct unequal *unequal, const char *name, bool loose
 
 static enum status add_site(struct unequal *unequal, const char *name, int nodes, double seconds_per_byte)
 {
-    if (is_number(name) || strlen(name) >= SITE_NAME_BYTES || strpbrk(name, "#=\r\n\t") != NULL)
+    if (is_number(name) || strlen(name) >= SITE_NAME_BYTES || strpbrk(name, "#=\r\n\t") != nullptr)
         return fail(STATUS_FORMAT, "\"%s\" cannot name a site: use up to %d bytes without # and =, and not a number",
                     name, SITE_NAME_BYTES - 1);
     if (find_site(unequal, name, false) >= 0)
@@ -189,7 +189,7 @@ enum status unequal_find_ends(struct unequal *unequal, const char *from, const c
 
 static enum status add_named(struct unequal *unequal, const char *from, const char *to, struct link link)
 {
-    int end[2] = {0};
+    int end[2] = {};
     TRY(unequal_find_ends(unequal, from, to, false, end));
     return unequal_add_pair(unequal, end[0], end[1], link);
 }

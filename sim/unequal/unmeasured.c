@@ -20,14 +20,14 @@ static int count_ends(const struct unequal *unequal)
 
 static bool has_own_rate(const struct pair *pair)
 {
-    return pair != NULL && pair->link.seconds_per_byte > 0 && !pair->guessed;
+    return pair != nullptr && pair->link.seconds_per_byte > 0 && !pair->guessed;
 }
 
 void unequal_mirror_delays(struct unequal *unequal)
 {
     for (struct pair *pair = unequal->pair; pair < unequal->pair + unequal->pairs; pair++) {
         const struct pair *opposite = unequal_pair(unequal, pair->to, pair->from);
-        if (pair->link.latency_s < 0 && opposite != NULL)
+        if (pair->link.latency_s < 0 && opposite != nullptr)
             pair->link.latency_s = opposite->link.latency_s;
     }
 }
@@ -39,7 +39,7 @@ void unequal_guess_rates(struct unequal *unequal)
         return;
     for (int from = 0; from < ends; from++)
         for (int to = from + 1; to < ends; to++)
-            if (unequal_pair(unequal, from, to) == NULL &&
+            if (unequal_pair(unequal, from, to) == nullptr &&
                 unequal_add_pair(unequal, from, to, (struct link){-1, 0}) < 0)
                 return;
     for (struct pair *pair = unequal->pair; pair < unequal->pair + unequal->pairs; pair++) {
@@ -81,7 +81,7 @@ int unequal_describe_unmeasured(const struct unequal *unequal, struct text *text
             const struct pair *pair = unequal_pair(unequal, from, to);
             if (has_own_rate(pair) && has_own_rate(unequal_pair(unequal, to, from)))
                 continue;
-            guessed |= pair != NULL && pair->guessed;
+            guessed |= pair != nullptr && pair->guessed;
             if (++count > NAMED_MOST)
                 continue;
             text_add(text, count == 1 ? "the platform has no bandwidth between " : ", ");

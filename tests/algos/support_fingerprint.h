@@ -43,7 +43,7 @@ static inline enum status fingerprint_of(const struct spec *spec, uint64_t *valu
     for (size_t i = 0; i < sizeof teams / sizeof teams[0]; i++)
         for (size_t count = 1; count < 1 << 24; count *= 7) {
             struct layout layout;
-            struct shape *shape = NULL;
+            struct shape *shape = nullptr;
             TRY(layout_parse(teams[i], 0, &layout));
             enum status status = spec_shape(spec, &layout, 0, count, &shape);
             if (status >= 0)

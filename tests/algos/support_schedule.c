@@ -20,14 +20,14 @@ static enum status try_schedule(const char *text, int workers, struct shape **sh
 
 struct shape *schedule_of(const char *spec, int workers)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(try_schedule(spec, workers, &shape), STATUS_OK, "%s: %s", spec, status_message());
     return shape;
 }
 
 void expect_schedule_refused(const char *spec, int workers, const char *reason)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(try_schedule(spec, workers, &shape), STATUS_REFUSED, "%s for %d workers", spec, workers);
     cr_assert_null(shape);
     cr_assert_not_null(strstr(status_message(), reason), "%s", status_message());

@@ -13,7 +13,7 @@ enum { A = OWN, B, FRAGMENTS = 3 };
 static const struct option both_carriers[] = {
     {.key = "inner", .type = OPTION_SPEC, .default_text = "ring", .help = ""},
     {.key = "graph", .type = OPTION_GRAPH, .default_text = "one-peer-exponential", .help = ""},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* SQUARES must not become negative, so it is only read or averaged. GRADIENT is valid only after the pass. */

@@ -57,7 +57,7 @@ static void load(struct program *program, const struct shape *shape, int rank, u
 static struct value value_create(uint32_t leaves, int workers)
 {
     const struct value value = {calloc((size_t)leaves * (size_t)workers, 1), calloc(leaves, 1)};
-    if (value.times == NULL || value.final == NULL)
+    if (value.times == nullptr || value.final == nullptr)
         abort();
     return value;
 }
@@ -110,12 +110,12 @@ static void combine(struct run *run, int rank, const struct op *op, const unsign
 /* Returns false if no message has arrived. */
 static bool do_receive(struct run *run, int rank, const struct op *op)
 {
-    struct message *found = NULL;
-    for (size_t i = 0; i < run->message_count && found == NULL; i++)
+    struct message *found = nullptr;
+    for (size_t i = 0; i < run->message_count && found == nullptr; i++)
         if (!run->messages[i].taken && run->messages[i].to == rank && run->messages[i].op.peer == op->peer &&
             run->messages[i].op.lane == op->lane)
             found = &run->messages[i];
-    if (found == NULL)
+    if (found == nullptr)
         return false;
     found->taken = true;
     cr_assert_eq(found->op.round, op->round);
@@ -181,7 +181,7 @@ static void expect_complete(const struct run *run, int rank, uint32_t leaf)
     const size_t p = (size_t)run->shape->workers;
     cr_assert(rank >= 0 && rank < run->shape->workers);
     const struct value *value = &run->values[rank];
-    if (value->times == NULL || value->final == NULL)
+    if (value->times == nullptr || value->final == nullptr)
         abort();
     for (size_t w = 0; w < p; w++)
         cr_assert_eq(value->times[leaf * p + w], 1, "worker %d leaf %u has worker %zu %d times", rank, leaf, w,
@@ -194,7 +194,7 @@ static void check_shape(const struct shape *shape)
     const size_t p = (size_t)shape->workers;
     struct run run = {
         .shape = shape, .programs = calloc(p, sizeof *run.programs), .values = calloc(p, sizeof *run.values)};
-    if (run.programs == NULL || run.values == NULL)
+    if (run.programs == nullptr || run.values == nullptr)
         abort();
     for (size_t r = 0; r < p; r++) {
         run.values[r] = value_create(shape->chunks * (1 + shape->scratch), shape->workers);
@@ -288,7 +288,7 @@ Test(catalogue, traits_match_the_callbacks)
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     for (size_t i = 0; i < count; i++) {
         const struct algorithm *a = algorithms[i];
-        cr_assert_eq((a->traits & TRAIT_HALVES) != 0, a->owner != NULL, "%s", a->name);
+        cr_assert_eq((a->traits & TRAIT_HALVES) != 0, a->owner != nullptr, "%s", a->name);
         cr_assert(a->name[0] != '\0' && a->summary[0] != '\0' && a->source[0] != '\0');
         cr_assert_eq(algorithm_find(a->name), a);
     }
@@ -326,7 +326,7 @@ Test(hierarchical, nests_on_either_side)
     };
     for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
         for (int p = 12; p <= 13; p++) {
-            if (p == 13 && strstr(specs[i], "2+1") != NULL)
+            if (p == 13 && strstr(specs[i], "2+1") != nullptr)
                 continue;
             struct layout layout;
             cr_assert_eq(layout_groups(p, 4, &layout), STATUS_OK);
@@ -541,7 +541,7 @@ Test(cost, is_the_closed_form)
     expect_cost("naive", "1x4", 2, 6, 1);
     expect_cost("hierarchical", "2x3", 4 + 2, 4 / 3.0 + 2 / 6.0, 2 / 3.0 + 1 / 6.0);
     for (const char *const *text =
-             (const char *const[]){"ring", "rd", "rhd", "binomial", "naive", "hierarchical", NULL};
-         *text != NULL; text++)
+             (const char *const[]){"ring", "rd", "rhd", "binomial", "naive", "hierarchical", nullptr};
+         *text != nullptr; text++)
         cr_assert_eq(cost_of(*text, "1x1", 100), 0, "%s with one worker", *text);
 }

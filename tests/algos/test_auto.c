@@ -17,7 +17,7 @@ struct library {
 
 static enum status read_from(void *context, const char *path, char **text, size_t *length)
 {
-    for (struct library *file = context; file->path != NULL; file++) {
+    for (struct library *file = context; file->path != nullptr; file++) {
         if (strcmp(file->path, path) != 0)
             continue;
         file->reads++;
@@ -40,7 +40,7 @@ static struct shape *shape_of(const char *text, const char *nodes, size_t count,
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(parse_with(text, library, &spec));
     EXPECT_OK(layout_parse(nodes, 0, &layout));
     EXPECT_OK(spec_shape(&spec, &layout, 0, count, &shape));
@@ -52,7 +52,7 @@ static struct shape *shape_of(const char *text, const char *nodes, size_t count,
 
 static void expect_taken(const char *text, const char *nodes, size_t count, struct library *library, const char *wanted)
 {
-    struct text words = {0};
+    struct text words = {};
     struct shape *shape = shape_of(text, nodes, count, library);
     cr_expect(shape_describe(shape, &words));
     cr_expect_eq(strncmp(text_string(&words), wanted, strlen(wanted)), 0,
@@ -61,7 +61,7 @@ static void expect_taken(const char *text, const char *nodes, size_t count, stru
     shape_destroy(shape);
 }
 
-static struct library no_files[] = {{.path = NULL}};
+static struct library no_files[] = {{.path = nullptr}};
 
 /* ---- closed forms ---- */
 
@@ -75,7 +75,7 @@ static double least_cost(const struct layout *layout, size_t count, double laten
     for (size_t i = 0; i < algorithms; i++) {
         const struct shape_request request = {.layout = layout};
         struct shape *shape;
-        if (!algorithm_in_all(all[i]) || all[i]->cost == NULL || strcmp(all[i]->name, "auto") == 0 ||
+        if (!algorithm_in_all(all[i]) || all[i]->cost == nullptr || strcmp(all[i]->name, "auto") == 0 ||
             shape_create(all[i], &request, &shape) < 0)
             continue;
         if ((shape->traits & TRAIT_EQUAL_BITS) != 0)
@@ -112,7 +112,7 @@ static size_t messages_of(const char *text)
 {
     size_t messages = 0;
     struct shape *shape = shape_of(text, "1x33", 1, no_files);
-    EXPECT_OK(shape_traffic(shape, 0, 1, 4, NULL, &messages));
+    EXPECT_OK(shape_traffic(shape, 0, 1, 4, nullptr, &messages));
     shape_destroy(shape);
     return messages;
 }
@@ -160,7 +160,7 @@ Test(automatic, behaves_like_the_chosen_algorithm)
     static const size_t counts[] = {1, 10000, 10000000};
     for (size_t n = 0; n < sizeof nodes / sizeof nodes[0]; n++)
         for (size_t c = 0; c < sizeof counts / sizeof counts[0]; c++) {
-            struct text words = {0};
+            struct text words = {};
             struct verify_result result;
             struct shape *shape = shape_of("auto", nodes[n], counts[c], no_files);
             cr_assert(shape_describe(shape, &words));
@@ -225,7 +225,7 @@ static struct library measured[] = {{.path = "a.csv",
                                     {.path = "b.csv", .text = HEAD "recursive-doubling,8,8,5,\n"},
                                     {.path = "c.csv", .text = HEAD "ring,8,8,9,\n\nno-such,8,8,5,\n"},
                                     {.path = "d.csv", .text = HEAD "gossip,8,8,5,\n"},
-                                    {.path = NULL}};
+                                    {.path = nullptr}};
 
 Test(automatic, picks_the_lowest_measured_time)
 {
@@ -267,7 +267,7 @@ Test(files, are_read_once_in_nested_specs)
     struct layout layout;
     struct shape *shape;
     uint64_t hash, other;
-    struct text words = {0};
+    struct text words = {};
     EXPECT_OK(layout_parse("2x2", 0, &layout));
     EXPECT_OK(parse_with("hierarchical:intra=[auto:costs=a.csv],inter=[auto:costs=a.csv]", measured, &spec));
     cr_expect_eq(measured[0].reads, 1);
@@ -290,10 +290,10 @@ Test(files, are_read_once_in_nested_specs)
 
 Test(files, differ_in_the_identity_when_the_contents_do)
 {
-    struct library one[] = {{.path = "x", .text = HEAD "ring,4,8,1,\n"}, {.path = NULL}};
-    struct library two[] = {{.path = "x", .text = HEAD "ring,4,8,2,\n"}, {.path = NULL}};
+    struct library one[] = {{.path = "x", .text = HEAD "ring,4,8,1,\n"}, {.path = nullptr}};
+    struct library two[] = {{.path = "x", .text = HEAD "ring,4,8,2,\n"}, {.path = nullptr}};
     struct spec a, b;
-    struct text first = {0}, second = {0};
+    struct text first = {}, second = {};
     EXPECT_OK(parse_with("auto:costs=x", one, &a));
     EXPECT_OK(parse_with("auto:costs=x", two, &b));
     spec_identity(&a, &first);

@@ -38,7 +38,7 @@ static void expect_ops(const struct block_sets *sets, int rank, struct block_mov
 
 static struct block_sets *sets_of(const uint32_t *set_of, uint32_t blocks, uint32_t count, uint32_t radix)
 {
-    struct block_sets *sets = NULL;
+    struct block_sets *sets = nullptr;
     EXPECT_OK(block_sets_create(&memory, set_of, blocks, count, radix, &sets));
     return sets;
 }
@@ -104,7 +104,7 @@ Test(blocks, emits_nothing_for_an_empty_set)
 Test(blocks, fails_when_a_delta_has_no_set)
 {
     static const uint32_t lost[] = {BLOCKS_OWN, 0, BLOCKS_OWN, 1};
-    struct block_sets *sets = NULL;
+    struct block_sets *sets = nullptr;
     EXPECT_FAIL(STATUS_INTERNAL, "at distance 2 from its owner (4 blocks)",
                 block_sets_create(&memory, lost, 4, 2, 0, &sets));
     cr_expect_null(sets);

@@ -70,7 +70,7 @@ static double norm(const float *a, const float *b, size_t count)
 {
     double sum = 0;
     for (size_t i = 0; i < count; i++)
-        sum += ((double)a[i] - (b != NULL ? (double)b[i] : 0)) * ((double)a[i] - (b != NULL ? (double)b[i] : 0));
+        sum += ((double)a[i] - (b != nullptr ? (double)b[i] : 0)) * ((double)a[i] - (b != nullptr ? (double)b[i] : 0));
     return sqrt(sum);
 }
 
@@ -116,7 +116,7 @@ ParameterizedTest(struct format_case *c, codec, keeps_its_promises)
             const size_t count = counts[k];
             fill(count, k * 10 + s, scales[s]);
             pass(&format, count);
-            const double error = norm(values, decoded, count), all = norm(values, NULL, count);
+            const double error = norm(values, decoded, count), all = norm(values, nullptr, count);
             const double promised = wire_format_error(&format, count, all, largest(values, count));
             cr_assert(error <= promised * (1 + 1e-6), "%s, %zu elements of size %g: error %g of %g, %g promised",
                       c->text, count, scales[s], error, all, promised);
@@ -207,7 +207,7 @@ Test(codec, random_k_is_uniform_and_reproducible)
 {
     enum { COUNT = 1000, DRAWS = 4000 };
     struct wire_format format = format_of("random-k:ratio=0.1");
-    size_t times[COUNT] = {0};
+    size_t times[COUNT] = {};
     for (size_t i = 0; i < COUNT; i++)
         values[i] = 1;
     for (uint64_t key = 0; key < DRAWS; key++) {
@@ -297,7 +297,7 @@ Test(codec, decoders_survive_random_bytes)
             const size_t elements = (size_t)rng_below(1, round, 40), length = (size_t)rng_below(2, round, 100);
             unsigned char *noise = malloc(length + 1);
             float *out = malloc(elements * sizeof(float) + 1);
-            cr_assert(noise != NULL && out != NULL);
+            cr_assert(noise != nullptr && out != nullptr);
             for (size_t i = 0; i < length; i++)
                 noise[i] = (unsigned char)rng_below(3 + round, i, i % 4 == 0 ? 4 : 256);
             (void)!wire_format_decode(&format, noise, length, out, elements);
@@ -311,7 +311,7 @@ Test(codec, statistics_count_the_losses)
 {
     const float before[] = {1, 1e6F, -1e6F, INFINITY, NAN, 1e-9F, -1e-9F, 0, 3, -4, 2};
     const float after[] = {1, INFINITY, -INFINITY, INFINITY, NAN, 0, -0.0F, 0, 3, -4, 1};
-    struct codec_statistics s = {0}, sum = {.infinite = 1, .worst = 1e-3};
+    struct codec_statistics s = {}, sum = {.infinite = 1, .worst = 1e-3};
     codec_examine(before, after, 11, &s);
     cr_assert_eq(s.infinite, 2, "an infinity that was one is no overflow");
     cr_assert_eq(s.nan, 1);
@@ -322,10 +322,10 @@ Test(codec, statistics_count_the_losses)
     fill(5000, 3, 1);
     struct wire_format format = format_of("top-k:ratio=0.25");
     pass(&format, 5000);
-    s = (struct codec_statistics){0};
+    s = (struct codec_statistics){};
     codec_examine(values, decoded, 5000, &s);
     cr_assert_eq(s.flushed, 3750);
-    cr_assert_float_eq(s.worst, norm(values, decoded, 5000) / norm(values, NULL, 5000), 1e-9);
+    cr_assert_float_eq(s.worst, norm(values, decoded, 5000) / norm(values, nullptr, 5000), 1e-9);
 }
 
 /* Puts every kind of value at every index, to cover both the AVX2 loop and the plain one. */
@@ -335,7 +335,7 @@ Test(codec, statistics_do_not_depend_on_the_index)
     static const float after[] = {1.5F, INFINITY, NAN, 0, INFINITY, -3, 0, -INFINITY, NAN, 0, 7};
     for (size_t shift = 0; shift < 11; shift++)
         for (size_t count = 0; count < 60; count++) {
-            struct codec_statistics s = {0};
+            struct codec_statistics s = {};
             uint64_t infinite = 0, nan = 0, flushed = 0;
             double error = 0, all = 0;
             for (size_t i = 0; i < count; i++) {
@@ -358,7 +358,7 @@ Test(codec, statistics_do_not_depend_on_the_index)
 static void expect_canonical(const char *text, const char *wanted)
 {
     struct wire_format format = format_of(text);
-    struct text canonical = {0};
+    struct text canonical = {};
     wire_format_canonical(&format, &canonical);
     cr_expect_str_eq(text_string(&canonical), wanted);
     text_release(&canonical);
@@ -372,7 +372,7 @@ Test(codec, parses_and_prints_formats)
     for (size_t i = 0; i < count; i++) {
         expect_canonical(codecs[i]->name, codecs[i]->name);
         cr_expect_eq(codec_find(codecs[i]->name), codecs[i]);
-        if (codecs[i]->options != NULL)
+        if (codecs[i]->options != nullptr)
             EXPECT_OK(option_table_check(codecs[i]->options));
     }
     expect_canonical("top-k:ratio=0.010", "top-k");
@@ -391,8 +391,8 @@ Test(codec, parses_and_prints_formats)
 
 Test(codec, detects_formats_that_change_elements)
 {
-    struct wire_format none = {0}, f32 = format_of("f32"), f16 = format_of("f16"), top = format_of("top-k");
-    cr_expect(!wire_format_changes(NULL, DTYPE_F64) && !wire_format_changes(&none, DTYPE_I32));
+    struct wire_format none = {}, f32 = format_of("f32"), f16 = format_of("f16"), top = format_of("top-k");
+    cr_expect(!wire_format_changes(nullptr, DTYPE_F64) && !wire_format_changes(&none, DTYPE_I32));
     cr_expect(!wire_format_changes(&f32, DTYPE_F32) && wire_format_changes(&f32, DTYPE_F64));
     cr_expect(!wire_format_changes(&f16, DTYPE_F16) && wire_format_changes(&f16, DTYPE_F32));
     const struct shape ring = {.algorithm = algorithm_find("ring"), .traits = TRAIT_EQUAL_BITS};

@@ -20,7 +20,7 @@ static enum status make(const char *text, int workers, struct shape **shape)
 static struct shape *shape_of(const struct algorithm *algorithm, int workers, int root)
 {
     char text[100];
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     snprintf(text, sizeof text, "%s:root=%d", algorithm->name, root);
     cr_assert_eq(make(algorithm->goal == GOAL_BROADCAST ? text : algorithm->name, workers, &shape), STATUS_OK);
     return shape;

@@ -82,8 +82,8 @@ static enum status plan_of(const char *text, struct method_plan **plan)
 static void expect_server(const char *spec, bool nesterov)
 {
     static const int arrivals[WORKERS * STEPS] = {0, 1, 0, 0, 2, 1, 0, 1, 1, 2, 0, 2};
-    double server = 0, velocity = 0, collected = 0, fetched[WORKERS] = {0};
-    struct run run = {0};
+    double server = 0, velocity = 0, collected = 0, fetched[WORKERS] = {};
+    struct run run = {};
     OK(plan_of(spec, &run.plan));
     OK(meetings_create(run.plan, STEPS, &run.list));
     for (int t = 0; t < WORKERS * STEPS; t++) {

@@ -57,7 +57,7 @@ static enum status try_plan(const char *text, int workers, int per_node, struct 
     struct spec spec;
     struct layout layout;
     OK(spec_parse(text, &spec));
-    OK(spec_read_files(&spec, read_matrix, NULL));
+    OK(spec_read_files(&spec, read_matrix, nullptr));
     OK(layout_groups(workers, per_node > 0 ? per_node : workers, &layout));
     const enum status status = plan_create(&spec, &layout, 11, plan);
     layout_release(&layout);
@@ -67,7 +67,7 @@ static enum status try_plan(const char *text, int workers, int per_node, struct 
 
 static struct models train_plan(const struct method_plan *plan, const struct trial *trial)
 {
-    struct models models = {0};
+    struct models models = {};
     struct toy_run *run;
     enum status status = toy_create(plan, &trial->settings, &run);
     for (int t = 0; status == STATUS_OK && t < trial->steps; t++)
@@ -167,7 +167,7 @@ static struct all mean(const struct paper *p, struct all x)
 
 static struct all mix(const struct paper *p, int turn, struct all x)
 {
-    struct all y = {0};
+    struct all y = {};
     mixing_apply(plan_carrier(p->plan, "graph")->mixing, (uint64_t)turn, x.of, y.of);
     return y;
 }
@@ -252,7 +252,7 @@ static struct all push(const struct paper *p, int t, struct all x, struct all *m
     struct all next = *mail;
     *mail = everywhere(0);
     for (int j = 0; j < p->n; j++) {
-        struct all only = {0};
+        struct all only = {};
         only.of[j] = x.of[j];
         const struct all shares = mix(p, t, only);
         for (int i = 0; i < p->n; i++)
@@ -263,7 +263,7 @@ static struct all push(const struct paper *p, int t, struct all x, struct all *m
 
 static struct all sgp(struct paper *p, struct all x)
 {
-    struct all w = everywhere(1), x_mail = {0}, w_mail = {0};
+    struct all w = everywhere(1), x_mail = {}, w_mail = {};
     for (int t = 0; t < p->steps; t++) {
         const struct all g = gradient(p, t, quotient(p, x, w));
         if (is(p, "order", "combine-then-adapt"))
@@ -289,7 +289,7 @@ static struct all tracking(struct paper *p, struct all x)
 /* The two-step recursion of Tang et al. `move` is their lr g. */
 static struct all d2(struct paper *p, struct all x)
 {
-    struct all before = x, move_before = {0};
+    struct all before = x, move_before = {};
     for (int t = 0; t < p->steps; t++) {
         const struct all move = minus(x, step_alone(p, t, x));
         const struct all half = minus(sum(2, x, -1, before), minus(move, move_before));
@@ -303,7 +303,7 @@ static struct all d2(struct paper *p, struct all x)
 static struct all quasi_global(struct paper *p, struct all x)
 {
     const double mu = real(p, "momentum");
-    struct all global = {0};
+    struct all global = {};
     for (int t = 0; t < p->steps; t++) {
         p->m = global;
         const struct all next = mix(p, t, step_alone(p, t, x));
@@ -334,9 +334,9 @@ static struct all relay_sum(struct paper *p, struct all x)
 {
     const bool fills = is(p, "missing", "initial");
     const double filler = fills ? x.of[0] : 0;
-    struct all history[MOST] = {0};
+    struct all history[MOST] = {};
     for (int t = 0; t < p->steps; t++) {
-        struct all total = {0}, count = {0};
+        struct all total = {}, count = {};
         history[t % MOST] = step_alone(p, t, x);
         for (int i = 0; i < p->n; i++)
             for (int j = 0; j < p->n; j++) {
@@ -352,7 +352,7 @@ static struct all relay_sum(struct paper *p, struct all x)
 /* The form in which each worker stores all its neighbours' estimates. */
 static struct all choco(struct paper *p, struct all x)
 {
-    struct all estimate = {0};
+    struct all estimate = {};
     for (int t = 0; t < p->steps; t++) {
         x = step_alone(p, t, x);
         if (!is(p, "order", "overlapped") && toy_keeps((uint64_t)t, p->element))
@@ -366,7 +366,7 @@ static struct all choco(struct paper *p, struct all x)
 
 static struct all local(struct paper *p, struct all x)
 {
-    struct all shift = {0};
+    struct all shift = {};
     x = steps_together(p, whole(p, "warmup"), x);
     for (int t = whole(p, "warmup"), since = 1, due = -1; t < p->steps; t++, since++) {
         x = sum(1, step_alone(p, t, x), t == due, shift);
@@ -383,7 +383,7 @@ static struct all local(struct paper *p, struct all x)
 
 static struct all slowmo(struct paper *p, struct all x)
 {
-    struct all phi = x, u = {0};
+    struct all phi = x, u = {};
     for (int t = 0; t < p->steps; t++) {
         const double lr = rate_of(p->trial, t);
         x = step_alone(p, t, x);
@@ -403,7 +403,7 @@ static struct all diloco(struct paper *p, struct all x)
     const int fragment = (TOY_ELEMENTS - 1 - (int)p->element) / stripe_elements % fragments;
     const int offset = (int)ceil((double)(period * (fragment + 1)) / fragments) - 1;
     const double mu = real(p, "momentum");
-    struct all phi = x, m = {0}, delta = {0};
+    struct all phi = x, m = {}, delta = {};
     for (int t = 0, due = -1; t < p->steps || t <= due; t++) {
         if (t < p->steps)
             x = step_alone(p, t, x);
@@ -423,7 +423,7 @@ static struct all diloco(struct paper *p, struct all x)
 /* Two vectors travel, as in the authors' code. */
 static struct all noloco(struct paper *p, struct all x)
 {
-    struct all phi = x, m = {0};
+    struct all phi = x, m = {};
     int round = 0, since = 0;
     for (int t = 0; t < p->steps; t++) {
         x = step_alone(p, t, x);
@@ -454,7 +454,7 @@ typedef struct all equations(struct paper *p, struct all x);
 
 static struct models solve(equations *solver, const struct method_plan *plan, const struct trial *trial)
 {
-    struct models models = {0};
+    struct models models = {};
     for (size_t e = 0; e < TOY_ELEMENTS; e++) {
         struct paper p = {.plan = plan, .trial = trial, .n = trial->workers, .steps = trial->steps, .element = e};
         const struct all x = solver(&p, everywhere(toy_start(e)));
@@ -550,7 +550,7 @@ Test(equations, of_corrected_methods_remove_the_bias_of_unequal_data)
 {
     const struct trial trial = {
         .workers = 6, .steps = 3000, .settings = {.gradient = unequal_gradient}, .constant_rate = true};
-    const struct models optimum = {0};
+    const struct models optimum = {};
     cr_expect_gt(distance(train("gossip:graph=ring", &trial), optimum), 1);
     cr_expect_lt(distance(train("gradient-tracking:graph=ring", &trial), optimum), 1e-6);
     cr_expect_lt(distance(train("d2", &trial), optimum), 1e-6);
@@ -646,7 +646,7 @@ Test(identities, of_the_catalogue_hold_exactly_where_declared)
     size_t count;
     const struct method *const *methods = catalogue_methods(&count);
     for (size_t i = 0; i < count; i++)
-        for (int k = 0; k < MAX_IDENTITIES && methods[i]->identities[k].spec != NULL; k++)
+        for (int k = 0; k < MAX_IDENTITIES && methods[i]->identities[k].spec != nullptr; k++)
             expect_identity(&methods[i]->identities[k]);
 }
 
@@ -697,7 +697,7 @@ Test(identities, are_explained_with_their_limits)
     };
     for (size_t c = 0; c < LENGTH(cases); c++) {
         struct method_plan *plan;
-        struct text text = {0};
+        struct text text = {};
         OK(try_plan(cases[c][0], 3, 0, &plan));
         OK(explain_method(plan, &text));
         cr_expect_not_null(strstr(text_string(&text), cases[c][1]), "%s", text_string(&text));

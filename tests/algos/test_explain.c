@@ -7,8 +7,8 @@
 
 static struct text picture_of(const struct shape *shape)
 {
-    struct text text = {0};
-    EXPECT_OK(explain_shape(shape, 64, 4, NULL, &text));
+    struct text text = {};
+    EXPECT_OK(explain_shape(shape, 64, 4, nullptr, &text));
     return text;
 }
 
@@ -16,10 +16,10 @@ static struct text picture_of_spec(const char *spec_text, int workers)
 {
     struct spec spec;
     struct layout layout;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(spec_parse(spec_text, &spec));
     EXPECT_OK(layout_flat(workers, &layout));
-    EXPECT_OK(explain_spec(&spec, &layout, NULL, 1000, 4, NULL, &text));
+    EXPECT_OK(explain_spec(&spec, &layout, nullptr, 1000, 4, nullptr, &text));
     layout_release(&layout);
     spec_release(&spec);
     return text;
@@ -63,10 +63,10 @@ Test(totals, prints_the_closed_form_in_microseconds)
     const struct cost_model model = {.latency_s = 1e-6, .seconds_per_byte = 1e-9, .reduce_s_per_byte = 0};
     struct spec spec;
     struct layout layout;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(spec_parse("ring", &spec));
     EXPECT_OK(layout_flat(4, &layout));
-    EXPECT_OK(explain_spec(&spec, &layout, NULL, 1000, 4, &model, &text));
+    EXPECT_OK(explain_spec(&spec, &layout, nullptr, 1000, 4, &model, &text));
     expect_has(&text, "closed form  12 us\n"); /* 6 (1 us + 1000 B / 1 GB/s) */
     text_release(&text);
     layout_release(&layout);
@@ -135,14 +135,14 @@ Test(picture, is_never_too_wide_nor_too_long)
         for (int workers = 1; workers <= EXPLAIN_PICTURE_WORKERS; workers++) {
             struct spec spec;
             struct layout layout;
-            struct shape *shape = NULL;
-            struct text text = {0};
+            struct shape *shape = nullptr;
+            struct text text = {};
             if (!algorithm_in_all(algorithms[i]))
                 continue;
             EXPECT_OK(spec_parse(algorithms[i]->name, &spec));
             EXPECT_OK(layout_flat(workers, &layout));
             if (spec_shape(&spec, &layout, 0, 1000, &shape) == STATUS_OK)
-                EXPECT_OK(explain_shape(shape, 1000, 4, NULL, &text));
+                EXPECT_OK(explain_shape(shape, 1000, 4, nullptr, &text));
             cr_expect_leq(longest_line(&text), EXPLAIN_PICTURE_COLUMNS + 30, "%s", text_string(&text));
             shape_destroy(shape);
             text_release(&text);

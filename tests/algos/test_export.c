@@ -15,10 +15,10 @@
 static struct shape *shape_of(const char *text, const struct layout *layout)
 {
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
     if (spec_shape(&spec, layout, 0, 1000, &shape) == STATUS_REFUSED)
-        shape = NULL;
+        shape = nullptr;
     spec_release(&spec);
     return shape;
 }
@@ -85,7 +85,7 @@ static struct parsed *partner_of(struct parsed_worker *peer, int self, long tag)
         if (event->kind == RECV && event->peer == self && event->tag == tag && event->started && !event->done)
             return event;
     }
-    return NULL;
+    return nullptr;
 }
 
 static bool step(struct parsed_worker *workers, int p, const char *name)
@@ -106,7 +106,7 @@ static bool step(struct parsed_worker *workers, int p, const char *name)
                 continue;
             cr_assert(event->peer >= 0 && event->peer < p && event->peer != r, "%s", name);
             struct parsed *other = partner_of(&workers[event->peer], r, event->tag);
-            if (other == NULL)
+            if (other == nullptr)
                 continue;
             cr_assert_eq(other->amount, event->amount, "%s: %d to %d", name, r, event->peer);
             other->done = event->done = moved = true;
@@ -157,7 +157,7 @@ static void parsed_release(struct parsed_worker *workers, int p)
 
 static struct parsed *labelled(struct parsed_worker *worker, size_t label)
 {
-    cr_assert(worker->event != NULL && label >= 1 && label <= worker->count);
+    cr_assert(worker->event != nullptr && label >= 1 && label <= worker->count);
     return &worker->event[label - 1];
 }
 
@@ -178,15 +178,15 @@ static void read_goal_line(char *line, struct parsed_worker *worker)
         after(labelled(worker, label), other - 1);
     else
         cr_assert_fail("GOAL: %s", line);
-    if (strchr(line, ':') != NULL)
+    if (strchr(line, ':') != nullptr)
         cr_assert_eq(label, worker->count, "labels count from 1");
 }
 
 static void read_goal(char *text, int p, struct parsed_worker *workers)
 {
     int ranks = 0, rank = -1;
-    char *rest = NULL;
-    for (char *line = strtok_r(text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+    char *rest = nullptr;
+    for (char *line = strtok_r(text, "\n", &rest); line != nullptr; line = strtok_r(nullptr, "\n", &rest)) {
         int next = 0;
         if (sscanf(line, "num_ranks %d", &ranks) == 1 || strncmp(line, "//", 2) == 0)
             continue;
@@ -204,9 +204,9 @@ static void read_goal(char *text, int p, struct parsed_worker *workers)
 static void read_simgrid(char *text, int p, struct parsed_worker *workers)
 {
     bool open[MOST_WORKERS] = {false}, closed[MOST_WORKERS] = {false};
-    size_t waited[MOST_WORKERS] = {0}; /* number of waits per rank */
-    char *rest = NULL;
-    for (char *line = strtok_r(text, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+    size_t waited[MOST_WORKERS] = {}; /* number of waits per rank */
+    char *rest = nullptr;
+    for (char *line = strtok_r(text, "\n", &rest); line != nullptr; line = strtok_r(nullptr, "\n", &rest)) {
         if (line[0] == '#')
             continue;
         int rank = -1, a = 0, b = 0;
@@ -216,7 +216,7 @@ static void read_simgrid(char *text, int p, struct parsed_worker *workers)
         cr_assert_geq(sscanf(line, "%d %15s", &rank, word), 2, "%s", line);
         cr_assert(rank >= 0 && rank < p && !closed[rank], "%s", line);
         struct parsed_worker *worker = &workers[rank];
-        struct parsed *event = NULL;
+        struct parsed *event = nullptr;
         if (strcmp(word, "init") == 0) {
             cr_assert(!open[rank]);
             open[rank] = true;
@@ -241,7 +241,7 @@ static void read_simgrid(char *text, int p, struct parsed_worker *workers)
         } else {
             cr_assert_fail("SimGrid: %s", line);
         }
-        if (event == NULL)
+        if (event == nullptr)
             continue;
         const size_t index = worker->count - 1;
         for (size_t i = index; i > 0; i--) /* An event starts after the previous blocking event completes. */
@@ -294,7 +294,7 @@ static bool is(struct bytes name, const char *word)
 /* AttributeProto: its name, and a value in the field that its type has. */
 static void read_attribute(struct bytes in, struct parsed *event, int *src, int *dst)
 {
-    struct bytes name = {NULL, NULL};
+    struct bytes name = {nullptr, nullptr};
     uint64_t value = 0, field = 0;
     while (in.at < in.end) {
         const uint64_t key = varint(&in);
@@ -330,7 +330,7 @@ static void read_node(struct bytes in, int rank, struct parsed_worker *worker)
     int src = rank, dst = rank;
     while (in.at < in.end) {
         const uint64_t key = varint(&in);
-        struct bytes inner = {NULL, NULL};
+        struct bytes inner = {nullptr, nullptr};
         if ((key & 7) == 2)
             inner = part(&in);
         const uint64_t value = (key & 7) == 0 ? varint(&in) : 0;
@@ -404,7 +404,7 @@ static void expect_replays(const struct shape *shape, const char *name, size_t c
 {
     struct parsed_worker workers[MOST_WORKERS] = {{0}};
     const int p = shape->workers;
-    struct text text = {0};
+    struct text text = {};
     struct reduced reduced = {.sink = {.op = count_reduced}, .count = count, .chunks = shape->chunks};
     for (int r = 0; r < p; r++)
         EXPECT_OK(shape_emit_all(shape, r, &reduced.sink));
@@ -443,13 +443,13 @@ static enum status read_text(void *context, const char *path, char **text, size_
     (void)path;
     *text = strdup(text_string(content));
     *length = content->length;
-    return *text != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory");
+    return *text != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory");
 }
 
 static struct shape *imported(struct text *text, const struct layout *layout, const char *name)
 {
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse("msccl:file=exported.xml", &spec));
     EXPECT_OK(spec_read_files(&spec, read_text, text));
     cr_assert_eq(spec_shape(&spec, layout, 0, 0, &shape), STATUS_OK, "%s: %s", name, status_message());
@@ -460,7 +460,7 @@ static struct shape *imported(struct text *text, const struct layout *layout, co
 /* After export and import, the schedule must still be correct, with the same traffic and traits. */
 static void expect_round_trip(const struct shape *shape, const struct layout *layout, const char *name)
 {
-    struct text text = {0};
+    struct text text = {};
     struct verify_result before, now;
     export_one(shape, name, 1000, EXPORT_MSCCL, &text);
     struct shape *back = imported(&text, layout, name);
@@ -472,8 +472,8 @@ static void expect_round_trip(const struct shape *shape, const struct layout *la
     cr_expect_eq(before.whole_inputs, now.whole_inputs, "%s", name);
     for (int r = 0; r < layout->workers; r++) {
         size_t bytes[2] = {0, 0};
-        EXPECT_OK(shape_traffic(shape, r, 1009, 4, &bytes[0], NULL));
-        EXPECT_OK(shape_traffic(back, r, 1009, 4, &bytes[1], NULL));
+        EXPECT_OK(shape_traffic(shape, r, 1009, 4, &bytes[0], nullptr));
+        EXPECT_OK(shape_traffic(back, r, 1009, 4, &bytes[1], nullptr));
         cr_expect_eq(bytes[0], bytes[1], "%s: worker %d", name, r);
     }
     shape_destroy(back);
@@ -485,14 +485,14 @@ static int expect_all(const char *name, const char *nodes)
     struct layout layout;
     EXPECT_OK(layout_parse(nodes, 0, &layout));
     struct shape *shape = shape_of(name, &layout);
-    if (shape != NULL) {
+    if (shape != nullptr) {
         expect_round_trip(shape, &layout, name);
         expect_replays(shape, name, 1000);
         expect_replays(shape, name, 3); /* most chunks are empty */
     }
     layout_release(&layout);
     shape_destroy(shape);
-    return shape != NULL;
+    return shape != nullptr;
 }
 
 Test(export, round_trips_every_schedule)
@@ -595,7 +595,7 @@ Test(export, orders_all_conflicting_events)
             EXPECT_OK(layout_flat(p, &layout));
             struct shape *shape = shape_of(list[a]->name, &layout);
             layout_release(&layout);
-            if (shape == NULL)
+            if (shape == nullptr)
                 continue;
             EXPECT_OK(event_graph_build(shape, shape->chunks, false, &graph));
             for (int r = 0; r < p; r++)
@@ -610,7 +610,7 @@ Test(export, orders_all_conflicting_events)
 static void expect_text(const char *name, int workers, enum export_format format, const char *expected)
 {
     struct layout layout;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(layout_flat(workers, &layout));
     struct shape *shape = shape_of(name, &layout);
     cr_assert_not_null(shape);

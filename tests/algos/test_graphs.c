@@ -39,12 +39,12 @@ static enum status create(struct setting setting, struct mixing **mixing)
     struct layout layout;
     cr_assert_eq(spec_parse_graph(setting.graph, &spec), STATUS_OK, "%s", status_message());
     EXPECT_OK(spec_read_files(&spec, read_string, &setting.file));
-    EXPECT_OK(layout_flat(setting.nodes != NULL ? (int)strlen(setting.nodes) : setting.workers, &layout));
-    for (int r = 0; setting.nodes != NULL && r < layout.workers; r++) {
+    EXPECT_OK(layout_flat(setting.nodes != nullptr ? (int)strlen(setting.nodes) : setting.workers, &layout));
+    for (int r = 0; setting.nodes != nullptr && r < layout.workers; r++) {
         layout.node_of[r] = setting.nodes[r] - '0';
         layout.nodes += layout.node_of[r] == layout.nodes;
     }
-    if (setting.instead != NULL)
+    if (setting.instead != nullptr)
         spec.graph = setting.instead;
     const enum status status = mixing_from_spec(&spec, &layout, setting.seed, mixing);
     layout_release(&layout);
@@ -96,9 +96,9 @@ struct dense {
 
 static struct dense dense_of(const struct mixing *mixing, int n, uint64_t turn)
 {
-    struct dense m = {0};
+    struct dense m = {};
     for (int j = 0; j < n; j++) {
-        double unit[MAX] = {0}, column[MAX];
+        double unit[MAX] = {}, column[MAX];
         unit[j] = 1;
         mixing_apply(mixing, turn, unit, column);
         for (int i = 0; i < n; i++)
@@ -110,7 +110,8 @@ static struct dense dense_of(const struct mixing *mixing, int n, uint64_t turn)
 static struct dense matrix(struct setting setting, uint64_t turn)
 {
     struct mixing *mixing = mixing_of(setting);
-    const struct dense m = dense_of(mixing, setting.nodes != NULL ? (int)strlen(setting.nodes) : setting.workers, turn);
+    const struct dense m =
+        dense_of(mixing, setting.nodes != nullptr ? (int)strlen(setting.nodes) : setting.workers, turn);
     mixing_destroy(mixing);
     return m;
 }
@@ -132,7 +133,7 @@ static void for_all_graphs(struct setting setting, void (*check)(struct setting 
     const struct graph *const *graphs = catalogue_graphs(&count);
     for (size_t g = 0; g < count; g++) {
         struct mixing *mixing;
-        if (graphs[g]->options != NULL && option_find(graphs[g]->options, "file") != NULL)
+        if (graphs[g]->options != nullptr && option_find(graphs[g]->options, "file") != nullptr)
             continue;
         setting.graph = graphs[g]->name;
         if (create(setting, &mixing) == STATUS_REFUSED)
@@ -174,7 +175,7 @@ static unsigned traits_of(const struct dense *m, int n)
 static void check_turns(struct setting setting)
 {
     struct mixing *mixing = mixing_of(setting);
-    const int n = setting.nodes != NULL ? (int)strlen(setting.nodes) : setting.workers;
+    const int n = setting.nodes != nullptr ? (int)strlen(setting.nodes) : setting.workers;
     const uint64_t period = mixing_period(mixing);
     unsigned traits = GRAPH_DOUBLY_STOCHASTIC | GRAPH_SYMMETRIC | (period == 1 ? GRAPH_STATIC : 0U);
     for (uint64_t turn = 0; turn < graph_turns(period); turn++) {
@@ -197,7 +198,7 @@ static void check_turns(struct setting setting)
 Test(graphs, have_their_traits_and_proved_schedules)
 {
     for (int n = 1; n <= MAX; n++) {
-        for_all_graphs(SETTING(NULL, .workers = n), check_turns);
+        for_all_graphs(SETTING(nullptr, .workers = n), check_turns);
         check_turns(SETTING("base-k:k=3", .workers = n));
     }
 }
@@ -212,7 +213,7 @@ static void check_large(struct setting setting)
 
 Test(graphs, are_proved_for_large_teams)
 {
-    for_all_graphs(SETTING(NULL, .workers = 2 * VERIFY_EXACT_WORKERS), check_large);
+    for_all_graphs(SETTING(nullptr, .workers = 2 * VERIFY_EXACT_WORKERS), check_large);
 }
 
 /* ---- single graphs ---- */
@@ -271,7 +272,7 @@ static double error_after_period(const char *graph, int n, uint64_t start)
     struct mixing *mixing = mixing_of(SETTING(graph, .workers = n));
     double worst = 0;
     for (int j = 0; j < n; j++) {
-        double x[MAX] = {0}, y[MAX] = {0};
+        double x[MAX] = {}, y[MAX] = {};
         x[j] = 1;
         for (uint64_t turn = 0; turn < mixing_period(mixing); turn++) {
             mixing_apply(mixing, start + turn, x, y);
@@ -327,7 +328,7 @@ Test(random_matching, follows_the_seed_and_draws_all_pairs_equally_often)
     cr_expect(equal(matrix(one, 5), matrix(one, 5)));
     cr_expect_not(equal(matrix(one, 5), matrix(SETTING("random-matching", .workers = MAX, .seed = 2), 5)));
     struct mixing *mixing = mixing_of(SETTING("random-matching", .workers = 5));
-    int met[25] = {0};
+    int met[25] = {};
     for (uint64_t turn = 0; turn < 5000; turn++) {
         const struct dense m = dense_of(mixing, 5, turn);
         for (int i = 0; i < 25; i++)
@@ -433,7 +434,7 @@ Test(matrix, errors_name_the_line)
 static struct text identity_of(const char *text, const char *file)
 {
     struct spec spec;
-    struct text identity = {0};
+    struct text identity = {};
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
     EXPECT_OK(spec_read_files(&spec, read_string, &file));
     spec_identity(&spec, &identity);
@@ -443,8 +444,8 @@ static struct text identity_of(const char *text, const char *file)
 
 Test(graph_specs, are_canonical_and_include_the_hash_of_their_file)
 {
-    struct text texts[] = {identity_of("gossip:graph=[torus:rows=2,over=nodes]", NULL),
-                           identity_of("gossip:graph=[static_exponential:over=auto]", NULL),
+    struct text texts[] = {identity_of("gossip:graph=[torus:rows=2,over=nodes]", nullptr),
+                           identity_of("gossip:graph=[static_exponential:over=auto]", nullptr),
                            identity_of("gossip:graph=[matrix:file=W]", "1"),
                            identity_of("gossip:graph=[matrix:file=W]", push_sum)};
     struct spec spec;
@@ -564,7 +565,7 @@ static void check_nodes(struct setting setting)
 {
     enum { COUNT = 1009 };
     const int n = (int)strlen(setting.nodes);
-    int size[MAX] = {0}, nodes = 0, smallest = n;
+    int size[MAX] = {}, nodes = 0, smallest = n;
     size_t sent[MAX][MAX] = {{0}};
     struct shape *shape = shape_of(setting, 1);
     for (int r = 0; r < n; r++) {
@@ -594,7 +595,7 @@ Test(nodes, compose_an_exact_mean_with_the_graph_and_send_one_vector_per_edge)
 {
     static const char *const layouts[] = {"0011", "000011", "011", "012012012", "0000011122222223", "0011223344"};
     for (size_t i = 0; i < LENGTH(layouts); i++)
-        for_all_graphs(SETTING(NULL, .nodes = layouts[i]), check_nodes);
+        for_all_graphs(SETTING(nullptr, .nodes = layouts[i]), check_nodes);
     check_nodes(SETTING("ring:over=nodes", .nodes = "00000"));
 }
 
@@ -616,7 +617,7 @@ Test(nodes, are_the_default_only_for_several_nodes_with_several_workers)
                                            {"ring:over=workers", "0011", "ring over 4 workers"}};
     for (size_t i = 0; i < LENGTH(cases); i++) {
         struct shape *shape = shape_of(SETTING(cases[i][0], .nodes = cases[i][1]), 0);
-        struct text text = {0};
+        struct text text = {};
         cr_assert(shape_describe(shape, &text));
         cr_expect_str_eq(text.data, cases[i][2]);
         text_release(&text);
@@ -663,7 +664,7 @@ Test(refusals, name_a_connected_graph_without_consensus)
 /* Append a random permutation matrix. In about one column, half of the weight moves to a random row. */
 static void add_sparse_matrix(struct text *file, int n, uint64_t key)
 {
-    int first[MAX] = {0}, second[MAX] = {0};
+    int first[MAX] = {}, second[MAX] = {};
     uint64_t draw = 0;
     for (int j = 0; j < n; j++) {
         const int other = (int)(rng_uniform(key, draw++) * (j + 1));
@@ -682,7 +683,7 @@ static bool has_positive_power(const struct mixing *mixing, int n)
 {
     bool positive = true;
     for (int j = 0; j < n; j++) {
-        double x[MAX] = {0}, y[MAX] = {0};
+        double x[MAX] = {}, y[MAX] = {};
         x[j] = 1;
         for (uint64_t turn = 0; turn < mixing_period(mixing) * (uint64_t)(n * n); turn++) {
             mixing_apply(mixing, turn, x, y);
@@ -699,7 +700,7 @@ Test(refusals, agree_with_the_powers_of_random_matrices)
     int accepted = 0;
     for (uint64_t trial = 0; trial < 3000; trial++) {
         const int n = 2 + (int)(trial % 5);
-        struct text file = {0};
+        struct text file = {};
         for (uint64_t turn = 0; turn <= trial % 3; turn++)
             add_sparse_matrix(&file, n, 3 * trial + turn);
         struct mixing *mixing = mixing_of(SETTING("matrix:file=W", .file = text_string(&file), .workers = n));

@@ -7,7 +7,7 @@
 static void expect_layout(const char *text, int workers, const int *node_of, int count, const char *described)
 {
     struct layout layout;
-    struct text words = {0};
+    struct text words = {};
     cr_assert_eq(layout_parse(text, workers, &layout), STATUS_OK, "%s", status_message());
     cr_assert_eq(layout.workers, count);
     for (int i = 0; i < count; i++)
@@ -41,7 +41,7 @@ Test(layout, reads_grids_and_sums)
 Test(layout, slashes_separate_sites)
 {
     struct layout layout, part;
-    struct text words = {0};
+    struct text words = {};
     expect_layout("2x2/1+2", 7, (const int[]){0, 0, 1, 1, 2, 3, 3}, 7, "2+2+1+2");
     cr_assert_eq(layout_parse("2x2/1+2/1", 8, &layout), STATUS_OK);
     cr_expect_arr_eq(layout.site_of, ((const int[]){0, 0, 0, 0, 1, 1, 1, 2}), 8 * sizeof(int));
@@ -51,7 +51,7 @@ Test(layout, slashes_separate_sites)
     cr_expect(part.sites == 2 && part.site_of[0] == 0 && part.site_of[1] == 1 && part.site_of[2] == 1);
     layout_release(&part);
     cr_assert_eq(layout_of_members(&layout, (const int[]){4, 6}, 2, &part), STATUS_OK);
-    cr_expect(part.sites == 0 && part.site_of == NULL);
+    cr_expect(part.sites == 0 && part.site_of == nullptr);
     layout_release(&part);
     layout_release(&layout);
     text_release(&words);
@@ -85,7 +85,7 @@ Test(layout, creates_flat_and_grouped_layouts)
     cr_assert_eq(layout.node_of[9], 2);
     cr_assert_eq(layout_copy(&layout, &copy), STATUS_OK);
     layout_release(&layout);
-    struct text words = {0};
+    struct text words = {};
     layout_describe(&copy, &words);
     cr_assert_str_eq(text_string(&words), "4+4+2");
     text_release(&words);

@@ -61,7 +61,7 @@ Test(circulant, joins_ranges_that_wrap_around)
 static void expect_described(const char *spec, int workers, uint32_t rounds, const char *words)
 {
     struct shape *shape = schedule_of(spec, workers);
-    struct text text = {0};
+    struct text text = {};
     shape->algorithm->describe(shape, &text);
     cr_expect_str_eq(text_string(&text), words, "%s for %d workers: %s", spec, workers, text_string(&text));
     cr_expect_eq(shape->rounds, rounds, "%s for %d workers: %u rounds", spec, workers, shape->rounds);
@@ -127,7 +127,7 @@ Test(groups, without_folding_every_worker_sends_the_least_bytes)
             size_t owned = 0;
             for (int r = 0; r < p; r++) {
                 size_t bytes = 0;
-                cr_assert_eq(shape_traffic(shape, r, 10 * (size_t)p, 1, &bytes, NULL), STATUS_OK);
+                cr_assert_eq(shape_traffic(shape, r, 10 * (size_t)p, 1, &bytes, nullptr), STATUS_OK);
                 cr_expect_eq(bytes, 20 * ((size_t)p - 1), "%s: worker %d of %d sends %zu", specs[i], r, p, bytes);
                 for (uint32_t c = 0; c < shape->chunks; c++)
                     owned += shape->algorithm->owner(shape, c) == r;

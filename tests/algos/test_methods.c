@@ -61,12 +61,12 @@ static void expect_words(const char *text, int workers, const char *const *parts
 {
     struct spec spec;
     struct layout layout;
-    struct text words = {0};
+    struct text words = {};
     const struct cost_model model = {.latency_s = 1e-6, .seconds_per_byte = 1e-9};
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK);
     cr_assert_eq(layout_flat(workers, &layout), STATUS_OK);
-    cr_assert_eq(explain_spec(&spec, &layout, NULL, 600, 4, &model, &words), STATUS_OK, "%s", status_message());
-    for (; *parts != NULL; parts++)
+    cr_assert_eq(explain_spec(&spec, &layout, nullptr, 600, 4, &model, &words), STATUS_OK, "%s", status_message());
+    for (; *parts != nullptr; parts++)
         cr_assert_not_null(strstr(text_string(&words), *parts), "\"%s\" is not in:\n%s", *parts, text_string(&words));
     text_release(&words);
     layout_release(&layout);
@@ -77,20 +77,22 @@ Test(explain, shows_totals_and_a_picture)
 {
     expect_words("rhd", 6,
                  (const char *const[]){"recursive-halving-doubling\n", "rounds       6 (3 reduce, 3 spread)\n",
-                                       "S>3[2+2] RR<3[0+2]", "S>4[1+1] RR<4[0+1]*", "6000 B in 5 messages", NULL});
-    expect_words("ring", 6, (const char *const[]){"4000 B in 10 messages", "closed form  14 us\n", NULL});
-    expect_words("db:inner=ring", 2, (const char *const[]){"and the next step", "optimizer(parameters, mean)", NULL});
+                                       "S>3[2+2] RR<3[0+2]", "S>4[1+1] RR<4[0+1]*", "6000 B in 5 messages", nullptr});
+    expect_words("ring", 6, (const char *const[]){"4000 B in 10 messages", "closed form  14 us\n", nullptr});
+    expect_words("db:inner=ring", 2,
+                 (const char *const[]){"and the next step", "optimizer(parameters, mean)", nullptr});
     expect_words("gossip", 8,
-                 (const char *const[]){"degree       1\n", "period       3\n", "exact after  3\n", "x0.5", NULL});
-    expect_words("gossip:graph=ring", 8, (const char *const[]){"gap          0.195262", "exact after  never\n", NULL});
-    expect_words("none", 1, (const char *const[]){"rounds       0\n", NULL});
+                 (const char *const[]){"degree       1\n", "period       3\n", "exact after  3\n", "x0.5", nullptr});
+    expect_words("gossip:graph=ring", 8,
+                 (const char *const[]){"gap          0.195262", "exact after  never\n", nullptr});
+    expect_words("none", 1, (const char *const[]){"rounds       0\n", nullptr});
 }
 
 Test(explain, totals_are_maxima_over_workers)
 {
     struct shape *shape = shape_of("naive", 5, 0);
     struct explain_totals totals;
-    cr_assert_eq(explain_totals(shape, 10, 4, NULL, &totals), STATUS_OK);
+    cr_assert_eq(explain_totals(shape, 10, 4, nullptr, &totals), STATUS_OK);
     cr_assert_eq(totals.max_messages, 4);
     cr_assert_eq(totals.max_bytes, 160);
     cr_assert_eq(totals.total_bytes, 320);

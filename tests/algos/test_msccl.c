@@ -15,7 +15,7 @@
  * result. */
 static char *edited(const char *name, int line, const char *old, const char *new, size_t *length)
 {
-    char path[512], *text = NULL;
+    char path[512], *text = nullptr;
     size_t size = 0;
     (void)snprintf(path, sizeof path, DATA "%s", name);
     cr_assert_eq(file_read(path, 1 << 20, &text, &size), STATUS_OK, "%s", status_message());
@@ -248,7 +248,7 @@ static enum status make_shape(const char *text, size_t length, int workers, stru
     struct spec spec;
     struct layout layout;
     struct content content = {.text = text, .length = length};
-    *shape = NULL;
+    *shape = nullptr;
     EXPECT_OK(spec_parse("msccl:file=f.xml", &spec));
     EXPECT_OK(spec_read_files(&spec, read_text, &content));
     EXPECT_OK(layout_flat(workers, &layout));
@@ -260,7 +260,7 @@ static enum status make_shape(const char *text, size_t length, int workers, stru
 
 static struct shape *expect_proved(const char *name, int workers)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     size_t length = 0;
     struct verify_result result;
     char *text = edited(name, 1, "<", "<", &length);
@@ -314,7 +314,7 @@ Test(msccl, converts_every_step_type_to_a_correct_schedule)
 
 Test(msccl, describes_name_chunks_and_channels)
 {
-    struct text text = {0};
+    struct text text = {};
     struct shape *shape = expect_proved("pairs3.xml", 3);
     shape->algorithm->describe(shape, &text);
     cr_expect_str_eq(text_string(&text), "pairs, 6 chunks, 2 channels");
@@ -324,7 +324,7 @@ Test(msccl, describes_name_chunks_and_channels)
 
 Test(msccl, is_refused_for_another_number_of_workers)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     size_t length = 0;
     char *text = edited("pairs3.xml", 1, "<", "<", &length);
     EXPECT_FAIL(STATUS_REFUSED, "f.xml is for 3 workers, not for 4", make_shape(text, length, 4, &shape));
@@ -335,7 +335,7 @@ Test(msccl, is_refused_for_another_number_of_workers)
 
 static void expect_wrong(const char *name, int workers, int line, const char *old, const char *new, const char *message)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     size_t length = 0;
     char *text = edited(name, line, old, new, &length);
     EXPECT_FAIL(STATUS_FORMAT, message, make_shape(text, length, workers, &shape));
@@ -385,7 +385,7 @@ Test(msccl, races_are_named_by_both_lines)
 Test(msccl, reports_wait_cycles)
 {
     /* gpu 0 receives before it sends, as gpu 1 does */
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     static const char head[] = "<algo coll='allreduce' ngpus='2' nchannels='2' nchunksperloop='1' inplace='1'>\n";
     char text[2000];
     (void)snprintf(text, sizeof text,
@@ -413,7 +413,7 @@ Test(msccl, reports_wait_cycles)
  * share a round. */
 Test(msccl, an_exchange_over_two_channels_shares_a_round)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct verify_result result;
     char text[2000];
     size_t length = (size_t)snprintf(
@@ -437,7 +437,7 @@ Test(msccl, an_exchange_over_two_channels_shares_a_round)
 /* GPU 0 sends line 4 before line 6. GPU 1 must forward line 6 before it can receive line 4 into the same chunk. */
 Test(msccl, refuses_a_file_that_needs_buffered_sends)
 {
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     static const char text[] =
         "<algo coll='allreduce' ngpus='2' nchannels='3' nchunksperloop='1' inplace='1'>\n"
         "<gpu id='0' i_chunks='1' s_chunks='2'><tb id='0' send='1' recv='1' chan='0'>\n"

@@ -55,7 +55,7 @@ static enum status mutant_emit(const struct shape *shape, int rank, uint32_t rou
     struct mutator m = {.sink = {.op = mutant_op, .round = round}, .outer = sink, .mutant = mutant, .rank = rank};
     if (round < mutant->good->rounds)
         TRY(mutant->good->algorithm->emit(mutant->good, rank, round, &m.sink));
-    return mutant->mutate(&m, NULL);
+    return mutant->mutate(&m, nullptr);
 }
 
 static int mutant_owner(const struct shape *shape, uint32_t chunk)
@@ -67,7 +67,7 @@ static int mutant_owner(const struct shape *shape, uint32_t chunk)
 
 static enum status pass(struct mutator *m, const struct op *op)
 {
-    return op == NULL ? STATUS_OK : m->outer->op(m->outer, op);
+    return op == nullptr ? STATUS_OK : m->outer->op(m->outer, op);
 }
 
 static enum status pass_as(struct mutator *m, struct op op)
@@ -113,7 +113,7 @@ static struct target first_message(const struct shape *shape)
 static bool hit_send(struct mutator *m, const struct op *op)
 {
     const struct target *t = &m->mutant->target;
-    const bool hit = op != NULL && !m->done && op->kind == OP_SEND && m->rank == t->src && op->peer == t->dst &&
+    const bool hit = op != nullptr && !m->done && op->kind == OP_SEND && m->rank == t->src && op->peer == t->dst &&
                      op->round == t->round;
     m->done |= hit;
     return hit;
@@ -123,8 +123,8 @@ static bool hit_send(struct mutator *m, const struct op *op)
 static bool hit_receive(struct mutator *m, const struct op *op)
 {
     const struct target *t = &m->mutant->target;
-    const bool hit = op != NULL && !m->done && op->kind == OP_RECV_REDUCE && m->rank == t->dst && op->peer == t->src &&
-                     op->round == t->round;
+    const bool hit = op != nullptr && !m->done && op->kind == OP_RECV_REDUCE && m->rank == t->dst &&
+                     op->peer == t->src && op->round == t->round;
     m->done |= hit;
     return hit;
 }
@@ -132,7 +132,7 @@ static bool hit_receive(struct mutator *m, const struct op *op)
 /* True at the end of the extra round appended to the schedule. */
 static bool extra_round(const struct mutator *m, const struct op *op)
 {
-    return op == NULL && m->sink.round == m->mutant->good->rounds;
+    return op == nullptr && m->sink.round == m->mutant->good->rounds;
 }
 
 /* ---- mutations ---- */
@@ -247,7 +247,7 @@ static enum status receive_a_round_late(struct mutator *m, const struct op *op)
     const struct target *t = &m->mutant->target;
     if (hit_receive(m, op))
         return STATUS_OK;
-    if (op == NULL && m->rank == t->dst && m->sink.round == t->round + 1) {
+    if (op == nullptr && m->rank == t->dst && m->sink.round == t->round + 1) {
         const struct op late = {.kind = OP_RECV_REDUCE,
                                 .round = m->sink.round,
                                 .peer = t->src,
@@ -278,7 +278,7 @@ static enum status finalise_at_once(struct mutator *m, const struct op *op)
 
 static enum status finalise_never(struct mutator *m, const struct op *op)
 {
-    if (op == NULL)
+    if (op == nullptr)
         return STATUS_OK;
     struct op changed = *op;
     changed.flags = (uint8_t)(op->flags & ~OP_FINAL);
@@ -287,7 +287,7 @@ static enum status finalise_never(struct mutator *m, const struct op *op)
 
 static enum status finalise_a_receive(struct mutator *m, const struct op *op)
 {
-    if (op == NULL)
+    if (op == nullptr)
         return STATUS_OK;
     struct op changed = *op;
     if (op->kind == OP_RECV)
@@ -332,7 +332,7 @@ static enum status wait_for_each_other(struct mutator *m, const struct op *op)
 
 static enum status wait_for_the_future(struct mutator *m, const struct op *op)
 {
-    if (op != NULL || m->rank != 0 || m->sink.round != 0)
+    if (op != nullptr || m->rank != 0 || m->sink.round != 0)
         return pass(m, op);
     return pass_as(m, (struct op){.kind = OP_WAIT, .wait_round = 1, .peer = -1, .weight = 1});
 }
@@ -365,7 +365,7 @@ static enum status swap_ops(struct mutator *m, const struct op *op, bool everywh
     const struct target *t = &m->mutant->target;
     if (m->sink.round != t->round || (!everywhere && m->rank != t->src))
         return pass(m, op);
-    if (op == NULL)
+    if (op == nullptr)
         return m->holds ? pass_as(m, m->held) : STATUS_OK;
     if (!m->holds) {
         m->holds = true;
@@ -391,10 +391,10 @@ static struct shape *good_shape(const char *text, const char *nodes, int workers
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
-    cr_assert_eq(nodes == NULL ? layout_flat(workers, &layout) : layout_parse(nodes, workers, &layout), STATUS_OK, "%s",
-                 status_message());
+    cr_assert_eq(nodes == nullptr ? layout_flat(workers, &layout) : layout_parse(nodes, workers, &layout), STATUS_OK,
+                 "%s", status_message());
     cr_assert_eq(spec_shape(&spec, &layout, 0, 1000, &shape), STATUS_OK, "%s", status_message());
     layout_release(&layout);
     spec_release(&spec);
@@ -417,7 +417,7 @@ static struct shape mutant_shape(struct mutant *mutant, struct algorithm *algori
     const struct shape *good = mutant->good;
     *algorithm = *good->algorithm;
     algorithm->emit = mutant_emit;
-    algorithm->owner = good->algorithm->owner == NULL ? NULL : mutant_owner;
+    algorithm->owner = good->algorithm->owner == nullptr ? nullptr : mutant_owner;
     struct shape shape = *good;
     shape.algorithm = algorithm;
     shape.rounds += extra_rounds;
@@ -477,7 +477,7 @@ static void expect_mutants_found(const char *spec, const char *nodes, int worker
         struct shape shape = mutant_shape(&mutant, &algorithm, needs & EXTRA_ROUND ? 1 : 0);
         shape.scratch = needs & ONE_SCRATCH_PLANE ? 1 : shape.scratch;
         if (((needs & PART_SENT) && mutant.target.whole) || ((needs & SEVERAL_CHUNKS) && shape.chunks < 2) ||
-            ((needs & THREE_WORKERS) && workers < 3) || ((needs & SECOND_HALF) && good->algorithm->owner == NULL))
+            ((needs & THREE_WORKERS) && workers < 3) || ((needs & SECOND_HALF) && good->algorithm->owner == nullptr))
             continue;
         expect_fault(&shape, mutations[i].fault, mutations[i].name);
     }
@@ -487,25 +487,25 @@ static void expect_mutants_found(const char *spec, const char *nodes, int worker
 Test(mutants, are_detected_in_ring)
 {
     for (int p = 2; p <= 9; p++)
-        expect_mutants_found("ring", NULL, p);
+        expect_mutants_found("ring", nullptr, p);
 }
 
 Test(mutants, are_detected_in_recursive_doubling)
 {
     for (int p = 2; p <= 9; p++)
-        expect_mutants_found("rd", NULL, p);
+        expect_mutants_found("rd", nullptr, p);
 }
 
 Test(mutants, are_detected_in_binomial_trees)
 {
     for (int p = 2; p <= 9; p++)
-        expect_mutants_found("binomial", NULL, p);
+        expect_mutants_found("binomial", nullptr, p);
 }
 
 Test(mutants, are_detected_in_recursive_halving_doubling)
 {
     for (int p = 2; p <= 9; p++)
-        expect_mutants_found("rhd", NULL, p);
+        expect_mutants_found("rhd", nullptr, p);
 }
 
 Test(mutants, are_detected_in_hierarchies)
@@ -518,7 +518,7 @@ Test(mutants, are_detected_in_hierarchies)
 
 static void expect_mutant(const char *spec, int workers, mutation *mutate, enum fault fault)
 {
-    struct shape *good = good_shape(spec, NULL, workers);
+    struct shape *good = good_shape(spec, nullptr, workers);
     struct algorithm algorithm;
     struct mutant mutant = {.good = good, .target = first_message(good), .mutate = mutate};
     const struct shape shape = mutant_shape(&mutant, &algorithm, 0);
@@ -538,7 +538,7 @@ Test(mutants, are_detected_when_conflicting_ops_are_swapped)
 
 static void expect_half_mutant(const char *spec, int workers, int wrong_owner, int split)
 {
-    struct shape *good = good_shape(spec, NULL, workers);
+    struct shape *good = good_shape(spec, nullptr, workers);
     struct algorithm algorithm;
     struct mutant mutant = {.good = good, .mutate = pass, .wrong_owner = wrong_owner};
     struct shape shape = mutant_shape(&mutant, &algorithm, 0);
@@ -781,7 +781,7 @@ static bool mutate_op(const struct site *at, const struct op *after, enum random
         *drawn = (struct drawn){.name = "a reversed dependency",
                                 .faults = WRONG_VALUE | BIT(FAULT_DEADLOCK) | BIT(FAULT_OWNER) | BIT(FAULT_TRAIT)};
         edit(drawn, EDIT_SWAP, at->rank, at->round, at->number, op);
-        return op.kind == OP_SEND && !at->joined && after != NULL && is_receive(after) && after->lane == op.lane &&
+        return op.kind == OP_SEND && !at->joined && after != nullptr && is_receive(after) && after->lane == op.lane &&
                ranges_overlap(&op.src, &after->dst);
     case FINAL_DROPPED:
         *drawn = (struct drawn){.name = "not finalised", .faults = BIT(FAULT_NOT_FINALISED)};
@@ -812,7 +812,7 @@ static bool draw_mutation(const struct shape *shape, uint64_t key, uint64_t *cou
     at.op = ops.op[at.number];
     at.joined = (at.op.flags & OP_MORE) || (at.number > 0 && (ops.op[at.number - 1].flags & OP_MORE));
     if (which >= REVERSED)
-        return mutate_op(&at, at.number + 1 < ops.count ? &ops.op[at.number + 1] : NULL, which, drawn);
+        return mutate_op(&at, at.number + 1 < ops.count ? &ops.op[at.number + 1] : nullptr, which, drawn);
     if (at.op.kind != OP_SEND)
         return false;
     find_partner(shape, &ops, &at);
@@ -828,7 +828,7 @@ static void expect_drawn_found(const struct shape *good, const char *name, uint6
     struct verify_result result;
     const struct edit *first = &edited.edits[0];
     algorithm.emit = edited_emit;
-    algorithm.owner = good->algorithm->owner == NULL ? NULL : edited_owner;
+    algorithm.owner = good->algorithm->owner == nullptr ? nullptr : edited_owner;
     edited.good = good;
     shape.algorithm = &algorithm;
     shape.state = &edited;
@@ -847,13 +847,13 @@ static size_t expect_random_mutants_found(const char *name, uint64_t seed)
     size_t found = 0;
     struct layout layout;
     struct spec spec;
-    struct shape *good = NULL;
+    struct shape *good = nullptr;
     const int workers = 2 + (int)rng_below(key, counter++, 11);
     cr_assert_eq(spec_parse(name, &spec), STATUS_OK, "%s", status_message());
     cr_assert_eq(layout_flat(workers, &layout), STATUS_OK);
     const enum status status = spec_shape(&spec, &layout, 0, 1000, &good);
     cr_assert(status == STATUS_OK || status == STATUS_REFUSED, "%s: %s", name, status_message());
-    for (int which = 0; good != NULL && which < RANDOM_MUTATIONS; which++)
+    for (int which = 0; good != nullptr && which < RANDOM_MUTATIONS; which++)
         for (int tries = 0; tries < 40; tries++) {
             struct drawn drawn;
             if (!draw_mutation(good, key, &counter, (enum random_mutation)which, &drawn))
@@ -871,7 +871,7 @@ static size_t expect_random_mutants_found(const char *name, uint64_t seed)
 Test(mutants, are_detected_at_random_ops_of_every_algorithm)
 {
     const char *given = getenv("CHORALE_TEST_SEED");
-    const uint64_t first = given != NULL ? strtoull(given, NULL, 10) : 1;
+    const uint64_t first = given != nullptr ? strtoull(given, nullptr, 10) : 1;
     const size_t always = ((size_t)1 << SEND_DROPPED) | ((size_t)1 << RECEIVE_DROPPED) | ((size_t)1 << MESSAGE_DROPPED);
     size_t count = 0;
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);

@@ -277,7 +277,7 @@ Test(trivance, sends_least_bytes_in_the_fewest_rounds_for_any_count)
         cr_expect_eq(shape->rounds, 2 * rounds_of(p, 3), "%u workers", p);
         for (int r = 0; r < (int)p; r += 7) {
             size_t bytes = 0;
-            cr_assert_eq(shape_traffic(shape, r, (size_t)10 * p, 1, &bytes, NULL), STATUS_OK);
+            cr_assert_eq(shape_traffic(shape, r, (size_t)10 * p, 1, &bytes, nullptr), STATUS_OK);
             cr_expect_eq(bytes, 20 * ((size_t)p - 1), "%u workers", p);
         }
         shape_destroy(shape);
@@ -287,7 +287,7 @@ Test(trivance, sends_least_bytes_in_the_fewest_rounds_for_any_count)
 static void expect_described(const char *spec, int workers, const char *wanted)
 {
     struct shape *shape = schedule_of(spec, workers);
-    struct text text = {0};
+    struct text text = {};
     shape->algorithm->describe(shape, &text);
     cr_expect_str_eq(text_string(&text), wanted, "%s of %d", spec, workers);
     text_release(&text);
@@ -378,11 +378,11 @@ Test(pat, refuses_an_aggregation_that_is_no_power_of_two)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(spec_parse("pat:aggregation=3", &spec), STATUS_OK);
     cr_assert_eq(layout_flat(4, &layout), STATUS_OK);
     cr_expect_eq(spec_shape(&spec, &layout, 0, 0, &shape), STATUS_USAGE);
-    cr_expect(strstr(status_message(), "power of two") != NULL, "%s", status_message());
+    cr_expect(strstr(status_message(), "power of two") != nullptr, "%s", status_message());
     layout_release(&layout);
     spec_release(&spec);
 }

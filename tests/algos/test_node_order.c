@@ -26,7 +26,7 @@ struct jobs {
 /* Seed 0 deals in turn. A node or site gets its first rank before later ones do, so that all keep their numbers. */
 static void deal(const char *text, uint64_t seed, struct jobs *jobs)
 {
-    int next[MOST] = {0}, left[MOST] = {0}, block_rank[MOST], opened = 0;
+    int next[MOST] = {}, left[MOST] = {}, block_rank[MOST], opened = 0;
     OK(layout_parse(text, 0, &jobs->blocks));
     const struct layout *blocks = &jobs->blocks;
     for (int rank = blocks->workers - 1; rank >= 0; rank--) {
@@ -195,7 +195,7 @@ static void expect_collective_proved(const char *text, const struct jobs *jobs)
     struct shape *shape;
     OK(spec_parse_collective(text, &spec));
     OK(spec_shape(&spec, &jobs->dealt, 0, COUNT, &shape));
-    cr_expect_eq(shape->root, strchr(text, ':') != NULL ? 3 : 0);
+    cr_expect_eq(shape->root, strchr(text, ':') != nullptr ? 3 : 0);
     expect_proved(shape, text);
     shape_destroy(shape);
     spec_release(&spec);

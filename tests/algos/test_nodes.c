@@ -48,7 +48,7 @@ static struct vectors vectors_leaving(const char *text, const struct layout *lay
 {
     struct shape *shape = shape_on(text, layout, LARGE);
     struct leaving leaving = {.sink.op = count_send, .layout = layout};
-    struct vectors vectors = {0};
+    struct vectors vectors = {};
     for (int rank = 0; rank < layout->workers; rank++) {
         leaving.node = layout->node_of[rank];
         OK(shape_emit_all(shape, rank, &leaving.sink));
@@ -97,7 +97,7 @@ static int post_order_edges(int first, int count, int g)
 static bool is_among(const char *name, const char *words)
 {
     const size_t length = strlen(name);
-    for (const char *at = strstr(words, name); at != NULL; at = strstr(at + 1, name))
+    for (const char *at = strstr(words, name); at != nullptr; at = strstr(at + 1, name))
         if (at > words && at[-1] == ' ' && at[length] == ' ')
             return true;
     return false;
@@ -251,7 +251,7 @@ Test(automatic, finds_hierarchical_where_workers_share_an_interface)
     } cases[] = {{"2x2", 2}, {"4x2", 4}, {"3x4", 3}, {"5x3", 5}, {"2x8", 2}};
     for (size_t i = 0; i < LENGTH(cases); i++) {
         struct layout layout;
-        struct text now = {0}, before = {0};
+        struct text now = {}, before = {};
         OK(layout_parse(cases[i].nodes, 0, &layout));
         struct shape *chosen = shape_on("auto", &layout, LARGE), *old = shape_on("auto:release=0.3.0", &layout, LARGE);
         cr_assert(shape_describe(chosen, &now) && shape_describe(old, &before));

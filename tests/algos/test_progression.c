@@ -55,7 +55,7 @@ static const struct action *begun(const struct driver *driver, enum action_kind 
     for (size_t i = 0; i < driver->count; i++)
         if (driver->begun[i].kind == kind && driver->begun[i].op.round == round)
             return &driver->begun[i];
-    return NULL;
+    return nullptr;
 }
 
 static size_t place_of(const struct driver *driver, const struct action *action)
@@ -390,7 +390,7 @@ Test(progression, chunks_never_written_are_copied_at_the_end)
 
 Test(progression, copies_the_input_when_there_are_no_ops)
 {
-    struct toy nothing = {.ops = NULL, .count = 0};
+    struct toy nothing = {.ops = nullptr, .count = 0};
     const struct shape shape = toy_shape(&nothing, 1, 1, 1);
     struct progression_params params = simple;
     params.aliased = false;
@@ -716,7 +716,7 @@ Test(progression, describes_incomplete_ops)
 {
     const struct shape shape = toy_shape(&relay, 3, 1, 1);
     struct driver d = drive(&shape, &simple);
-    struct text text = {0};
+    struct text text = {};
     run(&d);
     finish(&d, 0);
     progression_describe(d.progression, 8, &text);
@@ -743,7 +743,7 @@ static void expect_malformed(struct op op, const char *fault)
     struct toy toy = {.ops = table, .count = 1};
     struct shape shape = toy_shape(&toy, 2, 3, 1);
     shape.scratch = 1;
-    struct progression *progression = NULL;
+    struct progression *progression = nullptr;
     struct action action;
     cr_assert_eq(progression_create(&shape, 0, &simple, &progression), STATUS_OK);
     status_clear();
@@ -779,7 +779,7 @@ Test(progression, names_the_fault_of_a_malformed_op)
 Test(progression, refuses_parameters_out_of_range)
 {
     const struct shape shape = toy_shape(&relay, 3, 1, 1);
-    struct progression *progression = NULL;
+    struct progression *progression = nullptr;
     struct progression_params params = simple;
     cr_expect_eq(progression_create(&shape, 3, &params, &progression), STATUS_INTERNAL);
     params.window = PROGRESSION_WINDOW_MOST + 1;
@@ -790,5 +790,5 @@ Test(progression, refuses_parameters_out_of_range)
     params = simple;
     params.lookahead = 0;
     cr_expect_eq(progression_create(&shape, 0, &params, &progression), STATUS_INTERNAL);
-    progression_destroy(NULL);
+    progression_destroy(nullptr);
 }

@@ -178,7 +178,7 @@ Test(quantized, small_values_among_large_ones_are_right_on_average)
     enum { STEPS = 10000, COUNT = 64 };
     static const size_t places[] = {3, 4, 20, 35, 36, 60}; /* the second block also has a zero */
     static const float smalls[] = {0.01F, -0.03F, 0.1F, -0.01F, 0.03F, 0.08F};
-    double means[6] = {0};
+    double means[6] = {};
     use("quantized");
     for (uint64_t step = 0; step < STEPS; step++) {
         rng_fill_normal(values, COUNT, 1, step);

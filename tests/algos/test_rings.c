@@ -10,7 +10,7 @@
 static void expect_decided(const char *spec, int workers, const char *phrase)
 {
     struct shape *shape = schedule_of(spec, workers);
-    struct text text = {0};
+    struct text text = {};
     shape->algorithm->describe(shape, &text);
     cr_expect_str_eq(text_string(&text), phrase, "%s", spec);
     text_release(&text);

@@ -14,7 +14,7 @@ static struct shape *shape_of(const char *name, int workers)
 {
     struct layout layout;
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(layout_flat(workers, &layout));
     EXPECT_OK(spec_parse(name, &spec));
     EXPECT_OK(spec_shape(&spec, &layout, 0, 0, &shape));
@@ -45,7 +45,7 @@ static enum status print_op(struct sink *sink, const struct op *op)
 
 static void expect_roundings(const struct shape *shape, int rank, enum rounding kind, const char *wanted)
 {
-    struct shape *all = NULL, *one = NULL;
+    struct shape *all = nullptr, *one = nullptr;
     EXPECT_OK(rounding_shape(shape, ROUNDING_ALL_RANKS, kind, &all));
     EXPECT_OK(rounding_shape(shape, rank, kind, &one));
     for (int k = 0; k < 2; k++) {
@@ -100,7 +100,7 @@ Test(rounding, rounds_segments_once_at_their_producer)
 {
     expect_spec("naive", 4, 0, ROUNDING_SEGMENTS, "3.0:0+1 ");
     expect_spec("naive", 4, 2, ROUNDING_SEGMENTS, "1.0:0+1 ");
-    struct shape *shape = shape_of("rd", 4), *rounded = NULL;
+    struct shape *shape = shape_of("rd", 4), *rounded = nullptr;
     EXPECT_FAIL(STATUS_REFUSED, "recursive-doubling: worker 0 sends a second value of one chunk",
                 rounding_shape(shape, ROUNDING_ALL_RANKS, ROUNDING_SEGMENTS, &rounded));
     shape_destroy(shape);
@@ -165,7 +165,7 @@ TOY(wild, PEER(OP_SEND, 0, 0, 3, 2));
 
 Test(rounding, refuses_schedules_unfit_for_segment_formats)
 {
-    struct shape shape = toy_shape(&other_pieces, 2, 4, 1), *rounded = NULL;
+    struct shape shape = toy_shape(&other_pieces, 2, 4, 1), *rounded = nullptr;
     EXPECT_FAIL(STATUS_REFUSED, "a different range", rounding_shape(&shape, 0, ROUNDING_SEGMENTS, &rounded));
     shape = toy_shape(&in_part, 2, 4, 1);
     EXPECT_FAIL(STATUS_REFUSED, "partly rounded", rounding_shape(&shape, 0, ROUNDING_SEGMENTS, &rounded));
@@ -206,7 +206,7 @@ Test(rounding, leaves_other_ops_unchanged)
     for (size_t a = 0; a < algorithms; a++) {
         if (list[a]->traits & (TRAIT_EVEN | TRAIT_POWER_OF_TWO | TRAIT_INEXACT | TRAIT_NEEDS_FILE))
             continue;
-        struct shape *shape = shape_of(list[a]->name, 7), *rounded = NULL;
+        struct shape *shape = shape_of(list[a]->name, 7), *rounded = nullptr;
         EXPECT_OK(rounding_shape(shape, ROUNDING_ALL_RANKS, ROUNDING_ELEMENTS, &rounded));
         for (int rank = 0; rank < 7; rank++)
             for (uint32_t round = 0; round < shape->rounds; round++) {

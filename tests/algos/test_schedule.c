@@ -80,7 +80,7 @@ static void count_release(struct shape *shape)
 
 static const struct option chunk_options[] = {
     {.key = "chunks", .type = OPTION_INT, .default_text = "4", .min = 1, .max = 100, .help = "chunks"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 /* Send the vector as two joined ops, then emit two ops that move no data. */
@@ -130,7 +130,7 @@ Test(shape, is_made_with_defaults_and_released_once)
     cr_assert_not(shape_has_halves(shape));
     shape_destroy(shape);
     cr_assert_eq(released, 1);
-    shape_destroy(NULL);
+    shape_destroy(nullptr);
 }
 
 Test(shape, options_left_out_are_the_defaults_of_the_table)
@@ -182,7 +182,7 @@ Test(shape, traits_on_the_worker_count_are_enforced_with_the_nearest_that_work)
 Test(shape, refuses_zero_workers)
 {
     const struct algorithm algorithm = algorithm_of(plain_shape, 0);
-    const struct layout layout = {0};
+    const struct layout layout = {};
     const struct shape_request request = {.layout = &layout};
     struct shape *shape;
     cr_assert_eq(shape_create(&algorithm, &request, &shape), STATUS_USAGE);
@@ -203,7 +203,7 @@ Test(traffic, joined_sends_are_one_message)
     cr_assert_eq(shape_traffic(shape, 0, 0, 8, &bytes, &messages), STATUS_OK);
     cr_assert_eq(bytes, 0);
     cr_assert_eq(messages, 0);
-    cr_assert_eq(shape_traffic(shape, 0, 5, 8, NULL, NULL), STATUS_OK);
+    cr_assert_eq(shape_traffic(shape, 0, 5, 8, nullptr, nullptr), STATUS_OK);
     shape_destroy(shape);
 }
 

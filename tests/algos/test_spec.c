@@ -10,7 +10,7 @@
 static void expect_canonical(const char *text, const char *canonical)
 {
     struct spec spec, again;
-    struct text words = {0}, twice = {0};
+    struct text words = {}, twice = {};
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s: %s", text, status_message());
     spec_canonical(&spec, &words);
     cr_assert_str_eq(text_string(&words), canonical);
@@ -231,7 +231,7 @@ Test(external, has_no_shape_and_no_method)
 {
     struct spec spec, method;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct method_plan *plan;
     uint64_t period;
     cr_assert_eq(spec_parse("nccl", &spec), STATUS_OK);
@@ -255,11 +255,11 @@ static enum status shape_status(const char *text, const char *nodes, size_t coun
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
     cr_assert_eq(layout_parse(nodes, 0, &layout), STATUS_OK, "%s", status_message());
     const enum status status = spec_shape(&spec, &layout, 0, count, &shape);
-    cr_assert_eq(status == STATUS_OK, shape != NULL);
+    cr_assert_eq(status == STATUS_OK, shape != nullptr);
     shape_destroy(shape);
     layout_release(&layout);
     spec_release(&spec);
@@ -295,7 +295,7 @@ Test(deterministic, follows_the_traits_of_the_shape)
 Test(spec, copy_outlives_the_original)
 {
     struct spec spec, copy;
-    struct text words = {0};
+    struct text words = {};
     cr_assert_eq(spec_parse("hierarchical:inter=rhd", &spec), STATUS_OK);
     cr_assert_eq(spec_copy(&spec, &copy), STATUS_OK);
     spec_release(&spec);
@@ -309,7 +309,7 @@ Test(spec, copy_outlives_the_original)
 Test(spec, a_schedule_in_training_is_synchronous)
 {
     struct spec spec, method;
-    struct text words = {0};
+    struct text words = {};
     cr_assert_eq(spec_parse("hierarchical:inter=rhd", &spec), STATUS_OK);
     cr_assert_eq(spec_as_method(&spec, &method), STATUS_OK);
     spec_canonical(&method, &words);
@@ -347,10 +347,10 @@ Test(catalogue, names_and_aliases_are_unique_and_found)
 
 static void check_no_other_method_has_the_aliases_of(const struct method *method)
 {
-    char *const aliases = strdup(method->aliases != NULL ? method->aliases : "");
+    char *const aliases = strdup(method->aliases != nullptr ? method->aliases : "");
     cr_assert_not_null(aliases);
-    char *rest = NULL;
-    for (char *alias = strtok_r(aliases, " ", &rest); alias != NULL; alias = strtok_r(NULL, " ", &rest))
+    char *rest = nullptr;
+    for (char *alias = strtok_r(aliases, " ", &rest); alias != nullptr; alias = strtok_r(nullptr, " ", &rest))
         cr_expect_eq(method_find(alias), method, "%s: another method has the alias %s", method->name, alias);
     free(aliases);
 }
@@ -367,12 +367,12 @@ Test(catalogue, no_two_methods_share_an_alias)
 static void check_defaults(const struct option *table, const char *name)
 {
     struct option_values values;
-    if (table == NULL)
+    if (table == nullptr)
         return;
     cr_assert_eq(option_values_init(&values, table), STATUS_OK);
-    for (size_t i = 0; table[i].key != NULL; i++) {
+    for (size_t i = 0; table[i].key != nullptr; i++) {
         cr_assert_not_null(table[i].help, "%s: %s", name, table[i].key);
-        if (table[i].default_text == NULL)
+        if (table[i].default_text == nullptr)
             continue;
         cr_assert_eq(option_set(&values, table[i].key, table[i].default_text), STATUS_OK, "%s", status_message());
         cr_assert_str_eq(values.text[i], table[i].default_text, "%s: the default of %s is not spelt canonically", name,
@@ -398,7 +398,7 @@ static void expect_list(const char *text, const char *joined)
 {
     struct spec *specs;
     size_t count;
-    struct text words = {0};
+    struct text words = {};
     cr_assert_eq(spec_list_parse(text, &specs, &count), STATUS_OK, "%s: %s", text, status_message());
     for (size_t i = 0; i < count; i++) {
         text_add(&words, i > 0 ? " " : "");

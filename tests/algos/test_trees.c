@@ -43,7 +43,7 @@ static void find_tree(const struct shape *shape, uint16_t lane, struct tree *tre
 {
     bool child[MOST_WORKERS][MOST_WORKERS] = {{false}};
     struct op ops[MOST_OPS];
-    *tree = (struct tree){.children = {0}};
+    *tree = (struct tree){.children = {}};
     for (int r = 0; r < shape->workers; r++)
         tree->parent[r] = -1;
     for (int r = 0; r < shape->workers; r++)
@@ -129,7 +129,7 @@ Test(k_nomial, has_a_level_for_each_digit_and_a_message_for_each_edge)
             cr_expect_eq(shape->split, levels);
             for (int r = 0; r < p; r++) {
                 size_t messages;
-                cr_assert_eq(shape_traffic(shape, r, 10, 1, NULL, &messages), STATUS_OK);
+                cr_assert_eq(shape_traffic(shape, r, 10, 1, nullptr, &messages), STATUS_OK);
                 all += messages;
             }
             cr_expect_eq(all, 2 * ((size_t)p - 1));
@@ -297,7 +297,7 @@ Test(binary_tree, in_post_order_keeps_subtrees_on_consecutive_ranks)
 {
     for (int p = 2; p <= 40; p++) {
         struct shape *shape = schedule_of("binary-tree:numbering=post-order", p);
-        int size[MOST_WORKERS] = {0}, lowest[MOST_WORKERS] = {0};
+        int size[MOST_WORKERS] = {}, lowest[MOST_WORKERS] = {};
         struct tree tree;
         find_tree(shape, 0, &tree);
         cr_expect_eq(height_of(&tree, p), floor_log2(p));
@@ -319,7 +319,7 @@ Test(dual_root, is_two_trees_joined_at_their_roots)
             struct shape *shape = shape_with("dual-root", "chunks", pieces[k], p);
             const int half = (p + 1) / 2;
             const size_t n = 34, sent = (size_t)pieces[k];
-            size_t edges[MOST_WORKERS] = {0};
+            size_t edges[MOST_WORKERS] = {};
             struct op ops[MOST_OPS];
             cr_expect_eq(shape->rounds, 2 * floor_log2(half) + (uint32_t)pieces[k]);
             for (int r = 0; r < p; r++)

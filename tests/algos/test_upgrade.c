@@ -75,12 +75,12 @@ static enum status read_costs(void *context, const char *path, char **text, size
 
 static void expect_fingerprint(enum spec_origin release, const char *stored, uint64_t expected)
 {
-    struct text upgraded = {0};
+    struct text upgraded = {};
     struct spec spec;
     uint64_t found;
     OK(spec_upgrade(release, stored, &upgraded));
     OK(spec_parse(text_string(&upgraded), &spec));
-    OK(spec_read_files(&spec, read_costs, NULL));
+    OK(spec_read_files(&spec, read_costs, nullptr));
     OK(fingerprint_of(&spec, &found));
     cr_expect_eq(found, expected, "%s of release %d, as %s", stored, release, text_string(&upgraded));
     spec_release(&spec);
@@ -99,7 +99,7 @@ typedef enum status translation(enum spec_origin release, const char *spec, stru
 
 static void expect_text(translation *translate, enum spec_origin release, const char *spec, const char *expected)
 {
-    struct text text = {0};
+    struct text text = {};
     OK(translate(release, spec, &text));
     cr_expect_str_eq(text_string(&text), expected);
     text_release(&text);
@@ -209,7 +209,7 @@ Test(upgrade, refuses_invalid_text_and_appends_nothing)
                                         "db:inner=rhd]",
                                         "gossip:graph=rhd",
                                         "#0123456789abcdef"};
-    struct text deep = {0}, text = {0};
+    struct text deep = {}, text = {};
     for (size_t i = 0; i < LENGTH(cases); i++)
         cr_expect_eq(spec_upgrade(SPEC_OF_E98D41F, cases[i], &text), STATUS_USAGE, "%s", cases[i]);
     for (int i = 0; i < 200; i++)

@@ -12,7 +12,7 @@
 static struct shape *shape_of(const char *text, const struct layout *layout)
 {
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
     const enum status status = spec_shape(&spec, layout, 0, 1000, &shape);
     cr_assert(status == STATUS_OK || status == STATUS_REFUSED, "%s: %s", text, status_message());
@@ -31,14 +31,14 @@ static struct verify_result result_of(const struct shape *shape)
 
 static void expect_all_proved(int workers)
 {
-    struct spec *specs = NULL;
+    struct spec *specs = nullptr;
     size_t count = 0;
     struct layout layout;
     cr_assert_eq(layout_flat(workers, &layout), STATUS_OK);
     cr_assert_eq(spec_list_parse("all", &specs, &count), STATUS_OK, "%s", status_message());
     cr_assert_gt(count, 0);
     for (size_t i = 0; i < count; i++) {
-        struct shape *shape = NULL;
+        struct shape *shape = nullptr;
         const char *name = specs[i].algorithm->name;
         const enum status status = spec_shape(&specs[i], &layout, 0, 1000, &shape);
         if (status == STATUS_REFUSED && !(specs[i].algorithm->traits & TRAIT_ANY_SIZE))
@@ -79,12 +79,12 @@ static int expect_hierarchies_proved(const char *nodes, int workers)
     for (size_t a = 0; a < count; a++)
         for (size_t b = 0; b < count; b++) {
             char text[256];
-            if (algorithms[a]->owner == NULL || !algorithm_in_all(algorithms[b]))
+            if (algorithms[a]->owner == nullptr || !algorithm_in_all(algorithms[b]))
                 continue;
             (void)snprintf(text, sizeof text, "hierarchical:intra=%s,inter=%s", algorithms[a]->name,
                            algorithms[b]->name);
             struct shape *shape = shape_of(text, &layout);
-            if (shape == NULL)
+            if (shape == nullptr)
                 continue;
             const struct verify_result result = result_of(shape);
             cr_expect(result.ok, "%s on %s: %s", text, nodes, result.reason);
@@ -204,7 +204,7 @@ static void expect_traits_declared(const struct algorithm *algorithm)
         cr_assert_eq(layout_flat(p, &layout), STATUS_OK);
         struct shape *shape = shape_of(algorithm->name, &layout);
         layout_release(&layout);
-        if (shape == NULL)
+        if (shape == nullptr)
             continue;
         const struct verify_result result = result_of(shape);
         cr_expect(result.ok, "%s, %d workers: %s", algorithm->name, p, result.reason);
@@ -384,7 +384,7 @@ Test(verify, samples_chunks_when_memory_is_short)
     cr_expect(result_within("rhd", 50, all / 4, STATUS_OK).ok);
     cr_expect(result_within("circulant", 50, all / 4, STATUS_OK).ok);
     result_within("rd", 64, 1000, STATUS_REFUSED);
-    cr_expect(strstr(status_message(), "planes of one chunk") != NULL, "%s", status_message());
+    cr_expect(strstr(status_message(), "planes of one chunk") != nullptr, "%s", status_message());
 }
 
 /* Leaf 0 of each worker becomes leaf 1 of the other, and the reverse. */
@@ -396,7 +396,7 @@ Test(verify, refuses_to_sample_when_chunks_move)
     const struct shape shape = toy_shape(&crossed, 2, 2, 1);
     struct verify_result result;
     cr_expect_eq(verify_shape_within(&shape, 100, &result), STATUS_REFUSED);
-    cr_expect(strstr(status_message(), "moves data between chunks") != NULL, "%s", status_message());
+    cr_expect(strstr(status_message(), "moves data between chunks") != nullptr, "%s", status_message());
     cr_expect_eq(result_of(&shape).fault, FAULT_MISSING);
 }
 

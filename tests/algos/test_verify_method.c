@@ -45,7 +45,7 @@ static void expect_passes(const char *spec, int workers)
     const char *exceptions[METHOD_CHECKS];
     cr_assert_eq(verify_method(plan, exceptions), STATUS_OK, "%s -n %d: %s", spec, workers, status_message());
     for (int i = 0; i < METHOD_CHECKS; i++)
-        cr_expect_eq(exceptions[i] != NULL, is_exception(plan, method_checks[i].name), "%s -n %d: %s", spec, workers,
+        cr_expect_eq(exceptions[i] != nullptr, is_exception(plan, method_checks[i].name), "%s -n %d: %s", spec, workers,
                      method_checks[i].name);
     plan_destroy(plan);
 }
@@ -196,13 +196,13 @@ static enum status check(void (*step)(const struct moment *, struct script *), i
     static const struct option options[] = {
         {.key = "inner", .type = OPTION_SPEC, .default_text = "ring", .help = ""},
         {.key = "graph", .type = OPTION_GRAPH, .default_text = "ring", .help = ""},
-        {.key = NULL},
+        {.key = nullptr},
     };
     const struct method method = {.name = "suspect",
                                   .options = options,
                                   .step = step,
-                                  .setup = step == outer_step ? outer_setup : NULL,
-                                  .finish = step == push_step ? push_finish : NULL,
+                                  .setup = step == outer_step ? outer_setup : nullptr,
+                                  .finish = step == push_step ? push_finish : nullptr,
                                   .own = {{.name = "x", .from_parameters = true}, {.name = "y"}, {.name = "z"}}};
     const char *exceptions[METHOD_CHECKS];
     struct method_plan *plan;
@@ -276,7 +276,7 @@ Test(explain_method, derives_acts_overlap_and_memory)
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct method_plan *plan = plan_of(cases[i][0], 5);
-        struct text text = {0};
+        struct text text = {};
         OK(explain_method(plan, &text));
         cr_expect_not_null(strstr(text_string(&text), cases[i][1]), "%s:\n%s", cases[i][1], text_string(&text));
         text_release(&text);

@@ -21,7 +21,7 @@
         enum status expect_status = (expression);                                                                      \
         cr_expect(expect_status == (wanted), "%s: %s instead of %s", #expression, status_name(expect_status),          \
                   status_name(wanted));                                                                                \
-        cr_expect(strstr(status_message(), fragment) != NULL, "%s: \"%s\" does not say \"%s\"", #expression,           \
+        cr_expect(strstr(status_message(), fragment) != nullptr, "%s: \"%s\" does not say \"%s\"", #expression,        \
                   status_message(), fragment);                                                                         \
         cr_expect(status_message()[0] != '\0', "%s: a failure without a message", #expression);                        \
     } while (0)

@@ -10,7 +10,7 @@
 static inline bool sampled(size_t row, size_t column, size_t period)
 {
     const char *seed = getenv("CHORALE_TEST_SAMPLE"); /* NOLINT(concurrency-mt-unsafe): no test changes it */
-    return seed == NULL || (row + column + strtoul(seed, NULL, 10)) % period == 0;
+    return seed == nullptr || (row + column + strtoul(seed, nullptr, 10)) % period == 0;
 }
 
 #endif

@@ -13,12 +13,12 @@ static void expect_row(struct text *row, const char *wanted)
 
 Test(csv, writes_plain_fields)
 {
-    struct text row = {0};
+    struct text row = {};
     csv_add(&row, "ring");
     csv_add_size(&row, 64);
     csv_add_real(&row, 0.1, 6);
     csv_add(&row, "");
-    csv_add(&row, NULL);
+    csv_add(&row, nullptr);
     csv_end(&row);
     csv_add_size(&row, 7);
     csv_add(&row, "next row");
@@ -28,7 +28,7 @@ Test(csv, writes_plain_fields)
 
 Test(csv, quotes_where_it_must)
 {
-    struct text row = {0};
+    struct text row = {};
     csv_add(&row, "hierarchical:intra=ring,inter=rhd");
     csv_add(&row, "say \"no\"");
     csv_add(&row, "two\nlines");
@@ -39,7 +39,7 @@ Test(csv, quotes_where_it_must)
 
 Test(csv, an_empty_first_field_is_still_a_field)
 {
-    struct text row = {0};
+    struct text row = {};
     csv_add(&row, "");
     csv_add(&row, "b");
     csv_end(&row);
@@ -52,7 +52,7 @@ Test(csv, an_empty_first_field_is_still_a_field)
 
 Test(csv, propagates_allocation_failure)
 {
-    struct text row = {0};
+    struct text row = {};
     row.failed = true;
     csv_add(&row, "a");
     csv_add_real(&row, 1, 6);
@@ -66,7 +66,7 @@ Test(csv, propagates_allocation_failure)
 /* Fields of `text`, each followed by ';', rows by '/'. */
 static void expect_read(const char *text, const char *wanted)
 {
-    struct text field = {0}, found = {0};
+    struct text field = {}, found = {};
     const char *at = text;
     while (*at != '\0') {
         bool last = false;
@@ -88,7 +88,7 @@ Test(csv, reads_rows)
 
 Test(csv, reads_what_it_writes)
 {
-    struct text row = {0}, field = {0};
+    struct text row = {}, field = {};
     const char *const words[] = {"", "plain", "a,b", "\"", "line\nend", "\r", "x\"y"};
     for (size_t i = 0; i < 7; i++)
         csv_add(&row, words[i]);
@@ -109,7 +109,7 @@ Test(csv, refuses_unbalanced_quotes)
 {
     static const char *const torn[] = {"\"a", "\"a\"b,c\n", "\"a\"\"\n"};
     for (size_t i = 0; i < 3; i++) {
-        struct text field = {0};
+        struct text field = {};
         bool last = false;
         const char *at = torn[i];
         EXPECT_FAIL(STATUS_FORMAT, "", csv_next(&at, ',', &field, &last));

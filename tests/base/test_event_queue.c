@@ -7,7 +7,7 @@
 
 Test(event_queue, pops_nothing_when_empty)
 {
-    struct event_queue queue = {0};
+    struct event_queue queue = {};
     struct event event;
     cr_expect(!event_queue_pop(&queue, &event));
     event_queue_release(&queue);
@@ -19,7 +19,7 @@ Test(event_queue, orders_by_time_then_round_then_push)
         double time_s;
         uint32_t round, record;
     } pushes[] = {{2, 0, 5}, {1, 7, 3}, {1, 2, 1}, {1, 7, 4}, {1, 2, 2}, {0.5, 9, 0}};
-    struct event_queue queue = {0};
+    struct event_queue queue = {};
     struct event event;
     for (size_t i = 0; i < sizeof pushes / sizeof pushes[0]; i++)
         EXPECT_OK(event_queue_push(&queue, pushes[i].time_s, pushes[i].round, 42, pushes[i].record));
@@ -36,7 +36,7 @@ Test(event_queue, accepts_times_from_zero_to_infinity)
 {
     static const double time_s[] = {INFINITY, 1, -0.0, INFINITY, 0, 1e-300};
     static const uint32_t place[] = {4, 3, 0, 5, 1, 2};
-    struct event_queue queue = {0};
+    struct event_queue queue = {};
     struct event event;
     EXPECT_FAIL(STATUS_INTERNAL, "invalid time", event_queue_push(&queue, -1, 0, 0, 0));
     for (int filling = 0; filling < 2; filling++) {
@@ -53,7 +53,7 @@ Test(event_queue, accepts_times_from_zero_to_infinity)
 Test(event_queue, keeps_order_under_random_use)
 {
     enum { TURNS = 200000 };
-    struct event_queue queue = {0};
+    struct event_queue queue = {};
     struct event event;
     const uint64_t key = rng_key(1, "events", 0, 0);
     double now_s = 0;

@@ -23,7 +23,7 @@ static size_t entries(void)
     size_t count = 0;
     DIR *stream = opendir(".");
     cr_assert_not_null(stream);
-    while (readdir(stream) != NULL)
+    while (readdir(stream) != nullptr)
         count++;
     (void)closedir(stream);
     return count - 2; /* . and .. */
@@ -31,7 +31,7 @@ static size_t entries(void)
 
 static void expect_contents(const char *path, const void *wanted, size_t wanted_length)
 {
-    char *data = NULL;
+    char *data = nullptr;
     size_t length = 0;
     EXPECT_OK(file_read(path, BIG, &data, &length));
     cr_assert_eq(length, wanted_length);
@@ -82,7 +82,7 @@ Test(file, a_byte_order_mark_at_the_start_is_dropped)
     } cases[] = {
         {"\xef\xbb\xbfkey", "key"}, {"\xef\xbb\xbf", ""}, {"\xef\xbb", "\xef\xbb"}, {"a\xef\xbb\xbf", "a\xef\xbb\xbf"}};
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
-        char *data = NULL;
+        char *data = nullptr;
         size_t length = 0;
         EXPECT_OK(file_write_atomic("marked", cases[k].written, strlen(cases[k].written)));
         EXPECT_OK(file_read("marked", 100, &data, &length));
@@ -97,7 +97,7 @@ Test(file, utf16_with_a_mark_becomes_utf8)
     static const char orders[][10] = {{'\xff', '\xfe', 'a', 0, '\xac', 0x20, 0x3d, '\xd8', 0, '\xde'},
                                       {'\xfe', '\xff', 0, 'a', 0x20, '\xac', '\xd8', 0x3d, '\xde', 0}};
     for (size_t k = 0; k < sizeof orders / sizeof orders[0]; k++) {
-        char *data = NULL;
+        char *data = nullptr;
         size_t length = 0;
         EXPECT_OK(file_write_atomic("wide", orders[k], sizeof orders[k]));
         EXPECT_OK(file_read("wide", 100, &data, &length));
@@ -115,8 +115,8 @@ Test(file, utf16_with_a_mark_becomes_utf8)
 Test(file, logs_the_inputs_that_it_has_opened)
 {
     static const char expected[] = "./one\0two\nlines\0folder";
-    char *data = NULL;
-    unsigned char *bytes = NULL;
+    char *data = nullptr;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     EXPECT_OK(file_write_atomic("one", "1", 1));
     EXPECT_OK(file_write_atomic("two\nlines", "2", 1));
@@ -138,7 +138,7 @@ Test(file, logs_the_inputs_that_it_has_opened)
 
 Test(file, reading_has_a_limit)
 {
-    char *data = NULL;
+    char *data = nullptr;
     size_t length = 0;
     EXPECT_OK(file_write_atomic("five", "12345", 5));
     EXPECT_OK(file_read("five", 5, &data, &length));
@@ -154,8 +154,8 @@ Test(file, reading_has_a_limit)
 
 Test(file, read_errors_name_the_cause)
 {
-    char *data = NULL;
-    unsigned char *bytes = NULL;
+    char *data = nullptr;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     EXPECT_FAIL(STATUS_IO, "absent: No such file", file_read("absent", BIG, &data, &length));
     EXPECT_FAIL(STATUS_IO, "absent: No such file", file_read_gzip("absent", BIG, &bytes, &length));
@@ -188,7 +188,7 @@ static void write_gzip(const char *path, const char *data, size_t length)
 Test(file, gzip_and_plain_read_alike)
 {
     char *big = big_data();
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     write_gzip("packed.gz", big, BIG);
     EXPECT_OK(file_write_atomic("plain", big, BIG));
@@ -207,7 +207,7 @@ Test(file, gzip_and_plain_read_alike)
 /* Truncate the gzip file to `length` bytes and corrupt the byte at `flip`. */
 static void damage(size_t length, size_t flip)
 {
-    char *data = NULL;
+    char *data = nullptr;
     size_t whole = 0;
     EXPECT_OK(file_read("packed.gz", BIG, &data, &whole));
     cr_assert_lt(flip, whole);
@@ -219,7 +219,7 @@ static void damage(size_t length, size_t flip)
 Test(file, damaged_gzip_is_refused)
 {
     char *big = big_data();
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     write_gzip("packed.gz", big, 50000);
     free(big);
@@ -255,7 +255,7 @@ Test(file, a_failed_write_leaves_the_old_file_and_no_other)
 /* An unnamed file disappears if the process is killed. */
 Test(file, stays_unnamed_until_committed)
 {
-    struct file_writer *writer = NULL;
+    struct file_writer *writer = nullptr;
     const int fd = open(".", O_TMPFILE | O_RDWR, 0600);
     if (fd < 0) {
         leave_folder();
@@ -287,8 +287,8 @@ Test(file, stays_unnamed_until_committed)
 /* A blocking open would wait forever. */
 Test(file, refuses_a_pipe_without_a_writer)
 {
-    char *data = NULL;
-    unsigned char *bytes = NULL;
+    char *data = nullptr;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     cr_assert_eq(mkfifo("pipe", 0600), 0);
     EXPECT_FAIL(STATUS_IO, "pipe: the pipe has no writer", file_read("pipe", 100, &data, &length));

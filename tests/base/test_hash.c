@@ -23,7 +23,7 @@ Test(hash, can_be_computed_incrementally)
 
 Test(hash, quick_hash_detects_flips_lengths_and_swaps)
 {
-    unsigned char bytes[100] = {0};
+    unsigned char bytes[100] = {};
     uint64_t of_length[sizeof bytes + 1];
     for (size_t length = 0; length <= sizeof bytes; length++) {
         of_length[length] = hash_quick(bytes, length); /* All bytes are zero here. */

@@ -31,7 +31,7 @@ Test(inject, prints_a_canonical_form)
         {"restart=500ms:10,join=3@40s,die=3@20s,die=1@30s", "die=3@20s,die=1@30s,join=3@40s,restart=0.5s:10"},
     };
     for (size_t i = 0; i < sizeof same / sizeof *same; i++) {
-        struct text text = {0};
+        struct text text = {};
         struct inject inject = parsed(same[i][0]);
         inject_describe(&inject, &text);
         cr_expect_str_eq(text_string(&text), same[i][1], "%s", same[i][0]);
@@ -81,10 +81,10 @@ Test(inject, rejects_invalid_entries)
     struct inject inject;
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
         cr_expect_eq(inject_parse(wrong[i][0], &inject), STATUS_USAGE, "%s", wrong[i][0]);
-        cr_expect(strstr(status_message(), wrong[i][1]) != NULL, "%s: %s", wrong[i][0], status_message());
+        cr_expect(strstr(status_message(), wrong[i][1]) != nullptr, "%s: %s", wrong[i][0], status_message());
     }
     cr_expect_eq(inject_parse("delay=1us,drop=0.01", &inject), STATUS_REFUSED);
-    cr_expect(strstr(status_message(), "deadlock") != NULL, "%s", status_message());
+    cr_expect(strstr(status_message(), "deadlock") != nullptr, "%s", status_message());
     inject = parsed("delay=1us@0-4");
     cr_expect_eq(inject_check_real(&inject, 4), STATUS_USAGE);
     cr_expect_eq(inject_check_real(&inject, 5), STATUS_OK);
@@ -102,7 +102,7 @@ Test(inject, refuses_too_many_entries)
     static const char *const parts[][2] = {{"straggler=", ":2"}, {"die=", "@1"}, {"die=", "@1s"}, {"delay=", ""}};
     struct inject inject;
     for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
-        struct text text = {0};
+        struct text text = {};
         for (int i = 0; i <= INJECT_MOST; i++) {
             EXPECT_OK(inject_parse(text_string(&text), &inject));
             text_addf(&text, "%s%d%s,", parts[k][0], i, parts[k][1]);
@@ -160,7 +160,7 @@ Test(inject, a_straggler_is_late_by_its_factor)
 Test(inject, passes_vary_uniformly_by_seed_rank_and_step)
 {
     const struct inject varied = parsed("vary=0.5"), both = parsed("straggler=4:3,straggler=1:2,vary=0.5");
-    int quarter[4] = {0};
+    int quarter[4] = {};
     for (uint64_t step = 0; step < 4000; step++) {
         const double factor = inject_pass_factor(&varied, 7, 1, step);
         cr_assert(factor >= 1 && factor < 1.5);
@@ -171,5 +171,5 @@ Test(inject, passes_vary_uniformly_by_seed_rank_and_step)
     }
     for (int i = 0; i < 4; i++)
         cr_expect(quarter[i] > 900 && quarter[i] < 1100, "%d", quarter[i]);
-    cr_expect_eq(inject_pass_factor(NULL, 7, 1, 0), 1);
+    cr_expect_eq(inject_pass_factor(nullptr, 7, 1, 0), 1);
 }

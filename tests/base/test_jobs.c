@@ -38,7 +38,7 @@ static enum status note(void *context, size_t job, const void *result, const cha
         return fail(STATUS_REFUSED, "enough");
     cr_expect_eq(job, outcome->told, "in order");
     outcome->told++;
-    if (death != NULL) {
+    if (death != nullptr) {
         outcome->deaths++;
         (void)snprintf(outcome->last_death, sizeof outcome->last_death, "%s", death);
     } else {
@@ -77,7 +77,7 @@ Test(jobs, survive_the_crash_of_another_job)
     EXPECT_OK(run(&killed, 100, 3));
     cr_expect_eq(killed.told, 100);
     cr_expect_eq(killed.deaths, 14);
-    cr_expect(strstr(killed.last_death, "signal 9") != NULL, "%s", killed.last_death);
+    cr_expect(strstr(killed.last_death, "signal 9") != nullptr, "%s", killed.last_death);
     struct outcome left = {.crash_every = 1};
     EXPECT_OK(run(&left, 5, 2));
     cr_expect_eq(left.deaths, 5);

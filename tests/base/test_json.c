@@ -11,7 +11,7 @@
 /* Return the output of json_print(). The caller frees it. */
 static char *printed(const json_t *document)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     FILE *stream = open_memstream(&text, &length);
     cr_assert_not_null(stream);
@@ -44,7 +44,7 @@ Test(json, documents_keep_their_order)
 
 Test(json, output_ignores_the_locale)
 {
-    if (setlocale(LC_ALL, "de_DE.UTF-8") == NULL)
+    if (setlocale(LC_ALL, "de_DE.UTF-8") == nullptr)
         cr_skip_test("de_DE.UTF-8 is not installed");
     expect_printed(json_number(0.5), "0.5\n");
 }
@@ -56,7 +56,7 @@ Test(json, writes_the_same_to_files_and_streams)
     (void)snprintf(path, sizeof path, "%s/summary.json", folder);
     json_t *document = json_pack("{s:i}", "seed", 7);
     EXPECT_OK(json_write(path, document));
-    char *text = printed(document), *data = NULL;
+    char *text = printed(document), *data = nullptr;
     size_t length = 0;
     EXPECT_OK(file_read(path, 1000, &data, &length));
     cr_expect_str_eq(data, text);
@@ -70,10 +70,10 @@ Test(json, writes_the_same_to_files_and_streams)
 Test(json, failures_are_reported)
 {
     json_t *document = json_pack("{s:i}", "seed", 7);
-    EXPECT_FAIL(STATUS_NO_MEMORY, "JSON", json_print(stdout, NULL));
+    EXPECT_FAIL(STATUS_NO_MEMORY, "JSON", json_print(stdout, nullptr));
     EXPECT_FAIL(STATUS_IO, "/nonexistent", json_write("/nonexistent/summary.json", document));
     FILE *full = fopen("/dev/full", "w");
-    if (full != NULL) {
+    if (full != nullptr) {
         EXPECT_FAIL(STATUS_IO, "No space left", json_print(full, document));
         (void)fclose(full);
     }
@@ -92,7 +92,7 @@ Test(json, a_name_may_have_any_bytes)
         cr_expect_str_eq(json_string_value(json), cases[i].wanted);
         json_decref(json);
     }
-    json_t *none = json_name(NULL);
+    json_t *none = json_name(nullptr);
     cr_expect(json_is_null(none));
     json_decref(none);
 }

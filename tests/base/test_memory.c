@@ -7,7 +7,7 @@
 
 Test(memory, zeroed_is_zero_and_valid_when_empty)
 {
-    void *block = NULL;
+    void *block = nullptr;
     EXPECT_OK(memory_zeroed(&block, 1000, 4));
     const unsigned char *bytes = block;
     for (size_t i = 0; i < 4000; i++)
@@ -27,11 +27,11 @@ Test(memory, zeroed_refuses_overflow_and_names_the_size)
 
 Test(memory, grow_keeps_contents_and_doubles)
 {
-    void *array = NULL;
+    void *array = nullptr;
     size_t capacity = 0, moves = 0;
     for (size_t i = 0; i < 10000; i++) {
         size_t before = capacity;
-        cr_assert_eq(region_grow(NULL, &array, &capacity, i + 1, sizeof(size_t)), STATUS_OK);
+        cr_assert_eq(region_grow(nullptr, &array, &capacity, i + 1, sizeof(size_t)), STATUS_OK);
         moves += capacity != before;
         ((size_t *)array)[i] = i;
     }
@@ -43,12 +43,12 @@ Test(memory, grow_keeps_contents_and_doubles)
 
 Test(memory, grow_leaves_everything_when_it_fails)
 {
-    void *array = NULL;
+    void *array = nullptr;
     size_t capacity = 0;
-    EXPECT_OK(region_grow(NULL, &array, &capacity, 3, 8));
+    EXPECT_OK(region_grow(nullptr, &array, &capacity, 3, 8));
     void *before = array;
     size_t capacity_before = capacity;
-    EXPECT_FAIL(STATUS_NO_MEMORY, "", region_grow(NULL, &array, &capacity, SIZE_MAX, 8));
+    EXPECT_FAIL(STATUS_NO_MEMORY, "", region_grow(nullptr, &array, &capacity, SIZE_MAX, 8));
     cr_expect_eq(array, before);
     cr_expect_eq(capacity, capacity_before);
     free(array);
@@ -58,7 +58,7 @@ Test(memory, pages_are_aligned_and_zero)
 {
     const size_t sizes[] = {0, 1, 4096, ((size_t)2 << 20) + 5};
     for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
-        void *pages = NULL;
+        void *pages = nullptr;
         EXPECT_OK(memory_pages(&pages, sizes[i]));
         cr_assert_not_null(pages);
         cr_expect_eq((uintptr_t)pages % 4096, 0);
@@ -69,18 +69,18 @@ Test(memory, pages_are_aligned_and_zero)
         }
         memory_pages_release(pages, sizes[i]);
     }
-    memory_pages_release(NULL, 10);
-    void *pages = NULL;
+    memory_pages_release(nullptr, 10);
+    void *pages = nullptr;
     EXPECT_FAIL(STATUS_NO_MEMORY, "bytes of pages", memory_pages(&pages, SIZE_MAX - 4096));
 }
 
 Test(memory, string_copies)
 {
-    char *copy = NULL;
+    char *copy = nullptr;
     EXPECT_OK(memory_string(&copy, "chorale"));
     cr_expect_str_eq(copy, "chorale");
     free(copy);
-    EXPECT_OK(memory_string(&copy, NULL));
+    EXPECT_OK(memory_string(&copy, nullptr));
     cr_expect_null(copy);
 }
 
@@ -99,9 +99,9 @@ Test(memory, arithmetic_detects_overflow)
 
 Test(memory, region_keeps_contents_when_arrays_grow_in_turns)
 {
-    struct region region = {0};
-    size_t *array[3] = {NULL}, capacity[3] = {0};
-    long double *between = NULL;
+    struct region region = {};
+    size_t *array[3] = {}, capacity[3] = {};
+    long double *between = nullptr;
     for (size_t i = 0; i < 3000; i++) {
         EXPECT_OK(GROW_IN(&region, array[i % 3], capacity[i % 3], i / 3 + 1));
         array[i % 3][i / 3] = i;

@@ -34,7 +34,7 @@ static const struct option table[] = {
      .help = "how bytes travel"},
     {.key = "data", .type = OPTION_STRING, .help = "folder of images"},
     {.key = "check", .letter = 'c', .type = OPTION_FLAG, .help = "compare with a reference"},
-    {.key = NULL},
+    {.key = nullptr},
 };
 
 static struct option_values values;
@@ -132,7 +132,7 @@ Test(option, suggests_the_nearest_key)
     EXPECT_FAIL(STATUS_USAGE, "unknown option segmnet: did you mean segment?", option_set(&values, "segmnet", "1"));
     EXPECT_FAIL(STATUS_USAGE, "unknown option colour: valid options are allreduce, workers,",
                 option_set(&values, "colour", "1"));
-    static const struct option none[] = {{.key = NULL}};
+    static const struct option none[] = {{.key = nullptr}};
     struct option_values empty;
     EXPECT_OK(option_values_init(&empty, none));
     EXPECT_FAIL(STATUS_USAGE, "unknown option chunks: no options are accepted here", option_set(&empty, "chunks", "1"));
@@ -154,7 +154,7 @@ Test(option, parses_long_and_short_forms)
 {
     EXPECT_OK(parse(WORDS("--allreduce=ring", "-n4", "--segment", "1M", "--check", "-t", "tcp", "-o", "-3",
                           "--allreduce", "rhd", "--data="),
-                    NULL));
+                    nullptr));
     cr_expect_str_eq(option_text(&values, "allreduce"), "ring rhd");
     cr_expect_eq(option_int(&values, "workers"), 4);
     cr_expect_eq(option_size(&values, "segment"), (size_t)1 << 20);
@@ -162,14 +162,14 @@ Test(option, parses_long_and_short_forms)
     cr_expect_str_eq(option_text(&values, "transport"), "tcp");
     cr_expect_eq(option_real(&values, "offset"), -3);
     cr_expect_str_eq(option_text(&values, "data"), "");
-    EXPECT_OK(parse(WORDS("--check=0", "--data=a=b"), NULL));
+    EXPECT_OK(parse(WORDS("--check=0", "--data=a=b"), nullptr));
     cr_expect_not(option_flag(&values, "check"));
     cr_expect_str_eq(option_text(&values, "data"), "a=b");
 }
 
 Test(option, collects_or_rejects_positional_arguments)
 {
-    char *rest[WORD_LIMIT + 1] = {NULL};
+    char *rest[WORD_LIMIT + 1] = {};
     EXPECT_OK(parse(WORDS("first", "-n", "2", "-", "-c", "--", "--check=maybe", "-x"), rest));
     cr_assert_null(rest[4]);
     cr_expect_str_eq(rest[0], "first");
@@ -178,31 +178,31 @@ Test(option, collects_or_rejects_positional_arguments)
     cr_expect_str_eq(rest[3], "-x");
     cr_expect_eq(option_int(&values, "workers"), 2);
     cr_expect(option_flag(&values, "check"));
-    EXPECT_FAIL(STATUS_USAGE, "unexpected word \"ring\"", parse(WORDS("ring"), NULL));
-    rest[0] = NULL;
-    EXPECT_OK(option_parse(&values, 0, NULL, rest));
+    EXPECT_FAIL(STATUS_USAGE, "unexpected word \"ring\"", parse(WORDS("ring"), nullptr));
+    rest[0] = nullptr;
+    EXPECT_OK(option_parse(&values, 0, nullptr, rest));
     cr_expect_null(rest[0]);
 }
 
 Test(option, explains_invalid_command_lines)
 {
-    char *rest[WORD_LIMIT + 1] = {NULL};
+    char *rest[WORD_LIMIT + 1] = {};
     EXPECT_FAIL(STATUS_USAGE, "unknown option --allreduse: did you mean --allreduce?",
                 parse(WORDS("word", "--allreduse=ring"), rest));
     EXPECT_FAIL(STATUS_USAGE, "unknown option -allreduce: did you mean --allreduce?",
-                parse(WORDS("-allreduce=ring"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "unknown option --colour: leave it out", parse(WORDS("--colour=red"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "unknown option --", parse(WORDS("--=red"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "--segment needs a value: it takes a size", parse(WORDS("--segment"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "--data needs a value", parse(WORDS("--data", "--check"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "--data needs a value", parse(WORDS("--data", "-n", "4"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "--workers=x: it takes", parse(WORDS("-n", "x"), NULL));
-    EXPECT_FAIL(STATUS_USAGE, "-cn: -c takes no value", parse(WORDS("-cn"), NULL));
+                parse(WORDS("-allreduce=ring"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "unknown option --colour: leave it out", parse(WORDS("--colour=red"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "unknown option --", parse(WORDS("--=red"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "--segment needs a value: it takes a size", parse(WORDS("--segment"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "--data needs a value", parse(WORDS("--data", "--check"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "--data needs a value", parse(WORDS("--data", "-n", "4"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "--workers=x: it takes", parse(WORDS("-n", "x"), nullptr));
+    EXPECT_FAIL(STATUS_USAGE, "-cn: -c takes no value", parse(WORDS("-cn"), nullptr));
 }
 
 static const char *topic_of(const char *first, const char *second)
 {
-    char *argv[] = {NULL, (char *)(uintptr_t)first, (char *)(uintptr_t)second};
+    char *argv[] = {nullptr, (char *)(uintptr_t)first, (char *)(uintptr_t)second};
     return option_help_topic(3, argv);
 }
 
@@ -212,12 +212,12 @@ Test(option, finds_the_help_topic_before_a_double_dash)
     cr_expect_str_eq(topic_of("-h", "x"), "basics");
     cr_expect_str_eq(topic_of("x", "--help=all"), "all");
     cr_expect_null(topic_of("--", "--help"));
-    EXPECT_FAIL(STATUS_USAGE, "did you mean --help?", parse(WORDS("--hlep"), NULL));
+    EXPECT_FAIL(STATUS_USAGE, "did you mean --help?", parse(WORDS("--hlep"), nullptr));
 }
 
 static void expect_help(const struct option *rows, const char *topic, const char *wanted)
 {
-    struct text help = {0};
+    struct text help = {};
     EXPECT_OK(option_help(rows, topic, &help));
     cr_expect_str_eq(text_string(&help), wanted);
     text_release(&help);
@@ -242,12 +242,12 @@ Test(option, builds_help_from_the_table)
 Test(option, groups_help_across_joined_tables)
 {
     static const struct option first[] = {
-        {.key = "a", .help = "A"}, {.key = "b", .help = "B", .group = "two words"}, {.key = NULL}};
-    static const struct option second[] = {{.key = "c", .help = "C", .group = "basics"}, {.key = NULL}};
+        {.key = "a", .help = "A"}, {.key = "b", .help = "B", .group = "two words"}, {.key = nullptr}};
+    static const struct option second[] = {{.key = "c", .help = "C", .group = "basics"}, {.key = nullptr}};
 #define BASICS "\nbasics:\n  --a                       A\n  --c                       C\n"
 #define TWO "\ntwo words:\n  --b                       B\n"
     struct option_values joined;
-    struct text help = {0};
+    struct text help = {};
     cr_assert_eq(option_values_join(&joined, OPTION_TABLES(first, second)), STATUS_OK);
     expect_help(joined.table, "basics", BASICS "\nmore options: --help=two|all\n");
     expect_help(joined.table, "two", TWO "\nmore options: --help=basics|all\n");
@@ -259,7 +259,7 @@ Test(option, groups_help_across_joined_tables)
 
 static void expect_described(const char *wanted)
 {
-    struct text text = {0};
+    struct text text = {};
     option_describe(&values, &text);
     EXPECT_OK(text_check(&text));
     cr_expect_str_eq(text_string(&text), wanted);
@@ -308,12 +308,12 @@ Test(option, asserts_on_the_wrong_type, .signal = SIGABRT)
 Test(option, rejects_invalid_tables)
 {
     static const struct option twice[] = {
-        {.key = "a", .type = OPTION_INT}, {.key = "a", .type = OPTION_INT}, {.key = NULL}};
+        {.key = "a", .type = OPTION_INT}, {.key = "a", .type = OPTION_INT}, {.key = nullptr}};
     static const struct option letter[] = {{.key = "a", .letter = 'x', .type = OPTION_INT},
                                            {.key = "b", .letter = 'x', .type = OPTION_INT},
-                                           {.key = NULL}};
+                                           {.key = nullptr}};
     static const struct option standing[] = {{.key = "a", .type = OPTION_CHOICE, .choices = "x|y", .default_text = "z"},
-                                             {.key = NULL}};
+                                             {.key = nullptr}};
     EXPECT_FAIL(STATUS_INTERNAL, "duplicate key", option_table_check(twice));
     EXPECT_FAIL(STATUS_INTERNAL, "duplicate letter x", option_table_check(letter));
     EXPECT_FAIL(STATUS_INTERNAL, "invalid default z", option_table_check(standing));

@@ -22,7 +22,7 @@ static void expect_refused(const char *fragment, const char *text)
 {
     struct profile profile;
     EXPECT_FAIL(STATUS_FORMAT, fragment, profile_parse(text, "p.txt", &profile));
-    cr_expect(strstr(status_message(), "p.txt") != NULL, "\"%s\" does not name the file", status_message());
+    cr_expect(strstr(status_message(), "p.txt") != nullptr, "\"%s\" does not name the file", status_message());
     cr_expect_null(profile.layer);
 }
 
@@ -136,7 +136,7 @@ Test(profile, parses_layer_times)
     double backward_s;
     bool scaled = true;
     EXPECT_OK(profile_parse(MODEL DEVICE LAYERS, "p.txt", &profile));
-    cr_assert(profile.layer != NULL && profile.layers == 2);
+    cr_assert(profile.layer != nullptr && profile.layers == 2);
     cr_expect_str_eq(profile.layer[1].name, "fc");
     cr_expect_eq(profile.layer[1].parameters, (size_t)200);
     profile_times(&profile, 4, &forward_s, &backward_s, &scaled);
@@ -285,7 +285,7 @@ Test(profile, reads_the_shipped_files)
         (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/experiments/profiles/%s", names[i]);
         EXPECT_OK(profile_read(path, &profile));
         cr_expect_eq(profile.parameters, (size_t)25557032);
-        profile_times(&profile, 32, &forward_s, &backward_s, NULL);
+        profile_times(&profile, 32, &forward_s, &backward_s, nullptr);
         cr_expect(forward_s > 0.01 && backward_s > forward_s && backward_s < 0.2, "%s: %g s and %g s", names[i],
                   forward_s, backward_s);
         profile_release(&profile);

@@ -49,7 +49,7 @@ Test(rng, keys_differ_in_every_part)
 Test(rng, uniform_fills_its_interval_evenly)
 {
     enum { BINS = 16, DRAWS = 160000 };
-    int bins[BINS] = {0};
+    int bins[BINS] = {};
     double sum = 0;
     for (uint64_t i = 0; i < DRAWS; i++) {
         double value = rng_uniform(3, i);
@@ -109,7 +109,7 @@ Test(rng, below_is_the_upper_half_of_a_product)
             cr_assert(fabsl((long double)value - floorl(fraction * (long double)bounds[i])) <= 1, "%zu", i);
         }
     }
-    int counts[10] = {0};
+    int counts[10] = {};
     for (uint64_t counter = 0; counter < 100000; counter++)
         counts[rng_below(6, counter, 10)]++;
     for (int i = 0; i < 10; i++)
@@ -118,7 +118,7 @@ Test(rng, below_is_the_upper_half_of_a_product)
 
 static void expect_bijection(uint64_t key, uint64_t n)
 {
-    void *memory = NULL;
+    void *memory = nullptr;
     cr_assert_eq(memory_zeroed(&memory, n, 1), STATUS_OK);
     unsigned char *seen = memory;
     for (uint64_t i = 0; i < n; i++) {

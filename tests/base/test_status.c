@@ -45,7 +45,7 @@ static void *fail_elsewhere(void *seen_empty)
 {
     *(int *)seen_empty = status_message()[0] == '\0';
     (void)fail(STATUS_TIMEOUT, "of another thread");
-    return NULL;
+    return nullptr;
 }
 
 Test(status, messages_are_per_thread)
@@ -53,8 +53,8 @@ Test(status, messages_are_per_thread)
     pthread_t thread;
     int seen_empty = 0;
     (void)fail(STATUS_IO, "mine");
-    cr_assert_eq(pthread_create(&thread, NULL, fail_elsewhere, &seen_empty), 0);
-    cr_assert_eq(pthread_join(thread, NULL), 0);
+    cr_assert_eq(pthread_create(&thread, nullptr, fail_elsewhere, &seen_empty), 0);
+    cr_assert_eq(pthread_join(thread, nullptr), 0);
     cr_expect(seen_empty);
     cr_expect_str_eq(status_message(), "mine");
 }

@@ -14,7 +14,7 @@
 
 Test(text, zeroed_is_empty_and_valid)
 {
-    struct text text = {0};
+    struct text text = {};
     cr_expect_str_eq(text_string(&text), "");
     EXPECT_OK(text_check(&text));
     text_clear(&text);
@@ -23,7 +23,7 @@ Test(text, zeroed_is_empty_and_valid)
 
 Test(text, grows)
 {
-    struct text text = {0};
+    struct text text = {};
     for (int i = 0; i < 1000; i++)
         text_addf(&text, "%d,%s;", i, "x");
     EXPECT_OK(text_check(&text));
@@ -41,7 +41,7 @@ Test(text, grows)
 
 Test(text, failure_sticks_and_is_reported_once)
 {
-    struct text text = {0};
+    struct text text = {};
     text_add(&text, "kept");
     text_add_bytes(&text, "", SIZE_MAX - 2);
     text_add(&text, "not added");
@@ -53,7 +53,7 @@ Test(text, failure_sticks_and_is_reported_once)
 
 static void expect_real(double value, int digits, const char *wanted)
 {
-    struct text text = {0};
+    struct text text = {};
     text_add_real(&text, value, digits);
     cr_expect_str_eq(text_string(&text), wanted);
     text_release(&text);
@@ -61,7 +61,7 @@ static void expect_real(double value, int digits, const char *wanted)
 
 static void expect_fixed(double value, int decimals, const char *wanted)
 {
-    struct text text = {0};
+    struct text text = {};
     text_add_fixed(&text, value, decimals);
     cr_expect_str_eq(text_string(&text), wanted);
     text_release(&text);
@@ -82,7 +82,7 @@ Test(text, reals_are_as_short_as_they_can_be)
     expect_real(-(double)INFINITY, 6, "-inf");
     expect_fixed(12.5, 2, "12.50");
     expect_fixed(-0.125, 0, "-0");
-    struct text longest = {0};
+    struct text longest = {};
     text_add_fixed(&longest, DBL_MAX, 1);
     cr_expect_eq(longest.length, 311);
     text_release(&longest);
@@ -97,7 +97,7 @@ Test(text, seventeen_digits_come_back_bit_for_bit)
         memcpy(&value, &bits, sizeof value);
         if (!isfinite(value))
             continue;
-        struct text text = {0};
+        struct text text = {};
         text_add_real(&text, value, 17);
         cr_assert_eq(parse_real(text_string(&text), &back), STATUS_OK, "%s", text_string(&text));
         memcpy(&bits_back, &back, sizeof back);
@@ -111,7 +111,7 @@ static void use_comma_locale(void)
 {
     static const char *const names[] = {"de_DE.UTF-8", "de_DE.utf8", "de_DE", "fr_FR.UTF-8", "fr_FR.utf8"};
     for (size_t i = 0; i < COUNT(names); i++)
-        if (setlocale(LC_ALL, names[i]) != NULL && strcmp(localeconv()->decimal_point, ",") == 0)
+        if (setlocale(LC_ALL, names[i]) != nullptr && strcmp(localeconv()->decimal_point, ",") == 0)
             return;
     cr_skip_test("no locale with a decimal comma is installed");
 }

@@ -93,7 +93,7 @@ Test(units, sizes_in_any_spelling_and_back)
         const struct unit *unit = &PICK(units);
         const size_t wanted = (size_t)(draw_whole(number) * unit->factor);
         size_t bytes = 0, back = 0;
-        struct text written = {0};
+        struct text written = {};
         EXPECT_OK(parse_size(spell(number, unit->name, true), &bytes));
         units_add_size(&written, bytes);
         EXPECT_OK(parse_size(text_string(&written), &back));
@@ -116,7 +116,7 @@ Test(units, multiples_and_percentages_are_exact)
         EXPECT_OK(units_whole(spell(number, "b", true), &whole));
         cr_assert_eq(whole, (long long)tenths * 100000000, "%sB", number);
         EXPECT_OK(units_number(spell(number, "%", false), &value));
-        cr_assert_eq(value, strtod(plain, NULL), "%s%%", number);
+        cr_assert_eq(value, strtod(plain, nullptr), "%s%%", number);
     }
 }
 
@@ -145,7 +145,7 @@ Test(names, options_store_the_plain_spelling)
                                           {.key = "steps", .type = OPTION_INT},
                                           {.key = "deadline", .type = OPTION_SECONDS},
                                           {.key = "data", .type = OPTION_STRING},
-                                          {.key = NULL}};
+                                          {.key = nullptr}};
     static const char *const cases[][4] = {
         {"Model", "ResNet-50", "model", "resnet50"}, {"model", "\"resnet_18\"", "model", "resnet18"},
         {"precision", "FP16", "precision", "f16"},   {"precision", "bfloat16", "precision", "bf16"},
@@ -179,7 +179,7 @@ Test(lists, counts_with_any_separators)
 {
     static const char *const separators[] = {",", ", ", " , ", " ", ";", "; "}, *const dots[] = {"..", " .. ", "-"};
     for (int i = 0; i < CASES; i++) {
-        struct text text = {0};
+        struct text text = {};
         int wanted[256], *counts;
         size_t expected = 0, count;
         for (size_t entries = 1 + below(4); entries > 0; entries--) {
@@ -215,7 +215,7 @@ Test(files, inject_and_profiles_in_other_spellings)
 {
     struct inject inject;
     struct profile profile;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(inject_parse("Bandwidth = 8 Gbps, delay=5\xc2\xb5s, straggler=1 : 2, vary=10%, die=1@1e3:STOP", &inject));
     inject_describe(&inject, &text);
     cr_expect_str_eq(text_string(&text), "delay=5us,bandwidth=1GB/s,straggler=1:2,vary=0.1,die=1@1000:stop");
@@ -244,10 +244,10 @@ Test(files, tables_read_back_in_every_style)
         const char decimal = ".,"[below(2)], group = decimal == '.' ? ',' : '.';
         const char *quote = separator[0] == ',' || below(2) == 0 ? "\"" : "";
         const size_t high = 1 + below(999), low = below(1000);
-        struct text text = {0};
+        struct text text = {};
         struct table table = {.name = "t"};
         struct magnitude magnitude = {};
-        const char *unit = NULL;
+        const char *unit = nullptr;
         double value = 0;
         if (below(2) == 0)
             text_addf(&text, "Times, measured%s%s", end, end);
@@ -270,7 +270,7 @@ Test(files, tables_read_back_in_every_style)
 
 Test(files, a_comma_without_evidence_is_ambiguous)
 {
-    const char *unit = NULL;
+    const char *unit = nullptr;
     double value = 0;
     static const struct decimals tables[] = {{0}, {.separator = ','}, {.has_points = true, .has_commas = true}};
     for (size_t i = 0; i < sizeof tables / sizeof *tables; i++)

@@ -15,10 +15,10 @@ static void hold(const char *function, int *calls)
     const char *stop = getenv("HOLD_STOP"); /* NOLINT(concurrency-mt-unsafe): never modified */
     char call[32];
     const char *rank = getenv("RANK"), *held = getenv("HOLD_RANK"); /* NOLINT(concurrency-mt-unsafe): never modified */
-    if (rank == NULL || held == NULL || strcmp(rank, held) != 0)
+    if (rank == nullptr || held == nullptr || strcmp(rank, held) != 0)
         return;
     (void)snprintf(call, sizeof call, "%s:%d", function, __atomic_add_fetch(calls, 1, __ATOMIC_RELAXED));
-    if (stop != NULL && strcmp(stop, call) == 0)
+    if (stop != nullptr && strcmp(stop, call) == 0)
         (void)raise(SIGSTOP);
     while (strcmp(function, "opendir") != 0 && access("hold", F_OK) == 0)
         (void)usleep(1000);
@@ -29,7 +29,7 @@ DIR *opendir(const char *path)
     static int calls;
     hold("opendir", &calls);
     const int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    return fd >= 0 ? fdopendir(fd) : NULL;
+    return fd >= 0 ? fdopendir(fd) : nullptr;
 }
 
 int fsync(int fd)

@@ -31,14 +31,14 @@ __attribute__((constructor)) static void read_point(void)
     char name[32], *end;
     *(void **)&point.send = dlsym(RTLD_NEXT, "send");
     *(void **)&point.sendmsg = dlsym(RTLD_NEXT, "sendmsg");
-    (void)snprintf(name, sizeof name, "KILL_POINT_%s", rank != NULL ? rank : "");
+    (void)snprintf(name, sizeof name, "KILL_POINT_%s", rank != nullptr ? rank : "");
     const char *text = getenv(name);
-    if (text == NULL || after == NULL)
+    if (text == nullptr || after == nullptr)
         return;
     const size_t length = strcspn(text, " ");
     (void)snprintf(point.place, sizeof point.place, "%.*s", (int)length, text);
     point.count = strtol(text + length, &end, 10);
-    point.signal = strtol(end, NULL, 10);
+    point.signal = strtol(end, nullptr, 10);
     (void)snprintf(point.after, sizeof point.after, "%s", strcmp(point.place, "again") == 0 ? "killed" : after);
     (void)snprintf(point.marker, sizeof point.marker, "killed-%s", rank);
 }
@@ -47,7 +47,7 @@ __attribute__((constructor)) static void read_point(void)
 static bool is_in_libfabric(const void *code)
 {
     Dl_info library;
-    return dladdr(code, &library) != 0 && strstr(library.dli_fname, "libfabric") != NULL;
+    return dladdr(code, &library) != 0 && strstr(library.dli_fname, "libfabric") != nullptr;
 }
 
 static void count_send(const void *caller)

@@ -74,14 +74,14 @@ bool process_find(long pid, struct process *process)
     if (!read_start(path, line, sizeof line, &length))
         return false;
     char *rest = strrchr(line, ')');
-    if (rest == NULL || rest[1] == '\0')
+    if (rest == nullptr || rest[1] == '\0')
         return false;
     *process = (struct process){.pid = pid, .state = rest[2]};
     rest += 3;
     process->parent = strtol(rest, &rest, 10);
     for (int field = 5; field < 22; field++)
         (void)strtol(rest, &rest, 10);
-    process->began = strtoull(rest, NULL, 10);
+    process->began = strtoull(rest, nullptr, 10);
     return true;
 }
 
@@ -90,8 +90,8 @@ static int processes_read(struct process *all)
     int count = 0;
     DIR *proc = opendir("/proc");
     cr_assert_not_null(proc);
-    for (struct dirent *entry; count < PROCESSES_MOST && (entry = readdir(proc)) != NULL;)
-        if (isdigit((unsigned char)entry->d_name[0]) && process_find(strtol(entry->d_name, NULL, 10), &all[count]))
+    for (struct dirent *entry; count < PROCESSES_MOST && (entry = readdir(proc)) != nullptr;)
+        if (isdigit((unsigned char)entry->d_name[0]) && process_find(strtol(entry->d_name, nullptr, 10), &all[count]))
             count++;
     closedir(proc);
     return count;
@@ -165,20 +165,20 @@ static const char *variable_of(long pid, const char *name)
     size_t length = 0, name_length = strlen(name);
     (void)snprintf(path, sizeof path, "/proc/%ld/environ", pid);
     if (!read_start(path, environment, sizeof environment, &length))
-        return NULL;
+        return nullptr;
     for (const char *word = environment; word < environment + length; word += strlen(word) + 1)
         if (strncmp(word, name, name_length) == 0 && word[name_length] == '=')
             return word + name_length + 1;
-    return NULL;
+    return nullptr;
 }
 
 /* Return the rank assigned by chorale's launcher, or -1 if the process is not a worker yet. */
 static int rank_of(long pid)
 {
-    if (variable_of(pid, "CHORALE_CONTROL") == NULL)
+    if (variable_of(pid, "CHORALE_CONTROL") == nullptr)
         return -1;
     const char *rank = variable_of(pid, "RANK");
-    return rank != NULL ? (int)strtol(rank, NULL, 10) : -1;
+    return rank != nullptr ? (int)strtol(rank, nullptr, 10) : -1;
 }
 
 /* Return the rank that another launcher assigned to a chorale process. */
@@ -193,8 +193,8 @@ static int foreign_rank_of(long pid)
         return -1;
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         const char *rank = variable_of(pid, names[i]);
-        if (rank != NULL)
-            return (int)strtol(rank, NULL, 10);
+        if (rank != nullptr)
+            return (int)strtol(rank, nullptr, 10);
     }
     return -1;
 }
@@ -253,10 +253,10 @@ bool shared_memory_left(long pid)
     char prefix[32];
     bool left = false;
     DIR *entries = opendir("/dev/shm");
-    if (entries == NULL)
+    if (entries == nullptr)
         return false;
     int length = snprintf(prefix, sizeof prefix, "%ld:", pid);
-    for (struct dirent *entry; (entry = readdir(entries)) != NULL;)
+    for (struct dirent *entry; (entry = readdir(entries)) != nullptr;)
         left = left || strncmp(entry->d_name, prefix, (size_t)length) == 0;
     closedir(entries);
     return left;
@@ -272,15 +272,15 @@ static bool signals_by_default(void)
     memset(&action, 0, sizeof action);
     action.sa_handler = SIG_DFL;
     for (int number = 1; number < 32; number++)
-        (void)sigaction(number, &action, NULL);
+        (void)sigaction(number, &action, nullptr);
     sigemptyset(&none);
-    return sigprocmask(SIG_SETMASK, &none, NULL) == 0;
+    return sigprocmask(SIG_SETMASK, &none, nullptr) == 0;
 }
 
 /* Runs after fork(), so only async-signal-safe calls are allowed. */
 static void become(const char *script, int in, int out, int err)
 {
-    char *words[] = {(char *)(size_t) "sh", (char *)(size_t) "-c", (char *)(size_t)script, NULL};
+    char *words[] = {(char *)(size_t) "sh", (char *)(size_t) "-c", (char *)(size_t)script, nullptr};
     if (prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0) == 0 && signals_by_default() && dup2(in, 0) == 0 &&
         dup2(out, 1) == 1 && dup2(err, 2) == 2)
         execv("/bin/sh", words);
@@ -307,7 +307,7 @@ void program_start_script(struct program *program, const char *script)
 
 void program_start(struct program *program, const char *words)
 {
-    struct text script = {0};
+    struct text script = {};
     text_addf(&script, "exec \"$CHORALE\" %s", words);
     program_start_script(program, text_string(&script));
     text_release(&script);
@@ -315,7 +315,7 @@ void program_start(struct program *program, const char *words)
 
 static char *take_text(FILE *file)
 {
-    struct text text = {0};
+    struct text text = {};
     char piece[4096];
     rewind(file);
     for (size_t count; (count = fread(piece, 1, sizeof piece, file)) > 0;)
@@ -331,7 +331,7 @@ static char *take_text(FILE *file)
 /* Whether a command prints progress depends on the machine's speed, so no test may see these lines. */
 static char *without_progress(char *text)
 {
-    for (char *line; (line = strstr(text, "chorale: progress: ")) != NULL;) {
+    for (char *line; (line = strstr(text, "chorale: progress: ")) != nullptr;) {
         const char *next = line + strcspn(line, "\n");
         next += *next != '\0';
         memmove(line, next, strlen(next) + 1);
@@ -353,7 +353,7 @@ void program_wait(struct program *program, double limit, struct outcome *outcome
         clock_sleep_ns(1000000);
     }
     outcome->left = end_descendants();
-    while (waitpid(-1, NULL, WNOHANG) > 0) /* reap adopted orphans */
+    while (waitpid(-1, nullptr, WNOHANG) > 0) /* reap adopted orphans */
         ;
     outcome->exit_code = WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
     outcome->out = take_text(program->out);
@@ -403,7 +403,7 @@ void script_run_until(const char *script, const char *pattern, struct outcome *o
 
 void program_run(const char *words, struct outcome *outcome)
 {
-    struct text script = {0};
+    struct text script = {};
     text_addf(&script, "exec \"$CHORALE\" %s", words);
     script_run(text_string(&script), outcome);
     text_release(&script);
@@ -417,7 +417,7 @@ json_t *program_json(const char *words)
     cr_assert_eq(outcome.exit_code, 0, "%s: exit code %d: %s", words, outcome.exit_code, outcome.err);
     /* Tests that train with every method also meet unstable ones. cli.stability checks that warning. */
     const char *unstable = strstr(outcome.err, " may diverge"), *end = strchr(outcome.err, '\n');
-    const bool warned = unstable != NULL && end != NULL && unstable < end;
+    const bool warned = unstable != nullptr && end != nullptr && unstable < end;
     cr_expect_str_empty(warned ? end + 1 : outcome.err, "%s: \"%s\"", words, outcome.err);
     json_t *document = json_loads(outcome.out, 0, &error);
     cr_assert_not_null(document, "%s: stdout is not one JSON document: %d: %s", words, error.line, error.text);
@@ -439,7 +439,7 @@ void expect_refused(const char *words, int exit_code, const char *const *fragmen
     cr_expect_eq(outcome.exit_code, exit_code, "%s: exit code %d instead of %d: %s", words, outcome.exit_code,
                  exit_code, outcome.err);
     expect_one_line(&outcome, words);
-    for (; *fragments != NULL; fragments++)
+    for (; *fragments != nullptr; fragments++)
         cr_expect(contains(outcome.err, *fragments), "%s: \"%s\" does not say \"%s\"", words, outcome.err, *fragments);
     outcome_release(&outcome);
 }
@@ -449,7 +449,7 @@ void expect_refused(const char *words, int exit_code, const char *const *fragmen
 uint64_t test_seed(void)
 {
     const char *given = getenv("CHORALE_TEST_SEED"); /* NOLINT(concurrency-mt-unsafe): one thread */
-    uint64_t seed = given != NULL ? strtoull(given, NULL, 10) : clock_ns();
+    uint64_t seed = given != nullptr ? strtoull(given, nullptr, 10) : clock_ns();
     printf("CHORALE_TEST_SEED=%llu\n", (unsigned long long)seed);
     (void)fflush(stdout);
     return seed;
@@ -457,13 +457,13 @@ uint64_t test_seed(void)
 
 bool contains(const char *text, const char *fragment)
 {
-    return strstr(text, fragment) != NULL;
+    return strstr(text, fragment) != nullptr;
 }
 
 int lines_of(const char *text)
 {
     int lines = 0;
-    for (const char *end; (end = strchr(text, '\n')) != NULL; text = end + 1)
+    for (const char *end; (end = strchr(text, '\n')) != nullptr; text = end + 1)
         lines++;
     return lines + (*text != '\0');
 }

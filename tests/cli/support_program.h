@@ -61,7 +61,7 @@ json_t *program_json(const char *words);
 void expect_one_line(const struct outcome *outcome, const char *words);
 /* Expect this exit code and one error line that contains all the NULL-terminated fragments. */
 void expect_refused(const char *words, int exit_code, const char *const *fragments);
-#define REFUSED(words, exit_code, ...) expect_refused(words, exit_code, (const char *const[]){__VA_ARGS__, NULL})
+#define REFUSED(words, exit_code, ...) expect_refused(words, exit_code, (const char *const[]){__VA_ARGS__, nullptr})
 
 /* ---- processes ---- */
 

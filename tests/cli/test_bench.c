@@ -84,7 +84,7 @@ static void expect_right(const json_t *row, const char *words)
 static size_t count_rows(const json_t *rows, const char *name, json_int_t workers, json_int_t bytes, int in_place)
 {
     size_t index = 0, found = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_array_foreach(rows, index, row)
     {
         found += strcmp(string_of(row, "allreduce"), name) == 0 &&
@@ -98,7 +98,7 @@ static size_t count_rows(const json_t *rows, const char *name, json_int_t worker
 static bool has_trait(const json_t *entry, const char *name)
 {
     size_t index = 0;
-    json_t *trait = NULL;
+    json_t *trait = nullptr;
     bool found = false;
     json_array_foreach(json_object_get(entry, "traits"), index, trait) found =
         found || strcmp(json_string_value(trait), name) == 0;
@@ -125,11 +125,12 @@ static void expect_rows_of(const json_t *rows, const char *name, json_int_t work
 {
     static const json_int_t sizes[] = {4, 64, 1024, 16384, 262144};
     size_t index = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_array_foreach(rows, index, row)
     {
         const char *reason = json_string_value(json_object_get(row, "refused"));
-        if (reason != NULL && strcmp(string_of(row, "allreduce"), name) == 0 && integer_of(row, "workers") == workers) {
+        if (reason != nullptr && strcmp(string_of(row, "allreduce"), name) == 0 &&
+            integer_of(row, "workers") == workers) {
             cr_expect_str_not_empty(reason);
             cr_expect_eq(count_rows(rows, name, workers, -1, -1), 1, "%s", name);
             return;
@@ -144,7 +145,7 @@ static void expect_all_right(const char *transport)
     static const json_int_t workers[] = {2, 3, 5};
     char words[200];
     size_t index = 0, names = 0;
-    json_t *row = NULL, *entry = NULL, *list = program_json("list --json");
+    json_t *row = nullptr, *entry = nullptr, *list = program_json("list --json");
     (void)snprintf(words, sizeof words,
                    "bench --allreduce=all -n " WORKERS
                    " --sizes=4..1M:x16 --check --iters=2 -w 1 --json --transport=%s",
@@ -192,7 +193,7 @@ Test(bench, every_type_and_reduction_is_right)
             continue;
         char words[200];
         size_t index = 0;
-        json_t *row = NULL;
+        json_t *row = nullptr;
         (void)snprintf(words, sizeof words,
                        "bench --allreduce=all -n 3 --sizes=8..4K:x512 --check --iters=1 -w 0 --json --dtype=%s --op=%s",
                        types[i / 4], ops[i % 4]);
@@ -214,9 +215,9 @@ Test(bench, every_type_and_reduction_is_right)
 
 Test(bench, deterministic_bits_do_not_depend_on_position)
 {
-    struct text words = {0};
+    struct text words = {};
     size_t index = 0, asked = 0;
-    json_t *entry = NULL, *row = NULL, *list = program_json("list --json");
+    json_t *entry = nullptr, *row = nullptr, *list = program_json("list --json");
     text_add(&words, "bench -n 3,5 --sizes=4..40000:x100 --check --iters=1 -w 0 --json --transport=shm "
                      "--allreduce='hierarchical:group=2,intra=rhd,inter=rd,deterministic=1");
     json_array_foreach(json_object_get(list, "algorithms"), index, entry)
@@ -264,7 +265,7 @@ Test(bench, auto_reports_its_choice_for_each_size)
 {
     struct outcome outcome;
     size_t index = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_t *rows = rows_of("bench --allreduce='auto ring' -n 3 --sizes=4..4M:x1048576 --check --iters=1 -w 0 --json "
                            "--in-place=only");
     cr_assert_eq(json_array_size(rows), 4);
@@ -278,7 +279,7 @@ Test(bench, auto_reports_its_choice_for_each_size)
     program_run("bench --allreduce=auto -n 3 --sizes=4..4M:x1048576 --iters=1 -w 0", &outcome);
     cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
     const char *first = strstr(outcome.out, "# decided: ");
-    cr_expect(first != NULL && strstr(first + 1, "# decided: ") != NULL, "%s", outcome.out);
+    cr_expect(first != nullptr && strstr(first + 1, "# decided: ") != nullptr, "%s", outcome.out);
     outcome_release(&outcome);
 }
 
@@ -309,7 +310,7 @@ Test(bench, auto_reads_the_csv_as_costs)
     outcome_release(&outcome);
     (void)snprintf(words, sizeof words,
                    "bench --allreduce=auto:costs=costs.csv -n 3 --sizes=64..1M:x16384 --check --iters=1 -w 0 --json");
-    json_t *rows = rows_of(words), *row = NULL;
+    json_t *rows = rows_of(words), *row = nullptr;
     size_t index = 0;
     cr_assert_eq(json_array_size(rows), 4);
     json_array_foreach(rows, index, row)
@@ -342,7 +343,7 @@ Test(bench, counted_traffic_matches_the_formulas)
 {
     enum { BYTES = 1920 }; /* a multiple of 4 bytes x 2, 3 and 5 workers */
     size_t index = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_t *rows = rows_of("bench --allreduce=ring --allreduce=naive -n " WORKERS
                            " -b 1920 -e 1920 --check --iters=1 -w 0 --in-place=only --json");
     cr_expect_eq(json_array_size(rows), 6);
@@ -359,7 +360,7 @@ Test(bench, counted_traffic_matches_the_formulas)
 Test(bench, handles_empty_and_tiny_vectors)
 {
     size_t index = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_t *rows = rows_of("bench --allreduce=all -n 5 -b 0 -e 0 --check --iters=2 -w 0 --json");
     cr_expect_gt(json_array_size(rows), 0);
     json_array_foreach(rows, index, row)
@@ -378,7 +379,7 @@ Test(bench, runs_with_one_worker)
     json_t *rows = rows_of("bench --allreduce=all -n 1 -b 4K -e 4K --check --iters=2 -w 0 --json");
     cr_expect_gt(json_array_size(rows), 0);
     size_t index = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_array_foreach(rows, index, row)
     {
         if (is_refused(row))
@@ -462,17 +463,17 @@ enum { TOKENS_MOST = 64 };
 static size_t tokens_of(char *line, char **tokens)
 {
     size_t count = 0;
-    char *rest = NULL;
-    for (char *token = strtok_r(line, " ", &rest); token != NULL && count < TOKENS_MOST;
-         token = strtok_r(NULL, " ", &rest))
+    char *rest = nullptr;
+    for (char *token = strtok_r(line, " ", &rest); token != nullptr && count < TOKENS_MOST;
+         token = strtok_r(nullptr, " ", &rest))
         tokens[count++] = token;
     return count;
 }
 
 static void expect_tokens(const char *line, const char *expected)
 {
-    char *copy = strdup(line), *wanted = strdup(expected), *tokens[TOKENS_MOST], *others[TOKENS_MOST] = {NULL};
-    cr_assert(copy != NULL && wanted != NULL);
+    char *copy = strdup(line), *wanted = strdup(expected), *tokens[TOKENS_MOST], *others[TOKENS_MOST] = {};
+    cr_assert(copy != nullptr && wanted != nullptr);
     size_t count = tokens_of(copy, tokens);
     cr_assert_eq(count, tokens_of(wanted, others), "\"%s\" is not \"%s\"", line, expected);
     for (size_t i = 0; i < count; i++)
@@ -483,7 +484,7 @@ static void expect_tokens(const char *line, const char *expected)
 
 static bool is_number(const char *token)
 {
-    char *end = NULL;
+    char *end = nullptr;
     (void)strtod(token, &end);
     return end != token && *end == '\0';
 }
@@ -491,9 +492,9 @@ static bool is_number(const char *token)
 /* Count the comment lines of `out` and pass each data line to `row`. Returns the number of data lines. */
 static size_t each_line(char *out, size_t *comments, void (*row)(char *line, const void *context), const void *context)
 {
-    char *rest = NULL;
+    char *rest = nullptr;
     size_t rows = 0;
-    for (char *line = strtok_r(out, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+    for (char *line = strtok_r(out, "\n", &rest); line != nullptr; line = strtok_r(nullptr, "\n", &rest)) {
         if (line[0] == '#') {
             ++*comments;
             continue;
@@ -525,8 +526,8 @@ static void expect_nccl_row(char *line, const void *context)
     for (int half = 0; half < 2; half++) {
         char **fields = tokens + 5 + 4 * half;
         for (int i = 0; i < 3; i++)
-            cr_expect_eq(is_number(fields[i]), nccl->wrong[half] != NULL, "%s", whole);
-        cr_expect_str_eq(fields[3], nccl->wrong[half] != NULL ? nccl->wrong[half] : "-", "%s", whole);
+            cr_expect_eq(is_number(fields[i]), nccl->wrong[half] != nullptr, "%s", whole);
+        cr_expect_str_eq(fields[3], nccl->wrong[half] != nullptr ? nccl->wrong[half] : "-", "%s", whole);
     }
     free(whole);
 }
@@ -548,19 +549,19 @@ Test(bench, nccl_columns_are_those_of_nccl_tests)
     expect_nccl("bench -n 2 --sizes=8..2K:x16 --iters=1 -w 0 --dtype=f64 --op=max",
                 &(struct nccl){"double", "max", 13, {"N/A", "N/A"}});
     expect_nccl("bench -n 2 --sizes=8..2K:x16 --iters=1 -w 0 --dtype=i32 --op=min --check --in-place=only",
-                &(struct nccl){"int32", "min", 13, {NULL, "0"}});
+                &(struct nccl){"int32", "min", 13, {nullptr, "0"}});
     expect_nccl("bench -n 2 --sizes=8..2K:x16 --iters=1 -w 0 --dtype=i64 --op=avg --check --in-place=no --extended",
-                &(struct nccl){"int64", "avg", 21, {"0", NULL}});
+                &(struct nccl){"int64", "avg", 21, {"0", nullptr}});
 }
 
 Test(bench, header_matches_nccl_tests)
 {
     struct outcome outcome;
-    char *rest = NULL;
+    char *rest = nullptr;
     int found = 0;
     program_run("bench -n 2 -b 8 -e 8 --iters=1 -w 0", &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
-    for (char *line = strtok_r(outcome.out, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+    for (char *line = strtok_r(outcome.out, "\n", &rest); line != nullptr; line = strtok_r(nullptr, "\n", &rest)) {
         if (contains(line, "redop")) {
             expect_tokens(line, "# size count type redop root time algbw busbw #wrong time algbw busbw #wrong");
             found++;
@@ -585,7 +586,7 @@ static void expect_nccl_end(const char *words, const char *wrong)
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
     cr_expect(contains(outcome.out, wrong), "%s", outcome.out);
     const char *row = strstr(outcome.out, "  float"), *end = strstr(outcome.out, "# Avg bus bandwidth    : ");
-    cr_assert(row != NULL && end != NULL, "%s", outcome.out);
+    cr_assert(row != nullptr && end != nullptr, "%s", outcome.out);
     cr_assert_eq(sscanf(row, " float sum -1 %*s %*s %lf %*s %*s %*s %lf", &out_of_place, &in_place), 2, "%s", row);
     cr_assert_eq(sscanf(end, "# Avg bus bandwidth : %lf", &mean), 1, "%s", end);
     cr_expect_float_eq(mean, (out_of_place + in_place) / 2, 0.0051, "%s", outcome.out);
@@ -602,7 +603,7 @@ Test(bench, footer_matches_nccl_tests)
 static size_t csv_fields(char *line, char **fields)
 {
     size_t count = 0;
-    for (char *from = line; from != NULL && count < TOKENS_MOST;) {
+    for (char *from = line; from != nullptr && count < TOKENS_MOST;) {
         char *to = from;
         bool quoted = *from == '"';
         fields[count++] = to;
@@ -613,7 +614,7 @@ static size_t csv_fields(char *line, char **fields)
             else
                 *to++ = *from++;
         }
-        from = *from == ',' ? from + 1 : NULL;
+        from = *from == ',' ? from + 1 : nullptr;
         *to = '\0';
     }
     return count;
@@ -635,7 +636,7 @@ Test(bench, osu_columns_are_size_latency_and_validation)
     program_run("bench -n 2 --sizes=8..2K:x16 --iters=1 -w 0 --check --format=osu", &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
     cr_expect(contains(outcome.out, "Avg Latency(us)"));
-    cr_expect_eq(each_line(outcome.out, &comments, expect_osu_row, NULL), 3);
+    cr_expect_eq(each_line(outcome.out, &comments, expect_osu_row, nullptr), 3);
     outcome_release(&outcome);
 }
 
@@ -647,9 +648,9 @@ static void expect_osu_full_row(char *line, const void *context)
     cr_assert_eq(tokens_of(line, tokens), 7);
     cr_expect_str_eq(tokens[0], "1024");
     cr_expect_str_eq(tokens[4], "3");
-    cr_expect_leq(strtod(tokens[2], NULL), strtod(tokens[1], NULL));
-    cr_expect_geq(strtod(tokens[3], NULL), strtod(tokens[1], NULL));
-    cr_expect_leq(strtod(tokens[5], NULL), strtod(tokens[6], NULL));
+    cr_expect_leq(strtod(tokens[2], nullptr), strtod(tokens[1], nullptr));
+    cr_expect_geq(strtod(tokens[3], nullptr), strtod(tokens[1], nullptr));
+    cr_expect_leq(strtod(tokens[5], nullptr), strtod(tokens[6], nullptr));
 }
 
 Test(bench, osu_has_least_most_and_calls_when_extended)
@@ -659,7 +660,7 @@ Test(bench, osu_has_least_most_and_calls_when_extended)
     program_run("bench -n 3 --sizes=1K --iters=3 -w 0 -d float --format=osu --extended", &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
     cr_expect(contains(outcome.out, "Avg Latency(us)   Min Latency(us)   Max Latency(us)  Iterations"));
-    cr_expect_eq(each_line(outcome.out, &comments, expect_osu_full_row, NULL), 1);
+    cr_expect_eq(each_line(outcome.out, &comments, expect_osu_full_row, nullptr), 1);
     outcome_release(&outcome);
 }
 
@@ -669,13 +670,13 @@ Test(bench, csv_is_one_table_with_named_columns)
                                           "op",        "in_place", "time_us",    "p50_us",  "p99_us", "algbw",
                                           "busbw",     "wrong",    "wire_bytes", "messages"};
     struct outcome outcome;
-    char *rest = NULL, *fields[TOKENS_MOST] = {NULL};
+    char *rest = nullptr, *fields[TOKENS_MOST] = {};
     size_t width = 0, rows = 0, refused = 0;
     program_run("bench --allreduce='hierarchical:intra=recursive-doubling hierarchical:intra=naive,inter=rhd' -n 2,3 "
                 "-b 12 -e 12 --iters=1 -w 0 --check --format=csv",
                 &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
-    for (char *line = strtok_r(outcome.out, "\r\n", &rest); line != NULL; line = strtok_r(NULL, "\r\n", &rest)) {
+    for (char *line = strtok_r(outcome.out, "\r\n", &rest); line != nullptr; line = strtok_r(nullptr, "\r\n", &rest)) {
         size_t count = csv_fields(line, fields);
         if (width == 0) {
             width = count;
@@ -721,7 +722,7 @@ Test(bench, appended_rows_follow_the_header_of_the_file)
 Test(bench, no_mean_is_above_the_longest_call)
 {
     size_t index = 0;
-    json_t *row = NULL;
+    json_t *row = nullptr;
     json_t *rows = rows_of("bench --allreduce='ring naive' -n 3 --sizes=8..4K:x8 --iters=1 -w 0 --repeats=3 --json");
     json_array_foreach(rows, index, row)
     {
@@ -756,7 +757,7 @@ Test(bench, a_table_ends_with_the_quickest_of_each_size)
 Test(bench, the_default_warm_up_outlasts_the_trial_of_copies)
 {
     struct outcome outcome;
-    struct copy_trial trial = {0};
+    struct copy_trial trial = {};
     program_run("bench --allreduce=ring -n 2 --sizes=8 --iters=1", &outcome);
     for (int call = 0; call < 25 + 20; call++) { /* A trial overrules one of the two guesses. */
         const bool tries = copy_trial_choose(&trial, true) == copy_trial_choose(&trial, false);
@@ -786,7 +787,7 @@ Test(bench, a_refusal_is_a_row_with_its_reason)
 static void write_bench(const char *more, const char *last)
 {
     static const int sizes[] = {1000, 100000, 10000000};
-    struct text text = {0};
+    struct text text = {};
     text_add(&text, "{\"rows\": [");
     for (int i = 0; i < 3; i++)
         text_addf(&text,

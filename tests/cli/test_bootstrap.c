@@ -50,7 +50,7 @@ static const struct launcher *launcher_named(const char *name)
         if (strcmp(launchers[i].name, name) == 0)
             return &launchers[i];
     cr_assert_fail("no launcher %s", name);
-    return NULL;
+    return nullptr;
 }
 
 static void skip_without(const struct launcher *launcher)
@@ -81,11 +81,11 @@ static char *result_of(const char *folder)
     json_error_t error;
     snprintf(path, sizeof path, "%s/summary.json", folder);
     json_t *summary = json_load_file(path, 0, &error);
-    cr_assert(summary != NULL, "%s: %s", path, error.text);
+    cr_assert(summary != nullptr, "%s: %s", path, error.text);
     json_t *kept = json_object();
     static const char *const keys[] = {"loss_first", "loss_last", "parameter_hash", "workers"};
     for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
-        cr_assert(json_object_get(summary, keys[i]) != NULL, "%s", keys[i]);
+        cr_assert(json_object_get(summary, keys[i]) != nullptr, "%s", keys[i]);
         json_object_set(kept, keys[i], json_object_get(summary, keys[i]));
     }
     char *text = json_dumps(kept, JSON_SORT_KEYS | JSON_REAL_PRECISION(17));
@@ -157,7 +157,7 @@ static void reduces(const char *name)
         cr_expect_eq(outcome.exit_code, 0, "%s -n %d: %s", name, counts[i], outcome.err);
         json_error_t error;
         json_t *document = json_loads(outcome.out, 0, &error);
-        cr_assert(document != NULL, "%s: %s", error.text, outcome.out);
+        cr_assert(document != nullptr, "%s: %s", error.text, outcome.out);
         const json_t *row = json_array_get(json_object_get(document, "rows"), 0);
         cr_expect_eq(integer_of(row, "workers"), counts[i]);
         cr_expect_eq(integer_of(row, "wrong"), 0);
@@ -190,8 +190,8 @@ static void await_steps(const char *folder)
     snprintf(path, sizeof path, "%s/metrics.jsonl", folder);
     for (uint64_t deadline = deadline_after(240); !deadline_passed(deadline); clock_sleep_ns(20000000)) {
         FILE *file = fopen(path, "r");
-        const bool begun = file != NULL && fgets(line, sizeof line, file) != NULL && contains(line, "step");
-        if (file != NULL)
+        const bool begun = file != nullptr && fgets(line, sizeof line, file) != nullptr && contains(line, "step");
+        if (file != nullptr)
             fclose(file);
         if (begun)
             return;
@@ -441,7 +441,7 @@ Test(bootstrap, reports_a_worker_count_mismatch_once)
 static int lines_of_ours(const char *text)
 {
     int count = 0;
-    for (const char *at = text; (at = strstr(at, "chorale: ")) != NULL; at++)
+    for (const char *at = text; (at = strstr(at, "chorale: ")) != nullptr; at++)
         count++;
     return count;
 }

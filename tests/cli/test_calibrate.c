@@ -28,7 +28,7 @@ static double doubling_us(double nodes, double bytes)
 
 Test(calibrate, a_table_of_a_library_s_algorithms_predicts_more_nodes)
 {
-    struct text text = {0};
+    struct text text = {};
     struct outcome outcome;
     text_add(&text, "nodes,algorithm,bytes,median_us\n4,secret_ompi,64,1\n");
     for (int nodes = 4; nodes <= 8; nodes *= 2)
@@ -53,7 +53,7 @@ Test(calibrate, a_table_of_a_library_s_algorithms_predicts_more_nodes)
 
 Test(calibrate, both_links_are_fitted_to_simulated_times)
 {
-    struct text text = {0};
+    struct text text = {};
     size_t index;
     json_t *row, *truth = program_json("sim allreduce --allreduce=ring,rhd,hier -n 4,8 --bytes=64..4M:x16 "
                                        "--platform=fdr-4gpu --json");

@@ -26,10 +26,10 @@ static double true_us(struct run run, double bytes)
 
 static void write_runs(const char *name, const struct run *runs, size_t count)
 {
-    struct text text = {0};
+    struct text text = {};
     for (const struct run *run = runs; run < runs + count; run++) {
         const int workers = run->nodes * run->per_node;
-        text_add(&text, run->before != NULL ? run->before : "");
+        text_add(&text, run->before != nullptr ? run->before : "");
         for (int r = run->last_alone ? workers - 1 : 0; r < workers; r++)
             text_addf(&text, "# Rank %d Pid 7 on host%d device %d [0000:%02d:00] GPU\n", r,
                       run->one_name ? 0 : r / run->per_node, r % run->per_node, r % run->per_node);
@@ -223,7 +223,7 @@ static void read_published(const char *part, struct published *published)
     FILE *file = fopen(CHORALE_SOURCE_DIR "/experiments/recorded/clusters.csv", "r");
     cr_assert_not_null(file);
     published->count = 0;
-    while (fgets(line, sizeof line, file) != NULL) {
+    while (fgets(line, sizeof line, file) != nullptr) {
         cr_assert_lt(published->count, sizeof published->row / sizeof published->row[0]);
         const size_t k = published->count;
         const int fields =
@@ -257,7 +257,7 @@ static double error_between_sizes(const struct published *run)
 {
     double errors[1024];
     size_t count = 0;
-    struct text table = {0};
+    struct text table = {};
     text_add(&table, "allreduce,nodes,workers,bytes,time_us\n");
     for (size_t k = 0; k < run->count; k += 2)
         text_addf(&table, "mpi,%d,%d,%.0f,%f\n", run->row[k].nodes, run->row[k].workers, run->row[k].bytes,
@@ -301,7 +301,7 @@ Test(calibrate_logs, the_stated_errors_are_those_seen_on_published_clusters)
 /* The times of `count` sizes from the `from`th on are `factor` times what the others suggest. */
 static void write_table(const char *allreduce, int from, int count, double factor)
 {
-    struct text text = {0};
+    struct text text = {};
     text_add(&text, "allreduce,nodes,workers,bytes,time_us\n");
     for (int k = 0; k < 15; k++)
         text_addf(&text, "%s,3,3,%d,%.3f\n", allreduce, 64 << k,
@@ -314,7 +314,7 @@ static void write_table(const char *allreduce, int from, int count, double facto
 static bool shares_fairly(const char *transport, const char *inject, const char *other)
 {
     char words[100];
-    struct text table = {0};
+    struct text table = {};
     struct outcome outcome;
     text_add(&table, "allreduce,transport,inject,nodes,workers,bytes,time_us\n");
     for (int bytes = 64; bytes <= 1 << 20; bytes *= 4)

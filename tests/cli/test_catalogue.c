@@ -26,7 +26,7 @@ static json_t *catalogue(void)
 static bool needs_file(const json_t *entry)
 {
     size_t index = 0;
-    const json_t *trait = NULL;
+    const json_t *trait = nullptr;
     json_array_foreach(json_object_get(entry, "traits"), index, trait)
     {
         if (strcmp(json_string_value(trait), "needs-file") == 0)
@@ -80,7 +80,7 @@ static void expect_option(const json_t *option)
 
 Test(catalogue, entries_have_every_key)
 {
-    json_t *list = catalogue(), *entry = NULL, *item = NULL;
+    json_t *list = catalogue(), *entry = nullptr, *item = nullptr;
     size_t index = 0, inner = 0;
     json_array_foreach(list, index, entry)
     {
@@ -102,9 +102,9 @@ Test(catalogue, entries_have_every_key)
 static const json_t *entry_of(const json_t *list, const char *name)
 {
     size_t index = 0;
-    json_t *entry = NULL;
+    json_t *entry = nullptr;
     json_array_foreach(list, index, entry) if (strcmp(string_of(entry, "name"), name) == 0) return entry;
-    return NULL;
+    return nullptr;
 }
 
 Test(catalogue, contains_the_standard_algorithms)
@@ -136,7 +136,7 @@ Test(catalogue, contains_the_standard_algorithms)
 Test(catalogue, text_names_the_same_entries)
 {
     struct outcome outcome;
-    json_t *list = catalogue(), *entry = NULL;
+    json_t *list = catalogue(), *entry = nullptr;
     size_t index = 0;
     program_run("list", &outcome);
     cr_expect_eq(outcome.exit_code, 0);
@@ -149,12 +149,12 @@ Test(catalogue, text_names_the_same_entries)
 Test(catalogue, all_is_every_exact_schedule_and_nothing_else)
 {
     struct outcome outcome;
-    char *rest = NULL;
-    json_t *list = catalogue(), *entry = NULL;
+    char *rest = nullptr;
+    json_t *list = catalogue(), *entry = nullptr;
     size_t index = 0, exact = 0, found = 0;
     program_run("list --canonical=all", &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
-    for (char *line = strtok_r(outcome.out, "\n", &rest); line != NULL; line = strtok_r(NULL, "\n", &rest)) {
+    for (char *line = strtok_r(outcome.out, "\n", &rest); line != nullptr; line = strtok_r(nullptr, "\n", &rest)) {
         const json_t *named = entry_of(list, line);
         cr_assert_not_null(named, "%s", line);
         cr_expect(is_exact_schedule(named), "%s", line);
@@ -196,7 +196,7 @@ Test(catalogue, prints_canonical_spellings)
 
 Test(catalogue, entry_names_are_canonical)
 {
-    json_t *list = catalogue(), *entry = NULL;
+    json_t *list = catalogue(), *entry = nullptr;
     size_t index = 0;
     json_array_foreach(list, index, entry)
     {
@@ -218,7 +218,7 @@ Test(catalogue, lists_presets_apart_from_algorithms)
 {
     static const char *const chainermn[] = {"naive",       "flat",           "hierarchical", "two_dimensional",
                                             "single_node", "non_cuda_aware", "pure_nccl",    "dummy"};
-    json_t *document = program_json("list --json"), *preset = NULL;
+    json_t *document = program_json("list --json"), *preset = nullptr;
     const json_t *presets = json_object_get(document, "presets"), *list = json_object_get(document, "algorithms");
     size_t index = 0;
     cr_assert_geq(json_array_size(presets), 8);
@@ -296,7 +296,7 @@ Test(catalogue, every_exact_schedule_is_proved_for_1_to_8_workers)
 {
     static const char *const signature[] = {"equal_bits", "same_order", "whole_inputs"};
     json_t *list = catalogue(), *document = program_json("verify --allreduce=all -n 1..8 --json");
-    json_t *results = json_object_get(document, "results"), *result = NULL;
+    json_t *results = json_object_get(document, "results"), *result = nullptr;
     size_t index = 0, exact = 0, proved = 0;
     for (size_t i = 0; i < json_array_size(list); i++)
         exact += is_exact_schedule(json_array_get(list, i));
@@ -323,7 +323,7 @@ Test(catalogue, methods_are_proved_by_their_schedules)
 {
     json_t *document =
         program_json("verify --allreduce='double-buffered gossip:graph=ring gossip synchronous' -n 2,4,7 --json");
-    json_t *results = json_object_get(document, "results"), *result = NULL;
+    json_t *results = json_object_get(document, "results"), *result = nullptr;
     size_t index = 0;
     cr_expect_eq(json_array_size(results), 12);
     json_array_foreach(results, index, result)
@@ -335,7 +335,7 @@ Test(catalogue, methods_are_proved_by_their_schedules)
 Test(catalogue, verify_names_the_checks_of_every_method)
 {
     json_t *document = program_json("verify --allreduce=methods -n 6 --json");
-    json_t *results = json_object_get(document, "results"), *result = NULL;
+    json_t *results = json_object_get(document, "results"), *result = nullptr;
     size_t index = 0;
     cr_expect_geq(json_array_size(results), 14);
     json_array_foreach(results, index, result)
@@ -381,7 +381,7 @@ Test(catalogue, every_exact_schedule_is_simulated_on_2_to_9_workers)
 {
     json_t *list = catalogue();
     json_t *document = program_json("sim allreduce --allreduce=all -n 2..9 --bytes=1M --json --platform=" PLATFORM);
-    json_t *rows = json_object_get(document, "rows"), *row = NULL;
+    json_t *rows = json_object_get(document, "rows"), *row = nullptr;
     size_t index = 0, exact = 0;
     for (size_t i = 0; i < json_array_size(list); i++)
         exact += is_exact_schedule(json_array_get(list, i));
@@ -413,7 +413,7 @@ Test(catalogue, auto_with_simulated_costs_matches_the_fastest_algorithm)
     for (int i = 0; i < 3; i++) {
         char words[200];
         size_t index = 0;
-        json_t *row = NULL;
+        json_t *row = nullptr;
         double least_us = INFINITY;
         (void)snprintf(
             words, sizeof words,
@@ -459,7 +459,7 @@ Test(catalogue, sim_flushes_each_row)
                   "sim allreduce --allreduce=ring -n 2,8192 --bytes=1G --engine=event --platform=" PLATFORM " >rows");
     for (int i = 0; i < 3000 && !contains(text, "ring "); i++) {
         FILE *file = fopen("rows", "r");
-        if (file != NULL) {
+        if (file != nullptr) {
             text[fread(text, 1, sizeof text - 1, file)] = '\0';
             (void)fclose(file);
         }
@@ -504,7 +504,7 @@ Test(catalogue, a_refused_simulation_is_a_row_among_others)
 
 Test(catalogue, every_entry_can_be_explained)
 {
-    json_t *list = catalogue(), *entry = NULL;
+    json_t *list = catalogue(), *entry = nullptr;
     size_t index = 0;
     json_array_foreach(list, index, entry)
     {

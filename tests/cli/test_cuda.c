@@ -25,7 +25,7 @@ static void folder_of_build(struct text *folder, const char *below)
 /* Select the real or the fake module. Skip the test if it was not built. */
 static void use_modules(const char *below)
 {
-    struct text folder = {0}, module = {0};
+    struct text folder = {}, module = {};
     folder_of_build(&folder, below);
     text_addf(&module, "%s/chorale-device-cuda.so", text_string(&folder));
     if (access(text_string(&module), R_OK) != 0)
@@ -89,7 +89,7 @@ Test(cuda, bits_are_the_same_in_every_order_of_queues)
 
 static void skip_without_nccl(void)
 {
-    struct text module = {0};
+    struct text module = {};
     text_addf(&module, "%s/chorale-external-nccl.so", getenv("CHORALE_MODULES"));
     if (access(text_string(&module), R_OK) != 0)
         cr_skip_test("NCCL's module was not built: no NCCL");
@@ -168,7 +168,7 @@ Test(cuda, nccl_reduces_f16_and_bf16)
     cr_assert_eq(setenv("CHORALE_FAKE", "gpus=3", 1), 0);
     static const char *const words[] = {"--dtype=f16", "--dtype=bf16 --op=avg", "--dtype=f16 --op=max"};
     for (size_t k = 0; k < sizeof words / sizeof words[0]; k++) {
-        struct text all = {0};
+        struct text all = {};
         struct outcome outcome;
         text_addf(&all, "bench --device=cuda -n 3 --allreduce=nccl --sizes=64..64K:x1024 --iters=1 -w 0 --check %s",
                   words[k]);
@@ -190,7 +190,7 @@ Test(cuda, identifies_gpus_by_uuid)
                  {"gpus=2", "", "\"workers_per_card\":1"}};
     use_modules("/fake");
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
-        struct text script = {0};
+        struct text script = {};
         struct outcome outcome;
         text_addf(&script,
                   "\"$CHORALE\" run -n 2 -- sh -c 'CHORALE_FAKE=\"%s\" exec \"$CHORALE\" train --allreduce=ring --json "
@@ -209,7 +209,7 @@ Test(cuda, identifies_gpus_by_uuid)
 static int lines_with(const char *text, const char *part)
 {
     int lines = 0;
-    for (const char *at = text; (at = strstr(at, part)) != NULL; at++)
+    for (const char *at = text; (at = strstr(at, part)) != nullptr; at++)
         lines++;
     return lines;
 }
@@ -221,7 +221,7 @@ Test(cuda, uses_pinned_memory_when_ipc_fails)
     static const char *const imports[] = {"import=3", "import=4"};
     use_modules("/fake");
     for (size_t k = 0; k < 2; k++) {
-        struct text words = {0};
+        struct text words = {};
         struct outcome outcome;
         cr_assert_eq(setenv("CHORALE_FAKE", imports[k], 1), 0);
         text_addf(&words,
@@ -250,7 +250,7 @@ Test(cuda, broken_peer_access_gives_the_bits_of_a_healthy_run)
     json_t *healthy = program_json(GOSSIP);
     cr_assert_eq(setenv("CHORALE_FAKE", "zeros=3", 1), 0);
     program_run(GOSSIP, &outcome);
-    json_t *broken = json_loads(outcome.out, 0, NULL);
+    json_t *broken = json_loads(outcome.out, 0, nullptr);
     expect_one_line(&outcome, "a warning");
     cr_expect(contains(outcome.err, "on rank 0 read wrong data from rank 1's GPU"), "%s", outcome.err);
     for (size_t worker = 0; worker < 2; worker++)
@@ -264,7 +264,7 @@ Test(cuda, broken_peer_access_gives_the_bits_of_a_healthy_run)
 /* Run the benchmark on `workers`, each with the variables in `environment`. Expect right sums. */
 static void bench_with(int workers, const char *environment, struct outcome *outcome)
 {
-    struct text script = {0};
+    struct text script = {};
     text_addf(&script, "\"$CHORALE\" run -n %d -- sh -c '%s exec \"$CHORALE\" " TINY_BENCH "'", workers, environment);
     script_run(text_string(&script), outcome);
     cr_expect_eq(outcome->exit_code, 0, "%s: %s%s", environment, outcome->out, outcome->err);
@@ -329,7 +329,7 @@ Test(cuda, the_deadline_ends_a_stuck_nccl_call)
     use_modules("/fake");
     skip_without_nccl();
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
-        struct text script = {0};
+        struct text script = {};
         struct outcome outcome;
         text_addf(&script,
                   "CHORALE_FAKE='gpus=2 nccl-stuck=%d' \"$CHORALE\" %s --device=cuda --allreduce=nccl -n 2 "

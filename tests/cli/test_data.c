@@ -161,10 +161,10 @@ Test(data, skips_evaluation_when_no_test_image_decodes)
     program_run(
         "train -n 2 --model=cnn --image-size=16 --batch=2 --steps=2 --threads=1 --data=set --check-data=no --json",
         &outcome);
-    if (strstr(outcome.err, "libjpeg") != NULL)
+    if (strstr(outcome.err, "libjpeg") != nullptr)
         cr_skip_test("built without libjpeg-turbo");
     cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
-    json_t *summary = json_loads(outcome.out, 0, NULL);
+    json_t *summary = json_loads(outcome.out, 0, nullptr);
     cr_assert_not_null(summary);
     cr_expect(json_is_null(json_object_get(summary, "top1")));
     json_decref(summary);
@@ -189,7 +189,7 @@ static long resident(const char *words)
                    words);
     script_run(script, &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
-    const long most = strtol(outcome.out, NULL, 10);
+    const long most = strtol(outcome.out, nullptr, 10);
     outcome_release(&outcome);
     cr_assert_gt(most, 0);
     return most;
@@ -228,7 +228,7 @@ Test(data, escapes_names_with_arbitrary_bytes)
 /* Run `commands` with $URL set to a server on loopback that serves the folder `served`. */
 static void with_server(const char *commands, struct outcome *outcome)
 {
-    struct text script = {0};
+    struct text script = {};
     text_addf(&script,
               "unset http_proxy all_proxy ALL_PROXY; export XDG_CACHE_HOME=$PWD/cache; \"${PYTHON:-python3}\" -c '\n"
               "import functools, http.server, os, subprocess, sys, threading\n"
@@ -241,7 +241,7 @@ static void with_server(const char *commands, struct outcome *outcome)
               commands);
     script_run(text_string(&script), outcome);
     text_release(&script);
-    if (strstr(outcome->err, "can't run curl or wget") != NULL)
+    if (strstr(outcome->err, "can't run curl or wget") != nullptr)
         cr_skip_test("neither curl nor wget is installed");
 }
 #define FETCH "\"$CHORALE\" data fetch fashion-mnist --url=$URL"
@@ -269,7 +269,7 @@ Test(data, fetch_tries_each_address_and_reports_each_answer)
                 &outcome);
     cr_expect_not_null(strstr(outcome.out, "t10k-labels-idx1-ubyte.gz: downloaded"), "%s", outcome.err);
     const char *last = strstr(outcome.err, "/right/t10k-images-idx3-ubyte.gz failed");
-    cr_assert(last != NULL && strstr(outcome.err, "/none/t10k-images") != NULL, "%s", outcome.err);
+    cr_assert(last != nullptr && strstr(outcome.err, "/none/t10k-images") != nullptr, "%s", outcome.err);
     cr_expect_not_null(strstr(last, " 404"), "%s", outcome.err);
     cr_expect_str_eq(strchr(outcome.err, '\n'), "\n");
     outcome_release(&outcome);
@@ -278,7 +278,7 @@ Test(data, fetch_tries_each_address_and_reports_each_answer)
 Test(data, fetch_fills_the_cache_in_which_training_looks)
 {
     struct outcome outcome;
-    struct text folder = {0};
+    struct text folder = {};
     char cache[4096];
     if (!file_exists(DATA_FOLDER "/train-images-idx3-ubyte.gz"))
         cr_skip_test("Debian's dataset-fashion-mnist is not installed");
@@ -294,7 +294,8 @@ Test(data, fetch_fills_the_cache_in_which_training_looks)
     memcpy(cache + strlen(cache), "/cache", sizeof "/cache");
     cr_assert_eq(setenv("XDG_CACHE_HOME", cache, 1), 0);
     fetch_find("not-installed", &folder);
-    cr_expect(strncmp(folder.data, cache, strlen(cache)) == 0 && strstr(folder.data, "/chorale/fashion-mnist") != NULL);
+    cr_expect(strncmp(folder.data, cache, strlen(cache)) == 0 &&
+              strstr(folder.data, "/chorale/fashion-mnist") != nullptr);
     text_release(&folder);
 }
 

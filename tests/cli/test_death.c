@@ -47,16 +47,16 @@ static void await_line(FILE *stream, const char *path)
     bool found = false;
     for (uint64_t deadline = deadline_after(PATIENCE); !found && !deadline_passed(deadline); clock_sleep_ns(2000000)) {
         ssize_t count = 0;
-        FILE *file = stream != NULL ? stream : fopen(path, "re");
-        if (file == NULL)
+        FILE *file = stream != nullptr ? stream : fopen(path, "re");
+        if (file == nullptr)
             continue;
         count = pread(fileno(file), text, sizeof text - 1, 0);
         if (file != stream)
             (void)fclose(file);
         text[count > 0 ? count : 0] = '\0';
-        for (const char *line = text; line != NULL && *line != '\0' && !found; line = strchr(line, '\n')) {
+        for (const char *line = text; line != nullptr && *line != '\0' && !found; line = strchr(line, '\n')) {
             line += *line == '\n';
-            found = *line != '#' && *line != '\0' && strchr(line, '\n') != NULL;
+            found = *line != '#' && *line != '\0' && strchr(line, '\n') != nullptr;
         }
     }
     cr_assert(found, "the job wrote no output");
@@ -135,7 +135,7 @@ static void kill_in_training(const char *words, int workers, uint64_t key, bool 
     struct job_under_test job;
     job_start(&job, words, workers);
     if (begun)
-        await_line(NULL, "run/metrics.jsonl");
+        await_line(nullptr, "run/metrics.jsonl");
     sleep_at_random(key, 0, begun ? 0.3 : 1.5);
     kill_worker(&job, words, (int)rng_below(key, 1, (uint64_t)workers));
 }
@@ -173,7 +173,7 @@ static void stop_rank_1(const char *words, const char *begun, struct outcome *ou
 {
     struct job_under_test job;
     job_start(&job, words, 3);
-    await_line(begun == NULL ? job.program.out : NULL, begun);
+    await_line(begun == nullptr ? job.program.out : nullptr, begun);
     cr_assert_eq(kill((pid_t)job.all[1].pid, SIGSTOP), 0);
     program_wait(&job.program, PATIENCE, outcome);
     cr_expect_not(outcome->timed_out, "%s", words);
@@ -206,7 +206,7 @@ static void expect_stopped_named(const char *words, const char *begun)
 
 Test(death, a_stopped_worker_is_named_at_the_deadline)
 {
-    expect_stopped_named(BENCH " -n 3 --allreduce=ring", NULL);
+    expect_stopped_named(BENCH " -n 3 --allreduce=ring", nullptr);
     expect_stopped_named("train " CNN " -n 3 --allreduce=ring", "run/metrics.jsonl");
 }
 
@@ -222,7 +222,7 @@ Test(death, a_worker_that_ends_early_with_0_is_a_failure)
 /* Read the timeout report that the error message names. */
 static char *answers_of(const struct outcome *outcome)
 {
-    char *path = strstr(outcome->err, "pending operations: "), *text = NULL;
+    char *path = strstr(outcome->err, "pending operations: "), *text = nullptr;
     size_t length = 0;
     cr_assert_not_null(path, "%s", outcome->err);
     path += strlen("pending operations: ");
@@ -327,7 +327,7 @@ static void signal_launcher(const char *words, int workers, bool begun, int numb
     struct outcome outcome;
     job_start(&job, words, workers);
     if (begun)
-        await_line(job.program.out, NULL);
+        await_line(job.program.out, nullptr);
     sleep_at_random(key, 0, 1);
     cr_assert_eq(kill(job.program.pid, number), 0);
     expect_gone(&job, words, &outcome);
@@ -379,12 +379,12 @@ static void end_container(int number)
     struct outcome outcome;
     char path[64], text[32] = "";
     program_start_script(&program, "exec unshare --pid --fork --kill-child \"$CHORALE\" train " CNN);
-    await_line(NULL, "run/metrics.jsonl");
+    await_line(nullptr, "run/metrics.jsonl");
     snprintf(path, sizeof path, "/proc/%ld/task/%ld/children", (long)program.pid, (long)program.pid);
     FILE *file = fopen(path, "re");
-    cr_assert(file != NULL && fgets(text, sizeof text, file) != NULL);
+    cr_assert(file != nullptr && fgets(text, sizeof text, file) != nullptr);
     (void)fclose(file);
-    cr_assert_eq(kill((pid_t)strtol(text, NULL, 10), number), 0);
+    cr_assert_eq(kill((pid_t)strtol(text, nullptr, 10), number), 0);
     program_wait(&program, LIMIT, &outcome);
     cr_expect_eq(outcome.exit_code, 128 + number, "signal %d: %d: %s", number, outcome.exit_code, outcome.err);
     outcome_release(&outcome);
@@ -475,7 +475,7 @@ Test(death, the_next_job_runs_after_a_kill)
     struct job_under_test job;
     struct outcome outcome;
     job_start(&job, BENCH " -n 4 --allreduce=ring", 4);
-    await_line(job.program.out, NULL);
+    await_line(job.program.out, nullptr);
     kill_worker(&job, "the job before", 2);
     program_run("bench -n 4 --allreduce=ring -b 1M -e 1M --iters=2 --check", &outcome);
     cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);

@@ -26,7 +26,7 @@ static bool use_modules(const char *folder)
 /* Check for correct results, equal bits on all workers, and the byte count that the schedule predicts. */
 static void check_rows(const char *words, size_t least)
 {
-    json_t *document = program_json(words), *row = NULL;
+    json_t *document = program_json(words), *row = nullptr;
     const json_t *rows = json_object_get(document, "rows");
     size_t i = 0;
     cr_assert_geq(json_array_size(rows), least, "%s: %zu rows", words, json_array_size(rows));
@@ -86,7 +86,7 @@ Test(device_bench, runs_nccl_and_ring_together)
         cr_skip_test("NCCL's module is not built");
     for (size_t k = 0; k < sizeof types / sizeof types[0]; k++) {
         char words[256];
-        json_t *row = NULL;
+        json_t *row = nullptr;
         size_t i = 0;
         (void)snprintf(words, sizeof words,
                        "bench -n 3 --device=cuda --allreduce=nccl,ring --sizes=8..400K:x99 --iters=2 -w 1 --check "
@@ -113,7 +113,7 @@ Test(device_bench, refuses_nccl_when_workers_share_a_gpu)
     json_t *document = program_json("bench -n 2 --device=cuda --allreduce=nccl --sizes=1K --iters=1 --json");
     const json_t *row = json_array_get(json_object_get(document, "rows"), 0);
     const char *refused = json_string_value(json_object_get(row, "refused"));
-    cr_expect(refused != NULL && strstr(refused, "NCCL needs one GPU per worker") != NULL, "%s", refused);
+    cr_expect(refused != nullptr && strstr(refused, "NCCL needs one GPU per worker") != nullptr, "%s", refused);
     json_decref(document);
     REFUSED("bench -n 2 --allreduce=nccl", 2, "external", "--device=cuda");
 }

@@ -47,7 +47,7 @@ static void toy(const char *settings)
 
 static json_t *summary_of(const char *words, const char *more)
 {
-    struct text all = {0};
+    struct text all = {};
     text_addf(&all, SMALL "%s%s", words, more);
     json_t *summary = program_json(text_string(&all));
     text_release(&all);
@@ -89,7 +89,7 @@ static void same_as_host(const char *words)
 /* Checkpoint and resume on the device. The result must match an uninterrupted run with the options `on`. */
 static void check_resume(const char *words, const char *folder, const char *on)
 {
-    struct text text = {0};
+    struct text text = {};
     text_addf(&text, "%s --steps=9 --lr-schedule=constant", on);
     json_t *whole = summary_of(words, text_string(&text));
     text_clear(&text);

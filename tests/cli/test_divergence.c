@@ -34,7 +34,7 @@ static void expect_divergence(const char *out, const char *options, const char *
     cr_expect(contains(outcome.err, message), "%s: %s", words, outcome.err);
     outcome_release(&outcome);
     (void)snprintf(path, sizeof path, "%s/failure.json", out);
-    json_t *failure = json_load_file(path, 0, NULL);
+    json_t *failure = json_load_file(path, 0, nullptr);
     cr_assert_not_null(failure, "%s", words);
     cr_expect(json_is_true(json_object_get(failure, "diverged")), "%s", words);
     cr_expect_lt(integer_of(failure, "step"), steps, "%s", words);

@@ -15,7 +15,7 @@ static json_t *doctor(const char *script, int exit_code)
     script_run(script, &outcome);
     cr_assert_eq(outcome.exit_code, exit_code, "%s: %d: %s%s", script, outcome.exit_code, outcome.out, outcome.err);
     cr_expect_str_empty(outcome.err);
-    json_t *document = json_loads(outcome.out, JSON_REJECT_DUPLICATES, NULL);
+    json_t *document = json_loads(outcome.out, JSON_REJECT_DUPLICATES, nullptr);
     cr_assert_not_null(document, "%s", outcome.out);
     outcome_release(&outcome);
     return document;
@@ -29,7 +29,7 @@ static const json_t *finding_of(const json_t *document, const char *group, const
                        line) if (strcmp(string_of(line, "group"), group) == 0 &&
                                  strcmp(string_of(line, "name"), name) == 0) return line;
     cr_assert_fail("no line %s %s", group, name);
-    return NULL;
+    return nullptr;
 }
 
 static void expect_finding(const json_t *document, const char *group, const char *name, const char *verdict,
@@ -349,7 +349,7 @@ Test(doctor, notes_each_fault_of_a_neglected_host)
                   "ulimit -l 64; exec \"$CHORALE\" doctor --json\n");
     script_run("exec unshare -mnu sh host.sh", &outcome);
     cr_expect(outcome.exit_code == 0 && contains(outcome.err, "omits"), "%s", outcome.err);
-    json_t *document = json_loads(outcome.out, 0, NULL);
+    json_t *document = json_loads(outcome.out, 0, nullptr);
     outcome_release(&outcome);
     check_document(document);
     expect_finding(document, "network", "host name", "note", "192.0.2.77, which is no address of this host");
@@ -393,7 +393,7 @@ Test(doctor, fails_a_job_of_which_one_host_has_no_network)
     struct outcome outcome;
     script_run(JOB("if [ $RANK = 2 ]; then " NO_LIBFABRIC "fi;"), &outcome);
     cr_expect_eq(outcome.exit_code, 1);
-    json_t *document = json_loads(outcome.out, 0, NULL);
+    json_t *document = json_loads(outcome.out, 0, nullptr);
     cr_assert_not_null(document, "%s", outcome.err);
     check_document(document);
     expect_finding(document, "job", "transport", "bad", "worker 2: cannot load libfabric");

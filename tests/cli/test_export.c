@@ -112,7 +112,7 @@ static double simgrid_seconds(const char *name, int workers)
     script_run(script, &outcome);
     const char *words = "Simulation time ", *at = strstr(outcome.out, words);
     cr_assert_not_null(at, "%s: %s", name, outcome.out);
-    const double seconds = strtod(at + strlen(words), NULL);
+    const double seconds = strtod(at + strlen(words), nullptr);
     outcome_release(&outcome);
     return seconds;
 }
@@ -196,11 +196,11 @@ static struct shape *shape_of(const char *text, int workers)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
     EXPECT_OK(layout_flat(workers, &layout));
     if (spec_shape(&spec, &layout, 0, 1000, &shape) < 0)
-        shape = NULL;
+        shape = nullptr;
     layout_release(&layout);
     spec_release(&spec);
     return shape;
@@ -212,16 +212,16 @@ static enum status read_text(void *context, const char *path, char **text, size_
     (void)path;
     *text = strdup(text_string(content));
     *length = content->length;
-    return *text != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory");
+    return *text != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory");
 }
 
 static struct shape *round_trip(const struct shape *shape)
 {
-    struct text text = {0};
+    struct text text = {};
     struct exporter exporter;
     struct spec spec;
     struct layout layout;
-    struct shape *back = NULL;
+    struct shape *back = nullptr;
     const struct export_request request = {.shape = shape, .name = "test", .count = 1000, .element_bytes = 4};
     EXPECT_OK(export_begin(&request, EXPORT_MSCCL, &exporter));
     EXPECT_OK(export_file(&exporter, 0, &text));
@@ -238,16 +238,16 @@ static struct shape *round_trip(const struct shape *shape)
 
 static void expect_equal_bits(const char *name, int workers, size_t count)
 {
-    struct run run[2] = {{.comm = {NULL}}, {.comm = {NULL}}};
+    struct run run[2] = {{.comm = {}}, {.comm = {}}};
     struct shape *shape = shape_of(name, workers);
-    if (shape == NULL)
+    if (shape == nullptr)
         return;
     struct shape *back = round_trip(shape);
     for (int k = 0; k < 2; k++)
         for (int r = 0; r < workers; r++) {
             run[k].input[r] = calloc(count + 1, sizeof(float));
             run[k].output[r] = calloc(count + 1, sizeof(float));
-            cr_assert(run[k].input[r] != NULL && run[k].output[r] != NULL);
+            cr_assert(run[k].input[r] != nullptr && run[k].output[r] != nullptr);
             for (size_t i = 0; i < count; i++)
                 run[k].input[r][i] = (float)rng_normal(17 + (uint64_t)r, i);
         }

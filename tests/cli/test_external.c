@@ -57,7 +57,7 @@ static void benchmarks_mpi_and_schedules(const char *mpi)
             &outcome);
         cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
         json_t *document = json_loads(outcome.out, 0, &error);
-        cr_assert(document != NULL, "%s: %s", error.text, outcome.out);
+        cr_assert(document != nullptr, "%s: %s", error.text, outcome.out);
         json_array_foreach(json_object_get(document, "rows"), i, row)
         {
             const bool foreign = strcmp(json_string_value(json_object_get(row, "allreduce")), "mpi") == 0;
@@ -100,7 +100,7 @@ static void rejects_a_wrong_worker_count(const char *mpi)
         cr_skip_test("mpiexec.%s or its module is not installed", mpi);
     run(mpi, 2, "bench -n 3 --allreduce=mpi --sizes=8..8", &outcome);
     cr_expect_neq(outcome.exit_code, 0);
-    cr_expect(strstr(outcome.err, "the job that started this program has 2 workers") != NULL, "%s", outcome.err);
+    cr_expect(strstr(outcome.err, "the job that started this program has 2 workers") != nullptr, "%s", outcome.err);
     outcome_release(&outcome);
 }
 
@@ -164,8 +164,8 @@ static void interposer_matches_mpi(const char *mpi)
         run_under(mpi, runs[i].workers, runs[i].settings, runs[i].words, &outcome);
         cr_expect_eq(outcome.exit_code, 0, "%s: %s%s", runs[i].settings, outcome.out, outcome.err);
         const char *counts = strstr(outcome.out, "calls ");
-        cr_assert(counts != NULL && sscanf(counts, "calls %llu other %llu", &calls, &other) == 2, "%s", outcome.out);
-        cr_expect(other >= 3 && calls > 100 && strstr(outcome.out, "WRONG") == NULL, "%s", outcome.out);
+        cr_assert(counts != nullptr && sscanf(counts, "calls %llu other %llu", &calls, &other) == 2, "%s", outcome.out);
+        cr_expect(other >= 3 && calls > 100 && strstr(outcome.out, "WRONG") == nullptr, "%s", outcome.out);
         snprintf(line, sizeof line, "total calls: %llu by ", threads ? 0 : calls - other);
         cr_expect(contains(outcome.err, line), "%s: %s", line, outcome.err);
         snprintf(line, sizeof line, ", %llu by MPI itself (", threads ? calls : other);
@@ -231,8 +231,8 @@ static void interposer_warns_of_fallback(const char *mpi)
     run_under(mpi, 2, "CHORALE_ALLREDUCE=ring CHORALE_TRANSPORT=tcp", "char", &outcome);
     const char *warning = strstr(outcome.err, "left to MPI: type MPI_CHAR: ");
     cr_expect_eq(outcome.exit_code, 0);
-    cr_expect(warning != NULL && contains(warning, "the call has returned") && !contains(outcome.out, "WRONG"), "%s%s",
-              outcome.err, outcome.out);
+    cr_expect(warning != nullptr && contains(warning, "the call has returned") && !contains(outcome.out, "WRONG"),
+              "%s%s", outcome.err, outcome.out);
     outcome_release(&outcome);
 }
 

@@ -122,7 +122,7 @@ Test(inject_program, does_not_warn_after_a_stopped_worker_was_continued)
                "  kill -CONT $(cat /proc/$!/task/*/children); sleep 0.1\n"
                "done 2>/dev/null; wait $!",
                &outcome);
-    cr_expect(outcome.exit_code == 0 && strstr(outcome.err, "had no effect") == NULL, "%s", outcome.err);
+    cr_expect(outcome.exit_code == 0 && strstr(outcome.err, "had no effect") == nullptr, "%s", outcome.err);
     outcome_release(&outcome);
 }
 

@@ -31,8 +31,8 @@ static json_t *json_of(const char *words)
 {
     struct outcome outcome;
     program_run(words, &outcome);
-    json_t *result = json_loads(outcome.out, 0, NULL);
-    cr_assert(outcome.exit_code == 0 && result != NULL, "%s: %s", words, outcome.err);
+    json_t *result = json_loads(outcome.out, 0, nullptr);
+    cr_assert(outcome.exit_code == 0 && result != nullptr, "%s: %s", words, outcome.err);
     outcome_release(&outcome);
     return result;
 }

@@ -67,7 +67,7 @@ static struct host_link timed(double latency, double bandwidth)
 /* Judge and release the links. */
 static void expect_verdicts(struct links *links, const char *expected)
 {
-    struct text named = {0};
+    struct text named = {};
     EXPECT_OK(links_judge(links));
     for (int a = 0; a < links->hosts; a++) {
         if (links->host[a].slow || links->host[a].unreachable)
@@ -149,7 +149,7 @@ static void describe(struct links *links, struct platform *platform, struct text
 Test(links, noise_leaves_a_platform_s_nodes_equal)
 {
     static struct platform platform;
-    struct text report = {0};
+    struct text report = {};
     for (int hosts = 3; hosts <= 7; hosts++) {
         struct links links = healthy(hosts);
         describe(&links, &platform, &report);
@@ -162,7 +162,7 @@ Test(links, a_platform_gets_only_the_figure_that_makes_a_node_or_pair_slow)
 {
     static struct platform platform;
     const struct unequal *unequal = &platform.unequal;
-    struct text report = {0};
+    struct text report = {};
     struct links links = healthy(7);
     set_host(&links, 5, working(60e-6, 12.5e9));
     set_host(&links, 2, working(2.5e-6, 8e9));
@@ -187,7 +187,7 @@ Test(links, a_platform_gets_only_the_figure_that_makes_a_node_or_pair_slow)
 Test(links, far_pairs_are_reported_even_if_they_are_the_majority)
 {
     static struct platform platform;
-    struct text report = {0};
+    struct text report = {};
     struct links links = healthy(7);
     for (int a = 0; a < 4; a++)
         for (int b = 4; b < 7; b++)
@@ -201,7 +201,7 @@ Test(links, far_pairs_are_reported_even_if_they_are_the_majority)
 Test(links, a_node_that_is_only_late_sets_no_bandwidth)
 {
     static struct platform platform;
-    struct text report = {0};
+    struct text report = {};
     struct links links = healthy(5);
     set_host(&links, 4, timed(0.1, 12e9));
     describe(&links, &platform, &report);
@@ -221,7 +221,7 @@ static struct host_link timed_with_handshake(double latency, double bandwidth)
 Test(links, a_handshake_does_not_make_a_distant_node_narrow)
 {
     static struct platform platform;
-    struct text report = {0};
+    struct text report = {};
     struct links links = healthy(5);
     set_host(&links, 4, timed_with_handshake(0.03, 12e9));
     describe(&links, &platform, &report);
@@ -249,7 +249,7 @@ Test(links, a_slow_node_is_named_beside_pairs_that_are_too_fast_to_time)
 {
     static struct platform platform;
     for (int hosts = 3; hosts <= 7; hosts++) {
-        struct text report = {0};
+        struct text report = {};
         struct links links = healthy(hosts);
         memset(&platform, 0, sizeof platform);
         for (int host = 0; host < hosts; host++)

@@ -59,7 +59,7 @@ static json_t *train_with_interruptions(const char *base, size_t k)
 static void check_variant(const struct variant *variant, size_t k)
 {
     static const int first[] = {1, 2, 5, 3, 4};
-    const int usual = strstr(variant->spec, "inner=") != NULL && strstr(variant->spec, "gossip") == NULL ? 2 : 3;
+    const int usual = strstr(variant->spec, "inner=") != nullptr && strstr(variant->spec, "gossip") == nullptr ? 2 : 3;
     char base[400];
     (void)snprintf(base, sizeof base, SMALL " --allreduce=%s -n %d --optimizer=%s", variant->spec,
                    k < sizeof first / sizeof first[0] ? first[k] : usual,
@@ -71,7 +71,7 @@ static void check_variant(const struct variant *variant, size_t k)
         json_decref(whole);
         return;
     }
-    if (variant->method->wire != NULL) { /* Sparse formats need the host, and their choice depends on the buckets. */
+    if (variant->method->wire != nullptr) { /* Sparse formats need the host, and their choice depends on the buckets. */
         cr_expect_str_neq(string_of(whole, "wire"), "f32");
         json_decref(whole);
         whole = train(base, "--steps=10 --wire=f32");
@@ -111,7 +111,7 @@ Test(methods, keep_push_sum_weights_when_the_workers_change)
     json_t *before = train(SGP, "-n 3");
     program_run(SGP " -n 2 --resume --change-workers --json", &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
-    json_t *after = json_loads(outcome.out, 0, NULL);
+    json_t *after = json_loads(outcome.out, 0, nullptr);
     cr_expect_float_eq(number_of(after, "test_loss"), number_of(before, "test_loss_average"), 1e-5);
     json_decref(before);
     json_decref(after);
@@ -123,8 +123,8 @@ static void expect_saved(const char *path, const json_t *summary, bool final)
     const size_t count = (size_t)integer_of(summary, "parameters");
     const char *hash = json_string_value(json_array_get(json_object_get(summary, "parameter_hash"), 0));
     struct weights weights;
-    cr_assert_eq(weights_read(path, NULL, false, &weights), STATUS_OK, "%s", status_message());
-    cr_expect_eq(evaluate_hash(weights.values, count) == strtoull(hash, NULL, 16), final, "%s", path);
+    cr_assert_eq(weights_read(path, nullptr, false, &weights), STATUS_OK, "%s", status_message());
+    cr_expect_eq(evaluate_hash(weights.values, count) == strtoull(hash, nullptr, 16), final, "%s", path);
     weights_release(&weights);
 }
 
@@ -160,7 +160,7 @@ Test(methods, report_no_distance_between_equal_models)
 
 Test(methods, report_a_run_that_is_shorter_than_a_round)
 {
-    static const char *const cases[][2] = {{"diloco:period=3", "first round of 3 steps"}, {"diloco:period=2", NULL}};
+    static const char *const cases[][2] = {{"diloco:period=3", "first round of 3 steps"}, {"diloco:period=2", nullptr}};
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
         char words[256];
         struct outcome run;
@@ -168,8 +168,9 @@ Test(methods, report_a_run_that_is_shorter_than_a_round)
         program_run(words, &run);
         cr_expect_eq(run.exit_code, 0, "%s", words);
         const char *warning = strstr(run.out, "warning: ");
-        cr_expect(cases[k][1] == NULL ? warning == NULL : warning != NULL && strstr(warning, cases[k][1]) != NULL, "%s",
-                  words);
+        cr_expect(cases[k][1] == nullptr ? warning == nullptr
+                                         : warning != nullptr && strstr(warning, cases[k][1]) != nullptr,
+                  "%s", words);
         outcome_release(&run);
     }
 }

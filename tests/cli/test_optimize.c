@@ -27,12 +27,12 @@ static json_t *train(const char *words, const char *more)
 /* Read a section of a main checkpoint file. The caller frees it. */
 static float *section(const char *folder, int step, const char *name, size_t *count)
 {
-    struct checkpoint *file = NULL;
+    struct checkpoint *file = nullptr;
     char path[64];
     size_t bytes = 0;
     (void)snprintf(path, sizeof path, "%s/checkpoint-%09d", folder, step);
     EXPECT_OK(checkpoint_open(path, &file));
-    cr_assert(file != NULL && checkpoint_has(file, name, &bytes) && bytes > 0, "%s in %s", name, path);
+    cr_assert(file != nullptr && checkpoint_has(file, name, &bytes) && bytes > 0, "%s in %s", name, path);
     float *values = malloc(bytes);
     EXPECT_OK(checkpoint_read(file, name, values, bytes));
     checkpoint_close(file);

@@ -42,13 +42,13 @@ static void expect_awaited(const char *script, const char *line)
     struct program program;
     struct outcome outcome;
     program_start_script(&program, script);
-    if (line != NULL)
+    if (line != nullptr)
         await_text(program.err, line);
-    pause_seconds(2 * DEADLINE + (line == NULL ? PATIENCE / 50 : 0));
+    pause_seconds(2 * DEADLINE + (line == nullptr ? PATIENCE / 50 : 0));
     cr_assert_eq(unlink("hold"), 0);
     program_wait(&program, PATIENCE, &outcome);
     cr_expect_eq(outcome.exit_code, 0, "%s: %s", script, outcome.err);
-    if (line != NULL)
+    if (line != nullptr)
         expect_one_line(&outcome, script);
     outcome_release(&outcome);
 }
@@ -90,7 +90,7 @@ Test(timeout, output_may_be_read_late)
 
 Test(timeout, errors_may_be_read_late_too)
 {
-    expect_awaited(FULL "\"$CHORALE\" bench" OPTIONS " --sizes=8 --iters=2 >pipe 2>&1 3<&-", NULL);
+    expect_awaited(FULL "\"$CHORALE\" bench" OPTIONS " --sizes=8 --iters=2 >pipe 2>&1 3<&-", nullptr);
 }
 
 Test(timeout, a_closed_output_pipe_ends_the_job_silently)
@@ -153,7 +153,7 @@ Test(timeout, ctrl_z_stops_descendants_in_other_process_groups)
                          "run -n 1 -- sh -c \"timeout 200 sh -c 'echo \\$\\$; while [ ! -e end ]; do :; done'; :\"");
     await_text(program.out, "\n");
     cr_assert_gt(pread(fileno(program.out), line, sizeof line - 1, 0), 0);
-    child.pid = strtol(line, NULL, 10);
+    child.pid = strtol(line, nullptr, 10);
     cr_assert_eq(kill(program.pid, SIGTSTP), 0);
     await_state(&child, 1, true);
     cr_assert_eq(kill(program.pid, SIGCONT), 0);

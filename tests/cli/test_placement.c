@@ -17,9 +17,9 @@ static json_t *placement_of(const char *script)
     struct outcome outcome;
     script_run(script, &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s: %s", script, outcome.err);
-    json_t *document = json_loads(outcome.out, 0, NULL);
+    json_t *document = json_loads(outcome.out, 0, nullptr);
     const json_t *row = json_array_get(json_object_get(document, "rows"), 0);
-    json_t *placement = json_incref(json_object_get(row != NULL ? row : document, "placement"));
+    json_t *placement = json_incref(json_object_get(row != nullptr ? row : document, "placement"));
     cr_assert_not_null(placement, "%s: %s", script, outcome.out);
     json_decref(document);
     outcome_release(&outcome);

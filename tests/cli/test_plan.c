@@ -17,7 +17,7 @@ static double true_us(int nodes, double bytes)
 
 static void calibrate(void)
 {
-    struct text text = {0};
+    struct text text = {};
     struct outcome outcome;
     for (int nodes = 3; nodes <= 5; nodes += 2) {
         text_clear(&text);

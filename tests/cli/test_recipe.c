@@ -34,14 +34,14 @@ static void expect_refused(const char *text, const char *words, const char *frag
     cr_expect_eq(code, 2, "%s: exit code %d: %s", text, code, errors);
     cr_expect_not_null(strstr(errors, fragment), "\"%s\" does not contain \"%s\"", errors, fragment);
     const char *end = strchr(errors, '\n');
-    cr_expect(end != NULL && end[1] == '\0', "one line: %s", errors);
+    cr_expect(end != nullptr && end[1] == '\0', "one line: %s", errors);
 }
 
 static json_t *summary_of(const char *text, const char *words)
 {
     char errors[2048];
     cr_assert_eq(run(text, words, errors, sizeof errors), 0, "%s", errors);
-    json_t *summary = json_load_file("run/summary.json", 0, NULL);
+    json_t *summary = json_load_file("run/summary.json", 0, nullptr);
     cr_assert_not_null(summary);
     return summary;
 }
@@ -110,7 +110,7 @@ Test(recipe, may_come_from_a_pipe)
         (void)snprintf(command, sizeof command, "exec bash -c \"rm -rf run; '%s' train -n %d %s\" >out",
                        CHORALE_PROGRAM, (int)(k % 2) + 1, ways[k / 2]);
         cr_expect_eq(system(command), 0, "%s", command);
-        json_t *summary = json_load_file("run/summary.json", 0, NULL);
+        json_t *summary = json_load_file("run/summary.json", 0, nullptr);
         cr_assert_not_null(summary, "%s", command);
         cr_expect_eq(number(summary, "workers"), (double)(k % 2 + 1));
         cr_expect_eq(number(summary, "lr"), 0.5);
@@ -196,7 +196,7 @@ Test(recipe, goyals_keeps_the_batch_of_a_worker_and_scales_the_rate)
                        workers, CHORALE_SOURCE_DIR, workers);
         cr_assert_eq(run("", words, errors, sizeof errors), 0, "%s", errors);
         (void)snprintf(words, sizeof words, "run%d/summary.json", workers);
-        json_t *summary = json_load_file(words, 0, NULL);
+        json_t *summary = json_load_file(words, 0, nullptr);
         cr_assert_not_null(summary);
         cr_expect_eq(number(summary, "batch"), 32);
         cr_expect_eq(number(summary, "global_batch"), 32 * workers);
@@ -213,7 +213,7 @@ Test(recipe, an_empty_one_is_refused)
     char errors[2048];
     cr_assert_eq(run("# steps=2\n\n", words, errors, sizeof errors), 2, "%s", errors);
     const char *cause = strstr(errors, "sets no option");
-    cr_expect(cause != NULL && strstr(cause + 1, "sets no option") == NULL, "%s", errors);
+    cr_expect(cause != nullptr && strstr(cause + 1, "sets no option") == nullptr, "%s", errors);
     cr_assert_eq(run("steps=2\n", words, errors, sizeof errors), 0, "%s", errors);
     cr_expect_null(strstr(errors, "sets no option"), "the command line only overrides it");
 }

@@ -33,7 +33,7 @@ static void drop(struct outcome outcome)
 
 static json_t *output_of(struct outcome outcome)
 {
-    json_t *json = json_loads(outcome.out, 0, NULL);
+    json_t *json = json_loads(outcome.out, 0, nullptr);
     cr_assert_not_null(json, "%s", outcome.out);
     outcome_release(&outcome);
     return json;
@@ -93,7 +93,7 @@ static void expect_logs_agree(const struct released_run *run, size_t earlier, bo
         expect_close(line, expected, "loss", exact ? 1e-4 : 0.2, run->name);
         expect_close(line, expected, "lr", 1e-9, run->name);
         expect_close(line, expected, "images", 0, run->name);
-        if (json_object_get(expected, "bytes_sent") != NULL)
+        if (json_object_get(expected, "bytes_sent") != nullptr)
             expect_close(line, expected, "bytes_sent", 0, run->name);
     }
     json_decref(ours);
@@ -107,7 +107,7 @@ static void expect_resumes_after(const struct released_run *run, int data_rules,
     drop(resume_until(run->name, earlier + 5));
     json_t *ours = output_of(resume_until(run->name, earlier + 7));
     json_t *theirs = output_of(shell(0, "cat %s.expected/summary.json", run->name));
-    const bool names_former_defaults = json_object_get(theirs, "resolved_method") == NULL;
+    const bool names_former_defaults = json_object_get(theirs, "resolved_method") == nullptr;
     cr_expect_str_eq(string_of(ours, "allreduce"), names_former_defaults ? run->spec : string_of(theirs, "allreduce"));
     cr_expect_str_eq(string_of(ours, "resolved_method"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);

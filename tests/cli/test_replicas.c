@@ -38,7 +38,7 @@ static json_t *read_log(const char *path)
     FILE *file = fopen(path, "r");
     json_t *lines = json_array();
     cr_assert_not_null(file, "%s", path);
-    for (json_t *line; (line = json_loadf(file, JSON_DISABLE_EOF_CHECK, NULL)) != NULL;)
+    for (json_t *line; (line = json_loadf(file, JSON_DISABLE_EOF_CHECK, nullptr)) != nullptr;)
         json_array_append_new(lines, line);
     (void)fclose(file);
     return lines;
@@ -74,9 +74,10 @@ static void compare_logs(const char *options, bool exact)
     for (size_t step = 0; step < 10; step++) {
         const json_t *a = json_array_get(real, step), *b = json_array_get(one, step);
         for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)
-            cr_expect(json_object_get(a, keys[k]) == NULL ? json_object_get(b, keys[k]) == NULL : same(a, b, keys[k]),
+            cr_expect(json_object_get(a, keys[k]) == nullptr ? json_object_get(b, keys[k]) == nullptr
+                                                             : same(a, b, keys[k]),
                       "%s: %s in step %zu", options, keys[k], step);
-        cr_expect_eq(json_object_get(a, "top1") != NULL, step % 3 == 2 || step == 9, "%s: step %zu", options, step);
+        cr_expect_eq(json_object_get(a, "top1") != nullptr, step % 3 == 2 || step == 9, "%s: step %zu", options, step);
     }
     json_decref(real);
     json_decref(one);
@@ -152,11 +153,11 @@ static int compare_formats(const char *prefix, const char *name, int workers)
 Test(replicas, have_the_bits_of_the_whole_catalogue)
 {
     const char *range = getenv("CHORALE_TEST_MATRIX"); /* a worker count, or a range such as 1..8 */
-    if (range == NULL)
+    if (range == nullptr)
         range = "4";
     char *end;
     const int first = (int)strtol(range, &end, 10),
-              last = strncmp(end, "..", 2) == 0 ? (int)strtol(end + 2, NULL, 10) : first;
+              last = strncmp(end, "..", 2) == 0 ? (int)strtol(end + 2, nullptr, 10) : first;
     size_t algorithms, graphs;
     const struct algorithm *const *algorithm = catalogue_algorithms(&algorithms);
     const struct graph *const *graph = catalogue_graphs(&graphs);

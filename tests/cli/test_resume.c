@@ -33,7 +33,7 @@ TestSuite(resume, .init = setup, .fini = program_teardown, .timeout = 300);
 
 __attribute__((format(printf, 1, 2))) static char *words(const char *format, ...)
 {
-    char *text = NULL;
+    char *text = nullptr;
     va_list arguments;
     va_start(arguments, format);
     cr_assert_geq(vasprintf(&text, format, arguments), 0);
@@ -83,14 +83,14 @@ static json_t *summary_of(const char *folder)
 /* Parse the JSON header of a checkpoint. */
 static json_t *header_of(const char *path)
 {
-    char *file = NULL;
+    char *file = nullptr;
     size_t length = 0;
     json_error_t error;
     EXPECT_OK(file_read(path, 1 << 24, &file, &length));
     cr_assert_not_null(file, "%s", path);
     const char *number = strstr(file, "header ");
     cr_assert_not_null(number);
-    json_t *header = json_loadb(file + 62, strtoul(number + 7, NULL, 10), 0, &error);
+    json_t *header = json_loadb(file + 62, strtoul(number + 7, nullptr, 10), 0, &error);
     cr_assert_not_null(header, "%s: %s", path, error.text);
     free(file);
     return header;
@@ -129,10 +129,10 @@ static void expect_same_lines(const char *one, const char *two, int steps)
         cr_assert_not_null(file[f], "%s", path);
         free(path);
     }
-    while (fgets(line[0], sizeof line[0], file[0]) != NULL) {
+    while (fgets(line[0], sizeof line[0], file[0]) != nullptr) {
         cr_assert_not_null(fgets(line[1], sizeof line[1], file[1]), "%s has %d lines", two, lines);
-        json_t *row = json_loads(line[0], 0, NULL), *other = json_loads(line[1], 0, NULL);
-        cr_assert(row != NULL && other != NULL, "%s", line[1]);
+        json_t *row = json_loads(line[0], 0, nullptr), *other = json_loads(line[1], 0, nullptr);
+        cr_assert(row != nullptr && other != nullptr, "%s", line[1]);
         cr_expect_eq(integer_of(other, "step"), lines, "%s: line %d is of step %lld", two, lines,
                      (long long)integer_of(other, "step"));
         for (size_t k = 0; k < sizeof keys / sizeof *keys; k++) {
@@ -244,7 +244,7 @@ Test(resume, equals_an_uninterrupted_run)
 static void expect_no_processor_time(const char *folder)
 {
     char *path = words("%s/summary.json", folder);
-    json_t *summary = json_load_file(path, 0, NULL);
+    json_t *summary = json_load_file(path, 0, nullptr);
     const json_t *wall = json_object_get(json_object_get(summary, "processor"), "wall_s");
     cr_expect_eq(json_array_size(wall), 3, "%s", path);
     cr_expect(json_is_null(json_array_get(wall, 0)), "%s", path);
@@ -416,21 +416,22 @@ Test(resume, skips_damaged_checkpoints_with_a_warning)
  * "sums.wait_s", and `value` is JSON. */
 static void alter(const char *from, const char *to, const char *path, const char *value)
 {
-    char *file = NULL, line[100];
+    char *file = nullptr, line[100];
     size_t length = 0, place = 0;
     EXPECT_OK(file_read(from, 1 << 24, &file, &length));
     cr_assert_not_null(file);
-    const size_t bytes = strtoul(strstr(file, "header ") + 7, NULL, 10);
+    const size_t bytes = strtoul(strstr(file, "header ") + 7, nullptr, 10);
     json_t *header = header_of(from), *object = header;
-    char *keys = strdup(path), *key = keys, *dot = NULL;
-    while ((dot = strchr(key, '.')) != NULL) {
+    char *keys = strdup(path), *key = keys, *dot = nullptr;
+    while ((dot = strchr(key, '.')) != nullptr) {
         *dot = '\0';
-        object = json_is_array(object) ? json_array_get(object, strtoul(key, NULL, 10)) : json_object_get(object, key);
+        object =
+            json_is_array(object) ? json_array_get(object, strtoul(key, nullptr, 10)) : json_object_get(object, key);
         cr_assert_not_null(object, "%s", path);
         key = dot + 1;
     }
-    json_t *before = json_object_get(object, key), *after = json_loads(value, JSON_DECODE_ANY, NULL);
-    cr_assert(before != NULL && after != NULL && !json_equal(before, after), "%s: %s", path, value);
+    json_t *before = json_object_get(object, key), *after = json_loads(value, JSON_DECODE_ANY, nullptr);
+    cr_assert(before != nullptr && after != nullptr && !json_equal(before, after), "%s: %s", path, value);
     cr_assert_eq(json_object_set_new(object, key, after), 0);
     char *text = json_dumps(header, JSON_INDENT(1) | JSON_REAL_PRECISION(17));
     const size_t made = strlen(text);
@@ -516,8 +517,8 @@ static void expect_lines_from(const char *folder, int first, int steps)
     int step = first;
     FILE *file = fopen(path, "r");
     cr_assert_not_null(file, "%s", path);
-    for (; fgets(line, sizeof line, file) != NULL; step++) {
-        json_t *row = json_loads(line, 0, NULL);
+    for (; fgets(line, sizeof line, file) != nullptr; step++) {
+        json_t *row = json_loads(line, 0, nullptr);
         cr_assert_not_null(row, "%s", line);
         cr_expect_eq(integer_of(row, "step"), step);
         json_decref(row);
@@ -718,7 +719,7 @@ Test(resume, stored_sums_over_the_workers_refuse_another_worker_count)
 Test(resume, resumes_with_another_worker_count)
 {
     const char *options = "--model=cnn --image-size=9 --threads=1 --data=. --eval=never --lr-schedule=constant";
-    char *warnings = NULL;
+    char *warnings = nullptr;
     train_silently(words("-n 2 --batch=6 %s --steps=10 --out=whole", options));
     train_silently(words("-n 2 --batch=6 %s --steps=3 --out=run", options));
     warnings = train(

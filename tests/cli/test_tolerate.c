@@ -57,11 +57,11 @@ struct rows {
 /* Read a log, which must have each step exactly once. */
 static struct rows read_rows(const char *path, int steps)
 {
-    struct rows rows = {.loss = {0}};
+    struct rows rows = {.loss = {}};
     FILE *file = fopen(path, "r");
     int step = 0;
     cr_assert_not_null(file);
-    for (json_t *row; (row = json_loadf(file, JSON_DISABLE_EOF_CHECK, NULL)) != NULL; step++) {
+    for (json_t *row; (row = json_loadf(file, JSON_DISABLE_EOF_CHECK, nullptr)) != nullptr; step++) {
         cr_assert(step < steps && integer_of(row, "step") == step, "%s: line %d", path, step);
         rows.loss[step] = number_of(row, "loss");
         rows.workers[step] = integer_of(row, "images") / 4;
@@ -232,7 +232,7 @@ static void expect_no_trace_of_worker_0(const char *call, const char *options)
     script_run_until(script, "*worker 0 left: 2 of 3*exits 1 0 0*", &outcome);
     cr_expect(contains(outcome.err, "unchanged") && !contains(outcome.err, "never stopped"), "%s", outcome.err);
     outcome_release(&outcome);
-    json_t *summary = json_load_file("a/summary.json", 0, NULL);
+    json_t *summary = json_load_file("a/summary.json", 0, nullptr);
     cr_expect_eq(integer_of(summary, "workers"), 2);
     cr_expect_eq(json_array_size(json_object_get(json_object_get(summary, "tolerance"), "changes")), 1);
     json_decref(summary);

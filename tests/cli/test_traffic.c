@@ -26,7 +26,7 @@ static long long number_after(const char *text, const char *label)
 {
     const char *at = strstr(text, label);
     cr_assert_not_null(at, "no '%s' in %s", label, text);
-    return strtoll(at + strlen(label), NULL, 10);
+    return strtoll(at + strlen(label), nullptr, 10);
 }
 
 /* Returns the bytes per step. */
@@ -62,7 +62,7 @@ Test(traffic, agrees_for_every_method)
         for (int n = 1; n <= 5; n++) {
             if (!sampled(m, (size_t)n, 5))
                 continue;
-            const bool rounds = methods[m]->options != NULL && option_find(methods[m]->options, "period") != NULL;
+            const bool rounds = methods[m]->options != nullptr && option_find(methods[m]->options, "period") != nullptr;
             char options[256];
             (void)snprintf(options, sizeof options,
                            "--allreduce=%s%s -n %d --nodes=1x%d --steps=7 --bucket=40K --segment=16K", methods[m]->name,

@@ -51,7 +51,7 @@ static void read_into(FILE *stream, char *text, size_t size)
 /* `chorale train WORDS` */
 static void run(const char *words, struct outcome *outcome)
 {
-    struct text command = {0};
+    struct text command = {};
     text_addf(&command, "'%s' train %s 2>stderr.txt", CHORALE_PROGRAM, words);
     FILE *out = popen(text_string(&command), "r");
     cr_assert_not_null(out);
@@ -70,7 +70,7 @@ static json_t *summary_of(const char *words)
 {
     static struct outcome outcome;
     json_error_t error;
-    struct text all = {0};
+    struct text all = {};
     text_addf(&all, "%s --json", words);
     run(text_string(&all), &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s: exit code %d: %s", words, outcome.exit_code, outcome.err);
@@ -201,7 +201,7 @@ Test(train, prints_the_learning_rate_schedule)
                   "1 step, global batch 8, lr 0.1 for 256 images, scaled to 0.003125 for 8, constant"}};
     for (size_t k = 0; k < sizeof cases / sizeof *cases; k++) {
         static struct outcome outcome;
-        struct text words = {0};
+        struct text words = {};
         text_addf(&words, "-n 1 --eval=never %s" CNN, cases[k].words);
         run(text_string(&words), &outcome);
         cr_expect_eq(outcome.exit_code, 0, "%s", outcome.err);
@@ -219,8 +219,8 @@ Test(train, writes_one_line_for_each_step)
     json_decref(summary_of("--allreduce=ring -n 2 --steps=7 --eval=never --warmup-steps=4 --out=run" CONSTANT));
     FILE *file = fopen("run/metrics.jsonl", "r");
     cr_assert_not_null(file);
-    while (fgets(line, sizeof line, file) != NULL) {
-        json_t *row = json_loads(line, 0, NULL);
+    while (fgets(line, sizeof line, file) != nullptr) {
+        json_t *row = json_loads(line, 0, nullptr);
         cr_assert_not_null(row, "%s", line);
         for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++)
             cr_expect(json_is_number(json_object_get(row, keys[i])), "%s", keys[i]);
@@ -263,7 +263,7 @@ Test(train, exact_algorithms_leave_equal_bits_on_any_number_of_workers)
         for (int workers = 1; workers <= 3; workers++) {
             if (!sampled(i, (size_t)workers, 3))
                 continue;
-            struct text words = {0};
+            struct text words = {};
             text_addf(&words, "--allreduce=%s -n %d --steps=3 --eval=never --out=run-%zu-%d" SMALL, specs[i], workers,
                       i, workers);
             json_t *summary = summary_of(text_string(&words));
@@ -360,8 +360,8 @@ Test(train, trace_shows_exchanges_during_backward)
                  0); /* left by a larger run */
     json_t *summary = summary_of("--allreduce=ring -n 2 --steps=3 --eval=never --bucket=tensor --trace=traces" SMALL);
     cr_expect_eq(system("test $(ls traces | wc -l) -eq 2"), 0);
-    double backward_end[STEPS] = {0}, first_flight[STEPS] = {0}, whole[STEPS] = {0}, parts[STEPS] = {0};
-    size_t steps = 0, flights = 0, updates[STEPS] = {0}, k;
+    double backward_end[STEPS] = {}, first_flight[STEPS] = {}, whole[STEPS] = {}, parts[STEPS] = {};
+    size_t steps = 0, flights = 0, updates[STEPS] = {}, k;
     json_t *event, *trace = json_load_file("traces/trace.1.json", 0, &error);
     cr_assert_not_null(trace, "%s", error.text);
     json_array_foreach(trace, k, event)
@@ -409,9 +409,10 @@ enum { LOSSES = 5 };
 static void losses_of(const char *words, double *losses, int count)
 {
     char line[1024];
-    struct text all = {0};
+    struct text all = {};
     json_error_t error;
-    const char *steps = strstr(words, "--steps=") != NULL || strstr(words, "--epochs=") != NULL ? "" : "--steps=5";
+    const char *steps =
+        strstr(words, "--steps=") != nullptr || strstr(words, "--epochs=") != nullptr ? "" : "--steps=5";
     text_addf(&all, "--threads=1 %s --eval=never %s --out=run", steps, words);
     json_decref(summary_of(text_string(&all)));
     text_release(&all);
@@ -462,7 +463,7 @@ Test(train, losses_match_the_reference_values)
     static const char *const runs[] = {"--batch=8 -n 1", "--batch=4 -n 2 --bn=sync", "--batch=8 -n 1 --loaders=2"};
     enum { STEPS = sizeof wanted / sizeof *wanted };
     for (size_t k = 0; k < sizeof runs / sizeof *runs; k++) {
-        struct text words = {0};
+        struct text words = {};
         double found[STEPS];
         text_addf(&words,
                   "--data=synthetic --model=resnet18 --image-size=32 --seed=3 --steps=20 --lr-schedule=constant %s",
@@ -570,7 +571,7 @@ Test(train, evaluation_does_not_depend_on_the_number_of_workers)
 {
     double top1 = 0, top5 = 0, loss = 0;
     for (int workers = 1; workers <= 5; workers += workers == 3 ? 2 : 1) {
-        struct text words = {0};
+        struct text words = {};
         text_addf(&words,
                   "--allreduce=ring -n %d --steps=1 --lr=0 --eval=end --model=cnn --image-size=28 --batch=30 --data=. "
                   "--threads=1 --shard=fixed --checkpoint=never --out=eval-%d",
@@ -645,7 +646,7 @@ static void reference_open(struct reference *reference)
     struct backend_request request = {.model = reference->model, .batch = BATCH, .threads = 1};
     EXPECT_OK(backend_cpu.open(&request, &reference->backend));
     EXPECT_OK(optimizer_create(reference->model, &(struct optimizer_settings){.momentum = 0.9, .weight_decay = 1e-4},
-                               NULL, &reference->optimizer));
+                               nullptr, &reference->optimizer));
     cr_assert_not_null(reference->backend);
     cr_assert_not_null(reference->optimizer);
     reference->parameters = floats(count);
@@ -688,7 +689,7 @@ static void reference_gradient(struct reference *reference, uint64_t step, float
         EXPECT_OK(data_train_batch(reference->data, &reference->order, step, r, reference->images, reference->labels));
         const struct batch batch = {.count = BATCH, .canonical = reference->images, .labels = reference->labels};
         EXPECT_OK(backend_cpu.step(reference->backend, reference->parameters, reference->state[r], &batch,
-                                   reference->gradient, NULL));
+                                   reference->gradient, nullptr));
         EXPECT_OK(backend_cpu.collect(reference->backend, &result));
         for (size_t i = 0; i < count; i++)
             mean[i] = r == 0 ? reference->gradient[i] : mean[i] + reference->gradient[i];
@@ -758,8 +759,8 @@ static double least_of_steps(const char *path, const char *key)
     double least = INFINITY;
     FILE *file = fopen(path, "r");
     cr_assert_not_null(file);
-    while (fgets(line, sizeof line, file) != NULL) {
-        json_t *row = json_loads(line, 0, NULL);
+    while (fgets(line, sizeof line, file) != nullptr) {
+        json_t *row = json_loads(line, 0, nullptr);
         least = fmin(least, number(row, key));
         json_decref(row);
     }
@@ -813,7 +814,7 @@ Test(train, quantiles_cover_all_steps_of_a_long_run)
     cr_assert_not_null(file);
     for (int k = 0; k < STEPS; k++) {
         cr_assert_not_null(fgets(line, sizeof line, file));
-        json_t *row = json_loads(line, 0, NULL);
+        json_t *row = json_loads(line, 0, nullptr);
         cr_assert_not_null(row);
         cr_expect_eq(number(row, "step"), k);
         ms[k] = number(row, "step_ms");
@@ -843,7 +844,7 @@ static void expect_refused(const char *words, int exit_code, const char *fragmen
                        fragment);
     cr_expect_eq(strncmp(outcome.err, "chorale: ", 9), 0, "%s", outcome.err);
     const char *end = strchr(outcome.err, '\n');
-    cr_expect(end != NULL && end[1] == '\0', "%s: one line: %s", words, outcome.err);
+    cr_expect(end != nullptr && end[1] == '\0', "%s: one line: %s", words, outcome.err);
 }
 
 Test(train, prints_one_line_when_usage_is_wrong)
@@ -880,7 +881,7 @@ Test(train, names_the_path_when_io_fails)
 
 Test(train, refuses_a_folder_that_holds_a_run)
 {
-    char *before = NULL, *after = NULL;
+    char *before = nullptr, *after = nullptr;
     size_t length = 0, length_after = 0;
     json_decref(summary_of("-n 1 --steps=1 --eval=never --out=run" SMALL));
     EXPECT_OK(file_read("run/summary.json", 1 << 20, &before, &length));
@@ -915,7 +916,7 @@ Test(train, checks_output_paths_before_training)
 Test(train, a_run_that_diverges_fails_everywhere_naming_the_step)
 {
     expect_refused("-n 2 --steps=50 --eval=never --lr=1e6 --out=a" CNN, 1, "lower --lr");
-    char *rows = NULL;
+    char *rows = nullptr;
     size_t length = 0;
     EXPECT_OK(file_read("a/metrics.jsonl", (size_t)1 << 20, &rows, &length));
     cr_expect_not_null(strstr(rows, "{\"step\":0,"), "earlier steps must be logged: %s", rows);

@@ -296,7 +296,7 @@ Test(usage, reports_unwritable_results)
 Test(usage, never_overwrites_a_run)
 {
     struct outcome outcome;
-    char *before = NULL, *after = NULL;
+    char *before = nullptr, *after = nullptr;
     size_t length = 0, length_after = 0;
     program_run(CNN " -n 2 --out=run", &outcome);
     cr_assert_eq(outcome.exit_code, 0, "%s", outcome.err);
@@ -396,7 +396,7 @@ static void expect_run(const char *words, int exit_code, const char *out, const 
     program_run(words, &outcome);
     cr_expect_eq(outcome.exit_code, exit_code, "%s: exit code %d", words, outcome.exit_code);
     cr_expect_str_eq(outcome.out, out, "%s", words);
-    if (said != NULL) {
+    if (said != nullptr) {
         expect_one_line(&outcome, words);
         cr_expect(contains(outcome.err, said), "%s: \"%s\" does not say \"%s\"", words, outcome.err, said);
     } else {
@@ -407,7 +407,7 @@ static void expect_run(const char *words, int exit_code, const char *out, const 
 
 Test(usage, run_returns_the_first_failing_workers_code)
 {
-    expect_run("run -n 3 -- true", 0, "", NULL);
+    expect_run("run -n 3 -- true", 0, "", nullptr);
     expect_run("run -n 3 -- sh -c 'exit 3'", 3, "", "exit 3");
     expect_run("run -n 4 -- sh -c 'test $RANK = 2 && exit 7; exec sleep 60'", 7, "", "rank 2 on ");
     expect_run("run -n 3 -- sh -c 'test $RANK = 1 && kill -9 $$; exec sleep 60'", 1, "", "SIGKILL");
@@ -420,7 +420,7 @@ Test(usage, run_returns_the_first_failing_workers_code)
 
 Test(usage, run_labels_lines_by_rank)
 {
-    expect_run("run -n 1 --label -- sh -c 'echo one; echo two'", 0, "[0] one\n[0] two\n", NULL);
+    expect_run("run -n 1 --label -- sh -c 'echo one; echo two'", 0, "[0] one\n[0] two\n", nullptr);
     expect_run("run -n 3 --label -- sh -c 'test $RANK = 1 && echo $RANK of $WORLD_SIZE || true'", 0, "[1] 1 of 3\n",
-               NULL);
+               nullptr);
 }

@@ -12,10 +12,10 @@ TestSuite(wire, .init = program_setup, .fini = program_teardown);
 /* Run bench, expect correct results, and return the number of rows. */
 static size_t expect_right(const char *specs, const char *format, const char *options, bool fixed)
 {
-    struct text words = {0};
+    struct text words = {};
     text_addf(&words, "bench --allreduce='%s' -n 3 --sizes=4..16K:x64 --iters=1 -w 1 --check --wire=%s --json %s",
               specs, format, options);
-    json_t *document = program_json(text_string(&words)), *rows = json_object_get(document, "rows"), *row = NULL;
+    json_t *document = program_json(text_string(&words)), *rows = json_object_get(document, "rows"), *row = nullptr;
     const size_t count = json_array_size(rows);
     size_t index = 0;
     json_array_foreach(rows, index, row)
@@ -64,7 +64,7 @@ Test(wire, bench_reports_unsupported_schedules_as_rows)
 
 static json_t *expect_trained(const char *spec, const char *format)
 {
-    struct text words = {0};
+    struct text words = {};
     text_addf(&words, "train --allreduce=%s --wire=%s" SMALL, spec, format);
     json_t *summary = program_json(text_string(&words)), *hashes = json_object_get(summary, "parameter_hash");
     cr_expect_str_eq(string_of(summary, "wire"), format);
@@ -108,7 +108,7 @@ Test(wire, gossip_trains_with_a_wire_format)
 
 static double simulated_us(const char *format)
 {
-    struct text words = {0};
+    struct text words = {};
     text_addf(&words, "sim allreduce --allreduce=ring -n 4 --bytes=64M --platform=p.txt --wire=%s --json", format);
     json_t *document = program_json(text_string(&words));
     const double time_us = number_of(document, "time_us");

@@ -87,17 +87,17 @@ static uint32_t asked_version;
 static const char *variable(const char *name)
 {
     const char *value = getenv(name);
-    return value != NULL ? value : "";
+    return value != nullptr ? value : "";
 }
 
 static long number(const char *name)
 {
-    return strtol(variable(name), NULL, 10);
+    return strtol(variable(name), nullptr, 10);
 }
 
 static bool lists(const char *name, const char *adapter)
 {
-    return strstr(variable(name), adapter) != NULL;
+    return strstr(variable(name), adapter) != nullptr;
 }
 
 static bool is(const char *provider)
@@ -124,8 +124,8 @@ static double seconds(void)
 
 static void find(void *library, const char *name, void *function)
 {
-    void *address = library != NULL ? dlsym(library, name) : NULL;
-    if (address == NULL)
+    void *address = library != nullptr ? dlsym(library, name) : nullptr;
+    if (address == nullptr)
         abort();
     memcpy(function, &address, sizeof address);
 }
@@ -154,7 +154,7 @@ __attribute__((constructor)) static void load(void)
     find(library, "fi_fabric", &real.fabric);
     find(library, "fi_strerror", &real.strerror);
     find(library, "fi_version", &real.version);
-    (void)pthread_atfork(check_fork, NULL, NULL);
+    (void)pthread_atfork(check_fork, nullptr, nullptr);
 }
 
 /* ---- messages ---- */
@@ -179,10 +179,10 @@ static ssize_t hold(const void *data, size_t bytes, fi_addr_t peer, uint64_t tag
     struct held **end = &now.held;
     if (complete_now(context) != 0)
         return -FI_EAGAIN;
-    while (*end != NULL)
+    while (*end != nullptr)
         end = &(*end)->next;
     struct held *held = *end = malloc(sizeof *held + bytes);
-    if (held == NULL)
+    if (held == nullptr)
         abort();
     *held = (struct held){.due = seconds() + LATE_SECONDS, .peer = peer, .tag = tag, .bytes = bytes};
     memcpy(held->data, data, bytes);
@@ -235,8 +235,9 @@ static ssize_t limited_cancel(fid_t fid, void *context)
 
 static void post_due(void)
 {
-    for (struct held *held = now.held; held != NULL && held->due <= seconds(); held = held->next) {
-        if (!held->posted && real.tagged.send(now.endpoint, held->data, held->bytes, NULL, held->peer, held->tag, held))
+    for (struct held *held = now.held; held != nullptr && held->due <= seconds(); held = held->next) {
+        if (!held->posted &&
+            real.tagged.send(now.endpoint, held->data, held->bytes, nullptr, held->peer, held->tag, held))
             return;
         held->posted = true;
     }
@@ -244,7 +245,7 @@ static void post_due(void)
 
 static bool release_held(void *context)
 {
-    for (struct held **at = &now.held; *at != NULL; at = &(*at)->next) {
+    for (struct held **at = &now.held; *at != nullptr; at = &(*at)->next) {
         if (*at != context)
             continue;
         *at = (*at)->next;
@@ -286,7 +287,7 @@ static ssize_t limited_wait(struct fid_cq *cq, void *buffer, size_t count, const
 {
     if (is("opx"))
         abort();
-    if (now.held != NULL || now.completions > 0)
+    if (now.held != nullptr || now.completions > 0)
         return limited_read(cq, buffer, count);
     return real.cq.sread(cq, buffer, count, condition, timeout);
 }
@@ -297,7 +298,7 @@ static int limited_close(struct fid *fid)
 {
     const int rc = real.fid.close(fid);
     FILE *log = fopen(variable("LIMITED_LOG"), "a");
-    if (log != NULL) {
+    if (log != nullptr) {
         (void)fprintf(log, "%ld %s %zu %u.%u %s\n", number("RANK"), now.adapter, now.sent, FI_MAJOR(asked_version),
                       FI_MINOR(asked_version), variable("FI_OPX_UUID"));
         (void)fclose(log);
@@ -426,8 +427,8 @@ static int query(const char *provider, const char *node, uint64_t flags, const s
 {
     struct fi_info *changed = real.dupinfo(hints);
     rename_to(&changed->fabric_attr->prov_name, provider);
-    const int rc =
-        real.getinfo(asked_version < real.version() ? asked_version : real.version(), node, NULL, flags, changed, list);
+    const int rc = real.getinfo(asked_version < real.version() ? asked_version : real.version(), node, nullptr, flags,
+                                changed, list);
     real.freeinfo(changed);
     return rc;
 }
@@ -445,7 +446,7 @@ static struct fi_info *adapter_info(const char *provider, const char *adapter, i
         info->addr_format = FI_SOCKADDR_IB;
     if (strcmp(provider, "opx") == 0)
         info->mode |= FI_ASYNC_IOV;
-    if (info->nic != NULL)
+    if (info->nic != nullptr)
         (void)fi_close(&info->nic->fid);
     info->nic = nic_of(index, adapter);
     return info;
@@ -460,7 +461,7 @@ static bool is_ours(const char *provider)
 static int list_adapters(const char *provider, const struct fi_info *hints, struct fi_info **list)
 {
     struct fi_info **end = list;
-    *list = NULL;
+    *list = nullptr;
     if (strcmp(provider, "opx") == 0 && hints->domain_attr->av_type == FI_AV_TABLE)
         return -FI_ENODATA;
     for (int index = 0; index < ADAPTERS; index++) {
@@ -468,7 +469,7 @@ static int list_adapters(const char *provider, const struct fi_info *hints, stru
         (void)snprintf(adapter, sizeof adapter, "%.*s%d", (int)strcspn(provider, ";"), provider, index);
         if (!lists("LIMITED_ADAPTERS", adapter))
             continue;
-        if (real.carrier == NULL && query(plain_tcp(), "127.0.0.1", FI_SOURCE, hints, &real.carrier) != 0)
+        if (real.carrier == nullptr && query(plain_tcp(), "127.0.0.1", FI_SOURCE, hints, &real.carrier) != 0)
             return -FI_EIO;
         *end = adapter_info(provider, adapter, index);
         end = &(*end)->next;
@@ -478,25 +479,25 @@ static int list_adapters(const char *provider, const struct fi_info *hints, stru
             end = &(*end)->next;
         }
     }
-    return *list != NULL ? 0 : -FI_ENODATA;
+    return *list != nullptr ? 0 : -FI_ENODATA;
 }
 
 /* ---- the exported functions ---- */
 
 uint32_t fi_version(void)
 {
-    char *minor = NULL;
+    char *minor = nullptr;
     const long major = strtol(variable("LIMITED_VERSION"), &minor, 10);
-    return major > 0 ? (uint32_t)FI_VERSION(major, strtol(minor + 1, NULL, 10)) : real.version();
+    return major > 0 ? (uint32_t)FI_VERSION(major, strtol(minor + 1, nullptr, 10)) : real.version();
 }
 
 int fi_getinfo(uint32_t version, const char *node, const char *service, uint64_t flags, const struct fi_info *hints,
                struct fi_info **list)
 {
-    const char *provider = hints != NULL && hints->fabric_attr != NULL ? hints->fabric_attr->prov_name : NULL;
+    const char *provider = hints != nullptr && hints->fabric_attr != nullptr ? hints->fabric_attr->prov_name : nullptr;
     if (version > fi_version())
         return -FI_ENOSYS;
-    if (provider == NULL || service != NULL || (flags & ~FI_SOURCE) != 0) /* libfabric's own call */
+    if (provider == nullptr || service != nullptr || (flags & ~FI_SOURCE) != 0) /* libfabric's own call */
         return real.getinfo(version, node, service, flags, hints, list);
     asked_version = version;
     if (is_ours(provider))

@@ -44,12 +44,12 @@ static enum status run_round(struct collective *const *c, float (*data)[COUNT], 
 static enum status work(const struct seat *seat)
 {
     enum status status = STATUS_OK;
-    struct comm *comm = NULL;
-    struct collective *c[2] = {NULL, NULL};
+    struct comm *comm = nullptr;
+    struct collective *c[2] = {nullptr, nullptr};
     float(*data)[COUNT] = malloc(sizeof(float[2][COUNT]));
     const struct comm_request request = {
         .transport = seat->transport, .segment = 4096, .deadline = 60, .progress_thread = true};
-    TRY_TO(done, data != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory"));
+    TRY_TO(done, data != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory"));
     TRY_TO(done, comm_open(&request, &comm));
     for (int k = 0; k < 2; k++) {
         const struct collective_request call = {.team = comm_world(comm),
@@ -76,7 +76,7 @@ static void *worker(void *context)
 {
     struct seat *seat = context;
     seat->failed = work(seat) < 0;
-    return NULL;
+    return nullptr;
 }
 
 static enum status make_shape(const char *text, struct shape **shape)
@@ -106,11 +106,11 @@ static int run(enum loopback_mode mode, struct shape *const *shape)
     }
     for (int r = 0; r < WORKERS; r++) {
         seats[r] = (struct seat){.rank = r, .transport = transports[r], .shape = {shape[0], shape[1]}};
-        if (pthread_create(&threads[r], NULL, worker, &seats[r]) != 0)
+        if (pthread_create(&threads[r], nullptr, worker, &seats[r]) != 0)
             exit(1);
     }
     for (int r = 0; r < WORKERS; r++) {
-        pthread_join(threads[r], NULL);
+        pthread_join(threads[r], nullptr);
         failed += seats[r].failed;
     }
     return failed;
@@ -119,7 +119,7 @@ static int run(enum loopback_mode mode, struct shape *const *shape)
 int main(void)
 {
     static const enum loopback_mode modes[] = {LOOPBACK_SHUFFLED, LOOPBACK_NODE, LOOPBACK_HOSTS};
-    struct shape *shape[2] = {NULL, NULL};
+    struct shape *shape[2] = {nullptr, nullptr};
     int failed = 0;
     if (make_shape("ring", &shape[0]) < 0 || make_shape("rhd", &shape[1]) < 0) {
         fprintf(stderr, "%s\n", status_message());

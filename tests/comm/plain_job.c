@@ -29,11 +29,11 @@ static void *watch(void *argument)
     const char *mode = getenv("PLAIN_MODE");
     for (int i = 0; i < 20 && job_check(job) == STATUS_OK; i++)
         clock_sleep_ns(1000000);
-    if (mode != NULL && strcmp(mode, "abort") == 0 && job_rank(job) == 2)
+    if (mode != nullptr && strcmp(mode, "abort") == 0 && job_rank(job) == 2)
         (void)job_abort(job, STATUS_IO, "rank 2 on HERE: as asked");
-    if (mode != NULL && strcmp(mode, "death") == 0 && job_rank(job) == 2)
+    if (mode != nullptr && strcmp(mode, "death") == 0 && job_rank(job) == 2)
         (void)raise(SIGKILL);
-    return NULL;
+    return nullptr;
 }
 
 static enum status exchange(struct job *job, bool for_ever)
@@ -54,12 +54,12 @@ static int worker(void)
 {
     const char *mode = getenv("PLAIN_MODE");
     const struct job_options options = {.failed = job_failed};
-    struct job *job = NULL;
+    struct job *job = nullptr;
     pthread_t thread;
-    if (job_join(&options, &job) != STATUS_OK || pthread_create(&thread, NULL, watch, job) != 0)
+    if (job_join(&options, &job) != STATUS_OK || pthread_create(&thread, nullptr, watch, job) != 0)
         return 10;
-    enum status status = exchange(job, mode != NULL && strcmp(mode, "well") != 0);
-    pthread_join(thread, NULL);
+    enum status status = exchange(job, mode != nullptr && strcmp(mode, "well") != 0);
+    pthread_join(thread, nullptr);
     if (status == STATUS_OK)
         status = job_leave(job);
     job_destroy(job);
@@ -68,12 +68,12 @@ static int worker(void)
 
 static int round_fails(char *program, const char *mode, int exit_code, const char *message)
 {
-    char *argv[] = {program, (char *)(size_t) "worker", NULL};
+    char *argv[] = {program, (char *)(size_t) "worker", nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
     struct launch_result result;
     if (setenv("PLAIN_MODE", mode, 1) != 0 || launch_local(&request, &result) != STATUS_OK)
         return 1;
-    if ((exit_code < 0 || result.exit_code == exit_code) && strstr(result.message, message) != NULL)
+    if ((exit_code < 0 || result.exit_code == exit_code) && strstr(result.message, message) != nullptr)
         return 0;
     (void)fprintf(stderr, "%s: exit %d: %s\n", mode, result.exit_code, result.message);
     return 1;

@@ -61,7 +61,7 @@ static void exchange(struct worker *worker, int round, uint64_t deadline)
     }
     for (int peer = 0; peer < WORKERS; peer++)
         have += post(worker, peer, round, round % 2 != 0);
-    for (unsigned idle = 0; have < 2 * (size_t)WORKERS && worker->failure == NULL; have += count) {
+    for (unsigned idle = 0; have < 2 * (size_t)WORKERS && worker->failure == nullptr; have += count) {
         if (transport->ops->progress(transport, done, 2 * WORKERS, &count) != STATUS_OK)
             worker->failure = "progress";
         idle = count > 0 ? 0 : idle + 1;
@@ -87,13 +87,13 @@ static void *work(void *context)
 {
     struct worker *worker = context;
     uint64_t deadline = deadline_after(120);
-    for (int round = 0; round < ROUNDS && worker->failure == NULL; round++) {
+    for (int round = 0; round < ROUNDS && worker->failure == nullptr; round++) {
         exchange(worker, round, deadline);
-        if (worker->failure == NULL)
+        if (worker->failure == nullptr)
             check(worker, round);
     }
     worker->transport->ops->close(worker->transport);
-    return NULL;
+    return nullptr;
 }
 
 static struct worker workers[WORKERS];
@@ -108,12 +108,12 @@ static bool run(enum loopback_mode mode)
     memset(workers, 0, sizeof workers);
     for (int i = 0; i < WORKERS; i++) {
         workers[i].transport = transports[i];
-        if (pthread_create(&threads[i], NULL, work, &workers[i]) != 0)
+        if (pthread_create(&threads[i], nullptr, work, &workers[i]) != 0)
             return false;
     }
     for (int i = 0; i < WORKERS; i++) {
-        (void)pthread_join(threads[i], NULL);
-        if (workers[i].failure != NULL) {
+        (void)pthread_join(threads[i], nullptr);
+        if (workers[i].failure != nullptr) {
             (void)fprintf(stderr, "mode %d, worker %d: %s\n", (int)mode, i, workers[i].failure);
             good = false;
         }

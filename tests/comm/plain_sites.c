@@ -126,7 +126,7 @@ static void dawdle_if_needed(struct job *job, uint64_t step)
     const bool must_wait = job->away > 0 || (job->deaths > 0 && step > job->due + STEPS_BETWEEN_DEATHS);
     pthread_mutex_unlock(&job->lock);
     if (must_wait)
-        (void)nanosleep(&(struct timespec){.tv_nsec = 150000000}, NULL);
+        (void)nanosleep(&(struct timespec){.tv_nsec = 150000000}, nullptr);
 }
 
 static void note_return(struct job *job)
@@ -145,7 +145,7 @@ static bool live(struct site *site, bool is_restarted)
     chorale_round round = {.size = sizeof round};
     chorale_site *handle;
     OK(chorale_site_open(&site->options, &handle));
-    OK(chorale_site_next(handle, site->model, NULL, 0, &round));
+    OK(chorale_site_next(handle, site->model, nullptr, 0, &round));
     if (is_restarted) {
         MUST(round.donor >= 0 && round.donor != site->number);
         note_return(job);
@@ -156,10 +156,10 @@ static bool live(struct site *site, bool is_restarted)
         site->model[site->number] += (float)round.steps;
         site->model[MOST] = (float)site->number;
         if (must_die(job, site->number, round.step)) {
-            MUST(chorale_site_next(handle, site->model, NULL, 1e-4 * (double)(1 + round.step % 5), &round) >= 0);
+            MUST(chorale_site_next(handle, site->model, nullptr, 1e-4 * (double)(1 + round.step % 5), &round) >= 0);
             break;
         }
-        OK(chorale_site_next(handle, site->model, NULL, 0, &round));
+        OK(chorale_site_next(handle, site->model, nullptr, 0, &round));
     }
     chorale_site_close(handle);
     return round.steps == 0;
@@ -171,7 +171,7 @@ static void *run_site(void *context)
     for (bool is_restarted = false; !live(site, is_restarted); is_restarted = true)
         site->model[0] = 1e6F; /* A restarted site's own model must have no effect. */
     memcpy(site->job->final[site->number], site->model, sizeof site->model);
-    return NULL;
+    return nullptr;
 }
 
 static void run_job(struct job *job, void (*meanwhile)(struct job *job))
@@ -179,20 +179,20 @@ static void run_job(struct job *job, void (*meanwhile)(struct job *job))
     struct site site[MOST];
     pthread_t thread[MOST];
     printf("%s on %d sites, seed %u\n", job->method, job->sites, job->seed);
-    pthread_mutex_init(&job->lock, NULL);
+    pthread_mutex_init(&job->lock, nullptr);
     job->deaths = job->seed != 0 ? DEATHS : 0;
     job->due = STEPS_BETWEEN_DEATHS;
-    job->away = meanwhile != NULL;
+    job->away = meanwhile != nullptr;
     for (int number = 0; number < job->sites; number++) {
         describe(job, number, &site[number]);
-        MUST(pthread_create(&thread[number], NULL, run_site, &site[number]) == 0);
+        MUST(pthread_create(&thread[number], nullptr, run_site, &site[number]) == 0);
     }
-    if (meanwhile != NULL) {
+    if (meanwhile != nullptr) {
         meanwhile(job);
         note_return(job);
     }
     for (int number = 0; number < job->sites; number++)
-        pthread_join(thread[number], NULL);
+        pthread_join(thread[number], nullptr);
     MUST(job->deaths == 0);
     for (int number = 0; number < job->sites; number++)
         MUST(are_equal(job->final[number], job->final[0], FLOATS));
@@ -209,7 +209,7 @@ static void diloco_follows_its_equations(void)
     struct job job = {
         .method = "diloco:period=3,rate=0.7,momentum=0.9", .sites = 5, .steps = 10, .has_one_model = true};
     double value = 0, momentum = 0;
-    run_job(&job, NULL);
+    run_job(&job, nullptr);
     for (int step = 0; step < 10; step += PERIOD) {
         const double gradient = -fmin(PERIOD, 10 - step) / job.sites;
         MUST(job.was_offered[step] && is_near(job.offered[step][0], value));
@@ -225,7 +225,7 @@ static void no_step_is_lost_without_a_death(void)
     const char *const methods[] = {"local:period=3", "gossip", "gossip:graph=ring"};
     for (int k = 0; k < 3; k++) {
         struct job job = {.method = methods[k], .sites = 3 + 2 * k, .steps = 20, .keeps_sum = true};
-        run_job(&job, NULL);
+        run_job(&job, nullptr);
         for (int i = 0; i < job.sites; i++)
             MUST(is_near(job.final[0][i], 20.0 / job.sites));
     }
@@ -243,7 +243,7 @@ static void jobs_outlive_their_sites(void)
     for (unsigned k = 0; k < sizeof jobs / sizeof jobs[0]; k++) {
         jobs[k].steps = LONG_STEPS;
         jobs[k].seed = k + 1;
-        run_job(&jobs[k], NULL);
+        run_job(&jobs[k], nullptr);
     }
 }
 
@@ -253,7 +253,7 @@ static void expect_refusal(struct site *stranger, const char *cause)
     chorale_site *handle;
     print_address(stranger->listen, sizeof stranger->listen, MOST);
     OK(chorale_site_open(&stranger->options, &handle));
-    FAILS(chorale_site_next(handle, stranger->model, NULL, 0, &round), CHORALE_REFUSED, cause);
+    FAILS(chorale_site_next(handle, stranger->model, nullptr, 0, &round), CHORALE_REFUSED, cause);
     chorale_site_close(handle);
 }
 
@@ -297,13 +297,13 @@ static void the_further_checkpoint_of_another_job_is_not_replaced(void)
         OK(chorale_site_open(&site[number].options, &handle[number]));
     }
     for (int number = 0; number < 3; number++)
-        OK(chorale_site_next(handle[number], site[number].model, NULL, 0, &round));
+        OK(chorale_site_next(handle[number], site[number].model, nullptr, 0, &round));
     chorale_site_close(handle[2]);
     site[2].options.start_job = round.job + 2;
     site[2].options.start_step = 500;
     site[2].model[0] = 7;
     OK(chorale_site_open(&site[2].options, &handle[2]));
-    FAILS(chorale_site_next(handle[2], site[2].model, NULL, 0, &round), CHORALE_REFUSED, "is from another job");
+    FAILS(chorale_site_next(handle[2], site[2].model, nullptr, 0, &round), CHORALE_REFUSED, "is from another job");
     MUST(site[2].model[0] == 7);
     for (int number = 0; number < 3; number++)
         chorale_site_close(handle[number]);
@@ -318,7 +318,7 @@ static void a_lone_site_begins_no_job(void)
     describe(&job, 0, &site);
     site.options.patience = 0.2;
     OK(chorale_site_open(&site.options, &handle));
-    FAILS(chorale_site_next(handle, site.model, NULL, 0, &round), CHORALE_TIMEOUT, "site 1, because no running job");
+    FAILS(chorale_site_next(handle, site.model, nullptr, 0, &round), CHORALE_TIMEOUT, "site 1, because no running job");
     chorale_site_close(handle);
 }
 
@@ -334,7 +334,7 @@ static void a_waiting_site_says_whom_it_has_refused(void)
     OK(chorale_site_open(&site.options, &handle));
     expect_refusal(&stranger, "another seed");
     do
-        MUST(chorale_site_next(handle, site.model, NULL, 0.01, &round) == CHORALE_AGAIN);
+        MUST(chorale_site_next(handle, site.model, nullptr, 0.01, &round) == CHORALE_AGAIN);
     while (!error_has("site 1, because a site that tried to join has another seed"));
     chorale_site_close(handle);
 }
@@ -353,7 +353,7 @@ static void the_start_note_comes_with_the_first_model(void)
         site[number].options.start_note = notes[number];
         OK(chorale_site_open(&site[number].options, &handle[number]));
     }
-    OK(chorale_site_next(handle[0], site[0].model, NULL, 0, &round));
+    OK(chorale_site_next(handle[0], site[0].model, nullptr, 0, &round));
     MUST(round.donor == 1 && round.step == 1);
     MUST(chorale_site_note(handle[0], 1, note) == CHORALE_OK && strcmp(note, "ahead") == 0);
     MUST(chorale_site_note(handle[1], 0, note) == CHORALE_AGAIN);
@@ -374,7 +374,7 @@ static void the_structs_of_0_6_0_work(void)
         site[number].options.update_limit = site[number].options.wait_patience = -1;
         OK(chorale_site_open(&site[number].options, &handle[number]));
     }
-    OK(chorale_site_next(handle[0], site[0].model, NULL, 0, &round));
+    OK(chorale_site_next(handle[0], site[0].model, nullptr, 0, &round));
     MUST(round.steps > 0 && round.job == 77);
     for (int number = 0; number < 2; number++)
         chorale_site_close(handle[number]);
@@ -397,12 +397,12 @@ static void wrong_options_are_refused(void)
     describe(&job, 3, &site);
     site.options.method = "local";
     FAILS(chorale_site_open(&site.options, &handle), CHORALE_USAGE, "site 3 does not exist");
-    MUST(handle == NULL);
+    MUST(handle == nullptr);
 }
 
 int main(void)
 {
-    (void)setvbuf(stdout, NULL, _IOLBF, 0);
+    (void)setvbuf(stdout, nullptr, _IOLBF, 0);
     wrong_options_are_refused();
     a_lone_site_begins_no_job();
     a_waiting_site_says_whom_it_has_refused();

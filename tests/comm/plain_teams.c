@@ -96,7 +96,7 @@ static enum status join_teams(const struct seat *seat, struct comm *comm, struct
 static enum status use_once(const struct seat *seat, struct team *team, int generation)
 {
     float data[5];
-    struct collective *collective = NULL;
+    struct collective *collective = nullptr;
     const struct collective_request request = {
         .team = team, .shape = seat->shape[WORKERS], .name = "ring", .count = 5, .dtype = DTYPE_F32, .op = REDUCE_SUM};
     for (int i = 0; i < 5; i++)
@@ -116,9 +116,9 @@ static enum status use_once(const struct seat *seat, struct team *team, int gene
 static enum status come_and_go(const struct seat *seat, struct comm *comm)
 {
     enum status status = STATUS_OK;
-    struct team *last = NULL;
+    struct team *last = nullptr;
     for (int g = 0; status >= 0 && g < GENERATIONS; g++) {
-        struct team *team = NULL;
+        struct team *team = nullptr;
         status = team_create(comm, kinds[0].ranks, WORKERS, &team);
         if (status >= 0)
             status = use_once(seat, team, g);
@@ -132,11 +132,11 @@ static enum status come_and_go(const struct seat *seat, struct comm *comm)
 static enum status work(const struct seat *seat)
 {
     enum status status = STATUS_OK;
-    struct comm *comm = NULL;
+    struct comm *comm = nullptr;
     struct member *members = calloc(KINDS, sizeof *members);
     const struct comm_request request = {
         .transport = seat->transport, .segment = 1024, .deadline = 60, .progress_thread = true};
-    TRY_TO(done, members != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory"));
+    TRY_TO(done, members != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory"));
     TRY_TO(done, comm_open(&request, &comm));
     TRY_TO(done, join_teams(seat, comm, members));
     for (int round = 0; round < ROUNDS; round++)
@@ -145,7 +145,7 @@ static enum status work(const struct seat *seat)
 done:
     if (status < 0)
         fprintf(stderr, "worker %d: %s\n", seat->rank, status_message());
-    for (int kind = 0; members != NULL && kind < KINDS; kind++) {
+    for (int kind = 0; members != nullptr && kind < KINDS; kind++) {
         collective_destroy(members[kind].collective);
         team_destroy(members[kind].team);
     }
@@ -158,7 +158,7 @@ static void *worker(void *context)
 {
     struct seat *seat = context;
     seat->failed = work(seat) < 0;
-    return NULL;
+    return nullptr;
 }
 
 static enum status make_shape(int workers, struct shape **shape)
@@ -187,11 +187,11 @@ static int run(enum loopback_mode mode, struct shape *shape[WORKERS + 1])
         seats[r] = (struct seat){.rank = r, .transport = transports[r]};
         for (int n = 0; n <= WORKERS; n++)
             seats[r].shape[n] = shape[n];
-        if (pthread_create(&threads[r], NULL, worker, &seats[r]) != 0)
+        if (pthread_create(&threads[r], nullptr, worker, &seats[r]) != 0)
             exit(1);
     }
     for (int r = 0; r < WORKERS; r++) {
-        pthread_join(threads[r], NULL);
+        pthread_join(threads[r], nullptr);
         failed += seats[r].failed;
     }
     return failed;
@@ -199,7 +199,7 @@ static int run(enum loopback_mode mode, struct shape *shape[WORKERS + 1])
 
 int main(void)
 {
-    struct shape *shape[WORKERS + 1] = {NULL};
+    struct shape *shape[WORKERS + 1] = {};
     enum status status = STATUS_OK;
     for (int n = 2; status >= 0 && n <= WORKERS; n++)
         status = make_shape(n, &shape[n]);

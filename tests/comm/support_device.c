@@ -123,19 +123,19 @@ static struct mock_gpu *gpu_of(struct device *device)
 static struct known *find(struct mock_gpu *gpu, const void *memory, size_t bytes)
 {
     const unsigned char *at = memory;
-    for (struct known *k = gpu->known; k != NULL; k = k->next)
+    for (struct known *k = gpu->known; k != nullptr; k = k->next)
         if (at >= k->memory && at < k->memory + k->bytes)
-            return bytes <= (size_t)(k->memory + k->bytes - at) ? k : NULL;
-    return NULL;
+            return bytes <= (size_t)(k->memory + k->bytes - at) ? k : nullptr;
+    return nullptr;
 }
 
 void *mock_touch(struct mock_gpu *gpu, const void *memory, size_t bytes, bool host)
 {
     LOCK();
     const struct known *k = find(gpu, memory, bytes);
-    if (k == NULL || (k->kind != DEVICE && !host)) {
-        (void)fault(gpu, k == NULL ? "work on unallocated or unpinned memory" : "kernel on host memory");
-        return NULL;
+    if (k == nullptr || (k->kind != DEVICE && !host)) {
+        (void)fault(gpu, k == nullptr ? "work on unallocated or unpinned memory" : "kernel on host memory");
+        return nullptr;
     }
     return k->alias + ((const unsigned char *)memory - k->memory);
 }
@@ -144,7 +144,7 @@ static void *make_known(struct mock_gpu *gpu, unsigned char *memory, unsigned ch
 {
     LOCK();
     struct known *k = calloc(1, sizeof *k);
-    must(k != NULL);
+    must(k != nullptr);
     k->memory = memory;
     k->alias = alias;
     k->bytes = bytes;
@@ -160,8 +160,8 @@ static enum status mock_alloc(struct device *device, size_t bytes, void **memory
     const size_t mapped = (bytes + PAGE - 1) / PAGE * PAGE;
     const int fd = memfd_create("mock", MFD_CLOEXEC);
     must(fd >= 0 && ftruncate(fd, (off_t)mapped) == 0);
-    void *base = mmap(NULL, mapped, PROT_NONE, MAP_SHARED, fd, 0);
-    void *alias = mmap(NULL, mapped, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *base = mmap(nullptr, mapped, PROT_NONE, MAP_SHARED, fd, 0);
+    void *alias = mmap(nullptr, mapped, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     (void)close(fd);
     must(base != MAP_FAILED && alias != MAP_FAILED);
     if (!gpu_of(device)->lifelike)
@@ -174,7 +174,7 @@ static enum status mock_alloc(struct device *device, size_t bytes, void **memory
 static struct known *forget(struct mock_gpu *gpu, const void *memory, int kind)
 {
     LOCK();
-    for (struct known **at = &gpu->known; *at != NULL; at = &(*at)->next) {
+    for (struct known **at = &gpu->known; *at != nullptr; at = &(*at)->next) {
         struct known *k = *at;
         if (k->memory != memory || (int)k->kind != kind)
             continue;
@@ -182,13 +182,13 @@ static struct known *forget(struct mock_gpu *gpu, const void *memory, int kind)
         return k;
     }
     (void)fault(gpu, "freed twice, or never allocated");
-    return NULL;
+    return nullptr;
 }
 
 static void mock_free(struct device *device, void *memory)
 {
-    struct known *k = memory != NULL ? forget(gpu_of(device), memory, DEVICE) : NULL;
-    if (k == NULL)
+    struct known *k = memory != nullptr ? forget(gpu_of(device), memory, DEVICE) : nullptr;
+    if (k == nullptr)
         return;
     (void)munmap(k->memory, k->mapped);
     (void)munmap(k->alias, k->mapped);
@@ -198,15 +198,15 @@ static void mock_free(struct device *device, void *memory)
 static enum status mock_host_alloc(struct device *device, size_t bytes, void **memory)
 {
     unsigned char *made = calloc(1, bytes > 0 ? bytes : 1);
-    must(made != NULL);
+    must(made != nullptr);
     *memory = make_known(gpu_of(device), made, made, bytes, PINNED);
     return STATUS_OK;
 }
 
 static void mock_host_free(struct device *device, void *memory)
 {
-    struct known *k = memory != NULL ? forget(gpu_of(device), memory, PINNED) : NULL;
-    if (k != NULL)
+    struct known *k = memory != nullptr ? forget(gpu_of(device), memory, PINNED) : nullptr;
+    if (k != nullptr)
         free(k->memory);
     free(k);
 }
@@ -231,7 +231,7 @@ static enum status mock_export(struct device *device, void *memory, struct devic
     const struct known *k = find(gpu, memory, 1);
     if (!gpu->exports)
         return fail(STATUS_UNAVAILABLE, "mock: no exports");
-    if (k == NULL || k->memory != memory || k->kind != DEVICE)
+    if (k == nullptr || k->memory != memory || k->kind != DEVICE)
         (void)fault(gpu, "exported unallocated memory");
     *out = (struct device_export){{0}};
     return STATUS_OK;
@@ -254,7 +254,7 @@ static void mock_import_release(struct device *device, void *memory)
 
 static void moment_give(struct moment *moment)
 {
-    if (moment != NULL && --moment->users == 0)
+    if (moment != nullptr && --moment->users == 0)
         free(moment);
 }
 
@@ -265,7 +265,7 @@ static void run_reduction(struct mock_gpu *gpu, const struct work *w)
     const void *left = mock_touch(gpu, w->first, bytes, false);
     for (size_t k = 0; k < w->terms; k++) {
         const void *right = mock_touch(gpu, w->term[k].data, bytes, false);
-        if (out == NULL || left == NULL || right == NULL)
+        if (out == nullptr || left == nullptr || right == nullptr)
             return;
         if (w->kind == MIX)
             kernel_axpy(w->dtype, out, left, right, 1, w->term[k].weight, w->count);
@@ -291,7 +291,7 @@ static void run_unary(struct mock_gpu *gpu, const struct work *w)
 {
     void *out = mock_touch(gpu, w->out, w->count * dtype_size(w->dtype), false);
     const void *from = mock_touch(gpu, w->first, w->count * dtype_size(w->from_type), false);
-    if (out == NULL || from == NULL)
+    if (out == nullptr || from == nullptr)
         return;
     if (w->kind == SCALE)
         kernel_scale(w->dtype, out, from, w->weight, w->count);
@@ -303,13 +303,13 @@ static void run_copy(struct mock_gpu *gpu, const struct work *w)
 {
     void *out = mock_touch(gpu, w->out, w->count, true);
     const void *from = mock_touch(gpu, w->first, w->count, true);
-    if (out != NULL && from != NULL)
+    if (out != nullptr && from != nullptr)
         memmove(out, from, w->count);
 }
 
 static bool is_ready(const struct mock_gpu *gpu, const struct device_queue *queue)
 {
-    return queue->first != NULL && (queue->first->kind != ORDER || queue->first->moment->happened) &&
+    return queue->first != nullptr && (queue->first->kind != ORDER || queue->first->moment->happened) &&
            !(gpu->hold && queue->role == MOCK_COMPUTE);
 }
 
@@ -317,8 +317,8 @@ static void run_first(struct device_queue *queue)
 {
     struct work *w = queue->first;
     queue->first = w->next;
-    if (queue->first == NULL)
-        queue->last = NULL;
+    if (queue->first == nullptr)
+        queue->last = nullptr;
     if (w->kind == RECORD)
         w->moment->happened = true;
     else if (w->kind == KERNEL)
@@ -337,19 +337,19 @@ static void run_first(struct device_queue *queue)
 /* Run one operation of a random ready queue. Slow queues are rarely picked unless no other is ready. */
 static bool run_any(struct mock_gpu *gpu)
 {
-    struct device_queue *chosen = NULL;
+    struct device_queue *chosen = nullptr;
     uint64_t seen = 0;
     const enum mock_role slow = (enum mock_role)(gpu->key % (MOCK_ROLES + 1));
-    for (struct device_queue *q = gpu->queues; q != NULL; q = q->next) {
-        if (!is_ready(gpu, q) || (q->role == slow && draw(gpu, 8) != 0 && chosen != NULL))
+    for (struct device_queue *q = gpu->queues; q != nullptr; q = q->next) {
+        if (!is_ready(gpu, q) || (q->role == slow && draw(gpu, 8) != 0 && chosen != nullptr))
             continue;
         seen++;
-        if (chosen == NULL || chosen->role == slow || draw(gpu, seen) == 0)
+        if (chosen == nullptr || chosen->role == slow || draw(gpu, seen) == 0)
             chosen = q;
     }
-    if (chosen != NULL)
+    if (chosen != nullptr)
         run_first(chosen);
-    return chosen != NULL;
+    return chosen != nullptr;
 }
 
 static void run_some(struct mock_gpu *gpu, uint64_t most)
@@ -362,9 +362,9 @@ static void run_some(struct mock_gpu *gpu, uint64_t most)
 static struct work *enqueue(struct device_queue *queue, enum kind kind)
 {
     struct work *w = calloc(1, sizeof *w);
-    must(w != NULL);
+    must(w != nullptr);
     w->kind = kind;
-    if (queue->last == NULL)
+    if (queue->last == nullptr)
         queue->first = w;
     else
         queue->last->next = w;
@@ -375,16 +375,16 @@ static struct work *enqueue(struct device_queue *queue, enum kind kind)
 static void drain(struct device_queue *queue)
 {
     LOCK();
-    while (queue->first != NULL && run_any(queue->gpu)) {
+    while (queue->first != nullptr && run_any(queue->gpu)) {
     }
-    if (queue->first != NULL)
+    if (queue->first != nullptr)
         (void)fault(queue->gpu, "queues wait for each other");
 }
 
 static enum status mock_copy(struct device_queue *queue, void *to, const void *from, size_t bytes)
 {
     LOCK();
-    const bool to_known = find(queue->gpu, to, 1) != NULL, from_known = find(queue->gpu, from, 1) != NULL;
+    const bool to_known = find(queue->gpu, to, 1) != nullptr, from_known = find(queue->gpu, from, 1) != nullptr;
     if (queue->gpu->lifelike && !(to_known && from_known)) {
         drain(queue);
         memmove(to_known ? mock_touch(queue->gpu, to, bytes, true) : to,
@@ -462,7 +462,7 @@ static enum status mock_convert(struct device_queue *queue, enum dtype to_type, 
 static struct device_queue *make_queue(struct mock_gpu *gpu, enum mock_role role)
 {
     struct device_queue *queue = calloc(1, sizeof *queue);
-    must(queue != NULL);
+    must(queue != nullptr);
     *queue = (struct device_queue){.gpu = gpu, .role = role, .next = gpu->queues};
     gpu->queues = queue;
     return queue;
@@ -489,9 +489,9 @@ static void queue_remove(struct device_queue *queue)
 static void mock_queue_destroy(struct device_queue *queue)
 {
     LOCK();
-    if (queue == NULL)
+    if (queue == nullptr)
         return;
-    if (queue->first != NULL)
+    if (queue->first != nullptr)
         (void)fault(queue->gpu, "a queue destroyed with work in it");
     queue->gpu->queues_made--;
     queue_remove(queue);
@@ -511,7 +511,7 @@ static enum status mock_event_create(struct device *device, struct device_event 
 {
     LOCK();
     *event = calloc(1, sizeof **event);
-    must(*event != NULL);
+    must(*event != nullptr);
     (*event)->gpu = gpu_of(device);
     (*event)->gpu->events++;
     return STATUS_OK;
@@ -520,7 +520,7 @@ static enum status mock_event_create(struct device *device, struct device_event 
 static void mock_event_destroy(struct device_event *event)
 {
     LOCK();
-    if (event == NULL)
+    if (event == nullptr)
         return;
     event->gpu->events--;
     moment_give(event->moment);
@@ -531,7 +531,7 @@ static enum status mock_record(struct device_queue *queue, struct device_event *
 {
     LOCK();
     struct moment *moment = calloc(1, sizeof *moment);
-    must(moment != NULL);
+    must(moment != nullptr);
     *moment = (struct moment){.users = 2, .of = queue->role};
     moment_give(event->moment);
     event->moment = moment;
@@ -543,7 +543,7 @@ static enum status mock_order(struct device_queue *queue, struct device_event *e
 {
     LOCK();
     struct mock_gpu *gpu = queue->gpu;
-    if (event->moment == NULL)
+    if (event->moment == nullptr)
         return fault(gpu, "ordered after an event that was never recorded");
     if (gpu->ignores[event->moment->of][queue->role]) {
         gpu->planted++;
@@ -559,7 +559,7 @@ static enum status mock_query(struct device_event *event)
     LOCK();
     struct mock_gpu *gpu = event->gpu;
     run_some(gpu, 3);
-    if (event->moment == NULL)
+    if (event->moment == nullptr)
         return gpu->lifelike ? STATUS_OK : fault(gpu, "queried an event that was never recorded");
     if (!event->moment->happened && gpu->hasty[event->moment->of]) {
         gpu->planted++;
@@ -573,17 +573,17 @@ static enum status mock_query_queue(struct device_queue *queue)
     LOCK();
     struct mock_gpu *gpu = queue->gpu;
     run_some(gpu, 3);
-    if (queue->first != NULL && gpu->hasty[queue->role]) {
+    if (queue->first != nullptr && gpu->hasty[queue->role]) {
         gpu->planted++;
         return STATUS_OK;
     }
-    return queue->first == NULL ? STATUS_OK : STATUS_AGAIN;
+    return queue->first == nullptr ? STATUS_OK : STATUS_AGAIN;
 }
 
 static enum status mock_wait(struct device_event *event)
 {
     LOCK();
-    if (event->moment == NULL)
+    if (event->moment == nullptr)
         return event->gpu->lifelike ? STATUS_OK : fault(event->gpu, "waited for an event that was never recorded");
     while (!event->moment->happened)
         if (!run_any(event->gpu))
@@ -635,7 +635,7 @@ static const struct device_ops ops = {.name = "mock",
 struct mock_gpu *mock_gpu_create(uint64_t seed)
 {
     struct mock_gpu *gpu = calloc(1, sizeof *gpu);
-    must(gpu != NULL);
+    must(gpu != nullptr);
     gpu->key = rng_key(seed, "mock", 0, 0);
     gpu->exports = true;
     return gpu;
@@ -652,7 +652,7 @@ struct mock_gpu *mock_gpu_create_lifelike(uint64_t seed)
 struct device *mock_device_open(struct mock_gpu *gpu, int number)
 {
     struct mock_device *mock = calloc(1, sizeof *mock);
-    must(mock != NULL);
+    must(mock != nullptr);
     *mock = (struct mock_device){.device = {.ops = &ops, .number = number}, .gpu = gpu, .next = gpu->devices};
     mock->compute = make_queue(gpu, MOCK_COMPUTE);
     gpu->devices = mock;
@@ -664,7 +664,7 @@ void mock_gpu_destroy(struct mock_gpu *gpu)
     gpu->hold = false;
     while (run_any(gpu)) {
     }
-    while (gpu->devices != NULL) {
+    while (gpu->devices != nullptr) {
         struct mock_device *mock = gpu->devices;
         gpu->devices = mock->next;
         queue_remove(mock->compute);
@@ -701,13 +701,13 @@ size_t mock_gpu_planted(const struct mock_gpu *gpu)
 
 const char *mock_gpu_fault(const struct mock_gpu *gpu)
 {
-    return gpu->fault[0] != '\0' ? gpu->fault : NULL;
+    return gpu->fault[0] != '\0' ? gpu->fault : nullptr;
 }
 
 size_t mock_gpu_live(const struct mock_gpu *gpu)
 {
     size_t live = gpu->events + gpu->queues_made;
-    for (const struct known *k = gpu->known; k != NULL; k = k->next)
+    for (const struct known *k = gpu->known; k != nullptr; k = k->next)
         live++;
     return live;
 }
@@ -715,15 +715,15 @@ size_t mock_gpu_live(const struct mock_gpu *gpu)
 size_t mock_gpu_pinned(const struct mock_gpu *gpu)
 {
     size_t bytes = 0;
-    for (const struct known *k = gpu->known; k != NULL; k = k->next)
+    for (const struct known *k = gpu->known; k != nullptr; k = k->next)
         bytes += k->kind == DEVICE ? 0 : k->bytes;
     return bytes;
 }
 
 void mock_read(struct mock_gpu *gpu, void *to, const void *memory, size_t bytes)
 {
-    const void *from = bytes > 0 ? mock_touch(gpu, memory, bytes, false) : NULL;
-    if (from != NULL)
+    const void *from = bytes > 0 ? mock_touch(gpu, memory, bytes, false) : nullptr;
+    if (from != nullptr)
         memcpy(to, from, bytes);
 }
 
@@ -742,5 +742,5 @@ void mock_finish(struct device *device)
 bool mock_is_idle(struct device *device)
 {
     LOCK();
-    return mock_compute(device)->first == NULL;
+    return mock_compute(device)->first == nullptr;
 }

@@ -18,7 +18,7 @@
 bool folder_make(char folder[FOLDER_BYTES])
 {
     (void)snprintf(folder, FOLDER_BYTES, "/tmp/chorale-test-XXXXXX");
-    return mkdtemp(folder) != NULL;
+    return mkdtemp(folder) != nullptr;
 }
 
 void folder_path(const char *folder, const char *name, char *path, size_t size)
@@ -29,9 +29,9 @@ void folder_path(const char *folder, const char *name, char *path, size_t size)
 void folder_remove(const char *folder)
 {
     DIR *entries = opendir(folder);
-    if (entries == NULL)
+    if (entries == nullptr)
         return;
-    for (struct dirent *entry; (entry = readdir(entries)) != NULL;)
+    for (struct dirent *entry; (entry = readdir(entries)) != nullptr;)
         (void)unlinkat(dirfd(entries), entry->d_name, 0);
     closedir(entries);
     (void)rmdir(folder);
@@ -49,11 +49,11 @@ static long read_number(const char *path)
 {
     char text[32] = "";
     FILE *file = fopen(path, "re");
-    if (file == NULL)
+    if (file == nullptr)
         return -1;
     const char *line = fgets(text, sizeof text, file);
     (void)fclose(file);
-    return line != NULL ? strtol(line, NULL, 10) : -1;
+    return line != nullptr ? strtol(line, nullptr, 10) : -1;
 }
 
 long folder_number(const char *folder, int rank, const char *suffix)
@@ -78,9 +78,9 @@ static bool begin_afresh(pid_t test)
     memset(&action, 0, sizeof action);
     action.sa_handler = SIG_DFL;
     for (int number = 1; number < 32; number++)
-        (void)sigaction(number, &action, NULL);
+        (void)sigaction(number, &action, nullptr);
     sigemptyset(&none);
-    return sigprocmask(SIG_SETMASK, &none, NULL) == 0 && prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0) == 0 &&
+    return sigprocmask(SIG_SETMASK, &none, nullptr) == 0 && prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0) == 0 &&
            getppid() == test;
 }
 
@@ -119,7 +119,7 @@ bool background_wait(struct background *background, struct outcome *outcome)
         have += count > 0 ? (size_t)count : 0;
     }
     close(background->pipe);
-    while (waitpid(background->pid, NULL, 0) < 0 && errno == EINTR)
+    while (waitpid(background->pid, nullptr, 0) < 0 && errno == EINTR)
         ;
     return have == sizeof *outcome;
 }
@@ -129,11 +129,11 @@ bool process_gone(long pid)
     char path[64], line[512] = "";
     (void)snprintf(path, sizeof path, "/proc/%ld/stat", pid);
     FILE *file = fopen(path, "re");
-    if (file == NULL)
+    if (file == nullptr)
         return true;
-    const char *end = fgets(line, sizeof line, file) != NULL ? strrchr(line, ')') : NULL;
+    const char *end = fgets(line, sizeof line, file) != nullptr ? strrchr(line, ')') : nullptr;
     (void)fclose(file);
-    return end == NULL || end[2] == 'Z' || end[2] == 'X';
+    return end == nullptr || end[2] == 'Z' || end[2] == 'X';
 }
 
 double processes_gone_after(const long *pids, int count, double limit)
@@ -162,9 +162,9 @@ int open_descriptors(void)
 {
     int count = 0;
     DIR *folder = opendir("/proc/self/fd");
-    if (folder == NULL)
+    if (folder == nullptr)
         return -1;
-    while (readdir(folder) != NULL)
+    while (readdir(folder) != nullptr)
         count++;
     closedir(folder);
     return count;

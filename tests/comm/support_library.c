@@ -32,14 +32,14 @@ void player_fail(int line, const char *condition)
 
 bool error_has(const char *part)
 {
-    return strstr(chorale_error(), part) != NULL;
+    return strstr(chorale_error(), part) != nullptr;
 }
 
 static int board_set(void *context, const char *key, const char *value)
 {
     const struct player *player = context;
     const int index = player->board->used++;
-    MUST(index < ENTRIES && strpbrk(key, " /") == NULL && strpbrk(value, " /") == NULL);
+    MUST(index < ENTRIES && strpbrk(key, " /") == nullptr && strpbrk(value, " /") == nullptr);
     struct entry *entry = &player->board->entry[index];
     snprintf(entry->key, sizeof entry->key, "%s", key);
     snprintf(entry->value, sizeof entry->value, "%s", value);
@@ -69,7 +69,7 @@ int player_try_open(struct player *player, chorale_group **group)
 
 chorale_group *player_open(struct player *player)
 {
-    chorale_group *group = NULL;
+    chorale_group *group = nullptr;
     OK(player_try_open(player, &group));
     MUST(chorale_rank(group) == player->rank && chorale_size(group) == player->size);
     return group;
@@ -87,7 +87,7 @@ static bool has_leftovers(pid_t pid)
     char pattern[64];
     glob_t found;
     snprintf(pattern, sizeof pattern, "/dev/shm/%d:*", (int)pid);
-    const bool any = glob(pattern, 0, NULL, &found) == 0;
+    const bool any = glob(pattern, 0, nullptr, &found) == 0;
     globfree(&found);
     return any;
 }
@@ -101,28 +101,28 @@ static pid_t start(struct player player, FILE *output, void (*body)(struct playe
     MUST(prctl(PR_SET_PDEATHSIG, SIGKILL) == 0 && dup2(fileno(output), 1) == 1 && dup2(fileno(output), 2) == 2);
     alarm(HANG_SECONDS);
     body(&player);
-    fflush(NULL);
+    fflush(nullptr);
     _exit(0);
 }
 
 bool players_run(int size, int victim, void (*body)(struct player *player))
 {
-    struct board *board = mmap(NULL, sizeof *board, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct board *board = mmap(nullptr, sizeof *board, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     FILE *output = tmpfile();
-    pid_t pids[PLAYERS] = {0};
+    pid_t pids[PLAYERS] = {};
     bool good = true;
-    MUST(board != MAP_FAILED && output != NULL && size <= PLAYERS);
+    MUST(board != MAP_FAILED && output != nullptr && size <= PLAYERS);
     for (int r = 0; r < size; r++)
         pids[r] = start((struct player){r, size, 0, {.size = sizeof(chorale_options)}, board}, output, body);
     for (int r = 0, status = 0; r < size; r++)
         if (r != victim)
             good = waitpid(pids[r], &status, 0) > 0 && status == 0 && good;
     if (victim >= 0)
-        MUST(kill(pids[victim], SIGKILL) == 0 && waitpid(pids[victim], NULL, 0) > 0);
+        MUST(kill(pids[victim], SIGKILL) == 0 && waitpid(pids[victim], nullptr, 0) > 0);
     for (int r = 0; r < size; r++)
         good = good && !has_leftovers(pids[r]);
     rewind(output);
-    for (char line[2048]; fgets(line, sizeof line, output) != NULL; good = false)
+    for (char line[2048]; fgets(line, sizeof line, output) != nullptr; good = false)
         fputs(line, stderr);
     fclose(output);
     munmap(board, sizeof *board);

@@ -97,7 +97,7 @@ static uint64_t draw(struct endpoint *endpoint, uint64_t bound)
 
 static void list_append(struct message_list *list, struct message *message)
 {
-    message->next = NULL;
+    message->next = nullptr;
     *list->last = message;
     list->last = &message->next;
 }
@@ -107,7 +107,7 @@ static struct message *list_take(struct message_list *list, struct message **lin
 {
     struct message *message = *link;
     *link = message->next;
-    if (*link == NULL)
+    if (*link == nullptr)
         list->last = link;
     return message;
 }
@@ -116,8 +116,8 @@ static void report(struct endpoint *endpoint, struct transfer *transfer, enum st
 {
     transfer->status = status;
     transfer->bytes = bytes;
-    transfer->provider[0] = NULL;
-    if (endpoint->done == NULL)
+    transfer->provider[0] = nullptr;
+    if (endpoint->done == nullptr)
         endpoint->done = transfer;
     else
         endpoint->done_last->provider[0] = transfer;
@@ -128,12 +128,12 @@ static void report(struct endpoint *endpoint, struct transfer *transfer, enum st
 /* Remove and return the completion at `position`. */
 static struct transfer *done_take(struct endpoint *endpoint, uint64_t position)
 {
-    struct transfer *before = NULL, *transfer = endpoint->done;
+    struct transfer *before = nullptr, *transfer = endpoint->done;
     for (; position > 0; position--) {
         before = transfer;
         transfer = transfer->provider[0];
     }
-    if (before == NULL)
+    if (before == nullptr)
         endpoint->done = transfer->provider[0];
     else
         before->provider[0] = transfer->provider[0];
@@ -156,7 +156,7 @@ static void complete(struct endpoint *endpoint, const struct receive *receive, s
     if (bytes > 0)
         memcpy(receive->data, message->data, bytes);
     report(endpoint, receive->transfer, message->bytes > receive->bytes ? STATUS_FORMAT : STATUS_OK, bytes);
-    if (message->transfer != NULL)
+    if (message->transfer != nullptr)
         report(&endpoint->hub->endpoints[message->source], message->transfer, STATUS_OK, message->bytes);
     free(message);
 }
@@ -165,14 +165,14 @@ static void receive_unlink(struct endpoint *endpoint, struct receive **link)
 {
     struct receive *receive = *link;
     *link = receive->next;
-    if (*link == NULL)
+    if (*link == nullptr)
         endpoint->posted_last = link;
 }
 
 /* Deliver a message to the first matching receive, or queue it as unexpected. */
 static void arrive(struct endpoint *endpoint, struct message *message)
 {
-    for (struct receive **link = &endpoint->posted; *link != NULL; link = &(*link)->next)
+    for (struct receive **link = &endpoint->posted; *link != nullptr; link = &(*link)->next)
         if (matches(*link, message)) {
             struct receive *receive = *link;
             receive_unlink(endpoint, link);
@@ -195,9 +195,9 @@ static bool leads(const struct endpoint *endpoint, const struct message *message
 /* Pick a random deliverable message, or NULL. */
 static struct message **flying_pick(struct endpoint *endpoint)
 {
-    struct message **picked = NULL;
+    struct message **picked = nullptr;
     uint64_t candidates = 0;
-    for (struct message **link = &endpoint->flying.first; *link != NULL; link = &(*link)->next)
+    for (struct message **link = &endpoint->flying.first; *link != nullptr; link = &(*link)->next)
         if ((*link)->delay == 0 && leads(endpoint, *link) && draw(endpoint, ++candidates) == 0)
             picked = link;
     return picked;
@@ -206,12 +206,12 @@ static struct message **flying_pick(struct endpoint *endpoint)
 /* Deliver a random number of messages, but at least one if possible, so that polling makes progress. */
 static void flying_land(struct endpoint *endpoint)
 {
-    for (struct message *message = endpoint->flying.first; message != NULL; message = message->next)
+    for (struct message *message = endpoint->flying.first; message != nullptr; message = message->next)
         if (message->delay > 0)
             message->delay--;
     for (;;) {
         struct message **link = flying_pick(endpoint);
-        if (link == NULL)
+        if (link == nullptr)
             return;
         arrive(endpoint, list_take(&endpoint->flying, link));
         if (draw(endpoint, DELIVER_STOP_IN) == 0)
@@ -293,7 +293,7 @@ static enum status post_receive(struct endpoint *endpoint, const struct receive 
 {
     if (refused(endpoint))
         return STATUS_AGAIN;
-    for (struct message **link = &endpoint->unexpected.first; *link != NULL; link = &(*link)->next)
+    for (struct message **link = &endpoint->unexpected.first; *link != nullptr; link = &(*link)->next)
         if (matches(wanted, *link)) {
             complete(endpoint, wanted, list_take(&endpoint->unexpected, link));
             return STATUS_OK;
@@ -337,7 +337,7 @@ static enum status loopback_progress(struct transport *transport, struct transfe
     size_t taken = 0;
     lock(endpoint->hub);
     flying_land(endpoint);
-    while (taken < limit && endpoint->done != NULL) {
+    while (taken < limit && endpoint->done != nullptr) {
         bool in_order = endpoint->hub->mode == LOOPBACK_IN_ORDER || endpoint->hub->mode == LOOPBACK_NODE;
         done[taken] = done_take(endpoint, in_order ? 0 : draw(endpoint, endpoint->done_count));
         explain(endpoint, done[taken++]);
@@ -360,7 +360,7 @@ static void loopback_cancel(struct transport *transport, struct transfer *transf
 {
     struct endpoint *endpoint = endpoint_of(transport);
     lock(endpoint->hub);
-    for (struct receive **link = &endpoint->posted; *link != NULL; link = &(*link)->next)
+    for (struct receive **link = &endpoint->posted; *link != nullptr; link = &(*link)->next)
         if ((*link)->transfer == transfer) {
             struct receive *receive = *link;
             receive_unlink(endpoint, link);
@@ -381,9 +381,9 @@ static void loopback_describe(const struct transport *transport, struct text *te
 /* Drop the messages to a closing endpoint, and fail their pending sends. */
 static void inbox_drop(struct endpoint *endpoint, struct message_list *list)
 {
-    while (list->first != NULL) {
+    while (list->first != nullptr) {
         struct message *message = list_take(list, &list->first);
-        if (message->transfer != NULL)
+        if (message->transfer != nullptr)
             report(&endpoint->hub->endpoints[message->source], message->transfer, STATUS_PEER_LOST, 0);
         free(message);
     }
@@ -393,8 +393,8 @@ static void inbox_drop(struct endpoint *endpoint, struct message_list *list)
 static void outbox_drop(const struct endpoint *from, struct message_list *list)
 {
     struct message **link = &list->first;
-    while (*link != NULL) {
-        if ((*link)->source == from->transport.rank && (*link)->transfer != NULL)
+    while (*link != nullptr) {
+        if ((*link)->source == from->transport.rank && (*link)->transfer != nullptr)
             free(list_take(list, link));
         else
             link = &(*link)->next;
@@ -410,7 +410,7 @@ static void endpoint_drop(struct endpoint *endpoint)
     }
     inbox_drop(endpoint, &endpoint->flying);
     inbox_drop(endpoint, &endpoint->unexpected);
-    while (endpoint->posted != NULL) {
+    while (endpoint->posted != nullptr) {
         struct receive *receive = endpoint->posted;
         endpoint->posted = receive->next;
         free(receive);
@@ -419,12 +419,12 @@ static void endpoint_drop(struct endpoint *endpoint)
 
 static void loopback_close(struct transport *transport)
 {
-    if (transport == NULL)
+    if (transport == nullptr)
         return;
     struct endpoint *endpoint = endpoint_of(transport);
     struct hub *hub = endpoint->hub;
     node_close(transport->node);
-    transport->node = NULL;
+    transport->node = nullptr;
     lock(hub);
     endpoint->open = false;
     endpoint_drop(endpoint);
@@ -486,7 +486,7 @@ static enum status nodes_attach(struct transport **transports, const int *node_o
         if (!transports[rank]->mixed || !is_alone(node_of, rank, size))
             TRY(node_create(rank, size, node_of, true, &transports[rank]->node, &addresses[rank]));
     for (int rank = 0; rank < size; rank++) {
-        if (transports[rank]->node != NULL)
+        if (transports[rank]->node != nullptr)
             TRY(node_attach(transports[rank]->node, addresses));
     }
     return STATUS_OK;
@@ -495,7 +495,7 @@ static enum status nodes_attach(struct transport **transports, const int *node_o
 static enum status nodes_open(struct transport **transports, enum loopback_mode mode, uint64_t seed, int size)
 {
     enum status status = STATUS_OK;
-    void *node_of = NULL, *addresses = NULL;
+    void *node_of = nullptr, *addresses = nullptr;
     TRY(memory_zeroed(&node_of, (size_t)size, sizeof(int)));
     TRY_TO(done, memory_zeroed(&addresses, (size_t)size, sizeof(struct node_address)));
     place_workers(mode, seed, size, node_of);
@@ -513,7 +513,7 @@ enum status loopback_open(int size, enum loopback_mode mode, uint64_t seed, stru
     void *block;
     TRY(memory_zeroed(&block, 1, sizeof(struct hub) + (size_t)size * sizeof(struct endpoint)));
     struct hub *hub = block;
-    int rc = pthread_mutex_init(&hub->mutex, NULL);
+    int rc = pthread_mutex_init(&hub->mutex, nullptr);
     if (rc != 0) {
         free(hub);
         return fail(STATUS_INTERNAL, "loopback: mutex: %s", strerror(rc));

@@ -27,7 +27,7 @@ Test(auth, matches_known_hmacs)
     count_up(worker, sizeof worker, 200);
     auth_mac(token, AUTH_WORKER, server, worker, "said", 4, mac);
     cr_expect_arr_eq(mac, workers, sizeof mac);
-    auth_mac(token, AUTH_SERVER, server, worker, NULL, 0, mac);
+    auth_mac(token, AUTH_SERVER, server, worker, nullptr, 0, mac);
     cr_expect_arr_eq(mac, servers, sizeof mac);
     cr_expect(auth_equal(mac, servers));
     mac[AUTH_MAC_BYTES - 1] ^= 0x80;
@@ -45,7 +45,7 @@ Test(auth, derives_token_from_secret)
 
 Test(auth, random_bytes_differ)
 {
-    unsigned char one[64] = {0}, two[64] = {0};
+    unsigned char one[64] = {}, two[64] = {};
     cr_assert_eq(auth_random(one, sizeof one), STATUS_OK);
     cr_assert_eq(auth_random(two, sizeof two), STATUS_OK);
     cr_expect_neq(memcmp(one, two, sizeof one), 0);

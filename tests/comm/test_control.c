@@ -39,7 +39,7 @@ Test(control, frames_arrive_byte_by_byte)
 {
     struct control_reader reader = {.have = 0};
     struct control_frame frame = {.length = 0};
-    unsigned char bytes[CONTROL_HEADER_BYTES + 3] = {0};
+    unsigned char bytes[CONTROL_HEADER_BYTES + 3] = {};
     control_header(bytes, CONTROL_COLLECT, 3);
     for (size_t i = 0; i < 3; i++)
         bytes[CONTROL_HEADER_BYTES + i] = (unsigned char)('a' + i);
@@ -218,7 +218,7 @@ Test(control, an_all_gather_costs_about_what_differs_between_the_workers)
 {
     enum { RECORD = 1500 };
     static unsigned char all[CONTROL_WORKERS][RECORD], again[CONTROL_WORKERS][RECORD];
-    unsigned char *compressed = NULL;
+    unsigned char *compressed = nullptr;
     size_t length = 0;
     for (uint32_t rank = 0; rank < CONTROL_WORKERS; rank++) {
         control_put_u32(all[rank], rank * 7919 % 65536);

@@ -39,7 +39,7 @@ static int streamed(struct copy_costs *costs, int copies, double ratio)
 
 Test(copy, follows_the_cheaper_stores_when_the_machine_changes)
 {
-    struct copy_costs costs = {0};
+    struct copy_costs costs = {};
     cr_expect_lt(streamed(&costs, 1000, 1.2), 70);
     cr_expect_gt(streamed(&costs, 1000, 4), 930);
     cr_expect_lt(streamed(&costs, 1000, 0.5), 70);
@@ -62,7 +62,7 @@ Test(copy, passes_exactly_the_range_through_a_slot)
                 source[i] = target[i] = expected[i] = (unsigned char)(i % 251);
             memcpy(expected + 3, source + SLOT, takes ? bytes : 0);
             memcpy(expected + SLOT, source + IN, puts ? bytes : 0);
-            copy_through(takes ? target + 3 : NULL, target + SLOT, puts ? target + IN : NULL, bytes);
+            copy_through(takes ? target + 3 : nullptr, target + SLOT, puts ? target + IN : nullptr, bytes);
             cr_assert_arr_eq(target, expected, BYTES, "%zu bytes, kind %d", bytes, kind);
         }
 }
@@ -81,12 +81,12 @@ static int copied(struct copy_trial *trial, bool guess, uint64_t copy_ns, uint64
 
 Test(copy, a_trial_overrules_the_guess_only_for_a_clear_gain)
 {
-    struct copy_trial trial = {0};
+    struct copy_trial trial = {};
     cr_expect_eq(copied(&trial, true, 100, 95), 253);
     cr_expect_eq(copied(&trial, true, 100, 50), 19, "the old choice holds for 16 runs, and the trial copies 3 times");
     cr_expect_eq(copied(&trial, true, 100, 50), 3);
     cr_expect_eq(copied(&trial, true, 100, 300), 237);
     cr_expect_eq(copied(&trial, false, 100, 300), 253);
-    trial = (struct copy_trial){0};
+    trial = (struct copy_trial){};
     cr_expect_eq(copied(&trial, false, 95, 100), 3);
 }

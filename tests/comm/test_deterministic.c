@@ -75,7 +75,7 @@ static void reduce(struct cluster *cluster, const struct shape *shape, size_t fi
 
 static bool same_bits(const void *a, const void *b, size_t count)
 {
-    cr_assert(a != NULL && b != NULL);
+    cr_assert(a != nullptr && b != nullptr);
     return memcmp(a, b, count * sizeof(float)) == 0;
 }
 
@@ -102,12 +102,12 @@ static bool keeps_promise(const char *text, const char *nodes)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse(text, &spec));
     EXPECT_OK(layout_parse(nodes, 0, &layout));
     const enum status status = spec_shape(&spec, &layout, 0, WHOLE, &shape);
     cr_expect(status == STATUS_OK || status == STATUS_REFUSED, "%s", status_message());
-    if (shape != NULL)
+    if (shape != nullptr)
         expect_same_bits(text, shape);
     shape_destroy(shape);
     layout_release(&layout);
@@ -146,16 +146,16 @@ Test(deterministic, does_not_hold_for_ring)
     /* Control: the comparison does detect a non-deterministic schedule. */
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct cluster cluster;
-    float *whole[WORKERS_MOST] = {NULL}, *part[WORKERS_MOST] = {NULL};
+    float *whole[WORKERS_MOST] = {}, *part[WORKERS_MOST] = {};
     EXPECT_OK(spec_parse("ring", &spec));
     EXPECT_OK(layout_flat(5, &layout));
     EXPECT_OK(spec_shape(&spec, &layout, 0, WHOLE, &shape));
     cluster_open(&cluster, 5);
     reduce(&cluster, shape, 0, WHOLE, whole);
     reduce(&cluster, shape, FIRST, PART, part);
-    cr_assert(whole[0] != NULL && part[0] != NULL);
+    cr_assert(whole[0] != nullptr && part[0] != nullptr);
     cr_expect(!same_bits(whole[0] + FIRST, part[0], PART));
     for (int r = 0; r < 5; r++) {
         free(whole[r]);

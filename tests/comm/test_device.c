@@ -52,10 +52,10 @@ static void cluster_open(struct cluster *cluster, int workers, const struct way 
     struct transport *transports[MOST];
     *cluster = (struct cluster){.workers = workers, .gpu = gpu};
     EXPECT_OK(loopback_open(workers, way->mode, 42, transports));
-    if (gpu != NULL)
+    if (gpu != nullptr)
         mock_gpu_exports(gpu, way->exports);
     for (int r = 0; r < workers; r++) {
-        cluster->device[r] = gpu != NULL ? mock_device_open(gpu, r) : NULL;
+        cluster->device[r] = gpu != nullptr ? mock_device_open(gpu, r) : nullptr;
         const struct comm_request request = {.transport = transports[r],
                                              .device = cluster->device[r],
                                              .segment = way->segment,
@@ -121,7 +121,7 @@ struct vectors {
 /* Every third seed allocates outside the comm, which forces sends to copy. */
 static void *device_make(struct cluster *cluster, int r, size_t bytes, uint64_t seed)
 {
-    void *memory = NULL;
+    void *memory = nullptr;
     if (seed % 3 == 0)
         EXPECT_OK(cluster->device[r]->ops->alloc(cluster->device[r], bytes + 1, &memory));
     else
@@ -131,27 +131,27 @@ static void *device_make(struct cluster *cluster, int r, size_t bytes, uint64_t 
 
 static void vectors_make(struct cluster *cluster, int r, struct vectors *v, size_t bytes, uint64_t seed)
 {
-    *v = (struct vectors){.pinned = NULL};
+    *v = (struct vectors){.pinned = nullptr};
     for (int k = 0; k < 2; k++) {
         v->host[k] = malloc(bytes + 1);
         cr_assert_not_null(v->host[k]);
         memset(v->host[k], 0x5a, bytes + 1);
-        if (cluster->gpu != NULL)
+        if (cluster->gpu != nullptr)
             v->device[k] = device_make(cluster, r, bytes, seed);
     }
-    if (cluster->gpu != NULL)
+    if (cluster->gpu != nullptr)
         EXPECT_OK(cluster->device[r]->ops->host_alloc(cluster->device[r], bytes + 1, &v->pinned));
 }
 
 static void vectors_free_device(struct cluster *cluster, int r, struct vectors *v, uint64_t seed)
 {
     for (int k = 0; k < 2; k++) {
-        if (cluster->gpu != NULL && seed % 3 == 0)
+        if (cluster->gpu != nullptr && seed % 3 == 0)
             cluster->device[r]->ops->free(cluster->device[r], v->device[k]);
-        else if (cluster->gpu != NULL)
+        else if (cluster->gpu != nullptr)
             comm_device_free(cluster->comm[r], v->device[k]);
     }
-    if (cluster->gpu != NULL)
+    if (cluster->gpu != nullptr)
         cluster->device[r]->ops->host_free(cluster->device[r], v->pinned);
 }
 
@@ -170,7 +170,7 @@ static void vectors_free(struct cluster *cluster, int r, struct vectors *v, uint
 /* Produce the input through the compute queue, so that it is not ready when the collective starts. */
 static void compute(struct cluster *cluster, int r, struct vectors *v, int which, size_t bytes)
 {
-    if (cluster->gpu == NULL || bytes == 0)
+    if (cluster->gpu == nullptr || bytes == 0)
         return;
     struct device *device = cluster->device[r];
     cr_assert_not_null(v->pinned);
@@ -197,7 +197,7 @@ static struct shape *call_shape(const struct call *call)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse(call->spec, &spec));
     EXPECT_OK(layout_flat(call->workers, &layout));
     EXPECT_OK(spec_shape(&spec, &layout, 0, 0, &shape));
@@ -230,7 +230,7 @@ static void make_all(struct cluster *cluster, const struct call *call, const str
                                                    .dtype = call->dtype,
                                                    .op = call->op,
                                                    .wire = call->wire,
-                                                   .on_device = cluster->gpu != NULL};
+                                                   .on_device = cluster->gpu != nullptr};
         EXPECT_OK(collective_create(&request, &c[r]));
     }
 }
@@ -239,7 +239,7 @@ static void start_all(struct cluster *cluster, const struct call *call, struct v
 {
     const size_t bytes = call->count * dtype_size(call->dtype);
     for (int r = 0; r < call->workers; r++) {
-        void **vector = cluster->gpu != NULL ? v[r].device : v[r].host;
+        void **vector = cluster->gpu != nullptr ? v[r].device : v[r].host;
         fill(call->dtype, v[r].host[call->in_place], call->count, r, call->seed);
         compute(cluster, r, &v[r], call->in_place, bytes);
         EXPECT_OK(collective_start(c[r], vector[call->in_place], vector[1]));
@@ -253,12 +253,12 @@ static void take_outcome(struct cluster *cluster, const struct call *call, struc
     for (int r = 0; r < call->workers; r++) {
         outcome->output[r] = malloc(bytes + 1);
         cr_assert_not_null(outcome->output[r]);
-        if (cluster->gpu != NULL)
+        if (cluster->gpu != nullptr)
             mock_read(cluster->gpu, outcome->output[r], v[r].device[1], bytes);
         else
             memcpy(outcome->output[r], v[r].host[1], bytes);
         collective_traffic(c[r], &outcome->traffic[r]);
-        EXPECT_OK(collective_due(c[r], call->wire != NULL ? 2 : dtype_size(call->dtype), &outcome->due_bytes[r],
+        EXPECT_OK(collective_due(c[r], call->wire != nullptr ? 2 : dtype_size(call->dtype), &outcome->due_bytes[r],
                                  &outcome->due_messages[r]));
     }
 }
@@ -294,7 +294,7 @@ static void describe(const struct call *call, char *text, size_t size)
 {
     snprintf(text, size, "%s p=%d count=%zu %s %s %s way=%d wire=%s seed=%d", call->spec, call->workers, call->count,
              dtype_name(call->dtype), reduce_op_name(call->op), call->in_place ? "in place" : "out of place",
-             (int)(call->way - ways), call->wire != NULL ? call->wire->codec->name : "none", (int)call->seed);
+             (int)(call->way - ways), call->wire != nullptr ? call->wire->codec->name : "none", (int)call->seed);
 }
 
 /* Describe how the device's outcome differs from the host's, or return NULL. */
@@ -314,7 +314,7 @@ static const char *differs(const struct call *call, const struct outcome *host, 
             device->traffic[r].messages_sent != host->traffic[r].messages_sent)
             return "other bytes or messages";
     }
-    return NULL;
+    return nullptr;
 }
 
 /* The device's outcome must equal the host's, without leaks. */
@@ -323,7 +323,7 @@ static void check_shape(const struct call *call, const struct shape *shape)
     struct outcome host, device;
     char text[256];
     struct mock_gpu *gpu = mock_gpu_create(call->seed);
-    run_call(call, shape, NULL, &host);
+    run_call(call, shape, nullptr, &host);
     run_call(call, shape, gpu, &device);
     describe(call, text, sizeof text);
     const char *difference = differs(call, &host, &device);
@@ -422,7 +422,7 @@ static void check_gossip(struct call call, const char *nodes, bool spares)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse(call.spec, &spec));
     EXPECT_OK(layout_parse(nodes, 0, &layout));
     EXPECT_OK(spec_shape(&spec, &layout, call.seed, call.count, &shape));
@@ -452,7 +452,7 @@ Test(device, matches_the_host_when_mixing)
             const struct call call = {.spec = cases[g][0],
                                       .count = 5003,
                                       .dtype = (g + w) % 3 == 0 ? DTYPE_F64 : DTYPE_F32,
-                                      .wire = (g + w) % 3 == 1 ? &half : NULL,
+                                      .wire = (g + w) % 3 == 1 ? &half : nullptr,
                                       .op = REDUCE_SUM,
                                       .in_place = (g + w) % 2 == 0,
                                       .way = &ways[w],
@@ -517,9 +517,9 @@ static bool is_noticed(const struct planted *planted, const struct call *call, c
         mock_gpu_hasty(gpu, (enum mock_role)planted->from);
     else
         mock_gpu_ignore_order(gpu, (enum mock_role)planted->from, (enum mock_role)planted->to);
-    run_call(call, shape, NULL, &host);
+    run_call(call, shape, nullptr, &host);
     run_call(call, shape, gpu, &device);
-    const bool noticed = differs(call, &host, &device) != NULL || mock_gpu_fault(gpu) != NULL;
+    const bool noticed = differs(call, &host, &device) != nullptr || mock_gpu_fault(gpu) != nullptr;
     cr_assert(!noticed || mock_gpu_planted(gpu) > 0, "failed although the planted defect had no effect");
     mock_gpu_destroy(gpu);
     outcome_free(&host);
@@ -619,7 +619,7 @@ Test(device, runs_older_collectives_while_an_input_is_late)
     }
     start_all(&cluster, &call, v[0], c[0]);
     for (int r = 0; r < P; r++) { /* finish computing the first inputs */
-        struct device_event *event = NULL;
+        struct device_event *event = nullptr;
         EXPECT_OK(cluster.device[r]->ops->event_create(cluster.device[r], &event));
         EXPECT_OK(cluster.device[r]->ops->record(cluster.device[r]->ops->compute(cluster.device[r]), event));
         EXPECT_OK(cluster.device[r]->ops->wait(event));
@@ -664,7 +664,7 @@ static void die_after(const struct way *way, const struct shape *shape, const st
     for (int r = 0; r < p; r++) {
         collective_destroy(c[r]);
         comm_close(cluster.comm[r]);
-        cluster.comm[r] = NULL;
+        cluster.comm[r] = nullptr;
         for (int i = 0; r == 0 && i < 20; i++)
             for (int other = 1; other < p; other++)
                 (void)!collective_test(c[other]);
@@ -698,7 +698,7 @@ Test(device, pinned_memory_is_bounded)
         size_t most = 0;
         struct cluster cluster;
         struct collective *c[2];
-        void *memory[2] = {NULL, NULL};
+        void *memory[2] = {nullptr, nullptr};
         struct mock_gpu *gpu = mock_gpu_create(5);
         const struct call call = {.spec = "ring", .workers = 2, .count = 500000, .dtype = DTYPE_F32, .way = &staged[w]};
         struct shape *shape = call_shape(&call);
@@ -723,12 +723,12 @@ Test(device, pinned_memory_is_bounded)
 Test(device, rejects_invalid_requests)
 {
     struct cluster cluster;
-    struct transport *transport = NULL;
-    struct comm *plain = NULL;
-    struct collective *c = NULL;
-    struct text text = {0};
+    struct transport *transport = nullptr;
+    struct comm *plain = nullptr;
+    struct collective *c = nullptr;
+    struct text text = {};
     struct wire_format format;
-    void *on_device = NULL, *on_host = NULL;
+    void *on_device = nullptr, *on_host = nullptr;
     struct mock_gpu *gpu = mock_gpu_create(1);
     const struct call call = {.spec = "ring", .workers = 1, .count = 4, .dtype = DTYPE_F32, .way = &ways[0]};
     struct shape *shape = call_shape(&call);
@@ -754,7 +754,7 @@ Test(device, rejects_invalid_requests)
     request.shape = whole;
     EXPECT_FAIL(STATUS_REFUSED, "use f16, bf16", collective_create(&request, &c));
     request.shape = shape;
-    request.wire = NULL;
+    request.wire = nullptr;
     for (int there = 0; there < 2; there++) {
         request.on_device = there == 1;
         EXPECT_OK(collective_create(&request, &c));

@@ -33,7 +33,7 @@ static double gradient_at(int rank, uint64_t batch, size_t i, double x)
 
 static struct run plan_run(const char *text, int workers, const char *wire)
 {
-    struct run run = {.plan = NULL};
+    struct run run = {.plan = nullptr};
     struct spec spec;
     struct layout layout;
     EXPECT_OK(layout_flat(workers, &layout));
@@ -70,11 +70,11 @@ static void close_run(struct run *run)
 
 static void perform(struct run *run, struct turn *turn)
 {
-    const struct meetings_entry *entry = run->list != NULL ? &run->list->entry[turn->entry] : NULL;
+    const struct meetings_entry *entry = run->list != nullptr ? &run->list->entry[turn->entry] : nullptr;
     run->turns[turn->kind]++;
     run->for_all += turn->for_all;
     if (turn->kind == TURN_JOIN)
-        cr_expect(entry != NULL && entry->kind == ENTRY_JOIN && turn->donor == entry->source &&
+        cr_expect(entry != nullptr && entry->kind == ENTRY_JOIN && turn->donor == entry->source &&
                   turn->rank == entry->rank);
     for (size_t i = 0; i < COUNT && turn->kind == TURN_UPDATE; i++) {
         turn->momentum[i] = turn->momentum[i] / (float)(2 + turn->number % 3) + turn->gradient[i];
@@ -83,10 +83,10 @@ static void perform(struct run *run, struct turn *turn)
     if (turn->kind != TURN_PASS)
         return;
     for (size_t i = 0; i < COUNT; i++)
-        turn->gradient[i] =
-            (float)gradient_at(turn->rank, entry != NULL ? entry->batch : turn->step, i, (double)turn->parameters[i]);
+        turn->gradient[i] = (float)gradient_at(turn->rank, entry != nullptr ? entry->batch : turn->step, i,
+                                               (double)turn->parameters[i]);
     turn->gradient[COUNT - 1] += turn->rank == 1 && turn->step == 2 ? run->poison : 0;
-    turn->rate = rate_at(entry != NULL ? entry->rate_step : turn->step);
+    turn->rate = rate_at(entry != nullptr ? entry->rate_step : turn->step);
 }
 
 static enum status drain(struct run *run)
@@ -113,7 +113,7 @@ static enum status run_to(struct run *run, uint64_t goal)
 /* Stop after every `stride` steps or entries. Stride 0 does not stop. */
 static enum status train(struct run *run, uint64_t stride)
 {
-    const uint64_t end = run->list != NULL ? run->list->entries : STEPS;
+    const uint64_t end = run->list != nullptr ? run->list->entries : STEPS;
     TRY(open_run(run));
     for (uint64_t goal = 0; stride > 0 && goal < end; goal += stride)
         TRY(run_to(run, goal));
@@ -167,7 +167,7 @@ Test(ensemble, names_the_value_that_is_not_finite)
         struct run run = plan_run(cases[k].spec, 3, "f16");
         run.poison = cases[k].poison;
         cr_expect_eq(train(&run, 0), STATUS_FORMAT);
-        cr_expect(strstr(status_message(), cases[k].message) != NULL, "%s", status_message());
+        cr_expect(strstr(status_message(), cases[k].message) != nullptr, "%s", status_message());
         close_run(&run);
     }
 }
@@ -180,7 +180,7 @@ Test(ensemble, refuses_before_the_first_step)
                                            {"ad-psgd", "f32", "list of events"}};
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
         struct run run = plan_run(cases[k][0], 5, cases[k][1]);
-        cr_expect(open_run(&run) < 0 && strstr(status_message(), cases[k][2]) != NULL, "%s", status_message());
+        cr_expect(open_run(&run) < 0 && strstr(status_message(), cases[k][2]) != nullptr, "%s", status_message());
         close_run(&run);
     }
 }
@@ -352,7 +352,7 @@ static int count_forks(int count, int workers)
 {
     float state[MOST * STEPS + 1][2][COUNT];
     bool seen[MOST * STEPS + 1] = {false};
-    int round[MOST] = {0}, forks = 0;
+    int round[MOST] = {}, forks = 0;
     struct run run = quorum_run(1, count, workers, "f32");
     EXPECT_OK(open_run(&run));
     for (size_t index = 0; index < run.list->finish_at; index++) {

@@ -63,11 +63,11 @@ static const char *const all[] = {"CHORALE_CONTROL",
 /* Set the variables in "NAME=VALUE NAME=VALUE" and unset all other launcher variables. */
 static void set_only(const char *variables)
 {
-    char text[1024], *rest = NULL;
+    char text[1024], *rest = nullptr;
     for (size_t i = 0; i < sizeof all / sizeof *all; i++)
         cr_assert_eq(unsetenv(all[i]), 0);
     (void)snprintf(text, sizeof text, "%s", variables);
-    for (char *word = strtok_r(text, " ", &rest); word != NULL; word = strtok_r(NULL, " ", &rest)) {
+    for (char *word = strtok_r(text, " ", &rest); word != nullptr; word = strtok_r(nullptr, " ", &rest)) {
         char *equals = strchr(word, '=');
         *equals = '\0';
         cr_assert_eq(setenv(word, equals + 1, 1), 0);
@@ -246,17 +246,17 @@ Test(environment, round_trips_address_records)
     unsigned char read_back[AUTH_TOKEN_BYTES];
     char text[STORE_VALUE_BYTES], address[ADDRESS_BYTES], why[2000];
     join_record_encode("[::1]:4711", token, text);
-    cr_assert_eq(join_record_decode(text, (struct rank_names){0}, address, read_back), STATUS_OK);
+    cr_assert_eq(join_record_decode(text, (struct rank_names){}, address, read_back), STATUS_OK);
     cr_expect_str_eq(address, "[::1]:4711");
     cr_expect_arr_eq(token, read_back, sizeof token);
     memset(why, 'x', sizeof why - 1);
     why[sizeof why - 1] = '\0';
     join_record_encode_error(why, text);
     cr_expect_lt(strlen(text), sizeof text);
-    cr_expect_eq(join_record_decode(text, (struct rank_names){0}, address, read_back), STATUS_UNAVAILABLE);
-    cr_expect_eq(join_record_decode("", (struct rank_names){0}, address, read_back), STATUS_FORMAT);
-    cr_expect_eq(join_record_decode("4", (struct rank_names){0}, address, read_back), STATUS_FORMAT);
-    cr_expect_eq(join_record_decode("41xy", (struct rank_names){0}, address, read_back), STATUS_FORMAT);
+    cr_expect_eq(join_record_decode(text, (struct rank_names){}, address, read_back), STATUS_UNAVAILABLE);
+    cr_expect_eq(join_record_decode("", (struct rank_names){}, address, read_back), STATUS_FORMAT);
+    cr_expect_eq(join_record_decode("4", (struct rank_names){}, address, read_back), STATUS_FORMAT);
+    cr_expect_eq(join_record_decode("41xy", (struct rank_names){}, address, read_back), STATUS_FORMAT);
 }
 
 /* ---- PMI-1 ---- */

@@ -20,7 +20,7 @@
 
 static void check(const char *transport, const char *what, int workers)
 {
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)transport, (char *)(size_t)what, NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)transport, (char *)(size_t)what, nullptr};
     struct launch_request request = {.workers = workers, .argv = argv, .label = true, .must_join = true};
     struct launch_result result = {.exit_code = -1};
     if (strcmp(transport, "shm") == 0)
@@ -38,18 +38,18 @@ static void check_both(const char *what, int workers)
 
 static struct job *alone(void)
 {
-    struct job *job = NULL;
-    cr_assert_eq(job_join(NULL, &job), STATUS_OK, "%s", status_message());
+    struct job *job = nullptr;
+    cr_assert_eq(job_join(nullptr, &job), STATUS_OK, "%s", status_message());
     return job;
 }
 
 /* From libfabric 1.18 on, the provider net is called tcp. */
 static bool net_is_renamed(void)
 {
-    struct text text = {0};
-    char *minor = NULL;
+    struct text text = {};
+    char *minor = nullptr;
     cr_assert_eq(fabric_version(&text), STATUS_OK, "%s", status_message());
-    const bool renamed = strtol(text_string(&text), &minor, 10) > 1 || strtol(minor + 1, NULL, 10) >= 18;
+    const bool renamed = strtol(text_string(&text), &minor, 10) > 1 || strtol(minor + 1, nullptr, 10) >= 18;
     text_release(&text);
     return renamed;
 }
@@ -59,12 +59,13 @@ static void expect_described(const char *name, const char *provider, const char 
     struct job *job = alone();
     struct fabric_request request = {
         .job = job, .name = name, .provider = provider, .interface = interface, .bypasses_node = true};
-    struct transport *transport = NULL;
-    struct text text = {0};
+    struct transport *transport = nullptr;
+    struct text text = {};
     cr_assert_eq(fabric_open(&request, &transport), STATUS_OK, "%s: %s", name, status_message());
     transport->ops->describe(transport, &text);
-    cr_expect(strstr(text_string(&text), wanted) != NULL, "\"%s\" does not contain \"%s\"", text_string(&text), wanted);
-    cr_expect(strstr(text_string(&text), "libfabric ") != NULL, "%s", text_string(&text));
+    cr_expect(strstr(text_string(&text), wanted) != nullptr, "\"%s\" does not contain \"%s\"", text_string(&text),
+              wanted);
+    cr_expect(strstr(text_string(&text), "libfabric ") != nullptr, "%s", text_string(&text));
     cr_expect_gt(transport->eager_limit, 1024);
     text_release(&text);
     transport->ops->close(transport);
@@ -141,7 +142,7 @@ Test(fabric, falls_back_to_rxm_when_net_is_missing)
     check("tcp", "unexpected", 2);
     check("tcp", "wildcards", 4);
     check("tcp", "idle", 2);
-    expect_described("tcp", NULL, "lo", "tcp;ofi_rxm");
+    expect_described("tcp", nullptr, "lo", "tcp;ofi_rxm");
 }
 
 Test(fabric, waits_without_burning_the_processor)
@@ -154,22 +155,22 @@ Test(fabric, waits_without_burning_the_processor)
 
 Test(fabric, describes_itself)
 {
-    expect_described("shm", NULL, NULL, "shm, ");
-    expect_described("shm", NULL, NULL, "CMA ");
-    expect_described("tcp", NULL, NULL, "127.0.0.1");
-    expect_described("tcp", NULL, "lo", net_is_renamed() ? "tcp, libfabric" : "net, libfabric");
-    expect_described("net", NULL, "lo", net_is_renamed() ? "tcp, libfabric" : "net, libfabric");
-    expect_described("auto", "tcp;ofi_rxm", NULL, "127.0.0.1");
+    expect_described("shm", nullptr, nullptr, "shm, ");
+    expect_described("shm", nullptr, nullptr, "CMA ");
+    expect_described("tcp", nullptr, nullptr, "127.0.0.1");
+    expect_described("tcp", nullptr, "lo", net_is_renamed() ? "tcp, libfabric" : "net, libfabric");
+    expect_described("net", nullptr, "lo", net_is_renamed() ? "tcp, libfabric" : "net, libfabric");
+    expect_described("auto", "tcp;ofi_rxm", nullptr, "127.0.0.1");
 }
 
 static bool loaded_by(const char *name)
 {
     const struct fabric_request request = {.job = alone(), .name = name};
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     cr_assert_eq(fabric_open(&request, &transport), STATUS_OK, "%s", status_message());
     transport->ops->close(transport);
     job_destroy(request.job);
-    return dlopen("libfabric.so.1", RTLD_NOW | RTLD_NOLOAD) != NULL;
+    return dlopen("libfabric.so.1", RTLD_NOW | RTLD_NOLOAD) != nullptr;
 }
 
 Test(fabric, loads_libfabric_on_demand_and_keeps_all_signal_handlers)
@@ -177,13 +178,13 @@ Test(fabric, loads_libfabric_on_demand_and_keeps_all_signal_handlers)
     struct sigaction before[32], after;
     cr_assert_eq(unsetenv("IPATH_NO_BACKTRACE"), 0);
     for (int number = 1; number < 32; number++)
-        cr_assert_eq(sigaction(number, NULL, &before[number]), 0);
+        cr_assert_eq(sigaction(number, nullptr, &before[number]), 0);
     cr_expect_not(loaded_by("auto"));
     cr_expect_not(loaded_by("shm"));
     cr_expect_null(getenv("IPATH_NO_BACKTRACE"));
     cr_expect(loaded_by("tcp"));
     for (int number = 1; number < 32; number++) {
-        cr_assert_eq(sigaction(number, NULL, &after), 0);
+        cr_assert_eq(sigaction(number, nullptr, &after), 0);
         cr_expect(after.sa_handler == before[number].sa_handler, "signal %d", number);
     }
 }
@@ -193,7 +194,7 @@ Test(fabric, leaves_the_old_environment_intact_for_other_threads)
     cr_assert_eq(clearenv() | setenv("FI_NET_STAGING_SBUF_SIZE", "7", 1), 0);
     char **old = environ, *entry = old[0];
     fabric_set_environment();
-    cr_expect(old[0] == entry && old[1] == NULL);
+    cr_expect(old[0] == entry && old[1] == nullptr);
     cr_expect_str_eq(getenv("FI_NET_STAGING_SBUF_SIZE"), "7");
     cr_expect_str_eq(getenv("FI_TCP_STAGING_SBUF_SIZE"), "0");
 }
@@ -203,11 +204,11 @@ Test(fabric, concurrent_collectives_can_fill_the_window_of_a_long_path)
     static const char *const providers[] = {"tcp", "net"};
     struct libfabric fi;
     int checked = 0;
-    cr_assert_eq(fabric_load(NULL, &fi), STATUS_OK);
+    cr_assert_eq(fabric_load(nullptr, &fi), STATUS_OK);
     for (size_t k = 0; k < 2; k++) {
-        struct fi_info *list = NULL;
+        struct fi_info *list = nullptr;
         cr_assert_eq(fabric_query(&fi, providers[k], "127.0.0.1", &list), STATUS_OK);
-        for (const struct fi_info *info = list; info != NULL; info = info->next) {
+        for (const struct fi_info *info = list; info != nullptr; info = info->next) {
             if (strcmp(info->fabric_attr->prov_name, providers[k]) != 0)
                 continue;
             cr_expect_eq(fabric_receive_limit(info, 1024), 1024);
@@ -223,21 +224,21 @@ Test(fabric, concurrent_collectives_can_fill_the_window_of_a_long_path)
 /* libfabric itself honours each variable for only one provider, and ignores unknown interfaces. */
 Test(fabric, honours_the_interface_variables)
 {
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     struct fabric_request request = {.job = alone(), .name = "tcp"};
-    expect_described("tcp", NULL, "lo", "127.0.0.1 on lo");
+    expect_described("tcp", nullptr, "lo", "127.0.0.1 on lo");
     cr_assert_eq(setenv("FI_TCP_IFACE", "nosuch0", 1), 0);
     EXPECT_FAIL(STATUS_USAGE, "FI_TCP_IFACE: interface nosuch0", fabric_open(&request, &transport));
     cr_assert_eq(setenv("FI_NET_IFACE", "lo", 1), 0);
     EXPECT_OK(fabric_open(&request, &transport));
-    if (transport != NULL)
+    if (transport != nullptr)
         transport->ops->close(transport);
     job_destroy(request.job);
 }
 
 static void expect_refused(enum status wanted, const char *words, struct fabric_request request)
 {
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     request.job = alone();
     EXPECT_FAIL(wanted, words, fabric_open(&request, &transport));
     cr_expect_null(transport);
@@ -256,7 +257,7 @@ Test(fabric, rejects_invalid_arguments)
 {
     struct job *job = alone();
     struct fabric_request request = {.job = job, .name = "shm", .bypasses_node = true};
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     struct transfer transfer;
     char byte = 0;
     cr_assert_eq(fabric_open(&request, &transport), STATUS_OK, "%s", status_message());
@@ -265,7 +266,7 @@ Test(fabric, rejects_invalid_arguments)
     EXPECT_FAIL(STATUS_USAGE, "one peer", transport->ops->send(transport, TRANSPORT_ANY, 1, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "48 bits", transport->ops->send(transport, 0, UINT64_C(1) << 48, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "48 bits", transport->ops->receive(transport, 0, 1, UINT64_MAX, &byte, 1, &transfer));
-    transport->ops->close(NULL);
+    transport->ops->close(nullptr);
     transport->ops->close(transport);
     job_destroy(job);
 }
@@ -297,7 +298,7 @@ Test(host, differs_when_chorale_node_differs)
 
 static void expect_cpus(const char *wanted, struct host_cpus cpus, int count)
 {
-    struct text text = {0};
+    struct text text = {};
     host_cpus_describe(&cpus, &text);
     cr_expect_str_eq(text_string(&text), wanted);
     cr_expect_eq(host_cpus_count(&cpus), count, "%s", wanted);

@@ -31,7 +31,7 @@ Test(host, reads_state_parent_and_group)
     cr_expect_eq(process.parent, getpid());
     cr_expect_eq(process.group, child);
     cr_assert_eq(kill(child, SIGKILL), 0);
-    cr_assert_eq(waitid(P_PID, (id_t)child, NULL, WEXITED | WNOWAIT), 0);
+    cr_assert_eq(waitid(P_PID, (id_t)child, nullptr, WEXITED | WNOWAIT), 0);
     cr_assert(host_process(child, &process));
     cr_expect_eq(process.state, 'Z');
     cr_assert_eq(waitpid(child, &status, 0), child);
@@ -47,19 +47,19 @@ static bool is_seen_dying(void)
     if (child == 0) {
         enum { BYTES = 64 << 20 };
         volatile char *memory = malloc(BYTES);
-        for (size_t i = 0; memory != NULL && i < BYTES; i += 4096)
+        for (size_t i = 0; memory != nullptr && i < BYTES; i += 4096)
             memory[i] = 1;
         (void)raise(SIGSTOP);
         _exit(0);
     }
-    cr_assert_eq(waitpid(child, NULL, WUNTRACED), child);
+    cr_assert_eq(waitpid(child, nullptr, WUNTRACED), child);
     cr_assert(host_process(child, &process));
     cr_expect_not(process.dying);
     cr_assert_eq(kill(child, SIGKILL), 0);
     bool dying = false;
     while (!dying && host_process(child, &process) && process.state != 'Z')
         dying = process.dying;
-    cr_assert_eq(waitpid(child, NULL, 0), child);
+    cr_assert_eq(waitpid(child, nullptr, 0), child);
     return dying;
 }
 
@@ -74,7 +74,7 @@ Test(host, a_process_that_is_killed_is_dying_before_it_is_dead)
 Test(host, counts_and_formats_cpu_sets)
 {
     struct host_cpus cpus = {{0}};
-    struct text text = {0};
+    struct text text = {};
     static const unsigned some[] = {0, 1, 2, 63, 64, 200, HOST_CPUS - 1};
     for (size_t i = 0; i < sizeof some / sizeof some[0]; i++)
         host_cpus_add(&cpus, some[i]);

@@ -82,7 +82,7 @@ static void teardown(void)
     for (int i = 0; i < started; i++)
         if (pids[i] > 0) {
             kill((pid_t)pids[i], SIGKILL);
-            (void)waitpid((pid_t)pids[i], NULL, 0);
+            (void)waitpid((pid_t)pids[i], nullptr, 0);
             job_remove_leftovers(pids[i]);
         }
     folder_remove(folder);
@@ -93,9 +93,9 @@ TestSuite(hosted, .init = setup, .fini = teardown, .timeout = 300);
 /* Set the variables in "NAME=VALUE NAME=VALUE". */
 static void set_all(const char *variables)
 {
-    char text[1024], *rest = NULL;
+    char text[1024], *rest = nullptr;
     (void)snprintf(text, sizeof text, "%s", variables);
-    for (char *word = strtok_r(text, " ", &rest); word != NULL; word = strtok_r(NULL, " ", &rest)) {
+    for (char *word = strtok_r(text, " ", &rest); word != nullptr; word = strtok_r(nullptr, " ", &rest)) {
         char *equals = strchr(word, '=');
         *equals = '\0';
         (void)setenv(word, equals + 1, 1);
@@ -121,9 +121,9 @@ static int start(const char *mode, int rank, int size, const char *address, cons
         set_all(variables);
         const char *user = getenv("TEST_USER");
         const int program = open(WORKER, O_RDONLY | O_CLOEXEC); /* Another user cannot reach it in root's home. */
-        if (freopen(path, "w", stderr) == NULL || (user != NULL && setuid((uid_t)atoi(user)) != 0)) /* NOLINT */
+        if (freopen(path, "w", stderr) == nullptr || (user != nullptr && setuid((uid_t)atoi(user)) != 0)) /* NOLINT */
             _exit(98);
-        (void)fexecve(program, (char *[]){strdup("worker_job"), strdup(mode), folder, NULL}, environ);
+        (void)fexecve(program, (char *[]){strdup("worker_job"), strdup(mode), folder, nullptr}, environ);
         _exit(127);
     }
     return number;
@@ -145,8 +145,8 @@ static const char *stderr_of(int number)
     (void)snprintf(name, sizeof name, "err.%d", number);
     folder_path(folder, name, path, sizeof path);
     FILE *file = fopen(path, "r");
-    const size_t length = file != NULL ? fread(text, 1, sizeof text - 1, file) : 0;
-    if (file != NULL)
+    const size_t length = file != nullptr ? fread(text, 1, sizeof text - 1, file) : 0;
+    if (file != nullptr)
         (void)fclose(file);
     text[length] = '\0';
     return text;
@@ -185,7 +185,7 @@ static void attempt_until(attempt *one, double first)
 
 static bool printed(int number, const char *what)
 {
-    return strstr(stderr_of(number), what) != NULL;
+    return strstr(stderr_of(number), what) != nullptr;
 }
 
 /* --- successful jobs --- */
@@ -403,7 +403,7 @@ static void rejected(const char *bytes, size_t length, const char *why)
     (void)start("happy", 1, 2, "127.0.0.1", "TEST_DEADLINE=100");
     cr_expect_eq(end_of(1), 0, "%s", stderr_of(1));
     cr_expect_eq(end_of(0), 0, "%s", stderr_of(0));
-    if (why != NULL) {
+    if (why != nullptr) {
         expect_printed(0, why);
         expect_lines(0, 1);
     }
@@ -422,7 +422,7 @@ Test(hosted, rejects_a_frame_of_4_GiB)
 
 Test(hosted, runs_despite_a_silent_connection)
 {
-    rejected("", 0, NULL);
+    rejected("", 0, nullptr);
 }
 
 /* Wait until the kernel has established `count` connections to rank 0's port. */
@@ -433,9 +433,9 @@ static void await_connections(int count)
     for (const uint64_t deadline = deadline_after(60);; clock_sleep_ns(5000000)) {
         FILE *table = fopen("/proc/net/tcp", "r");
         int found = 0;
-        cr_assert(table != NULL && !deadline_passed(deadline));
-        while (fgets(line, sizeof line, table) != NULL)
-            found += strstr(line, wanted) != NULL;
+        cr_assert(table != nullptr && !deadline_passed(deadline));
+        while (fgets(line, sizeof line, table) != nullptr)
+            found += strstr(line, wanted) != nullptr;
         (void)fclose(table);
         if (found >= count)
             return;
@@ -445,7 +445,7 @@ static void await_connections(int count)
 static void stop(int index)
 {
     cr_assert_eq(kill((pid_t)pids[index], SIGSTOP), 0);
-    cr_assert_eq(waitpid((pid_t)pids[index], NULL, WUNTRACED), pids[index]);
+    cr_assert_eq(waitpid((pid_t)pids[index], nullptr, WUNTRACED), pids[index]);
 }
 
 /* Rank 1 connects, and cannot answer before later connections have taken all slots. */

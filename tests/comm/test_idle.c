@@ -148,7 +148,7 @@ int sched_yield(void)
 /* The bound grows with the elapsed time, so it holds under any load. */
 Test(idle, a_transport_stops_yielding_to_a_rival)
 {
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     cr_assert_eq(solo_open(&transport), STATUS_OK);
     const uint64_t begin = clock_ns();
     for (int wait = 0; wait < 50; wait++)

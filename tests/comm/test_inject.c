@@ -106,7 +106,7 @@ Test(inject, bandwidth_adds_up)
 {
     struct transport *pair[PAIR];
     struct transfer *done[16], sent[10], received[10];
-    unsigned char from[1000] = {0}, to[10][1000];
+    unsigned char from[1000] = {}, to[10][1000];
     int arrivals = 0;
     open_pair("bandwidth=1MB/s", LOOPBACK_IN_ORDER, pair);
     const double begin = clock_seconds();
@@ -138,11 +138,11 @@ Test(inject, cancels_a_receive)
 Test(inject, disables_node_memory)
 {
     struct transport *pair[PAIR];
-    struct text text = {0};
+    struct text text = {};
     open_pair("delay=1us", LOOPBACK_NODE, pair);
     cr_expect_null(pair[0]->node);
     pair[0]->ops->describe(pair[0], &text);
-    cr_expect(strstr(text_string(&text), "impaired by delay=1us, which switches node memory off") != NULL, "%s",
+    cr_expect(strstr(text_string(&text), "impaired by delay=1us, which switches node memory off") != nullptr, "%s",
               text_string(&text));
     text_release(&text);
     close_pair(pair);
@@ -161,22 +161,22 @@ static void *make_team(void *context)
     static const int both[PAIR] = {0, 1};
     struct maker *maker = context;
     maker->status = team_create(maker->comm, both, PAIR, &maker->team);
-    return NULL;
+    return nullptr;
 }
 
 /* Worker 0 stops polling when team_create() returns, so its delayed reply must have been sent by then. */
 Test(inject, team_creation_completes_when_replies_are_delayed)
 {
     struct transport *pair[PAIR];
-    struct maker makers[PAIR] = {{NULL}};
+    struct maker makers[PAIR] = {{nullptr}};
     pthread_t thread[PAIR];
     open_pair("delay=5ms", LOOPBACK_IN_ORDER, pair);
     for (int i = 0; i < PAIR; i++) {
         EXPECT_OK(comm_open(&(struct comm_request){.transport = pair[i], .deadline = 20}, &makers[i].comm));
-        cr_assert_eq(pthread_create(&thread[i], NULL, make_team, &makers[i]), 0);
+        cr_assert_eq(pthread_create(&thread[i], nullptr, make_team, &makers[i]), 0);
     }
     for (int i = 0; i < PAIR; i++)
-        cr_assert_eq(pthread_join(thread[i], NULL), 0);
+        cr_assert_eq(pthread_join(thread[i], nullptr), 0);
     for (int i = 0; i < PAIR; i++) {
         cr_expect_eq(makers[i].status, STATUS_OK, "worker %d", i);
         team_destroy(makers[i].team);

@@ -41,9 +41,9 @@ static int threads(void)
     int count = -1;
     FILE *file = fopen("/proc/self/status", "r");
     cr_assert_not_null(file);
-    while (fgets(line, sizeof line, file) != NULL) {
+    while (fgets(line, sizeof line, file) != nullptr) {
         if (strncmp(line, "Threads:", 8) == 0)
-            count = (int)strtol(line + 8, NULL, 10);
+            count = (int)strtol(line + 8, nullptr, 10);
     }
     (void)fclose(file);
     return count;
@@ -52,7 +52,7 @@ static int threads(void)
 Test(job, has_one_worker_without_a_launcher)
 {
     const struct job_options options = {.deadline = 12};
-    struct job *job = NULL;
+    struct job *job = nullptr;
     int mine = 42, all = 0, before = threads();
     environment_clear();
     cr_expect_not(job_is_worker());
@@ -78,18 +78,18 @@ Test(job, has_one_worker_without_a_launcher)
     cr_expect_eq(job_leave(job), STATUS_OK);
     cr_expect_eq(job_barrier(job), STATUS_USAGE);
     job_destroy(job);
-    job_destroy(NULL);
+    job_destroy(nullptr);
 }
 
 Test(job, deadline_defaults_to_30_seconds)
 {
-    struct job *job = NULL;
+    struct job *job = nullptr;
     environment_clear();
-    cr_assert_eq(job_join(NULL, &job), STATUS_OK);
+    cr_assert_eq(job_join(nullptr, &job), STATUS_OK);
     cr_expect_eq(job_deadline(job), 30.0);
     job_destroy(job);
     cr_assert_eq(setenv("CHORALE_DEADLINE", "2.5", 1), 0);
-    cr_assert_eq(job_join(NULL, &job), STATUS_OK);
+    cr_assert_eq(job_join(nullptr, &job), STATUS_OK);
     cr_expect_eq(job_deadline(job), 2.5);
     job_destroy(job);
 }
@@ -97,9 +97,9 @@ Test(job, deadline_defaults_to_30_seconds)
 Test(job, too_large_a_gather_is_refused)
 {
     static char mine[65537], all[65537];
-    struct job *job = NULL;
+    struct job *job = nullptr;
     environment_clear();
-    cr_assert_eq(job_join(NULL, &job), STATUS_OK);
+    cr_assert_eq(job_join(nullptr, &job), STATUS_OK);
     cr_expect_eq(job_allgather(job, mine, sizeof mine, all), STATUS_USAGE);
     cr_expect_eq(job_allgather(job, mine, sizeof mine - 1, all), STATUS_OK);
     job_destroy(job);
@@ -108,37 +108,37 @@ Test(job, too_large_a_gather_is_refused)
 /* Joining fails with STATUS_USAGE, and the text names the variable. */
 static void expect_invalid(const char *variable, const char *value)
 {
-    struct job *job = NULL;
+    struct job *job = nullptr;
     environment_fill();
-    if (value != NULL)
+    if (value != nullptr)
         cr_assert_eq(setenv(variable, value, 1), 0);
     else
         cr_assert_eq(unsetenv(variable), 0);
-    cr_expect_eq(job_join(NULL, &job), STATUS_USAGE, "%s=%s", variable, value != NULL ? value : "(unset)");
+    cr_expect_eq(job_join(nullptr, &job), STATUS_USAGE, "%s=%s", variable, value != nullptr ? value : "(unset)");
     cr_expect_not_null(strstr(status_message(), variable), "%s is not in \"%s\"", variable, status_message());
     cr_expect_null(job);
 }
 
 Test(job, names_the_invalid_variable)
 {
-    expect_invalid("RANK", NULL);
+    expect_invalid("RANK", nullptr);
     expect_invalid("RANK", "");
     expect_invalid("RANK", "one");
     expect_invalid("RANK", "1x");
     expect_invalid("RANK", "-1");
     expect_invalid("RANK", "2");
     expect_invalid("RANK", "99999999999999999999");
-    expect_invalid("WORLD_SIZE", NULL);
+    expect_invalid("WORLD_SIZE", nullptr);
     expect_invalid("WORLD_SIZE", "0");
     expect_invalid("WORLD_SIZE", "1025");
     expect_invalid("LOCAL_RANK", "7");
-    expect_invalid("CHORALE_CONTROL", NULL);
+    expect_invalid("CHORALE_CONTROL", nullptr);
     expect_invalid("CHORALE_CONTROL", "localhost");
     expect_invalid("CHORALE_CONTROL", "127.0.0.1:0");
     expect_invalid("CHORALE_CONTROL", "127.0.0.1:65536");
     expect_invalid("CHORALE_CONTROL", ":99");
     expect_invalid("CHORALE_CONTROL", "[]:99");
-    expect_invalid("CHORALE_TOKEN", NULL);
+    expect_invalid("CHORALE_TOKEN", nullptr);
     expect_invalid("CHORALE_TOKEN", "0123");
     expect_invalid("CHORALE_TOKEN", "g123456789abcdef0123456789abcdef");
     expect_invalid("CHORALE_DEADLINE", "soon");
@@ -148,7 +148,7 @@ Test(job, names_the_invalid_variable)
 Test(job, times_out_without_a_server)
 {
     const struct job_options options = {.deadline = 0.3};
-    struct job *job = NULL;
+    struct job *job = nullptr;
     environment_fill();
     cr_expect(job_is_worker());
     cr_expect_eq(job_join(&options, &job), STATUS_TIMEOUT, "%s", status_message());
@@ -172,7 +172,7 @@ Test(job, stale_files_are_removed_and_those_in_use_are_not)
     int fd = open(used, O_CREAT | O_RDWR, 0600);
     cr_assert_geq(fd, 0);
     cr_assert_eq(ftruncate(fd, 4096), 0);
-    void *mapped = mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *mapped = mmap(nullptr, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     cr_assert_neq(mapped, MAP_FAILED);
     close(fd); /* as the provider does */
     (void)job_remove_stale();
@@ -193,7 +193,7 @@ static void make_others_file(char *path, size_t size, long uid, int number, int 
     cr_assert_eq(waitpid(gone, &status, 0), gone);
     (void)snprintf(path, size, "/dev/shm/%ld:%ld:%d", (long)gone, uid, number);
     make_file(path);
-    struct timespec times[2] = {{.tv_sec = time(NULL) - age}, {.tv_sec = time(NULL) - age}};
+    struct timespec times[2] = {{.tv_sec = time(nullptr) - age}, {.tv_sec = time(nullptr) - age}};
     cr_assert_eq(utimensat(AT_FDCWD, path, times, 0), 0);
 }
 

@@ -89,7 +89,7 @@ static void compare_run(struct trial *trial, uint64_t run, enum status expected)
             trial->joint.vector[r][i] = trial->real.vector[r][i] =
                 ((float)rng_below(run, i * MOST + (size_t)r, 20001) - 10000) / (i % 5 == 0 ? 7e8F : 777);
         member[r] = (struct joint_member){.vector = trial->joint.vector[r],
-                                          .sent = trial->request.compressed ? trial->joint.sent[r] : NULL,
+                                          .sent = trial->request.compressed ? trial->joint.sent[r] : nullptr,
                                           .residual = trial->joint.residual[r]};
     }
     cr_assert_eq(joint_run(&request), expected, "%s: %s", trial->request.name, status_message());
@@ -220,7 +220,7 @@ Test(joint, a_faulty_schedule_is_an_error)
             .algorithm = &faulty, .workers = 2, .chunks = 2, .rounds = 1, .lanes = 1, .state = &chunks};
         const struct joint_request request = {.shape = &shape, .member = member, .count = 4};
         cr_expect_eq(joint_run(&request), STATUS_FORMAT);
-        cr_expect(strstr(status_message(), chunks == 0 ? "rank 1 never completes" : "sends 4 elements") != NULL, "%s",
-                  status_message());
+        cr_expect(strstr(status_message(), chunks == 0 ? "rank 1 never completes" : "sends 4 elements") != nullptr,
+                  "%s", status_message());
     }
 }

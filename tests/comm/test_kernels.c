@@ -394,7 +394,7 @@ Test(kernels, all_finite_finds_a_bad_value_at_every_position)
     size_t wrong = 0;
     for (size_t count = 0; count < LENGTH; count++) {
         for (size_t position = 0; position < LENGTH; position++) {
-            float values[LENGTH] = {0};
+            float values[LENGTH] = {};
             values[position] = bad[position % 3];
             wrong += all_finite(values, count) != (position >= count);
         }

@@ -47,7 +47,7 @@ TestSuite(launch, .init = setup, .fini = teardown, .timeout = 300);
 /* Run worker_job in `mode` to its end. */
 static void run_mode(const char *mode, const char *argument, int workers, struct launch_result *result)
 {
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, (char *)(size_t)argument, NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, (char *)(size_t)argument, nullptr};
     const struct launch_request request = {.workers = workers, .argv = argv, .must_join = true};
     double start = clock_seconds();
     enum status status = launch_local(&request, result);
@@ -73,7 +73,7 @@ static void expect_contains(const char *text, const char *part)
 /* Run a shell script as every worker. */
 static enum status run_shell(const char *script, int workers, struct launch_result *result)
 {
-    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)script, folder, NULL};
+    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)script, folder, nullptr};
     const struct launch_request request = {.workers = workers, .argv = argv};
     return launch_local(&request, result);
 }
@@ -85,7 +85,7 @@ Test(launch, jobs_of_1_3_7_and_32_workers_exchange_and_leave)
     const int sizes[] = {1, 3, 7, 32};
     for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
         struct launch_result result;
-        run_mode("happy", NULL, sizes[i], &result);
+        run_mode("happy", nullptr, sizes[i], &result);
         cr_expect_eq(result.exit_code, 0);
         cr_expect_str_eq(result.message, "");
     }
@@ -145,23 +145,23 @@ Test(launch, restores_signals_and_descriptors)
     sigset_t before, after;
     struct sigaction action;
     int descriptors = open_descriptors();
-    sigprocmask(SIG_SETMASK, NULL, &before);
+    sigprocmask(SIG_SETMASK, nullptr, &before);
     cr_assert_neq(signal(SIGCHLD, SIG_IGN), SIG_ERR);
     cr_assert_eq(run_shell("exit 0", 3, &result), STATUS_OK);
     cr_expect_eq(run_shell("exit 4", 3, &result), STATUS_OK);
     cr_expect_eq(result.exit_code, 4); /* even though the caller ignores SIGCHLD */
-    sigprocmask(SIG_SETMASK, NULL, &after);
+    sigprocmask(SIG_SETMASK, nullptr, &after);
     for (int number = 1; number < 32; number++)
         cr_expect_eq(sigismember(&before, number), sigismember(&after, number), "mask of signal %d", number);
-    cr_assert_eq(sigaction(SIGCHLD, NULL, &action), 0);
+    cr_assert_eq(sigaction(SIGCHLD, nullptr, &action), 0);
     cr_expect_eq(action.sa_handler, SIG_IGN);
     cr_expect_eq(open_descriptors(), descriptors);
-    cr_expect_eq(waitpid(-1, NULL, WNOHANG), -1, "a zombie is left");
+    cr_expect_eq(waitpid(-1, nullptr, WNOHANG), -1, "a zombie is left");
 }
 
 Test(launch, standard_descriptors_may_be_closed)
 {
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "happy", folder, NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "happy", folder, nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv, .must_join = true};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -190,7 +190,7 @@ Test(launch, a_closed_output_can_not_be_written)
 static double kill_one(const char *mode, uint64_t key, uint64_t round)
 {
     enum { WORKERS = 4 };
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -224,7 +224,7 @@ Test(launch, killed_worker_is_named_and_the_others_end)
 {
     double quickest = LIMIT;
     const char *given = getenv("CHORALE_TEST_SEED");
-    uint64_t seed = given != NULL ? strtoull(given, NULL, 10) : clock_ns();
+    uint64_t seed = given != nullptr ? strtoull(given, nullptr, 10) : clock_ns();
     uint64_t key = rng_key(seed, "kill", 0, 0);
     printf("CHORALE_TEST_SEED=%llu\n", (unsigned long long)seed);
     for (uint64_t round = 0; round < 20; round++) {
@@ -255,7 +255,7 @@ Test(launch, early_exit_0_is_a_failure)
 
 Test(launch, exit_0_without_joining_fails_with_must_join)
 {
-    char *argv[] = {(char *)(size_t) "true", NULL};
+    char *argv[] = {(char *)(size_t) "true", nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv, .must_join = true};
     struct launch_result result;
     cr_assert_eq(launch_local(&request, &result), STATUS_OK);
@@ -274,7 +274,7 @@ Test(launch, exit_0_without_joining_is_a_failure_when_others_have_joined)
 Test(launch, reports_the_abort_message_unchanged)
 {
     struct launch_result result;
-    run_mode("abort", NULL, 3, &result);
+    run_mode("abort", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 5);
     cr_expect_str_eq(result.message, "rank 1 on HERE: open data: no such file: make it");
 }
@@ -285,8 +285,8 @@ Test(launch, a_death_explains_the_loss_that_a_peer_reports)
     struct launch_result result;
     bool explained = false;
     for (int turn = 0; turn < 10 && !explained; turn++) {
-        run_mode("rumour", NULL, 4, &result);
-        explained = strstr(result.message, "SIGKILL") != NULL;
+        run_mode("rumour", nullptr, 4, &result);
+        explained = strstr(result.message, "SIGKILL") != nullptr;
     }
     cr_expect(explained, "%s", result.message);
     cr_expect_eq(result.exit_code, 1);
@@ -296,7 +296,7 @@ Test(launch, a_death_explains_the_loss_that_a_peer_reports)
 Test(launch, keeps_a_lost_peer_message_when_no_worker_dies)
 {
     struct launch_result result;
-    run_mode("lost", NULL, 3, &result);
+    run_mode("lost", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 1);
     cr_expect_str_eq(result.message, "rank 1 on HERE: rank 0 does not answer");
 }
@@ -304,13 +304,13 @@ Test(launch, keeps_a_lost_peer_message_when_no_worker_dies)
 Test(launch, different_calls_are_noticed)
 {
     struct launch_result result;
-    run_mode("mismatch", NULL, 3, &result);
+    run_mode("mismatch", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 1);
     expect_contains(result.message, "all workers must make the same calls");
-    run_mode("leave", NULL, 3, &result);
+    run_mode("leave", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 1);
     expect_contains(result.message, "all workers must make the same calls");
-    run_mode("other-root", NULL, 3, &result);
+    run_mode("other-root", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 1);
     expect_contains(result.message, "does not match the broadcast of rank");
 }
@@ -319,7 +319,7 @@ Test(launch, an_adopted_job_has_the_same_collectives)
 {
     for (int workers = 1; workers <= 5; workers += 2) {
         struct launch_result result;
-        run_mode("adopted", NULL, workers, &result);
+        run_mode("adopted", nullptr, workers, &result);
         cr_expect_eq(result.exit_code, 0, "%d workers: %s", workers, result.message);
     }
 }
@@ -332,11 +332,11 @@ Test(launch, stopped_worker_is_named_at_the_deadline)
     for (int turn = 0; !named && turn < DEADLINE_TURNS; turn++) {
         (void)snprintf(text, sizeof text, "%d", DEADLINE_OF(turn, 1));
         cr_assert_eq(setenv("TEST_DEADLINE", text, 1), 0);
-        run_mode("stop", NULL, 3, &result);
+        run_mode("stop", nullptr, 3, &result);
         cr_expect_eq(result.exit_code, 1);
         (void)snprintf(wanted, sizeof wanted, ": did not reach barrier 2 within %s s of rank ",
                        text); /* job_join() used 1 */
-        named = strstr(result.message, wanted) != NULL;
+        named = strstr(result.message, wanted) != nullptr;
     }
     cr_expect(named, "%s", result.message);
     expect_contains(result.message, "rank 1 on ");
@@ -344,7 +344,7 @@ Test(launch, stopped_worker_is_named_at_the_deadline)
 
 Test(launch, heartbeats_detect_a_stopped_worker)
 {
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "doze", folder, NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "doze", folder, nullptr};
     struct launch_result result = {.message = ""};
     char wanted[64];
     bool named = false;
@@ -354,7 +354,7 @@ Test(launch, heartbeats_detect_a_stopped_worker)
         cr_assert_eq(launch_local(&request, &result), STATUS_OK);
         cr_expect_eq(result.exit_code, 1);
         (void)snprintf(wanted, sizeof wanted, "no heartbeat for %g s", request.deadline);
-        named = strstr(result.message, wanted) != NULL;
+        named = strstr(result.message, wanted) != nullptr;
     }
     cr_expect(named, "%s", result.message);
     expect_contains(result.message, "rank 1 on ");
@@ -363,7 +363,7 @@ Test(launch, heartbeats_detect_a_stopped_worker)
 Test(launch, worker_that_never_joins_is_named_at_the_deadline)
 {
     char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c",
-                    (char *)(size_t) "test $RANK = 0 && exec " WORKER " happy $0; sleep 100", folder, NULL};
+                    (char *)(size_t) "test $RANK = 0 && exec " WORKER " happy $0; sleep 100", folder, nullptr};
     struct launch_result result = {.message = ""};
     char wanted[64];
     bool named = false;
@@ -372,7 +372,7 @@ Test(launch, worker_that_never_joins_is_named_at_the_deadline)
         cr_assert_eq(launch_local(&request, &result), STATUS_OK);
         cr_expect_eq(result.exit_code, 1);
         (void)snprintf(wanted, sizeof wanted, "not joined within %g s", request.deadline);
-        named = strstr(result.message, wanted) != NULL;
+        named = strstr(result.message, wanted) != nullptr;
     }
     cr_expect(named, "%s", result.message);
     expect_contains(result.message, "ranks 1, 2 on ");
@@ -381,11 +381,11 @@ Test(launch, worker_that_never_joins_is_named_at_the_deadline)
 Test(launch, broken_control_channel_is_noticed)
 {
     struct launch_result result;
-    run_mode("cut", NULL, 3, &result);
+    run_mode("cut", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 1);
     expect_contains(result.message, "rank 1 on ");
     expect_contains(result.message, "closed its control channel");
-    run_mode("garbage", NULL, 3, &result);
+    run_mode("garbage", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 1);
     expect_contains(result.message, "rank 1 on ");
     expect_contains(result.message, "unknown message type");
@@ -394,7 +394,7 @@ Test(launch, broken_control_channel_is_noticed)
 Test(launch, workers_that_ignore_everything_are_killed)
 {
     enum { WORKERS = 3 };
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "stubborn", folder, NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "stubborn", folder, nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -426,14 +426,14 @@ static void expect_children_gone(int workers)
 Test(launch, ends_children_of_workers_after_success)
 {
     struct launch_result result;
-    run_mode("family", NULL, 3, &result);
+    run_mode("family", nullptr, 3, &result);
     cr_expect_eq(result.exit_code, 0, "%s", result.message);
     expect_children_gone(3);
 }
 
 Test(launch, ends_children_of_workers_after_failure)
 {
-    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "family", folder, (char *)(size_t) "stay", NULL};
+    char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "family", folder, (char *)(size_t) "stay", nullptr};
     const struct launch_request request = {.workers = 3, .argv = argv, .must_join = true};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -457,9 +457,9 @@ static bool is_pending(pid_t pid, int number)
     (void)snprintf(path, sizeof path, "/proc/%d/status", (int)pid);
     FILE *file = fopen(path, "r");
     cr_assert_not_null(file);
-    while (fgets(line, sizeof line, file) != NULL)
+    while (fgets(line, sizeof line, file) != nullptr)
         if (strncmp(line, key, strlen(key)) == 0)
-            pending = strtoull(line + strlen(key), NULL, 16);
+            pending = strtoull(line + strlen(key), nullptr, 16);
     (void)fclose(file);
     return (pending >> (number - 1) & 1) != 0;
 }
@@ -468,7 +468,7 @@ static bool is_pending(pid_t pid, int number)
 static double signal_launcher(const char *mode, int number, int times, const char *name)
 {
     enum { WORKERS = 3 };
-    char *worker[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, NULL};
+    char *worker[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = worker, .must_join = true};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -521,7 +521,7 @@ Test(launch, foreign_commands_get_the_signal_itself)
     char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c",
                     (char *)(size_t) "trap 'echo 1 > $0/$RANK.int; exit 0' INT; echo $$ > $0/tmp.$RANK; "
                                      "mv $0/tmp.$RANK $0/$RANK; while :; do sleep 0.05; done",
-                    folder, NULL};
+                    folder, nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -542,7 +542,7 @@ Test(launch, workers_end_with_a_killed_launcher_and_clean_up)
     enum { WORKERS = 3 };
     const char *const names[] = {"gather", "compute", "wait"};
     for (size_t k = 0; k < sizeof names / sizeof names[0]; k++) {
-        char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)names[k], folder, NULL};
+        char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)names[k], folder, nullptr};
         const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
         struct background background = {.unwanted = 0};
         struct outcome outcome;
@@ -567,7 +567,8 @@ Test(launch, workers_end_with_a_killed_launcher_and_clean_up)
 Test(launch, foreign_commands_end_with_a_killed_launcher)
 {
     char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c",
-                    (char *)(size_t) "echo $$ > $0/tmp.$RANK; mv $0/tmp.$RANK $0/$RANK; exec sleep 100", folder, NULL};
+                    (char *)(size_t) "echo $$ > $0/tmp.$RANK; mv $0/tmp.$RANK $0/$RANK; exec sleep 100", folder,
+                    nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -585,7 +586,8 @@ Test(launch, foreign_commands_end_with_a_killed_launcher)
 Test(launch, script_ends_with_a_launcher_killed_while_it_starts_workers)
 {
     char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c",
-                    (char *)(size_t) "echo $$ > $0/tmp.$RANK; mv $0/tmp.$RANK $0/$RANK; sleep 100; true", folder, NULL};
+                    (char *)(size_t) "echo $$ > $0/tmp.$RANK; mv $0/tmp.$RANK $0/$RANK; sleep 100; true", folder,
+                    nullptr};
     const struct launch_request request = {.workers = 64, .argv = argv};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -599,7 +601,7 @@ Test(launch, script_ends_with_a_launcher_killed_while_it_starts_workers)
 /* A script's children get no parent-death signal. They may also ignore SIGTERM or leave the process group. */
 static void end_script(int number, const char *command)
 {
-    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)command, folder, NULL};
+    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)command, folder, nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -656,7 +658,7 @@ static int impostor(long port, const char *token)
         (void)setenv("CHORALE_TOKEN", token, 1);
         (void)setenv("RANK", "0", 1);
         (void)setenv("WORLD_SIZE", "2", 1);
-        (void)execl(WORKER, "worker_job", "happy", folder, (char *)NULL);
+        (void)execl(WORKER, "worker_job", "happy", folder, (char *)nullptr);
         _exit(127);
     }
     int code = 0;
@@ -671,7 +673,7 @@ static void note(void *context, const char *line)
     char path[512];
     folder_path(context, "notes", path, sizeof path);
     FILE *file = fopen(path, "a");
-    if (file != NULL) {
+    if (file != nullptr) {
         (void)fprintf(file, "%s\n", line);
         (void)fclose(file);
     }
@@ -684,9 +686,9 @@ static int noted(const char *what)
     int count = 0;
     folder_path(folder, "notes", path, sizeof path);
     FILE *file = fopen(path, "r");
-    while (file != NULL && fgets(line, sizeof line, file) != NULL)
-        count += what == NULL || strstr(line, what) != NULL ? 1 : 0;
-    if (file != NULL)
+    while (file != nullptr && fgets(line, sizeof line, file) != nullptr)
+        count += what == nullptr || strstr(line, what) != nullptr ? 1 : 0;
+    if (file != nullptr)
         (void)fclose(file);
     return count;
 }
@@ -694,7 +696,7 @@ static int noted(const char *what)
 Test(launch, runs_despite_invalid_connections)
 {
     char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)(GATED "exec " WORKER " happy $0"),
-                    folder, NULL};
+                    folder, nullptr};
     const struct launch_request request = {
         .workers = 2, .argv = argv, .must_join = true, .note = note, .context = folder};
     struct background background = {.unwanted = 0};
@@ -725,7 +727,7 @@ Test(launch, runs_despite_invalid_connections)
     close(unknown);
     close(early);
     cr_expect_eq(noted("rejected 127.0.0.1:"), 8); /* further warnings are suppressed */
-    cr_expect_eq(noted(NULL), 9);
+    cr_expect_eq(noted(nullptr), 9);
 }
 
 /* Connect before the workers do. They start after the warning, unless `silence` sets a deadline in seconds. In both cases
@@ -733,7 +735,7 @@ Test(launch, runs_despite_invalid_connections)
 static void receive_client(const char *bytes, size_t length, bool closes, double silence, struct outcome *outcome)
 {
     char script[] = GATED WORKER " happy $0 && for i in $(seq 600); do test -s $0/notes && break; sleep 0.05; done";
-    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", script, folder, NULL};
+    char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", script, folder, nullptr};
     const struct launch_request request = {
         .workers = 3, .argv = argv, .must_join = true, .deadline = silence, .note = note, .context = folder};
     struct background background = {.unwanted = 0};
@@ -743,7 +745,7 @@ static void receive_client(const char *bytes, size_t length, bool closes, double
     int fd = client(port, bytes, length);
     if (closes)
         close(fd);
-    for (uint64_t deadline = deadline_after(30); silence == 0 && noted(NULL) == 0 && !deadline_passed(deadline);)
+    for (uint64_t deadline = deadline_after(30); silence == 0 && noted(nullptr) == 0 && !deadline_passed(deadline);)
         clock_sleep_ns(2000000);
     cr_assert(folder_touch(folder, "go"));
     cr_assert(background_wait(&background, outcome));
@@ -756,7 +758,7 @@ static void expect_rejected(const struct outcome *outcome, const char *why)
 {
     cr_expect_eq(outcome->result.exit_code, 0, "%s", outcome->result.message);
     cr_expect_eq(noted(why), 1, "%s", why);
-    cr_expect_eq(noted(NULL), 1, "%s", why);
+    cr_expect_eq(noted(nullptr), 1, "%s", why);
 }
 
 /* A silent connection is closed once its deadline has passed and all workers have joined. */
@@ -766,7 +768,7 @@ Test(launch, warns_once_of_a_silent_connection)
     cr_assert_eq(setenv("TEST_DEADLINE", "100", 1), 0); /* The short deadline is only for the launcher. */
     for (int turn = 0; turn < DEADLINE_TURNS; turn++) {
         receive_client("", 0, false, DEADLINE_OF(turn, 1), &outcome);
-        if (strstr(outcome.result.message, "not joined within") == NULL)
+        if (strstr(outcome.result.message, "not joined within") == nullptr)
             break;
         folder_remove(folder);
         setup();
@@ -798,7 +800,7 @@ Test(launch, a_length_of_4_GiB_is_named_once)
 Test(launch, a_wrong_token_is_named_once)
 {
     char *argv[] = {(char *)(size_t)SHELL, (char *)(size_t) "-c", (char *)(size_t)(GATED "exec " WORKER " happy $0"),
-                    folder, NULL};
+                    folder, nullptr};
     const struct launch_request request = {
         .workers = 2, .argv = argv, .must_join = true, .note = note, .context = folder};
     struct background background = {.unwanted = 0};
@@ -811,7 +813,7 @@ Test(launch, a_wrong_token_is_named_once)
     cr_assert(background_wait(&background, &outcome));
     cr_expect_eq(outcome.result.exit_code, 0, "%s", outcome.result.message);
     cr_expect_eq(noted("does not know the job's token"), 1);
-    cr_expect_eq(noted(NULL), 1);
+    cr_expect_eq(noted(nullptr), 1);
 }
 
 Test(launch, rejects_a_duplicate_rank)
@@ -838,7 +840,7 @@ static void check_label_lines(const char *path, const char *word)
     char line[256], expected[64];
     FILE *file = fopen(path, "r");
     cr_assert_not_null(file);
-    while (fgets(line, sizeof line, file) != NULL) {
+    while (fgets(line, sizeof line, file) != nullptr) {
         int before = seen[0] + seen[1] + seen[2];
         for (int i = 0; i < 3; i++) {
             (void)snprintf(expected, sizeof expected, "[%d] %s %d\n", i, word, i);
@@ -858,7 +860,7 @@ Test(launch, prefixes_whole_lines_with_the_rank)
         (char *)(size_t)SHELL, (char *)(size_t) "-c",
         (char *)(size_t) "i=0; while test $i -lt 999; do echo out $RANK; echo err $RANK >&2; "
                          "i=$((i+1)); done; printf 'out '; sleep 0.01; printf $RANK; printf 'err '$RANK >&2",
-        NULL};
+        nullptr};
     const struct launch_request request = {.workers = 3, .argv = argv, .label = true};
     struct launch_result result;
     char out[512], err[512];
@@ -879,7 +881,7 @@ Test(launch, prefixes_whole_lines_with_the_rank)
 Test(launch, labelled_lines_that_are_lost_are_a_failure)
 {
     struct launch_result result;
-    char *argv[] = {(char *)(size_t) "echo", (char *)(size_t) "word", NULL};
+    char *argv[] = {(char *)(size_t) "echo", (char *)(size_t) "word", nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv, .label = true};
     (void)fflush(stdout);
     int saved = dup(1), full = open("/dev/full", O_WRONLY);
@@ -893,7 +895,7 @@ Test(launch, labelled_lines_that_are_lost_are_a_failure)
 
 Test(launch, labelled_workers_end_when_the_output_pipe_closes)
 {
-    char *argv[] = {(char *)(size_t) "yes", NULL};
+    char *argv[] = {(char *)(size_t) "yes", nullptr};
     const struct launch_request request = {.workers = 2, .argv = argv, .label = true};
     struct background background = {.unwanted = 0};
     struct outcome outcome;
@@ -917,10 +919,10 @@ Test(launch, labelled_workers_end_when_the_output_pipe_closes)
 
 Test(launch, bad_requests_are_refused)
 {
-    char *nothing[] = {NULL};
-    char *missing[] = {(char *)(size_t) "no-such-command", NULL};
-    char *folder_itself[] = {folder, NULL};
-    char *fine[] = {(char *)(size_t) "true", NULL};
+    char *nothing[] = {nullptr};
+    char *missing[] = {(char *)(size_t) "no-such-command", nullptr};
+    char *folder_itself[] = {folder, nullptr};
+    char *fine[] = {(char *)(size_t) "true", nullptr};
     struct launch_result result;
     struct launch_request request = {.workers = 0, .argv = fine};
     cr_expect_eq(launch_local(&request, &result), STATUS_USAGE);
@@ -933,7 +935,7 @@ Test(launch, bad_requests_are_refused)
     expect_contains(status_message(), "no-such-command: No such file or directory");
     request.argv = folder_itself;
     cr_expect_eq(launch_local(&request, &result), STATUS_USAGE);
-    cr_expect_eq(waitpid(-1, NULL, WNOHANG), -1, "a zombie is left");
+    cr_expect_eq(waitpid(-1, nullptr, WNOHANG), -1, "a zombie is left");
 }
 
 Test(launch, too_few_open_files_are_named)

@@ -59,7 +59,7 @@ static void expect(const struct player *p, const unsigned char *at, size_t first
 static void sum_in(const struct player *p, chorale_group *group, const char *spec, void *memory, size_t count)
 {
     fill(p, memory, count, CHORALE_F32, CHORALE_SUM);
-    OK(chorale_allreduce(group, spec, memory, memory, count, CHORALE_F32, CHORALE_SUM, NULL));
+    OK(chorale_allreduce(group, spec, memory, memory, count, CHORALE_F32, CHORALE_SUM, nullptr));
     expect(p, memory, 0, count, CHORALE_F32, CHORALE_SUM);
 }
 
@@ -71,11 +71,11 @@ static void reduce(const struct player *p, chorale_group *group, size_t count, c
     const size_t place = ((size_t)p->rank + dtype + op) % 5;
     unsigned char *in = places[place][0], *out = places[place][1];
     fill(p, in, count, dtype, op);
-    OK(chorale_allreduce(group, NULL, in, out, count, dtype, op, NULL));
+    OK(chorale_allreduce(group, nullptr, in, out, count, dtype, op, nullptr));
     expect(p, out, 0, count, dtype, op);
     fill(p, in, count * (size_t)p->size, dtype, op);
     const unsigned char guard = out[count * width[dtype]];
-    OK(chorale_reduce_scatter(group, NULL, in, out, count, dtype, op, NULL));
+    OK(chorale_reduce_scatter(group, nullptr, in, out, count, dtype, op, nullptr));
     expect(p, out, count * (size_t)p->rank, count, dtype, op);
     MUST(out[count * width[dtype]] == guard);
 }
@@ -87,10 +87,10 @@ static void copy(const struct player *p, chorale_group *group, size_t bytes, int
     memset(out, 255, all + 1);
     for (size_t i = 0; i < bytes; i++)
         in[i] = (unsigned char)value_of(p->rank, i);
-    OK(chorale_allgather(group, NULL, in, out, bytes, NULL));
+    OK(chorale_allgather(group, nullptr, in, out, bytes, nullptr));
     for (size_t i = 0; i < all; i++)
         MUST(out[i] == value_of((int)(i / bytes), i % bytes));
-    OK(chorale_broadcast(group, NULL, in, bytes, root, NULL));
+    OK(chorale_broadcast(group, nullptr, in, bytes, root, nullptr));
     for (size_t i = 0; i < bytes; i++)
         MUST(in[i] == value_of(root, i));
     MUST(out[all] == 255);
@@ -107,10 +107,10 @@ static void all_collectives(struct player *p)
             copy(p, group, counts[c], root);
     }
     uint16_t halves[] = {p->rank < 2 ? 0x3c00 : 0, p->rank < 2 ? 0x3f80 : 0}; /* 1 in f16 and bf16; 2 is 0x4000 */
-    OK(chorale_allreduce(group, NULL, halves, halves, 1, CHORALE_F16, CHORALE_SUM, NULL));
-    OK(chorale_allreduce(group, NULL, halves + 1, halves + 1, 1, CHORALE_BF16, CHORALE_SUM, NULL));
+    OK(chorale_allreduce(group, nullptr, halves, halves, 1, CHORALE_F16, CHORALE_SUM, nullptr));
+    OK(chorale_allreduce(group, nullptr, halves + 1, halves + 1, 1, CHORALE_BF16, CHORALE_SUM, nullptr));
     MUST(p->size == 1 || (halves[0] == 0x4000 && halves[1] == 0x4000));
-    OK(chorale_allgather(group, NULL, NULL, NULL, 0, NULL));
+    OK(chorale_allgather(group, nullptr, nullptr, nullptr, 0, nullptr));
     OK(chorale_close(group));
 }
 
@@ -124,12 +124,12 @@ static void keep_signals(struct player *p)
 {
     struct sigaction before[SIGSYS], after;
     for (int s = 1; s < SIGSYS; s++)
-        sigaction(s, NULL, &before[s]);
+        sigaction(s, nullptr, &before[s]);
     chorale_group *group = player_open(p);
     p->options.transport = "tcp";
     all_collectives(p);
     for (int s = 1; s < SIGSYS; s++)
-        MUST(sigaction(s, NULL, &after) == 0 && after.sa_handler == before[s].sa_handler);
+        MUST(sigaction(s, nullptr, &after) == 0 && after.sa_handler == before[s].sa_handler);
     OK(chorale_close(group));
 }
 
@@ -167,17 +167,17 @@ static void mix(struct player *p)
     const int partner[2][4] = {{1, 0, 3, 2}, {0, 2, 1, 3}};
     const double mine = 1 << p->rank;
     double mixed = 0, random = mine;
-    OK(chorale_mix(group, "ring", 0, &mine, &mixed, 1, CHORALE_F64, NULL));
+    OK(chorale_mix(group, "ring", 0, &mine, &mixed, 1, CHORALE_F64, nullptr));
     MUST(fabs(mixed - (15 - (1 << (p->rank ^ 2))) / 3.0) < 1e-12);
     for (uint64_t step = 0; step < 30; step++) {
-        OK(chorale_mix(group, "odd-even", step, &mine, &mixed, 1, CHORALE_F64, NULL));
+        OK(chorale_mix(group, "odd-even", step, &mine, &mixed, 1, CHORALE_F64, nullptr));
         MUST(mixed == (mine + (1 << partner[step % 2][p->rank])) / 2);
-        OK(chorale_mix(group, "random-matching", step, &random, &random, 1, CHORALE_F64, NULL));
+        OK(chorale_mix(group, "random-matching", step, &random, &random, 1, CHORALE_F64, nullptr));
     }
     MUST(random == 3.75);
-    OK(chorale_mix(group, NULL, 0, &mine, &mixed, 1, CHORALE_F64, NULL));
+    OK(chorale_mix(group, nullptr, 0, &mine, &mixed, 1, CHORALE_F64, nullptr));
     MUST(mixed != 3.75);
-    OK(chorale_mix(group, NULL, 1, &mixed, &mixed, 1, CHORALE_F64, NULL));
+    OK(chorale_mix(group, nullptr, 1, &mixed, &mixed, 1, CHORALE_F64, nullptr));
     MUST(mixed == 3.75);
     OK(chorale_close(group));
 }
@@ -193,13 +193,13 @@ static void compress(struct player *p)
     float sum[2];
     p->options.wire = "top-k:ratio=0.5";
     chorale_group *group = player_open(p);
-    MUST(strstr(chorale_describe(group), "wire top-k:ratio=0.5") != NULL);
+    MUST(strstr(chorale_describe(group), "wire top-k:ratio=0.5") != nullptr);
     FAILS(chorale_check(group, CHORALE_ALLREDUCE, "ring"), CHORALE_REFUSED, "partial sums");
     for (int k = 0; k < 4; k++) {
-        OK(chorale_allreduce(group, "one-shot", vectors[k % 2], sum, 2, CHORALE_F32, CHORALE_SUM, NULL));
+        OK(chorale_allreduce(group, "one-shot", vectors[k % 2], sum, 2, CHORALE_F32, CHORALE_SUM, nullptr));
         MUST(sum[0] == sums[k][0] && sum[1] == sums[k][1]);
         for (size_t bytes = 1; k == 2 && bytes <= 130; bytes++) /* These calls evict all others from the cache. */
-            OK(chorale_broadcast(group, NULL, input, bytes, 0, NULL));
+            OK(chorale_broadcast(group, nullptr, input, bytes, 0, nullptr));
     }
     reduce(p, group, 5, CHORALE_F32, CHORALE_MAX);
     reduce(p, group, 5, CHORALE_F64, CHORALE_SUM);
@@ -214,7 +214,7 @@ Test(library, keeps_one_residual_per_vector)
 static void name_job_ranks(struct player *p)
 {
     int job_ranks[] = {40, 7, 23};
-    chorale_group *group = NULL;
+    chorale_group *group = nullptr;
     p->options.job_ranks = job_ranks;
     p->options.size = offsetof(chorale_options, job_ranks); /* the struct of 0.5.0 */
     group = player_open(p);
@@ -244,31 +244,31 @@ Test(library, names_job_ranks_unless_the_options_are_too_old_to_have_them)
 
 static void misuse(struct player *p)
 {
-    chorale_group *group = NULL;
-    chorale_work *work = NULL;
+    chorale_group *group = nullptr;
+    chorale_work *work = nullptr;
     FAILS(chorale_open(&(chorale_options){0}, &group), CHORALE_USAGE, "sizeof");
     FAILS(chorale_barrier(group, &work), CHORALE_USAGE, "NULL");
     FAILS(chorale_wait(work, 0), CHORALE_USAGE, "NULL");
     p->options.transport = "tpc";
     FAILS(player_try_open(p, &group), CHORALE_USAGE, "tpc");
-    p->options.transport = NULL;
+    p->options.transport = nullptr;
     group = player_open(p);
     for (int c = CHORALE_ALLREDUCE; c <= CHORALE_MIX; c++) {
-        OK(chorale_check(group, (chorale_collective)c, NULL));
+        OK(chorale_check(group, (chorale_collective)c, nullptr));
         FAILS(chorale_check(group, (chorale_collective)c, "rnig"), CHORALE_USAGE, "rnig");
     }
     FAILS(chorale_check(group, CHORALE_ALLREDUCE, "gossip"), CHORALE_REFUSED, "not a schedule");
     FAILS(chorale_check(group, CHORALE_ALLGATHER, "broadcast"), CHORALE_REFUSED, "not a schedule");
-    FAILS(chorale_broadcast(group, NULL, input, 1, p->size, NULL), CHORALE_USAGE, "root");
-    FAILS(chorale_broadcast(group, NULL, NULL, 1, 0, NULL), CHORALE_USAGE, "NULL");
-    FAILS(chorale_allgather(group, NULL, input, output, SIZE_MAX / 2, NULL), CHORALE_USAGE, "address space");
-    FAILS(chorale_mix(group, NULL, 0, input, input, 1, CHORALE_I32, NULL), CHORALE_USAGE, "f32");
-    FAILS(chorale_mix(group, NULL, 0, input, input, 1, (chorale_dtype)7, NULL), CHORALE_USAGE, "type 7");
-    FAILS(chorale_allreduce(group, "msccl:file=/missing", input, input, 1, CHORALE_F32, CHORALE_SUM, NULL),
+    FAILS(chorale_broadcast(group, nullptr, input, 1, p->size, nullptr), CHORALE_USAGE, "root");
+    FAILS(chorale_broadcast(group, nullptr, nullptr, 1, 0, nullptr), CHORALE_USAGE, "NULL");
+    FAILS(chorale_allgather(group, nullptr, input, output, SIZE_MAX / 2, nullptr), CHORALE_USAGE, "address space");
+    FAILS(chorale_mix(group, nullptr, 0, input, input, 1, CHORALE_I32, nullptr), CHORALE_USAGE, "f32");
+    FAILS(chorale_mix(group, nullptr, 0, input, input, 1, (chorale_dtype)7, nullptr), CHORALE_USAGE, "type 7");
+    FAILS(chorale_allreduce(group, "msccl:file=/missing", input, input, 1, CHORALE_F32, CHORALE_SUM, nullptr),
           CHORALE_USAGE, "/missing");
     OK(chorale_allreduce(group, "rnig", input, input, 1, CHORALE_F32, CHORALE_SUM, &work));
     FAILS(chorale_wait(work, 100), CHORALE_USAGE, "ring");
-    sum_in(p, group, NULL, input, 3);
+    sum_in(p, group, nullptr, input, 3);
     OK(chorale_close(group));
 }
 
@@ -282,9 +282,9 @@ static size_t count_mappings(const char *name)
 {
     size_t count = 0;
     FILE *maps = fopen("/proc/self/maps", "r");
-    MUST(maps != NULL);
-    for (char line[1024]; fgets(line, sizeof line, maps) != NULL;)
-        count += strstr(line, name) != NULL;
+    MUST(maps != nullptr);
+    for (char line[1024]; fgets(line, sizeof line, maps) != nullptr;)
+        count += strstr(line, name) != nullptr;
     fclose(maps);
     return count;
 }
@@ -295,9 +295,9 @@ static void share(struct player *p)
     chorale_group *group = player_open(p);
     const int fd = memfd_create("adopted", 0), other = memfd_create("other", 0);
     MUST(ftruncate(fd, (off_t)bytes) == 0 && ftruncate(other, (off_t)bytes) == 0);
-    void *own = NULL, *mapped = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *own = nullptr, *mapped = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     FAILS(chorale_adopt(group, mapped, bytes, other), CHORALE_USAGE, "MAP_SHARED");
-    FAILS(chorale_adopt(group, mmap(NULL, bytes, PROT_READ, MAP_PRIVATE, other, 0), bytes, other), CHORALE_USAGE,
+    FAILS(chorale_adopt(group, mmap(nullptr, bytes, PROT_READ, MAP_PRIVATE, other, 0), bytes, other), CHORALE_USAGE,
           "MAP_SHARED");
     OK(chorale_adopt(group, mapped, bytes, fd));
     FAILS(chorale_adopt(group, mapped, bytes, fd), CHORALE_USAGE, "already");
@@ -324,7 +324,7 @@ Test(library, shares_own_and_adopted_memory)
 static size_t count_files(const char *pattern)
 {
     glob_t found;
-    MUST(glob(pattern, 0, NULL, &found) == 0);
+    MUST(glob(pattern, 0, nullptr, &found) == 0);
     const size_t count = found.gl_pathc;
     globfree(&found);
     return count;
@@ -343,7 +343,7 @@ static size_t heap_bytes(void)
 static bool sends_the_residual(chorale_group *group, const float vector[2])
 {
     float sum[2];
-    OK(chorale_allreduce(group, "one-shot", vector, sum, 2, CHORALE_F32, CHORALE_SUM, NULL));
+    OK(chorale_allreduce(group, "one-shot", vector, sum, 2, CHORALE_F32, CHORALE_SUM, nullptr));
     return sum[1] != 0;
 }
 
@@ -380,7 +380,7 @@ static void unmap_vectors(struct player *p)
     const size_t page = (size_t)sysconf(_SC_PAGESIZE);
     p->options.wire = "top-k:ratio=0.5";
     chorale_group *group = player_open(p);
-    char *pool = mmap(NULL, 2 * page * CALLS, PROT_READ | PROT_WRITE, FLAGS, -1, 0);
+    char *pool = mmap(nullptr, 2 * page * CALLS, PROT_READ | PROT_WRITE, FLAGS, -1, 0);
     MUST(pool != MAP_FAILED);
     for (size_t call = 0; call <= CALLS; call++) { /* The last call returns to the first address. */
         float *vector = mmap(pool + 2 * page * (call % CALLS), page, PROT_READ | PROT_WRITE, FLAGS | MAP_FIXED, -1, 0);
@@ -406,9 +406,9 @@ static void use_fresh_vectors(struct player *p)
     chorale_group *group = player_open(p);
     const size_t before = heap_bytes();
     for (size_t call = 0; call < CALLS; call++)
-        OK(chorale_allreduce(group, "one-shot", sliding + call, sum, COUNT, CHORALE_F32, CHORALE_SUM, NULL));
+        OK(chorale_allreduce(group, "one-shot", sliding + call, sum, COUNT, CHORALE_F32, CHORALE_SUM, nullptr));
     for (size_t bytes = 1; bytes <= 130; bytes++) /* These calls evict the collectives, which have buffers too. */
-        OK(chorale_broadcast(group, NULL, input, bytes, 0, NULL));
+        OK(chorale_broadcast(group, nullptr, input, bytes, 0, nullptr));
     MUST(heap_bytes() < before + (size_t)280 * MIB);
     OK(chorale_close(group));
 }
@@ -425,16 +425,16 @@ static void reopen(struct player *p)
     mallopt(M_ARENA_MAX, 1);
     for (int k = -50; k < 100; k++) { /* The first groups fill malloc's caches. */
         chorale_group *group = player_open(p);
-        chorale_work *work = NULL;
-        void *memory = NULL;
+        chorale_work *work = nullptr;
+        void *memory = nullptr;
         OK(chorale_alloc(group, 40000, &memory));
         sum_in(p, group, "one-shot", memory, 10000);
         OK(chorale_barrier(group, &work));
-        chorale_forget(work, NULL, NULL);
+        chorale_forget(work, nullptr, nullptr);
         OK(chorale_barrier(group, &work));
         const bool fails = k % 10 == 0;
         if (fails)
-            MUST(chorale_allgather(group, NULL, input, output, 1 + (size_t)p->rank, NULL) == CHORALE_MISMATCH);
+            MUST(chorale_allgather(group, nullptr, input, output, 1 + (size_t)p->rank, nullptr) == CHORALE_MISMATCH);
         MUST(chorale_close(group) == (fails ? CHORALE_MISMATCH : CHORALE_OK));
         heap = k < 0 ? heap_bytes() : heap;
     }
@@ -498,26 +498,26 @@ Test(library, refuses_other_values_with_a_cause)
         {"-1s", CHORALE_SECONDS, CHORALE_FORMAT, "range"},   {"inf", CHORALE_SECONDS, CHORALE_FORMAT, "range"},
         {"5m", CHORALE_SECONDS, CHORALE_USAGE, "ambiguous"}, {"15ms", CHORALE_BYTES, CHORALE_FORMAT, "not a size"},
         {"-1k", CHORALE_BYTES, CHORALE_FORMAT, "range"},     {"1e308T", CHORALE_BYTES, CHORALE_FORMAT, "range"},
-        {NULL, CHORALE_BYTES, CHORALE_USAGE, "NULL"},
+        {nullptr, CHORALE_BYTES, CHORALE_USAGE, "NULL"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         double value = 7;
         cr_expect_eq(chorale_parse(cases[i].text, cases[i].unit, &value), cases[i].status, "case %zu", i);
-        cr_expect(strstr(chorale_error(), cases[i].cause) != NULL, "%s", chorale_error());
+        cr_expect(strstr(chorale_error(), cases[i].cause) != nullptr, "%s", chorale_error());
         cr_expect_eq(value, 7, "case %zu", i);
     }
-    cr_expect_eq(chorale_parse("1", CHORALE_BYTES, NULL), CHORALE_USAGE);
+    cr_expect_eq(chorale_parse("1", CHORALE_BYTES, nullptr), CHORALE_USAGE);
 }
 
 Test(library, notes_the_assumptions_of_a_rate_only)
 {
-    static const char *const platforms[] = {"1Gbit/s", "10GbE", NULL};
+    static const char *const platforms[] = {"1Gbit/s", "10GbE", nullptr};
     const size_t tensor = 8;
     for (size_t i = 0; i < sizeof platforms / sizeof platforms[0]; i++) {
         const chorale_method_options options = {
             .size = sizeof options, .tensor_sizes = &tensor, .tensors = 1, .workers = 2, .platform = platforms[i]};
         chorale_method *method;
-        cr_assert_eq(chorale_method_open(NULL, &options, &method), CHORALE_OK, "%s", chorale_error());
+        cr_assert_eq(chorale_method_open(nullptr, &options, &method), CHORALE_OK, "%s", chorale_error());
         const bool has_note = chorale_method_describe(method)->platform_note[0] != '\0';
         cr_expect_eq(has_note, i == 0, "case %zu", i);
         chorale_method_close(method);
@@ -538,7 +538,7 @@ static double simulated_step_s(size_t size, int64_t reduces_on_gpu)
                                             .reduces_on_gpu = reduces_on_gpu};
     chorale_method *method;
     double seconds[2], bytes[2];
-    cr_assert_eq(chorale_method_open(NULL, &options, &method), CHORALE_OK, "%s", chorale_error());
+    cr_assert_eq(chorale_method_open(nullptr, &options, &method), CHORALE_OK, "%s", chorale_error());
     cr_assert_eq(chorale_method_times(method, seconds, bytes), CHORALE_OK, "%s", chorale_error());
     chorale_method_close(method);
     return seconds[1];

@@ -34,7 +34,7 @@ static void misbehave(chorale_group *group)
     switch (plan.fault) {
     case KILLED:
         for (int k = 0; k < 100; k++)
-            OK(sum(group, COUNT, &(chorale_work *){NULL}));
+            OK(sum(group, COUNT, &(chorale_work *){nullptr}));
         clock_sleep_ns(3000000);
         raise(SIGKILL);
         break;
@@ -45,13 +45,13 @@ static void misbehave(chorale_group *group)
         break;
     case ABORTS:
         chorale_abort(group, "ValueError: 100%s\nwrong");
-        FAILS(sum(group, COUNT, NULL), CHORALE_PEER_LOST, "ValueError");
+        FAILS(sum(group, COUNT, nullptr), CHORALE_PEER_LOST, "ValueError");
         break;
     case CLOSES:
         FAILS(chorale_close(group), CHORALE_MISMATCH, "called close");
         break;
     case DIFFERS:
-        FAILS(sum(group, 17, NULL), CHORALE_MISMATCH, "17 elements");
+        FAILS(sum(group, 17, nullptr), CHORALE_MISMATCH, "17 elements");
         break;
     case HANGS:
         pause();
@@ -68,7 +68,7 @@ static void remove_timeout_report(void)
 {
     char path[256];
     const char *at = strstr(chorale_error(), "pending operations: ");
-    if (at != NULL && sscanf(at, "pending operations: %255s", path) == 1)
+    if (at != nullptr && sscanf(at, "pending operations: %255s", path) == 1)
         unlink(path);
 }
 
@@ -83,7 +83,7 @@ static void suffer(struct player *p)
     p->options.deadline = plan.deadline;
     players_meet(p);
     chorale_group *group = player_open(p);
-    OK(sum(group, COUNT, NULL));
+    OK(sum(group, COUNT, nullptr));
     players_meet(p);
     if (p->rank == plan.victim) {
         misbehave(group);
@@ -92,7 +92,7 @@ static void suffer(struct player *p)
     int status;
     const double began = clock_seconds();
     do {
-        chorale_work *work = NULL;
+        chorale_work *work = nullptr;
         OK(sum(group, COUNT, &work));
         status = chorale_wait(work, p->rank % 2 * 100);
     } while (status == CHORALE_OK && plan.fault == KILLED);
@@ -101,7 +101,7 @@ static void suffer(struct player *p)
     MUST(plan.status != CHORALE_PEER_LOST || clock_seconds() - began < plan.deadline / 2);
     MUST(plan.fault != STOPS || error_has("stopped"));
     chorale_abort(group, "a consequence");
-    FAILS(chorale_barrier(group, NULL), plan.status, cause);
+    FAILS(chorale_barrier(group, nullptr), plan.status, cause);
     FAILS(chorale_close(group), plan.status, cause);
 }
 
@@ -172,10 +172,10 @@ Test(slow, names_a_stopped_worker)
 
 static void miss_one(struct player *p)
 {
-    chorale_group *group = NULL;
+    chorale_group *group = nullptr;
     p->options.deadline = plan.deadline;
     players_meet(p);
-    MUST(p->rank == 1 || (player_try_open(p, &group) < 0 && group == NULL && error_has("rank 1 did not")));
+    MUST(p->rank == 1 || (player_try_open(p, &group) < 0 && group == nullptr && error_has("rank 1 did not")));
 }
 
 Test(slow, names_a_worker_that_never_opens)
@@ -198,17 +198,17 @@ static void stall(int number)
 static void read_from_failed_root(struct player *p)
 {
     chorale_group *group = player_open(p);
-    chorale_work *work = NULL;
-    void *memory = NULL;
+    chorale_work *work = nullptr;
+    void *memory = nullptr;
     if (p->rank != 1) {
         reader = p;
-        MUST(sigaction(SIGSEGV, &(struct sigaction){.sa_handler = stall}, NULL) == 0);
+        MUST(sigaction(SIGSEGV, &(struct sigaction){.sa_handler = stall}, nullptr) == 0);
         MUST(mprotect(trap, sizeof trap, PROT_READ) == 0);
-        FAILS(chorale_broadcast(group, NULL, trap, sizeof trap, 1, NULL), CHORALE_PEER_LOST, "enough");
+        FAILS(chorale_broadcast(group, nullptr, trap, sizeof trap, 1, nullptr), CHORALE_PEER_LOST, "enough");
         return;
     }
     OK(chorale_alloc(group, sizeof trap, &memory));
-    OK(chorale_broadcast(group, NULL, memset(memory, 1, sizeof trap), sizeof trap, 1, &work));
+    OK(chorale_broadcast(group, nullptr, memset(memory, 1, sizeof trap), sizeof trap, 1, &work));
     players_meet(p);
     chorale_abort(group, "enough");
     FAILS(chorale_wait(work, 0), CHORALE_PEER_LOST, "enough");
@@ -227,15 +227,15 @@ Test(prompt, fails_a_stalled_call_whose_source_is_freed_or_reused)
 static void use_in_child(struct player *p)
 {
     chorale_group *group = player_open(p);
-    chorale_work *work = NULL;
-    void *memory = NULL;
+    chorale_work *work = nullptr;
+    void *memory = nullptr;
     int status = -1;
     OK(chorale_alloc(group, 1, &memory));
     *(char *)memory = 42;
     OK(sum(group, COUNT, &work));
     const pid_t child = fork();
     if (child == 0) {
-        FAILS(chorale_barrier(group, NULL), CHORALE_USAGE, "forked child");
+        FAILS(chorale_barrier(group, nullptr), CHORALE_USAGE, "forked child");
         FAILS(chorale_wait(work, 0), CHORALE_USAGE, "forked child");
         chorale_free(group, memory);
         chorale_abort(group, "the child ends");

@@ -20,17 +20,17 @@ static const struct variant {
     {"all-pairs", "top-k:ratio=0.1"},
     {"double-buffered:inner=all-pairs", "random-k:ratio=0.3"},
     {"double-buffered:predict=local", "f16"},
-    {"gossip:order=overlapped", NULL},
+    {"gossip:order=overlapped", nullptr},
     {"gossip:order=overlapped,warmup=2,period=3,final=mean", "bf16"},
-    {"sgp:order=overlapped", NULL},
+    {"sgp:order=overlapped", nullptr},
     {"sgp:order=overlapped", "f16"},
     {"local:period=3,late=2", "bf16"},
-    {"local:period=3,late=1,momentum=mean", NULL},
-    {"local:period=2,momentum=reset", NULL},
-    {"slowmo:period=3", NULL},
-    {"noloco:period=3", NULL},
-    {"diloco:period=3", NULL},
-    {"streaming-diloco:period=4", NULL},
+    {"local:period=3,late=1,momentum=mean", nullptr},
+    {"local:period=2,momentum=reset", nullptr},
+    {"slowmo:period=3", nullptr},
+    {"noloco:period=3", nullptr},
+    {"diloco:period=3", nullptr},
+    {"streaming-diloco:period=4", nullptr},
     {"diloco:period=4,fragments=2,late=1,inner=all-pairs", "int8"},
     {"gossip:order=overlapped,warmup=2,period=3,final=mean,inner=one-shot", "int8"},
     {"sgp:order=overlapped", "int8"},
@@ -41,7 +41,7 @@ static const struct variant {
 static struct variant variant(size_t i)
 {
     const size_t count = sizeof variants / sizeof variants[0];
-    return i < count ? variants[i] : (struct variant){chorale_method_name(i - count), NULL};
+    return i < count ? variants[i] : (struct variant){chorale_method_name(i - count), nullptr};
 }
 
 static chorale_method_options options_for(const char *method, int workers)
@@ -91,11 +91,11 @@ static int perform(struct run *run)
     const bool passes = turn->kind == CHORALE_PASS, updates = turn->kind == CHORALE_UPDATE;
     for (size_t i = 0; passes && i < run->facts->count; i++)
         turn->gradient[i] = turn->parameters[i] - target(turn->rank, turn->step, i);
-    MUST(!updates || ((turn->momentum != NULL) == run->facts->uses_momentum && turn->squares == NULL));
+    MUST(!updates || ((turn->momentum != nullptr) == run->facts->uses_momentum && turn->squares == nullptr));
     for (size_t i = 0; updates && i < run->facts->count; i++) {
-        if (turn->momentum != NULL)
+        if (turn->momentum != nullptr)
             turn->momentum[i] = turn->momentum[i] / 2 + turn->gradient[i];
-        turn->parameters[i] -= (float)turn->rate * (turn->momentum != NULL ? turn->momentum : turn->gradient)[i];
+        turn->parameters[i] -= (float)turn->rate * (turn->momentum != nullptr ? turn->momentum : turn->gradient)[i];
     }
     run->passes[turn->rank] += passes;
     run->updates += updates;
@@ -163,7 +163,7 @@ static void compare(chorale_group *group, chorale_method_options options)
     const int rank = chorale_rank(group);
     struct run real = open_run(group, &options), resumed = open_run(group, &options);
     options.steps = STEPS;
-    struct run simulated = open_run(NULL, &options);
+    struct run simulated = open_run(nullptr, &options);
     run_to(&real, BREAK);
     run_to(&simulated, BREAK);
     if (rank == 0) /* Saving is not collective. */
@@ -184,7 +184,7 @@ static void compare_all(struct player *p)
 {
     p->options.wire = "f16"; /* Methods must ignore it. */
     chorale_group *group = player_open(p);
-    for (size_t i = 0; variant(i).method != NULL; i++) {
+    for (size_t i = 0; variant(i).method != nullptr; i++) {
         chorale_method_options options = options_for(variant(i).method, p->size);
         options.wire = variant(i).wire;
         options.tensor_sizes = p->size == 3 ? long_model : short_model;
@@ -203,10 +203,10 @@ static void repeat_meetings(struct player *p)
 {
     static const struct {
         const char *method, *inject, *wire;
-    } runs[] = {{"ad-psgd", "straggler=0:3", NULL},
+    } runs[] = {{"ad-psgd", "straggler=0:3", nullptr},
                 {"ad-psgd", "vary=0.3,die=1@0.03s,join=1@0.08s", "bf16"},
-                {"diloco:period=2,inner=newest", "vary=0.3,die=0@0.05s", NULL},
-                {"diloco:period=2,inner=quorum", "straggler=2:2.5", NULL}};
+                {"diloco:period=2,inner=newest", "vary=0.3,die=0@0.05s", nullptr},
+                {"diloco:period=2,inner=quorum", "straggler=2:2.5", nullptr}};
     static float ours[SHORT], theirs[SHORT];
     chorale_group *group = player_open(p);
     for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
@@ -217,7 +217,7 @@ static void repeat_meetings(struct player *p)
         options.platform = "ethernet-1g";
         options.pass_seconds = 0.01;
         options.inject = runs[i].inject;
-        struct run simulated = open_run(NULL, &options);
+        struct run simulated = open_run(nullptr, &options);
         stored.meetings = simulated.facts->meetings;
         struct run real = open_run(group, &stored);
         run_to(&simulated, UINT64_MAX);
@@ -311,11 +311,11 @@ static void fail_together(struct player *p)
     chorale_method_options options = options_for("ad-psgd", 0);
     FAILS(chorale_method_open(group, &options, &method), CHORALE_REFUSED, "only on simulated workers");
     options.method = p->rank == 1 ? "local:period=2" : "local:period=3";
-    MUST(chorale_method_open(group, &options, &method) < 0 && method == NULL && error_has("differ in method"));
+    MUST(chorale_method_open(group, &options, &method) < 0 && method == nullptr && error_has("differ in method"));
     MUST(chorale_close(group) < 0);
 
     group = player_open(p);
-    options.method = NULL;
+    options.method = nullptr;
     struct run run = open_run(group, &options);
     players_meet(p);
     run.turn.gradient[SHORT - 1] = p->rank == 1 ? INFINITY : 0;
@@ -335,7 +335,7 @@ static void load_at_different_turns(struct player *p)
 {
     chorale_group *group = player_open(p);
     const chorale_method_options options = options_for("gossip:order=overlapped", 2);
-    struct run from = open_run(NULL, &options), run = {.facts = from.facts, .turn.size = sizeof run.turn};
+    struct run from = open_run(nullptr, &options), run = {.facts = from.facts, .turn.size = sizeof run.turn};
     run_to(&from, BREAK);
     char *state = save(&from, p->rank);
     OK(chorale_method_open(group, &options, &run.method));
@@ -369,19 +369,22 @@ static void own_the_vectors(struct player *p)
     float model[SHORT];
     for (size_t i = 0; i < SHORT; i++)
         model[i] = (float)p->rank;
-    MUST(chorale_method_open_acts(NULL, &options, &method) == CHORALE_USAGE && error_has("pass a group"));
+    MUST(chorale_method_open_acts(nullptr, &options, &method) == CHORALE_USAGE && error_has("pass a group"));
     OK(chorale_method_open_acts(group, &options, &method));
-    MUST(chorale_method_parameters(method, p->rank) == NULL && chorale_method_assign(method, model) == CHORALE_USAGE);
+    MUST(chorale_method_parameters(method, p->rank) == nullptr &&
+         chorale_method_assign(method, model) == CHORALE_USAGE);
     while (turn.kind != CHORALE_ACTS || turn.step < 1)
         OK(chorale_method_next(method, 1, &turn));
     OK(chorale_method_acts(method, &act, &acts));
     MUST(acts == 2 && act[0].kind == CHORALE_ACT_UPDATE && act[0].term[0] == CHORALE_GRADIENT);
     MUST(act[1].vector == CHORALE_PARAMETERS && act[1].count == SHORT && act[1].carrier == CHORALE_BY_ALLREDUCE);
     for (size_t wrong = 0; wrong <= acts; wrong += acts)
-        MUST(chorale_method_exchange(method, wrong, model, NULL, &work) == CHORALE_USAGE && error_has("no exchange"));
+        MUST(chorale_method_exchange(method, wrong, model, nullptr, &work) == CHORALE_USAGE &&
+             error_has("no exchange"));
     MUST(chorale_method_exchange(method, 1, model, model, &work) == CHORALE_USAGE);
-    MUST(chorale_method_messages(method, 1, NULL, NULL) == CHORALE_USAGE && error_has("another communication backend"));
-    OK(chorale_method_exchange(method, 1, model, NULL, &work));
+    MUST(chorale_method_messages(method, 1, nullptr, nullptr) == CHORALE_USAGE &&
+         error_has("another communication backend"));
+    OK(chorale_method_exchange(method, 1, model, nullptr, &work));
     OK(chorale_wait(work, 0));
     MUST(model[0] == 1 && model[SHORT - 1] == 1);
     chorale_method_close(method);
@@ -397,12 +400,12 @@ Test(real, a_caller_can_own_the_vectors)
 static void close_after_a_peer_failed(struct player *p)
 {
     chorale_group *group = player_open(p);
-    const chorale_method_options options = options_for(NULL, 0);
+    const chorale_method_options options = options_for(nullptr, 0);
     const struct run run = open_run(group, &options);
     players_meet(p);
     if (p->rank == 1)
         chorale_abort(group, "test");
-    MUST(chorale_barrier(group, NULL) < 0);
+    MUST(chorale_barrier(group, nullptr) < 0);
     chorale_method_close(run.method);
     MUST(run.turn.parameters[8] == 1);
     MUST(chorale_close(group) < 0);
@@ -420,23 +423,24 @@ Test(simulated, calls_take_the_time_of_the_equal_method)
     static const struct {
         const char *method, *wire;
         chorale_collective collective;
-    } runs[] = {{"ring", NULL, CHORALE_ALLREDUCE}, {"ring", "bf16", CHORALE_ALLREDUCE}, {"gossip", NULL, CHORALE_MIX}};
+    } runs[] = {
+        {"ring", nullptr, CHORALE_ALLREDUCE}, {"ring", "bf16", CHORALE_ALLREDUCE}, {"gossip", nullptr, CHORALE_MIX}};
     double seconds[2][STEPS + 1], bytes[2][STEPS + 1];
     chorale_call calls[STEPS];
     for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
         for (uint64_t step = 0; step < STEPS; step++)
             calls[step] =
-                (chorale_call){step, 1, runs[i].collective, i < 2 ? "ring" : NULL, CHORALE_F32, LONG, step, 1, 5, 1};
+                (chorale_call){step, 1, runs[i].collective, i < 2 ? "ring" : nullptr, CHORALE_F32, LONG, step, 1, 5, 1};
         for (size_t own = 0; own < 2; own++) {
             chorale_method *method;
             chorale_method_options options = options_for(own ? "none" : runs[i].method, 5);
             options.tensor_sizes = long_model;
-            options.start = NULL;
+            options.start = nullptr;
             options.wire = runs[i].wire;
             options.steps = STEPS;
             options.platform = "ethernet-1g";
             options.pass_seconds = 0.01;
-            OK(chorale_method_open(NULL, &options, &method));
+            OK(chorale_method_open(nullptr, &options, &method));
             OK(chorale_method_times_with(method, 1, calls, own * STEPS, seconds[own], bytes[own]));
             calls[0].at = 2;
             FAILS(chorale_method_times_with(method, 1, calls, 1, seconds[own], bytes[own]), CHORALE_USAGE, "call 0");
@@ -454,11 +458,11 @@ static double seconds_with(const chorale_event *events, size_t count)
     double seconds[STEPS + 1], bytes[STEPS + 1];
     chorale_method *method;
     chorale_method_options options = options_for("none", 5);
-    options.start = NULL;
+    options.start = nullptr;
     options.steps = STEPS;
     options.platform = "ethernet-1g";
     options.pass_seconds = 0.01;
-    OK(chorale_method_open(NULL, &options, &method));
+    OK(chorale_method_open(nullptr, &options, &method));
     const int status = chorale_method_times_with_events(method, 1, events, count, seconds, bytes);
     chorale_method_close(method);
     return status == CHORALE_OK ? seconds[STEPS] : status;
@@ -473,7 +477,7 @@ static chorale_event allreduce_in(uint64_t step, chorale_event_kind kind)
 Test(simulated, a_started_call_overlaps_with_the_passes_until_its_wait)
 {
     const chorale_event blocking = allreduce_in(2, CHORALE_EVENT_CALL), begin = allreduce_in(2, CHORALE_EVENT_START);
-    const double passes_s = seconds_with(NULL, 0), call_s = seconds_with(&blocking, 1) - passes_s;
+    const double passes_s = seconds_with(nullptr, 0), call_s = seconds_with(&blocking, 1) - passes_s;
     cr_assert(call_s > 0.04 && call_s < 0.08, "%g s", call_s); /* 6.4 MB at 125 MB/s, and the overheads */
     for (uint64_t step = 2; step <= STEPS; step++) {
         const chorale_event events[] = {begin, {.kind = CHORALE_EVENT_WAIT, .call.step = step, .start = 0}};
@@ -487,7 +491,7 @@ Test(simulated, a_started_call_overlaps_with_the_passes_until_its_wait)
 Test(simulated, a_computation_adds_its_time)
 {
     const chorale_event computation = {.kind = CHORALE_EVENT_COMPUTE, .call.step = 3, .seconds = 0.25};
-    cr_assert_float_eq(seconds_with(&computation, 1), seconds_with(NULL, 0) + 0.25, 1e-9);
+    cr_assert_float_eq(seconds_with(&computation, 1), seconds_with(nullptr, 0) + 0.25, 1e-9);
 }
 
 Test(simulated, invalid_events_are_refused)
@@ -508,9 +512,9 @@ Test(simulated, the_average_follows_sgd_on_the_mean_gradient)
 {
     static float average[LONG];
     for (int gossips = 0; gossips < 2; gossips++) {
-        chorale_method_options options = options_for(gossips ? "gossip" : NULL, 3);
+        chorale_method_options options = options_for(gossips ? "gossip" : nullptr, 3);
         options.tensor_sizes = long_model;
-        struct run run = open_run(NULL, &options);
+        struct run run = open_run(nullptr, &options);
         finish(&run);
         OK(chorale_method_average(run.method, average));
         cr_assert(run.facts->replicated == !gossips && !run.facts->uses_momentum);
@@ -527,10 +531,10 @@ Test(simulated, the_average_follows_sgd_on_the_mean_gradient)
 
 Test(simulated, all_methods_resume_with_equal_bits)
 {
-    for (size_t i = 0; variant(i).method != NULL; i++) {
+    for (size_t i = 0; variant(i).method != nullptr; i++) {
         chorale_method_options options = options_for(variant(i).method, 5);
         options.wire = variant(i).wire;
-        struct run whole = open_run(NULL, &options), resumed = open_run(NULL, &options);
+        struct run whole = open_run(nullptr, &options), resumed = open_run(nullptr, &options);
         run_to(&whole, BREAK);
         for (int r = 0; r < 5; r++)
             resume(&resumed, &whole);
@@ -557,7 +561,7 @@ Test(simulated, double_buffering_predicts_if_the_caller_can)
     for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
         chorale_method_options options = options_for(cases[k].typed, 3);
         options.can_predict = cases[k].can_predict;
-        const struct run run = open_run(NULL, &options);
+        const struct run run = open_run(nullptr, &options);
         cr_expect_str_eq(run.facts->method, cases[k].resolved);
         cr_expect_eq(run.facts->pass_vector != CHORALE_PARAMETERS, cases[k].predicts);
         chorale_method_close(run.method);
@@ -567,7 +571,8 @@ Test(simulated, double_buffering_predicts_if_the_caller_can)
 Test(simulated, wrong_states_are_rejected)
 {
     const chorale_method_options options = options_for("local:period=4", 3), others = options_for("local:period=3", 3);
-    struct run from = open_run(NULL, &options), run = open_run(NULL, &options), other = open_run(NULL, &others);
+    struct run from = open_run(nullptr, &options), run = open_run(nullptr, &options),
+               other = open_run(nullptr, &others);
     const size_t bytes = run.facts->state_bytes;
     run_to(&from, BREAK);
     char *state = save(&from, 0);
@@ -620,10 +625,10 @@ static void load_forged(struct run *run, int rank, uint64_t step)
 Test(simulated, forged_states_are_rejected_or_run_to_their_end)
 {
     const uint64_t largest = UINT64_C(1) << 48;
-    for (size_t i = 0; variant(i).method != NULL; i++) {
+    for (size_t i = 0; variant(i).method != nullptr; i++) {
         chorale_method_options options = options_for(variant(i).method, 3);
         options.steps = largest + STEPS;
-        struct run run = open_run(NULL, &options);
+        struct run run = open_run(nullptr, &options);
         for (int r = 0; r < 3; r++)
             load_forged(&run, r, largest);
         run.turn.parameters = start;
@@ -636,8 +641,8 @@ Test(simulated, forged_states_are_rejected_or_run_to_their_end)
 
 Test(simulated, synchronous_workers_need_one_rate)
 {
-    const chorale_method_options options = options_for(NULL, 2);
-    struct run run = open_run(NULL, &options);
+    const chorale_method_options options = options_for(nullptr, 2);
+    struct run run = open_run(nullptr, &options);
     FAILS(chorale_method_next(run.method, NAN, &run.turn), CHORALE_USAGE, "learning rate");
     OK(perform(&run));
     run.turn.step++;
@@ -651,14 +656,14 @@ Test(simulated, asynchronous_runs_fit_the_loops_and_can_be_repeated)
     for (int i = 0; i < 2; i++) {
         chorale_method *method;
         chorale_method_options options = options_for(methods[i], 5), stored = options;
-        FAILS(chorale_method_open(NULL, &options, &method), CHORALE_USAGE, "needs the number of steps");
+        FAILS(chorale_method_open(nullptr, &options, &method), CHORALE_USAGE, "needs the number of steps");
         options.steps = 30;
         options.platform = "ethernet-1g";
         options.pass_seconds = 1;
         options.inject = "straggler=1:3,vary=0.1,die=2@5s,join=2@9s,die=4@12s";
-        struct run run = open_run(NULL, &options);
+        struct run run = open_run(nullptr, &options);
         stored.meetings = run.facts->meetings;
-        struct run again = open_run(NULL, &stored);
+        struct run again = open_run(nullptr, &stored);
         FAILS(chorale_method_finish(run.method), CHORALE_REFUSED, "cannot end early");
         run_to(&run, UINT64_MAX);
         run_to(&again, UINT64_MAX);
@@ -667,14 +672,14 @@ Test(simulated, asynchronous_runs_fit_the_loops_and_can_be_repeated)
         for (int r = 0; r < 5; passes += run.passes[r++])
             cr_assert_leq(run.passes[r], 30);
         cr_assert(passes == 5 * (int)run.facts->steps && run.passes[0] >= 28 && run.passes[1] <= 11);
-        cr_assert(run.joins == 1 && chorale_method_parameters(run.method, 4) == NULL);
+        cr_assert(run.joins == 1 && chorale_method_parameters(run.method, 4) == nullptr);
         double seconds[31], repeated[31], bytes[31];
         OK(chorale_method_times(run.method, seconds, bytes));
         OK(chorale_method_times(again.method, repeated, bytes));
         cr_assert_float_eq(seconds[run.facts->steps], 32, 3);
         cr_assert_float_eq(seconds[run.facts->steps], repeated[run.facts->steps], 1e-6);
         stored.steps = 20;
-        FAILS(chorale_method_open(NULL, &stored, &method), CHORALE_USAGE, "more than 20 iterations");
+        FAILS(chorale_method_open(nullptr, &stored, &method), CHORALE_USAGE, "more than 20 iterations");
         chorale_method_close(run.method);
         chorale_method_close(again.method);
     }
@@ -688,7 +693,7 @@ Test(simulated, times_follow_the_cost_of_a_ring)
         .steps = 3,     .workers = 5, .platform = "ethernet-1g",          .pass_seconds = 0.02};
     chorale_method *method;
     double seconds[4], bytes[4];
-    OK(chorale_method_open(NULL, &options, &method));
+    OK(chorale_method_open(nullptr, &options, &method));
     OK(chorale_method_times(method, seconds, bytes));
     for (int row = 0; row < 4; row++) {
         cr_assert_eq(bytes[row], fmin(row + 1, 3) * 6.4e6);
@@ -702,7 +707,7 @@ static uint64_t schedules(const char *spec, const char *platform)
 {
     chorale_method_options options = options_for(spec, 8);
     options.platform = platform;
-    const struct run run = open_run(NULL, &options);
+    const struct run run = open_run(nullptr, &options);
     const uint64_t hash = run.facts->schedules;
     chorale_method_close(run.method);
     return hash;
@@ -710,14 +715,14 @@ static uint64_t schedules(const char *spec, const char *platform)
 
 Test(simulated, platforms_share_a_run_unless_their_nodes_matter)
 {
-    chorale_method_options options = options_for(NULL, 3);
+    chorale_method_options options = options_for(nullptr, 3);
     chorale_method *method;
-    for (size_t i = 0; chorale_platform_name(i) != NULL; i++)
-        cr_assert_eq(schedules(NULL, chorale_platform_name(i)), schedules(NULL, NULL));
+    for (size_t i = 0; chorale_platform_name(i) != nullptr; i++)
+        cr_assert_eq(schedules(nullptr, chorale_platform_name(i)), schedules(nullptr, nullptr));
     cr_assert_neq(schedules("hierarchical", "edr-4gpu"), schedules("hierarchical", "ethernet-1g"));
     cr_assert_neq(schedules("hierarchical", "wan-1g"), schedules("hierarchical", "940Mbps"));
     options.platform = "ethernet-1";
-    FAILS(chorale_method_open(NULL, &options, &method), CHORALE_USAGE, "ethernet-1g");
+    FAILS(chorale_method_open(nullptr, &options, &method), CHORALE_USAGE, "ethernet-1g");
 }
 
 /* ---- states of the releases ---- */
@@ -728,19 +733,19 @@ static void resume_after(chorale_group *group, const char *platform, const char 
 {
     chorale_method_options options = states_options(run);
     options.platform = platform;
-    const int first = group != NULL ? chorale_rank(group) : 0, end = group != NULL ? first + 1 : STATES_WORKERS;
+    const int first = group != nullptr ? chorale_rank(group) : 0, end = group != nullptr ? first + 1 : STATES_WORKERS;
     char path[4096], stored[16384], state[4096];
     chorale_method *before, *after;
     (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/tests/stored/%s/states/%s", release, run->file);
     FILE *file = fopen(path, "rb");
-    MUST(file != NULL);
+    MUST(file != nullptr);
     const size_t length = fread(stored, 1, sizeof stored, file), model = STATES_COUNT * sizeof(float);
     MUST(fclose(file) == 0);
     OK(chorale_method_open(group, &options, &before));
     OK(chorale_method_open(group, &options, &after));
     const size_t announced = chorale_method_describe(before)->state_bytes;
-    const bool is_half = run->wire != NULL && strstr(run->wire, "f16") != NULL;
-    const bool is_int8 = run->wire != NULL && strstr(run->wire, "int8") != NULL;
+    const bool is_half = run->wire != nullptr && strstr(run->wire, "f16") != nullptr;
+    const bool is_int8 = run->wire != nullptr && strstr(run->wire, "int8") != nullptr;
     const bool has_current_auto = strcmp(release, "0.9.0") == 0;
     const bool has_current_defaults =
         has_current_auto || strcmp(release, "0.6.0") == 0 || strcmp(release, "0.8.0") == 0;
@@ -763,12 +768,12 @@ static void resume_after(chorale_group *group, const char *platform, const char 
         if (memcmp((const char *)chorale_method_parameters(after, rank),
                    stored + STATES_WORKERS * bytes + (size_t)rank * model, model) != 0)
             player_fail(__LINE__, run->file);
-    const bool far = strstr(chorale_method_describe(after)->method, "order=far") != NULL;
+    const bool far = strstr(chorale_method_describe(after)->method, "order=far") != nullptr;
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
     const char *chooses_as = has_current_defaults ? "0.8.0" : strcmp(release, "0.4.0") == 0 ? "0.5.0" : release;
-    const bool former_auto = strstr(chorale_method_describe(after)->method, chooses_as) != NULL;
-    MUST(former_auto == (!has_current_auto && strstr(run->file, "auto") != NULL));
-    MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, "weights=rounded") != NULL));
+    const bool former_auto = strstr(chorale_method_describe(after)->method, chooses_as) != nullptr;
+    MUST(former_auto == (!has_current_auto && strstr(run->file, "auto") != nullptr));
+    MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, "weights=rounded") != nullptr));
     chorale_method_close(after);
 }
 
@@ -780,25 +785,25 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
 static void resume_every_state(chorale_group *group)
 {
     for (size_t k = 0; k < sizeof states_with_defaults / sizeof *states_with_defaults; k++) {
-        resume_after(group, NULL, "0.8.0", &states_with_defaults[k], STATES_EARLIER);
-        resume_after(group, NULL, "0.9.0", &states_with_defaults[k], STATES_EARLIER);
+        resume_after(group, nullptr, "0.8.0", &states_with_defaults[k], STATES_EARLIER);
+        resume_after(group, nullptr, "0.9.0", &states_with_defaults[k], STATES_EARLIER);
     }
     for (size_t k = 0; k < RELEASED_STATES; k++) {
-        resume_on(group, NULL, "81d4c50", &released_states[k]);
-        resume_on(group, NULL, "0.3.0", &released_states[k]);
-        resume_on(group, NULL, "0.4.0", &released_states[k]);
-        resume_on(group, NULL, "0.5.0", &released_states[k]);
-        resume_on(group, NULL, "0.6.0", &released_states[k]);
-        resume_on(group, NULL, "0.9.0", &released_states[k]);
+        resume_on(group, nullptr, "81d4c50", &released_states[k]);
+        resume_on(group, nullptr, "0.3.0", &released_states[k]);
+        resume_on(group, nullptr, "0.4.0", &released_states[k]);
+        resume_on(group, nullptr, "0.5.0", &released_states[k]);
+        resume_on(group, nullptr, "0.6.0", &released_states[k]);
+        resume_on(group, nullptr, "0.9.0", &released_states[k]);
     }
     for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++) {
-        resume_on(group, NULL, "0.4.0", &states_in_16_bits[k]);
-        resume_on(group, NULL, "0.5.0", &states_in_16_bits[k]);
-        resume_on(group, NULL, "0.6.0", &states_in_16_bits[k]);
+        resume_on(group, nullptr, "0.4.0", &states_in_16_bits[k]);
+        resume_on(group, nullptr, "0.5.0", &states_in_16_bits[k]);
+        resume_on(group, nullptr, "0.6.0", &states_in_16_bits[k]);
     }
     for (size_t k = 0; k < sizeof states_in_8_bits / sizeof *states_in_8_bits; k++) {
-        resume_on(group, NULL, "0.5.0", &states_in_8_bits[k]);
-        resume_on(group, NULL, "0.6.0", &states_in_8_bits[k]);
+        resume_on(group, nullptr, "0.5.0", &states_in_8_bits[k]);
+        resume_on(group, nullptr, "0.6.0", &states_in_8_bits[k]);
     }
 }
 
@@ -811,7 +816,7 @@ static void resume_all_released(struct player *p)
 
 Test(released, states_reach_the_bits_of_their_release)
 {
-    resume_every_state(NULL);
+    resume_every_state(nullptr);
     cr_assert(players_run(STATES_WORKERS, -1, resume_all_released));
 }
 
@@ -820,12 +825,12 @@ Test(released, their_states_resume_on_sites)
 {
     for (size_t k = 0; k < RELEASED_STATES; k++)
         if (strcmp(released_states[k].file, "auto") != 0) /* It follows the platform's nodes. */
-            resume_on(NULL, "aws-regions", "0.3.0", &released_states[k]);
+            resume_on(nullptr, "aws-regions", "0.3.0", &released_states[k]);
     for (size_t k = 0; k < sizeof states_on_sites / sizeof *states_on_sites; k++) {
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
-        resume_on(NULL, CHORALE_SOURCE_DIR "/tests/stored/0.6.0/states/sites.txt", "0.6.0", &states_on_sites[k]);
+        resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
+        resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
+        resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
+        resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.6.0/states/sites.txt", "0.6.0", &states_on_sites[k]);
     }
 }
 
@@ -847,9 +852,9 @@ Test(released, an_inner_auto_keeps_its_choices_and_its_weights_in_16_bits)
     for (size_t k = 0; k < sizeof wires / sizeof *wires; k++) {
         chorale_method_options options = options_for("local:period=2,inner=auto", 3);
         options.wire = wires[k];
-        struct run from = open_run(NULL, &options);
+        struct run from = open_run(nullptr, &options);
         options.wire = "bf16";
-        struct run run = open_run(NULL, &options);
+        struct run run = open_run(nullptr, &options);
         char *state = save(&from, 0);
         write_as_0_5_0(state, from.facts->state_bytes);
         OK(chorale_method_load(run.method, 0, state, from.facts->state_bytes));
@@ -864,7 +869,7 @@ Test(released, an_inner_auto_keeps_its_choices_and_its_weights_in_16_bits)
 Test(released, a_run_of_this_version_has_no_former_meaning)
 {
     const chorale_method_options far = options_for("rhd:order=far", 4), plain = options_for("rhd", 4);
-    struct run from = open_run(NULL, &far), run = open_run(NULL, &plain);
+    struct run from = open_run(nullptr, &far), run = open_run(nullptr, &plain);
     char *state = save(&from, 0);
     FAILS(chorale_method_load(run.method, 0, state, run.facts->state_bytes), CHORALE_USAGE, "another method");
     free(state);

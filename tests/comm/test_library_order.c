@@ -29,10 +29,10 @@ static void resume_released_ring(struct player *player)
     static char stored[STATES_WORKERS * STATE_BYTES_MOST], state[STATE_BYTES_MOST];
     const size_t rank = (size_t)player->rank;
     chorale_group *group = open_on_node(player, player->rank % 2);
-    chorale_method *before = open_method(group, NULL), *after = open_method(group, NULL);
+    chorale_method *before = open_method(group, nullptr), *after = open_method(group, nullptr);
     const size_t bytes = chorale_method_describe(before)->state_bytes;
     FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/stored/0.6.0/states/synchronous", "rb");
-    MUST(file != NULL && fread(stored, 1, sizeof stored, file) == STATES_WORKERS * (bytes + MODEL_BYTES));
+    MUST(file != nullptr && fread(stored, 1, sizeof stored, file) == STATES_WORKERS * (bytes + MODEL_BYTES));
     MUST(fclose(file) == 0);
     OK(chorale_method_load(before, player->rank, stored + rank * bytes, bytes));
     OK(states_train(before, STATES_SAVED + 1));
@@ -67,7 +67,7 @@ static int load_in_blocks(struct player *player, const char *spec)
     group = open_on_node(player, player->rank / 2);
     method = open_method(group, spec);
     const int result = chorale_method_load(method, player->rank, state, bytes);
-    MUST(result == CHORALE_OK || strstr(chorale_error(), "the same ranks on each node") != NULL);
+    MUST(result == CHORALE_OK || strstr(chorale_error(), "the same ranks on each node") != nullptr);
     chorale_method_close(method);
     OK(chorale_close(group));
     return result;

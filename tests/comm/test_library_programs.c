@@ -17,16 +17,16 @@ enum { STEPS = 14, WIDE = 1000, NARROW = 24 }; /* The last two are rooms. NARROW
 static const struct variant {
     const char *method, *wire;
 } variants[] = {
-    {"gossip:graph=one-peer-exponential", NULL},
+    {"gossip:graph=one-peer-exponential", nullptr},
     {"gossip:graph=ring", "bf16"},
     {"gossip:graph=[odd-even:over=nodes]", "f16"},
-    {"gossip:graph=random-matching", NULL},
-    {"gossip:warmup=2,period=3,final=mean", NULL},
+    {"gossip:graph=random-matching", nullptr},
+    {"gossip:warmup=2,period=3,final=mean", nullptr},
     {"gossip:warmup=2,period=3,final=mean", "bf16"},
     {"sgp", "f16"},
     {"choco", "bf16"},
     {"local:period=2,inner=ring", "bf16"},
-    {"diloco:period=4,fragments=2,inner=rhd", NULL},
+    {"diloco:period=4,fragments=2,inner=rhd", nullptr},
 };
 
 static chorale_method *open_acts(chorale_group *group, const char *spec, const char *wire)
@@ -72,7 +72,7 @@ static uint64_t hash_programs(chorale_method *method, size_t room, bool forgets)
         if (acts[index].kind != CHORALE_ACT_EXCHANGE)
             continue;
         if (forgets)
-            method->programs = (struct program_cache){0};
+            method->programs = (struct program_cache){};
         OK(chorale_method_program(method, index, room, &program));
         hash = hash_program(hash, &program);
         chorale_program_release(&program);
@@ -158,7 +158,7 @@ static void compare_around_load(struct twins twins, int rank, const char *state,
     const uint64_t before = compare_steps(twins);
     OK(chorale_method_load(twins.keeps, rank, state, bytes));
     OK(chorale_method_load(twins.forgets, rank, state, bytes));
-    MUST(twins.keeps->former != NULL);
+    MUST(twins.keeps->former != nullptr);
     MUST(compare_steps(twins) != before);
     close_twins(twins);
 }
@@ -185,7 +185,7 @@ static void loads_another_order(struct player *p)
     char stored[16384];
     struct twins twins;
     FILE *file = fopen(CHORALE_SOURCE_DIR "/tests/stored/81d4c50/states/rhd", "rb");
-    MUST(file != NULL);
+    MUST(file != nullptr);
     const size_t bytes = fread(stored, 1, sizeof stored, file) / STATES_WORKERS - STATES_COUNT * sizeof(float);
     MUST(fclose(file) == 0);
     OK(chorale_method_open_acts(group, &options, &twins.keeps));
@@ -223,7 +223,7 @@ static enum status count_emit(const struct shape *shape, int rank, uint32_t roun
 
 static void watch(struct carrier *carrier)
 {
-    if (carrier->mixing != NULL) {
+    if (carrier->mixing != nullptr) {
         spy.graph = spy.counting_graph = *carrier->mixing->graph;
         spy.counting_graph.row = count_row;
         carrier->mixing->graph = &spy.counting_graph;
@@ -257,10 +257,10 @@ static void counts_walks(struct player *p)
     static const struct {
         struct variant variant;
         int walks; /* the period on 5 to 8 workers */
-    } cases[] = {{{"gossip:graph=one-peer-exponential", NULL}, 3},
+    } cases[] = {{{"gossip:graph=one-peer-exponential", nullptr}, 3},
                  {{"gossip:graph=ring", "bf16"}, 1},
                  {{"local:period=1,inner=ring", "bf16"}, 1},
-                 {{"gossip:graph=random-matching", NULL}, STEPS}};
+                 {{"gossip:graph=random-matching", nullptr}, STEPS}};
     chorale_group *group = player_open(p);
     for (size_t k = 0; k < sizeof cases / sizeof *cases; k++) {
         chorale_method *method = open_acts(group, cases[k].variant.method, cases[k].variant.wire);
@@ -284,7 +284,7 @@ Test(library_programs, only_the_first_period_walks_the_workers)
 static void fills_the_cache(struct player *p)
 {
     chorale_group *group = player_open(p);
-    chorale_method *method = open_acts(group, "gossip:graph=one-peer-exponential", NULL);
+    chorale_method *method = open_acts(group, "gossip:graph=one-peer-exponential", nullptr);
     watch(&method->plan->carrier[0]);
     MUST(count_step(method) > 0);
     method->programs.bytes = PROGRAM_CACHE_BYTES - 1;
@@ -357,10 +357,10 @@ static void *hash_series(void *context)
     for (int turn = 0; turn < STEPS; turn++)
         for (size_t k = 0; k < REQUESTS; k++) {
             if (series->forgets)
-                *cache_of(series->group) = (struct program_cache){0};
+                *cache_of(series->group) = (struct program_cache){};
             series->hash = hash_request(series->hash, series->group, &requests[k], turn);
         }
-    return NULL;
+    return nullptr;
 }
 
 /* Return the hash of a series, which two threads at once must get too. */
@@ -368,9 +368,9 @@ static uint64_t compare_series(chorale_group *group)
 {
     struct series own = {.group = group}, other = {.group = group}, anew = {.group = group, .forgets = true};
     pthread_t thread;
-    MUST(pthread_create(&thread, NULL, hash_series, &other) == 0);
+    MUST(pthread_create(&thread, nullptr, hash_series, &other) == 0);
     hash_series(&own);
-    MUST(pthread_join(thread, NULL) == 0);
+    MUST(pthread_join(thread, nullptr) == 0);
     hash_series(&anew);
     MUST(own.hash == anew.hash && other.hash == anew.hash);
     return anew.hash;

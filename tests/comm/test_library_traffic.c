@@ -42,7 +42,7 @@ static chorale_traffic traffic_of(const chorale_group *group)
 static uint64_t sum(chorale_group *group, const char *spec, void *data, size_t count, chorale_dtype dtype)
 {
     const uint64_t before = traffic_of(group).bytes_sent;
-    OK(chorale_allreduce(group, spec, data, data, count, dtype, CHORALE_SUM, NULL));
+    OK(chorale_allreduce(group, spec, data, data, count, dtype, CHORALE_SUM, nullptr));
     return traffic_of(group).bytes_sent - before;
 }
 
@@ -63,14 +63,14 @@ static void compare_with_f32(struct player *p, const char *wire, const char *spe
         memcpy(data, values, sizeof values);
         for (size_t i = 0; i < LONG; i++)
             wide[k][i] = widen(dtype, values[i]);
-        OK(chorale_allreduce(group, spec, data, data, LONG, dtype, op, NULL));
-        OK(chorale_allreduce(oracle, spec, wide[k], wide[k], LONG, CHORALE_F32, op, NULL));
+        OK(chorale_allreduce(group, spec, data, data, LONG, dtype, op, nullptr));
+        OK(chorale_allreduce(oracle, spec, wide[k], wide[k], LONG, CHORALE_F32, op, nullptr));
         memcpy(values, data, sizeof values);
         for (size_t i = 0; i < LONG; i++)
             MUST(values[i] == narrow(dtype, wide[k][i]));
     }
     MUST(traffic_of(group).bytes_sent == traffic_of(oracle).bytes_sent);
-    OK(chorale_allreduce(group, spec, NULL, NULL, 0, dtype, CHORALE_SUM, NULL));
+    OK(chorale_allreduce(group, spec, nullptr, nullptr, 0, dtype, CHORALE_SUM, nullptr));
     OK(chorale_close(group));
     OK(chorale_close(oracle));
 }
@@ -114,7 +114,7 @@ Test(library_traffic, the_residual_follows_a_16_bit_buffer)
 static void stays_plain(struct player *p)
 {
     enum { COUNT = 3000 };
-    static const char *const wires[] = {NULL, "f32", "bf16"};
+    static const char *const wires[] = {nullptr, "f32", "bf16"};
     uint16_t data[3][COUNT];
     for (size_t k = 0; k < 3; k++) {
         chorale_group *group = open_with(p, wires[k]);
@@ -133,7 +133,7 @@ Test(library_traffic, f32_and_the_own_type_change_nothing)
 static void sends_partial_sums_plainly(struct player *p)
 {
     enum { COUNT = 3000 };
-    static const char *const wires[] = {NULL, "sign", "int8", "top-k", "random-k"};
+    static const char *const wires[] = {nullptr, "sign", "int8", "top-k", "random-k"};
     char schedule[NAME_BYTES], wire[NAME_BYTES];
     uint16_t data[5][COUNT];
     for (size_t k = 0; k < 5; k++) {
@@ -165,7 +165,7 @@ static void follows_the_residual(struct player *p)
                 data[call][i] = (float)rng_below(rng_key(3, "input", call, (uint64_t)p->rank), i, 999) - 499;
             memcpy(expected, data[call], sizeof expected);
             OK(chorale_allreduce_with_residual(group, "all-pairs", data[call], data[call], COUNT, CHORALE_F32,
-                                               CHORALE_SUM, residual[call], call, NULL));
+                                               CHORALE_SUM, residual[call], call, nullptr));
             (void)sum(group, "all-pairs", expected, COUNT, CHORALE_F32);
             for (size_t i = 0; i < COUNT; i++)
                 MUST(data[call][i] == expected[i]);
@@ -199,19 +199,19 @@ static void refuses(struct player *p)
 {
     static const char line[] = "ring sends partial sums, so the error of the wire format sign would grow";
     char schedule[NAME_BYTES], wire[NAME_BYTES];
-    double data[6] = {0};
+    double data[6] = {};
     chorale_program program;
     chorale_group *group = open_with(p, "sign");
-    FAILS(chorale_allreduce(group, "ring", data, data, 6, CHORALE_F32, CHORALE_SUM, NULL), CHORALE_REFUSED, line);
+    FAILS(chorale_allreduce(group, "ring", data, data, 6, CHORALE_F32, CHORALE_SUM, nullptr), CHORALE_REFUSED, line);
     FAILS(chorale_resolve_allreduce(group, "ring", 6, CHORALE_F32, CHORALE_AVG, schedule, wire, NAME_BYTES),
           CHORALE_REFUSED, line);
-    OK(chorale_allreduce(group, "ring", data, data, 6, CHORALE_BF16, CHORALE_MAX, NULL));
+    OK(chorale_allreduce(group, "ring", data, data, 6, CHORALE_BF16, CHORALE_MAX, nullptr));
     MUST(sum(group, "ring", data, 6, CHORALE_F64) == 8 * sizeof(double));
     MUST(sum(group, "ring", data, 6, CHORALE_I32) == 8 * sizeof(int32_t));
     FAILS(chorale_program_create(group, CHORALE_ALLREDUCE, "one-shot", 0, 6, CHORALE_F32, CHORALE_SUM, 99, &program),
           CHORALE_REFUSED, "only libchorale can encode sign");
     const chorale_dtype own = p->rank == 0 ? CHORALE_F16 : CHORALE_BF16;
-    MUST(chorale_allreduce(group, "one-shot", data, data, 6, own, CHORALE_SUM, NULL) == CHORALE_MISMATCH);
+    MUST(chorale_allreduce(group, "one-shot", data, data, 6, own, CHORALE_SUM, nullptr) == CHORALE_MISMATCH);
     (void)chorale_close(group);
 }
 
@@ -258,7 +258,7 @@ static struct prediction predict(const char *spec, const char *wire, chorale_dty
         .at = 1, .spec = spec, .dtype = dtype, .count = 8000, .compressed = 1, .workers = 5, .spacing = 1};
     chorale_method *method;
     double seconds[2], bytes[2];
-    cr_assert_eq(chorale_method_open(NULL, &options, &method), CHORALE_OK, "%s", chorale_error());
+    cr_assert_eq(chorale_method_open(nullptr, &options, &method), CHORALE_OK, "%s", chorale_error());
     cr_assert_eq(chorale_method_times_with(method, 1, &call, calls, seconds, bytes), CHORALE_OK, "%s", chorale_error());
     chorale_method_close(method);
     return (struct prediction){seconds[1], bytes[1]};
@@ -290,7 +290,7 @@ static void count_bytes_by(struct player *p, const char *transport)
     const size_t workers = (size_t)p->size, peers = workers - 1;
     void *shared;
     p->options.transport = transport;
-    chorale_group *group = open_with(p, NULL);
+    chorale_group *group = open_with(p, nullptr);
     MUST(traffic_of(group).bytes_sent == 0);
     OK(chorale_alloc(group, sizeof private, &shared));
     for (size_t k = 0; k < 8; k++) {
@@ -330,7 +330,7 @@ static void counts_a_method(struct player *p)
                                             .steps = STEPS};
     chorale_turn turn = {.size = sizeof turn};
     chorale_method *method;
-    chorale_group *group = open_with(p, NULL);
+    chorale_group *group = open_with(p, nullptr);
     OK(chorale_method_open(group, &options, &method));
     const uint64_t before = traffic_of(group).bytes_sent;
     do {
@@ -383,16 +383,16 @@ Test(library_traffic, an_overflow_is_counted_wherever_it_arises)
 static void asks_meanwhile(struct player *p)
 {
     char schedule[NAME_BYTES], wire[NAME_BYTES];
-    float data[3] = {0};
+    float data[3] = {};
     chorale_work *work;
-    chorale_group *group = open_with(p, NULL);
+    chorale_group *group = open_with(p, nullptr);
     if (p->rank != 0)
         players_meet(p);
     OK(chorale_allreduce(group, "ring", data, data, 3, CHORALE_F32, CHORALE_SUM, &work));
     if (p->rank == 0) {
         MUST(chorale_wait(work, 0.02) == CHORALE_AGAIN);
         MUST(traffic_of(group).bytes_sent == 0);
-        OK(chorale_resolve_allreduce(group, NULL, 3, CHORALE_F32, CHORALE_SUM, schedule, wire, NAME_BYTES));
+        OK(chorale_resolve_allreduce(group, nullptr, 3, CHORALE_F32, CHORALE_SUM, schedule, wire, NAME_BYTES));
         players_meet(p);
     }
     OK(chorale_wait(work, 0));
@@ -445,10 +445,11 @@ static void names_the_choice(struct player *p)
     chorale_group *group = open_with(p, "f16");
     for (size_t k = 0; k < 2; k++) {
         const size_t count = counts[k];
-        OK(chorale_resolve_allreduce(group, NULL, count, CHORALE_BF16, CHORALE_SUM, schedule[k], wire, NAME_BYTES));
+        OK(chorale_resolve_allreduce(group, nullptr, count, CHORALE_BF16, CHORALE_SUM, schedule[k], wire, NAME_BYTES));
         fill(by_auto, count, CHORALE_BF16, rng_key(3, "input", k, (uint64_t)p->rank));
         memcpy(by_name, by_auto, sizeof by_name);
-        MUST(sum(group, NULL, by_auto, count, CHORALE_BF16) == sum(group, schedule[k], by_name, count, CHORALE_BF16));
+        MUST(sum(group, nullptr, by_auto, count, CHORALE_BF16) ==
+             sum(group, schedule[k], by_name, count, CHORALE_BF16));
         MUST(memcmp(by_auto, by_name, sizeof by_name) == 0);
     }
     MUST(strcmp(schedule[0], schedule[1]) != 0);

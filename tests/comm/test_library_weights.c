@@ -65,7 +65,7 @@ static chorale_method *open_method(struct setting setting)
                                             .platform = path,
                                             .pass_seconds = 0.01,
                                             .inject = "vary=0.2"};
-    const int status = chorale_method_open(NULL, &options, &method);
+    const int status = chorale_method_open(nullptr, &options, &method);
     unlink(path);
     cr_assert_eq(status, CHORALE_OK, "%s: %s", setting.method, chorale_error());
     return method;

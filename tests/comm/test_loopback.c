@@ -84,7 +84,7 @@ static void expect_silence(struct net *net)
 Test(loopback, describes_itself)
 {
     struct net net = net_open(2, LOOPBACK_SHUFFLED, 1);
-    struct text text = {0};
+    struct text text = {};
     net.transports[1]->ops->describe(net.transports[1], &text);
     cr_assert_str_eq(text_string(&text), "loopback, shuffled");
     cr_assert_eq(net.transports[1]->rank, 1);
@@ -382,6 +382,6 @@ Test(loopback, rejects_invalid_arguments)
     EXPECT_FAIL(STATUS_USAGE, "one peer", transport->ops->send(transport, TRANSPORT_ANY, 1, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "48 bits", transport->ops->send(transport, 1, UINT64_C(1) << 48, "x", 1, &transfer));
     EXPECT_FAIL(STATUS_USAGE, "0 workers", loopback_open(0, LOOPBACK_IN_ORDER, 0, none));
-    transport->ops->close(NULL);
+    transport->ops->close(nullptr);
     net_close(&net);
 }

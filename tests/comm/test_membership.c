@@ -16,7 +16,7 @@ TestSuite(membership, .timeout = 300);
 static void open_memberships(struct membership **memberships, int size)
 {
     for (int w = 0; w < size; w++) {
-        struct addrinfo *list = NULL;
+        struct addrinfo *list = nullptr;
         EXPECT_OK(NEW(memberships[w], 1));
         struct membership *membership = memberships[w];
         *membership = (struct membership){
@@ -50,7 +50,7 @@ static int seconds_to_give_up(int hung)
             (struct worker_state){.member = memberships[w]->self, .presence = w < hung ? AWAITED : PRESENT};
     for (; !call_members(survivor, ROUND) && seconds < 100 * DEADLINE; seconds += ROUND)
         for (int w = 0; w < hung; w++) /* Empty the queues. These workers are no members, and do not answer. */
-            for (int fd; (fd = accept4(memberships[w]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
+            for (int fd; (fd = accept4(memberships[w]->listener, nullptr, nullptr, SOCK_CLOEXEC)) >= 0;)
                 close(fd);
     cr_expect_eq(count(survivor, SILENT), hung);
     close_memberships(memberships, hung + 1);
@@ -71,7 +71,7 @@ static void deliver(struct membership *membership)
     struct notice notice;
     cr_assert(address_wait(membership->listener, POLLIN, deadline_after(DEADLINE)), "worker %d gets no notice",
               membership->self.worker);
-    for (int fd; (fd = accept4(membership->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0; close(fd)) {
+    for (int fd; (fd = accept4(membership->listener, nullptr, nullptr, SOCK_CLOEXEC)) >= 0; close(fd)) {
         cr_assert(address_wait(fd, POLLIN, deadline_after(DEADLINE)) && notice_receive(membership, fd, &notice));
         handle(membership, &notice);
     }
@@ -91,7 +91,7 @@ Test(membership, an_joiner_keeps_waiting_while_worker_0_waits_too)
         deliver(memberships[0]);
         deliver(memberships[1]);
         EXPECT_OK(check_wanted(memberships[1]));
-        for (int fd; (fd = accept4(memberships[2]->listener, NULL, NULL, SOCK_CLOEXEC)) >= 0;)
+        for (int fd; (fd = accept4(memberships[2]->listener, nullptr, nullptr, SOCK_CLOEXEC)) >= 0;)
             close(fd);
     }
     close_memberships(memberships, 3);
@@ -136,31 +136,31 @@ static pthread_mutex_t watch = PTHREAD_MUTEX_INITIALIZER;
 /* Replaces the C library's function, to record where the contribution of rank 0 comes from and where results go. */
 ssize_t send(int fd, const void *data, size_t bytes, int flags)
 {
-    const bool of_rank_0 = memmem(data, bytes, marks[0], MARK_BYTES) != NULL;
+    const bool of_rank_0 = memmem(data, bytes, marks[0], MARK_BYTES) != nullptr;
     unsigned char result[2 * sizeof marks]; /* It travels compressed. */
     uLongf result_bytes = sizeof result;
     const bool is_result = compress(result, &result_bytes, (const Bytef *)marks, sizeof marks) == Z_OK &&
-                           memmem(data, bytes, result, result_bytes) != NULL;
+                           memmem(data, bytes, result, result_bytes) != nullptr;
     pthread_mutex_lock(&watch);
     if (is_result && results < WORKERS)
         address_of(fd, true, receivers[results++]);
     else if (of_rank_0)
         address_of(fd, false, rank_0_address);
     pthread_mutex_unlock(&watch);
-    return syscall(SYS_sendto, fd, data, bytes, flags, NULL, 0);
+    return syscall(SYS_sendto, fd, data, bytes, flags, nullptr, 0);
 }
 
 static void *gather_marks(void *context)
 {
     const struct channel_request *request = context;
-    struct channel *channel = NULL;
+    struct channel *channel = nullptr;
     const struct pattern allgather = {.kind = PATTERN_ALLGATHER};
     char all[WORKERS][MARK_BYTES];
     const bool ok = channel_open(request, &channel) == STATUS_OK &&
                     channel_collect(channel, allgather, marks[request->rank], MARK_BYTES, all) == STATUS_OK &&
                     channel_goodbye(channel) == STATUS_OK;
     channel_close(channel);
-    return ok ? context : NULL;
+    return ok ? context : nullptr;
 }
 
 /* Rank 0 hosts the server. If it got a result first, it could pass a snapshot and die before the others have one. */
@@ -168,7 +168,7 @@ Test(membership, rank_0_is_the_last_to_get_a_result)
 {
     const struct job_options options = {.deadline = 200};
     struct membership *host;
-    struct server *server = NULL;
+    struct server *server = nullptr;
     struct channel_request requests[WORKERS];
     pthread_t threads[WORKERS];
     open_memberships(&host, 1);
@@ -182,11 +182,11 @@ Test(membership, rank_0_is_the_last_to_get_a_result)
                                                   .size = WORKERS,
                                                   .deadline = options.deadline,
                                                   .options = &options};
-        cr_assert_eq(pthread_create(&threads[rank], NULL, gather_marks, &requests[rank]), 0);
+        cr_assert_eq(pthread_create(&threads[rank], nullptr, gather_marks, &requests[rank]), 0);
     }
     for (int rank = 0; rank < WORKERS; rank++) {
-        void *result = NULL;
-        cr_expect(pthread_join(threads[rank], &result) == 0 && result != NULL);
+        void *result = nullptr;
+        cr_expect(pthread_join(threads[rank], &result) == 0 && result != nullptr);
     }
     server_close(server);
     cr_assert_eq(results, WORKERS);
@@ -199,8 +199,8 @@ Test(membership, a_guest_that_dies_before_it_has_joined_is_lost_at_once)
 {
     const struct job_options options = {.deadline = 200};
     struct membership *host;
-    struct server *server = NULL;
-    struct channel *channel = NULL;
+    struct server *server = nullptr;
+    struct channel *channel = nullptr;
     int living[2], dying[2];
     open_memberships(&host, 1);
     cr_assert(socketpair(AF_UNIX, SOCK_STREAM, 0, living) == 0 && socketpair(AF_UNIX, SOCK_STREAM, 0, dying) == 0);

@@ -37,8 +37,8 @@ static void mix_close(struct mix *mix)
 static struct shape *gossip_shape(const char *graph, const struct layout *layout, uint64_t turn)
 {
     struct spec spec;
-    struct mixing *mixing = NULL;
-    struct shape *shape = NULL;
+    struct mixing *mixing = nullptr;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse_graph(graph, &spec));
     EXPECT_OK(mixing_from_spec(&spec, layout, 1, &mixing));
     EXPECT_OK(mixing_schedule(mixing, turn, &shape));

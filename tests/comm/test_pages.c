@@ -200,10 +200,11 @@ static void start_worker(const struct trial *trial, struct worker *worker, bool 
                                                .dtype = DTYPE_F32,
                                                .op = REDUCE_AVG,
                                                .wire = &wire,
-                                               .on_device = worker->device != NULL};
+                                               .on_device = worker->device != nullptr};
     for (int k = 0; k < 2; k++)
-        EXPECT_OK((worker->device != NULL ? comm_device_alloc : comm_alloc)(worker->comm, bytes, &worker->vector[k]));
-    if (worker->device != NULL) {
+        EXPECT_OK(
+            (worker->device != nullptr ? comm_device_alloc : comm_alloc)(worker->comm, bytes, &worker->vector[k]));
+    if (worker->device != nullptr) {
         const struct device_ops *ops = worker->device->ops;
         void *pinned;
         EXPECT_OK(ops->host_alloc(worker->device, bytes, &pinned));
@@ -235,13 +236,13 @@ static void compare_worker(const struct trial *trial, const struct worker *worke
 {
     const size_t rank = (size_t)comm_rank(worker->comm);
     const struct joint_member *member = &trial->member[rank];
-    const char *side = gpu != NULL ? "device" : "host";
+    const char *side = gpu != nullptr ? "device" : "host";
     struct collective_traffic traffic;
     float *copy;
     EXPECT_OK(NEW(copy, trial->count));
-    if (gpu != NULL)
+    if (gpu != nullptr)
         mock_read(gpu, copy, worker->vector[1], trial->count * sizeof(float));
-    cr_assert(same_bits(gpu != NULL ? copy : worker->vector[1], member->vector, trial->count), "%s: %s %zu differs",
+    cr_assert(same_bits(gpu != nullptr ? copy : worker->vector[1], member->vector, trial->count), "%s: %s %zu differs",
               trial->name, side, rank);
     free(copy);
     collective_traffic(worker->collective, &traffic);
@@ -259,7 +260,7 @@ static void compare_real(const struct trial *trial, const struct way *way, struc
     struct worker worker[MOST];
     EXPECT_OK(loopback_open(workers, way->mode, seed, transports));
     for (int r = 0; r < workers; r++) {
-        worker[r].device = gpu != NULL ? mock_device_open(gpu, r) : NULL;
+        worker[r].device = gpu != nullptr ? mock_device_open(gpu, r) : nullptr;
         const struct comm_request request = {.transport = transports[r],
                                              .device = worker[r].device,
                                              .segment = way->segment,
@@ -304,7 +305,7 @@ static void check_everywhere(struct trial *trial, const struct way *way, uint64_
     check_mean(trial);
     if (way->scratch == 0)
         check_prediction(trial);
-    compare_real(trial, way, NULL, seed);
+    compare_real(trial, way, nullptr, seed);
     compare_real(trial, way, gpu, seed);
     cr_assert_null(mock_gpu_fault(gpu), "%s: %s", trial->name, mock_gpu_fault(gpu));
     cr_assert_eq(mock_gpu_live(gpu), 0, "%s: something is left on the device", trial->name);
@@ -324,9 +325,9 @@ Test(pages, every_algorithm_has_equal_bits_on_hosts_on_devices_and_in_one_thread
             if (!sampled(a, l, 2))
                 continue;
             open_trial(&trial, algorithms[a]->name, layouts[l], counts[rng_below(key, 0, LENGTH(counts))]);
-            if (trial.shape != NULL)
+            if (trial.shape != nullptr)
                 check_everywhere(&trial, &ways[(a + l) % LENGTH(ways)], rng_below(key, 1, 1000));
-            checked += trial.shape != NULL;
+            checked += trial.shape != nullptr;
             close_trial(&trial);
         }
     cr_expect_gt(checked, 2 * count);
@@ -384,7 +385,7 @@ static void check_exact(const char *algorithm, const char *nodes, size_t count)
     fill(&plain, algorithm, nodes, count);
     EXPECT_OK(spec_parse(algorithm, &spec));
     EXPECT_OK(spec_shape(&spec, &plain.layout, 0, count, &plain.shape));
-    run_joint(&plain, NULL, 0);
+    run_joint(&plain, nullptr, 0);
     cr_expect(same_bits(trial.mean, plain.mean, count), "%s", trial.name);
     spec_release(&spec);
     close_trial(&plain);
@@ -430,7 +431,7 @@ Test(pages, encodes_each_value_once_and_only_for_other_nodes)
 static double measured_error(const char *algorithm, const char *nodes)
 {
     struct trial trial;
-    struct codec_statistics all = {0};
+    struct codec_statistics all = {};
     open_trial(&trial, algorithm, nodes, 131072);
     run_joint(&trial, &wire, 0);
     for (int r = 0; r < trial.layout.workers; r++)

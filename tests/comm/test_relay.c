@@ -20,7 +20,7 @@ static alignas(8) unsigned char ordinary[2][2][LONG * sizeof(double)];
 static void *join_team(void *rank)
 {
     const int r = *(const int *)rank;
-    return team_create(comm[r], (const int[]){2, 0}, 2, &team[r]) == STATUS_OK ? rank : NULL;
+    return team_create(comm[r], (const int[]){2, 0}, 2, &team[r]) == STATUS_OK ? rank : nullptr;
 }
 
 static void shape_make(const char *algorithm)
@@ -38,7 +38,7 @@ static void pair_open(const char *algorithm, const unsigned window[2])
 {
     struct transport *transports[3];
     pthread_t thread;
-    void *joined = NULL;
+    void *joined = nullptr;
     int other = 1;
     shape_make(algorithm);
     EXPECT_OK(loopback_open(3, LOOPBACK_NODE, 1, transports));
@@ -47,7 +47,7 @@ static void pair_open(const char *algorithm, const unsigned window[2])
         const struct comm_request request = {.transport = transports[2 - 2 * r], .window = window[r], .deadline = 200};
         EXPECT_OK(comm_open(&request, &comm[r]));
     }
-    cr_assert_eq(pthread_create(&thread, NULL, join_team, &other), 0);
+    cr_assert_eq(pthread_create(&thread, nullptr, join_team, &other), 0);
     cr_assert_not_null(join_team(&(int){0}));
     cr_assert_eq(pthread_join(thread, &joined), 0);
     cr_assert_not_null(joined);
@@ -65,7 +65,7 @@ static void pair_close(void)
 
 static struct collective *make(int r, size_t count, enum dtype dtype, enum reduce_op op)
 {
-    struct collective *c = NULL;
+    struct collective *c = nullptr;
     const struct collective_request call = {
         .team = team[r], .shape = shape, .name = "it", .count = count, .dtype = dtype, .op = op};
     EXPECT_OK(collective_create(&call, &c));
@@ -254,7 +254,7 @@ Test(relay, names_round_and_peer_when_the_deadline_passes)
         EXPECT_OK(comm_open(&(struct comm_request){.transport = transports[r], .deadline = 0.05}, &comm[r]));
     team[0] = comm_world(comm[0]);
     struct collective *c = make(0, 100000, DTYPE_F32, REDUCE_SUM);
-    team[0] = NULL;
+    team[0] = nullptr;
     EXPECT_OK(collective_start(c, ordinary[0][0], ordinary[0][0]));
     cr_expect_eq(collective_wait(c), STATUS_TIMEOUT);
     cr_expect_not_null(strstr(status_message(), "round 0 lane 0: reducing from 1 (0 of 200000 bytes done)"), "%s",

@@ -49,7 +49,7 @@ static enum status dithered_decode(const struct option_values *o, const unsigned
     return STATUS_OK;
 }
 
-static const struct option dithered_options[] = {CODEC_DECAY_OPTION, {.key = NULL}};
+static const struct option dithered_options[] = {CODEC_DECAY_OPTION, {.key = nullptr}};
 static const struct codec dithered = {.name = "dithered",
                                       .options = dithered_options,
                                       .bound = dithered_bound,
@@ -133,7 +133,7 @@ static struct method_plan *plan_of(struct setting setting, const struct wire_for
     struct layout layout;
     EXPECT_OK(layout_flat(setting.workers, &layout));
     cr_assert_eq(spec_parse(setting.method, &spec), STATUS_OK, "%s", status_message());
-    EXPECT_OK(spec_read_files(&spec, file_read_for_spec, NULL));
+    EXPECT_OK(spec_read_files(&spec, file_read_for_spec, nullptr));
     cr_assert_eq(plan_create(&spec, &layout, 7, &plan), STATUS_OK, "%s", status_message());
     EXPECT_OK(plan_use_wire(plan, wire));
     spec_release(&spec);
@@ -146,7 +146,7 @@ static bool try_to_train(struct setting setting, const struct problem *problem, 
 {
     static const size_t tensors[] = {COUNT / 2, COUNT / 2};
     struct wire_format wire;
-    struct ensemble *ensemble = NULL;
+    struct ensemble *ensemble = nullptr;
     struct bucket *bucket;
     size_t buckets;
     float start[COUNT];
@@ -247,7 +247,7 @@ static void update_and_send(struct oracle *oracle, uint64_t step, int rank, bool
 static void expect_gossip_equation(int workers, bool rounded)
 {
     const struct problem problem = {.steps = 4, .fixed_updates = true};
-    const struct setting setting = {"gossip", workers, codec_find("int8"), rounded ? "weights=rounded" : NULL};
+    const struct setting setting = {"gossip", workers, codec_find("int8"), rounded ? "weights=rounded" : nullptr};
     const struct outcome outcome = train(setting, &problem);
     struct oracle oracle = {.x = {{0}}};
     for (int rank = 0; rank < workers; rank++)
@@ -305,13 +305,13 @@ Test(scaled_weights, equal_models_rest_at_a_rate_of_zero, .init = write_graph, .
     const struct codec *const *codec = codec_catalogue(&codecs);
     const struct method *const *method = catalogue_methods(&listed);
     for (size_t m = 0; m < LENGTH(methods); m++) {
-        cr_expect(expect_rest((struct setting){methods[m], 5, codec_find("int8"), NULL}));
+        cr_expect(expect_rest((struct setting){methods[m], 5, codec_find("int8"), nullptr}));
         cr_expect(expect_rest((struct setting){methods[m], 5, codec_find("int8"), "decay=0.5"}));
-        cr_expect(expect_rest((struct setting){methods[m], 5, &dithered, NULL}));
+        cr_expect(expect_rest((struct setting){methods[m], 5, &dithered, nullptr}));
     }
     for (size_t m = 0; m < listed; m++)
         for (size_t c = 0; c < codecs; c++)
-            accepted += expect_rest((struct setting){method[m]->name, MOST, codec[c], NULL});
+            accepted += expect_rest((struct setting){method[m]->name, MOST, codec[c], nullptr});
     cr_expect_gt(accepted, 3 * listed);
 }
 
@@ -342,7 +342,7 @@ static struct quality quality_of(const struct outcome *outcome, int workers, con
 static void expect_like_f32(struct setting setting, const struct problem *problem, double levels)
 {
     const double spacing = sqrt(3) / levels;
-    const struct outcome exact = train((struct setting){setting.method, 5, codec_find("f32"), NULL}, problem);
+    const struct outcome exact = train((struct setting){setting.method, 5, codec_find("f32"), nullptr}, problem);
     const struct outcome spared = train(setting, problem);
     setting.options = "weights=rounded";
     const struct outcome rounded = train(setting, problem);
@@ -358,8 +358,8 @@ static void expect_like_f32(struct setting setting, const struct problem *proble
 static void expect_all_like_f32(const struct problem *problem)
 {
     for (size_t m = 0; m < LENGTH(methods); m++) {
-        expect_like_f32((struct setting){methods[m], 5, codec_find("int8"), NULL}, problem, 64);
-        expect_like_f32((struct setting){methods[m], 5, &dithered, NULL}, problem, 31);
+        expect_like_f32((struct setting){methods[m], 5, codec_find("int8"), nullptr}, problem, 64);
+        expect_like_f32((struct setting){methods[m], 5, &dithered, nullptr}, problem, 31);
     }
 }
 
@@ -380,7 +380,7 @@ Test(scaled_weights, workers_with_different_data_reach_consensus, .init = write_
 static void expect_spelling(const struct codec *codec, const char *options, const char *expected, bool spares)
 {
     struct wire_format wire;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(wire_format_open(codec, options, &wire));
     wire_format_canonical(&wire, &text);
     cr_expect_str_eq(text_string(&text), expected);
@@ -393,15 +393,15 @@ Test(scaled_weights, the_traits_decide_and_the_option_overrides_them)
 {
     struct codec plain = dithered, lossless = dithered;
     struct wire_format wire;
-    plain.options = NULL;
+    plain.options = nullptr;
     plain.traits = CODEC_CLOSED_UNDER_SUM;
     lossless.traits = CODEC_LOSSLESS;
     expect_spelling(&dithered, "weights=exact", "dithered", true);
     expect_spelling(&dithered, "weights=rounded,decay=0.5", "dithered:decay=0.5,weights=rounded", false);
     expect_spelling(codec_find("int8"), "weights=rounded,decay=0.5", "int8:decay=0.5,weights=rounded", false);
-    expect_spelling(&plain, NULL, "dithered", true);
+    expect_spelling(&plain, nullptr, "dithered", true);
     expect_spelling(&plain, "weights=rounded", "dithered:weights=rounded", false);
-    expect_spelling(&lossless, NULL, "dithered", false);
+    expect_spelling(&lossless, nullptr, "dithered", false);
     EXPECT_FAIL(STATUS_USAGE, "exact", wire_format_open(&dithered, "weights=some", &wire));
     EXPECT_FAIL(STATUS_USAGE, "takes no options", wire_format_open(&plain, "decay=1", &wire));
     EXPECT_FAIL(STATUS_USAGE, "weights", wire_format_open(&lossless, "weights=rounded", &wire));

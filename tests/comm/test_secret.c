@@ -36,7 +36,7 @@ TestSuite(secret, .init = setup, .fini = teardown, .timeout = 120);
 static void put_file(const char *name, const char *text, mode_t mode)
 {
     FILE *file = fopen(name, "w");
-    cr_assert(file != NULL && fputs(text, file) >= 0 && fclose(file) == 0 && chmod(name, mode) == 0);
+    cr_assert(file != nullptr && fputs(text, file) >= 0 && fclose(file) == 0 && chmod(name, mode) == 0);
 }
 
 static bool reads_known_key(void)
@@ -48,7 +48,7 @@ static bool reads_known_key(void)
 
 static void *read_secret(void *secret)
 {
-    return secret_read(secret) == STATUS_OK ? secret : NULL;
+    return secret_read(secret) == STATUS_OK ? secret : nullptr;
 }
 
 Test(secret, workers_that_start_together_create_one_private_file)
@@ -59,10 +59,10 @@ Test(secret, workers_that_start_together_create_one_private_file)
     struct stat facts;
     (void)umask(0);
     for (int i = 0; i < WORKERS; i++)
-        cr_assert_eq(pthread_create(&threads[i], NULL, read_secret, &secrets[i]), 0);
+        cr_assert_eq(pthread_create(&threads[i], nullptr, read_secret, &secrets[i]), 0);
     for (int i = 0; i < WORKERS; i++) {
-        void *result = NULL;
-        cr_assert(pthread_join(threads[i], &result) == 0 && result != NULL);
+        void *result = nullptr;
+        cr_assert(pthread_join(threads[i], &result) == 0 && result != nullptr);
         cr_expect_arr_eq(secrets[i].key, secrets[0].key, AUTH_TOKEN_BYTES);
     }
     cr_assert_eq(stat(path, &facts), 0);
@@ -152,15 +152,16 @@ static void *join_and_check_store(void *rank)
     const struct job_store store = {*(int *)rank, 2, board_put, board_get, rank};
     unsigned char token[AUTH_TOKEN_BYTES];
     char text[CONTROL_TOKEN_TEXT];
-    struct job *job = NULL;
+    struct job *job = nullptr;
     EXPECT_OK(job_join(&(struct job_options){.store = &store, .deadline = 100}, &job));
     cr_assert(job_token(job, token));
     control_token_text(token, text);
     for (int i = 0; i < board.count; i++)
-        cr_expect(strstr(board.value[i], text) == NULL && strstr(board.value[i], KNOWN) == NULL, "%s", board.key[i]);
+        cr_expect(strstr(board.value[i], text) == nullptr && strstr(board.value[i], KNOWN) == nullptr, "%s",
+                  board.key[i]);
     EXPECT_OK(job_leave(job));
     job_destroy(job);
-    return NULL;
+    return nullptr;
 }
 
 Test(secret, the_callers_store_holds_neither_the_token_nor_the_secret)
@@ -168,7 +169,7 @@ Test(secret, the_callers_store_holds_neither_the_token_nor_the_secret)
     int ranks[] = {0, 1};
     pthread_t other;
     put_file(path, KNOWN, 0600);
-    cr_assert_eq(pthread_create(&other, NULL, join_and_check_store, &ranks[1]), 0);
+    cr_assert_eq(pthread_create(&other, nullptr, join_and_check_store, &ranks[1]), 0);
     (void)join_and_check_store(&ranks[0]);
-    cr_assert_eq(pthread_join(other, NULL), 0);
+    cr_assert_eq(pthread_join(other, nullptr), 0);
 }

@@ -79,7 +79,7 @@ static int32_t ordinary[2][LONG_COUNT];
 Test(shared_copies, sums_when_one_worker_has_own_memory_and_the_other_ordinary)
 {
     for (size_t count = LONG_COUNT; count > 1000; count /= 16) {
-        void *own = NULL;
+        void *own = nullptr;
         pair_open(count);
         EXPECT_OK(comm_alloc(comm[0], count * sizeof(int32_t), &own));
         EXPECT_OK(pair_sum((int32_t *[]){own, ordinary[1]}, count));

@@ -25,7 +25,7 @@ static void *accept_all(void *context)
 {
     struct hub *hub = context;
     hub->status = star_accept(hub->listener, &ours, WORKERS, hub->socket);
-    return NULL;
+    return nullptr;
 }
 
 static void start_hub(struct hub *hub)
@@ -33,7 +33,7 @@ static void start_hub(struct hub *hub)
     *hub = (struct hub){.socket = {-1, -1, -1}};
     hub->port = 0;
     cr_assert_eq(star_listen(HOST, &hub->listener, &hub->port), STATUS_OK);
-    cr_assert_eq(pthread_create(&hub->thread, NULL, accept_all, hub), 0);
+    cr_assert_eq(pthread_create(&hub->thread, nullptr, accept_all, hub), 0);
 }
 
 /* Connect the workers from `first` on, and check that each socket leads to its rank. */
@@ -41,7 +41,7 @@ static void expect_all_join(struct hub *hub, int first, int own[WORKERS])
 {
     for (int rank = first; rank < WORKERS; rank++)
         EXPECT_OK(star_connect(HOST, hub->port, &ours, rank, &own[rank]));
-    pthread_join(hub->thread, NULL);
+    pthread_join(hub->thread, nullptr);
     cr_assert_eq(hub->status, STATUS_OK);
     for (int rank = 0; rank < WORKERS; rank++) {
         int received = -1;
@@ -107,18 +107,18 @@ static void *pretend(void *context)
     static const unsigned char zeros[AUTH_NONCE_BYTES + AUTH_MAC_BYTES];
     struct hub *hub = context;
     hub->socket[0] =
-        address_wait(hub->listener, POLLIN, deadline_after(PATIENCE)) ? accept(hub->listener, NULL, NULL) : -1;
+        address_wait(hub->listener, POLLIN, deadline_after(PATIENCE)) ? accept(hub->listener, nullptr, nullptr) : -1;
     hub->status = star_send(hub->socket[0], zeros, sizeof zeros, PATIENCE);
-    return NULL;
+    return nullptr;
 }
 
 Test(star, a_worker_refuses_a_server_without_the_token)
 {
     struct hub hub = {.port = 0};
     cr_assert_eq(star_listen(HOST, &hub.listener, &hub.port), STATUS_OK);
-    cr_assert_eq(pthread_create(&hub.thread, NULL, pretend, &hub), 0);
+    cr_assert_eq(pthread_create(&hub.thread, nullptr, pretend, &hub), 0);
     expect_refused(&hub, &ours, 1);
-    pthread_join(hub.thread, NULL);
+    pthread_join(hub.thread, nullptr);
     cr_expect_eq(hub.status, STATUS_OK);
     close(hub.socket[0]);
     close(hub.listener);

@@ -23,9 +23,9 @@ static bool read_machine(const char *description, struct host_cpus allowed, stru
     cr_assert_eq(setenv("HWLOC_SYNTHETIC", description, 1), 0);
     cr_assert_eq(topology_read(&allowed, topology), STATUS_OK);
     cr_expect_null(getenv("HWLOC_PLUGINS_PATH"));
-    if (topology_library() == NULL)
+    if (topology_library() == nullptr)
         topology_release(topology);
-    return topology_library() != NULL;
+    return topology_library() != nullptr;
 }
 
 Test(topology, counts_cores_sockets_and_numa_nodes)
@@ -65,7 +65,7 @@ Test(topology, counts_cpus_unknown_to_hwloc_as_cores)
     const struct host_cpus allowed = first_cpus(20);
     cr_assert_eq(setenv("HWLOC_SYNTHETIC", "pack:1 core:4 pu:4", 1), 0);
     cr_assert_eq(topology_read(&allowed, &topology), STATUS_OK);
-    cr_expect_eq(topology.cores, topology_library() != NULL ? 8 : 20);
+    cr_expect_eq(topology.cores, topology_library() != nullptr ? 8 : 20);
     cr_expect_eq(topology.core[topology.cores - 1].cpus.word[0], 1 << 19);
     cr_expect_eq(topology.sockets, 1);
     topology_release(&topology);
@@ -130,7 +130,7 @@ Test(topology, auto_binds_only_when_workers_fill_the_machine)
     struct topology_core core[8];
     const struct topology topology = made_up(8, 2, core);
     struct bind_request request = {.bind = BIND_AUTO, .size = 4, .threads = 1};
-    const char *why = NULL;
+    const char *why = nullptr;
     cr_expect_eq(planned(&topology, request, 1, &why), 0);
     cr_expect_str_eq(why, "half of the cores or more are free");
     request.size = 5;
@@ -161,9 +161,9 @@ Test(topology, applies_or_refuses_an_explicit_binding)
 {
     struct topology_core core[8];
     struct host_cpus cpus;
-    const struct topology topology = made_up(8, 2, core), nothing = {.core = NULL};
+    const struct topology topology = made_up(8, 2, core), nothing = {.core = nullptr};
     struct bind_request request = {.bind = BIND_SOCKET, .size = 4, .threads = 1};
-    const char *why = NULL;
+    const char *why = nullptr;
     cr_expect_eq(planned(&topology, request, 1, &why), 0x0F0F);
     cr_expect_eq(planned(&topology, request, 2, &why), 0xF0F0);
     request.size = 30;
@@ -181,7 +181,7 @@ Test(topology, applies_or_refuses_an_explicit_binding)
 Test(topology, threads_are_the_cores_divided_by_the_workers)
 {
     struct topology_core core[8];
-    const struct topology topology = made_up(8, 2, core), nothing = {.core = NULL};
+    const struct topology topology = made_up(8, 2, core), nothing = {.core = nullptr};
     cr_expect_eq(bind_threads(&topology, 1, 0), 8);
     cr_expect_eq(bind_threads(&topology, 3, 0), 2);
     cr_expect_eq(bind_threads(&topology, 9, 0), 1);

@@ -50,7 +50,7 @@ static struct shape *shape_of(const char *text, int workers)
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse(text, &spec));
     EXPECT_OK(layout_flat(workers, &layout));
     const enum status status = spec_shape(&spec, &layout, 0, LONGEST, &shape);
@@ -84,7 +84,7 @@ static enum status create(struct cluster *cluster, const struct shape *shape, co
 {
     enum status status = STATUS_OK;
     for (int r = 0; r < cluster->workers; r++)
-        c[r] = NULL;
+        c[r] = nullptr;
     for (int r = 0; r < cluster->workers && status >= 0; r++) {
         const struct collective_request request = {.team = comm_world(cluster->comm[r]),
                                                    .shape = shape,
@@ -217,7 +217,7 @@ static void run_half(const struct half_case *c)
     const size_t counts[] = {0, 1, (size_t)c->workers + 1, 1000, LONGEST};
     struct wire_format format = format_of(c->format);
     struct shape *shape = shape_of(c->spec, c->workers);
-    for (int m = 0; m < 3 && shape != NULL; m++) {
+    for (int m = 0; m < 3 && shape != nullptr; m++) {
         struct cluster cluster;
         cluster_open(&cluster, c->workers, modes[m], m == 2 ? 3000 : 16384);
         for (size_t k = 0; k < (m == 2 ? 4 : 5); k++)
@@ -285,7 +285,7 @@ static struct codec_statistics run_constant(enum reduce_op op, float value)
     struct collective *c[P];
     struct wire_format format = format_of("f16");
     struct shape *shape = shape_of("ring", P);
-    struct codec_statistics sum = {0};
+    struct codec_statistics sum = {};
     cluster_open(&cluster, P, LOOPBACK_IN_ORDER, 0);
     EXPECT_OK(create(&cluster, shape, &format, COUNT, op, c));
     for (int r = 0; r < P; r++)
@@ -462,7 +462,7 @@ Test(wire, decay_follows_the_equations_of_sparseloco)
         cluster_open(&cluster, workers, LOOPBACK_SHUFFLED, BLOCK * sizeof(float));
         EXPECT_OK(create(&cluster, shape, &format, COUNT, REDUCE_AVG, c));
         for (uint64_t t = 0; t < 6; t++) {
-            double sum[COUNT] = {0};
+            double sum[COUNT] = {};
             fill_random(workers, COUNT, 10 * t);
             run(&cluster, c, t % 2 == 0, texts[f]);
             for (int r = 0; r < workers; r++)
@@ -569,7 +569,7 @@ Test(wire, compressed_collectives_refuse_what_they_cannot_conserve)
     cluster.key = 1;
     EXPECT_FAIL(STATUS_REFUSED, "compress the mean again", create(&cluster, shape, &top, 10, REDUCE_AVG, c));
     EXPECT_FAIL(STATUS_REFUSED, "omit decay=", create(&cluster, shape, &decaying, 10, REDUCE_AVG, c));
-    EXPECT_OK(create(&cluster, shape, NULL, 10, REDUCE_AVG, c));
+    EXPECT_OK(create(&cluster, shape, nullptr, 10, REDUCE_AVG, c));
     EXPECT_FAIL(STATUS_USAGE, "collective_start_compressed", collective_start(c[0], input[0], output[0]));
     EXPECT_FAIL(STATUS_USAGE, "own buffer", collective_start_compressed(c[0], input[0], output[0], output[0], 1));
     destroy(&cluster, c);

@@ -322,7 +322,7 @@ static enum status check_shares(struct worker *worker)
     REQUIRE(worker->transport->connections == 3);
     worker->connections = 3;
     struct fabric_link *link = &((struct fabric *)worker->transport)->links[worker->next];
-    unsigned during[3] = {0}, after[3] = {0};
+    unsigned during[3] = {}, after[3] = {};
     link->backlog[1]++; /* as if a send were stuck in a full socket */
     TRY(count_shares(worker, link, during));
     REQUIRE(during[0] == 6 && during[1] == 0 && during[2] == 6);
@@ -361,8 +361,8 @@ static enum status send_foreign(struct stranger *stranger, uint64_t tag, size_t 
     ssize_t rc = -FI_EAGAIN;
     while (rc == -FI_EAGAIN) {
         TRY(poll_both(stranger, deadline));
-        rc = tag == NO_TAG ? fi_send(endpoint, out_bytes, bytes, NULL, stranger->address, &sent)
-                           : fi_tsend(endpoint, out_bytes, bytes, NULL, stranger->address, tag, &sent);
+        rc = tag == NO_TAG ? fi_send(endpoint, out_bytes, bytes, nullptr, stranger->address, &sent)
+                           : fi_tsend(endpoint, out_bytes, bytes, nullptr, stranger->address, tag, &sent);
     }
     while (rc == 0 && !sent.done)
         TRY(poll_both(stranger, deadline));
@@ -376,7 +376,7 @@ static enum status aim_at(struct stranger *stranger, unsigned connection)
     char name[256];
     size_t length = sizeof name;
     REQUIRE(fi_getname(&target->endpoint[connection]->fid, name, &length) == 0);
-    REQUIRE(fi_av_insert(own->av, name, 1, &stranger->address, 0, NULL) == 1);
+    REQUIRE(fi_av_insert(own->av, name, 1, &stranger->address, 0, nullptr) == 1);
     return STATUS_OK;
 }
 
@@ -388,7 +388,7 @@ static enum status expect_nothing_kept(struct worker *worker)
     do
         TRY(poll_once(worker, &(unsigned){0}));
     while (fabric->tags.has_idle_sink);
-    REQUIRE(fi_trecv(fabric->endpoint[0], in_bytes, LARGEST, NULL, FI_ADDR_UNSPEC, 0, UINT64_MAX, &any) == 0);
+    REQUIRE(fi_trecv(fabric->endpoint[0], in_bytes, LARGEST, nullptr, FI_ADDR_UNSPEC, 0, UINT64_MAX, &any) == 0);
     worker->transport->ops->cancel(worker->transport, &any.transfer);
     TRY(wait_for(worker, &any, 1));
     REQUIRE(any.transfer.status == STATUS_INTERRUPTED);
@@ -487,8 +487,8 @@ static enum status adopt_and_run(struct job *job, const char *transport, const c
 {
     const struct job_manager manager = {
         .rank = job_rank(job), .size = job_size(job), .allgather = gather, .context = job};
-    struct worker worker = {.job = NULL};
-    TRY(job_adopt(&manager, NULL, &worker.job));
+    struct worker worker = {.job = nullptr};
+    TRY(job_adopt(&manager, nullptr, &worker.job));
     const enum status status = open_and_run(&worker, transport, check);
     job_destroy(worker.job);
     return status;
@@ -496,8 +496,8 @@ static enum status adopt_and_run(struct job *job, const char *transport, const c
 
 int main(int argc, char **argv)
 {
-    struct worker worker = {.job = NULL};
-    enum status status = argc >= 3 ? job_join(NULL, &worker.job) : fail(STATUS_USAGE, "TRANSPORT CHECK [adopted]");
+    struct worker worker = {.job = nullptr};
+    enum status status = argc >= 3 ? job_join(nullptr, &worker.job) : fail(STATUS_USAGE, "TRANSPORT CHECK [adopted]");
     if (status == STATUS_OK)
         status = argc > 3 ? adopt_and_run(worker.job, argv[1], argv[2]) : open_and_run(&worker, argv[1], argv[2]);
     if (status == STATUS_OK)

@@ -30,7 +30,7 @@ static void job_failed(void *context, enum status status, const char *message, b
     if (strcmp(mode, "stubborn") == 0)
         return;
     job_remove_leftovers(getpid());
-    if (report && getenv("TEST_SLOW_REPORT") != NULL)
+    if (report && getenv("TEST_SLOW_REPORT") != nullptr)
         clock_sleep_ns(300000000);
     if (report)
         (void)fprintf(stderr, "chorale: %s (%s)\n", message, status_name(status));
@@ -40,7 +40,7 @@ static void job_failed(void *context, enum status status, const char *message, b
 static void print_note(void *context, const char *line)
 {
     (void)context;
-    if (getenv("TEST_SLOW_NOTE") != NULL)
+    if (getenv("TEST_SLOW_NOTE") != nullptr)
         clock_sleep_ns(100000000);
     (void)fprintf(stderr, "note: %s\n", line);
 }
@@ -48,7 +48,7 @@ static void print_note(void *context, const char *line)
 static void write_file(const char *path, long number)
 {
     FILE *file = fopen(path, "w");
-    if (file == NULL || fprintf(file, "%ld\n", number) < 0 || fclose(file) != 0)
+    if (file == nullptr || fprintf(file, "%ld\n", number) < 0 || fclose(file) != 0)
         _exit(90);
 }
 
@@ -91,13 +91,13 @@ static enum status check_linear_collectives(struct job *job)
 {
     const int rank = job_rank(job), size = job_size(job), last = size - 1;
     double values[] = {rank + 0.5, -rank, -rank - 1.0, rank == last ? -7.0 : (double)NAN, NAN};
-    int square = rank * rank, squares[MOST_WORKERS] = {0}, first = 0, unlike = 0;
+    int square = rank * rank, squares[MOST_WORKERS] = {}, first = 0, unlike = 0;
     TRY(job_reduce(job, values, 2, 3));
     const bool sums = values[0] == size * size / 2.0 && values[1] == -size * last / 2.0;
     const bool maxima = values[2] == -1 && values[3] == -7 && isnan(values[4]);
     if (!sums || !maxima)
         return fail(STATUS_INTERNAL, "the reduction is wrong");
-    TRY(job_gather(job, &square, sizeof square, rank == 0 ? squares : NULL));
+    TRY(job_gather(job, &square, sizeof square, rank == 0 ? squares : nullptr));
     for (int r = 0; rank == 0 && r < size; r++)
         if (squares[r] != r * r)
             return fail(STATUS_INTERNAL, "the gather is wrong at %d", r);
@@ -130,8 +130,8 @@ static enum status mode_adopted(struct worker *worker)
     struct job_manager manager = {
         .rank = job_rank(job), .size = job_size(job), .allgather = allgather_of, .context = job};
     for (int round = 0; round < 2; round++) {
-        struct job *adopted = NULL;
-        TRY(job_adopt(&manager, NULL, &adopted));
+        struct job *adopted = nullptr;
+        TRY(job_adopt(&manager, nullptr, &adopted));
         const enum status status = check_linear_collectives(adopted);
         job_destroy(adopted);
         TRY(status);
@@ -168,7 +168,7 @@ static enum status mode_gather(struct worker *worker)
 static enum status mode_compute(struct worker *worker)
 {
     volatile double value = 1;
-    while (worker->job != NULL) /* forever, without calling job_check() */
+    while (worker->job != nullptr) /* forever, without calling job_check() */
         value = value * 0.5 + 1;
     return STATUS_OK;
 }
@@ -190,7 +190,7 @@ static enum status mode_alone(struct worker *worker)
 
 static enum status mode_wait(struct worker *worker)
 {
-    while (worker->job != NULL)
+    while (worker->job != nullptr)
         pause();
     return STATUS_OK;
 }
@@ -238,7 +238,7 @@ static enum status mode_lost(struct worker *worker)
 
 static enum status mode_mismatch(struct worker *worker)
 {
-    unsigned char mine[8] = {0}, all[64];
+    unsigned char mine[8] = {}, all[64];
     return job_allgather(worker->job, mine, job_rank(worker->job) == 1 ? 8 : 4, all);
 }
 
@@ -276,7 +276,7 @@ static enum status mode_family(struct worker *worker)
     }
     note(worker, ".child", child);
     TRY(job_barrier(worker->job));
-    if (worker->argument != NULL)
+    if (worker->argument != nullptr)
         return mode_wait(worker);
     return job_leave(worker->job);
 }
@@ -322,7 +322,7 @@ static const struct mode {
 static enum status work(const char *mode, struct worker *worker)
 {
     const char *deadline = getenv("TEST_DEADLINE");
-    struct job_options options = {.deadline = deadline != NULL ? atof(deadline) : 0, /* NOLINT(cert-err34-c) */
+    struct job_options options = {.deadline = deadline != nullptr ? atof(deadline) : 0, /* NOLINT(cert-err34-c) */
                                   .failed = job_failed,
                                   .note = print_note,
                                   .context = (void *)(size_t)mode};
@@ -330,7 +330,7 @@ static enum status work(const char *mode, struct worker *worker)
     if (strcmp(mode, "stubborn") == 0)
         (void)signal(SIGTERM, SIG_IGN);
     /* The local launcher always removes this file. Under other launchers only a killed worker's file is removed. */
-    if (getenv("CHORALE_CONTROL") != NULL || strcmp(mode, "wait") == 0)
+    if (getenv("CHORALE_CONTROL") != nullptr || strcmp(mode, "wait") == 0)
         leave_file();
     note(worker, "", getpid());
     for (size_t i = 0; i < sizeof modes / sizeof modes[0]; i++) {
@@ -344,12 +344,12 @@ int main(int argc, char **argv)
 {
     if (argc < 3)
         return 2;
-    struct worker worker = {.folder = argv[2], .argument = argc > 3 ? argv[3] : NULL};
+    struct worker worker = {.folder = argv[2], .argument = argc > 3 ? argv[3] : nullptr};
     enum status status = work(argv[1], &worker);
     if (status != STATUS_OK) {
         job_remove_leftovers(getpid());
-        if (worker.job == NULL || !job_abort(worker.job, status, status_message())) {
-            if (getenv("TEST_SLOW_REPORT") != NULL)
+        if (worker.job == nullptr || !job_abort(worker.job, status, status_message())) {
+            if (getenv("TEST_SLOW_REPORT") != nullptr)
                 clock_sleep_ns(300000000);
             (void)fprintf(stderr, "worker: %s\n", status_message());
         }

@@ -5,16 +5,16 @@
 
 int main(int argc, char **argv)
 {
-    chorale_group *group = NULL, *second = NULL;
-    if (chorale_open(NULL, &group) < 0)
+    chorale_group *group = nullptr, *second = nullptr;
+    if (chorale_open(nullptr, &group) < 0)
         return puts(chorale_error()) >= 0;
     int32_t sum = 1 << chorale_rank(group);
     if (argc > 1 && chorale_rank(group) == 1)
         chorale_abort(group, argv[1]);
-    if (chorale_allreduce(group, NULL, &sum, &sum, 1, CHORALE_I32, CHORALE_SUM, NULL) < 0)
+    if (chorale_allreduce(group, nullptr, &sum, &sum, 1, CHORALE_I32, CHORALE_SUM, nullptr) < 0)
         puts(chorale_error());
     else
         printf("%s: sum %d, second group %s\n", chorale_version(), sum,
-               chorale_status_name(chorale_open(NULL, &second)));
+               chorale_status_name(chorale_open(nullptr, &second)));
     return chorale_close(group) < 0 || chorale_close(second) < 0;
 }

@@ -138,7 +138,7 @@ static enum status call_start(struct soak *soak, uint64_t iteration, int number,
     static const size_t sizes[] = {0, 1, 3, 7, 64, 1000, 4097, ELEMENTS_MOST};
     const int rank = job_rank(soak->job), workers = world ? job_size(soak->job) : soak->team_size;
     const uint64_t n = (uint64_t)number, choice = drawn(soak, "spec", iteration, n, 1 << 20);
-    struct text name = {0};
+    struct text name = {};
     *call = (struct call){.count = sizes[drawn(soak, "size", iteration, n, sizeof sizes / sizeof *sizes)],
                           .dtype = (enum dtype)drawn(soak, "dtype", iteration, n, DTYPE_COUNT),
                           .op = (enum reduce_op)drawn(soak, "op", iteration, n, REDUCE_OP_COUNT),
@@ -154,7 +154,7 @@ static enum status call_start(struct soak *soak, uint64_t iteration, int number,
     for (size_t i = 0; i < call->count; i++)
         store(call->in_place ? memory[1] : memory[0], call->dtype, i, value_of(rank, i, iteration));
     TRY(open_shape(soak, call, workers, choice, &call->shape));
-    if (call->shape == NULL)
+    if (call->shape == nullptr)
         return fail(STATUS_INTERNAL, "soak: no schedules");
     text_addf(&name, "%s %d", call->shape->algorithm->name, number);
     const struct collective_request request = {.team = world ? comm_world(soak->comm) : soak->team,
@@ -201,7 +201,7 @@ static enum status iterate(struct soak *soak, uint64_t iteration)
         (int)rng_below(rng_key(soak->seed, "first", iteration, (uint64_t)job_rank(soak->job)), 0, AT_ONCE);
     enum status status = STATUS_OK;
     memset(calls, 0, sizeof calls);
-    if (!world && soak->team == NULL)
+    if (!world && soak->team == nullptr)
         return STATUS_OK;
     for (int k = 0; k < count && status == STATUS_OK; k++) {
         status = call_start(soak, iteration, k, world, &calls[k]);
@@ -229,7 +229,7 @@ static enum status change_team(struct soak *soak, uint64_t iteration)
     const int workers = job_size(soak->job);
     bool mine = false;
     team_destroy(soak->team);
-    soak->team = NULL;
+    soak->team = nullptr;
     soak->team_size = 0;
     for (int i = 0; i < workers; i++) {
         const int rank = (int)rng_permute(rng_key(soak->seed, "team", iteration, 0), (uint64_t)workers, (uint64_t)i);
@@ -252,14 +252,14 @@ static enum status resident_bytes(long *bytes)
     static const char share[] = "Pss:", files[] = "Pss_File:";
     char line[256];
     FILE *file = fopen("/proc/self/smaps_rollup", "re");
-    if (file == NULL)
+    if (file == nullptr)
         return fail(STATUS_UNAVAILABLE, "soak: cannot read /proc/self/smaps_rollup");
     *bytes = 0;
-    while (fgets(line, sizeof line, file) != NULL) {
+    while (fgets(line, sizeof line, file) != nullptr) {
         if (strncmp(line, share, strlen(share)) == 0)
-            *bytes += 1024 * strtol(line + strlen(share), NULL, 10);
+            *bytes += 1024 * strtol(line + strlen(share), nullptr, 10);
         if (strncmp(line, files, strlen(files)) == 0)
-            *bytes -= 1024 * strtol(line + strlen(files), NULL, 10);
+            *bytes -= 1024 * strtol(line + strlen(files), nullptr, 10);
     }
     (void)fclose(file);
     return STATUS_OK;
@@ -267,7 +267,7 @@ static enum status resident_bytes(long *bytes)
 
 static enum status soak_open(struct soak *soak, const char *transport_name)
 {
-    struct transport *transport = NULL;
+    struct transport *transport = nullptr;
     size_t algorithms = 0;
     const struct algorithm *const *catalogue = catalogue_algorithms(&algorithms);
     const struct job_options options = {.deadline = 60};
@@ -288,7 +288,7 @@ static enum status soak_open(struct soak *soak, const char *transport_name)
     for (int i = 0; i < AT_ONCE * 2; i++) {
         TRY(comm_alloc(soak->comm, ELEMENTS_MOST * sizeof(double), &soak->shared[i / 2][i % 2]));
         soak->own[i / 2][i % 2] = calloc(ELEMENTS_MOST, sizeof(double));
-        if (soak->own[i / 2][i % 2] == NULL)
+        if (soak->own[i / 2][i % 2] == nullptr)
             return fail(STATUS_NO_MEMORY, "soak: no memory");
     }
     return STATUS_OK;
@@ -335,8 +335,8 @@ static void storm_begin(void)
 {
     const struct sigaction action = {.sa_handler = ignore};
     const struct itimerval each = {.it_interval = {.tv_usec = 1000}, .it_value = {.tv_usec = 1000}};
-    (void)sigaction(SIGALRM, &action, NULL);
-    (void)setitimer(ITIMER_REAL, &each, NULL);
+    (void)sigaction(SIGALRM, &action, nullptr);
+    (void)setitimer(ITIMER_REAL, &each, nullptr);
 }
 
 int main(int argc, char **argv)
@@ -346,17 +346,17 @@ int main(int argc, char **argv)
         (void)fputs("usage: comm_worker_soak TRANSPORT COUNT SEED, under chorale run -n N --\n", stderr);
         return 2;
     }
-    soak.seed = strtoull(argv[3], NULL, 10);
+    soak.seed = strtoull(argv[3], nullptr, 10);
     if (argc == 5)
         storm_begin();
     enum status status = soak_open(&soak, argv[1]);
     if (status == STATUS_OK)
-        status = soak_run(&soak, strtoull(argv[2], NULL, 10));
+        status = soak_run(&soak, strtoull(argv[2], nullptr, 10));
     if (status == STATUS_OK)
         status = job_barrier(soak.job);
     if (status == STATUS_OK)
         status = job_leave(soak.job);
-    if (status < 0 && (soak.job == NULL || !job_abort(soak.job, status, status_message())))
+    if (status < 0 && (soak.job == nullptr || !job_abort(soak.job, status, status_message())))
         (void)fprintf(stderr, "soak: %s\n", status_message());
     soak_close(&soak);
     return status_exit_code(status);

@@ -25,17 +25,17 @@ static void require(bool condition, const char *what)
 static long count_packets(chorale_group *group)
 {
     long sum = 0;
-    require(chorale_barrier(group, NULL) == CHORALE_OK, "barrier");
+    require(chorale_barrier(group, nullptr) == CHORALE_OK, "barrier");
     (void)usleep(COUNTER_CACHE_US);
     for (int adapter = 0; adapter < 2; adapter++) {
         char path[96], line[32] = "";
         (void)snprintf(path, sizeof path, "/sys/class/infiniband/rxe%d/ports/1/hw_counters/sent_pkts", adapter);
         FILE *file = fopen(path, "r");
-        require(file != NULL && fgets(line, sizeof line, file) != NULL, path);
+        require(file != nullptr && fgets(line, sizeof line, file) != nullptr, path);
         (void)fclose(file);
-        sum += strtol(line, NULL, 10);
+        sum += strtol(line, nullptr, 10);
     }
-    require(chorale_barrier(group, NULL) == CHORALE_OK, "barrier");
+    require(chorale_barrier(group, nullptr) == CHORALE_OK, "barrier");
     return sum;
 }
 
@@ -44,7 +44,8 @@ static void reduce(chorale_group *group, const char *spec, const int32_t *input,
 {
     const long before = count_packets(group), due = vectors * BYTES / PACKET_BYTES;
     memset(output, 0, sizeof output);
-    require(chorale_allreduce(group, spec, input, output, COUNT, CHORALE_I32, CHORALE_SUM, NULL) == CHORALE_OK, spec);
+    require(chorale_allreduce(group, spec, input, output, COUNT, CHORALE_I32, CHORALE_SUM, nullptr) == CHORALE_OK,
+            spec);
     const long sent = count_packets(group) - before;
     for (int32_t i = 0; i < COUNT; i++)
         require(output[i] == (1 + 2 + 3 + 4) * i, "a sum is wrong");
@@ -55,10 +56,10 @@ static void reduce(chorale_group *group, const char *spec, const int32_t *input,
 
 int main(void)
 {
-    chorale_group *group = NULL;
-    require(chorale_open(NULL, &group) == CHORALE_OK && chorale_size(group) == 4, "open a group of four");
-    require(strstr(chorale_describe(group), "verbs") != NULL, chorale_describe(group));
-    int32_t *input = mmap(NULL, BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    chorale_group *group = nullptr;
+    require(chorale_open(nullptr, &group) == CHORALE_OK && chorale_size(group) == 4, "open a group of four");
+    require(strstr(chorale_describe(group), "verbs") != nullptr, chorale_describe(group));
+    int32_t *input = mmap(nullptr, BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     require(input != MAP_FAILED, "mmap");
     for (int32_t i = 0; i < COUNT; i++)
         input[i] = (chorale_rank(group) + 1) * i;

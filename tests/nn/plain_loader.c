@@ -30,12 +30,12 @@ static void write_file(const char *name)
         bytes[i] = (unsigned char)(i % RECORD < 2 ? i / RECORD : i * 7 + i / 999);
     (void)snprintf(path, sizeof path, "%s/%s", folder, name);
     FILE *file = fopen(path, "wbe");
-    CHECK(file != NULL && fwrite(bytes, 1, sizeof bytes, file) == sizeof bytes && fclose(file) == 0);
+    CHECK(file != nullptr && fwrite(bytes, 1, sizeof bytes, file) == sizeof bytes && fclose(file) == 0);
 }
 
 static struct loader *open_loader(const struct data *data, const struct data_order *order, int threads)
 {
-    struct loader *loader = NULL;
+    struct loader *loader = nullptr;
     const struct loader_request request = {.data = data,
                                            .batch = BATCH,
                                            .batches = BATCHES,
@@ -54,7 +54,7 @@ static void expect_equal(const struct data *data, const struct data_order *order
     int32_t labels[BATCH];
     struct loader *loader = open_loader(data, order, threads);
     for (uint64_t step = 0; step < BATCHES; step++) {
-        const struct batch *batch = NULL;
+        const struct batch *batch = nullptr;
         CHECK(data_train_batch(data, order, step, 1, wanted, labels) >= 0);
         CHECK(loader_next(loader, &batch) >= 0 && batch->count == BATCH);
         for (int i = 0; i < ELEMENTS; i++)
@@ -69,9 +69,9 @@ static void expect_equal(const struct data *data, const struct data_order *order
 
 int main(void)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     const struct data_order order = {.seed = 5, .samples = RECORDS, .workers = 2, .batch = BATCH};
-    CHECK(mkdtemp(folder) != NULL);
+    CHECK(mkdtemp(folder) != nullptr);
     write_file("train.bin");
     write_file("test.bin");
     CHECK(data_open(&(struct data_request){.path = folder, .image_size = SIZE, .seed = 5}, &data) >= 0);
@@ -79,7 +79,7 @@ int main(void)
         expect_equal(data, &order, threads);
     for (int taken = 0; taken < 4; taken++) {
         struct loader *loader = open_loader(data, &order, 3);
-        const struct batch *batch = NULL;
+        const struct batch *batch = nullptr;
         for (int b = 0; b < taken; b++) {
             CHECK(loader_next(loader, &batch) >= 0);
             loader_done(loader);

@@ -22,7 +22,7 @@ static inline void close_staging(struct staging *staging)
 static inline enum status open_staging(const struct data *data, struct staging *staging)
 {
     struct stored_images form;
-    *staging = (struct staging){.scratch = NULL};
+    *staging = (struct staging){.scratch = nullptr};
     data_form(data, &form);
     TRY(NEW(staging->bytes, (size_t)form.height * (size_t)form.width * (size_t)form.channels));
     return data_scratch_open(data, &staging->scratch);

@@ -20,7 +20,7 @@ uint8_t *picture_jpeg(const struct picture *picture, size_t *length)
 {
     struct jpeg_compress_struct library;
     struct jpeg_error_mgr errors;
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     unsigned long size = 0;
     const int channels = picture->grey ? 1 : 3;
     library.err = jpeg_std_error(&errors);
@@ -40,7 +40,7 @@ uint8_t *picture_jpeg(const struct picture *picture, size_t *length)
         jpeg_simple_progression(&library);
     jpeg_start_compress(&library, TRUE);
     unsigned char *row = malloc((size_t)picture->width * (size_t)channels);
-    if (row == NULL)
+    if (row == nullptr)
         abort();
     for (int y = 0; y < picture->height; y++) {
         for (int x = 0; x < picture->width; x++)
@@ -61,7 +61,7 @@ uint8_t *picture_jpeg(const struct picture *picture, size_t *length)
 {
     (void)picture;
     *length = 0;
-    return NULL;
+    return nullptr;
 }
 
 #endif

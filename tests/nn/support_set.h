@@ -10,7 +10,7 @@
 /* Accepts any number of bad images. Skips the test if the set needs libjpeg-turbo and the build lacks it. */
 static inline struct data *open_set(const char *path, int image_size)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     const struct data_request request = {.path = path, .image_size = image_size, .seed = 3, .unchecked = true};
     const enum status status = data_open(&request, &data);
     if (status == STATUS_UNAVAILABLE)

@@ -29,9 +29,9 @@ static inline bool variant_at(size_t k, struct variant *variant)
     if (k >= count + sizeof more / sizeof more[0])
         return false;
     const struct method *method = variant->method = k < count ? methods[k] : method_find(more[k - count][0]);
-    const char *period = option_find(method->options, "period") != NULL ? ",period=3" : "";
+    const char *period = option_find(method->options, "period") != nullptr ? ",period=3" : "";
     (void)snprintf(options, sizeof options, "%s%s", k < count ? period : more[k - count][1],
-                   option_find(method->options, "inner") != NULL ? ",inner=one-shot" : "");
+                   option_find(method->options, "inner") != nullptr ? ",inner=one-shot" : "");
     if (options[0] == ',')
         options[0] = ':';
     (void)snprintf(variant->spec, sizeof variant->spec, "%s%s", method->name, options);

@@ -73,7 +73,7 @@ static enum status lazy_update(struct backend *backend, const struct optimizer_s
 
 static enum status lazy_combine(struct backend *backend, const struct combination *sum, bool checks)
 {
-    return optimizer_combine(backend->host, sum, checks ? &backend->ignored : NULL);
+    return optimizer_combine(backend->host, sum, checks ? &backend->ignored : nullptr);
 }
 
 static enum status lazy_finite(struct backend *backend, bool *finite)
@@ -90,7 +90,7 @@ static enum status pass(void *context, uint64_t step, const float *parameters, f
     struct exchange_tally tally;
     float seen[TOY_ELEMENTS];
     for (size_t i = 0; i < TOY_ELEMENTS; i++) {
-        if (watch != NULL && watch->need != NULL)
+        if (watch != nullptr && watch->need != nullptr)
             TRY(watch->need(watch->context, i + 1));
         seen[i] = parameters[i];
     }
@@ -98,7 +98,7 @@ static enum status pass(void *context, uint64_t step, const float *parameters, f
         if (seen[i] != parameters[i] && !member->trial->spoils)
             return fail(STATUS_INTERNAL, "parameter %zu has changed since the forward pass", i);
         gradient[i] = spoils && i == 7 ? NAN : (float)toy_gradient(member->rank, step, i, (double)parameters[i]);
-        if (watch != NULL)
+        if (watch != nullptr)
             TRY(watch->ready(watch->context, i));
     }
     TRY(exchanges_take(member->request.exchanges, 0, &tally));
@@ -122,7 +122,7 @@ static struct method_plan *plan_of(const char *text, int workers)
     struct method_plan *plan;
     EXPECT_OK(layout_flat(workers, &layout));
     cr_assert_eq(spec_parse(text, &spec), STATUS_OK, "%s", status_message());
-    EXPECT_OK(spec_read_files(&spec, read_matrix, NULL));
+    EXPECT_OK(spec_read_files(&spec, read_matrix, nullptr));
     cr_assert_eq(plan_create(&spec, &layout, 7, &plan), STATUS_OK, "%s", status_message());
     spec_release(&spec);
     layout_release(&layout);
@@ -158,8 +158,8 @@ static enum status open_member(struct member *member)
     member->request = (struct acts_request){
         .plan = member->plan, .space = {.comm = member->comm}, .squares = trial->adamw, .overlap = trial->overlap};
     TRY(exchanges_create(&exchange, &member->request.exchanges));
-    TRY(optimizer_create(&model, &settings, NULL, &member->backend.host));
-    TRY(optimizer_create(&model, &settings, trial->lazy ? &on : NULL, &member->request.optimizer));
+    TRY(optimizer_create(&model, &settings, nullptr, &member->backend.host));
+    TRY(optimizer_create(&model, &settings, trial->lazy ? &on : nullptr, &member->request.optimizer));
     TRY(acts_create(&member->request, &member->acts));
     for (int v = 0; v < member->plan->vectors; v++)
         for (size_t i = 0; i < TOY_ELEMENTS && plan_starts_as_parameters(member->plan, v); i++)
@@ -192,14 +192,14 @@ static void *work(void *context)
     (void)snprintf(member->message, sizeof member->message, "%s", status_message());
     if (member->status < 0 && !member->plan->facts.replicated)
         member->trial->failed = true;
-    return NULL;
+    return nullptr;
 }
 
 /* This takes the place of the job, which ends all waits after a worker has failed. */
 static enum status check_peers(void *context)
 {
     const struct member *member = context;
-    return member->acts != NULL && member->trial->failed ? fail(STATUS_PEER_LOST, "a peer has failed") : STATUS_OK;
+    return member->acts != nullptr && member->trial->failed ? fail(STATUS_PEER_LOST, "a peer has failed") : STATUS_OK;
 }
 
 static void close_member(struct member *member)
@@ -208,7 +208,7 @@ static void close_member(struct member *member)
     memcpy(member->result, acts_vector(member->acts, PARAMETERS), sizeof member->result);
     member->clean = true;
     for (int v = 0; v < member->plan->vectors; v++)
-        for (size_t i = 0; i < TOY_ELEMENTS && acts_vector(member->acts, v) != NULL; i++)
+        for (size_t i = 0; i < TOY_ELEMENTS && acts_vector(member->acts, v) != nullptr; i++)
             member->clean = member->clean && isfinite(acts_vector(member->acts, v)[i]);
     exchanges_destroy(member->request.exchanges);
     free(member->bucket);
@@ -231,9 +231,9 @@ static void run(struct trial *trial, struct member *members)
         EXPECT_OK(comm_open(&request, &members[r].comm));
     }
     for (int r = 0; r < trial->workers; r++)
-        cr_assert_eq(pthread_create(&threads[r], NULL, work, &members[r]), 0);
+        cr_assert_eq(pthread_create(&threads[r], nullptr, work, &members[r]), 0);
     for (int r = 0; r < trial->workers; r++)
-        cr_assert_eq(pthread_join(threads[r], NULL), 0);
+        cr_assert_eq(pthread_join(threads[r], nullptr), 0);
     for (int r = 0; r < trial->workers; r++) {
         cr_assert(trial->spoils || members[r].status == STATUS_OK, "%s: %s", trial->spec, members[r].message);
         close_member(&members[r]);
@@ -314,7 +314,7 @@ static void expect_like_ensemble(struct trial *trial, struct ensemble *ensemble)
     struct member members[CAPACITY];
     float average[TOY_ELEMENTS];
     run(trial, members);
-    EXPECT_OK(optimizer_create(&model, &settings, NULL, &optimizer));
+    EXPECT_OK(optimizer_create(&model, &settings, nullptr, &optimizer));
     ensemble_run_to(ensemble, STEPS);
     perform_turns(ensemble, optimizer);
     ensemble_finish(ensemble, RATE(STEPS));

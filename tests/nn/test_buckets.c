@@ -7,7 +7,7 @@
 
 static void expect_buckets(size_t bytes, size_t count, const struct bucket *wanted)
 {
-    struct bucket *buckets = NULL;
+    struct bucket *buckets = nullptr;
     size_t made = 0;
     EXPECT_OK(buckets_cut((const size_t[]){10, 1, 5, 4, 20}, 5, bytes, 1, &buckets, &made));
     cr_assert_not_null(buckets);
@@ -41,7 +41,7 @@ Test(buckets, the_first_is_smaller)
     static const size_t bytes[] = {BUCKET_FIRST, 3 << 19, 2 << 20, BUCKET_WHOLE};
     static const size_t first[] = {2, 2, 2, 9}, second[] = {2, 3, 4, 0};
     for (size_t k = 0; k < 4; k++) {
-        struct bucket *buckets = NULL;
+        struct bucket *buckets = nullptr;
         size_t made = 0;
         EXPECT_OK(buckets_cut(tensors_of_512_kib, 9, bytes[k], 1, &buckets, &made));
         cr_assert_not_null(buckets);
@@ -73,7 +73,7 @@ Test(buckets, tiny_ones_join_the_next_of_their_fragment)
 Test(buckets, of_resnet50_on_a_gpu_are_five_large_ones)
 {
     struct model *model;
-    struct bucket *buckets = NULL;
+    struct bucket *buckets = nullptr;
     size_t size[161], count = 0, end = 25557032;
     cr_assert_eq(model_create("resnet50", 1000, 224, &model), STATUS_OK);
     cr_assert_eq(model->tensors, 161);

@@ -18,9 +18,9 @@ static void for_each_layered(void (*check)(const char *path))
 {
     glob_t found;
     size_t checked = 0;
-    cr_assert_eq(glob(FOLDER "*.txt", 0, NULL, &found), 0); /* NOLINT(concurrency-mt-unsafe): one thread */
+    cr_assert_eq(glob(FOLDER "*.txt", 0, nullptr, &found), 0); /* NOLINT(concurrency-mt-unsafe): one thread */
     for (size_t i = 0; i < found.gl_pathc; i++) {
-        if (strstr(found.gl_pathv[i], EVEN) != NULL || strstr(found.gl_pathv[i], "/gpt2-") != NULL)
+        if (strstr(found.gl_pathv[i], EVEN) != nullptr || strstr(found.gl_pathv[i], "/gpt2-") != nullptr)
             continue;
         check(found.gl_pathv[i]);
         checked++;
@@ -33,7 +33,7 @@ static void expect_current(const char *path)
 {
     struct profile profile;
     struct model *model;
-    struct text wanted = {0};
+    struct text wanted = {};
     char *text;
     size_t length;
     EXPECT_OK(profile_read(path, &profile));
@@ -41,7 +41,7 @@ static void expect_current(const char *path)
     EXPECT_OK(file_read(path, 1 << 20, &text, &length));
     layer_work_lines(model, &wanted);
     const char *before_layers = strstr(text, "\nlayer ");
-    cr_expect(before_layers != NULL && strcmp(before_layers + 1, text_string(&wanted)) == 0,
+    cr_expect(before_layers != nullptr && strcmp(before_layers + 1, text_string(&wanted)) == 0,
               "%s is stale: build the target write_layers, and run it on this file", path);
     free(text);
     text_release(&wanted);
@@ -66,8 +66,8 @@ static void expect_times_of_even_form(const char *path)
     cr_expect_eq(even.layers, 0);
     for (int batch = 1; batch < 1000; batch *= 3) {
         double ours[2], theirs[2];
-        profile_times(&layered, batch, &ours[0], &ours[1], NULL);
-        profile_times(&even, batch, &theirs[0], &theirs[1], NULL);
+        profile_times(&layered, batch, &ours[0], &ours[1], nullptr);
+        profile_times(&even, batch, &theirs[0], &theirs[1], nullptr);
         cr_expect(ours[0] == theirs[0] && ours[1] == theirs[1], "%s at batch %d", path, batch);
         cr_expect_eq(profile_backward_until(&layered, batch, 0), theirs[1], "%s at batch %d", path, batch);
     }

@@ -30,13 +30,13 @@ static struct checkpoint_identity write_one(const char *path, int step)
         {"floats", FLOATS * sizeof(float)}, {"nothing", 0}, {"bytes", BYTES}};
     float floats[FLOATS];
     unsigned char bytes[BYTES];
-    struct checkpoint_writer *writer = NULL;
-    struct checkpoint_identity identity = {0};
+    struct checkpoint_writer *writer = nullptr;
+    struct checkpoint_identity identity = {};
     fill(floats, bytes);
     EXPECT_OK(checkpoint_create(path, json_pack("{si ss}", "step", step, "word", "w\303\266rt"), sections, 3, &writer));
     cr_assert_not_null(writer);
     EXPECT_OK(checkpoint_put(writer, floats));
-    EXPECT_OK(checkpoint_put(writer, NULL));
+    EXPECT_OK(checkpoint_put(writer, nullptr));
     EXPECT_OK(checkpoint_put(writer, bytes));
     cr_expect_not(file_exists(path), "before it is committed");
     EXPECT_OK(checkpoint_commit(writer, &identity));
@@ -47,7 +47,7 @@ Test(checkpoint, reads_back_the_written_sections)
 {
     float floats[FLOATS], wanted[FLOATS];
     unsigned char bytes[BYTES], wanted_bytes[BYTES];
-    struct checkpoint *checkpoint = NULL;
+    struct checkpoint *checkpoint = nullptr;
     struct stat about;
     size_t length = 1;
     const struct checkpoint_identity identity = write_one("file", 40);
@@ -63,7 +63,7 @@ Test(checkpoint, reads_back_the_written_sections)
     EXPECT_OK(checkpoint_verify(checkpoint));
     EXPECT_OK(checkpoint_read(checkpoint, "bytes", bytes, BYTES));
     EXPECT_OK(checkpoint_read(checkpoint, "floats", floats, sizeof floats));
-    EXPECT_OK(checkpoint_read(checkpoint, "nothing", NULL, 0));
+    EXPECT_OK(checkpoint_read(checkpoint, "nothing", nullptr, 0));
     cr_expect_arr_eq(floats, wanted, sizeof floats);
     cr_expect_arr_eq(bytes, wanted_bytes, sizeof bytes);
     cr_expect(checkpoint_has(checkpoint, "nothing", &length));
@@ -89,7 +89,7 @@ static void put(const char *path, const void *bytes, size_t length)
 /* Read the file the way --resume does. */
 static enum status read_all(const char *path)
 {
-    struct checkpoint *checkpoint = NULL;
+    struct checkpoint *checkpoint = nullptr;
     TRY(checkpoint_open(path, &checkpoint));
     const enum status status = checkpoint_verify(checkpoint);
     checkpoint_close(checkpoint);
@@ -125,7 +125,7 @@ static size_t mutate(uint64_t key, unsigned char *file, size_t length)
 
 Test(checkpoint, rejects_every_modification)
 {
-    char *good = NULL;
+    char *good = nullptr;
     size_t length = 0;
     (void)write_one("file", 40);
     EXPECT_OK(file_read("file", 1 << 20, &good, &length));
@@ -150,7 +150,7 @@ Test(checkpoint, rejects_every_modification)
 /* Flip every bit of the first line and the header, and truncate to every length. */
 Test(checkpoint, no_bit_and_no_length_of_it_may_differ)
 {
-    char *good = NULL;
+    char *good = nullptr;
     size_t length = 0;
     (void)write_one("file", 40);
     EXPECT_OK(file_read("file", 1 << 20, &good, &length));
@@ -224,7 +224,7 @@ Test(checkpoint, explains_why_a_foreign_file_is_rejected)
 
 Test(checkpoint, formats_and_parses_file_names)
 {
-    struct text path = {0};
+    struct text path = {};
     uint64_t step = 0;
     checkpoint_path("run", 40, -1, &path);
     cr_expect_str_eq(text_string(&path), "run/checkpoint-000000040");
@@ -247,7 +247,7 @@ static void touch(const char *name)
 
 Test(checkpoint, pruning_keeps_two_and_removes_unfinished_files)
 {
-    uint64_t *steps = NULL;
+    uint64_t *steps = nullptr;
     size_t count = 0;
     static const char *const stay[] = {"checkpoint-000000030", "checkpoint-000000030.worker-0",
                                        "checkpoint-000000040", "checkpoint-000000040.worker-1",
@@ -293,7 +293,7 @@ Test(checkpoint, a_folder_that_is_called_like_one_is_noticed)
 Test(checkpoint, leaves_no_file_when_abandoned)
 {
     static const struct checkpoint_section sections[] = {{"bytes", 3}, {"more", 1}};
-    struct checkpoint_writer *writer = NULL;
+    struct checkpoint_writer *writer = nullptr;
     EXPECT_OK(checkpoint_create("file", json_object(), sections, 2, &writer));
     EXPECT_OK(checkpoint_put(writer, "abc"));
     cr_expect_not(file_exists("file"));
@@ -301,7 +301,7 @@ Test(checkpoint, leaves_no_file_when_abandoned)
     cr_expect_not(file_exists("file.tmp"));
     EXPECT_OK(checkpoint_create("file", json_object(), sections, 2, &writer));
     EXPECT_OK(checkpoint_put(writer, "abc"));
-    EXPECT_FAIL(STATUS_INTERNAL, "", checkpoint_commit(writer, NULL));
+    EXPECT_FAIL(STATUS_INTERNAL, "", checkpoint_commit(writer, nullptr));
     cr_expect_not(file_exists("file"));
     cr_expect_not(file_exists("file.tmp"));
     EXPECT_FAIL(STATUS_IO, "", checkpoint_create("absent/file", json_object(), sections, 2, &writer));

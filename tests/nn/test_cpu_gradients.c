@@ -291,7 +291,7 @@ static struct gradient_case case_here(size_t k)
 static struct model *model_of(const struct gradient_case *c)
 {
     struct build build;
-    struct model *model = NULL;
+    struct model *model = nullptr;
     build_begin(&build, c->name, 10, c->size, c->channels);
     c->layers(&build, c);
     OK(build_end(&build, &model));
@@ -394,7 +394,7 @@ static void trial_begin(const struct gradient_case *c, struct trial *trial)
     trial->pixels = (size_t)c->batch * (size_t)(c->channels * c->size * c->size);
     trial->results = (size_t)c->batch * (size_t)(last->out_channels * last->out_height * last->out_width);
     trial->images = floats(trial->pixels);
-    trial->image_gradient = c->channels % 8 == 0 ? floats(trial->pixels) : NULL; /* not for plain images */
+    trial->image_gradient = c->channels % 8 == 0 ? floats(trial->pixels) : nullptr; /* not for plain images */
     trial->parameters = floats(model->parameters);
     trial->gradients = floats(model->parameters);
     trial->state = floats(model->state);
@@ -403,8 +403,8 @@ static void trial_begin(const struct gradient_case *c, struct trial *trial)
     OK(net_create(&(struct net_request){.model = model,
                                         .batch = c->batch,
                                         .threads = 1,
-                                        .image_gradient = trial->image_gradient != NULL,
-                                        .sums = c->together ? &sums : NULL},
+                                        .image_gradient = trial->image_gradient != nullptr,
+                                        .sums = c->together ? &sums : nullptr},
                   &trial->net));
     float *canonical = floats(model->parameters);
     fill_images(c->data, trial->images, trial->pixels);
@@ -431,7 +431,7 @@ static void trial_end(struct trial *trial)
 static double loss(struct trial *trial)
 {
     double sum = 0;
-    OK(net_train(trial->net, trial->parameters, trial->state, trial->images, NULL));
+    OK(net_train(trial->net, trial->parameters, trial->state, trial->images, nullptr));
     net_read_output(trial->net, trial->result);
     for (size_t i = 0; i < trial->results; i++)
         sum += (double)trial->weight[i] * (double)trial->result[i];
@@ -444,8 +444,8 @@ static void backward(struct trial *trial)
     net_write_last_gradient(trial->net, trial->weight);
     for (size_t i = 0; i < trial->model->parameters; i++)
         trial->gradients[i] = NAN;
-    OK(net_backward(trial->net, trial->parameters, trial->gradients, NULL));
-    if (trial->image_gradient != NULL)
+    OK(net_backward(trial->net, trial->parameters, trial->gradients, nullptr));
+    if (trial->image_gradient != nullptr)
         net_read_image_gradient(trial->net, trial->image_gradient);
 }
 
@@ -509,7 +509,7 @@ static void run(const struct gradient_case *c)
         try_values(&trial, tensor->name, trial.parameters + tensor->offset, trial.gradients + tensor->offset,
                    tensor->count);
     }
-    if (trial.image_gradient != NULL)
+    if (trial.image_gradient != nullptr)
         try_values(&trial, "the images", trial.images, trial.image_gradient, trial.pixels);
     cr_expect_leq(4 * trial.left_out, trial.tried, "%s: %zu of %zu elements are at a kink", c->name, trial.left_out,
                   trial.tried);
@@ -539,7 +539,7 @@ static const char *kind_name(int kind)
     case LAYER_LINEAR:
         return "linear";
     }
-    return NULL;
+    return nullptr;
 }
 
 /* Flags for a node's fused layers and output layout. */
@@ -559,8 +559,8 @@ struct tally {
 static void count_case(const struct gradient_case *c, struct tally *tally)
 {
     struct model *model = model_of(c);
-    struct plan *plan = NULL;
-    struct region memory = {0};
+    struct plan *plan = nullptr;
+    struct region memory = {};
     OK(cpu_plan_create(&memory, model, c->batch, onednn_block(), c->channels % 8 == 0, &plan));
     for (int k = 0; k < model->layers; k++)
         tally->kind[model->layer[k].kind]++;
@@ -575,12 +575,12 @@ static void count_case(const struct gradient_case *c, struct tally *tally)
 
 Test(cpu_gradients, cases_cover_every_layer_fusion_and_algorithm)
 {
-    struct tally tally = {0};
+    struct tally tally = {};
     for (size_t k = 0; k < CASES; k++) {
         const struct gradient_case c = case_here(k);
         count_case(&c, &tally);
     }
-    for (int kind = 0; kind_name(kind) != NULL; kind++)
+    for (int kind = 0; kind_name(kind) != nullptr; kind++)
         cr_expect_gt(tally.kind[kind], 0, "no case of %s", kind_name(kind));
     for (int folded = 0; folded <= FORM_FOLDED; folded += FORM_FOLDED) {
         for (int k = 0; k < 4; k++) /* with and without bias and ReLU */
@@ -622,7 +622,7 @@ static void try_loss(size_t count, size_t classes, double smoothing)
     for (size_t n = 0; n < count; n++)
         labels[n] = (int32_t)((n * 7 + 2) % classes);
     double sum = 0;
-    OK(cross_entropy(&of, &sum, &correct, NULL, gradient));
+    OK(cross_entropy(&of, &sum, &correct, nullptr, gradient));
     for (size_t k = 0; k < count * classes; k++) {
         double difference[2];
         for (int half = 0; half < 2; half++) {
@@ -630,10 +630,10 @@ static void try_loss(size_t count, size_t classes, double smoothing)
             double up, down;
             logits[k] = here + h;
             const double above = (double)logits[k];
-            OK(cross_entropy(&of, &up, &correct, NULL, NULL));
+            OK(cross_entropy(&of, &up, &correct, nullptr, nullptr));
             logits[k] = here - h;
             const double below = (double)logits[k];
-            OK(cross_entropy(&of, &down, &correct, NULL, NULL));
+            OK(cross_entropy(&of, &down, &correct, nullptr, nullptr));
             logits[k] = here;
             difference[half] = (up - down) / (above - below);
         }

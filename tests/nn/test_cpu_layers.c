@@ -69,7 +69,7 @@ static struct model *model_of(const struct layer_case *c)
         if (is(c, "linear"))
             build_linear(&build, pool, "linear", c->out);
     }
-    struct model *model = NULL;
+    struct model *model = nullptr;
     OK(build_end(&build, &model));
     return model;
 }
@@ -121,7 +121,7 @@ static void run_loss(FILE *file, const struct layer_case *c)
         labels[n] = (int32_t)(n * 7 % classes);
     double loss = 0;
     const struct cross_entropy of = {.logits = logits, .labels = labels, .count = batch, .classes = classes};
-    OK(cross_entropy(&of, &loss, &correct, NULL, gradient));
+    OK(cross_entropy(&of, &loss, &correct, nullptr, gradient));
     compare(file, "output", c, 1, &(float){(float)loss});
     compare(file, "input_gradient", c, 1, gradient);
     free(logits);
@@ -140,20 +140,20 @@ static void run_layer(FILE *file, const struct layer_case *c, int threads)
     if (is(c, "add_relu"))
         formula_fill(SEED_INPUT, 1, 0, images, in);
 
-    struct net *net = NULL;
+    struct net *net = nullptr;
     bool image_gradient = c->channels != 3;
     omp_set_num_threads(threads); /* idle threads would spin */
     OK(net_create(
         &(struct net_request){.model = model, .batch = c->batch, .threads = threads, .image_gradient = image_gradient},
         &net));
     OK(net_to_native(net, canonical, native));
-    OK(net_train(net, native, state, images, NULL));
+    OK(net_train(net, native, state, images, nullptr));
     net_read_output(net, result);
     compare(file, "output", c, threads, result);
 
     formula_fill(SEED_GRADIENT, 1, 0, result, out);
     net_write_last_gradient(net, result);
-    OK(net_backward(net, native, gradients, NULL));
+    OK(net_backward(net, native, gradients, nullptr));
     if (image_gradient) {
         net_read_image_gradient(net, result);
         compare(file, "input_gradient", c, threads, result);
@@ -194,9 +194,9 @@ static void run_all(int threads)
 Test(cpu_layers, the_instruction_set_is_the_one_asked_for)
 {
     const char *asked = getenv("ONEDNN_MAX_CPU_ISA");
-    if (asked == NULL)
+    if (asked == nullptr)
         cr_skip_test("ONEDNN_MAX_CPU_ISA is not set");
-    struct text text = {0};
+    struct text text = {};
     onednn_describe(&text);
     cr_expect_eq(onednn_block(), strncmp(asked, "AVX512", 6) == 0 ? 16 : 8, "%s: %s", asked, text_string(&text));
     text_release(&text);
@@ -248,7 +248,7 @@ static void run_norm(const struct kernels *kernels, size_t block, bool folded, b
                         .inverse = inverse,
                         .scale = scale,
                         .shift = shift};
-    OK(norm_train(&norm, parameters, run->state, with_addend ? addend : NULL, true, result));
+    OK(norm_train(&norm, parameters, run->state, with_addend ? addend : nullptr, true, result));
     OK(norm_backward(&norm, &(struct norm_backward){.parameters = parameters,
                                                     .result = result,
                                                     .relu = true,
@@ -305,13 +305,13 @@ Test(cpu_kernels, plain_and_vector_code_give_the_same_bits)
 
 Test(cpu_kernels, a_nan_is_never_hidden_by_relu)
 {
-    float x[8], y[8], one[LANES], zero[LANES] = {0};
+    float x[8], y[8], one[LANES], zero[LANES] = {};
     for (size_t k = 0; k < LANES; k++)
         one[k] = 1;
     for (size_t k = 0; k < 8; k++)
         x[k] = k % 2 ? -1.0F : (float)NAN;
     struct runs runs = {1, 8, 0};
-    kernels_select()->scale_shift(&runs, x, NULL, one, zero, true, y);
+    kernels_select()->scale_shift(&runs, x, nullptr, one, zero, true, y);
     for (size_t k = 0; k < 8; k++)
         cr_expect(k % 2 ? y[k] == 0 : isnan(y[k]));
 }
@@ -338,7 +338,7 @@ Test(cpu_kernels, a_nan_comes_through_max_pooling)
     for (int which = 0; which < 3; which++) {
         for (int nan = 0; nan < TAPS; nan++) {
             for (int outside = 0; outside < TAPS; outside++) {
-                float x[TAPS * WIDTH], y[WIDTH], dx[TAPS * WIDTH] = {0};
+                float x[TAPS * WIDTH], y[WIDTH], dx[TAPS * WIDTH] = {};
                 uint8_t index[WIDTH];
                 ptrdiff_t offset[TAPS];
                 for (int t = 0; t < TAPS; t++) {
@@ -365,11 +365,11 @@ Test(cpu_kernels, a_nan_comes_through_max_pooling)
 
 Test(cpu_loss, reports_a_label_out_of_range)
 {
-    float logits[4] = {0};
+    float logits[4] = {};
     double loss;
     size_t correct;
     const struct cross_entropy of = {.logits = logits, .labels = (int32_t[]){0, 2}, .count = 2, .classes = 2};
-    cr_expect_eq(cross_entropy(&of, &loss, &correct, NULL, NULL), STATUS_FORMAT);
+    cr_expect_eq(cross_entropy(&of, &loss, &correct, nullptr, nullptr), STATUS_FORMAT);
     cr_expect_str_eq(status_message(), "label 2 of image 1: the model has classes 0 to 1");
 }
 
@@ -383,7 +383,7 @@ Test(cpu_loss, nan_logits_are_never_correct)
         const struct cross_entropy of = {.logits = logits[k], .labels = &label, .count = 1, .classes = 8};
         double loss = 0;
         size_t top1 = 1, top5 = 1;
-        cr_assert_eq(cross_entropy(&of, &loss, &top1, &top5, NULL), STATUS_OK);
+        cr_assert_eq(cross_entropy(&of, &loss, &top1, &top5, nullptr), STATUS_OK);
         cr_expect(isnan(loss));
         cr_expect_eq(top1, 0);
         cr_expect_eq(top5, 0);
@@ -409,14 +409,14 @@ Test(cpu_loss, label_smoothing_matches_its_definition)
             expected -= (smoothing / CLASSES + (k == labels[n] ? 1 - smoothing : 0)) *
                         log(exp((double)logits[n * CLASSES + k]) / sum);
     }
-    OK(cross_entropy(&of, &loss, &correct, NULL, gradient));
+    OK(cross_entropy(&of, &loss, &correct, nullptr, gradient));
     cr_expect_float_eq(loss, expected, 1e-12, "%.15g, not %.15g", loss, expected);
     for (int k = 0; k < COUNT * CLASSES; k++) {
         const float value = logits[k];
         logits[k] = value + (float)step;
-        OK(cross_entropy(&of, &up, &correct, NULL, NULL));
+        OK(cross_entropy(&of, &up, &correct, nullptr, nullptr));
         logits[k] = value - (float)step;
-        OK(cross_entropy(&of, &down, &correct, NULL, NULL));
+        OK(cross_entropy(&of, &down, &correct, nullptr, nullptr));
         logits[k] = value;
         cr_expect_float_eq((double)gradient[k], (up - down) / (2 * step) / COUNT, 1e-6);
     }

@@ -65,19 +65,19 @@ static void *work(void *context)
     const struct model *model = worker->model;
     const struct worker_sums sums = {.context = worker, .add = add_at_meeting};
     const struct backend_request request = {
-        .model = model, .batch = worker->batch, .threads = 1, .sums = worker->meeting != NULL ? &sums : NULL};
-    struct backend *backend = NULL;
+        .model = model, .batch = worker->batch, .threads = 1, .sums = worker->meeting != nullptr ? &sums : nullptr};
+    struct backend *backend = nullptr;
     OK(backend_cpu.open(&request, &backend));
     float *parameters = floats(model->parameters), *gradients = floats(model->parameters);
     OK(backend_cpu.to_native(backend, worker->parameters, parameters));
     const struct batch batch = {.count = worker->batch, .canonical = worker->images, .labels = worker->labels};
-    OK(backend_cpu.step(backend, parameters, worker->state, &batch, gradients, NULL));
+    OK(backend_cpu.step(backend, parameters, worker->state, &batch, gradients, nullptr));
     OK(backend_cpu.collect(backend, &worker->result));
     OK(backend_cpu.to_canonical(backend, gradients, worker->gradients));
     free(parameters);
     free(gradients);
     backend_cpu.close(backend);
-    return NULL;
+    return nullptr;
 }
 
 /* |a - b| / |b| */
@@ -107,7 +107,7 @@ static void worker_free(struct worker *worker)
 /* The name "plain" selects a small model without batch norm. */
 static struct model *make_model(const char *name, int size)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     struct build build;
     if (strcmp(name, "plain") != 0) {
         OK(model_create(name, CLASSES, size, &model));
@@ -153,7 +153,7 @@ static void parts_make_a_whole(const char *name, int size, int workers, const in
     whole.labels = labels;
     (void)work(&whole);
 
-    cr_assert_eq(pthread_barrier_init(&meeting.barrier, NULL, (unsigned)workers), 0);
+    cr_assert_eq(pthread_barrier_init(&meeting.barrier, nullptr, (unsigned)workers), 0);
     for (int r = 0, first = 0; r < workers; first += batch[r++]) {
         worker[r] = worker_make(model, state);
         worker[r].meeting = &meeting;
@@ -162,12 +162,12 @@ static void parts_make_a_whole(const char *name, int size, int workers, const in
         worker[r].parameters = parameters;
         worker[r].images = images + (size_t)first * image;
         worker[r].labels = labels + first;
-        cr_assert_eq(pthread_create(&thread[r], NULL, work, &worker[r]), 0);
+        cr_assert_eq(pthread_create(&thread[r], nullptr, work, &worker[r]), 0);
     }
     double loss = 0;
     for (int r = 0; r < workers; r++) {
         const double share = (double)batch[r] / all;
-        cr_assert_eq(pthread_join(thread[r], NULL), 0);
+        cr_assert_eq(pthread_join(thread[r], nullptr), 0);
         loss += share * worker[r].result.loss;
         for (size_t i = 0; i < model->parameters; i++)
             mean[i] += (float)share * worker[r].gradients[i];
@@ -217,16 +217,16 @@ static enum status add_nothing(void *context, double *values, size_t count)
 
 Test(norms, a_failure_ends_the_step)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     const struct worker_sums sums = {.add = add_nothing};
-    struct backend *backend = NULL;
+    struct backend *backend = nullptr;
     OK(model_create("cnn", CLASSES, 8, &model));
     OK(backend_cpu.open(&(struct backend_request){.model = model, .batch = 2, .threads = 1, .sums = &sums}, &backend));
     float *parameters = floats(model->parameters), *state = floats(model->state), *images = floats(2 * 3 * 64);
     const int32_t labels[2] = {0, 1};
     const struct batch batch = {.count = 2, .canonical = images, .labels = labels};
     float *gradients = floats(model->parameters);
-    cr_expect_eq(backend_cpu.step(backend, parameters, state, &batch, gradients, NULL), STATUS_TIMEOUT);
+    cr_expect_eq(backend_cpu.step(backend, parameters, state, &batch, gradients, nullptr), STATUS_TIMEOUT);
     backend_cpu.close(backend);
     free(gradients);
     free(parameters);

@@ -35,7 +35,7 @@ struct tensors {
 
 static float *floats(size_t count)
 {
-    float *values = NULL;
+    float *values = nullptr;
     cr_assert_eq(posix_memalign((void **)&values, 64, count * sizeof *values), 0);
     memset(values, 0xFF, count * sizeof *values); /* unwritten elements stay NaN */
     return values;
@@ -47,8 +47,8 @@ static struct tensors make(const struct shape *shape, float unit)
     const size_t pixels = shape->images * shape->height * shape->width;
     const size_t x = pixels * shape->in, y = pixels * shape->out, w = shape->in * shape->out;
     struct tensors t = {
-        .source = {shape->images, shape->in, shape->height, shape->width, BLOCK, shape->folded, x, NULL},
-        .result = {shape->images, shape->out, shape->height, shape->width, BLOCK, shape->folded, y, NULL},
+        .source = {shape->images, shape->in, shape->height, shape->width, BLOCK, shape->folded, x, nullptr},
+        .result = {shape->images, shape->out, shape->height, shape->width, BLOCK, shape->folded, y, nullptr},
         .count = {[X] = x, [W] = w, [DY] = y, [JOINED] = x, [Y] = y, [DX] = x, [DW] = w}};
     if (!pointwise_supported(&t.source, &t.result))
         cr_skip_test("the processor has no AVX-512");
@@ -155,7 +155,7 @@ static struct model *bottlenecks(void)
                   {64, 2, {"1a", "1b", "1c"}},
                   {192, 1, {"2a", "2b", "2c"}},
                   {512, 2, {"3a", "3b", "3c"}}};
-    struct model *model = NULL;
+    struct model *model = nullptr;
     struct build build;
     build_begin(&build, "bottlenecks", 3, 15, 3);
     int x = build_relu(&build, conv_norm(&build, BUILD_IMAGES, 9, 1, 128, 3, 1), "stem");
@@ -177,7 +177,7 @@ static float *gradients_of(const struct model *model, bool onednn, int trained)
     enum { BATCH = 3, PIXELS = BATCH * 3 * 15 * 15 };
     float *canonical = floats(model->parameters), *native = floats(model->parameters), *state = floats(model->state);
     float *gradients = floats(model->parameters), images[PIXELS];
-    struct net *net = NULL;
+    struct net *net = nullptr;
     OK(net_create(&(struct net_request){.model = model, .batch = BATCH, .threads = 1, .onednn_pointwise = onednn},
                   &net));
     model_initialise(model, 5, canonical, state);
@@ -191,10 +191,10 @@ static float *gradients_of(const struct model *model, bool onednn, int trained)
     for (int step = 0; step < 2; step++) {
         const int count = step == 0 ? BATCH : trained;
         net_set_images(net, count, count);
-        OK(net_train(net, native, state, images, NULL));
+        OK(net_train(net, native, state, images, nullptr));
         for (int k = 0; k < BATCH * 3; k++)
             net_last_gradient(net)[k] = k / 3 < count ? (float)(k * 5 % 7) - 3 : 0;
-        OK(net_backward(net, native, gradients, NULL));
+        OK(net_backward(net, native, gradients, nullptr));
     }
     OK(net_to_canonical(net, gradients, canonical));
     net_destroy(net);

@@ -89,7 +89,7 @@ static struct step_result step(struct trainee *t)
 {
     const struct batch batch = images(t, 0, t->batch);
     struct step_result result;
-    OK(backend_cpu.step(t->backend, t->parameters, t->state, &batch, t->gradients, NULL));
+    OK(backend_cpu.step(t->backend, t->parameters, t->state, &batch, t->gradients, nullptr));
     OK(backend_cpu.collect(t->backend, &result));
     return result;
 }
@@ -307,8 +307,8 @@ Test(cpu_train, gradients_are_the_slopes_of_the_loss)
 static void expect_plans(const struct model *model)
 {
     for (int block = 8; block <= 16; block *= 2) {
-        struct region memory = {0};
-        struct plan *plan = NULL;
+        struct region memory = {};
+        struct plan *plan = nullptr;
         cr_expect_eq(cpu_plan_create(&memory, model, 3, block, false, &plan), STATUS_OK, "%s, %d pixels: %s",
                      model->name, model->image_size, status_message());
         region_release(&memory);
@@ -323,7 +323,7 @@ Test(cpu_train, every_model_has_a_plan_at_every_size_that_it_accepts)
     for (size_t k = 0; k < sizeof names / sizeof *names; k++) {
         int accepted = 0;
         for (int size = 1; size <= LARGEST; size++) {
-            struct model *model = NULL;
+            struct model *model = nullptr;
             const enum status status = model_create(names[k], 10, size, &model);
             cr_assert(status == STATUS_OK || status == STATUS_USAGE, "%s", status_message());
             if (status == STATUS_USAGE)
@@ -494,8 +494,8 @@ Test(cpu_train, running_statistics_approach_those_of_the_batch)
 
 Test(cpu_train, wrong_requests_are_refused)
 {
-    struct model *model = NULL;
-    struct backend *backend = NULL;
+    struct model *model = nullptr;
+    struct backend *backend = nullptr;
     OK(model_create("cnn", 10, 28, &model));
     cr_expect_lt(backend_cpu.open(&(struct backend_request){.model = model, .batch = 0, .threads = 1}, &backend), 0);
     cr_expect_lt(backend_cpu.open(&(struct backend_request){.model = model, .batch = 1, .threads = 0}, &backend), 0);
@@ -503,7 +503,7 @@ Test(cpu_train, wrong_requests_are_refused)
     cr_expect_eq(backend_cpu.open(&half, &backend), STATUS_REFUSED);
     cr_expect_not_null(strstr(status_message(), "bf16"));
     cr_expect_null(backend);
-    backend_cpu.close(NULL);
+    backend_cpu.close(nullptr);
     model_destroy(model);
 
     struct trainee t = train_open("cnn", 28, 2, 1);
@@ -514,9 +514,9 @@ Test(cpu_train, wrong_requests_are_refused)
     t.labels[1] = 10;
     struct step_result result;
     const struct batch bad = images(&t, 0, 2), large = images(&t, 0, 3);
-    cr_expect_eq(backend_cpu.step(t.backend, t.parameters, t.state, &bad, t.gradients, NULL), STATUS_FORMAT);
+    cr_expect_eq(backend_cpu.step(t.backend, t.parameters, t.state, &bad, t.gradients, nullptr), STATUS_FORMAT);
     cr_expect_eq(backend_cpu.collect(t.backend, &result), STATUS_INTERNAL, "a step that failed has no result");
-    cr_expect_eq(backend_cpu.step(t.backend, t.parameters, t.state, &large, t.gradients, NULL), STATUS_INTERNAL);
+    cr_expect_eq(backend_cpu.step(t.backend, t.parameters, t.state, &large, t.gradients, nullptr), STATUS_INTERNAL);
     train_close(&t);
 }
 
@@ -531,7 +531,7 @@ Test(cpu_train, reference_kernels_give_a_warning_and_right_gradients)
 {
     cr_assert_eq(setenv("ONEDNN_MAX_CPU_ISA", "SSE41", 1) | setenv("DNNL_MAX_CPU_ISA", "SSE41", 1), 0);
     struct trainee t = train_open("cnn", 8, 3, 1);
-    struct backend *second = NULL;
+    struct backend *second = nullptr;
     int warnings = 0;
     const struct backend_request request = {
         .model = t.model, .batch = 3, .threads = 1, .note = count_warning, .note_context = &warnings};
@@ -563,12 +563,12 @@ Test(cpu_isa, every_size_of_image_and_batch_has_fast_kernels)
     static const int batches[] = {1, 2, 3, 4, 8, 16, 32};
     for (size_t k = 0; k < sizeof networks / sizeof networks[0]; k++) {
         for (const int *size = networks[k].size; *size; size++) {
-            struct model *model = NULL;
+            struct model *model = nullptr;
             OK(model_create(networks[k].name, 10, *size, &model));
             for (size_t b = 0; b < sizeof batches / sizeof batches[0]; b++) {
                 if (!sampled(k + (size_t)(size - networks[k].size), b, 5))
                     continue;
-                struct backend *backend = NULL;
+                struct backend *backend = nullptr;
                 int warnings = 0;
                 struct backend_request request = {.model = model,
                                                   .batch = batches[b],
@@ -615,12 +615,12 @@ Test(cpu_isa, a_step_reorders_nothing_and_uses_no_reference_kernels)
         int convolutions = 0, reorders = 0;
         while (fgets(line, sizeof line, log)) {
             const char *call = strstr(line, ",exec,cpu,"); /* oneDNN 3 has more fields before these */
-            if (call == NULL || sscanf(call, ",exec,cpu,%63[^,],%127[^,],", kind, implementation) != 2)
+            if (call == nullptr || sscanf(call, ",exec,cpu,%63[^,],%127[^,],", kind, implementation) != 2)
                 continue;
             convolutions += strcmp(kind, "convolution") == 0;
             reorders += strcmp(kind, "reorder") == 0;
             cr_expect_neq(strncmp(implementation, "ref", 3), 0, "%s: %s", names[k], line);
-            cr_expect_eq(strstr(implementation, "simple"), NULL, "%s: %s", names[k], line);
+            cr_expect_eq(strstr(implementation, "simple"), nullptr, "%s: %s", names[k], line);
         }
         cr_expect_gt(convolutions, 0, "%s: %d convolutions: is the log read?", names[k], convolutions);
         if (!blocks_of_16) /* with AVX-512, oneDNN reorders the weights for backward-data */
@@ -633,7 +633,7 @@ Test(cpu_isa, a_step_reorders_nothing_and_uses_no_reference_kernels)
 Test(cpu_train, the_profile_can_be_read_back)
 {
     struct trainee t = train_open("cnn", 28, 4, 1);
-    struct text text = {0};
+    struct text text = {};
     cr_expect_eq(backend_cpu.profile(t.backend, &text), STATUS_REFUSED);
     double forward = 0, backward = 0;
     for (int k = 0; k < 70; k++) { /* more than LAYER_TIMES_STEPS */

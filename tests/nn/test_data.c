@@ -23,8 +23,8 @@ static void expect_cover(size_t samples, int workers, int batch, enum data_shard
     struct data_order order = {.seed = 7, .samples = samples, .workers = workers, .batch = batch, .shard = shard};
     int32_t *labels = calloc(samples, sizeof *labels);
     unsigned char *seen = calloc(samples, 1);
-    uint32_t *sorted = NULL;
-    cr_assert(labels != NULL && seen != NULL);
+    uint32_t *sorted = nullptr;
+    cr_assert(labels != nullptr && seen != nullptr);
     for (size_t i = 0; i < samples; i++)
         labels[i] = (int32_t)(i * 7 % 10);
     EXPECT_OK(data_sort_by_label(labels, samples, 10, &sorted));
@@ -139,7 +139,7 @@ Test(order, shares_by_label_hold_few_classes)
     enum { SAMPLES = 1000, WORKERS = 5 };
     int32_t labels[SAMPLES];
     int owner[SAMPLES];
-    uint32_t *sorted = NULL;
+    uint32_t *sorted = nullptr;
     for (int i = 0; i < SAMPLES; i++)
         labels[i] = i * 3 % 10;
     EXPECT_OK(data_sort_by_label(labels, SAMPLES, 10, &sorted));
@@ -174,8 +174,8 @@ Test(order, dirichlet_deals_each_sample_once_and_alpha_sets_the_skew)
     static const double alpha[] = {0.001, 1, 10000}, least[] = {0.4, 0.15, 0}, most[] = {0.86, 0.4, 0.06};
     for (int workers = 1; workers <= 7; workers += 2)
         for (int a = 0; a < 3; a++) {
-            uint32_t *dealt = NULL;
-            char seen[DEALT] = {0};
+            uint32_t *dealt = nullptr;
+            char seen[DEALT] = {};
             double skew;
             const struct data_order order = deal(3, workers, alpha[a], &dealt);
             for (size_t i = 0; i < DEALT; i++)
@@ -197,7 +197,7 @@ Test(order, dirichlet_has_the_second_moment_of_its_distribution)
     for (int a = 0; a < 2; a++) {
         double same = 0;
         for (uint64_t seed = 0; seed < SEEDS; seed++) {
-            uint32_t *dealt = NULL;
+            uint32_t *dealt = nullptr;
             (void)deal(seed, WORKERS, alpha[a], &dealt);
             for (size_t w = 0, at = 0; w < WORKERS; at += DEALT / WORKERS + (size_t)(w++ < DEALT % WORKERS))
                 same += dealt_labels[dealt[at + 1]] == dealt_labels[dealt[at + 4]];
@@ -210,9 +210,9 @@ Test(order, dirichlet_has_the_second_moment_of_its_distribution)
 /* A change of this order would make resumed runs see other images. */
 Test(order, dirichlet_depends_only_on_the_seed)
 {
-    uint64_t hash[2] = {0};
+    uint64_t hash[2] = {};
     for (uint64_t seed = 0; seed < 2; seed++) {
-        uint32_t *dealt = NULL;
+        uint32_t *dealt = nullptr;
         const struct data_order order = deal(seed, 5, 0.1, &dealt);
         for (size_t i = 0; i < 1000; i++)
             hash[seed] = hash[seed] * 31 + data_order_sample(&order, 2, i, (int)(i % 5), 0);
@@ -307,7 +307,7 @@ TestSuite(files, .init = enter_folder, .fini = leave_folder);
 
 Test(files, plain_and_gzip_are_read)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_all();
     EXPECT_OK(open_at(".", 2, &data));
     cr_assert_not_null(data);
@@ -327,7 +327,7 @@ Test(files, plain_and_gzip_are_read)
 
 static int32_t first_test_label(void)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     float pixels[12];
     int32_t label = -1;
     EXPECT_OK(open_at(".", 2, &data));
@@ -349,7 +349,7 @@ Test(files, runs_share_inflated_files_until_these_change)
     EXPECT_OK(folder_create("shared"));
     cr_expect_eq(first_test_label(), 1);
 
-    cr_assert_eq(glob("shared/*", 0, NULL, &copies), 0);
+    cr_assert_eq(glob("shared/*", 0, nullptr, &copies), 0);
     cr_assert_eq(copies.gl_pathc, 2, "plain files get no copy");
     cr_assert_eq(stat(copies.gl_pathv[0], &about), 0);
     write_file(copies.gl_pathv[about.st_size == sizeof labels ? 0 : 1], swapped, sizeof swapped);
@@ -358,12 +358,12 @@ Test(files, runs_share_inflated_files_until_these_change)
     cr_expect_eq(first_test_label(), 0, "the copy is read");
     cr_assert_eq(unsetenv("CHORALE_INPUT_LOG"), 0);
 
-    char *log = NULL;
+    char *log = nullptr;
     size_t length = 0;
     bool names_original = false;
     EXPECT_OK(file_read("log", 1000, &log, &length));
     for (const char *entry = log; entry < log + length; entry += strlen(entry) + 1) {
-        names_original |= strstr(entry, "t10k-labels-idx1-ubyte.gz") != NULL;
+        names_original |= strstr(entry, "t10k-labels-idx1-ubyte.gz") != nullptr;
         cr_expect_null(strstr(entry, "shared"));
     }
     cr_expect(names_original);
@@ -376,7 +376,7 @@ Test(files, runs_share_inflated_files_until_these_change)
 
 Test(files, images_are_resized_bilinearly_between_centres)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_all();
     EXPECT_OK(open_at(".", 4, &data));
     cr_assert_not_null(data);
@@ -395,7 +395,7 @@ Test(files, images_are_resized_bilinearly_between_centres)
 
 Test(files, a_stride_walks_the_test_set)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_all();
     EXPECT_OK(open_at(".", 2, &data));
     cr_assert_not_null(data);
@@ -413,7 +413,7 @@ Test(files, a_stride_walks_the_test_set)
 /* Opening must fail with the file name, the reason and advice. */
 static void expect_bad(const char *file, const char *what)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     EXPECT_FAIL(STATUS_FORMAT, what, open_at(".", 2, &data));
     cr_expect_null(data);
     cr_expect_not_null(strstr(status_message(), file), "%s: no %s in it", status_message(), file);
@@ -423,7 +423,7 @@ static void expect_bad(const char *file, const char *what)
 
 Test(files, reports_a_missing_file_with_advice)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_all();
     cr_assert_eq(unlink("train-labels-idx1-ubyte"), 0);
     EXPECT_FAIL(STATUS_IO, "train-labels-idx1-ubyte", open_at(".", 2, &data));
@@ -459,7 +459,7 @@ Test(files, pipes_devices_and_folders_are_refused_at_once)
 
 Test(files, a_truncated_gzip_file_is_refused)
 {
-    char *bytes = NULL;
+    char *bytes = nullptr;
     size_t length = 0;
     write_all();
     EXPECT_OK(file_read("t10k-labels-idx1-ubyte.gz", 1000, &bytes, &length));
@@ -480,7 +480,7 @@ Test(files, a_wrong_magic_number_is_refused)
 
 Test(files, too_many_bytes_or_labels_are_refused)
 {
-    unsigned char longer[sizeof images + 1] = {0};
+    unsigned char longer[sizeof images + 1] = {};
     static const unsigned char one[] = {0, 0, 8, 1, 0, 0, 0, 1, 1};
     write_all();
     memcpy(longer, images, sizeof images);
@@ -508,7 +508,7 @@ Test(files, absurd_sizes_are_refused)
 Test(files, test_labels_unknown_to_training_are_refused)
 {
     static const unsigned char strange[] = {0, 0, 8, 1, 0, 0, 0, 2, 1, 2};
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_all();
     write_gzip("t10k-labels-idx1-ubyte.gz", strange, sizeof strange);
     EXPECT_FAIL(STATUS_FORMAT, "label 2 of image 1 of t10k-images-idx3-ubyte: the training set has only labels 0 to 1",
@@ -543,7 +543,7 @@ static const char *notes_of(const struct data *data)
 Test(files, a_label_far_above_all_others_is_refused)
 {
     static const unsigned char wrong[] = {255, 99};
-    struct data *data = NULL;
+    struct data *data = nullptr;
     for (int k = 0; k < 2; k++) {
         const unsigned char label[] = {0, 1, 2, wrong[k], 3, 2};
         char expected[64];
@@ -557,7 +557,7 @@ Test(files, a_label_far_above_all_others_is_refused)
 Test(files, classes_without_images_are_noted)
 {
     static const unsigned char from_one[] = {1, 2, 3, 4}, gaps[] = {1, 3, 5, 7, 8, 9, 9};
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_labelled(from_one, sizeof from_one);
     EXPECT_OK(open_at(".", 2, &data));
     cr_expect_eq(data_classes(data), 5);
@@ -574,7 +574,7 @@ Test(files, classes_without_images_are_noted)
 Test(files, an_unpacked_file_is_read_not_the_packed_one)
 {
     static const unsigned char old[] = {0, 0, 8, 1, 0, 0, 0, 2, 0, 0}, corrected[] = {0, 1};
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_labelled(corrected, sizeof corrected);
     write_gzip("train-labels-idx1-ubyte.gz", old, sizeof old);
     EXPECT_OK(open_at(".", 2, &data));
@@ -587,10 +587,10 @@ Test(files, an_unpacked_file_is_read_not_the_packed_one)
 
 Test(fashion_mnist, has_the_known_counts_statistics_and_labels)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     if (!file_exists(DATA_FOLDER "/train-images-idx3-ubyte.gz"))
         cr_skip_test("Debian's dataset-fashion-mnist is not installed");
-    EXPECT_OK(open_at(NULL, 28, &data));
+    EXPECT_OK(open_at(nullptr, 28, &data));
     cr_assert_not_null(data);
     cr_expect_eq(data_train_count(data), 60000);
     cr_expect_eq(data_test_count(data), 10000);
@@ -646,7 +646,7 @@ Test(data, continues_an_epoch_with_another_worker_count)
                                   .workers = 5,
                                   .batch = 4,
                                   .origin = {.step = step, .epoch = at.epoch, .position = at.position}};
-        unsigned char seen[100] = {0};
+        unsigned char seen[100] = {};
         for (uint64_t s = step - at.batch; s < step; s++)
             for (int i = 0; i < 16; i++)
                 seen[data_order_sample(&two, at.epoch, (size_t)(s - (step - at.batch)), i / 8, i % 8)]++;

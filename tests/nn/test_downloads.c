@@ -48,11 +48,11 @@ static const char prelude[] =
 
 static void build(const char *script)
 {
-    struct text all = {0};
+    struct text all = {};
     for (int c = 0; c < 3 && !file_exists("c"); c++) {
         size_t length = 0;
         uint8_t *jpeg = picture_jpeg(&(struct picture){.width = NARROWEST + c, .height = 12}, &length);
-        if (jpeg == NULL)
+        if (jpeg == nullptr)
             cr_skip_test("built without libjpeg-turbo");
         EXPECT_OK(file_write_atomic((char[]){(char)('a' + c), '\0'}, jpeg, length));
         free(jpeg);
@@ -77,7 +77,7 @@ struct layout {
 
 static void expect_true_labels(const struct data *data, const char *script)
 {
-    struct data_scratch *scratch = NULL;
+    struct data_scratch *scratch = nullptr;
     EXPECT_OK(data_scratch_open(data, &scratch));
     for (int test = 0; test < 2; test++)
         for (size_t i = 0; i < (test ? data_test_count(data) : data_train_count(data)); i++) {
@@ -91,7 +91,7 @@ static void expect_true_labels(const struct data *data, const char *script)
 static void expect_layouts(const struct layout *layouts, size_t count)
 {
     for (const struct layout *layout = layouts; layout < layouts + count; layout++) {
-        struct data *data = NULL;
+        struct data *data = nullptr;
         build(layout->script);
         const enum status status = data_open(&(struct data_request){.path = "set", .image_size = SIZE}, &data);
         const char *words = status < 0 ? status_message() : facts_of(data).notes;
@@ -251,7 +251,7 @@ Test(downloads, a_tar_of_tars_trains_like_its_unpacked_folders)
     build("imagenet; solution; cp $I/b $I/t/$A/2.JPEG; tar cf $I/u/$A.tar -C $I/t/$A 2.JPEG 10.JPEG; "
           "tar cf ILSVRC2012_img_train.tar -C $I/u $B.tar $C.tar $A.tar");
     cr_expect_eq(inputs_of("set", SIZE), unpacked);
-    EXPECT_OK(tar_list("set/ILSVRC2012_img_train.tar", NULL, NULL, &list));
+    EXPECT_OK(tar_list("set/ILSVRC2012_img_train.tar", nullptr, nullptr, &list));
     cr_expect(!list.scanned && list.images == 4);
     cr_expect_eq(inputs_of("set", SIZE), unpacked, "from the cached lists");
 }
@@ -305,7 +305,7 @@ static void need_png_and_webp(void)
 
 static uint8_t *golden(const char *name, const char *ending, size_t *length)
 {
-    char path[4096], *bytes = NULL;
+    char path[4096], *bytes = nullptr;
     (void)snprintf(path, sizeof path, GOLDEN "/%s%s", name, ending);
     cr_assert_eq(file_read(path, 1 << 16, &bytes, length), STATUS_OK, "%s", status_message());
     return (uint8_t *)bytes;
@@ -317,7 +317,7 @@ Test(downloads, png_and_webp_equal_pillow_and_truncation_is_noticed)
                                         "palette.png", "interlaced.png", "lossy.webp", "lossless.webp",  "alpha.webp"};
     const struct view view = {
         .left = 2, .top = 1, .width = 11, .height = 9, .out_width = 6, .out_height = 6, .size = 6};
-    struct decoder *decoder = NULL;
+    struct decoder *decoder = nullptr;
     need_png_and_webp();
     EXPECT_OK(decoder_open(false, &decoder));
     for (size_t k = 0; k < sizeof names / sizeof names[0]; k++) {
@@ -339,8 +339,8 @@ Test(downloads, png_and_webp_equal_pillow_and_truncation_is_noticed)
 /* Count the training images that decode. */
 static size_t decodable(int rules)
 {
-    struct data *data = NULL;
-    struct data_scratch *scratch = NULL;
+    struct data *data = nullptr;
+    struct data_scratch *scratch = nullptr;
     size_t good = 0;
     int width = 0, height = 0;
     cr_assert_eq(data_open(&(struct data_request){.path = "set", .image_size = SIZE, .rules = rules}, &data), STATUS_OK,

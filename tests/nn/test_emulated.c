@@ -35,7 +35,7 @@ static void profile_is(const char *text)
 static struct step_result one_step(struct backend *backend, float *gradients)
 {
     struct step_result result;
-    EXPECT_OK(backend_emulated.step(backend, NULL, NULL, NULL, gradients, NULL));
+    EXPECT_OK(backend_emulated.step(backend, nullptr, nullptr, nullptr, gradients, nullptr));
     EXPECT_OK(backend_emulated.collect(backend, &result));
     return result;
 }
@@ -49,7 +49,7 @@ static double processor_seconds(void)
 
 static struct backend *open_replay(const struct model *model, int batch)
 {
-    struct backend *backend = NULL;
+    struct backend *backend = nullptr;
     struct backend_request request = {.model = model, .batch = batch, .threads = 1, .profile = path, .seed = 3};
     EXPECT_OK(backend_emulated.open(&request, &backend));
     cr_assert_not_null(backend);
@@ -62,7 +62,7 @@ TestSuite(emulated, .init = setup, .fini = teardown);
 
 Test(emulated, sleeps_for_the_profiles_times)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     struct step_result result;
     float gradients[1000];
     profile_is(AFFINE);
@@ -90,7 +90,7 @@ Test(emulated, sleeps_for_the_profiles_times)
 
 Test(emulated, gradients_are_small_seeded_and_written_once)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     float gradients[1000], again[1000];
     profile_is("model tiny parameters=1000\ndevice D\nstep fixed=1ms per_image=0ms backward=0.5\n");
     EXPECT_OK(emulated_model(path, &model));
@@ -115,8 +115,8 @@ Test(emulated, gradients_are_small_seeded_and_written_once)
 
 Test(emulated, describes_the_device_and_can_not_evaluate)
 {
-    struct model *model = NULL;
-    struct text text = {0};
+    struct model *model = nullptr;
+    struct text text = {};
     profile_is(AFFINE);
     EXPECT_OK(emulated_model(path, &model));
     cr_assert_not_null(model);
@@ -131,7 +131,7 @@ Test(emulated, describes_the_device_and_can_not_evaluate)
 
 Test(emulated, builds_a_built_in_network)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     profile_is("model resnet50 parameters=25557032 classes=1000 image_size=224 batch=32\ndevice D\n"
                "step fixed=36ms per_image=4ms backward=0.667\n");
     EXPECT_OK(emulated_model(path, &model));
@@ -147,7 +147,7 @@ Test(emulated, builds_a_built_in_network)
 
 Test(emulated, builds_an_unknown_network_from_layers)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     profile_is("model bert parameters=30 batch=8\ndevice D\nlayer a parameters=10 forward=1ms backward=2ms\n"
                "layer b parameters=20 forward=1ms backward=2ms\n");
     EXPECT_OK(emulated_model(path, &model));
@@ -161,8 +161,8 @@ Test(emulated, builds_an_unknown_network_from_layers)
 
 Test(emulated, reports_when_times_are_scaled_to_another_batch)
 {
-    struct model *model = NULL;
-    struct text text = {0};
+    struct model *model = nullptr;
+    struct text text = {};
     struct step_result result;
     float gradients[30];
     profile_is("model bert parameters=30 batch=8\ndevice D\nlayer a parameters=30 forward=8ms backward=16ms\n");
@@ -180,6 +180,6 @@ Test(emulated, reports_when_times_are_scaled_to_another_batch)
 
 Test(emulated, a_missing_profile_is_named)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     EXPECT_FAIL(STATUS_IO, "/nowhere/profile", emulated_model("/nowhere/profile", &model));
 }

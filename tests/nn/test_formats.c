@@ -32,7 +32,7 @@ static void write_file(const char *name, const void *bytes, size_t length)
 
 static void expect_bad_set(const char *name, enum status wanted, const char *why)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     const struct data_request request = {.path = name, .image_size = 8, .seed = 3};
     EXPECT_FAIL(wanted, why, data_open(&request, &data));
     cr_expect_null(data);
@@ -57,7 +57,7 @@ static uint8_t *flat(int value, size_t *length)
 {
     const struct picture picture = {.width = 24, .height = 24, .grey = true, .quality = 95, .seed = (unsigned)value};
     uint8_t *jpeg = picture_jpeg(&picture, length);
-    if (jpeg == NULL)
+    if (jpeg == nullptr)
         cr_skip_test("built without libjpeg-turbo");
     return jpeg;
 }
@@ -164,7 +164,7 @@ Test(tar, content_hash_covers_every_image_size)
     for (int longer = -1; longer < 5; longer++) {
         for (int i = 0; i < SAMPLES; i++) {
             char name[32];
-            uint8_t bytes[16] = {0};
+            uint8_t bytes[16] = {};
             (void)snprintf(name, sizeof name, "a/%03d.jpg", i);
             add_entry(&archive, '0', name, bytes, i == longer ? 9 : 8);
             (void)snprintf(name, sizeof name, "a/%03d.cls", i);
@@ -221,7 +221,7 @@ Test(tar, rebuilds_a_corrupted_index)
 {
     struct tar_index index;
     bool scanned = false, stored = false;
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     write_shards();
     EXPECT_OK(tar_index_open("set/val.tar", &index, &scanned, &stored));
@@ -388,7 +388,7 @@ Test(tar, assigns_shards_to_parts_by_name)
         struct data *data = open_set("set", 8);
         cr_expect_eq(data_train_count(data), cases[k].part == 'r' ? 2 : 1, "%s", name);
         cr_expect_eq(data_test_count(data), cases[k].part == 'e' ? 1 : 0, "%s", name);
-        cr_expect_eq(strstr(notes_of(data), "1 tar file left out") != NULL, cases[k].part == 0 && name[4] != '.',
+        cr_expect_eq(strstr(notes_of(data), "1 tar file left out") != nullptr, cases[k].part == 0 && name[4] != '.',
                      "%s: %s", name, notes_of(data));
         data_close(data);
         cr_assert_eq(unlink(name), 0);
@@ -545,7 +545,7 @@ TestSuite(imagefolder, .init = enter_folder, .fini = leave_folder);
 
 static void expect_name(const struct data *data, bool test, size_t index, const char *end, int label)
 {
-    struct text name = {0};
+    struct text name = {};
     data_name(data, test, index, &name);
     cr_expect_not_null(strstr(text_string(&name), end), "%s: not %s", text_string(&name), end);
     cr_expect_eq(data_label(data, test, index), label);
@@ -711,7 +711,7 @@ static void write_some_bad(void)
 
 static const struct batch *next(struct loader *loader)
 {
-    const struct batch *batch = NULL;
+    const struct batch *batch = nullptr;
     EXPECT_OK(loader_next(loader, &batch));
     cr_assert_not_null(batch);
     return batch;
@@ -730,7 +730,7 @@ Test(bad_images, are_replaced_alike_by_any_number_of_threads_and_workers)
             const struct data_order order = {
                 .seed = 4, .samples = GOOD + BAD, .workers = workers, .batch = BATCH / workers};
             for (int rank = 0; rank < workers; rank++) {
-                struct loader *loader = NULL;
+                struct loader *loader = nullptr;
                 const struct loader_request request = {.data = data,
                                                        .batch = BATCH / workers,
                                                        .batches = BATCHES,
@@ -767,7 +767,7 @@ Test(bad_images, are_left_out_of_evaluation)
     struct data *data = open_set("set", SIZE);
     cr_expect_eq(data_test_count(data), 4);
     for (int threads = 0; threads < 3; threads++) {
-        struct loader *loader = NULL;
+        struct loader *loader = nullptr;
         const struct loader_request request = {
             .data = data, .batch = 3, .batches = 2, .stride = 1, .threads = threads, .ahead = 1, .held = 1};
         EXPECT_OK(loader_open(&request, &loader));
@@ -799,8 +799,8 @@ Test(bad_images, training_fails_when_a_file_disappears)
     cr_assert_eq(unlink("set/train/dog/2.jpg"), 0);
     struct data_order order = {.seed = 1, .samples = 4, .workers = 1, .batch = 4};
     for (int threads = 0; threads < 3; threads++) {
-        struct loader *loader = NULL;
-        const struct batch *batch = NULL;
+        struct loader *loader = nullptr;
+        const struct batch *batch = nullptr;
         const struct loader_request request = {
             .data = data, .batch = 4, .batches = 3, .order = &order, .threads = threads, .ahead = 1, .held = 1};
         EXPECT_OK(loader_open(&request, &loader));
@@ -879,7 +879,7 @@ Test(cifar, reads_cifar10_and_cifar100)
     cr_expect_eq(data_label(data, false, 2), 20 % 10);
     uint8_t pixels[3072];
     int32_t label = -1;
-    struct data_scratch *scratch = NULL;
+    struct data_scratch *scratch = nullptr;
     EXPECT_OK(data_scratch_open(data, &scratch));
     EXPECT_OK(data_square(data, scratch, true, 1, pixels, &label));
     cr_expect_eq(label, 8);
@@ -917,11 +917,11 @@ TestSuite(pack, .init = enter_folder, .fini = leave_folder);
 static void expect_equal_sets(const struct data *a, const struct data *b)
 {
     struct stored_images form;
-    struct data_scratch *scratch[2] = {NULL, NULL};
+    struct data_scratch *scratch[2] = {nullptr, nullptr};
     data_form(a, &form);
     const size_t bytes = (size_t)form.height * (size_t)form.width * (size_t)form.channels;
     uint8_t *image[2] = {malloc(bytes), malloc(bytes)};
-    cr_assert(image[0] != NULL && image[1] != NULL);
+    cr_assert(image[0] != nullptr && image[1] != nullptr);
     EXPECT_OK(data_scratch_open(a, &scratch[0]));
     EXPECT_OK(data_scratch_open(b, &scratch[1]));
     for (int test = 0; test < 2; test++) {
@@ -946,7 +946,7 @@ Test(pack, preserves_images_and_labels)
     struct pack_written written;
     write_folders();
     write_cifar10();
-    struct data *data = open_set("set", 16), *packed = NULL; /* both formats match; cifar is tried first */
+    struct data *data = open_set("set", 16), *packed = nullptr; /* both formats match; cifar is tried first */
     cr_expect_str_eq(format_of(data), "cifar");
     EXPECT_OK(pack_write(data, "cifar.pack", &written));
     cr_expect_eq(written.left_out, 0);
@@ -991,7 +991,7 @@ Test(pack, every_altered_byte_is_noticed)
 {
     struct pack_written written;
     size_t length = 0;
-    char *bytes = NULL;
+    char *bytes = nullptr;
     write_records("set/train.bin", 2, 2, 1);
     write_records("set/test.bin", 1, 2, 5);
     struct data *data = open_set("set", SIZE);
@@ -1025,7 +1025,7 @@ Test(pack, training_fails_at_a_corrupted_image)
     enum { IMAGES = 4 };
     struct pack_written written;
     size_t length = 0;
-    char *bytes = NULL;
+    char *bytes = nullptr;
     float image[3 * 32 * 32];
     int32_t label;
     write_records("set/train.bin", IMAGES, 2, 1);
@@ -1141,7 +1141,7 @@ TestSuite(choosing, .init = enter_folder, .fini = leave_folder);
 
 Test(choosing, a_format_may_be_named)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     write_folders();
     write_cifar10();
     EXPECT_OK(data_open(&(struct data_request){.path = "folder:set", .image_size = 8}, &data));
@@ -1155,7 +1155,7 @@ Test(choosing, a_format_may_be_named)
 Test(choosing, refuses_an_empty_path)
 {
     static const char *const words[] = {"", "folder:", "tar:", "idx:"};
-    struct data *data = NULL;
+    struct data *data = nullptr;
     for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
         EXPECT_FAIL(STATUS_USAGE, "a path is missing",
                     data_open(&(struct data_request){.path = words[i], .image_size = 8}, &data));
@@ -1190,7 +1190,7 @@ TestSuite(holdout, .init = enter_folder, .fini = leave_folder);
 /* The view of `path` must have each training image of `whole` exactly once, with its label and its pixels. */
 static void expect_split(const struct data *whole, const char *path)
 {
-    struct data *view = NULL;
+    struct data *view = nullptr;
     struct data_scratch *scratch[2];
     EXPECT_OK(data_open(&(struct data_request){.path = path, .image_size = 16, .holdout = 2}, &view));
     cr_assert_not_null(view);

@@ -20,7 +20,7 @@ enum { CLASSES = 10, SIZE = 16, IMAGES = 12, FLOATS = 3 * SIZE * SIZE };
 static struct model *small_vgg(void)
 {
     struct build build;
-    struct model *model = NULL;
+    struct model *model = nullptr;
     build_begin(&build, "small vgg", CLASSES, SIZE, 3);
     int x = build_relu(&build, build_conv_bias(&build, BUILD_IMAGES, "features.0", 16, 3, 1), "features.1");
     x = build_max_pool_2x2(&build, x, "features.2");
@@ -46,7 +46,7 @@ static double mean_over_workers(const struct model *model, int workers, float *m
 {
     const int batch = IMAGES / workers;
     const struct backend_request request = {.model = model, .batch = batch, .threads = 1};
-    struct backend *backend = NULL;
+    struct backend *backend = nullptr;
     float *canonical = floats(model->parameters), *native = floats(model->parameters),
           *images = floats(IMAGES * FLOATS);
     float *gradient = floats(model->parameters), *state = floats(model->state + 1);
@@ -64,7 +64,7 @@ static double mean_over_workers(const struct model *model, int workers, float *m
         struct step_result result;
         const struct batch share = {
             .count = batch, .canonical = images + (size_t)(r * batch) * FLOATS, .labels = labels + (size_t)(r * batch)};
-        EXPECT_OK(backend_cpu.step(backend, native, state, &share, gradient, NULL));
+        EXPECT_OK(backend_cpu.step(backend, native, state, &share, gradient, nullptr));
         EXPECT_OK(backend_cpu.collect(backend, &result));
         EXPECT_OK(backend_cpu.to_canonical(backend, gradient, canonical));
         loss += result.loss / workers;
@@ -112,10 +112,10 @@ static const struct model one = {.layer = one_layer, .layers = 1, .tensor = one_
 /* Return the weight after `steps` updates from w = 1, with gradient `g` and rate[t] in step t. */
 static double updated(const struct optimizer_settings *by, float g, const double *rate, int steps)
 {
-    struct optimizer *optimizer = NULL;
+    struct optimizer *optimizer = nullptr;
     float w = 1, u = 0;
     bool finite = true;
-    EXPECT_OK(optimizer_create(&one, by, NULL, &optimizer));
+    EXPECT_OK(optimizer_create(&one, by, nullptr, &optimizer));
     cr_assert_not_null(optimizer);
     for (int t = 0; t < steps; t++)
         EXPECT_OK(optimizer_update(
@@ -159,7 +159,7 @@ Test(goyal, one_shuffle_of_the_whole_set_is_split_among_the_workers)
         const int workers = counts[k], batch = 12 / workers;
         const struct data_order order = {.seed = 5, .samples = SAMPLES, .workers = workers, .batch = batch};
         for (uint64_t epoch = 0; epoch < 2; epoch++) {
-            int given[SAMPLES] = {0};
+            int given[SAMPLES] = {};
             for (size_t b = 0; b < SAMPLES / 12; b++)
                 for (int i = 0; i < 12; i++) {
                     const size_t sample = data_order_sample(&order, epoch, b, i / batch, i % batch);

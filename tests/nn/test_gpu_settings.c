@@ -28,11 +28,11 @@ Test(loss_scale, is_stored_whole_and_checked)
         const char *key;
         json_int_t value;
     } bad[] = {{"scale", 0}, {"scale", 48}, {"scale", 1 << 25}, {"good", 2000}, {"recent", -1}, {"skipped", -1}};
-    struct loss_scale read = {0};
+    struct loss_scale read = {};
     json_t *json = loss_scale_json(&state);
     cr_assert(loss_scale_parse(json, &read));
     cr_expect(read.scale == 64 && read.good == 1999 && read.recent == 0x80000001 && read.skipped == 7);
-    cr_expect_not(loss_scale_parse(NULL, &read));
+    cr_expect_not(loss_scale_parse(nullptr, &read));
     for (size_t k = 0; k < sizeof bad / sizeof bad[0]; k++) {
         json_t *changed = json_deep_copy(json);
         cr_assert_eq(json_object_set_new(changed, bad[k].key, json_integer(bad[k].value)), 0);

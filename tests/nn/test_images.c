@@ -32,7 +32,7 @@ static char *word(char **at)
     size_t length = strcspn(begin, " \n");
     *at = begin + length;
     if (length == 0)
-        return NULL;
+        return nullptr;
     if (**at != '\0')
         *(*at)++ = '\0';
     return begin;
@@ -42,7 +42,7 @@ static int next_int(char **at)
 {
     const char *text = word(at);
     cr_assert_not_null(text);
-    return (int)strtol(text, NULL, 10);
+    return (int)strtol(text, nullptr, 10);
 }
 
 /* Parse the view from one line of images.txt. */
@@ -82,17 +82,17 @@ static void expect_pixels(const char *name, const struct view *view, const uint8
 static int check_golden(void)
 {
     FILE *file = golden_open("images.txt");
-    struct jpeg *jpeg = NULL;
+    struct jpeg *jpeg = nullptr;
     static char line[LONGEST];
     static uint8_t bytes[LONGEST], wanted[LONGEST], rgb[LONGEST];
     size_t length = 0;
     int views = 0;
     if (jpeg_open(&jpeg) == STATUS_UNAVAILABLE)
         cr_skip_test("built without libjpeg-turbo");
-    while (fgets(line, sizeof line, file) != NULL) {
+    while (fgets(line, sizeof line, file) != nullptr) {
         char *at = line;
         const char *kind = word(&at), *name = word(&at);
-        if (kind == NULL || kind[0] == '#')
+        if (kind == nullptr || kind[0] == '#')
             continue;
         cr_assert_not_null(name);
         if (strcmp(kind, "file") == 0) {
@@ -154,7 +154,7 @@ static void expect_piece(struct jpeg *jpeg, const uint8_t *bytes, size_t length,
 Test(pieces, are_decoded_as_in_the_whole_image)
 {
     static const int samplings[][2] = {{1, 1}, {2, 1}, {1, 2}, {2, 2}};
-    struct jpeg *jpeg = NULL;
+    struct jpeg *jpeg = nullptr;
     if (jpeg_open(&jpeg) == STATUS_UNAVAILABLE)
         cr_skip_test("built without libjpeg-turbo");
     for (int s = 0; s < 4; s++) {
@@ -183,7 +183,7 @@ Test(pieces, are_decoded_as_in_the_whole_image)
 
 Test(pieces, dct_scaling_stays_close_to_the_exact_result)
 {
-    struct jpeg *jpeg = NULL;
+    struct jpeg *jpeg = nullptr;
     struct picture picture = {.width = 500, .height = 375};
     size_t length = 0;
     int width = 0, height = 0;
@@ -228,12 +228,12 @@ static double filtered(const double *values, int in, int out, int o)
 
 static void expect_resized(int width, int height, int out_width, int out_height)
 {
-    struct resample resample = {0};
+    struct resample resample = {};
     struct resample_axis across = {.extent = width, .end = width, .out = out_width, .size = out_width};
     struct resample_axis down = {.extent = height, .end = height, .out = out_height, .size = out_height};
     uint8_t *in = calloc((size_t)width * (size_t)height, 4), *rgb = calloc((size_t)out_width * (size_t)out_height, 3);
     double *rows = calloc((size_t)height * (size_t)out_width, sizeof *rows), *line = calloc(65536, sizeof *line);
-    cr_assert(in != NULL && rgb != NULL && rows != NULL && line != NULL);
+    cr_assert(in != nullptr && rgb != nullptr && rows != nullptr && line != nullptr);
     for (size_t i = 0; i < (size_t)width * (size_t)height * 4; i++)
         in[i] = (uint8_t)(i * 37 + i / 7 * 11);
     EXPECT_OK(resample_begin(&resample, &across, &down));
@@ -337,7 +337,7 @@ Test(view, random_crop_fits_any_image_shape)
 
 static struct jpeg *decoder(void)
 {
-    struct jpeg *jpeg = NULL;
+    struct jpeg *jpeg = nullptr;
     if (jpeg_open(&jpeg) == STATUS_UNAVAILABLE)
         cr_skip_test("built without libjpeg-turbo");
     return jpeg;

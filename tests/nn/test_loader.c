@@ -32,7 +32,7 @@ static void write_file(const char *name, unsigned char *file, unsigned char kind
 
 static struct data *open_data(void)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     cr_assert_not_null(mkdtemp(folder));
     write_file("train-images-idx3-ubyte", train_images, 3, TRAIN, 16, sizeof train_images);
     write_file("train-labels-idx1-ubyte", train_labels, 1, TRAIN, 8, sizeof train_labels);
@@ -66,7 +66,7 @@ static enum status host_alloc(struct device *device, size_t bytes, void **memory
 static void host_free(struct device *device, void *memory)
 {
     (void)device;
-    pinned -= memory != NULL;
+    pinned -= memory != nullptr;
     free(memory);
 }
 
@@ -124,7 +124,7 @@ static void open_both(struct loader_request *request, struct loader **stored, st
     request->stored = true;
     request->device = &device;
     EXPECT_OK(loader_open(request, stored));
-    cr_assert(*stored != NULL && *canonical != NULL);
+    cr_assert(*stored != nullptr && *canonical != nullptr);
 }
 
 static void next_of_both(struct loader *stored, struct loader *canonical, const struct batch **bytes,
@@ -151,8 +151,8 @@ Test(stored, training_images_match_the_files_and_the_canonical_images)
     struct data *data = open_data();
     const struct data_order order = {.seed = 5, .samples = TRAIN, .workers = 2, .batch = BATCH};
     struct loader_request request = {.data = data, .batches = 8, .order = &order, .rank = 1}; /* an epoch has 6 */
-    struct loader *stored = NULL, *canonical = NULL;
-    const struct batch *bytes = NULL, *floats = NULL;
+    struct loader *stored = nullptr, *canonical = nullptr;
+    const struct batch *bytes = nullptr, *floats = nullptr;
     open_both(&request, &stored, &canonical);
     for (uint64_t step = 0; step < 8; step++) {
         next_of_both(stored, canonical, &bytes, &floats);
@@ -172,8 +172,8 @@ Test(stored, test_batches_follow_the_stride)
 {
     struct data *data = open_data();
     struct loader_request request = {.data = data, .batches = 2, .first = 1, .stride = 3}; /* the set has 5 batches */
-    struct loader *stored = NULL, *canonical = NULL;
-    const struct batch *bytes = NULL, *floats = NULL;
+    struct loader *stored = nullptr, *canonical = nullptr;
+    const struct batch *bytes = nullptr, *floats = nullptr;
     open_both(&request, &stored, &canonical);
     for (size_t b = 0; b < 2; b++) {
         next_of_both(stored, canonical, &bytes, &floats);
@@ -204,7 +204,7 @@ static void expect_step(const struct data *data, const struct batch *batch, uint
 
 static struct loader *open_loader(const struct data *data, int threads)
 {
-    struct loader *loader = NULL;
+    struct loader *loader = nullptr;
     const struct loader_request request = {.data = data,
                                            .batch = BATCH,
                                            .batches = STEPS,
@@ -221,7 +221,7 @@ static struct loader *open_loader(const struct data *data, int threads)
 
 static const struct batch *next(struct loader *loader)
 {
-    const struct batch *batch = NULL;
+    const struct batch *batch = nullptr;
     EXPECT_OK(loader_next(loader, &batch));
     cr_assert_not_null(batch);
     return batch;
@@ -251,12 +251,12 @@ Test(loader, a_peek_shows_the_next_batch_and_does_not_take_it)
         struct loader *loader = open_loader(data, thread_counts[t]);
         for (uint64_t step = 0; step < STEPS; step++) {
             const struct batch *peeked = loader_peek(loader);
-            for (; peeked == NULL && thread_counts[t] > 0; peeked = loader_peek(loader))
+            for (; peeked == nullptr && thread_counts[t] > 0; peeked = loader_peek(loader))
                 clock_sleep_ns(100000);
-            if (peeked != NULL)
+            if (peeked != nullptr)
                 expect_step(data, peeked, step);
             const struct batch *batch = next(loader);
-            cr_expect_eq(peeked, thread_counts[t] > 0 ? batch : NULL);
+            cr_expect_eq(peeked, thread_counts[t] > 0 ? batch : nullptr);
             expect_step(data, batch, step);
             loader_done(loader);
         }
@@ -268,9 +268,9 @@ Test(loader, a_peek_shows_the_next_batch_and_does_not_take_it)
 
 Test(loader, synthetic_batches_are_equal_for_any_threads_and_first_step)
 {
-    struct data *data = NULL;
-    struct loader *one = NULL, *other = NULL;
-    const struct batch *a = NULL, *b = NULL;
+    struct data *data = nullptr;
+    struct loader *one = nullptr, *other = nullptr;
+    const struct batch *a = nullptr, *b = nullptr;
     EXPECT_OK(data_open(&(struct data_request){.path = "synthetic", .image_size = SIZE}, &data));
     const struct data_order drawn = {.seed = 5, .samples = 100, .workers = 2, .batch = BATCH};
     struct loader_request request = {
@@ -298,9 +298,9 @@ Test(loader, synthetic_batches_are_equal_for_any_threads_and_first_step)
 Test(loader, synthetic_data_is_sharded_by_label)
 {
     enum { SAMPLES = 100, WORKERS = 7, MANY = 20 }; /* the batch is larger than a share */
-    struct data *data = NULL;
+    struct data *data = nullptr;
     struct data_facts facts;
-    uint32_t *sorted = NULL;
+    uint32_t *sorted = nullptr;
     EXPECT_OK(data_open(&(struct data_request){.path = "synthetic", .image_size = SIZE}, &data));
     data_facts(data, &facts);
     EXPECT_OK(data_sort_by_label(facts.labels, SAMPLES, data_classes(data), &sorted));
@@ -308,7 +308,7 @@ Test(loader, synthetic_data_is_sharded_by_label)
         .seed = 5, .samples = SAMPLES, .workers = WORKERS, .batch = MANY, .shard = SHARD_LABEL, .by_label = sorted};
     for (int rank = 0; rank < WORKERS; rank++) {
         const size_t begin = (size_t)rank * 14 + (size_t)(rank < 2 ? rank : 2), end = begin + (rank < 2 ? 15 : 14);
-        struct loader *loader = NULL;
+        struct loader *loader = nullptr;
         const struct loader_request request = {
             .data = data, .batch = MANY, .batches = 1, .order = &few, .rank = rank, .stored = true, .held = 1};
         EXPECT_OK(loader_open(&request, &loader));
@@ -358,6 +358,6 @@ Test(loader, may_end_at_any_step)
         loader_close(loader);
         cr_expect_eq(pinned, 0);
     }
-    loader_close(NULL);
+    loader_close(nullptr);
     close_data(data);
 }

@@ -11,7 +11,7 @@
 
 static struct model *make(const char *name, int classes, int image_size)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     OK(model_create(name, classes, image_size, &model));
     cr_assert_not_null(model);
     return model;
@@ -55,7 +55,7 @@ static const struct tensor *find_tensor(const struct model *model, const char *n
             return &model->tensor[t];
     }
     cr_assert_fail("no tensor %s", name);
-    return NULL;
+    return nullptr;
 }
 
 Test(model, resnet50_has_161_tensors_named_as_in_pytorch)
@@ -173,12 +173,12 @@ Test(model, shortcuts_connect_the_right_layers)
 
 Test(model, refuses_invalid_arguments_with_advice)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     cr_expect_eq(model_create("resnet5", 10, 64, &model), STATUS_USAGE);
     cr_expect_not_null(strstr(status_message(), "resnet50"), "%s", status_message());
     cr_expect_eq(model_create("transformer", 10, 64, &model), STATUS_USAGE);
     char names[] = "resnet18|resnet20|resnet34|resnet50|resnet101|resnet152|vgg16|cnn|lenet";
-    for (const char *name = strtok(names, "|"); name != NULL; name = strtok(NULL, "|"))
+    for (const char *name = strtok(names, "|"); name != nullptr; name = strtok(nullptr, "|"))
         cr_expect_not_null(strstr(status_message(), name), "%s", status_message());
     cr_expect_eq(model_create("resnet50", 10, 31, &model), STATUS_USAGE);
     cr_expect_not_null(strstr(status_message(), "32"), "%s", status_message());
@@ -186,7 +186,7 @@ Test(model, refuses_invalid_arguments_with_advice)
     cr_expect_eq(model_create("cnn", 0, 28, &model), STATUS_USAGE);
     cr_expect_eq(model_create("cnn", 10, 1 << 20, &model), STATUS_USAGE);
     cr_expect_null(model);
-    model_destroy(NULL);
+    model_destroy(nullptr);
 }
 
 Test(model, vgg16_is_torchvisions_at_any_size)
@@ -273,7 +273,7 @@ Test(model, gammas_that_end_a_block_start_at_zero_others_at_one)
         if (layer->kind != LAYER_BATCH_NORM)
             continue;
         const struct tensor *gamma = &made.model->tensor[layer->first_tensor];
-        cr_expect_eq(layer->zero_gamma, strstr(layer->name, "bn3") != NULL, "%s", layer->name);
+        cr_expect_eq(layer->zero_gamma, strstr(layer->name, "bn3") != nullptr, "%s", layer->name);
         zero += layer->zero_gamma;
         for (size_t i = 0; i < gamma->count; i++) {
             cr_expect_eq(made.parameters[gamma->offset + i], layer->zero_gamma ? 0.0F : 1.0F);
@@ -304,7 +304,7 @@ Test(model, linear_weights_may_start_normal_and_biases_at_zero)
 {
     enum { CHANNELS = 16, INPUTS = 49 * CHANNELS, OUTPUTS = 256 };
     struct build build;
-    struct model *model = NULL;
+    struct model *model = nullptr;
     double mean, deviation;
     build_begin(&build, "small", OUTPUTS, 8, 3);
     int x = build_conv_bias(&build, BUILD_IMAGES, "conv", CHANNELS, 3, 1);
@@ -314,7 +314,7 @@ Test(model, linear_weights_may_start_normal_and_biases_at_zero)
     cr_expect_eq(find_tensor(model, "linear.weight")->count, INPUTS * OUTPUTS);
     float *parameters = calloc(model->parameters, sizeof(float));
     cr_assert_not_null(parameters);
-    model_initialise(model, 3, parameters, NULL);
+    model_initialise(model, 3, parameters, nullptr);
     moments(parameters + find_tensor(model, "linear.weight")->offset, (size_t)INPUTS * OUTPUTS, &mean, &deviation);
     cr_expect_float_eq(mean, 0, 1e-4);
     cr_expect_float_eq(deviation, 0.01, 1e-4);

@@ -22,7 +22,7 @@ Test(nettle4, a_token_is_half_a_digest_and_overwrites_nothing)
 {
     static const unsigned char expected[2 * AUTH_TOKEN_BYTES] = {0xba, 0x78, 0x16, 0xbf, 0x8f, 0x01, 0xcf, 0xea,
                                                                  0x41, 0x41, 0x40, 0xde, 0x5d, 0xae, 0x22, 0x23};
-    unsigned char token[2 * AUTH_TOKEN_BYTES] = {0};
+    unsigned char token[2 * AUTH_TOKEN_BYTES] = {};
     auth_token("abc", token);
     cr_expect_arr_eq(token, expected, sizeof token);
 }

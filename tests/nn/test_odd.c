@@ -82,9 +82,9 @@ static uint8_t *golden(const char *name, size_t *length)
     static char line[70000];
     FILE *file = golden_open("images.txt");
     char wanted[64];
-    uint8_t *bytes = NULL;
+    uint8_t *bytes = nullptr;
     (void)snprintf(wanted, sizeof wanted, "file %s ", name);
-    while (bytes == NULL && fgets(line, sizeof line, file) != NULL) {
+    while (bytes == nullptr && fgets(line, sizeof line, file) != nullptr) {
         if (strncmp(line, wanted, strlen(wanted)) != 0)
             continue;
         const char *hex = line + strlen(wanted);
@@ -103,7 +103,7 @@ static uint8_t *bytes_of(enum content content, size_t *length)
 {
     static const char *const words[] = {[PNG] = "\x89PNG\r\n\x1a\n........", [TEXT] = "hello", [NOTHING] = ""};
     struct picture picture = {.width = content == WIDE ? 65500 : 1, .height = content == HIGH ? 65500 : 1};
-    uint8_t *bytes = NULL;
+    uint8_t *bytes = nullptr;
     switch (content) {
     case GREY:
         return golden("grey", length);
@@ -140,7 +140,7 @@ static void write_file(const char *path, const void *bytes, size_t length)
 static void create(const char *path, enum content content)
 {
     size_t length = 0;
-    uint8_t *bytes = NULL;
+    uint8_t *bytes = nullptr;
     switch (content) {
     case FOLDER:
         cr_assert_eq(mkdir(path, 0700), 0);
@@ -168,8 +168,8 @@ static void create(const char *path, enum content content)
 
 static const struct odd *odd_of(const struct data *data, bool test, size_t index)
 {
-    struct text name = {0};
-    const struct odd *found = NULL;
+    struct text name = {};
+    const struct odd *found = nullptr;
     data_name(data, test, index, &name);
     for (int i = 0; i < ODDS; i++)
         if (strcmp(strrchr(text_string(&name), '/') + 1, odds[i].name) == 0)
@@ -212,7 +212,7 @@ enum { SIZE = 8, VALUES = 3 * SIZE * SIZE };
 
 Test(odd, loads_rejects_or_ignores_each_file_of_a_folder)
 {
-    struct data_scratch *scratch = NULL;
+    struct data_scratch *scratch = nullptr;
     struct data_facts facts;
     static float image[VALUES];
     int width = 0, height = 0, evaluated = 0;
@@ -330,8 +330,8 @@ static const struct member {
     {"png.jpg", "png.cls", PNG, '0', 0, BAD, TAR_ODDS},
     {"torn.jpg", "torn.cls", TORN, '0', 0, BAD, TAR_ODDS},
     {"nothing.jpg", "nothing.cls", NOTHING, '0', 0, BAD, TAR_ODDS},
-    {"unlabelled.jpg", NULL, GREY, '0', 0, IGNORED, TAR_NO_LABEL},
-    {NULL, "blind.cls", GREY, '0', 0, IGNORED, TAR_NO_IMAGE},
+    {"unlabelled.jpg", nullptr, GREY, '0', 0, IGNORED, TAR_NO_LABEL},
+    {nullptr, "blind.cls", GREY, '0', 0, IGNORED, TAR_NO_IMAGE},
     {"two.jpg", "two.cls", GREY, '0', 'i', IGNORED, TAR_TWO},
     {"twice.jpg", "twice.cls", GREY, '0', 'l', IGNORED, TAR_TWO},
     {"sparse.jpg", "sparse.cls", GREY, 'S', 0, IGNORED, TAR_LINK},
@@ -341,7 +341,7 @@ static const struct member {
     {"dot.5.jpg", "dot.5.cls", GREY, '0', 0, IGNORED, TAR_DOTS},
     {"picture.gif", "picture.cls", TEXT, '0', 0, IGNORED, TAR_FORMAT},
     {".hidden.jpg", ".hidden.cls", GREY, '0', 0, IGNORED, TAR_HIDDEN},
-    {"._plain.jpg", NULL, GREY, '0', 0, IGNORED, TAR_ODDS}, /* macOS metadata */
+    {"._plain.jpg", nullptr, GREY, '0', 0, IGNORED, TAR_ODDS}, /* macOS metadata */
 };
 enum { MEMBERS = sizeof members / sizeof members[0] };
 
@@ -350,9 +350,9 @@ static void write_members(void)
     add_entry('5', "folder/", "", 0);
     for (int i = 0; i < MEMBERS; i++) {
         const struct member *member = &members[i];
-        if (member->image != NULL)
+        if (member->image != nullptr)
             add_image(member->type, member->image, member->content);
-        if (member->cls != NULL)
+        if (member->cls != nullptr)
             add_entry('0', member->cls, i % 2 == 0 ? "0" : "1", 1);
         if (member->twice == 'i')
             add_image('0', member->image, GREY);
@@ -367,9 +367,9 @@ static void write_members(void)
 
 Test(odd, loads_rejects_or_ignores_each_tar_entry)
 {
-    struct data_scratch *scratch = NULL;
-    struct text note = {0};
-    size_t sample = 0, odd[TAR_ODDS + 1] = {0};
+    struct data_scratch *scratch = nullptr;
+    struct text note = {};
+    size_t sample = 0, odd[TAR_ODDS + 1] = {};
     int width = 0, height = 0;
     write_members();
     struct data *data = open_set("shards", SIZE);

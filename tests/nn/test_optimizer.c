@@ -36,8 +36,8 @@ static struct rig rig_open(const struct model *of, const struct optimizer_settin
     struct rig rig = {.count = of->parameters, .momentum = calloc(of->parameters, sizeof(float))};
     if (optimizer_needs_squares(by))
         rig.squares = calloc(of->parameters, sizeof(float));
-    EXPECT_OK(optimizer_create(of, by, NULL, &rig.optimizer));
-    cr_assert(rig.optimizer != NULL && rig.momentum != NULL);
+    EXPECT_OK(optimizer_create(of, by, nullptr, &rig.optimizer));
+    cr_assert(rig.optimizer != nullptr && rig.momentum != nullptr);
     return rig;
 }
 
@@ -51,7 +51,7 @@ static void rig_close(struct rig *rig)
 static enum status update_part(struct rig *rig, double rate, size_t offset, size_t count, const float *g, float *w,
                                bool *finite)
 {
-    const struct update update = {rate, rig->number, offset, count, g, w, rig->momentum, rig->squares, NULL};
+    const struct update update = {rate, rig->number, offset, count, g, w, rig->momentum, rig->squares, nullptr};
     return optimizer_update(rig->optimizer, &update, finite);
 }
 
@@ -67,7 +67,7 @@ static bool finite_step(struct rig *rig, double rate, const float *g, float *w)
 
 Test(update, matches_pytorch)
 {
-    float w[ALL], g[ALL], wanted[ALL], u[ALL] = {0};
+    float w[ALL], g[ALL], wanted[ALL], u[ALL] = {};
     struct rig rig = rig_open(&model, &(struct optimizer_settings){.momentum = 0.9, .weight_decay = 0.01});
     make(w, 0);
     memcpy(wanted, w, sizeof w);
@@ -88,7 +88,7 @@ Test(update, matches_pytorch)
 
 Test(update, decays_weights_only)
 {
-    float w[ALL], g[ALL] = {0};
+    float w[ALL], g[ALL] = {};
     struct rig rig = rig_open(&model, &(struct optimizer_settings){.momentum = 0.9, .weight_decay = 0.5});
     for (int i = 0; i < ALL; i++)
         w[i] = 1;
@@ -181,7 +181,7 @@ static void oracle_step(struct oracle *oracle, const struct optimizer_settings *
 
 static void expect_formula(const struct optimizer_settings *by)
 {
-    struct oracle oracle = {.u = {0}};
+    struct oracle oracle = {.u = {}};
     float w[ALL], g[ALL];
     struct rig rig = rig_open(&model, by);
     make(w, 0);
@@ -259,7 +259,7 @@ Test(rules, a_prediction_has_the_bits_of_an_update_and_changes_no_input)
         float w[ALL], g[ALL], predicted[ALL];
         bool finite = true;
         struct rig rig = rig_open(&model, &by);
-        const struct update update = {0.1, 1, 0, ALL, g, w, rig.momentum, NULL, predicted};
+        const struct update update = {0.1, 1, 0, ALL, g, w, rig.momentum, nullptr, predicted};
         make(w, 0.5);
         for (int step = 0; step < 3; step++) {
             make(g, step);
@@ -351,7 +351,7 @@ Test(rules, a_sum_of_gradients_acts_as_their_mean)
 Test(rules, clipping_takes_no_parts)
 {
     const struct optimizer_settings by = {.momentum = 0.9, .clip = 1};
-    float w[ALL] = {0}, g[ALL] = {0};
+    float w[ALL] = {}, g[ALL] = {};
     bool finite = true;
     struct rig rig = rig_open(&model, &by);
     cr_expect_not(optimizer_takes_parts(rig.optimizer));
@@ -362,7 +362,7 @@ Test(rules, clipping_takes_no_parts)
 Test(rules, lars_uses_the_plain_rate_when_a_norm_is_zero)
 {
     const struct optimizer_settings by = {.rule = UPDATE_LARS, .momentum = 0.9, .weight_decay = 0.01};
-    float w[ALL] = {0}, g[ALL];
+    float w[ALL] = {}, g[ALL];
     struct rig rig = rig_open(&model, &by);
     for (int i = 0; i < ALL; i++)
         g[i] = 1;
@@ -393,11 +393,11 @@ Test(rules, clipping_changes_only_large_gradients)
 
 Test(rules, decay_norms_biases_and_weights_separately)
 {
-    struct model *net = NULL;
+    struct model *net = nullptr;
     EXPECT_OK(model_create("cnn", 10, 8, &net));
     cr_assert_not_null(net);
     float *w = calloc(net->parameters, sizeof *w), *g = calloc(net->parameters, sizeof *g);
-    cr_assert(w != NULL && g != NULL);
+    cr_assert(w != nullptr && g != nullptr);
     for (size_t i = 0; i < net->parameters; i++)
         w[i] = 1;
     const struct optimizer_settings by = {.weight_decay = 0.5, .norm_decay = 0.25, .bias_decay = 0.125};
@@ -405,7 +405,7 @@ Test(rules, decay_norms_biases_and_weights_separately)
     cr_expect(finite_step(&rig, 1, g, w));
     for (int t = 0; t < net->tensors; t++) {
         const struct tensor *tensor = &net->tensor[t];
-        const bool of_norm = strstr(tensor->name, "bn") != NULL;
+        const bool of_norm = strstr(tensor->name, "bn") != nullptr;
         const float left = of_norm ? 0.75F : strcmp(tensor->name, "fc.bias") == 0 ? 0.875F : 0.5F;
         for (size_t i = 0; i < tensor->count; i++)
             cr_expect_eq(w[tensor->offset + i], left, "%s", tensor->name);
@@ -418,8 +418,8 @@ Test(rules, decay_norms_biases_and_weights_separately)
 
 Test(rules, refuse_clipping_on_a_device)
 {
-    const struct optimizer_device on = {.ops = NULL};
-    struct optimizer *optimizer = NULL;
+    const struct optimizer_device on = {.ops = nullptr};
+    struct optimizer *optimizer = nullptr;
     const struct optimizer_settings clips = {.clip = 1};
     EXPECT_FAIL(STATUS_REFUSED, "clip", optimizer_create(&model, &clips, &on, &optimizer));
     cr_expect_null(optimizer);
@@ -490,12 +490,12 @@ Test(sums, add_from_left_to_right_in_place_or_elsewhere)
 Test(sums, an_unchecked_copy_keeps_all_bits_and_reports_nothing)
 {
     static const uint32_t bits[] = {0x80000000, 1, 0x7f800001, 0xff800000, 0x3f800001};
-    struct rig rig = rig_open(&model, &(struct optimizer_settings){0});
-    float from[5], to[5] = {0};
+    struct rig rig = rig_open(&model, &(struct optimizer_settings){});
+    float from[5], to[5] = {};
     bool finite = true;
     memcpy(from, bits, sizeof from);
     const struct combination copy = {.count = 5, .to = to, .terms = 1, .factor = {1}, .from = {from}};
-    EXPECT_OK(optimizer_combine(rig.optimizer, &copy, NULL));
+    EXPECT_OK(optimizer_combine(rig.optimizer, &copy, nullptr));
     EXPECT_OK(optimizer_finite(rig.optimizer, &finite));
     cr_expect_arr_eq(to, bits, sizeof to);
     cr_expect(finite);
@@ -504,9 +504,9 @@ Test(sums, an_unchecked_copy_keeps_all_bits_and_reports_nothing)
 
 Test(sums, detect_an_overflow_at_any_index)
 {
-    struct rig rig = rig_open(&model, &(struct optimizer_settings){0});
+    struct rig rig = rig_open(&model, &(struct optimizer_settings){});
     for (int at = 0; at < ALL; at++) {
-        float x[ALL] = {0};
+        float x[ALL] = {};
         bool finite = true;
         x[at] = at % 2 ? 3e38F : -3e38F;
         const struct combination sum = {.count = ALL, .to = x, .terms = 2, .factor = {1, 1}, .from = {x, x}};

@@ -28,7 +28,7 @@ static void shell(const char *script)
 
 static char *read_text(const char *path)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     cr_assert_eq(file_read(path, 1 << 16, &text, &length), STATUS_OK, "%s", status_message());
     return text;
@@ -38,13 +38,13 @@ static char *read_text(const char *path)
 static void restamp(const char *tar, const char *kind, const char *first_field)
 {
     struct stat about;
-    struct text path = {0}, all = {0};
+    struct text path = {}, all = {};
     text_addf(&path, "%s.%s", tar, kind);
     char *old = read_text(path.data);
     const char *ctime = strstr(old, "ctime="), *samples = strstr(old, first_field), *hash = strstr(old, "hash=");
-    cr_assert(stat(tar, &about) == 0 && ctime != NULL && samples != NULL && hash != NULL);
+    cr_assert(stat(tar, &about) == 0 && ctime != nullptr && samples != nullptr && hash != nullptr);
     const char *body = hash + strlen("hash=0123456789abcdef\n");
-    cr_assert_eq(strtoull(hash + 5, NULL, 16),
+    cr_assert_eq(strtoull(hash + 5, nullptr, 16),
                  hash_bytes(hash_bytes(HASH_START, old, (size_t)(hash - old)), body, strlen(body)));
     text_addf(&all, "%.*sctime=%lld.%09ld inode=%llu %.*s", (int)(ctime - old), old, (long long)about.st_ctim.tv_sec,
               about.st_ctim.tv_nsec, (unsigned long long)about.st_ino, (int)(hash - samples), samples);
@@ -63,7 +63,7 @@ enum { SHARDS = sizeof shards / sizeof shards[0] };
 /* Copy a release's files, so that each index is newer than its tar file. 0.3.0 uses the images of 81d4c50. */
 static void copy_release(int rules)
 {
-    struct text script = {0};
+    struct text script = {};
     text_addf(&script,
               "R='" CHORALE_SOURCE_DIR "/tests/stored' && chmod -R u+w . && rm -rf ./* && "
               "for r in %s %s; do cp -r \"$R\"/$r/data/* . && chmod -R u+w,a+rX . || exit; done && "
@@ -79,10 +79,10 @@ static void copy_release(int rules)
 
 static void expect_hashes(int rules)
 {
-    struct text found = {0};
+    struct text found = {};
     static const char *const sets[] = {"shards", "folder", "grey.pack", "colour.pack", "plain"};
     for (size_t k = 0; k < (rules == RULES_OF_0_3_0 ? 5 : 3); k++) {
-        struct data *data = NULL;
+        struct data *data = nullptr;
         struct data_facts facts;
         uint64_t contents = 0;
         const enum status status =
@@ -120,7 +120,7 @@ Test(released_data, an_old_pack_is_still_cropped_and_so_is_its_copy)
         EXPECT_OK(pack_check("grey.pack"));
         for (int copy = 0; copy < 2; copy++) {
             struct data *data = open_set(copy ? "copy.pack" : "grey.pack", 7);
-            struct data_scratch *scratch = NULL;
+            struct data_scratch *scratch = nullptr;
             struct image_box box;
             struct pack_written written;
             uint8_t bytes[256];
@@ -179,7 +179,7 @@ static enum status note_image(void *lines, const struct tar_image *image)
 Test(released_data, a_list_of_0_3_0_is_used)
 {
     struct tar_list list;
-    struct text lines = {0};
+    struct text lines = {};
     copy_release(RULES_OF_0_3_0);
     EXPECT_OK(tar_list("plain/train.tar", note_image, &lines, &list));
     cr_expect(!list.scanned && list.images == 5 && list.others == 0);
@@ -193,7 +193,7 @@ Test(released_data, a_list_of_0_3_0_is_used)
 Test(released_data, packs_of_0_3_0_keep_their_pixels_traits_and_names)
 {
     struct data_facts facts;
-    struct data_scratch *scratch = NULL;
+    struct data_scratch *scratch = nullptr;
     copy_release(RULES_OF_0_3_0);
     EXPECT_OK(pack_check("grey.pack"));
     EXPECT_OK(pack_check("colour.pack"));
@@ -278,7 +278,7 @@ Test(released_data, caches_of_a_newer_version_are_refused_and_left_alone)
     EXPECT_FAIL(STATUS_FORMAT, "shards/val-0.tar.index: written by a newer chorale (version 4",
                 tar_index_open("shards/val-0.tar", &index, &scanned, &stored));
     EXPECT_FAIL(STATUS_FORMAT, "shards/val-0.tar.list: written by a newer chorale (version 2",
-                tar_list("shards/val-0.tar", NULL, NULL, &list));
+                tar_list("shards/val-0.tar", nullptr, nullptr, &list));
     shell(
         "grep -qx 'chorale tar index 4' shards/val-0.tar.index && grep -qx 'chorale tar list 2' shards/val-0.tar.list");
 }

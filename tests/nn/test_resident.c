@@ -26,7 +26,7 @@ static void write_file(int number, const struct picture *picture)
     char path[100];
     size_t length = 0;
     uint8_t *jpeg = picture_jpeg(picture, &length);
-    if (jpeg == NULL)
+    if (jpeg == nullptr)
         cr_skip_test("built without libjpeg-turbo");
     (void)snprintf(path, sizeof path, "%s/train/c%d", folder, number % 2);
     EXPECT_OK(folder_create(path));
@@ -63,10 +63,10 @@ static long memory_of(const char *name, const char *where)
     long value = -1;
     (void)snprintf(path, sizeof path, "/proc/self/%s", where);
     FILE *file = fopen(path, "r");
-    while (file != NULL && fgets(line, sizeof line, file) != NULL)
+    while (file != nullptr && fgets(line, sizeof line, file) != nullptr)
         if (strncmp(line, name, strlen(name)) == 0)
-            value = strtol(line + strlen(name) + 1, NULL, 10) * 1024;
-    if (file != NULL)
+            value = strtol(line + strlen(name) + 1, nullptr, 10) * 1024;
+    if (file != nullptr)
         (void)fclose(file);
     return value;
 }
@@ -102,10 +102,10 @@ static long resident_after(struct data *data, int threads, int epochs)
                                            .threads = threads,
                                            .ahead = 2,
                                            .held = 1};
-    struct loader *loader = NULL;
+    struct loader *loader = nullptr;
     EXPECT_OK(loader_open(&request, &loader));
     for (size_t b = 0; b < request.batches; b++) {
-        const struct batch *batch = NULL;
+        const struct batch *batch = nullptr;
         EXPECT_OK(loader_next(loader, &batch));
         cr_assert_not_null(batch);
         cr_assert_eq(batch->count, BATCH);
@@ -118,7 +118,7 @@ static long resident_after(struct data *data, int threads, int epochs)
 
 Test(resident, memory_does_not_grow_with_images_and_epochs)
 {
-    struct data *data = NULL;
+    struct data *data = nullptr;
     char command[100];
     cr_assert_not_null(mkdtemp(folder));
     write_images();

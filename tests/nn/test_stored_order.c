@@ -10,7 +10,7 @@ static const int in_blocks[] = {0, 0, 1}, in_turn[] = {0, 1, 0};
 
 static enum status restore(const char *text, const int *node_of, struct layout *layout, bool *is_foreign)
 {
-    json_t *header = json_loads(text, 0, NULL);
+    json_t *header = json_loads(text, 0, nullptr);
     cr_assert_not_null(header, "%s", text);
     EXPECT_OK(layout_parse("2+1", 0, layout));
     memcpy(layout->node_of, node_of, sizeof in_blocks);

@@ -34,7 +34,7 @@ static float *floats(size_t count)
 
 static struct model *make(const char *name, int classes, int size)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     EXPECT_OK(model_create(name, classes, size, &model));
     cr_assert_not_null(model);
     return model;
@@ -87,7 +87,7 @@ static float *make_images(int batch, int size)
 
 static void evaluate(const struct model *model, int batch, const float *canonical, const float *state, float *logits)
 {
-    struct net *net = NULL;
+    struct net *net = nullptr;
     float *native = floats(model->parameters), *images = make_images(batch, model->image_size);
     const struct net_request request = {.model = model, .batch = batch, .threads = 1};
     omp_set_num_threads(1); /* idle threads would spin */
@@ -149,8 +149,8 @@ static void training_open(struct training *training, const char *name, int size,
     const struct backend_request request = {.model = model, .batch = batch, .threads = 1, .label_smoothing = smoothing};
     *training = (struct training){.model = model};
     EXPECT_OK(backend_cpu.open(&request, &training->backend));
-    EXPECT_OK(optimizer_create(model, settings, NULL, &training->optimizer));
-    cr_assert(training->backend != NULL && training->optimizer != NULL);
+    EXPECT_OK(optimizer_create(model, settings, nullptr, &training->optimizer));
+    cr_assert(training->backend != nullptr && training->optimizer != nullptr);
     training->parameters = floats(model->parameters);
     training->gradients = floats(model->parameters);
     training->momentum = floats(model->parameters);
@@ -176,8 +176,8 @@ static float train_step(struct training *training, double rate, const struct bat
 {
     struct step_result result;
     bool finite = true;
-    EXPECT_OK(
-        backend_cpu.step(training->backend, training->parameters, training->state, batch, training->gradients, NULL));
+    EXPECT_OK(backend_cpu.step(training->backend, training->parameters, training->state, batch, training->gradients,
+                               nullptr));
     EXPECT_OK(backend_cpu.collect(training->backend, &result));
     const struct update update = {.rate = rate,
                                   .count = training->model->parameters,
@@ -239,7 +239,7 @@ static void check_recipe(const char *name, int size, const double *wanted)
                                        .warmup = RECIPE_WARMUP,
                                        .steps = RECIPE_STEPS};
     struct training training;
-    struct evaluation evaluation = {0};
+    struct evaluation evaluation = {};
     float *images = make_images(RECIPE_STEPS * RECIPE_BATCH, size), losses[RECIPE_STEPS + 1];
     int32_t labels[RECIPE_STEPS * RECIPE_BATCH];
     fill_labels(labels, RECIPE_STEPS * RECIPE_BATCH);
@@ -374,14 +374,14 @@ static float *destination_of(const struct model *model, const struct listed *lis
         if (strcmp(listed->name + length, ".running_var") == 0)
             return state + layer->state_offset + layer->in_channels;
     }
-    return NULL;
+    return nullptr;
 }
 
 static size_t read_list(FILE *file, struct listed *list, size_t most)
 {
     char line[256];
     size_t count = 0;
-    while (fgets(line, sizeof line, file) != NULL && line[0] != '\n') {
+    while (fgets(line, sizeof line, file) != nullptr && line[0] != '\n') {
         cr_assert_lt(count, most);
         cr_assert_eq(sscanf(line, "tensor %79s %zu", list[count].name, &list[count].count), 2, "%s", line);
         count++;
@@ -394,7 +394,7 @@ static void check_own_weights(const char *name)
     enum { SIZE = 64, BATCH = 2, MOST = 1000 };
     static struct listed list[MOST];
     char words[64];
-    float ours[BATCH * CLASSES] = {0};
+    float ours[BATCH * CLASSES] = {};
     double numbers[BATCH * CLASSES];
     size_t read = 0;
     struct model *model = make(name, CLASSES, SIZE);

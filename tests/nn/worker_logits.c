@@ -28,14 +28,14 @@ static enum status run(const struct weights *weights, int batch, struct region *
 int main(int argc, char **argv)
 {
     struct weights weights;
-    struct region memory = {0};
-    struct net *net = NULL;
+    struct region memory = {};
+    struct net *net = nullptr;
     if (argc != 3)
         return 2;
     omp_set_num_threads(1);
-    enum status status = weights_read(argv[1], NULL, false, &weights);
+    enum status status = weights_read(argv[1], nullptr, false, &weights);
     if (status >= 0)
-        status = run(&weights, (int)strtol(argv[2], NULL, 10), &memory, &net);
+        status = run(&weights, (int)strtol(argv[2], nullptr, 10), &memory, &net);
     if (status < 0)
         fprintf(stderr, "%s\n", status_message());
     net_destroy(net);

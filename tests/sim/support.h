@@ -22,7 +22,7 @@ static inline struct shape *shape_of(const char *text, const struct platform *pl
 {
     struct spec spec;
     struct layout layout;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse(text, &spec));
     EXPECT_OK(platform_layout(platform, workers, &layout));
     enum status status = spec_shape(&spec, &layout, 0, count, &shape);
@@ -34,10 +34,10 @@ static inline struct shape *shape_of(const char *text, const struct platform *pl
 
 static inline struct sim_result simulate(const struct sim_request *request, const char *text, int workers, size_t count)
 {
-    struct sim_result result = {0};
+    struct sim_result result = {};
     struct shape *shape = shape_of(text, request->platform, workers, count);
     cr_assert_not_null(shape, "%s refuses %d workers", text, workers);
-    EXPECT_OK(sim_schedule(request, shape, count, sizeof(float), NULL, NULL, &result));
+    EXPECT_OK(sim_schedule(request, shape, count, sizeof(float), nullptr, nullptr, &result));
     shape_destroy(shape);
     return result;
 }

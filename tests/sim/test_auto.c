@@ -60,10 +60,10 @@ static double seconds_of(const struct trial *trial, const char *text)
         .platform = &trial->platform, .layout = &trial->layout, .segment = DEFAULT_SEGMENT, .overlap_reduction = true};
     struct sim_result result = {.time_s = INFINITY};
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     EXPECT_OK(spec_parse(text, &spec));
     if (spec_shape(&spec, &trial->layout, 0, trial->count, &shape) >= 0 && (shape->traits & TRAIT_EQUAL_BITS) != 0)
-        EXPECT_OK(sim_schedule(&request, shape, trial->count, sizeof(float), NULL, NULL, &result));
+        EXPECT_OK(sim_schedule(&request, shape, trial->count, sizeof(float), nullptr, nullptr, &result));
     shape_destroy(shape);
     spec_release(&spec);
     return result.time_s;
@@ -134,7 +134,7 @@ Test(automatic, stays_nearer_the_best_on_a_network_that_its_options_describe)
     static struct trial trial;
     double logarithms = 0;
     for (uint64_t i = 0; i < CASES; i++) {
-        struct text spec = {0};
+        struct text spec = {};
         open_random_trial(&trial, rng_key(1, "described", i, 0));
         describe_platform(&trial.platform, &spec);
         const double auto_s = seconds_of(&trial, text_string(&spec));

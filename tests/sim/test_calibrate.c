@@ -9,9 +9,9 @@ static const struct cost_model truth = {.latency_s = 12e-6, .seconds_per_byte = 
 
 static enum status fit(const struct calibration_row *rows, size_t count, struct cost_model *out, double *median_error)
 {
-    struct fit_record record = {0};
+    struct fit_record record = {};
     const enum status status = calibrate_record(rows, count, out, &record);
-    if (median_error != NULL)
+    if (median_error != nullptr)
         *median_error = record.median;
     return status;
 }
@@ -90,7 +90,7 @@ Test(calibrate, leaves_out_a_reduction_cost_that_the_rows_do_not_need)
 {
     const struct calibration_row rows[] = {{"ring", 2, 1000, 21e-6}, {"rd", 2, 100000, 110e-6}};
     struct cost_model found;
-    EXPECT_OK(fit(rows, 2, &found, NULL));
+    EXPECT_OK(fit(rows, 2, &found, nullptr));
     expect_relative(10e-6, found.latency_s, 1e-9, "alpha");
     expect_relative(1e-9, found.seconds_per_byte, 1e-9, "beta");
     cr_expect(found.reduce_s_per_byte <= 0);
@@ -106,7 +106,7 @@ Test(calibrate, no_parameter_is_negative)
     for (size_t i = 0; i < count; i++)
         rows[i].time_s = cost_of(rows[i].allreduce, rows[i].workers, rows[i].bytes,
                                  &(struct cost_model){12e-6, 4e-10, i % 3 == 0 ? 1.5e-10 : 0});
-    EXPECT_OK(fit(rows, count, &found, NULL));
+    EXPECT_OK(fit(rows, count, &found, nullptr));
     cr_expect(found.latency_s > 0 && found.seconds_per_byte > 0 && found.reduce_s_per_byte >= 0);
 }
 
@@ -130,7 +130,7 @@ Test(calibrate, refuses_sizes_that_leave_latency_or_bandwidth_open)
         struct cost_model found;
         for (int k = 0; k < 3; k++)
             rows[k] = (struct calibration_row){"rd", 2, cases[i].bytes[k], cases[i].time_s[k]};
-        EXPECT_FAIL(STATUS_REFUSED, cases[i].says, fit(rows, 3, &found, NULL));
+        EXPECT_FAIL(STATUS_REFUSED, cases[i].says, fit(rows, 3, &found, nullptr));
     }
 }
 
@@ -155,10 +155,11 @@ Test(calibrate, names_the_row_at_fault)
 {
     struct calibration_row rows[] = {{"ring", 2, 4096, 1e-6}, {"rink", 2, 4096, 1e-6}};
     struct cost_model found;
-    EXPECT_FAIL(STATUS_USAGE, "row 2", fit(rows, 2, &found, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "row 2", fit(rows, 2, &found, nullptr));
     rows[1].allreduce = "ring";
     rows[1].time_s = 0;
-    EXPECT_FAIL(STATUS_USAGE, "row 2 (ring): 2 workers in 0 s is not a valid measurement", fit(rows, 2, &found, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "row 2 (ring): 2 workers in 0 s is not a valid measurement",
+                fit(rows, 2, &found, nullptr));
     rows[1].time_s = NAN;
-    EXPECT_FAIL(STATUS_USAGE, "row 2", fit(rows, 2, &found, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "row 2", fit(rows, 2, &found, nullptr));
 }

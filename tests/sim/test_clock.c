@@ -95,7 +95,7 @@ Test(sim_clock, the_last_row_waits_for_the_final_exchange)
 /* On an ideal network, a step ends when the passes of all workers within `reach` on a ring have ended. */
 static void expect_recurrence(const char *method, int n, int reach)
 {
-    double end_s[WORKERS_MOST] = {0}, computed_s[WORKERS_MOST];
+    double end_s[WORKERS_MOST] = {}, computed_s[WORKERS_MOST];
     struct sim_train_request request = job(method, n, 30, &ideal, "straggler=0:1.2,straggler=2:1.5,vary=0.8");
     request.bucket = BUCKET_WHOLE; /* each further bucket could pass a delay on by another edge */
     (void)run(request);

@@ -9,7 +9,7 @@
 static struct platform platform_of(const char *lines)
 {
     struct platform platform;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(platform_parse(lines, "lines", &platform));
     platform_text(&platform, &text);
     EXPECT_OK(platform_parse(text_string(&text), "text", &platform));
@@ -20,7 +20,7 @@ static struct platform platform_of(const char *lines)
 static double doubling_s(const char *lines, int workers, size_t bytes, size_t segment, const char *format)
 {
     const struct platform platform = platform_of(lines);
-    struct wire_format wire = {0};
+    struct wire_format wire = {};
     EXPECT_OK(wire_format_parse(format, &wire));
     const struct sim_request request = {
         .platform = &platform, .segment = segment, .overlap_reduction = true, .wire = &wire};
@@ -90,7 +90,7 @@ static double step_s(const char *lines, const char *times, const char *method)
     const struct platform platform = platform_of(lines);
     struct profile profile;
     struct spec spec;
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     EXPECT_OK(profile_parse(times, "profile", &profile));
     EXPECT_OK(spec_parse(method, &spec));
     const struct sim_train_request request = {.network = {.platform = &platform, .overlap_reduction = true},

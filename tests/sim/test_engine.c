@@ -28,7 +28,7 @@ static void expect_about_closed_form(const char *text, int workers, const struct
     /* The closed forms assume equal chunks. */
     const size_t count = (size_t)shape->chunks * 1000;
     platform_cost_model(platform, workers, &model);
-    EXPECT_OK(sim_schedule(&request, shape, count, sizeof(float), NULL, NULL, &result));
+    EXPECT_OK(sim_schedule(&request, shape, count, sizeof(float), nullptr, nullptr, &result));
     const double wanted = shape->algorithm->cost(shape, &model, count * sizeof(float));
     char what[128];
     (void)snprintf(what, sizeof what, "%s, %d workers, machine %d", text, workers, (int)(platform - machines));
@@ -248,7 +248,7 @@ Test(engine, overheads_are_processor_time)
 /* Worker 1 sends every second chunk to worker 0. shape->state selects whether they form one message. */
 static enum status pieces_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
 {
-    const bool joined = shape->state != NULL;
+    const bool joined = shape->state != nullptr;
     for (uint32_t i = 0; i < PIECES; i++) {
         const struct range range = {.chunk = 2 * i, .chunks = 1};
         TRY(sink->op(sink, &(struct op){.kind = rank == 1 ? OP_SEND : OP_RECV,
@@ -267,8 +267,8 @@ static double time_of_pieces(const struct sim_request *request, bool joined)
     static const struct algorithm pieces = {.name = "pieces", .emit = pieces_emit};
     struct shape shape = {.algorithm = &pieces, .workers = 2, .chunks = 2 * PIECES, .rounds = 1, .lanes = 1};
     struct sim_result result;
-    shape.state = joined ? &shape : NULL;
-    EXPECT_OK(sim_schedule(request, &shape, (size_t)shape.chunks * 1000, sizeof(float), NULL, NULL, &result));
+    shape.state = joined ? &shape : nullptr;
+    EXPECT_OK(sim_schedule(request, &shape, (size_t)shape.chunks * 1000, sizeof(float), nullptr, nullptr, &result));
     cr_expect_eq(result.messages, joined ? 1 : PIECES);
     return result.time_s;
 }
@@ -304,7 +304,7 @@ static const struct algorithm *algorithm_at(size_t i)
     for (size_t a = 0; a < count; a++)
         if ((algorithms[a]->traits & TRAIT_NEEDS_FILE) == 0 && i-- == 0)
             return algorithms[a];
-    return NULL;
+    return nullptr;
 }
 
 static void expect_finishes(const struct algorithm *algorithm, int workers, const struct platform *platform,
@@ -316,18 +316,18 @@ static void expect_finishes(const struct algorithm *algorithm, int workers, cons
     struct shape *shape = shape_of(algorithm->name, platform, workers, count);
     size_t bytes = 0;
     size_t messages = 0;
-    if (shape == NULL)
+    if (shape == nullptr)
         return;
     double *done_s = calloc((size_t)workers, sizeof *done_s);
     struct sim_result result;
-    EXPECT_OK(sim_schedule(&request, shape, count, sizeof(float), NULL, done_s, &result));
+    EXPECT_OK(sim_schedule(&request, shape, count, sizeof(float), nullptr, done_s, &result));
     for (int r = 0; r < workers; r++) {
         size_t bytes_of_worker;
         size_t messages_of_worker;
         EXPECT_OK(shape_traffic(shape, r, count, sizeof(float), &bytes_of_worker, &messages_of_worker));
         bytes += bytes_of_worker;
         messages += messages_of_worker;
-        cr_expect(done_s != NULL && done_s[r] >= result.first_s && done_s[r] <= result.time_s);
+        cr_expect(done_s != nullptr && done_s[r] >= result.first_s && done_s[r] <= result.time_s);
     }
     cr_expect_eq(result.bytes, bytes, "%s, %d workers", algorithm->name, workers);
     cr_expect_eq(result.messages, messages, "%s, %d workers", algorithm->name, workers);
@@ -337,7 +337,7 @@ static void expect_finishes(const struct algorithm *algorithm, int workers, cons
 
 Test(engine, every_algorithm_finishes_with_the_expected_traffic)
 {
-    for (size_t i = 0; algorithm_at(i) != NULL; i++) {
+    for (size_t i = 0; algorithm_at(i) != nullptr; i++) {
         for (int p = 1; p <= 33; p++) {
             if (!sampled(i, (size_t)p, 5))
                 continue;
@@ -352,7 +352,7 @@ Test(engine, every_algorithm_finishes_with_the_expected_traffic)
 static double seconds_of(const struct sim_request *request, const char *name, int workers, size_t count)
 {
     struct shape *shape = shape_of(name, request->platform, workers, count);
-    struct sim_result result = {0};
+    struct sim_result result = {};
     cr_assert_not_null(shape);
     EXPECT_OK(sim_time(request, shape, count, sizeof(float), &result));
     shape_destroy(shape);
@@ -363,7 +363,7 @@ static double seconds_of(const struct sim_request *request, const char *name, in
 Test(engine, more_bytes_never_take_less)
 {
     static const int workers[] = {6, 9, 12};
-    for (size_t i = 0; algorithm_at(i) != NULL; i++) {
+    for (size_t i = 0; algorithm_at(i) != nullptr; i++) {
         const char *name = algorithm_at(i)->name;
         if ((algorithm_at(i)->traits & (TRAIT_POWER_OF_TWO | TRAIT_EVEN | TRAIT_SIZE_DEPENDENT)) != 0)
             continue;
@@ -422,7 +422,7 @@ static void hear(void *context, double done)
 /* A size between powers of two needs two runs, which share one progress range. */
 Test(engine, reports_progress_of_long_runs)
 {
-    struct heard heard = {0};
+    struct heard heard = {};
     const struct sim_request request = {.platform = &star,
                                         .segment = 64,
                                         .overlap_reduction = true,
@@ -471,8 +471,8 @@ Test(engine, an_interface_serves_one_message_at_a_time)
     EXPECT_OK(layout_groups(8, 1, &spread));
     struct sim_request own = request;
     own.layout = &spread;
-    EXPECT_OK(sim_schedule(&request, shape, 1000, 4, NULL, NULL, &together));
-    EXPECT_OK(sim_schedule(&own, shape, 1000, 4, NULL, NULL, &apart));
+    EXPECT_OK(sim_schedule(&request, shape, 1000, 4, nullptr, nullptr, &together));
+    EXPECT_OK(sim_schedule(&own, shape, 1000, 4, nullptr, nullptr, &apart));
     expect_relative(4 * 4e-6, together.time_s, 1e-9, "four through one interface");
     expect_relative(3 * 4e-6, apart.time_s, 1e-9, "each its own, three rounds");
     shape_destroy(shape);
@@ -505,13 +505,13 @@ Test(engine, nodes_may_differ_in_size)
 {
     struct layout layout;
     struct spec spec;
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct sim_result result;
     EXPECT_OK(layout_parse("4+2+3", 9, &layout));
     EXPECT_OK(spec_parse("hierarchical", &spec));
     EXPECT_OK(spec_shape(&spec, &layout, 0, 100000, &shape));
     const struct sim_request request = {.platform = &shared, .layout = &layout, .overlap_reduction = true};
-    EXPECT_OK(sim_schedule(&request, shape, 100000, 4, NULL, NULL, &result));
+    EXPECT_OK(sim_schedule(&request, shape, 100000, 4, nullptr, nullptr, &result));
     cr_expect(result.time_s > 0 && result.first_s > 0 && result.first_s <= result.time_s);
     shape_destroy(shape);
     spec_release(&spec);
@@ -525,7 +525,7 @@ Test(engine, refuses_a_layout_for_other_workers)
     struct shape *shape = shape_of("ring", &star, 4, 100);
     EXPECT_OK(layout_flat(5, &layout));
     const struct sim_request request = {.platform = &star, .layout = &layout};
-    EXPECT_FAIL(STATUS_USAGE, "use a layout for 4", sim_schedule(&request, shape, 100, 4, NULL, NULL, &result));
+    EXPECT_FAIL(STATUS_USAGE, "use a layout for 4", sim_schedule(&request, shape, 100, 4, nullptr, nullptr, &result));
     shape_destroy(shape);
     layout_release(&layout);
 }
@@ -535,7 +535,7 @@ Test(engine, refuses_a_layout_for_other_workers)
 Test(engine, a_late_worker_holds_up_the_others)
 {
     const struct sim_request request = {.platform = &star};
-    double start_s[8] = {0};
+    double start_s[8] = {};
     double done_s[8];
     struct sim_result result;
     struct shape *shape = shape_of("rd", &star, 8, 1000);
@@ -585,7 +585,7 @@ Test(engine, a_deadlock_is_named)
     const struct sim_request request = {.platform = &star};
     EXPECT_FAIL(STATUS_INTERNAL,
                 "stuck: deadlock: 2 of 2 workers wait for ever; worker 0: round 0 lane 0: receiving from 1",
-                sim_schedule(&request, shape, 100, 4, NULL, NULL, &result));
+                sim_schedule(&request, shape, 100, 4, nullptr, nullptr, &result));
     shape_destroy(shape);
     layout_release(&layout);
 }
@@ -612,7 +612,7 @@ Test(engine, sends_the_encoded_size_of_each_segment)
     const struct sim_request request = {
         .platform = machines, .segment = 4096, .overlap_reduction = true, .wire = &sign};
     struct shape *shape = shape_of("one-shot", machines, 3, 0);
-    EXPECT_OK(sim_schedule(&request, shape, 2057, sizeof(float), NULL, NULL, &result));
+    EXPECT_OK(sim_schedule(&request, shape, 2057, sizeof(float), nullptr, nullptr, &result));
     cr_expect_eq(result.bytes, 3 * 2 * (132 + 132 + 6));
     shape_destroy(shape);
     wire_format_release(&sign);

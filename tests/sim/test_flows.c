@@ -10,7 +10,7 @@
 static struct platform with_lines(const char *lines)
 {
     struct platform platform;
-    struct text text = {0};
+    struct text text = {};
     text_addf(&text,
               "platform p\nnode workers=4\nlink intra latency=0s bandwidth=1e6GB/s\n"
               "link inter latency=0s bandwidth=1GB/s\nreduce cost=0ns/B\n%s",

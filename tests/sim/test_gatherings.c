@@ -26,15 +26,15 @@ struct job {
 static enum status run(struct job job, struct sim_clock *clock, struct sim_train_result *result)
 {
     struct spec spec;
-    struct inject inject = {0};
+    struct inject inject = {};
     OK(spec_parse(job.spec, &spec));
-    if (job.inject != NULL)
+    if (job.inject != nullptr)
         OK(inject_parse(job.inject, &inject));
     inject.has_report = !job.delays_reports;
     const struct sim_train_request request = {
-        .network = {.platform = job.platform != NULL ? job.platform : &quarter, .overlap_reduction = true},
+        .network = {.platform = job.platform != nullptr ? job.platform : &quarter, .overlap_reduction = true},
         .spec = &spec,
-        .profile = job.profile != NULL ? job.profile : &second,
+        .profile = job.profile != nullptr ? job.profile : &second,
         .workers = job.workers,
         .batch = 1,
         .steps = job.steps,
@@ -42,7 +42,7 @@ static enum status run(struct job job, struct sim_clock *clock, struct sim_train
         .bucket = 4 << 20,
         .overlap = OVERLAP_BUCKET,
         .inject = &inject};
-    const enum status status = clock != NULL ? sim_clock_run(&request, clock) : sim_train(&request, result);
+    const enum status status = clock != nullptr ? sim_clock_run(&request, clock) : sim_train(&request, result);
     spec_release(&spec);
     return status;
 }
@@ -50,8 +50,8 @@ static enum status run(struct job job, struct sim_clock *clock, struct sim_train
 static struct text text_of(struct job job)
 {
     struct sim_clock clock;
-    struct text text = {0};
-    OK(run(job, &clock, NULL));
+    struct text text = {};
+    OK(run(job, &clock, nullptr));
     meetings_text(clock.meetings, &text);
     sim_clock_release(&clock);
     return text;
@@ -60,7 +60,7 @@ static struct text text_of(struct job job)
 /* Compare the lines of the file that are not passes or local acts. */
 static void expect_meetings(struct job job, const char *wanted)
 {
-    struct text all = text_of(job), kept = {0};
+    struct text all = text_of(job), kept = {};
     for (const char *line = strchr(all.data, '\n') + 1; *line != '\0'; line = strchr(line, '\n') + 1)
         if (strncmp(line, "pass", 4) != 0 && strncmp(line, "acts", 4) != 0)
             text_addf(&kept, "%.*s;", (int)strcspn(line, "\n"), line);
@@ -116,7 +116,7 @@ Test(gatherings, equal_workers_without_a_network_take_steps_times_pass)
     for (size_t i = 0; i < sizeof specs / sizeof *specs; i++) {
         for (int workers = 1; workers <= 7; workers += 2) {
             struct sim_clock clock;
-            OK(run((struct job){specs[i], .workers = workers, .steps = 10, .platform = &instant}, &clock, NULL));
+            OK(run((struct job){specs[i], .workers = workers, .steps = 10, .platform = &instant}, &clock, nullptr));
             for (uint64_t row = 0; row <= 10; row++)
                 cr_expect_eq(sim_clock_time(&clock, row), fmin((double)row + 1, 10), "%s", specs[i]);
             sim_clock_release(&clock);
@@ -131,10 +131,10 @@ Test(gatherings, equal_workers_do_not_tie)
     const struct platform slow = {.node_workers = 1, .inter = {0, 0.75 / 4096}};
     struct job job = {"ad-psgd", .workers = 2, .steps = 200, .platform = &slow};
     struct sim_train_result result;
-    OK(run(job, NULL, &result));
+    OK(run(job, nullptr, &result));
     cr_expect_float_eq(result.step_s, 1, 0.01);
     job.delays_reports = true;
-    OK(run(job, NULL, &result));
+    OK(run(job, nullptr, &result));
     cr_expect_float_eq(result.step_s, 2 * 0.75, 0.01);
 }
 
@@ -143,8 +143,8 @@ Test(gatherings, workers_of_a_node_share_its_interface)
     struct platform crowded = quarter;
     struct sim_train_result alone, together;
     crowded.node_workers = 8;
-    OK(run((struct job){"ad-psgd", .workers = 32, .steps = 20}, NULL, &alone));
-    OK(run((struct job){"ad-psgd", .workers = 32, .steps = 20, .platform = &crowded}, NULL, &together));
+    OK(run((struct job){"ad-psgd", .workers = 32, .steps = 20}, nullptr, &alone));
+    OK(run((struct job){"ad-psgd", .workers = 32, .steps = 20, .platform = &crowded}, nullptr, &together));
     cr_expect_gt(together.step_s, 1.5 * alone.step_s);
 }
 
@@ -156,17 +156,17 @@ Test(gatherings, a_meeting_has_the_links_of_its_own_nodes)
     slow.inter.seconds_per_byte *= 8;
     odd.unequal.nodes = 2;
     odd.unequal.node[1].seconds_per_byte = slow.inter.seconds_per_byte;
-    OK(run((struct job){"ad-psgd", .workers = 2, .steps = 20, .platform = &slow}, NULL, &halved));
-    OK(run((struct job){"ad-psgd", .workers = 2, .steps = 20, .platform = &odd}, NULL, &own));
+    OK(run((struct job){"ad-psgd", .workers = 2, .steps = 20, .platform = &slow}, nullptr, &halved));
+    OK(run((struct job){"ad-psgd", .workers = 2, .steps = 20, .platform = &odd}, nullptr, &own));
     cr_expect_float_eq(own.step_s, halved.step_s, 1e-9);
     odd.unequal.nodes = 5; /* A meeting numbers its two nodes 0 and 1, which must not hide this one. */
     odd.unequal.node[4] = odd.unequal.node[1];
     odd.unequal.node[1].seconds_per_byte = 0;
-    OK(run((struct job){"ad-psgd", .workers = 5, .steps = 20}, NULL, &equal));
-    OK(run((struct job){"ad-psgd", .workers = 5, .steps = 20, .platform = &odd}, NULL, &own));
+    OK(run((struct job){"ad-psgd", .workers = 5, .steps = 20}, nullptr, &equal));
+    OK(run((struct job){"ad-psgd", .workers = 5, .steps = 20, .platform = &odd}, nullptr, &own));
     cr_expect_gt(own.step_s, 1.2 * equal.step_s);
-    OK(run((struct job){"ad-psgd", .workers = 4, .steps = 20}, NULL, &equal));
-    OK(run((struct job){"ad-psgd", .workers = 4, .steps = 20, .platform = &odd}, NULL, &own));
+    OK(run((struct job){"ad-psgd", .workers = 4, .steps = 20}, nullptr, &equal));
+    OK(run((struct job){"ad-psgd", .workers = 4, .steps = 20, .platform = &odd}, nullptr, &own));
     cr_expect_float_eq(own.step_s, equal.step_s, 1e-9);
 }
 
@@ -183,9 +183,9 @@ Test(gatherings, one_slow_worker_of_16_delays_only_fixed_partners)
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct job job = {cases[i].spec, .workers = 16, .platform = &ethernet, .profile = &resnet};
         struct sim_train_result equal, slowed;
-        OK(run(job, NULL, &equal));
+        OK(run(job, nullptr, &equal));
         job.inject = "straggler=5:4";
-        OK(run(job, NULL, &slowed));
+        OK(run(job, nullptr, &slowed));
         const double share = slowed.others_steps_per_s / equal.others_steps_per_s;
         cr_expect(share >= cases[i].least && share <= cases[i].most, "%s: %g", job.spec, share);
     }
@@ -194,8 +194,8 @@ Test(gatherings, one_slow_worker_of_16_delays_only_fixed_partners)
 Test(gatherings, length_and_rate_follow_the_passes_of_all_workers)
 {
     struct sim_clock clock;
-    uint64_t passes = 0, own[5] = {0};
-    OK(run((struct job){"ad-psgd", "straggler=0:4,die=3@2s,join=3@9s", .workers = 5, .steps = 20}, &clock, NULL));
+    uint64_t passes = 0, own[5] = {};
+    OK(run((struct job){"ad-psgd", "straggler=0:4,die=3@2s,join=3@9s", .workers = 5, .steps = 20}, &clock, nullptr));
     for (size_t k = 0; k < clock.meetings->entries; k++) {
         const struct meetings_entry *entry = &clock.meetings->entry[k];
         if (entry->kind == ENTRY_PASS)
@@ -222,9 +222,9 @@ Test(gatherings, an_unreachable_quorum_names_the_missing_workers)
 {
     struct sim_clock clock;
     struct job job = {"diloco:period=2,inner=[quorum:count=4]", "die=1@3s,die=4@5s", .workers = 5, .steps = 20};
-    EXPECT_FAIL(STATUS_REFUSED, "workers 1, 4 died: use a quorum of at most 3", run(job, &clock, NULL));
+    EXPECT_FAIL(STATUS_REFUSED, "workers 1, 4 died: use a quorum of at most 3", run(job, &clock, nullptr));
     job = (struct job){"ad-psgd", "die=0@1s,die=1@2s", .workers = 2, .steps = 20};
-    EXPECT_FAIL(STATUS_USAGE, "no worker is left", run(job, &clock, NULL));
+    EXPECT_FAIL(STATUS_USAGE, "no worker is left", run(job, &clock, nullptr));
 }
 
 Test(gatherings, unsupported_combinations_are_refused)
@@ -237,7 +237,7 @@ Test(gatherings, unsupported_combinations_are_refused)
                                            {"diloco:inner=pair", "(gossip, local)"},
                                            {"gossip:inner=quorum", "set it with graph="},
                                            {"local:inner=[quorum:count=6]", "the run has 5 workers"}};
-    struct method_plan *plan = NULL;
+    struct method_plan *plan = nullptr;
     struct wire_format wire;
     struct shape *shape;
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
@@ -257,8 +257,8 @@ Test(gatherings, unsupported_combinations_are_refused)
 Test(gatherings, a_file_reads_back_unless_it_is_cut)
 {
     const struct job job = {"async-diloco:period=2", "vary=0.3,die=1@1s,join=1@2s", .workers = 3, .steps = 5};
-    struct text text = text_of(job), again = {0};
-    struct method_plan *plan = NULL;
+    struct text text = text_of(job), again = {};
+    struct method_plan *plan = nullptr;
     struct meetings *list;
     OK(plan_of(job.spec, 3, &plan));
     OK(meetings_parse(text.data, "file", plan, 5, &list));
@@ -284,8 +284,8 @@ Test(gatherings, a_file_reads_back_unless_it_is_cut)
 Test(gatherings, lines_may_end_in_cr)
 {
     const struct job job = {"async-diloco:period=2", "vary=0.3", .workers = 3, .steps = 5};
-    struct text text = text_of(job), changed = {0}, again = {0};
-    struct method_plan *plan = NULL;
+    struct text text = text_of(job), changed = {}, again = {};
+    struct method_plan *plan = nullptr;
     struct meetings *list;
     OK(plan_of(job.spec, 3, &plan));
     for (const char *at = text.data; *at != '\0'; at++)
@@ -327,7 +327,7 @@ Test(gatherings, impossible_files_are_refused)
         {BEGUN "pass 1 1\nmeet 1 0 0 1\nacts 2 1 0\nacts 2 1 1\nfinish now\n", "too many words"},
         {BEGUN "finish\n", "before worker 0"},
         {BEGUN "end 1\n", "before the final operations"}};
-    struct method_plan *plan = NULL;
+    struct method_plan *plan = nullptr;
     struct meetings *list;
     OK(plan_of("ad-psgd", 2, &plan));
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
@@ -343,7 +343,7 @@ enum { MEAN = 2, EXACT = 3, SEQUENCE = 4 }; /* indices of gathering_checks */
 static const char *verified(const char *spec, int workers, int check)
 {
     const char *exceptions[GATHERING_CHECKS];
-    struct method_plan *plan = NULL;
+    struct method_plan *plan = nullptr;
     OK(plan_of(spec, workers, &plan));
     cr_expect_eq(verify_gathering(plan, exceptions), STATUS_OK, "%s -n %d: %s", spec, workers, status_message());
     plan_destroy(plan);
@@ -373,7 +373,7 @@ Test(gatherings, every_supported_combination_passes_verify)
 Test(gatherings, verify_notices_a_fork_and_other_bits)
 {
     const char *exceptions[GATHERING_CHECKS];
-    struct method_plan *plan = NULL;
+    struct method_plan *plan = nullptr;
     OK(plan_of("diloco:period=3,inner=[quorum:count=2,grace=0]", 7, &plan));
     plan->quorum = 4; /* The simulator still forms meetings of two. */
     EXPECT_FAIL(STATUS_INTERNAL, "check \"sequence\" fails", verify_gathering(plan, exceptions));

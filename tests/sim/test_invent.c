@@ -81,14 +81,14 @@ static double search(const struct invent_request *request, struct invention *inv
 static void expect_near_bound(enum status read, const char *nodes, size_t bytes, double bound_s, double most)
 {
     struct invention invention;
-    const struct finalist *chosen = NULL;
+    const struct finalist *chosen = nullptr;
     struct invent_request request = request_of(nodes, bytes);
     cr_assert_eq(read, STATUS_OK, "%s", status_message());
     platform.send_overhead_s = platform.receive_overhead_s = 1e-6;
     request.tunes_segment = false;
     const double ratio = search(&request, &invention, &chosen);
     expect_relative(bound_s, invention.bound.time_s, 0.005, "the bound");
-    cr_expect(ratio >= 1 && ratio <= most && chosen->shape != NULL, "%s: %s takes %.3f of the bound", nodes,
+    cr_expect(ratio >= 1 && ratio <= most && chosen->shape != nullptr, "%s: %s takes %.3f of the bound", nodes,
               chosen->spec, ratio);
     cr_expect_lt(chosen->file.length, 5 * MIB);
     invention_release(&invention);
@@ -120,7 +120,7 @@ Test(invent, takes_at_most_1_8_times_the_bound_between_regions)
 Test(invent, claims_no_gain_that_a_cost_per_message_reverses)
 {
     struct invention invention;
-    const struct finalist *chosen = NULL;
+    const struct finalist *chosen = nullptr;
     EXPECT_OK(platform_read(BUNDLED "dgx-a100.txt", &platform));
     const struct invent_request request = request_of("4x8", 4 * MIB);
     (void)search(&request, &invention, &chosen);
@@ -131,7 +131,7 @@ Test(invent, claims_no_gain_that_a_cost_per_message_reverses)
 Test(invent, measured_times_overrule_simulated_ones)
 {
     struct invention invention;
-    const struct finalist *chosen = NULL;
+    const struct finalist *chosen = nullptr;
     EXPECT_OK(platform_parse(INTER "link inter node=1..2 bandwidth=0.5GB/s\n", "text", &platform));
     const struct invent_request request = request_of("9x1", 2 * MIB);
     (void)search(&request, &invention, &chosen);
@@ -155,7 +155,7 @@ Test(invent, a_fitted_fanout_cost_keeps_no_trees_from_being_measured)
         request.measures = measures;
         EXPECT_OK(invent_search(&request, &invention));
         cr_expect_eq(invention.finalists > invention.known, request.measures);
-        cr_expect(measures || strstr(invention.why_no_trees, "under a launcher") != NULL);
+        cr_expect(measures || strstr(invention.why_no_trees, "under a launcher") != nullptr);
         cr_expect(!measures || invention.finalist[invention.known].time_s > 3e-9 * MIB, "the time includes the cost");
         invention_release(&invention);
     }
@@ -243,7 +243,7 @@ static void expect_above_bound(const struct invent_request *request, const struc
     struct sim_result result;
     struct bound bound;
     EXPECT_OK(wire_format_parse(wires[below(6)], &wire));
-    network.wire = wire_format_check(&wire, DTYPE_F32, REDUCE_SUM, shape) == STATUS_OK ? &wire : NULL;
+    network.wire = wire_format_check(&wire, DTYPE_F32, REDUCE_SUM, shape) == STATUS_OK ? &wire : nullptr;
     network.segment = (size_t)below(2) * MIB;
     network.overlap_reduction = below(4) > 0;
     network.out_of_place = below(2);
@@ -260,14 +260,14 @@ static double checked_time(const struct invent_request *request, const struct fi
     struct sim_request network = request->network;
     struct sim_result result = {.time_s = INFINITY};
     struct verify_result proof = {.ok = true};
-    struct shape *shape = NULL;
+    struct shape *shape = nullptr;
     struct spec spec;
     network.segment = one->segment;
     EXPECT_OK(finalist_spec(one, &spec));
     if (spec_shape(&spec, &layout, 0, request->count, &shape) == STATUS_OK) {
         EXPECT_OK(sim_time(&network, shape, request->count, 4, &result));
         expect_above_bound(request, shape, what);
-        if (one->shape != NULL)
+        if (one->shape != nullptr)
             EXPECT_OK(verify_shape(shape, &proof));
     }
     cr_expect(proof.ok, "%s: %s", proof.reason, what);
@@ -280,9 +280,9 @@ static double checked_time(const struct invent_request *request, const struct fi
 static bool try_platform(uint64_t number)
 {
     static const char *const tuned[] = {"multi-ring:rings=4", "hierarchical:intra=all-pairs,inter=rhd"};
-    struct text text = {0}, nodes = {0};
+    struct text text = {}, nodes = {};
     struct invention invention;
-    const struct finalist *chosen = NULL;
+    const struct finalist *chosen = nullptr;
     size_t count;
     const struct algorithm *const *all = catalogue_algorithms(&count);
     seed = number;
@@ -307,7 +307,7 @@ static bool try_platform(uint64_t number)
         cr_expect_geq(time_s, best_s, "%s with segments of %zu beats %s by %.4f: %s", one.spec, one.segment,
                       chosen->spec, best_s / time_s, text.data);
     }
-    const bool invented = chosen->shape != NULL;
+    const bool invented = chosen->shape != nullptr;
     invention_release(&invention);
     text_release(&text);
     text_release(&nodes);

@@ -34,7 +34,7 @@ static double time_us(int k, bool in_place)
 
 static const char *either(const char *given, const char *usual)
 {
-    return given != NULL ? given : usual;
+    return given != nullptr ? given : usual;
 }
 
 static void add_log(struct text *text, struct style style)
@@ -62,7 +62,7 @@ static void add_log(struct text *text, struct style style)
 
 static void expect_rows(const struct text *text, int nodes, int workers)
 {
-    struct measurements list = {0};
+    struct measurements list = {};
     EXPECT_OK(measurements_parse(text_string(text), "log", &list));
     cr_assert_eq(list.count, SIZES, "%zu rows in\n%s", list.count, text_string(text));
     for (int k = 0; k < SIZES; k++) {
@@ -99,7 +99,7 @@ Test(logs, nccl_tests_under_launchers)
         {.milliseconds = true}};
     for (size_t i = 0; i < COUNT(styles); i++) {
         struct style style = styles[i];
-        struct text text = {0};
+        struct text text = {};
         style.nodes = 3;
         style.per_node = 5;
         add_log(&text, style);
@@ -110,7 +110,7 @@ Test(logs, nccl_tests_under_launchers)
 
 Test(logs, bandwidths_reveal_the_workers_and_the_collective)
 {
-    struct text text = {0};
+    struct text text = {};
     add_log(&text, (struct style){.nodes = 3, .per_node = 7, .no_ranks = true});
     expect_rows(&text, 0, 21);
     text_clear(&text);
@@ -127,7 +127,7 @@ Test(logs, bandwidths_reveal_the_workers_and_the_collective)
 
 Test(logs, a_list_of_ranks_without_its_start_gives_no_nodes)
 {
-    struct text text = {0}, rest = {0};
+    struct text text = {}, rest = {};
     add_log(&text, (struct style){.nodes = 3, .per_node = 4});
     text_add(&rest, strstr(text.data, "#  Rank  6"));
     expect_rows(&rest, 0, 12);
@@ -137,10 +137,10 @@ Test(logs, a_list_of_ranks_without_its_start_gives_no_nodes)
 
 Test(logs, a_cut_log_gives_only_true_rows)
 {
-    struct text text = {0};
+    struct text text = {};
     add_log(&text, (struct style){.nodes = 3, .per_node = 2});
     for (size_t length = text.length; length-- > 0;) {
-        struct measurements list = {0};
+        struct measurements list = {};
         text.data[length] = '\0';
         const enum status status = measurements_parse(text.data, "log", &list);
         cr_expect_eq(status, list.count > 0 ? STATUS_OK : STATUS_FORMAT);
@@ -154,8 +154,8 @@ Test(logs, a_cut_log_gives_only_true_rows)
 
 Test(logs, one_wrong_row_refuses_the_log)
 {
-    struct measurements list = {0}, kept = {.keep_wrong = true};
-    struct text text = {0};
+    struct measurements list = {}, kept = {.keep_wrong = true};
+    struct text text = {};
     add_log(&text, (struct style){.nodes = 3, .per_node = 1, .wrong = "288"});
     EXPECT_FAIL(STATUS_REFUSED, "line 8", measurements_parse(text.data, "log", &list));
     EXPECT_OK(measurements_parse(text.data, "log", &kept));
@@ -232,7 +232,7 @@ Test(logs, mpi_benchmarks_and_tables)
          "rhd", 2, 5},
     };
     for (size_t i = 0; i < COUNT(cases); i++) {
-        struct measurements list = {0};
+        struct measurements list = {};
         EXPECT_OK(measurements_parse(cases[i].text, "log", &list));
         cr_assert_eq(list.count, 1, "case %zu: %zu rows", i, list.count);
         cr_expect_str_eq(list.row->allreduce, cases[i].allreduce);
@@ -245,9 +245,9 @@ Test(logs, mpi_benchmarks_and_tables)
 
 Test(logs, a_fit_of_absurd_times_can_be_read_again)
 {
-    struct measurements list = {0};
+    struct measurements list = {};
     struct platform platform = {.name = "slow"};
-    struct text report = {0}, written = {0};
+    struct text report = {}, written = {};
     cr_assert_eq(measurements_parse("nodes,workers,bytes,time_s\n2,4,8,100\n2,4,64,800\n2,4,512,6400\n", "log", &list),
                  STATUS_OK);
     cr_assert_eq(nccl_mpi_fit(list.row, list.count, false, &platform, &report), STATUS_OK);
@@ -261,7 +261,7 @@ Test(logs, a_fit_of_absurd_times_can_be_read_again)
 Test(logs, clusters_are_not_mixed)
 {
     static const char table[] = "cluster,bytes,time_us\na,8,3\nb,8,4\n";
-    struct measurements all = {0}, one = {.select = "cluster=b"};
+    struct measurements all = {}, one = {.select = "cluster=b"};
     EXPECT_FAIL(STATUS_REFUSED, "--select=cluster=a", measurements_parse(table, "log", &all));
     EXPECT_OK(measurements_parse(table, "log", &one));
     cr_expect(one.count == 1 && fabs(one.row->time_s - 4e-6) < 1e-15);
@@ -271,7 +271,7 @@ Test(logs, clusters_are_not_mixed)
 
 Test(logs, cpu_times_give_way_to_the_bandwidths)
 {
-    struct measurements list = {0};
+    struct measurements list = {};
     EXPECT_OK(measurements_parse("# size count type redop root cputime algbw busbw #wrong cputime algbw busbw #wrong\n"
                                  "8 2 float sum -1 7.24 0.00 0.00 0 6.83 0.00 0.00 0\n"
                                  "1000000 250000 float sum -1 7.00 10.00 15.00 0 6.50 20.00 30.00 0\n",
@@ -299,8 +299,8 @@ Test(logs, nccl_algo_labels_the_runs_that_follow)
         {{"export NCCL_ALGO=Ring\nsrun a\nexport NCCL_ALGO=Tree\nsrun a\n", ""}, {"nccl", "nccl"}},
     };
     for (size_t i = 0; i < COUNT(cases); i++) {
-        struct measurements list = {0};
-        struct text text = {0};
+        struct measurements list = {};
+        struct text text = {};
         for (int run = 0; run < 2; run++) {
             text_add(&text, cases[i].before[run]);
             add_log(&text, (struct style){.nodes = 3, .per_node = 1});
@@ -334,7 +334,7 @@ Test(logs, a_refusal_names_the_cause)
         {"#bytes #iterations BW peak[Gb/sec]\n8 1000 0.2\n", "ib_write_bw"},
     };
     for (size_t i = 0; i < COUNT(cases); i++) {
-        struct measurements list = {0};
+        struct measurements list = {};
         cr_expect_lt(measurements_parse(cases[i][0], "log", &list), 0, "case %zu", i);
         cr_expect_not_null(strstr(status_message(), cases[i][1]), "case %zu: %s", i, status_message());
         measurements_release(&list);
@@ -403,8 +403,8 @@ Test(logs, other_output_around_the_tables_changes_nothing)
     int refused = 0;
     for (uint64_t trial = 0; trial < TRIALS; trial++) {
         const enum format format = (enum format)(trial % FORMATS);
-        struct measurements plain = {0}, mixed = {0};
-        struct text alone = {0}, among = {0};
+        struct measurements plain = {}, mixed = {};
+        struct text alone = {}, among = {};
         for (uint64_t place = 0; place < 3; place++) {
             for (uint64_t k = rng_below(trial, place, 3); k > 0; k--)
                 add_other(&among, rng_u64(trial, 10 * place + k + 10));

@@ -166,7 +166,7 @@ static struct sim_result in_sequence(struct job job)
             if (act->kind != ACT_EXCHANGE)
                 continue;
             EXPECT_OK(plan_shape(plan, act, count, &shape));
-            EXPECT_OK(sim_schedule(&network, shape, count, sizeof(float), NULL, NULL, &one));
+            EXPECT_OK(sim_schedule(&network, shape, count, sizeof(float), nullptr, nullptr, &one));
             sum.time_s += 4 * one.time_s;
             sum.bytes += 4 * one.bytes;
             shape_destroy(shape);

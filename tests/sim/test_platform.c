@@ -22,7 +22,7 @@ static void expect_refused(const char *fragment, const char *text)
 {
     struct platform platform;
     EXPECT_FAIL(STATUS_FORMAT, fragment, platform_parse(text, "m.txt", &platform));
-    cr_expect(strstr(status_message(), "m.txt") != NULL, "\"%s\" does not name the file", status_message());
+    cr_expect(strstr(status_message(), "m.txt") != nullptr, "\"%s\" does not name the file", status_message());
 }
 
 Test(platform, parses_every_keyword)
@@ -51,7 +51,7 @@ Test(platform, overhead_is_optional_and_bandwidth_may_be_infinite)
 Test(platform, sharing_is_optional_and_reads_back)
 {
     struct platform platform;
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(platform_parse(ALL, "m.txt", &platform));
     cr_expect(!platform.fair);
     EXPECT_OK(platform_parse(ALL "sharing fair # TCP\n", "m.txt", &platform));
@@ -91,7 +91,7 @@ Test(platform, text_round_trips)
 {
     struct platform first;
     struct platform second;
-    struct text written = {0};
+    struct text written = {};
     EXPECT_OK(platform_parse(ALL OVERHEAD, "first", &first));
     platform_text(&first, &written);
     EXPECT_OK(platform_parse(text_string(&written), "second", &second));

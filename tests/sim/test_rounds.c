@@ -62,13 +62,13 @@ static unsigned compare_random(const char *name, int workers, uint64_t key)
                                         .out_of_place = rng_below(key, 4, 3) == 0,
                                         .overlap_reduction = true};
     const double late_s = (double)rng_below(key, 5, 3) * 2e-5, busy_s = (double)rng_below(key, 6, 2) * 3e-5;
-    struct times before = {0};
+    struct times before = {};
     for (uint64_t r = 0; r < WORKERS_MOST; r++)
         before.start_s[r] = late_s * rng_uniform(key + 1, r);
     for (uint64_t i = 0; i < PORTS_MOST; i++)
         before.port_s[i] = busy_s * rng_uniform(key + 2, i);
     struct shape *shape = shape_of(name, request.platform, workers, count);
-    const unsigned engine = shape != NULL ? compare(request, shape, count, &before) : SIM_EVENT;
+    const unsigned engine = shape != nullptr ? compare(request, shape, count, &before) : SIM_EVENT;
     shape_destroy(shape);
     return engine;
 }
@@ -86,7 +86,7 @@ Test(rounds, agrees_with_the_event_engine_over_the_catalogue)
 Test(rounds, agrees_on_limited_connections_and_adapters)
 {
     static const char *const names[] = {"ring", "rhd", "hierarchical", "binomial", "naive"};
-    const struct times before = {0};
+    const struct times before = {};
     int certified = 0;
     for (uint64_t key = 0; key < 200; key++) {
         struct platform platform = *platforms[rng_below(key, 0, PLATFORMS - 1)];
@@ -114,7 +114,7 @@ Test(rounds, folds_a_ring_only_where_everything_repeats)
         const struct sim_request request = {.platform = platforms[p], .segment = 256, .overlap_reduction = true};
         const int workers = 36, period = platforms[p]->node_workers * (platforms[p]->site_nodes > 0 ? 2 : 1);
         struct shape *shape = shape_of("ring", platforms[p], workers, 7200);
-        struct times before = {0};
+        struct times before = {};
         for (int r = 0; r < workers; r++)
             before.start_s[r] = 1e-5 * (r % period);
         cr_expect_eq(compare(request, shape, 7200, &before), SIM_FOLDED);
@@ -173,7 +173,7 @@ Test(rounds, folds_the_ring_of_a_user_if_it_declares_the_trait)
     const struct algorithm plain = {.name = "mine", .emit = emit_backwards};
     const struct algorithm rotating = {.name = "mine", .traits = TRAIT_ROTATES, .emit = emit_backwards};
     const struct shape declared = own_ring(&rotating, 36), copied = own_ring(&plain, 36);
-    const struct times before = {0};
+    const struct times before = {};
     struct verify_result result;
     EXPECT_OK(verify_shape(&declared, &result));
     cr_expect(result.ok, "%s", result.reason);
@@ -193,7 +193,7 @@ Test(rounds, verify_refuses_a_false_claim_to_rotate)
     cr_expect(result.ok, "%s", result.reason);
     algorithm.traits = TRAIT_ROTATES;
     EXPECT_OK(verify_shape(&shape, &result));
-    cr_expect(result.fault == FAULT_TRAIT && strstr(result.reason, "TRAIT_ROTATES, but the ops of worker 1") != NULL,
+    cr_expect(result.fault == FAULT_TRAIT && strstr(result.reason, "TRAIT_ROTATES, but the ops of worker 1") != nullptr,
               "%s", result.reason);
 }
 

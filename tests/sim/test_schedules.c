@@ -31,7 +31,7 @@ Test(schedules, a_slow_node_stays_apart_from_the_others)
     static const char *const specs[] = {"ring", "rd", "hierarchical"};
     struct measurement rows[30];
     struct layout job, healthy;
-    struct text report = {0};
+    struct text report = {};
     size_t count = 0;
     EXPECT_OK(platform_parse(LINKS "link inter node=3 bandwidth=0.05GB/s\n", "truth", &truth));
     EXPECT_OK(layout_parse("1+2+3+1+2", 0, &job));
@@ -47,7 +47,7 @@ Test(schedules, a_slow_node_stays_apart_from_the_others)
     EXPECT_OK(schedules_fit(rows, count, SEGMENT, &fitted, &report));
     cr_expect_float_eq(fitted.inter.latency_s / 30e-6, 1, 0.1, "%g", fitted.inter.latency_s);
     for (size_t bytes = 1024; bytes <= 4 * (size_t)LARGE; bytes *= 128)
-        for (const struct layout *layout = &job; layout != NULL; layout = layout == &job ? &healthy : NULL)
+        for (const struct layout *layout = &job; layout != nullptr; layout = layout == &job ? &healthy : nullptr)
             cr_expect_float_eq(predict(&fitted, layout, "ring", bytes) / predict(&truth, layout, "ring", bytes), 1,
                                0.05, "%zu B on %d nodes: %s", bytes, layout->nodes, text_string(&report));
     text_release(&report);
@@ -72,11 +72,11 @@ static void fit_extras(const struct layout *layout, const char *const *runners, 
 {
     const struct sim_request network = {
         .platform = &fitted, .layout = layout, .segment = SEGMENT, .overlap_reduction = true};
-    struct text report = {0}, text = {0};
+    struct text report = {}, text = {};
     fitted = truth;
     for (int i = 0; i < RUNNERS; i++) {
         struct timed_schedule *timed = &fitted.measured.timed[fitted.measured.timed_count++];
-        struct shape *shape = NULL;
+        struct shape *shape = nullptr;
         struct spec spec;
         uint64_t hash = 0;
         EXPECT_OK(spec_parse(runners[i], &spec));
@@ -171,7 +171,7 @@ Test(schedules, malformed_lines_are_refused)
     static const char *const wrong[] = {LINKS "schedule\n", LINKS "schedule ring extra=0.1\n",
                                         LINKS "schedule ring hash=1 extra=-0.1\n",
                                         LINKS "schedule ring hash=4294967296 extra=0\n"};
-    struct text many = {0};
+    struct text many = {};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
         cr_expect_eq(platform_parse(wrong[i], "wrong", &fitted), STATUS_FORMAT, "%s", wrong[i]);
     text_add(&many, LINKS);

@@ -42,11 +42,11 @@ static struct sim_request request_of(const struct trial *trial)
 static double modelled_s(const struct trial *trial, bool in_turn)
 {
     const struct sim_request request = request_of(trial);
-    struct act_task task = {0};
+    struct act_task task = {};
     struct method_plan *plan = plan_of(trial, &task.act);
-    struct region region = {0};
+    struct region region = {};
     struct network network;
-    double forecast_s[WORKERS_MOST], clock_s[WORKERS_MOST] = {0}, end_s = 0;
+    double forecast_s[WORKERS_MOST], clock_s[WORKERS_MOST] = {}, end_s = 0;
     EXPECT_OK(network_init(&network, &request, plan, &region));
     network.in_turn = in_turn;
     network.outcomes.limits_in_flight = trial->is_limited;
@@ -71,7 +71,7 @@ static double exact_s(const struct trial *trial)
     struct act act;
     struct method_plan *plan = plan_of(trial, &act);
     struct exchange exchange[TRIAL_BUCKETS];
-    struct sim_result result[TRIAL_BUCKETS] = {0};
+    struct sim_result result[TRIAL_BUCKETS] = {};
     struct shape *shape;
     unsigned in_flight = TRIAL_BUCKETS;
     double end_s = 0;
@@ -196,11 +196,11 @@ Test(sharing, latencies_overlap_up_to_the_limit)
 static double first_bucket_s(const struct trial *trial)
 {
     const struct sim_request request = request_of(trial);
-    struct act_task task = {0};
+    struct act_task task = {};
     struct method_plan *plan = plan_of(trial, &task.act);
-    struct region region = {0};
+    struct region region = {};
     struct network network;
-    double clock_s[WORKERS_MOST] = {0};
+    double clock_s[WORKERS_MOST] = {};
     EXPECT_OK(network_init(&network, &request, plan, &region));
     network.outcomes.limits_in_flight = trial->is_limited;
     for (size_t b = 0; b < trial->buckets; b++)

@@ -29,7 +29,7 @@ static enum status train_as(const struct sim_train_request *like, const char *te
 static struct sim_train_result train(const struct platform *platform, const char *text)
 {
     const struct sim_train_request request = {.network = {.platform = platform}};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     EXPECT_OK(train_as(&request, text, &result));
     expect_relative(COMPUTE_S, result.compute_s, 1e-12, "compute");
     expect_relative(result.compute_s + result.exposed_s, result.step_s, 1e-9, "step = compute + exposed");
@@ -78,7 +78,7 @@ Test(train, synchronous_exposes_the_whole_exchange)
 Test(train, accumulation_overlaps_only_the_last_batch)
 {
     struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1 << 18, .overlap = OVERLAP_BUCKET};
-    struct sim_train_result one = {0}, three = {0};
+    struct sim_train_result one = {}, three = {};
     EXPECT_OK(train_as(&request, "ring", &one));
     request.accumulate = 3;
     EXPECT_OK(train_as(&request, "ring", &three));
@@ -135,7 +135,7 @@ static double ring_link_s(void)
 Test(train, buckets_in_flight_hide_each_others_latencies)
 {
     const struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1000000};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     EXPECT_OK(train_as(&request, "ring", &result));
     cr_expect_float_eq(result.step_s, COMPUTE_S + ring_link_s(), 2 * slow.inter.latency_s);
 }
@@ -143,7 +143,7 @@ Test(train, buckets_in_flight_hide_each_others_latencies)
 Test(train, a_librarys_buckets_go_one_after_the_other)
 {
     struct sim_train_request request = {.network = {.platform = &slow}, .bucket = 1000000, .as_library = true};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     const struct sim_request network = {.platform = &slow};
     EXPECT_OK(train_as(&request, "ring", &result));
     const double bucket_s = time_of(&network, "ring", WORKERS, 250000);
@@ -163,7 +163,7 @@ Test(train, overlap_hides_exchanges_behind_backward)
     const struct platform fast = {.node_workers = 1, .inter = {1e-6, 1e-10}};
     struct sim_train_request request = {.network = {.platform = &fast}, .bucket = 1000000, .overlap = OVERLAP_BUCKET};
     const struct sim_request network = {.platform = &fast};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     double bucket_s = time_of(&network, "ring", WORKERS, 250000);
     cr_assert_lt(bucket_s, 0.667 * COMPUTE_S / 4);
     EXPECT_OK(train_as(&request, "ring", &result));
@@ -179,7 +179,7 @@ Test(train, overlap_hides_exchanges_behind_backward)
     request.bucket = 0;
     EXPECT_OK(train_as(&request, "ring", &result));
     expect_relative(COMPUTE_S + exchange_s(&slow, "ring"), result.step_s, 1e-9, "one bucket hides nothing");
-    struct sim_train_result without = {0};
+    struct sim_train_result without = {};
     EXPECT_OK(train_as(&request, "gossip:graph=ring", &result));
     request.overlap = OVERLAP_NONE;
     EXPECT_OK(train_as(&request, "gossip:graph=ring", &without));
@@ -202,7 +202,7 @@ Test(train, buckets_hold_whole_layers)
                                         .batch = BATCH,
                                         .bucket = 1440, /* d and c; then a */
                                         .overlap = OVERLAP_BUCKET};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     EXPECT_OK(spec_parse("ring", &spec));
     EXPECT_OK(sim_train(&request, &result));
     const double large_s = time_of(&network, "ring", WORKERS, 360), small_s = time_of(&network, "ring", WORKERS, 80);
@@ -220,8 +220,8 @@ Test(train, step_time_does_not_depend_on_the_step_count)
     struct sim_train_request request = {.network = {.platform = &slow, .overlap_reduction = true}};
     static const char *const specs[] = {"ring", "double-buffered", "gossip:graph=one-peer-exponential"};
     for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
-        struct sim_train_result few = {0};
-        struct sim_train_result many = {0};
+        struct sim_train_result few = {};
+        struct sim_train_result many = {};
         request.steps = 8;
         EXPECT_OK(train_as(&request, specs[i], &few));
         request.steps = 50;
@@ -234,7 +234,7 @@ Test(train, step_time_does_not_depend_on_the_step_count)
 Test(train, shortens_the_warm_up_when_steps_are_few)
 {
     struct sim_train_request request = {.network = {.platform = &slow}};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     for (request.steps = 1; request.steps <= 3; request.steps++) {
         EXPECT_OK(train_as(&request, "ring", &result));
         expect_relative(COMPUTE_S + exchange_s(&slow, "ring"), result.step_s, 1e-9, "step");
@@ -244,7 +244,7 @@ Test(train, shortens_the_warm_up_when_steps_are_few)
 Test(train, one_worker_is_the_baseline)
 {
     const struct sim_train_request request = {.network = {.platform = &slow}, .workers = 1};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     EXPECT_OK(train_as(&request, "ring", &result));
     expect_relative(1, result.efficiency, 1e-12, "efficiency");
     expect_relative(BATCH / COMPUTE_S, result.images_per_s, 1e-12, "images/s");
@@ -254,8 +254,8 @@ Test(train, equal_input_gives_equal_bits)
 {
     const struct sim_train_request request = {.network = {.platform = &shared, .overlap_reduction = true},
                                               .workers = 13};
-    struct sim_train_result first = {0};
-    struct sim_train_result second = {0};
+    struct sim_train_result first = {};
+    struct sim_train_result second = {};
     EXPECT_OK(train_as(&request, "hierarchical:intra=binomial", &first));
     EXPECT_OK(train_as(&request, "hierarchical:intra=binomial", &second));
     cr_expect(same_bits(first.step_s, second.step_s));
@@ -264,7 +264,7 @@ Test(train, equal_input_gives_equal_bits)
 
 Test(train, refuses_invalid_requests)
 {
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     struct sim_train_request request = {.network = {.platform = &slow}, .workers = -1};
     EXPECT_FAIL(STATUS_USAGE, "at least 1 worker", train_as(&request, "ring", &result));
     struct layout layout;
@@ -279,7 +279,7 @@ Test(train, simulates_a_thousand_workers)
 {
     const struct sim_train_request request = {
         .network = {.platform = &shared, .overlap_reduction = true}, .workers = 1024, .steps = 2};
-    struct sim_train_result result = {0};
+    struct sim_train_result result = {};
     EXPECT_OK(train_as(&request, "hierarchical", &result));
     cr_expect(result.efficiency > 0 && result.efficiency < 1);
     cr_log_info("%llu events in %.2f s", (unsigned long long)result.totals.events, result.totals.wall_s);

@@ -13,7 +13,7 @@ static struct platform platform;
 /* The platform has been written and read again. */
 static void load(const char *lines)
 {
-    struct text text = {0};
+    struct text text = {};
     EXPECT_OK(platform_parse(lines, "lines", &platform));
     platform_text(&platform, &text);
     EXPECT_OK(platform_parse(text_string(&text), "text", &platform));
@@ -138,7 +138,7 @@ Test(unequal, wrong_lines_are_named)
 
 static enum status add_table(const char *text, int ways)
 {
-    struct pairs_notes notes = {0};
+    struct pairs_notes notes = {};
     const enum status status =
         unequal_parse_table(text, "t.csv", &(struct pairs_options){.ways = ways}, &platform.unequal, &notes);
     pairs_notes_release(&notes);

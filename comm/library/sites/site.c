@@ -19,7 +19,7 @@ static_assert((int)CHORALE_NOTE_BYTES == (int)MATCHMAKER_NOTE_BYTES, "a note tra
 
 static enum status check_site(const chorale_site *site)
 {
-    if (site != NULL && site->pid == getpid())
+    if (site != nullptr && site->pid == getpid())
         return STATUS_OK;
     (void)fail(STATUS_USAGE, "the site is NULL, or belongs to the parent of a fork(): use chorale_site_open()");
     return STATUS_USAGE;
@@ -29,7 +29,7 @@ static enum status check_site(const chorale_site *site)
 
 static void hand_in(chorale_site *site, const float *parameters, const void *note)
 {
-    struct matchmaker_report report = {.kind = ENTRY_PASS, .has_note = note != NULL};
+    struct matchmaker_report report = {.kind = ENTRY_PASS, .has_note = note != nullptr};
     site->round.phase = ROUND_NONE;
     report.loss = site_method_hand_in(&site->method, parameters); /* see site_outliers.c */
     if (isnan(report.loss)) {
@@ -40,7 +40,7 @@ static void hand_in(chorale_site *site, const float *parameters, const void *not
         atomic_store(&site->stops, true);
         return;
     }
-    if (note != NULL)
+    if (note != nullptr)
         memcpy(report.note, note, sizeof report.note);
     ledger_report(site->ledger, report);
 }
@@ -69,7 +69,7 @@ static enum status take_offer(chorale_site *site, float *parameters, chorale_rou
     memcpy(site->round.taken_warning, site->round.warning, sizeof site->round.warning);
     site->round.warning[0] = '\0';
     offer.size = round->size;
-    offer.warning = site->round.taken_warning[0] != '\0' ? site->round.taken_warning : NULL;
+    offer.warning = site->round.taken_warning[0] != '\0' ? site->round.taken_warning : nullptr;
     memcpy(round, &offer, offer.size < sizeof offer ? offer.size : sizeof offer);
     if (offer.steps > 0) {
         site->round.phase = ROUND_TAKEN;
@@ -81,7 +81,7 @@ static enum status take_offer(chorale_site *site, float *parameters, chorale_rou
 int chorale_site_next(chorale_site *site, float *parameters, const void *note, double seconds, chorale_round *round)
 {
     TRY(check_site(site));
-    if (parameters == NULL || round == NULL || round->size < ROUND_LEAST || !(seconds >= 0))
+    if (parameters == nullptr || round == nullptr || round->size < ROUND_LEAST || !(seconds >= 0))
         return fail(STATUS_USAGE, "next round: pass the model, a time of 0 or more, and a chorale_round with its size");
     pthread_mutex_lock(&site->lock);
     if (site->round.phase == ROUND_TAKEN)
@@ -104,7 +104,7 @@ void chorale_site_beat(chorale_site *site)
 int chorale_site_note(chorale_site *site, int number, void *note)
 {
     TRY(check_site(site));
-    if (number < 0 || number >= site->request.sites || note == NULL)
+    if (number < 0 || number >= site->request.sites || note == nullptr)
         return fail(STATUS_USAGE, "read a note: pass a buffer, and a site from 0 to %d", site->request.sites - 1);
     return ledger_note(site->ledger, number, note) ? STATUS_OK : STATUS_AGAIN;
 }
@@ -113,10 +113,10 @@ int chorale_site_state(chorale_site *site, float *state, size_t *count)
 {
     TRY(check_site(site));
     const size_t needed = site_method_state_count(&site->method);
-    if (count == NULL || (state != NULL && *count < needed))
+    if (count == nullptr || (state != nullptr && *count < needed))
         return fail(STATUS_USAGE, "read the method's state: pass a buffer and its count, which must be %zu", needed);
     *count = needed;
-    if (state != NULL)
+    if (state != nullptr)
         site_method_copy_state(&site->method, state);
     return STATUS_OK;
 }
@@ -129,8 +129,8 @@ static enum status start_thread(chorale_site *site)
     fabric_set_environment(); /* The thread's own call would race with the caller's getenv(). */
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &former);
-    const int error = pthread_create(&site->thread, NULL, site_run, site);
-    pthread_sigmask(SIG_SETMASK, &former, NULL);
+    const int error = pthread_create(&site->thread, nullptr, site_run, site);
+    pthread_sigmask(SIG_SETMASK, &former, nullptr);
     if (error != 0)
         return fail(STATUS_IO, "cannot start a thread for the site: %s", strerror(error));
     site->has_thread = true;
@@ -153,7 +153,7 @@ static enum status open_site(const chorale_site_options *options, chorale_site *
 
 static enum status check_size(const chorale_site_options *options)
 {
-    if (options == NULL || options->size < OPTIONS_LEAST)
+    if (options == nullptr || options->size < OPTIONS_LEAST)
         return fail(STATUS_USAGE, "open a site: set options.size to sizeof(chorale_site_options)");
     for (size_t i = sizeof *options; i < options->size; i++)
         if (((const unsigned char *)options)[i] != 0)
@@ -167,12 +167,12 @@ int chorale_site_open(const chorale_site_options *options, chorale_site **out)
     pthread_condattr_t monotonic;
     chorale_site_options known = {.size = 0};
     chorale_site *site;
-    *out = NULL;
+    *out = nullptr;
     TRY(check_size(options));
     memcpy(&known, options, options->size < sizeof known ? options->size : sizeof known);
     TRY(NEW(site, 1));
     site->pid = getpid();
-    pthread_mutex_init(&site->lock, NULL);
+    pthread_mutex_init(&site->lock, nullptr);
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_cond_init(&site->changed, &monotonic);
@@ -187,11 +187,11 @@ int chorale_site_open(const chorale_site_options *options, chorale_site **out)
 
 void chorale_site_close(chorale_site *site)
 {
-    if (site == NULL || site->pid != getpid())
+    if (site == nullptr || site->pid != getpid())
         return;
     atomic_store(&site->stops, true);
     if (site->has_thread) {
-        pthread_join(site->thread, NULL);
+        pthread_join(site->thread, nullptr);
         site_ignore_forks(site);
     }
     ledger_destroy(site->ledger);

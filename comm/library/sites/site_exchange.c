@@ -72,7 +72,7 @@ static enum status copy_latest(const struct site_exchange *exchange, int vector)
     struct site_method *method = exchange->method;
     if (entry->member[meetings_member(entry, comm_rank(exchange->comm))].behind)
         site_method_save(method, vector);
-    return run(exchange, (struct meeting){0}, true, method->vector[vector], method->count);
+    return run(exchange, (struct meeting){}, true, method->vector[vector], method->count);
 }
 
 static enum status mix_vector(const struct site_exchange *exchange, const struct act *act)
@@ -81,7 +81,7 @@ static enum status mix_vector(const struct site_exchange *exchange, const struct
     struct site_method *method = exchange->method;
     /* A site keeps its own term unrounded, so only f32 makes the final models equal. */
     const bool is_encoded = !entry->finishes && wire_format_changes(&method->wire, DTYPE_F32);
-    struct meeting meeting = {.request.wire = is_encoded ? &method->wire : NULL,
+    struct meeting meeting = {.request.wire = is_encoded ? &method->wire : nullptr,
                               .spares = method->plan->spares_weights};
     if (method->has_graph && !entry->finishes) {
         TRY(site_use_graph_of(method, entry->members));
@@ -104,7 +104,7 @@ static enum status meet(const struct site_exchange *exchange)
     if (!exchange->entry->finishes)
         return STATUS_OK;
     site_method_save_statistics(method);
-    return run(exchange, (struct meeting){0}, false, method->statistics, method->statistics_count);
+    return run(exchange, (struct meeting){}, false, method->statistics, method->statistics_count);
 }
 
 /* ---- joins ----
@@ -138,8 +138,8 @@ static enum status swap_digests(const struct site_exchange *exchange, struct joi
     for (int v = 0; v < MAX_VECTORS; v++)
         own->of[v] = is_lasting(method, v) ? site_digest(method->vector[v], method->count) : 0;
     own->of[STATISTICS] = site_digest(method->statistics, method->statistics_count);
-    TRY(site_copy(exchange->comm, join->rank, 2, join->digests[SOURCE].sent_as, floats, NULL));
-    return site_copy(exchange->comm, backwards, 2, join->digests[JOINER].sent_as, floats, NULL);
+    TRY(site_copy(exchange->comm, join->rank, 2, join->digests[SOURCE].sent_as, floats, nullptr));
+    return site_copy(exchange->comm, backwards, 2, join->digests[JOINER].sent_as, floats, nullptr);
 }
 
 /* The vectors go in rising order, so the joiner already has the source's values of all earlier ones. */

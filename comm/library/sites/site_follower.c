@@ -76,7 +76,7 @@ void follower_offer(struct replica *replica, uint64_t step, uint64_t steps, site
 static void begin_round(struct replica *replica, const struct meetings_entry *pass)
 {
     const uint64_t step = recovery_step_after(replica, pass->step);
-    struct text left_out = {0};
+    struct text left_out = {};
     election_report_left_out(replica->election, &left_out);
     if (left_out.length > 0)
         round_warn(replica->site, "%s", text_string(&left_out));
@@ -226,13 +226,13 @@ static void *run_matchmaker(void *context)
     }
     if (status < 0)
         (void)shutdown(generation->star.hub[0], SHUT_RDWR); /* This ends follow() on the leader. */
-    return NULL;
+    return nullptr;
 }
 
 static enum status start_matchmaker(const struct replica *replica, struct generation *generation)
 {
     generation->is_finishing = ledger_list(replica->site->ledger)->finishing;
-    const int error = pthread_create(&generation->thread, NULL, run_matchmaker, generation);
+    const int error = pthread_create(&generation->thread, nullptr, run_matchmaker, generation);
     generation->has_thread = error == 0;
     return error == 0 ? STATUS_OK : fail(STATUS_IO, "cannot start a thread for the coordinator: %s", strerror(error));
 }
@@ -246,7 +246,7 @@ enum status follower_run(struct replica *replica, struct generation *generation)
         election_blame_leader(replica->election, JOB_STAR_PORT, began_s);
     TRY(status);
     TRY(ledger_connect(site->ledger, &generation->star, site->seed, site->request.deadline, &generation->matchmaker));
-    if (generation->matchmaker != NULL)
+    if (generation->matchmaker != nullptr)
         TRY(start_matchmaker(replica, generation));
     round_note_wait(site, "the other sites to reach the next exchange");
     status = follow(replica, generation);
@@ -265,7 +265,7 @@ void follower_close(struct replica *replica, struct generation *generation)
         matchmaker_stop(generation->matchmaker);
         for (int rank = 0; rank < generation->star.workers; rank++)
             (void)shutdown(generation->star.hub[rank], SHUT_RDWR);
-        pthread_join(generation->thread, NULL);
+        pthread_join(generation->thread, nullptr);
     }
     matchmaker_destroy(generation->matchmaker);
     ledger_disconnect(replica->site->ledger);

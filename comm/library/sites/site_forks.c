@@ -40,10 +40,10 @@ static bool is_among(int port, int first)
 
 static bool belongs_to_a_site(int fd)
 {
-    for (chorale_site *site = LIST_FIRST(&process.sites); site != NULL; site = LIST_NEXT(site, link))
+    for (chorale_site *site = LIST_FIRST(&process.sites); site != nullptr; site = LIST_NEXT(site, link))
         if (is_among(port_of(fd, false), site->request.port) ||
             is_among(port_of(fd, true), atomic_load(&site->leaders_port)) ||
-            (site->sockets != NULL && sockets_include(site->sockets, fd)))
+            (site->sockets != nullptr && sockets_include(site->sockets, fd)))
             return true;
     return false;
 }
@@ -60,14 +60,14 @@ static void unlock_sites(void)
 
 static void close_copies(void)
 {
-    DIR *folder = LIST_FIRST(&process.sites) != NULL ? opendir("/proc/self/fd") : NULL;
+    DIR *folder = LIST_FIRST(&process.sites) != nullptr ? opendir("/proc/self/fd") : nullptr;
     /* NOLINTNEXTLINE(concurrency-mt-unsafe): the child has one thread */
-    for (const struct dirent *entry; folder != NULL && (entry = readdir(folder)) != NULL;) {
-        const int fd = (int)strtol(entry->d_name, NULL, 10);
+    for (const struct dirent *entry; folder != nullptr && (entry = readdir(folder)) != nullptr;) {
+        const int fd = (int)strtol(entry->d_name, nullptr, 10);
         if (fd > STDERR_FILENO && belongs_to_a_site(fd))
             (void)close(fd);
     }
-    if (folder != NULL)
+    if (folder != nullptr)
         (void)closedir(folder);
     LIST_INIT(&process.sites);
     unlock_sites();

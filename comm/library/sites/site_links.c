@@ -182,6 +182,6 @@ enum status links_open(struct replica *replica, struct generation *generation)
 
 void links_close(struct replica *replica, struct generation *generation)
 {
-    site_set_sockets(replica->site, NULL);
+    site_set_sockets(replica->site, nullptr);
     comm_close(generation->comm);
 }

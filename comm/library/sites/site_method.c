@@ -39,7 +39,7 @@ void site_method_copy_state(struct site_method *method, float *state)
     for (int v = 0; v < MAX_VECTORS; v++) {
         if (!is_state(method, v))
             continue;
-        memcpy(state, method->former[v] != NULL ? method->former[v] : method->vector[v], vector_bytes(method));
+        memcpy(state, method->former[v] != nullptr ? method->former[v] : method->vector[v], vector_bytes(method));
         state += method->count;
     }
     pthread_mutex_unlock(&method->lock);
@@ -65,7 +65,7 @@ static enum status load_state(struct site_method *method, const float *state, si
 
 static enum status allocate(const struct site_method *method, float **vector)
 {
-    return *vector == NULL ? NEW(*vector, method->count) : STATUS_OK;
+    return *vector == nullptr ? NEW(*vector, method->count) : STATUS_OK;
 }
 
 static enum status allocate_spares(struct site_method *method, unsigned saved)
@@ -115,11 +115,11 @@ static enum status allocate_vectors(struct site_method *method)
 
 enum status site_method_open(const chorale_site_options *options, struct site_method *method)
 {
-    pthread_mutex_init(&method->lock, NULL);
+    pthread_mutex_init(&method->lock, nullptr);
     if (options->sites < 2 || options->sites > JOB_SITES_MOST)
         return fail(STATUS_USAGE, "a job cannot have %d sites: use 2 to %d", options->sites, JOB_SITES_MOST);
     if (options->count == 0 || options->count > SIZE_MAX / 16 || options->statistics > SIZE_MAX / 16 ||
-        options->start == NULL)
+        options->start == nullptr)
         return fail(STATUS_USAGE, "the site has no model: set options.count and options.start");
     TRY(site_open_plan(options, method));
     if (!all_finite(options->start, options->count + options->statistics))
@@ -129,10 +129,10 @@ enum status site_method_open(const chorale_site_options *options, struct site_me
     TRY(allocate_vectors(method));
     memcpy(method->statistics, options->start + method->count, statistics_bytes(method));
     for (int v = 0; v < method->plan->vectors; v++)
-        if (method->vector[v] != NULL && plan_starts_as_parameters(method->plan, v))
+        if (method->vector[v] != nullptr && plan_starts_as_parameters(method->plan, v))
             memcpy(method->vector[v], options->start, vector_bytes(method));
-    return options->start_state != NULL ? load_state(method, options->start_state, options->start_state_count)
-                                        : STATUS_OK;
+    return options->start_state != nullptr ? load_state(method, options->start_state, options->start_state_count)
+                                           : STATUS_OK;
 }
 
 void site_method_close(struct site_method *method)
@@ -168,7 +168,7 @@ void site_method_fill_mailbox(struct site_method *method)
 static double sum_of_squares(const float *values, size_t count)
 {
     enum { LANES = 8 };
-    double lane[LANES] = {0}, sum = 0;
+    double lane[LANES] = {}, sum = 0;
     size_t i = 0;
     for (; i + LANES <= count; i += LANES)
         for (size_t k = 0; k < LANES; k++)
@@ -251,7 +251,7 @@ static void save_in(struct site_method *method, int vector, float *room)
 
 void site_method_save(struct site_method *method, int vector)
 {
-    if (method->former[vector] == NULL)
+    if (method->former[vector] == nullptr)
         save_in(method, vector, method->spare[method->spares_used++]);
 }
 
@@ -259,7 +259,7 @@ const float *site_method_save_by_swap(struct site_method *method, int vector)
 {
     float *values = method->vector[vector];
     assert(vector != GRADIENT); /* The mailbox is longer than a spare, and the caller's thread knows its address. */
-    if (method->former[vector] != NULL)
+    if (method->former[vector] != nullptr)
         return values;
     float **spare = &method->spare[method->spares_used++];
     pthread_mutex_lock(&method->lock);
@@ -276,7 +276,7 @@ void site_method_save_for_join(struct site_method *method, int vector)
         return;
     for (int v = 0; vector == PARAMETERS && v < MAX_VECTORS; v++) {
         const bool is_free =
-            v != vector && v != GRADIENT && method->vector[v] != NULL && (method->lasting & VECTOR_BIT(v)) == 0;
+            v != vector && v != GRADIENT && method->vector[v] != nullptr && (method->lasting & VECTOR_BIT(v)) == 0;
         if (is_free) {
             save_in(method, vector, method->vector[v]);
             return;
@@ -308,7 +308,7 @@ void site_method_commit(struct site_method *method)
 void site_method_undo(struct site_method *method)
 {
     for (int v = 0; v < MAX_VECTORS; v++)
-        if (method->former[v] != NULL)
+        if (method->former[v] != nullptr)
             memcpy(method->vector[v], method->former[v], vector_bytes(method));
     if (method->has_former_statistics)
         memcpy(method->statistics, method->former_statistics, statistics_bytes(method));

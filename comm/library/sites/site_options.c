@@ -25,12 +25,12 @@ static enum status split_address(const char *what, const char *address, char *ho
     const char *after_host = address[0] == '[' ? address + strcspn(address, "]") : address;
     const bool has_host = address[0] != ':' && address[0] != '\0';
     char whole[ADDRESS_BYTES + 16];
-    if (strchr(after_host, ':') == NULL)
+    if (strchr(after_host, ':') == nullptr)
         (void)snprintf(whole, sizeof whole, "%.*s:%d", ADDRESS_BYTES, has_host ? address : "-", DEFAULT_PORT);
     else
         (void)snprintf(whole, sizeof whole, "%s%.*s", has_host ? "" : "-", ADDRESS_BYTES, address);
     const bool is_bare_ipv6 = strchr(after_host, ':') != strrchr(after_host, ':');
-    if (is_bare_ipv6 || strchr(address, '/') != NULL || address_split(what, whole, host, port) < 0 ||
+    if (is_bare_ipv6 || strchr(address, '/') != nullptr || address_split(what, whole, host, port) < 0 ||
         *port > UINT16_MAX + 1 - JOB_PORT_COUNT)
         return fail(STATUS_USAGE, "%s: \"%.80s\" is no address: use HOST:PORT, such as 10.0.0.1:%d or [::1]:%d", what,
                     address, DEFAULT_PORT, DEFAULT_PORT);
@@ -72,7 +72,7 @@ static enum status find_own_host(const struct election_request *job, char *own)
     own[0] = '\0';
     for (int i = 0; i < job->peers; i++) {
         char host[ADDRESS_HOST_BYTES];
-        struct addrinfo *list = NULL;
+        struct addrinfo *list = nullptr;
         int port = 0;
         if (address_split("peers", job->peer[i], host, &port) < 0 || address_resolve(host, port, &list) < 0)
             continue;
@@ -100,8 +100,8 @@ static enum status read_own_address(const char *address, chorale_site *site)
 
 static enum status read_secret(const char *token, chorale_site *site)
 {
-    const char *secret = token != NULL ? token : environment_variable("CHORALE_JOB_TOKEN");
-    if (secret == NULL || strlen(secret) < SECRET_LEAST)
+    const char *secret = token != nullptr ? token : environment_variable("CHORALE_JOB_TOKEN");
+    if (secret == nullptr || strlen(secret) < SECRET_LEAST)
         return fail(STATUS_USAGE,
                     "a job of sites needs a secret of at least %d characters: give all sites the same "
                     "CHORALE_JOB_TOKEN (openssl rand -hex 16)",
@@ -180,14 +180,14 @@ enum status site_read_options(const chorale_site_options *options, chorale_site 
     site->start_step = options->start_step;
     site->start_job = options->start_job;
     site->start_rounds = options->start_rounds;
-    site->has_start_note = options->start_note != NULL;
+    site->has_start_note = options->start_note != nullptr;
     if (site->has_start_note)
         memcpy(site->start_note, options->start_note, sizeof site->start_note);
     TRY(read_times(options, site));
     TRY(read_update_limit(options->update_limit, site));
-    TRY(fabric_parse_connections(NULL, &(unsigned){0}));
+    TRY(fabric_parse_connections(nullptr, &(unsigned){0}));
     TRY(read_secret(options->token, site));
-    TRY(read_peers(options->peers != NULL ? options->peers : "", site));
-    TRY(read_own_address(options->listen != NULL ? options->listen : "", site));
+    TRY(read_peers(options->peers != nullptr ? options->peers : "", site));
+    TRY(read_own_address(options->listen != nullptr ? options->listen : "", site));
     return read_settings(options, site);
 }

@@ -17,33 +17,33 @@ static const struct supported {
     const char *options;   /* the others that may differ from their defaults, between spaces */
     bool has_graph;
 } supported[] = {
-    {"local", "inner", NULL, " period ", false},
+    {"local", "inner", nullptr, " period ", false},
     {"diloco", "inner", "quorum", " period rate momentum outer keep ", false},
     {"gossip", "graph", "pair", " order final ", true},
 };
 
 static bool is_default(const struct option_values *options, const struct option *option)
 {
-    return option->default_text != NULL && strcmp(option_text(options, option->key), option->default_text) == 0;
+    return option->default_text != nullptr && strcmp(option_text(options, option->key), option->default_text) == 0;
 }
 
 static bool names(const char *nested, const char *name)
 {
     nested += nested[0] == '[';
     const size_t length = strcspn(nested, ":]");
-    return name != NULL && length == strlen(name) && strncmp(nested, name, length) == 0;
+    return name != nullptr && length == strlen(name) && strncmp(nested, name, length) == 0;
 }
 
 static enum status check_options(const struct spec *spec, const struct supported *entry)
 {
-    for (const struct option *option = spec->method->options; option->key != NULL; option++) {
+    for (const struct option *option = spec->method->options; option->key != nullptr; option++) {
         const char *value = option_text(&spec->options, option->key);
         char word[64];
         (void)snprintf(word, sizeof word, " %s ", option->key);
         const bool is_carrier = strcmp(option->key, entry->carrier) == 0;
         const bool is_fixed_graph = entry->has_graph && !spec_gathers(spec);
         const bool may_differ =
-            is_carrier ? is_fixed_graph || names(value, entry->gathering) : strstr(entry->options, word) != NULL;
+            is_carrier ? is_fixed_graph || names(value, entry->gathering) : strstr(entry->options, word) != nullptr;
         if (!may_differ && !is_default(&spec->options, option))
             return fail(STATUS_REFUSED, "%s: %s=%s cannot run between sites: remove that option", entry->method,
                         option->key, value);
@@ -83,10 +83,10 @@ static enum status rewrite(struct site_method *method, const struct supported *e
 
 enum status site_use_graph_of(struct site_method *method, int members)
 {
-    if (method->graph_plan != NULL && method->graph_plan->layout.workers == members)
+    if (method->graph_plan != nullptr && method->graph_plan->layout.workers == members)
         return STATUS_OK;
     plan_destroy(method->graph_plan);
-    method->graph_plan = NULL;
+    method->graph_plan = nullptr;
     return create_plan(method, &method->spec, members, method->plan->seed, &method->graph_plan);
 }
 
@@ -105,9 +105,9 @@ enum status site_open_plan(const chorale_site_options *options, struct site_meth
 {
     const struct supported *entry;
     struct spec spec;
-    TRY(spec_parse(options->method != NULL ? options->method : "synchronous", &method->spec));
+    TRY(spec_parse(options->method != nullptr ? options->method : "synchronous", &method->spec));
     TRY(find_supported(&method->spec, &entry));
-    TRY(wire_format_parse(options->wire != NULL ? options->wire : "f32", &method->wire));
+    TRY(wire_format_parse(options->wire != nullptr ? options->wire : "f32", &method->wire));
     TRY(spec_copy(&method->spec, &spec));
     enum status status = rewrite(method, entry, options->sites, &spec);
     if (status >= 0)

@@ -96,7 +96,7 @@ static const struct claim *find_newest_log(const struct claim *all, int size)
         if (has_same_epoch ? claim->log_position > newest->log_position : claim->log_epoch > newest->log_epoch)
             newest = claim;
     }
-    return newest->log_epoch > 0 ? newest : NULL;
+    return newest->log_epoch > 0 ? newest : nullptr;
 }
 
 /* The latest round counts only if a survivor is making it. */
@@ -148,7 +148,7 @@ static struct recovery choose(const struct claim *all, int size, uint64_t steps)
     const uint64_t running_job = find_running_job(all, size);
     const struct claim *newest = find_newest_log(all, size);
     const int furthest = find_furthest_model(all, size, running_job);
-    if (newest != NULL && all[furthest].progress <= progress_of_log(newest, all, size))
+    if (newest != nullptr && all[furthest].progress <= progress_of_log(newest, all, size))
         return (struct recovery){.kind = RECOVERY_CONTINUE, .founder = -1};
     return (struct recovery){.kind = all[furthest].step < steps ? RECOVERY_FOUND : RECOVERY_FINISH,
                              .founder = furthest,
@@ -162,7 +162,7 @@ static enum status check_start(struct replica *replica, const struct claim *all,
     const struct claim *newest = find_newest_log(all, size);
     const struct held_model *own = &replica->held;
     const bool is_ignored =
-        newest != NULL && own->job != newest->job && own->step > newest->step + replica->site->method.period;
+        newest != nullptr && own->job != newest->job && own->step > newest->step + replica->site->method.period;
     if (!is_ignored || replica->has_warned_of_start)
         return STATUS_OK;
     if (own->job != 0) {

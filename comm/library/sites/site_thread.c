@@ -31,7 +31,7 @@ static double election_patience(const struct replica *replica)
 static enum status check_wait(const struct replica *replica, double waited_s)
 {
     chorale_site *site = replica->site;
-    struct text what = {0};
+    struct text what = {};
     enum status status = STATUS_OK;
     if (atomic_load(&site->stops))
         return fail(STATUS_INTERRUPTED, "site %d was closed", site->request.site);
@@ -54,7 +54,7 @@ static uint64_t freshness(const struct replica *replica)
  * for a job that is only busy does not count, because one exchange can take longer than the patience. */
 static enum status elect(struct replica *replica, struct job_generation *elected)
 {
-    if (replica->election == NULL)
+    if (replica->election == nullptr)
         TRY(election_open(&replica->site->request, &replica->election));
     election_begin(replica->election, freshness(replica));
     for (uint64_t waits = 0;;) {
@@ -116,7 +116,7 @@ static enum status close_generation(struct replica *replica, struct generation *
 static void leave_while_caller_hangs(struct replica *replica)
 {
     election_close(replica->election);
-    replica->election = NULL;
+    replica->election = nullptr;
     while (round_caller_hangs(replica->site) && !atomic_load(&replica->site->stops))
         clock_sleep_ns((uint64_t)(1e9 * SITE_TICK_S));
 }
@@ -165,7 +165,7 @@ static enum status survive(struct replica *replica, const struct generation *gen
 /* A site without libfabric would fail every generation that admits it. */
 static enum status check_transport(void)
 {
-    struct text version = {0};
+    struct text version = {};
     const enum status status = fabric_version(&version);
     text_release(&version);
     return status;
@@ -204,5 +204,5 @@ void *site_run(void *context)
     else if (status < 0)
         round_fail(site, status);
     election_close(replica.election);
-    return NULL;
+    return nullptr;
 }

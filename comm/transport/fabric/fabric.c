@@ -41,7 +41,7 @@ static char copy_mark;
 
 static enum status check_post(const struct fabric *fabric, int peer, uint64_t tag, size_t bytes)
 {
-    if (fabric->endpoint[0] == NULL)
+    if (fabric->endpoint[0] == nullptr)
         return fail(STATUS_PEER_LOST, "%s: the endpoint was closed after a failure", fabric->name);
     if (peer < TRANSPORT_ANY || peer >= fabric->transport.size)
         return fail(STATUS_USAGE, "%s: peer %d is out of range for %d workers", fabric->name, peer,
@@ -97,9 +97,9 @@ static enum status posted(const struct fabric *fabric, ssize_t rc, const char *w
 /* Copies are reused, so that the provider's cache of registrations keeps working. */
 static enum status copy_take(struct fabric *fabric, size_t bytes, struct send_copy **out)
 {
-    void *memory = NULL;
-    for (*out = SLIST_FIRST(&fabric->copies); *out != NULL; *out = SLIST_NEXT(*out, link))
-        if ((*out)->original == NULL && (*out)->capacity >= bytes)
+    void *memory = nullptr;
+    for (*out = SLIST_FIRST(&fabric->copies); *out != nullptr; *out = SLIST_NEXT(*out, link))
+        if ((*out)->original == nullptr && (*out)->capacity >= bytes)
             return STATUS_OK;
     size_t capacity = 4096;
     while (capacity < bytes)
@@ -115,10 +115,11 @@ static enum status copy_take(struct fabric *fabric, size_t bytes, struct send_co
 static enum status send_a_copy(struct fabric *fabric, int peer, uint64_t tag, const void *data,
                                struct transfer *transfer)
 {
-    struct send_copy *copy = NULL;
+    struct send_copy *copy = nullptr;
     TRY(copy_take(fabric, transfer->bytes, &copy));
     memcpy(copy->data, data, transfer->bytes);
-    const ssize_t rc = fi_tsend(fabric->endpoint[0], copy->data, transfer->bytes, NULL, fabric->peers[peer], tag, copy);
+    const ssize_t rc =
+        fi_tsend(fabric->endpoint[0], copy->data, transfer->bytes, nullptr, fabric->peers[peer], tag, copy);
     if (rc == 0)
         copy->original = transfer;
     return posted(fabric, rc, "send to", peer);
@@ -132,7 +133,7 @@ static struct transfer *transfer_of(const struct fabric *fabric, void *context)
         return transfer;
     struct send_copy *copy = context;
     transfer = copy->original;
-    copy->original = NULL;
+    copy->original = nullptr;
     return transfer;
 }
 
@@ -141,8 +142,8 @@ static ssize_t send_on(struct fabric *fabric, unsigned connection, int peer, uin
 {
     const uint32_t bit = UINT32_C(1) << connection;
     const ssize_t rc =
-        fi_tsend(fabric->endpoint[connection], data, transfer->bytes, NULL, fabric->peers[peer], tag, transfer);
-    if (rc == 0 && fabric->links != NULL && (fabric->links[peer].used & bit) == 0) {
+        fi_tsend(fabric->endpoint[connection], data, transfer->bytes, nullptr, fabric->peers[peer], tag, transfer);
+    if (rc == 0 && fabric->links != nullptr && (fabric->links[peer].used & bit) == 0) {
         fabric->links[peer].used |= bit;
         fabric->has_new_connection = true;
     }
@@ -197,7 +198,7 @@ static enum status fabric_send(struct transport *transport, int peer, uint64_t t
     if (peer == TRANSPORT_ANY)
         return fail(STATUS_USAGE, "%s: a send needs one peer as its destination, not TRANSPORT_ANY", fabric->name);
     transfer->bytes = bytes; /* libfabric does not report the length when a send completes */
-    transfer->backlog = NULL;
+    transfer->backlog = nullptr;
     tag = fabric_wire_tag(fabric, transport->rank, tag);
     if (transport->connections > 1 && transfer->connections > 1)
         return posted(fabric, send_on_least_used(fabric, peer, tag, data, transfer), "send to", peer);
@@ -212,13 +213,13 @@ static enum status fabric_receive(struct transport *transport, int peer, uint64_
 {
     struct fabric *fabric = (struct fabric *)transport;
     TRY(check_post(fabric, peer, tag | ignore, bytes));
-    transfer->backlog = NULL;
+    transfer->backlog = nullptr;
     const fi_addr_t from = peer == TRANSPORT_ANY ? FI_ADDR_UNSPEC : fabric->peers[peer];
     tag = fabric_wire_tag(fabric, peer, tag);
     if (peer == TRANSPORT_ANY)
         ignore |= fabric->tags.sender;
-    return posted(fabric, fi_trecv(fabric->endpoint[0], data, bytes, NULL, from, tag, ignore, transfer), "receive from",
-                  peer);
+    return posted(fabric, fi_trecv(fabric->endpoint[0], data, bytes, nullptr, from, tag, ignore, transfer),
+                  "receive from", peer);
 }
 
 /* Append the transfer of a completion to `done`, unless it is a foreign message. */
@@ -231,7 +232,7 @@ static void complete(struct fabric *fabric, const struct fi_cq_tagged_entry *ent
     transfer->status = STATUS_OK;
     if (entry->flags & FI_RECV)
         transfer->bytes = entry->len;
-    else if (transfer->backlog != NULL)
+    else if (transfer->backlog != nullptr)
         --*transfer->backlog;
     done[(*count)++] = transfer;
 }
@@ -254,13 +255,13 @@ static enum status failed_status(const struct fabric *fabric, int error)
 /* Read one entry from the error queue. Ignore errors that affect no transfer, such as an idle connection closing. */
 static enum status progress_failed(struct fabric *fabric, struct transfer **done, size_t *count)
 {
-    struct fi_cq_err_entry entry = {0};
+    struct fi_cq_err_entry entry = {};
     ssize_t rc = fi_cq_readerr(fabric->cq, &entry, 0);
     if (rc == -FI_EAGAIN)
         return STATUS_OK;
     if (rc < 0)
         return fail(STATUS_IO, "%s: completion queue: %s", fabric->name, fabric->fi.strerror((int)-rc));
-    if (entry.op_context == NULL || fabric_take_sink(fabric, entry.op_context))
+    if (entry.op_context == nullptr || fabric_take_sink(fabric, entry.op_context))
         return STATUS_OK;
     struct transfer *transfer = transfer_of(fabric, entry.op_context);
     char text[256] = "";
@@ -268,7 +269,7 @@ static enum status progress_failed(struct fabric *fabric, struct transfer **done
     int error = abs(entry.err); /* shm negates some error codes */
     transfer->bytes = 0;
     transfer->status = explained(fabric, fail(failed_status(fabric, error), "%s: transfer: %s (%s)", fabric->name,
-                                              fabric->fi.strerror(error), words != NULL ? words : text));
+                                              fabric->fi.strerror(error), words != nullptr ? words : text));
     done[(*count)++] = transfer;
     return STATUS_OK;
 }
@@ -330,7 +331,8 @@ static void fabric_wait(struct transport *transport, uint64_t ns, unsigned idle)
     if (!fabric->sleeps || ns < QUEUE_SLEEP_MS * UINT64_C(1000000))
         clock_sleep_ns(idle_sleep_ns(sleeps, SHORTEST_SLEEP_NS, ns < LONGEST_SLEEP_NS ? ns : LONGEST_SLEEP_NS));
     else if (fabric->batch.next == fabric->batch.count)
-        batch_filled(&fabric->batch, fi_cq_sread(fabric->cq, fabric->batch.entry, FABRIC_BATCH, NULL, QUEUE_SLEEP_MS));
+        batch_filled(&fabric->batch,
+                     fi_cq_sread(fabric->cq, fabric->batch.entry, FABRIC_BATCH, nullptr, QUEUE_SLEEP_MS));
 }
 
 /* A provider that is busy needs progress first, which a read of no entries provides (fi_cq(3)). Any other failure means
@@ -339,10 +341,10 @@ static void fabric_cancel(struct transport *transport, struct transfer *transfer
 {
     struct fabric *fabric = (struct fabric *)transport;
     const uint64_t due = deadline_after(CANCEL_SECONDS);
-    if (fabric->endpoint[0] == NULL)
+    if (fabric->endpoint[0] == nullptr)
         return;
     while (fi_cancel(&fabric->endpoint[0]->fid, transfer) == -FI_EAGAIN && !deadline_passed(due))
-        (void)fi_cq_read(fabric->cq, NULL, 0);
+        (void)fi_cq_read(fabric->cq, nullptr, 0);
 }
 
 static void fabric_describe(const struct transport *transport, struct text *text)
@@ -355,36 +357,36 @@ static void fabric_describe(const struct transport *transport, struct text *text
                   fabric->nodes);
     text_addf(text, "%s, libfabric %u.%u", fabric->provider, FI_MAJOR(version), FI_MINOR(version));
     const bool shared = fabric->family == FAMILY_SHARED_MEMORY;
-    if (shared || (transport->node != NULL && !transport->mixed))
-        text_addf(text, ", node memory %s", transport->node != NULL ? "yes" : "no");
+    if (shared || (transport->node != nullptr && !transport->mixed))
+        text_addf(text, ", node memory %s", transport->node != nullptr ? "yes" : "no");
     if (shared)
         text_addf(text, ", CMA %s", fabric->cma ? "yes" : "no");
     else if (end->address[0] != '\0')
         text_addf(text, ", %s%s%s", end->address, end->adapter[0] != '\0' ? " on " : "", end->adapter);
-    if (transport->adapters != NULL && (end->address[0] == '\0' || strcmp(transport->adapters, end->adapter) != 0))
+    if (transport->adapters != nullptr && (end->address[0] == '\0' || strcmp(transport->adapters, end->adapter) != 0))
         text_addf(text, ", adapters %s", transport->adapters);
     if (transport->connections > 1)
         text_addf(text, ", %u connections per peer", transport->connections);
     if (fabric->without[0] != '\0')
         text_addf(text, " (no %s)", fabric->without);
-    if (transport->passed_over != NULL)
+    if (transport->passed_over != nullptr)
         text_addf(text, " (passed over %s)", transport->passed_over);
 }
 
 static void fid_close(struct fid *fid)
 {
-    if (fid != NULL)
+    if (fid != nullptr)
         (void)fi_close(fid); /* can fail if transfers were abandoned; process exit then cleans up */
 }
 
-#define FID(object) ((object) != NULL ? &(object)->fid : NULL)
+#define FID(object) ((object) != nullptr ? &(object)->fid : nullptr)
 
 void fabric_close_endpoints(struct fabric *fabric, unsigned kept)
 {
     while (fabric->transport.connections > kept) {
         const unsigned last = --fabric->transport.connections;
         fid_close(FID(fabric->endpoint[last]));
-        fabric->endpoint[last] = NULL;
+        fabric->endpoint[last] = nullptr;
         memset(&fabric->sockets.own[last], 0, sizeof fabric->sockets.own[last]);
     }
 }
@@ -399,7 +401,7 @@ static void fabric_revoke(struct transport *transport)
 
 static void fabric_close(struct transport *transport)
 {
-    if (transport == NULL)
+    if (transport == nullptr)
         return;
     struct fabric *fabric = (struct fabric *)transport;
     node_close(transport->node);

@@ -34,10 +34,10 @@ struct view {
 enum status fabric_adapters(const struct job *job, const char *name, struct text *names)
 {
     const struct fabric_choice *named = fabric_named(name);
-    struct inventory inventory = {.list = NULL};
+    struct inventory inventory = {.list = nullptr};
     struct libfabric fi;
     TRY(fabric_load(job, &fi));
-    const enum status status = inventory_read(&fi, named != NULL ? named->provider : name, &inventory);
+    const enum status status = inventory_read(&fi, named != nullptr ? named->provider : name, &inventory);
     inventory_list(&inventory, false, names);
     inventory_release(&fi, &inventory);
     return status < 0 ? status : text_check(names);
@@ -47,12 +47,12 @@ enum status fabric_adapters(const struct job *job, const char *name, struct text
 static enum status eligible(const struct fabric *fabric, const char *interface, bool strict,
                             struct inventory *inventory)
 {
-    struct text text = {0};
+    struct text text = {};
     enum status status = STATUS_OK;
     TRY(inventory_read(&fabric->fi, fabric->provider, inventory));
-    if (inventory->list == NULL)
+    if (inventory->list == nullptr)
         return fabric_not_offered(fabric->provider);
-    if (!inventory_has(inventory, NULL)) {
+    if (!inventory_has(inventory, nullptr)) {
         inventory_explain(inventory, &text);
         status = fail(STATUS_UNAVAILABLE, "provider %s: it has no active adapter for tagged messages (%s)",
                       fabric->provider, text_string(&text));
@@ -63,7 +63,7 @@ static enum status eligible(const struct fabric *fabric, const char *interface, 
         status = fail(STATUS_USAGE, "interface %.100s: %s has no such adapter; this host has:%s", interface,
                       fabric->provider, text_string(&text));
     }
-    if (status == STATUS_OK && inventory->names == NULL && strncmp(fabric->provider, "verbs", 5) == 0)
+    if (status == STATUS_OK && inventory->names == nullptr && strncmp(fabric->provider, "verbs", 5) == 0)
         inventory_follow_nccl(inventory, getenv("NCCL_IB_HCA"));
     text_release(&text);
     return status;
@@ -99,7 +99,7 @@ static void choose_addressing(const struct prospects *all, int size, struct fabr
 static enum status agree_on_addressing(struct job *job, struct inventory *inventory, struct fabric_trial *trial,
                                        struct fabric_verdict *verdict)
 {
-    struct prospects mine = {.offered = inventory->list != NULL, .has_link = inventory_has_link(inventory)}, *all;
+    struct prospects mine = {.offered = inventory->list != nullptr, .has_link = inventory_has_link(inventory)}, *all;
     for (enum fabric_addressing kind = 0; kind < FABRIC_ADDRESSINGS; kind++) {
         inventory_choose(inventory, kind);
         mine.bits_per_s[kind] = inventory->bits_per_s;
@@ -140,7 +140,7 @@ static void view_fill(const struct inventory *inventory, const struct topology_p
         pci[i] = adapter->pci;
     }
     host_cpus_allowed(&cpus);
-    if (inventory->count > 1 && (gpu == NULL || !pci_distances(gpu, pci, inventory->count, view->distance)))
+    if (inventory->count > 1 && (gpu == nullptr || !pci_distances(gpu, pci, inventory->count, view->distance)))
         topology_distances(&cpus, pci, inventory->count, view->distance);
 }
 
@@ -165,7 +165,7 @@ static int best_adapter(const struct view *view, const int *load, int room, int 
  * workers that have a near adapter choose first. `taken` has room for all workers. */
 static int assign(const struct view *all, int size, int rank, int *taken)
 {
-    int load[FABRIC_ADAPTERS] = {0}, members = 0;
+    int load[FABRIC_ADAPTERS] = {}, members = 0;
     for (int r = 0; r < size; r++) {
         members += all[r].group == all[rank].group;
         taken[r] = -1;
@@ -230,7 +230,8 @@ static enum status take_assigned(struct fabric *fabric, const struct fabric_requ
     idle_describe(inventory, members, &idle);
     TRY(idle_gather(job, &idle, &trial->left_out, &trial->loss));
     fabric->info = fabric->fi.dupinfo(inventory->chosen[mine]->info);
-    return fabric->info != NULL ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory: cannot copy libfabric's fi_info");
+    return fabric->info != nullptr ? STATUS_OK
+                                   : fail(STATUS_NO_MEMORY, "out of memory: cannot copy libfabric's fi_info");
 }
 
 enum status fabric_take_adapter(struct fabric *fabric, const struct fabric_request *request, bool strict,

@@ -12,7 +12,7 @@
 
 void fabric_record_outcome(struct fabric_trial *trial, int rank, bool failed)
 {
-    if (trial->seat == NULL)
+    if (trial->seat == nullptr)
         return;
     struct fabric_outcomes *outcomes = &trial->outcomes[trial->seat[rank].first];
     outcomes->failed += failed;

@@ -100,8 +100,8 @@ static enum status survey_hosts(const struct fabric_request *request, struct fab
     struct host_facts mine = {.shared_memory = host_shared_memory(), .may_write = host_may_write(TRANSPORT_SHM_BYTES)};
     struct host_facts *all;
     TRY(fabric_parse_connections(request->connections, &mine.connections));
-    mine.names_connections = request->connections != NULL || environment_variable("CHORALE_CONNECTIONS") != NULL;
-    mine.measured = request->measured != NULL ? atomic_load(request->measured) : 0;
+    mine.names_connections = request->connections != nullptr || environment_variable("CHORALE_CONNECTIONS") != nullptr;
+    mine.measured = request->measured != nullptr ? atomic_load(request->measured) : 0;
     if (fabric_load(job, &plan->fi) < 0)
         (void)snprintf(mine.unloaded, sizeof mine.unloaded, "%s", status_message());
     mine.has_key = fabric_propose_key(mine.key);
@@ -125,8 +125,8 @@ static enum status survey_hosts(const struct fabric_request *request, struct fab
 
 static bool is_available(const struct libfabric *fi, const char *provider)
 {
-    struct fi_info *list = NULL;
-    if (fabric_query(fi, provider, NULL, &list) < 0 || list == NULL)
+    struct fi_info *list = nullptr;
+    if (fabric_query(fi, provider, nullptr, &list) < 0 || list == nullptr)
         return false;
     fi->freeinfo(list);
     return true;
@@ -185,8 +185,8 @@ static enum status shm_demanded(const struct survey *survey, int size, bool raw)
 
 static struct fabric_choice choice_of(const char *name, bool raw)
 {
-    const struct fabric_choice *named = raw ? NULL : fabric_named(name);
-    return named != NULL ? *named : fabric_raw(name);
+    const struct fabric_choice *named = raw ? nullptr : fabric_named(name);
+    return named != nullptr ? *named : fabric_raw(name);
 }
 
 static void plan_add(struct fabric_plan *plan, const struct survey *survey, const char *name, bool raw, bool with_node)
@@ -208,7 +208,7 @@ static void plan_add(struct fabric_plan *plan, const struct survey *survey, cons
 static void plan_automatic(struct fabric_plan *plan, const struct survey *survey, int size)
 {
     if (survey->elsewhere >= 0) {
-        for (size_t i = 0; fabric_candidate(i) != NULL; i++)
+        for (size_t i = 0; fabric_candidate(i) != nullptr; i++)
             plan_add(plan, survey, fabric_candidate(i), false, true);
         return;
     }
@@ -220,8 +220,8 @@ static void plan_automatic(struct fabric_plan *plan, const struct survey *survey
 
 enum status fabric_choose(const struct fabric_request *request, struct fabric_plan *plan)
 {
-    const bool raw = request->provider != NULL;
-    const char *name = raw ? request->provider : request->name != NULL ? request->name : "auto";
+    const bool raw = request->provider != nullptr;
+    const char *name = raw ? request->provider : request->name != nullptr ? request->name : "auto";
     const bool with_node = strncmp(name, FABRIC_WITH_NODE, strlen(FABRIC_WITH_NODE)) == 0;
     struct survey survey = {.elsewhere = -1};
     *plan = (struct fabric_plan){.automatic = !raw && strcmp(name, "auto") == 0};

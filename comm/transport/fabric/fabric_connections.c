@@ -18,9 +18,9 @@
 enum status fabric_parse_connections(const char *option, unsigned *connections)
 {
     const char *variable = environment_variable("CHORALE_CONNECTIONS");
-    if (option != NULL)
+    if (option != nullptr)
         return connections_parse("--connections", option, connections);
-    return connections_parse("CHORALE_CONNECTIONS", variable != NULL ? variable : "auto", connections);
+    return connections_parse("CHORALE_CONNECTIONS", variable != nullptr ? variable : "auto", connections);
 }
 
 /* A worker that changes its partners can connect to all of them in the end, in both directions. */
@@ -50,7 +50,7 @@ static enum status agree(struct job *job, enum status status)
 static enum status insert_sources(struct fabric *fabric, const union socket_address *sources, size_t count)
 {
     for (size_t i = 0; i < count; i++)
-        if (fi_av_insert(fabric->av, &sources[i], 1, &(fi_addr_t){0}, 0, NULL) != 1)
+        if (fi_av_insert(fabric->av, &sources[i], 1, &(fi_addr_t){0}, 0, nullptr) != 1)
             return fail(STATUS_UNAVAILABLE, "%s: libfabric rejected the address of a connection", fabric->name);
     return STATUS_OK;
 }
@@ -116,11 +116,11 @@ enum status fabric_add_connections(struct fabric *fabric, const struct fabric_re
                                    const struct fabric_plan *plan)
 {
     struct transport *transport = &fabric->transport;
-    if (transport->sockets == NULL)
+    if (transport->sockets == nullptr)
         return STATUS_OK;
     if (plan->measures && fabric->leaves_host && job_layout(request->job)->nodes > 1) {
         TRY(measure(fabric, request->job, plan->connections));
-        if (request->measured != NULL)
+        if (request->measured != nullptr)
             atomic_store(request->measured, transport->connections);
     } else if (plan->connections > 1) {
         TRY(open_endpoints(fabric, request->job, plan->connections));

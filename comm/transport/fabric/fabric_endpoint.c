@@ -34,10 +34,10 @@ static const char *wanted_interface(const struct fabric_request *request, const 
 {
     const bool net = strcmp(provider, "net") == 0 || strcmp(provider, "tcp") == 0; /* its two names */
     const char *const names[] = {net ? "FI_NET_IFACE" : "FI_TCP_IFACE", "FI_TCP_IFACE"};
-    for (size_t i = 0; request->interface == NULL && i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; request->interface == nullptr && i < sizeof names / sizeof names[0]; i++) {
         const char *value = getenv(names[i]);
         *by = names[i];
-        if (value != NULL && value[0] != '\0')
+        if (value != nullptr && value[0] != '\0')
             return value;
     }
     return request->interface;
@@ -60,26 +60,26 @@ static enum status listed_address(const char *list, int local_rank, char address
 static enum status source_address(const struct fabric_request *request, bool one_network, const char *provider,
                                   char source[HOST_ADDRESS_BYTES])
 {
-    const char *by = NULL, *interface = wanted_interface(request, provider, &by);
-    if (interface == NULL)
+    const char *by = nullptr, *interface = wanted_interface(request, provider, &by);
+    if (interface == nullptr)
         return one_network ? host_interface_address("lo", source) : STATUS_OK;
     const enum status status = listed_address(interface, job_local_rank(request->job), source);
-    return status < 0 && by != NULL ? fail_context(status, "%s", by) : status;
+    return status < 0 && by != nullptr ? fail_context(status, "%s", by) : status;
 }
 
 static enum status provider_find(struct fabric *fabric, const char *source)
 {
-    struct fi_info *list = NULL;
-    TRY(fabric_query(&fabric->fi, fabric->provider, source[0] != '\0' ? source : NULL, &list));
-    if (list == NULL)
+    struct fi_info *list = nullptr;
+    TRY(fabric_query(&fabric->fi, fabric->provider, source[0] != '\0' ? source : nullptr, &list));
+    if (list == nullptr)
         return fabric_not_offered(fabric->provider);
     const struct fi_info *info = fabric_first(list, fabric->provider);
-    fabric->info = info != NULL ? fabric->fi.dupinfo(info) : NULL;
+    fabric->info = info != nullptr ? fabric->fi.dupinfo(info) : nullptr;
     fabric->fi.freeinfo(list);
-    if (info == NULL)
+    if (info == nullptr)
         return fail(STATUS_UNAVAILABLE, "provider %s: it has no suitable endpoint for tagged messages",
                     fabric->provider);
-    if (fabric->info == NULL)
+    if (fabric->info == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: cannot copy libfabric's fi_info");
     return STATUS_OK;
 }
@@ -87,7 +87,7 @@ static enum status provider_find(struct fabric *fabric, const char *source)
 static void use_port(struct fi_info *info, int port)
 {
     const struct sockaddr *address = info->src_addr;
-    if (address == NULL)
+    if (address == nullptr)
         return;
     if (address->sa_family == AF_INET)
         ((struct sockaddr_in *)info->src_addr)->sin_port = htons((uint16_t)port);
@@ -112,11 +112,11 @@ static enum status queue_open(struct fabric *fabric)
     struct fi_cq_attr attr = {.size = fabric->info->tx_attr->size + fabric->info->rx_attr->size,
                               .format = FI_CQ_FORMAT_TAGGED,
                               .wait_obj = FI_WAIT_UNSPEC};
-    fabric->sleeps = (fabric->traits & FABRIC_BLOCKS) && fi_cq_open(fabric->domain, &attr, &fabric->cq, NULL) == 0;
+    fabric->sleeps = (fabric->traits & FABRIC_BLOCKS) && fi_cq_open(fabric->domain, &attr, &fabric->cq, nullptr) == 0;
     if (fabric->sleeps)
         return STATUS_OK;
     attr.wait_obj = FI_WAIT_NONE;
-    return opened(fabric, fi_cq_open(fabric->domain, &attr, &fabric->cq, NULL), "completion queue");
+    return opened(fabric, fi_cq_open(fabric->domain, &attr, &fabric->cq, nullptr), "completion queue");
 }
 
 enum status fabric_add_endpoint(struct fabric *fabric)
@@ -127,11 +127,11 @@ enum status fabric_add_endpoint(struct fabric *fabric)
     fabric->tags.has_idle_sink = true;
     if (k > 0)
         use_port(fabric->info, 0); /* Nobody connects to this one. */
-    TRY(opened(fabric, fi_endpoint(fabric->domain, fabric->info, endpoint, NULL), "endpoint"));
+    TRY(opened(fabric, fi_endpoint(fabric->domain, fabric->info, endpoint, nullptr), "endpoint"));
     TRY(opened(fabric, fi_ep_bind(*endpoint, &fabric->av->fid, 0), "endpoint's address table"));
     TRY(opened(fabric, fi_ep_bind(*endpoint, &fabric->cq->fid, FI_TRANSMIT | FI_RECV), "endpoint's queue"));
     TRY(opened(fabric, fi_enable(*endpoint), "endpoint for use"));
-    if (fabric->links == NULL)
+    if (fabric->links == nullptr)
         return STATUS_OK;
     return opened(fabric, fi_getname(&(*endpoint)->fid, &fabric->sockets.own[k], &bytes), "endpoint's address");
 }
@@ -141,9 +141,9 @@ static enum status endpoint_open(struct fabric *fabric)
     const enum fi_av_type type = fabric->info->domain_attr->av_type;
     struct fi_av_attr attr = {.type = type != FI_AV_UNSPEC ? type : FI_AV_TABLE,
                               .count = (size_t)fabric->transport.size};
-    TRY(opened(fabric, fabric->fi.fabric(fabric->info->fabric_attr, &fabric->fabric, NULL), "fabric"));
-    TRY(opened(fabric, fi_domain(fabric->fabric, fabric->info, &fabric->domain, NULL), "domain"));
-    TRY(opened(fabric, fi_av_open(fabric->domain, &attr, &fabric->av, NULL), "address table"));
+    TRY(opened(fabric, fabric->fi.fabric(fabric->info->fabric_attr, &fabric->fabric, nullptr), "fabric"));
+    TRY(opened(fabric, fi_domain(fabric->fabric, fabric->info, &fabric->domain, nullptr), "domain"));
+    TRY(opened(fabric, fi_av_open(fabric->domain, &attr, &fabric->av, nullptr), "address table"));
     TRY(queue_open(fabric));
     return fabric_add_endpoint(fabric);
 }
@@ -160,7 +160,7 @@ static enum status address_read(struct fabric *fabric, const char *source, struc
     fabric_address_text(record->name, length, fabric->info->addr_format, end->address);
     if (fabric->family == FAMILY_IP)
         (void)host_address_interface(end->address, end->adapter);
-    else if (fabric->family == FAMILY_DEVICE && domain != NULL)
+    else if (fabric->family == FAMILY_DEVICE && domain != nullptr)
         (void)snprintf(end->adapter, sizeof end->adapter, "%s", domain);
     /* Check that libfabric really uses the requested address. Ignore the "%interface" suffix of link-local IPv6. */
     const size_t bare = strcspn(source, "%");
@@ -201,7 +201,7 @@ static enum status open_local(struct fabric *fabric, const struct fabric_request
 static enum status peers_insert(struct fabric *fabric, const struct address_record *records)
 {
     for (int rank = 0; rank < fabric->transport.size; rank++)
-        if (fi_av_insert(fabric->av, records[rank].name, 1, &fabric->peers[rank], 0, NULL) != 1)
+        if (fi_av_insert(fabric->av, records[rank].name, 1, &fabric->peers[rank], 0, nullptr) != 1)
             return fail(STATUS_UNAVAILABLE, "%s: libfabric rejected the address of worker %s", fabric->name,
                         rank_name(fabric->transport.names, rank).text);
     return STATUS_OK;
@@ -223,8 +223,8 @@ static void ends_keep(struct fabric *fabric, const struct address_record *record
             text_add(names, "+...");
     }
     const char *own = fabric->ends[fabric->transport.rank].adapter;
-    fabric->transport.adapter = own[0] != '\0' ? own : NULL;
-    fabric->transport.adapters = names->length > 0 ? text_string(names) : NULL;
+    fabric->transport.adapter = own[0] != '\0' ? own : nullptr;
+    fabric->transport.adapters = names->length > 0 ? text_string(names) : nullptr;
 }
 
 static void tags_agree(struct fabric *fabric, const struct address_record *records)
@@ -244,7 +244,7 @@ static bool memory_readable(const struct address_record *record)
     struct iovec here = {.iov_base = &byte, .iov_len = 1};
     struct iovec there = {.iov_base = (void *)(uintptr_t)record->probe, .iov_len = 1};
     const char *disabled = getenv("FI_SHM_DISABLE_CMA");
-    if (disabled != NULL && strcmp(disabled, "0") != 0)
+    if (disabled != nullptr && strcmp(disabled, "0") != 0)
         return false;
     return process_vm_readv((pid_t)record->pid, &here, 1, &there, 1, 0) == 1 && byte == probe_byte;
 }
@@ -327,7 +327,7 @@ enum status fabric_connect(const struct fabric_request *request, const struct fa
     const enum status opened = open_local(*fabric, request, plan->one_network, source, &record);
     if (opened < 0)
         fabric_record_outcome(trial, job_rank(request->job), true);
-    if (request->fails_here != NULL)
+    if (request->fails_here != nullptr)
         *request->fails_here = opened < 0;
     TRY(fabric_agree(request->job, opened, verdict));
     return verdict->status == STATUS_OK ? exchange_addresses(*fabric, request->job, &record, verdict) : STATUS_OK;

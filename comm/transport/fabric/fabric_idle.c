@@ -21,7 +21,7 @@ const char *fabric_cure(enum fabric_loss loss)
                           "measure sockets",
         [LOSS_NO_CXI] = "set LD_PRELOAD to the system's libfabric.so.1, which has the provider cxi, or pass "
                         "--transport=tcp to measure sockets"};
-    return loss != LOSS_NONE ? cures[loss] : NULL;
+    return loss != LOSS_NONE ? cures[loss] : nullptr;
 }
 
 /* ---- one host ---- */
@@ -39,7 +39,7 @@ static enum fate fate_of_device(const struct inventory *inventory, const char *d
 static bool offers_slingshot(const struct inventory *inventory)
 {
     for (const struct adapter *at = inventory->entry; at < inventory->entry + inventory->entries; at++)
-        if (at->is_slingshot && at->info != NULL)
+        if (at->is_slingshot && at->info != nullptr)
             return true;
     return false;
 }
@@ -48,10 +48,10 @@ static bool offers_slingshot(const struct inventory *inventory)
 static bool may_be_filtered(const struct adapter *adapter)
 {
     const char *filter = environment_variable("FI_PROVIDER");
-    if (filter == NULL || !adapter->is_slingshot)
-        return filter != NULL;
+    if (filter == nullptr || !adapter->is_slingshot)
+        return filter != nullptr;
     const bool excludes = filter[0] == '^';
-    const bool names_cxi = strstr(filter, "cxi") != NULL;
+    const bool names_cxi = strstr(filter, "cxi") != nullptr;
     return excludes == names_cxi;
 }
 
@@ -64,7 +64,7 @@ static enum fabric_loss loss_of(const struct inventory *inventory, const struct 
         return LOSS_NO_ADDRESS;
     if (fate != FATE_HIDDEN && fate != FATE_UNSUPPORTED)
         return LOSS_NONE;
-    const bool has_provider = inventory->list != NULL;
+    const bool has_provider = inventory->list != nullptr;
     if (!has_provider && may_be_filtered(adapter))
         return LOSS_FILTERED;
     return adapter->is_slingshot && !offers_slingshot(inventory) ? LOSS_NO_CXI : LOSS_NOT_OFFERED;
@@ -98,7 +98,7 @@ static enum fabric_loss find_loss(const struct inventory *inventory, int workers
 static void write_note(const struct inventory *inventory, struct fabric_idle *idle)
 {
     const int room = (int)(sizeof idle->note - sizeof "...");
-    struct text note = {0};
+    struct text note = {};
     inventory_explain(inventory, &note);
     (void)snprintf(idle->note, sizeof idle->note, "%.*s%s", room, text_string(&note),
                    (int)note.length > room ? "..." : "");
@@ -110,7 +110,7 @@ void idle_describe(const struct inventory *inventory, int workers, struct fabric
     *idle = (struct fabric_idle){.loss = (int32_t)find_loss(inventory, workers)};
     struct inventory shown = *inventory;
     if (idle->loss != LOSS_NONE) /* The note would omit an adapter that only its interface names. */
-        shown.names = NULL;
+        shown.names = nullptr;
     write_note(&shown, idle);
 }
 
@@ -156,7 +156,7 @@ enum status fabric_find_hidden(const struct fabric_request *request, struct text
     const enum status status = inventory_read_kernel(&inventory);
     if (status == STATUS_OK) {
         idle.loss = (int32_t)find_loss(&inventory, 0);
-        inventory.names = NULL;
+        inventory.names = nullptr;
         write_note(&inventory, &idle);
     }
     region_release(&inventory.memory);

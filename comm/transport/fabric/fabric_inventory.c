@@ -13,24 +13,27 @@
 
 static struct adapter adapter_of(const struct fi_info *info)
 {
-    static const struct fid_nic unknown = {.link_attr = NULL};
-    const struct fid_nic *nic = info->nic != NULL ? info->nic : &unknown;
-    struct adapter adapter = {.info = info, .domain = info->domain_attr->name != NULL ? info->domain_attr->name : ""};
+    static const struct fid_nic unknown = {.link_attr = nullptr};
+    const struct fid_nic *nic = info->nic != nullptr ? info->nic : &unknown;
+    struct adapter adapter = {.info = info,
+                              .domain = info->domain_attr->name != nullptr ? info->domain_attr->name : ""};
     char address[HOST_ADDRESS_BYTES];
     adapter.device =
-        nic->device_attr != NULL && nic->device_attr->name != NULL ? nic->device_attr->name : adapter.domain;
+        nic->device_attr != nullptr && nic->device_attr->name != nullptr ? nic->device_attr->name : adapter.domain;
     fabric_address_text(info->src_addr, info->src_addrlen, info->addr_format, address);
-    adapter.addressing = address[0] == '\0' ? FABRIC_NATIVE : strchr(address, ':') != NULL ? FABRIC_IPV6 : FABRIC_IPV4;
+    adapter.addressing = address[0] == '\0'                ? FABRIC_NATIVE
+                         : strchr(address, ':') != nullptr ? FABRIC_IPV6
+                                                           : FABRIC_IPV4;
     if (address[0] != '\0')
         (void)host_address_interface(address, adapter.interface);
-    const bool down = nic->link_attr != NULL && nic->link_attr->state == FI_LINK_DOWN;
+    const bool down = nic->link_attr != nullptr && nic->link_attr->state == FI_LINK_DOWN;
     adapter.usable = fabric_is_usable(info) && !down;
     adapter.fate = down ? FATE_DOWN : FATE_UNSUPPORTED;
-    adapter.bits_per_s = nic->link_attr != NULL ? (double)nic->link_attr->speed : 0;
+    adapter.bits_per_s = nic->link_attr != nullptr ? (double)nic->link_attr->speed : 0;
     /* verbs reports 0 for the links that its table lacks. Before libfabric 2.0, these include HDR and NDR. */
     if (adapter.bits_per_s == 0 && strncmp(info->fabric_attr->prov_name, "verbs", 5) == 0)
         adapter.bits_per_s = INFINITY;
-    if (nic->bus_attr != NULL && nic->bus_attr->bus_type == FI_BUS_PCI) {
+    if (nic->bus_attr != nullptr && nic->bus_attr->bus_type == FI_BUS_PCI) {
         const struct fi_pci_attr *pci = &nic->bus_attr->attr.pci;
         adapter.pci = (struct topology_pci){true, pci->domain_id, pci->bus_id, pci->device_id, pci->function_id};
     }
@@ -67,11 +70,11 @@ static enum status add_entries(struct inventory *inventory, const char *provider
     struct rdma_device *device;
     size_t devices, most = 1;
     TRY(rdma_devices(&inventory->memory, &device, &devices));
-    for (const struct fi_info *info = inventory->list; info != NULL; info = info->next)
+    for (const struct fi_info *info = inventory->list; info != nullptr; info = info->next)
         most++;
     TRY(NEW_IN(&inventory->memory, inventory->entry, most + devices));
-    for (const struct fi_info *info = inventory->list; info != NULL; info = info->next)
-        if (first == NULL || strcmp(info->fabric_attr->prov_name, first->fabric_attr->prov_name) == 0)
+    for (const struct fi_info *info = inventory->list; info != nullptr; info = info->next)
+        if (first == nullptr || strcmp(info->fabric_attr->prov_name, first->fabric_attr->prov_name) == 0)
             inventory->entry[inventory->entries++] = adapter_of(info);
     for (size_t i = 0; i < devices; i++)
         add_kernel_device(inventory, &device[i]);
@@ -80,7 +83,7 @@ static enum status add_entries(struct inventory *inventory, const char *provider
 
 enum status inventory_read(const struct libfabric *fi, const char *provider, struct inventory *inventory)
 {
-    TRY(fabric_query(fi, provider, NULL, &inventory->list));
+    TRY(fabric_query(fi, provider, nullptr, &inventory->list));
     return add_entries(inventory, provider);
 }
 
@@ -102,7 +105,7 @@ static bool is_listed(const char *list, const char *word)
     for (size_t length = strlen(word); length > 0; list += strcspn(list, ",") + 1) {
         if (strcspn(list, ",") == length && strncmp(list, word, length) == 0)
             return true;
-        if (strchr(list, ',') == NULL)
+        if (strchr(list, ',') == nullptr)
             break;
     }
     return false;
@@ -110,7 +113,7 @@ static bool is_listed(const char *list, const char *word)
 
 static bool is_named(const struct adapter *adapter, const char *names)
 {
-    return names == NULL || is_listed(names, adapter->domain) || is_listed(names, adapter->device) ||
+    return names == nullptr || is_listed(names, adapter->domain) || is_listed(names, adapter->device) ||
            is_listed(names, adapter->interface);
 }
 
@@ -130,7 +133,7 @@ static bool has_named_interface(const struct adapter *adapter, const char *names
         (void)snprintf(interface, sizeof interface, "%.*s", (int)strcspn(names, ","), names);
         if (rdma_has_interface(adapter->device, interface))
             return true;
-        if (strchr(names, ',') == NULL)
+        if (strchr(names, ',') == nullptr)
             return false;
     }
 }
@@ -141,13 +144,13 @@ bool inventory_wants(const struct inventory *inventory, const struct adapter *ad
         return false;
     if (is_named(adapter, inventory->names))
         return true;
-    return adapter->info == NULL && has_named_interface(adapter, inventory->names);
+    return adapter->info == nullptr && has_named_interface(adapter, inventory->names);
 }
 
 bool inventory_has_link(const struct inventory *inventory)
 {
     for (size_t i = 0; i < inventory->entries; i++)
-        if (inventory->entry[i].info != NULL && inventory->entry[i].fate != FATE_DOWN)
+        if (inventory->entry[i].info != nullptr && inventory->entry[i].fate != FATE_DOWN)
             return true;
     return false;
 }
@@ -162,7 +165,7 @@ void inventory_follow_nccl(struct inventory *inventory, const char *value)
 {
     struct adapter *end = inventory->entry + inventory->entries;
     bool leaves_one = false;
-    for (const struct adapter *at = inventory->entry; value != NULL && at < end; at++)
+    for (const struct adapter *at = inventory->entry; value != nullptr && at < end; at++)
         leaves_one = leaves_one || (at->usable && nccl_allows(at, value));
     for (struct adapter *at = inventory->entry; leaves_one && at < end; at++) {
         at->unwanted = !nccl_allows(at, value);
@@ -176,7 +179,7 @@ void inventory_follow_nccl(struct inventory *inventory, const char *value)
 /* Further ports and VLANs of a device count only if `names` lists their interfaces. */
 static bool is_repeat(const struct inventory *inventory, const struct adapter *adapter)
 {
-    const bool by_interface = inventory->names != NULL && is_listed(inventory->names, adapter->interface);
+    const bool by_interface = inventory->names != nullptr && is_listed(inventory->names, adapter->interface);
     for (int i = 0; i < inventory->count; i++)
         if (strcmp(inventory->chosen[i]->device, adapter->device) == 0 &&
             (!by_interface || strcmp(inventory->chosen[i]->interface, adapter->interface) == 0))
@@ -188,7 +191,7 @@ static bool is_repeat(const struct inventory *inventory, const struct adapter *a
 void inventory_choose(struct inventory *inventory, enum fabric_addressing addressing)
 {
     struct adapter *end = inventory->entry + inventory->entries;
-    const bool named = inventory->names != NULL;
+    const bool named = inventory->names != nullptr;
     const int most = inventory->spreads || named ? FABRIC_ADAPTERS : 1;
     inventory->count = 0;
     inventory->bits_per_s = 0;
@@ -239,7 +242,7 @@ static void add_reason(const struct inventory *inventory, const struct adapter *
             text_add_real(text, inventory->bits_per_s / 1e9, 4);
         else
             text_add(text, "a link that is too new for libfabric to rate");
-    } else if (adapter->fate == FATE_SPARE && !inventory->spreads && inventory->names == NULL) {
+    } else if (adapter->fate == FATE_SPARE && !inventory->spreads && inventory->names == nullptr) {
         text_add(text, "chorale takes this provider's first offer");
     } else {
         text_add(text, reasons[adapter->fate]);

@@ -73,8 +73,8 @@ static void keep(struct keeper *keeper, struct transfer *transfer)
 {
     if (transfer->status < 0 && keeper->message[0] == '\0')
         (void)snprintf(keeper->message, sizeof keeper->message, "%s", status_message());
-    transfer->provider[0] = NULL;
-    if (keeper->first == NULL)
+    transfer->provider[0] = nullptr;
+    if (keeper->first == nullptr)
         keeper->first = transfer;
     else
         keeper->last->provider[0] = transfer;
@@ -114,7 +114,7 @@ static void *keeper_thread(void *context)
         atomic_fetch_sub(&polling, 1);
     }
     pthread_mutex_unlock(&keeper->sleep_lock);
-    return NULL;
+    return nullptr;
 }
 
 /* ---- the transport ---- */
@@ -140,14 +140,14 @@ static enum status kept_progress(struct transport *transport, struct transfer **
     *count = 0;
     if (keeper->status < 0)
         return leave(keeper, fail(keeper->status, "%s", keeper->message));
-    if (keeper->first == NULL)
+    if (keeper->first == nullptr)
         return leave(keeper, keeper->inner->ops->progress(keeper->inner, done, limit, count));
-    for (; keeper->first != NULL && *count < limit; keeper->first = keeper->first->provider[0]) {
+    for (; keeper->first != nullptr && *count < limit; keeper->first = keeper->first->provider[0]) {
         if (keeper->first->status < 0) /* Error messages are per thread. */
             (void)fail(keeper->first->status, "%s", keeper->message);
         done[(*count)++] = keeper->first;
     }
-    if (keeper->first == NULL)
+    if (keeper->first == nullptr)
         keeper->message[0] = '\0';
     return leave(keeper, STATUS_OK);
 }
@@ -155,7 +155,7 @@ static enum status kept_progress(struct transport *transport, struct transfer **
 static void kept_wait(struct transport *transport, uint64_t ns, unsigned idle)
 {
     struct keeper *keeper = enter(transport);
-    if (keeper->first == NULL)
+    if (keeper->first == nullptr)
         keeper->inner->ops->wait(keeper->inner, ns, idle);
     (void)leave(keeper, STATUS_OK);
 }
@@ -164,9 +164,9 @@ static void kept_cancel(struct transport *transport, struct transfer *transfer)
 {
     struct keeper *keeper = enter(transport);
     const struct transfer *kept = keeper->first;
-    while (kept != NULL && kept != transfer)
+    while (kept != nullptr && kept != transfer)
         kept = kept->provider[0];
-    if (kept == NULL)
+    if (kept == nullptr)
         keeper->inner->ops->cancel(keeper->inner, transfer);
     (void)leave(keeper, STATUS_OK);
 }
@@ -196,13 +196,13 @@ static void release(struct keeper *keeper)
 static void kept_close(struct transport *transport)
 {
     struct keeper *keeper = (struct keeper *)transport;
-    if (keeper == NULL)
+    if (keeper == nullptr)
         return;
     pthread_mutex_lock(&keeper->sleep_lock);
     keeper->stop = true;
     pthread_cond_signal(&keeper->wake);
     pthread_mutex_unlock(&keeper->sleep_lock);
-    pthread_join(keeper->thread, NULL);
+    pthread_join(keeper->thread, nullptr);
     release(keeper);
 }
 
@@ -229,16 +229,16 @@ enum status fabric_keep(struct transport *inner, struct transport **transport)
     keeper->transport = *inner;
     keeper->transport.ops = &kept_ops;
     keeper->inner = inner;
-    pthread_mutex_init(&keeper->lock, NULL);
-    pthread_mutex_init(&keeper->sleep_lock, NULL);
+    pthread_mutex_init(&keeper->lock, nullptr);
+    pthread_mutex_init(&keeper->sleep_lock, nullptr);
     pthread_condattr_init(&monotonic);
     pthread_condattr_setclock(&monotonic, CLOCK_MONOTONIC);
     pthread_cond_init(&keeper->wake, &monotonic);
     pthread_condattr_destroy(&monotonic);
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
-    const int error = pthread_create(&keeper->thread, NULL, keeper_thread, keeper);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    const int error = pthread_create(&keeper->thread, nullptr, keeper_thread, keeper);
+    pthread_sigmask(SIG_SETMASK, &before, nullptr);
     if (error != 0) {
         release(keeper);
         return fail(STATUS_UNAVAILABLE, "start the transport's thread: %s: check ulimit -u", strerror(error));

@@ -40,10 +40,10 @@ void fabric_set_environment(void)
 
 bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
 {
-    unsigned char bytes[16] = {0};
+    unsigned char bytes[16] = {};
     for (size_t i = 0; i < sizeof key_variables / sizeof key_variables[0]; i++) {
         const char *value = getenv(key_variables[i]);
-        if (value != NULL && value[0] != '\0')
+        if (value != nullptr && value[0] != '\0')
             return snprintf(key, FABRIC_KEY_BYTES, "%s", value) > 0;
     }
     (void)!auth_random(bytes, sizeof bytes); /* A constant key works too, except beside another job. */
@@ -92,16 +92,16 @@ static void set_universe(const struct job *job)
 /* Bind the symbol version that libfabric 1.11 has, so that no later library can change the structs that we read. */
 static bool find(void *handle, const char *name, const char *version, void *function)
 {
-    void *address = NULL;
+    void *address = nullptr;
 #ifdef __GLIBC__
     address = dlvsym(handle, name, version);
 #else
     (void)version;
 #endif
-    if (address == NULL)
+    if (address == nullptr)
         address = dlsym(handle, name);
     memcpy(function, &address, sizeof address);
-    return address != NULL;
+    return address != nullptr;
 }
 
 static bool load_bundled(struct libfabric *fi)
@@ -111,7 +111,7 @@ static bool load_bundled(struct libfabric *fi)
                                            .symbol = "chorale_libfabric",
                                            .version = FABRIC_MODULE_VERSION,
                                            .cure = ""};
-    const void *table = NULL;
+    const void *table = nullptr;
     if (module_load(&request, &table) < 0)
         return false;
     *fi = ((const struct fabric_module *)table)->fi;
@@ -123,11 +123,11 @@ static bool load_bundled(struct libfabric *fi)
 enum status fabric_load(const struct job *job, struct libfabric *fi)
 {
     char why[151];
-    if (job != NULL)
+    if (job != nullptr)
         set_universe(job);
     fabric_set_environment();
     void *handle = dlopen(LIBRARY, RTLD_NOW | RTLD_LOCAL);
-    if (handle == NULL || !find(handle, "fi_getinfo", "FABRIC_1.3", &fi->getinfo) ||
+    if (handle == nullptr || !find(handle, "fi_getinfo", "FABRIC_1.3", &fi->getinfo) ||
         !find(handle, "fi_dupinfo", "FABRIC_1.3", &fi->dupinfo) ||
         !find(handle, "fi_freeinfo", "FABRIC_1.3", &fi->freeinfo) ||
         !find(handle, "fi_fabric", "FABRIC_1.1", &fi->fabric) ||
@@ -152,7 +152,7 @@ enum status fabric_load(const struct job *job, struct libfabric *fi)
 enum status fabric_version(struct text *text)
 {
     struct libfabric fi;
-    TRY(fabric_load(NULL, &fi));
+    TRY(fabric_load(nullptr, &fi));
     text_addf(text, "%u.%u", FI_MAJOR(fi.version()), FI_MINOR(fi.version()));
     return text_check(text);
 }

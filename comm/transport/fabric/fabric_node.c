@@ -42,7 +42,7 @@ static bool node_usable(const struct layout *layout, int node, const int32_t *at
 static void node_settle(struct fabric *fabric, const struct layout *layout, const int32_t *attached, struct node **node)
 {
     const int here = layout->node_of[fabric->transport.rank];
-    struct text nodes = {0};
+    struct text nodes = {};
     bool every = true;
     for (int n = 0; n < layout->nodes && layout->nodes > 1; n++) {
         const bool usable = node_usable(layout, n, attached);
@@ -59,10 +59,10 @@ static void node_settle(struct fabric *fabric, const struct layout *layout, cons
         (void)snprintf(fabric->name, sizeof fabric->name, FABRIC_WITH_NODE "%.59s", fabric->network);
     }
     text_release(&nodes);
-    if (*node == NULL || !node_usable(layout, here, attached))
+    if (*node == nullptr || !node_usable(layout, here, attached))
         return;
     fabric->transport.node = *node;
-    *node = NULL;
+    *node = nullptr;
     if (fabric->family != FAMILY_SHARED_MEMORY && layout->nodes == 1) { /* all data uses our shared memory */
         (void)snprintf(fabric->name, sizeof fabric->name, "shm");
         fabric->transport.segment = 0;
@@ -83,10 +83,10 @@ static enum status node_join(struct job *job, bool willing, struct node **node, 
     if (willing && workers_at(layout, layout->node_of[rank]) > 1 && host_may_write(TRANSPORT_SHM_BYTES))
         /* A failure is not fatal. It leaves mine.magic at 0, and this node's workers then use libfabric instead. */
         (void)!node_create(rank, size, layout->node_of, job_is_crowded(job), node, &mine);
-    if (*node != NULL)
+    if (*node != nullptr)
         node_set_names(*node, job_names(job));
     TRY_TO(done, job_allgather(job, &mine, sizeof mine, records));
-    const int32_t ok = *node != NULL && node_attach(*node, records) == STATUS_OK;
+    const int32_t ok = *node != nullptr && node_attach(*node, records) == STATUS_OK;
     status = job_allgather(job, &ok, sizeof ok, attached);
 done:
     free(records);
@@ -95,7 +95,7 @@ done:
 
 enum status fabric_add_node(struct fabric *fabric, struct job *job)
 {
-    struct node *node = NULL;
+    struct node *node = nullptr;
     int32_t *attached;
     TRY(NEW(attached, (size_t)job_size(job)));
     const enum status status = node_join(job, true, &node, attached);
@@ -109,7 +109,7 @@ enum status fabric_add_node(struct fabric *fabric, struct job *job)
 enum status fabric_open_node(const struct fabric_request *request, struct transport **transport)
 {
     struct job *job = request->job;
-    struct node *node = NULL;
+    struct node *node = nullptr;
     int32_t *attached;
     TRY(NEW(attached, (size_t)job_size(job)));
     enum status status = node_join(job, !request->bypasses_node, &node, attached);

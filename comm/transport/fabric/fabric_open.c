@@ -28,7 +28,7 @@ static enum status attempt(const struct fabric_request *request, const struct fa
 {
     const struct fabric_choice *choice = &plan->choice[index];
     struct job *job = request->job;
-    struct fabric *fabric = NULL;
+    struct fabric *fabric = nullptr;
     const bool probes =
         !request->skips_probe && job_size(job) > 1 && (choice->family == FAMILY_DEVICE || !plan->one_network);
     enum status status = fabric_connect(request, plan, choice, trial, &fabric, verdict);
@@ -36,12 +36,12 @@ static enum status attempt(const struct fabric_request *request, const struct fa
     if (index + 1 < plan->choices || trial->has_choice || has_fallback_address(trial))
         seconds = seconds / 3 < PROBE_SECONDS_MOST ? seconds / 3 : PROBE_SECONDS_MOST;
     const bool is_connected = status == STATUS_OK && verdict->status == STATUS_OK;
-    if (is_connected && request->probe != NULL)
+    if (is_connected && request->probe != nullptr)
         status = request->probe(request->context, &fabric->transport);
     else if (is_connected && probes)
         status = fabric_probe(fabric, job, choice->with_node, seconds, trial, verdict);
-    *out = status == STATUS_OK && verdict->status == STATUS_OK ? fabric : NULL;
-    if (*out == NULL && fabric != NULL)
+    *out = status == STATUS_OK && verdict->status == STATUS_OK ? fabric : nullptr;
+    if (*out == nullptr && fabric != nullptr)
         fabric_ops.close(&fabric->transport);
     return status;
 }
@@ -55,7 +55,7 @@ static void begin_attempt(struct fabric_trial *trial)
 {
     trial->spreads = trial->has_choice = false;
     trial->addressings = 0;
-    trial->seat = NULL;
+    trial->seat = nullptr;
     trial->loss = LOSS_NONE;
     text_clear(&trial->left_out);
 }
@@ -72,9 +72,9 @@ static enum status try_spreading(const struct fabric_request *request, const str
         bool dropped = false;
         begin_attempt(trial);
         TRY(attempt(request, plan, index, trial, fabric, verdict));
-        passed->slows |= *fabric != NULL && droppings > 0;
+        passed->slows |= *fabric != nullptr && droppings > 0;
         const bool may_drop = trial->has_choice && !trial->ipv4_as_fast && droppings < DROPPINGS_MOST;
-        if (*fabric == NULL && may_drop)
+        if (*fabric == nullptr && may_drop)
             TRY(fabric_drop_adapters(request->job, trial, &dropped));
         if (!dropped)
             return STATUS_OK;
@@ -87,14 +87,14 @@ static enum status try_addressing(const struct fabric_request *request, const st
                                   struct fabric_verdict *verdict)
 {
     TRY(try_spreading(request, plan, index, trial, passed, fabric, verdict));
-    if (*fabric != NULL || !trial->spreads || trial->ipv4_as_fast)
+    if (*fabric != nullptr || !trial->spreads || trial->ipv4_as_fast)
         return STATUS_OK;
     const struct fabric_verdict spreading = *verdict;
     trial->spread = false;
     trial->dropped = 0;
     begin_attempt(trial);
     TRY(attempt(request, plan, index, trial, fabric, verdict));
-    if (*fabric != NULL) {
+    if (*fabric != nullptr) {
         pass_over(passed, plan->choice[index].name, " on several adapters", spreading.reason);
         passed->slows = true;
     }
@@ -107,13 +107,13 @@ static enum status try_candidate(const struct fabric_request *request, const str
     struct fabric_trial trial = {.spread = true};
     enum status status;
     while ((status = try_addressing(request, plan, index, &trial, passed, fabric, verdict)) == STATUS_OK &&
-           *fabric == NULL && has_fallback_address(&trial)) {
+           *fabric == nullptr && has_fallback_address(&trial)) {
         char how[32];
         (void)snprintf(how, sizeof how, " with %s addresses", fabric_addressing_name(trial.addressing));
         pass_over(passed, plan->choice[index].name, how, verdict->reason);
         trial.failed[trial.addressing] = true;
     }
-    if (*fabric != NULL && trial.loss != LOSS_NONE)
+    if (*fabric != nullptr && trial.loss != LOSS_NONE)
         passed->loss = trial.loss;
     if (trial.left_out.length > 0)
         text_addf(&passed->text, "%s%s", passed->text.length > 0 ? "; " : "", text_string(&trial.left_out));
@@ -124,7 +124,8 @@ static enum status try_candidate(const struct fabric_request *request, const str
 
 static bool is_provider_known(const struct fabric_request *request, const struct fabric_choice *choice)
 {
-    return request->provider != NULL || fabric_named(choice->name) != NULL || strchr(choice->name, ';') != NULL;
+    return request->provider != nullptr || fabric_named(choice->name) != nullptr ||
+           strchr(choice->name, ';') != nullptr;
 }
 
 static enum status none_works(const struct fabric_request *request, const struct fabric_plan *plan,
@@ -140,7 +141,7 @@ static enum status none_works(const struct fabric_request *request, const struct
 /* Before sockets, look for adapters that no provider has offered. */
 static enum status pass_over_hidden(const struct fabric_request *request, struct passed_over *passed)
 {
-    struct text notes = {0};
+    struct text notes = {};
     const enum status status = fabric_find_hidden(request, &notes, &passed->loss);
     if (passed->text.length == 0 || passed->loss != LOSS_NONE)
         text_addf(&passed->text, "%s%s", passed->text.length > 0 ? "; " : "", text_string(&notes));
@@ -158,7 +159,7 @@ static enum status try_all(const struct fabric_request *request, const struct fa
         if (last && i > 0 && !adapter_failed)
             TRY(pass_over_hidden(request, passed));
         TRY(try_candidate(request, plan, i, passed, fabric, &verdict));
-        if (*fabric != NULL) {
+        if (*fabric != nullptr) {
             passed->slows |= adapter_failed && plan->choice[i].family == FAMILY_IP;
             TRY(fabric_add_connections(*fabric, request, plan));
             return plan->choice[i].with_node ? fabric_add_node(*fabric, request->job) : STATUS_OK;
@@ -175,17 +176,17 @@ static enum status try_all(const struct fabric_request *request, const struct fa
 static enum status open_libfabric(const struct fabric_request *request, struct transport **transport)
 {
     struct fabric_plan plan;
-    struct fabric *fabric = NULL;
+    struct fabric *fabric = nullptr;
     struct passed_over passed = {.slows = false};
     TRY(fabric_choose(request, &plan));
     const enum status status = try_all(request, &plan, &passed, &fabric);
-    if (status < 0 || fabric == NULL) {
+    if (status < 0 || fabric == nullptr) {
         text_release(&passed.text);
-        fabric_ops.close(fabric != NULL ? &fabric->transport : NULL);
+        fabric_ops.close(fabric != nullptr ? &fabric->transport : nullptr);
         return status;
     }
     fabric->passed_over = passed.text;
-    fabric->transport.passed_over = passed.text.length > 0 ? text_string(&fabric->passed_over) : NULL;
+    fabric->transport.passed_over = passed.text.length > 0 ? text_string(&fabric->passed_over) : nullptr;
     fabric->transport.uses_rdma = fabric->family == FAMILY_DEVICE;
     fabric->transport.fell_back = passed.slows || passed.loss != LOSS_NONE;
     fabric->transport.cure = fabric_cure(passed.loss);
@@ -198,12 +199,12 @@ static enum status open_libfabric(const struct fabric_request *request, struct t
 /* A misspelt provider must be reported even on one node, so only known names skip libfabric. */
 static bool may_skip_libfabric(const struct fabric_request *request)
 {
-    const char *name = request->name != NULL ? request->name : "auto";
+    const char *name = request->name != nullptr ? request->name : "auto";
     const size_t prefix = strlen(FABRIC_WITH_NODE);
-    if (request->provider != NULL || job_layout(request->job)->nodes > 1)
+    if (request->provider != nullptr || job_layout(request->job)->nodes > 1)
         return false;
     return strcmp(name, "auto") == 0 || strcmp(name, "shm") == 0 ||
-           (strncmp(name, FABRIC_WITH_NODE, prefix) == 0 && fabric_named(name + prefix) != NULL);
+           (strncmp(name, FABRIC_WITH_NODE, prefix) == 0 && fabric_named(name + prefix) != nullptr);
 }
 
 enum status fabric_open(const struct fabric_request *request, struct transport **transport)

@@ -192,7 +192,7 @@ static void end_describe(const struct fabric_end *end, struct text *text)
 /* Turn status_message() into an error that names both ends. */
 static enum status blame(const struct fabric *fabric, int peer, const char *cure)
 {
-    struct text line = {0};
+    struct text line = {};
     text_addf(&line, "%s cannot connect ", fabric->name);
     end_describe(&fabric->ends[fabric->transport.rank], &line);
     text_addf(&line, " with worker %s at ", rank_name(fabric->transport.names, peer).text);
@@ -308,7 +308,7 @@ static enum status run_rounds(struct probe *probe, struct job *job, double secon
     TRY(fabric_agree(job, status, verdict));
     if (verdict->status == STATUS_OK) {
         free(probe->fabric->probe);
-        probe->fabric->probe = NULL;
+        probe->fabric->probe = nullptr;
     }
     return STATUS_OK;
 }

@@ -69,7 +69,7 @@ const char *fabric_candidate(size_t index)
 {
     static const char *const names[] = {"cxi", "efa", "opx", "psm2", "verbs", "tcp"};
     static_assert(sizeof names / sizeof names[0] <= FABRIC_CANDIDATES, "a plan holds all candidates");
-    return index < sizeof names / sizeof names[0] ? names[index] : NULL;
+    return index < sizeof names / sizeof names[0] ? names[index] : nullptr;
 }
 
 const struct fabric_choice *fabric_named(const char *name)
@@ -77,7 +77,7 @@ const struct fabric_choice *fabric_named(const char *name)
     for (size_t i = 0; i < CHOICES; i++)
         if (strcmp(choices[i].name, name) == 0)
             return &choices[i];
-    return NULL;
+    return nullptr;
 }
 
 enum status fabric_unknown(const char *name)
@@ -94,7 +94,7 @@ struct fabric_choice fabric_raw(const char *provider)
     static const char *const sockets[] = {"tcp", "net", "udp", "sockets"};
     const struct fabric_choice *named = fabric_named(provider);
     struct fabric_choice choice = {
-        .family = FAMILY_DEVICE, .traits = named != NULL ? named->traits : 0, .eager_limit = 4096};
+        .family = FAMILY_DEVICE, .traits = named != nullptr ? named->traits : 0, .eager_limit = 4096};
     if (strncmp(provider, "shm", 3) == 0)
         choice.family = FAMILY_SHARED_MEMORY;
     for (size_t i = 0; i < sizeof sockets / sizeof sockets[0]; i++)
@@ -148,9 +148,9 @@ int fabric_receive_limit(const struct fi_info *info, unsigned window)
 
 enum status fabric_query(const struct libfabric *fi, const char *provider, const char *source, struct fi_info **list)
 {
-    struct fi_info *hints = fi->dupinfo(NULL);
-    *list = NULL;
-    if (hints == NULL || memory_string(&hints->fabric_attr->prov_name, provider) < 0) {
+    struct fi_info *hints = fi->dupinfo(nullptr);
+    *list = nullptr;
+    if (hints == nullptr || memory_string(&hints->fabric_attr->prov_name, provider) < 0) {
         fi->freeinfo(hints);
         return fail(STATUS_NO_MEMORY, "out of memory: cannot allocate the hints for fi_getinfo()");
     }
@@ -169,10 +169,10 @@ enum status fabric_query(const struct libfabric *fi, const char *provider, const
     hints->tx_attr->msg_order = FI_ORDER_SAS;
     hints->rx_attr->msg_order = FI_ORDER_SAS;
     const uint32_t version = fi->version() < API_VERSION ? fi->version() : API_VERSION;
-    const int rc = fi->getinfo(version, source, NULL, source != NULL ? FI_SOURCE : 0, hints, list);
+    const int rc = fi->getinfo(version, source, nullptr, source != nullptr ? FI_SOURCE : 0, hints, list);
     fi->freeinfo(hints);
     if (rc != 0)
-        *list = NULL;
+        *list = nullptr;
     if (rc == 0 || rc == -FI_ENODATA)
         return STATUS_OK;
     return fail(STATUS_UNAVAILABLE, "ask libfabric for the provider %s: %s: FI_LOG_LEVEL=warn shows the cause",
@@ -182,7 +182,7 @@ enum status fabric_query(const struct libfabric *fi, const char *provider, const
 enum status fabric_not_offered(const char *provider)
 {
     const char *filter = getenv("FI_PROVIDER");
-    if (filter != NULL && filter[0] != '\0')
+    if (filter != nullptr && filter[0] != '\0')
         return fail(STATUS_UNAVAILABLE,
                     "libfabric offers no provider %s here: FI_PROVIDER=%.60s may hide it, so unset that variable",
                     provider, filter);
@@ -202,13 +202,13 @@ const char *fabric_addressing_name(enum fabric_addressing addressing)
 
 const struct fi_info *fabric_first(const struct fi_info *list, const char *provider)
 {
-    for (const struct fi_info *info = list; info != NULL; info = info->next)
+    for (const struct fi_info *info = list; info != nullptr; info = info->next)
         if (strcmp(info->fabric_attr->prov_name, provider) == 0 && fabric_is_usable(info))
             return info;
-    for (const struct fi_info *info = list; info != NULL; info = info->next)
+    for (const struct fi_info *info = list; info != nullptr; info = info->next)
         if (fabric_is_usable(info))
             return info;
-    return NULL;
+    return nullptr;
 }
 
 void fabric_address_text(const void *address, size_t length, uint32_t format, char text[HOST_ADDRESS_BYTES])
@@ -216,7 +216,7 @@ void fabric_address_text(const void *address, size_t length, uint32_t format, ch
     struct sockaddr_in v4;
     struct sockaddr_in6 v6;
     text[0] = '\0';
-    if (address == NULL)
+    if (address == nullptr)
         return;
     if ((format == FI_SOCKADDR_IN || format == FI_SOCKADDR) && length == sizeof v4) {
         memcpy(&v4, address, sizeof v4);

@@ -38,16 +38,16 @@ static uint64_t hash_of(const char *text)
 /* A failed query leaves the list empty. Opening the endpoint then reports the failure. */
 static void list_offers(const struct fabric *fabric, struct reach *mine, char texts[ADDRESSES][HOST_ADDRESS_BYTES])
 {
-    struct fi_info *list = NULL;
-    if (fabric_query(&fabric->fi, fabric->provider, NULL, &list) < 0)
+    struct fi_info *list = nullptr;
+    if (fabric_query(&fabric->fi, fabric->provider, nullptr, &list) < 0)
         return;
-    for (const struct fi_info *info = list; info != NULL && mine->count < ADDRESSES; info = info->next) {
+    for (const struct fi_info *info = list; info != nullptr && mine->count < ADDRESSES; info = info->next) {
         char *text = texts[mine->count];
         size_t first = 0;
         fabric_address_text(info->src_addr, info->src_addrlen, info->addr_format, text);
         while (strcmp(texts[first], text) != 0)
             first++;
-        if (first < mine->count || !is_routable(text) || info->fabric_attr->name == NULL)
+        if (first < mine->count || !is_routable(text) || info->fabric_attr->name == nullptr)
             continue;
         mine->address[mine->count] = hash_of(text);
         mine->subnet[mine->count++] = hash_of(info->fabric_attr->name); /* such as "10.0.0.0/24" */
@@ -69,7 +69,7 @@ static bool one_ip_version(const struct reach *all, int size)
     bool seen[2] = {false, false};
     for (int rank = 0; rank < size; rank++)
         if (is_routable(all[rank].own))
-            seen[strchr(all[rank].own, ':') != NULL] = true;
+            seen[strchr(all[rank].own, ':') != nullptr] = true;
     return !(seen[0] && seen[1]);
 }
 
@@ -80,13 +80,13 @@ static const char *by_control(const struct reach *all, int size, int rank)
     if (all_on_loopback(all, size))
         return all[0].own;
     if (!one_ip_version(all, size))
-        return NULL;
+        return nullptr;
     if (is_routable(all[rank].own))
         return all[rank].own;
     for (int other = 0; other < size && is_loopback(all[rank].own); other++)
         if (is_routable(all[other].server) && host_address_interface(all[other].server, interface))
             return all[other].server;
-    return NULL;
+    return nullptr;
 }
 
 static bool has(const uint64_t *hashes, uint64_t count, uint64_t hash)
@@ -138,7 +138,7 @@ enum status fabric_reach(const struct fabric *fabric, struct job *job, char addr
     if (status == STATUS_OK) {
         const char *proved = by_control(all, size, rank);
         (void)snprintf(address, HOST_ADDRESS_BYTES, "%.63s",
-                       proved != NULL ? proved : by_subnet(all, size, rank, texts));
+                       proved != nullptr ? proved : by_subnet(all, size, rank, texts));
     }
     free(all);
     return status;

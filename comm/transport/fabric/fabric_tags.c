@@ -66,9 +66,9 @@ static ssize_t post_receive(struct fabric *fabric, struct fabric_sink *sink)
     struct fabric_tags *tags = &fabric->tags;
     struct fid_ep *endpoint = fabric->endpoint[sink->connection];
     if (sink->mark == tags->marks)
-        return fi_recv(endpoint, tags->waste, sizeof tags->waste, NULL, FI_ADDR_UNSPEC, sink);
+        return fi_recv(endpoint, tags->waste, sizeof tags->waste, nullptr, FI_ADDR_UNSPEC, sink);
     const uint64_t bit = UINT64_C(1) << (tags->first_mark + sink->mark);
-    return fi_trecv(endpoint, tags->waste, sizeof tags->waste, NULL, FI_ADDR_UNSPEC, ~tags->key & bit,
+    return fi_trecv(endpoint, tags->waste, sizeof tags->waste, nullptr, FI_ADDR_UNSPEC, ~tags->key & bit,
                     tags->ignorable & ~bit, sink);
 }
 

@@ -248,7 +248,7 @@ int cuda_reduce(cuda_stream stream, enum dtype dtype, enum reduce_op op, void *d
 {
     if (terms < 2 || terms > CUDA_TERMS_MOST)
         return CUDA_BAD_ARGUMENT;
-    struct terms all = {{NULL}, terms};
+    struct terms all = {{nullptr}, terms};
     for (int t = 0; t < terms; t++)
         all.at[t] = term[t];
     return with_dtype(dtype, [=](auto element) {

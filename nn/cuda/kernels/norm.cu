@@ -291,7 +291,7 @@ int run_forward(cuda_stream stream, const struct cuda_norm *norm, const struct c
     if (forward->addend && (norm->pool || norm->inputs > 1))
         return CUDA_BAD_ARGUMENT;
     const bool sums = forward->addend || norm->inputs > 1, saves = norm->pool || (norm->relu && sums);
-    if (training && saves != (norm->saved != NULL))
+    if (training && saves != (norm->saved != nullptr))
         return CUDA_BAD_ARGUMENT;
     const size_t rows = rows_of(norm->shape);
     if (rows == 0)
@@ -300,7 +300,7 @@ int run_forward(cuda_stream stream, const struct cuda_norm *norm, const struct c
     const struct norm_grid grid = norm_grid_of(norm->shape, rows);
     struct forward_pass pass = {*norm, *forward, grid, shares_of_parts(grid), training, unbias};
     if (!training)
-        pass.norm.saved = NULL;
+        pass.norm.saved = nullptr;
     return with_inputs(norm, [&](auto element, auto inputs) {
         return launch_forward<decltype(element), decltype(inputs)::value>(stream, pass);
     });

@@ -278,7 +278,7 @@ template <typename T> static struct pooling pooling_of(const struct cuda_norm *n
     pool.out_width = (unsigned)out.width;
     const size_t chosen_bytes = rows_of(out) * (size_t)out.channels * sizeof(T);
     pool.chosen = norm->saved;
-    pool.which = norm->saved ? static_cast<uint8_t *>(norm->saved) + chosen_bytes : NULL;
+    pool.which = norm->saved ? static_cast<uint8_t *>(norm->saved) + chosen_bytes : nullptr;
     return pool;
 }
 

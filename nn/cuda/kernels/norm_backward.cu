@@ -295,7 +295,7 @@ bool bad_backward(const struct cuda_norm *norm, const struct cuda_norm_backward 
 {
     const struct cuda_norm_input &first = norm->input[0], &last = norm->input[norm->inputs - 1];
     const bool needs_saved = norm->pool || (norm->relu && norm->inputs > 1);
-    if (needs_saved && norm->saved == NULL)
+    if (needs_saved && norm->saved == nullptr)
         return true;
     if ((norm->inputs > 1 && first.dx == last.dx) || (norm->pool && first.dx == backward->dy))
         return true;
@@ -317,7 +317,7 @@ int cuda_norm_backward(cuda_stream stream, const struct cuda_norm *norm, const s
     pass.grid = norm_grid_of(norm->shape, norm->pool ? rows_of(pooled(norm->shape)) : rows);
     pass.x[0] = norm->pool ? norm->saved : norm->input[0].x;
     pass.x[1] = norm->input[1].x;
-    pass.mask = norm->pool ? NULL : static_cast<const uint8_t *>(norm->saved);
+    pass.mask = norm->pool ? nullptr : static_cast<const uint8_t *>(norm->saved);
     pass.stores_g = backward->more || norm->saved;
     pass.row_share = (float)(1 / (double)rows);
     return with_inputs(norm, [&](auto element, auto inputs) {

@@ -51,7 +51,7 @@ __global__ void __launch_bounds__(THREADS) average_kernel(const T *x, T *y, int 
     const size_t channel = ((size_t)blockIdx.x * blockDim.x + threadIdx.x) * W;
     const bool inside = channel < channels;
     for (int n = (int)blockIdx.y; n < images; n += (int)gridDim.y) {
-        float sum[W] = {0};
+        float sum[W] = {};
         for (size_t pixel = lane; inside && pixel < pixels; pixel += lanes) {
             float v[W];
             load_wide<W>(x + ((size_t)n * pixels + pixel) * channels + channel, v);

@@ -311,7 +311,7 @@ int cuda_sgd(cuda_stream stream, const struct cuda_arena *arena, const struct cu
 {
     if (bad_update(update))
         return CUDA_BAD_ARGUMENT;
-    return each_of_tensors(stream, arena, update_step<UPDATE_SGD>{arena->tensor, *update, NULL, {}, NULL});
+    return each_of_tensors(stream, arena, update_step<UPDATE_SGD>{arena->tensor, *update, nullptr, {}, nullptr});
 }
 
 int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
@@ -319,7 +319,8 @@ int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct 
 {
     if (bad_update(update) || !aligned_16(squares) || update->predicted)
         return CUDA_BAD_ARGUMENT;
-    return each_of_tensors(stream, arena, update_step<UPDATE_ADAMW>{arena->tensor, *update, NULL, *factors, squares});
+    return each_of_tensors(stream, arena,
+                           update_step<UPDATE_ADAMW>{arena->tensor, *update, nullptr, *factors, squares});
 }
 
 size_t cuda_lars_workspace(int tensors)
@@ -337,7 +338,7 @@ int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct c
     const unsigned tensors = (unsigned)arena->tensors;
     LAUNCHED(launch(rates_kernel, dim3(NORM_PARTS, tensors), dim3(THREADS), (THREADS + 1) * sizeof(double), stream,
                     *arena, *update, *lars));
-    return each_of_tensors(stream, arena, update_step<UPDATE_LARS>{arena->tensor, *update, lars->rates, {}, NULL});
+    return each_of_tensors(stream, arena, update_step<UPDATE_LARS>{arena->tensor, *update, lars->rates, {}, nullptr});
 }
 
 int cuda_combine(cuda_stream stream, const struct combination *sum, uint32_t *not_finite)

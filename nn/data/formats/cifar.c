@@ -38,12 +38,12 @@ static const struct kind *kind_of(const char *folder)
 {
     if (path_has(folder, cifar10.files[PART_TRAIN][0]))
         return &cifar10;
-    return path_has(folder, cifar100.files[PART_TRAIN][0]) ? &cifar100 : NULL;
+    return path_has(folder, cifar100.files[PART_TRAIN][0]) ? &cifar100 : nullptr;
 }
 
 static bool recognises(const char *path)
 {
-    return kind_of(path) != NULL;
+    return kind_of(path) != nullptr;
 }
 
 static size_t record_bytes(const struct kind *kind)
@@ -55,7 +55,7 @@ static enum status open_file(const char *folder, struct data_set *set, enum part
 {
     struct cifar *cifar = set->state;
     struct data_file *file = &cifar->file[part][f];
-    char *path = NULL;
+    char *path = nullptr;
     const size_t record = record_bytes(cifar->kind);
     TRY(format_in(&set->memory, &path, "%s/%s", folder, cifar->kind->files[part][f]));
     const enum status status = set_open_file(set, path, file);
@@ -85,7 +85,7 @@ static enum status open_part(const char *folder, struct data_set *set, enum part
 {
     struct cifar *cifar = set->state;
     size_t records = 0;
-    for (int f = 0; cifar->kind->files[part][f] != NULL; f++)
+    for (int f = 0; cifar->kind->files[part][f] != nullptr; f++)
         TRY(open_file(folder, set, part, f, &records));
     TRY(set_labels(set, part, records));
     for (size_t i = 0; i < records; i++) {
@@ -104,7 +104,7 @@ static enum status find_link_to_training(struct data_set *set)
 {
     const struct cifar *cifar = set->state;
     const char *tested = cifar->file[PART_TEST][0].path;
-    for (int f = 0; cifar->kind->files[PART_TRAIN][f] != NULL; f++)
+    for (int f = 0; cifar->kind->files[PART_TRAIN][f] != nullptr; f++)
         if (file_is_same(tested, cifar->file[PART_TRAIN][f].path))
             return set_fault_same_file(set, tested, cifar->file[PART_TRAIN][f].path);
     return STATUS_OK;
@@ -112,11 +112,11 @@ static enum status find_link_to_training(struct data_set *set)
 
 static enum status cifar_open(const char *folder, struct data_set *set)
 {
-    struct cifar *cifar = NULL;
+    struct cifar *cifar = nullptr;
     TRY(NEW_IN(&set->memory, cifar, 1));
     set->state = cifar;
     cifar->kind = kind_of(folder);
-    if (cifar->kind == NULL)
+    if (cifar->kind == nullptr)
         return fail(STATUS_IO, "data %s: found neither data_batch_1.bin nor train.bin: " CURE, folder);
     TRY(open_part(folder, set, PART_TRAIN));
     if (!set->skips_test) {

@@ -102,10 +102,10 @@ static bool wnid_of(struct element matrix, char wnid[LONGEST_WNID + 1])
 static enum status add_class(struct region *region, const char *path, uint64_t number, const char *wnid,
                              struct devkit *devkit)
 {
-    char *copy = NULL;
+    char *copy = nullptr;
     if (number > DEVKIT_CLASSES) /* inner nodes of WordNet */
         return STATUS_OK;
-    if (number == 0 || devkit->wnid[number] != NULL)
+    if (number == 0 || devkit->wnid[number] != nullptr)
         return fail(STATUS_FORMAT, "%s: the number of class %s is missing, 0 or repeated", path, wnid);
     TRY(format_in(region, &copy, "%s", wnid));
     devkit->wnid[number] = copy;
@@ -151,7 +151,7 @@ static enum status read_synsets(struct region *region, const char *path, struct 
 /* Replace a compressed element with the element that it holds. */
 static enum status inflate_element(struct region *region, const char *path, struct element *element)
 {
-    uint8_t tag[8] = {0}, *bytes = NULL;
+    uint8_t tag[8] = {}, *bytes = nullptr;
     uLongf length = sizeof tag;
     (void)uncompress(tag, &length, element->data, element->length); /* stops when the tag is full */
     length = (uLongf)load_le(tag + 4, 4) + sizeof tag;
@@ -186,7 +186,7 @@ static enum status read_map(struct region *region, const char *path, struct devk
     struct label_table table;
     TRY(label_table_read(region, path, &table));
     for (size_t i = 0; i < table.count; i++)
-        TRY(add_class(region, path, strtoull(table.row[i].second, NULL, 10), table.row[i].first, devkit));
+        TRY(add_class(region, path, strtoull(table.row[i].second, nullptr, 10), table.row[i].first, devkit));
     return STATUS_OK;
 }
 
@@ -199,14 +199,14 @@ static enum status read_bytes(const char *path, size_t limit, unsigned char **by
 
 enum status devkit_read(struct region *region, const char *path, struct devkit *devkit)
 {
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
-    *devkit = (struct devkit){.wnid = {NULL}};
+    *devkit = (struct devkit){.wnid = {}};
     if (!ends_with(path, ".mat"))
         return read_map(region, path, devkit);
     enum status status = read_bytes(path, LARGEST_MAT, &bytes, &length);
     if (status >= 0)
-        status = bytes != NULL ? parse_mat(region, path, bytes, length, devkit) : not_meta(path);
+        status = bytes != nullptr ? parse_mat(region, path, bytes, length, devkit) : not_meta(path);
     free(bytes);
     return status;
 }
@@ -218,7 +218,7 @@ struct members {
 static enum status find_members(void *context, const struct tar_entry *entry)
 {
     struct members *members = context;
-    const char *name = entry->name != NULL && entry->plain ? base_name(entry->name) : "";
+    const char *name = entry->name != nullptr && entry->plain ? base_name(entry->name) : "";
     if (strcmp(name, "meta.mat") == 0)
         members->meta = *entry;
     if (strcmp(name, "ILSVRC2012_validation_ground_truth.txt") == 0)
@@ -230,14 +230,14 @@ enum status devkit_read_archive(struct region *region, const char *path, struct 
                                 struct label_table *truth)
 {
     struct members members = {.meta = {.plain = false}};
-    unsigned char *bytes = NULL;
+    unsigned char *bytes = nullptr;
     size_t length = 0;
     enum status status = STATUS_OK;
-    *devkit = (struct devkit){.wnid = {NULL}};
+    *devkit = (struct devkit){.wnid = {}};
     TRY_TO(done, read_bytes(path, LARGEST_ARCHIVE, &bytes, &length));
     const struct tar_source source = {.path = path, .fd = -1, .bytes = bytes, .size = length};
     TRY_TO(done, tar_walk(&source, 0, length, find_members, &members));
-    if (bytes == NULL || !members.meta.plain || !members.truth.plain) {
+    if (bytes == nullptr || !members.meta.plain || !members.truth.plain) {
         status = fail(STATUS_FORMAT, "%s lacks meta.mat or the validation ground truth", path);
         goto done;
     }

@@ -17,9 +17,10 @@ static struct listing *listing_of(const struct data_set *set, enum part part)
 
 static bool recognises(const char *path)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct layout layout;
-    const bool found = layout_find(&scratch, path, &layout) >= 0 ? layout.train.path != NULL : path_has(path, "train/");
+    const bool found =
+        layout_find(&scratch, path, &layout) >= 0 ? layout.train.path != nullptr : path_has(path, "train/");
     region_release(&scratch);
     return found;
 }
@@ -65,11 +66,11 @@ static enum status begin_part(struct data_set *set, const struct source *source,
 /* Label the images by their class folders. */
 static enum status finish_part(struct listing *list, const struct names *classes)
 {
-    if (list->tar == NULL)
+    if (list->tar == nullptr)
         return listing_add_classes(list, classes);
     for (size_t i = 0; i < list->count; i++) {
         const char *name = list->image[i].name, *slash = strchr(name, '/');
-        list->image[i].label = slash != NULL ? set_find_class(list->set, name, (size_t)(slash - name)) : -1;
+        list->image[i].label = slash != nullptr ? set_find_class(list->set, name, (size_t)(slash - name)) : -1;
     }
     listing_sort(list);
     return STATUS_OK;
@@ -107,11 +108,11 @@ static enum status read_train(struct data_set *set, const struct source *source)
 static enum status compare_classes(const char *root, const struct data_set *set, char *const *names, size_t count)
 {
     for (size_t c = 0; c < count || c < (size_t)set->classes; c++) {
-        const char *trained = c < (size_t)set->classes ? set->class_name[c] : NULL,
-                   *tested = c < count ? names[c] : NULL;
-        if (trained != NULL && tested != NULL && strcmp(trained, tested) == 0)
+        const char *trained = c < (size_t)set->classes ? set->class_name[c] : nullptr,
+                   *tested = c < count ? names[c] : nullptr;
+        if (trained != nullptr && tested != nullptr && strcmp(trained, tested) == 0)
             continue;
-        bool missing = tested == NULL || (trained != NULL && strcmp(trained, tested) < 0);
+        bool missing = tested == nullptr || (trained != nullptr && strcmp(trained, tested) < 0);
         return fail(STATUS_FORMAT, "data %s: class %s is %s; training and test set need the same class folders%s", root,
                     missing ? trained : tested, missing ? "missing here but present in train/" : "missing in train/",
                     missing ? " (empty folders are allowed)" : "");
@@ -156,7 +157,7 @@ static bool is_usual(const struct source *source)
 /* A flat test/ has no labels in most downloads, and ImageNet's has 100000 files. It is tried after all others. */
 static bool is_postponed(const struct source *source)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct names classes = {.count = 0};
     const bool flat =
         source->split == SPLIT_TEST &&
@@ -199,7 +200,7 @@ static enum status choose_test(struct data_set *set, const struct layout *layout
         if (!found || listing_of(set, PART_TEST)->count == 0)
             TRY(note_unusable(set, source, status));
         else if (source->split == SPLIT_VALIDATION)
-            set->fault[PART_TEST] = NULL; /* an earlier candidate was not the validation set after all */
+            set->fault[PART_TEST] = nullptr; /* an earlier candidate was not the validation set after all */
         if (found && layout->tests > 1 && !ends_with(source->path, "/val"))
             text_addf(set_note(set), "test images from %s", source->path);
     }
@@ -248,17 +249,17 @@ static void add_notes(struct data_set *set)
 
 static enum status folder_open(const char *path, struct data_set *set)
 {
-    struct listing *list = NULL;
+    struct listing *list = nullptr;
     struct layout layout;
-    char *train = NULL;
+    char *train = nullptr;
     TRY(NEW_IN(&set->memory, list, PARTS));
     set->state = list;
     TRY(layout_find(&set->memory, path, &layout));
-    if (layout.rival != NULL)
+    if (layout.rival != nullptr)
         return fail(STATUS_FORMAT, "data %s: both %s and %s could be the training set; name one of them train", path,
                     layout.train.path, layout.rival);
     TRY(format_in(&set->memory, &train, "%s/train", path));
-    TRY(read_train(set, layout.train.path != NULL ? &layout.train : &(struct source){.path = train}));
+    TRY(read_train(set, layout.train.path != nullptr ? &layout.train : &(struct source){.path = train}));
     if (!set->skips_test)
         TRY(choose_test(set, &layout));
     add_notes(set);

@@ -18,7 +18,7 @@ static enum status lost_class(struct data_set *set, enum part part, const char *
 /* In a tar file, a class whose images are all left out does not even get a name. */
 static enum status find_emptied_class(struct data_set *set, enum part part, const struct listing *list)
 {
-    if (list->emptied != NULL)
+    if (list->emptied != nullptr)
         return lost_class(set, part, list->emptied, strlen(list->emptied));
     for (size_t i = 0; part == PART_TRAIN && i < list->unread.count; i++) {
         const char *name = list->unread.name[i];
@@ -31,7 +31,7 @@ static enum status find_emptied_class(struct data_set *set, enum part part, cons
 
 static enum status find_untrained_class(struct data_set *set)
 {
-    bool *trained = NULL;
+    bool *trained = nullptr;
     TRY(NEW_IN(&set->memory, trained, (size_t)set->classes));
     for (size_t i = 0; i < set->count[PART_TRAIN]; i++)
         trained[set->label[PART_TRAIN][i]] = true;
@@ -90,8 +90,8 @@ static enum status find_linked_images(struct data_set *set, const struct listing
     enum { COMPARED = 16 };
     for (size_t i = 0; i < test->count; i += test->count / COMPARED + 1) {
         const struct listed *image = &test->image[i];
-        char *tested = NULL, *trained = NULL;
-        if (image->tar >= 0 && train->tar != NULL) {
+        char *tested = nullptr, *trained = nullptr;
+        if (image->tar >= 0 && train->tar != nullptr) {
             TRY(format_in(&set->memory, &tested, "%s", test->tar[image->tar].path));
             TRY(format_in(&set->memory, &trained, "%s", train->tar[0].path));
         } else {

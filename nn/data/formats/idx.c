@@ -27,7 +27,7 @@ static bool recognises(const char *path)
 
 static uint32_t big_endian(const unsigned char *bytes)
 {
-    assert(bytes != NULL);
+    assert(bytes != nullptr);
     return (uint32_t)bytes[0] << 24 | (uint32_t)bytes[1] << 16 | (uint32_t)bytes[2] << 8 | (uint32_t)bytes[3];
 }
 
@@ -40,7 +40,7 @@ static enum status damaged(const char *path, const char *what)
 static enum status find_file(const char *folder, const char *prefix, const char *rest, struct data_set *set,
                              char **path)
 {
-    char *packed = NULL;
+    char *packed = nullptr;
     TRY(format_in(&set->memory, path, "%s/%s-%s", folder, prefix, rest));
     TRY(format_in(&set->memory, &packed, "%s.gz", *path));
     if (file_exists(packed) && file_exists(*path))
@@ -85,7 +85,7 @@ static enum status read_idx(const char *path, uint32_t magic, size_t header, str
 
 static enum status read_labels(struct data_set *set, enum part part, const char *path, size_t images)
 {
-    struct inflated file = {.bytes = NULL};
+    struct inflated file = {.bytes = nullptr};
     enum status status = STATUS_OK;
     TRY_TO(done, read_idx(path, 0x801, LABELS_HEADER, &file));
     size_t count = big_endian(file.bytes + 4);
@@ -104,7 +104,7 @@ done:
 static enum status read_part(const char *folder, struct data_set *set, enum part part)
 {
     struct idx *idx = set->state;
-    char *images = NULL, *labels = NULL;
+    char *images = nullptr, *labels = nullptr;
     TRY(find_file(folder, prefix_of[part], "images-idx3-ubyte", set, &images));
     TRY(find_file(folder, prefix_of[part], "labels-idx1-ubyte", set, &labels));
     idx->images_path[part] = images;
@@ -116,7 +116,7 @@ static enum status read_part(const char *folder, struct data_set *set, enum part
 
 static enum status read_parts(const char *folder, struct data_set *set)
 {
-    struct idx *idx = NULL;
+    struct idx *idx = nullptr;
     TRY(NEW_IN(&set->memory, idx, 1));
     set->state = idx;
     TRY(read_part(folder, set, PART_TRAIN));

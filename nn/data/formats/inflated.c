@@ -16,9 +16,9 @@ static bool name_copy(const char *path, char copy[PATH_MAX])
 {
     const char *folder = getenv("CHORALE_INFLATED"); /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
     const char *ending = strrchr(path, '.');
-    const bool is_gzipped = ending != NULL && strcmp(ending, ".gz") == 0;
+    const bool is_gzipped = ending != nullptr && strcmp(ending, ".gz") == 0;
     struct stat about;
-    if (folder == NULL || folder[0] == '\0' || !is_gzipped || stat(path, &about) != 0)
+    if (folder == nullptr || folder[0] == '\0' || !is_gzipped || stat(path, &about) != 0)
         return false;
     const int length = snprintf(copy, PATH_MAX, "%s/%llu-%llu-%lld-%lld.%09ld", folder,
                                 (unsigned long long)about.st_dev, (unsigned long long)about.st_ino,
@@ -33,7 +33,7 @@ static bool map_copy(const char *copy, size_t limit, struct inflated *file)
         return false;
     struct stat about;
     const bool fits = fstat(fd, &about) == 0 && (size_t)about.st_size <= limit;
-    void *bytes = fits ? mmap(NULL, (size_t)about.st_size, PROT_READ, MAP_PRIVATE, fd, 0) : MAP_FAILED;
+    void *bytes = fits ? mmap(nullptr, (size_t)about.st_size, PROT_READ, MAP_PRIVATE, fd, 0) : MAP_FAILED;
     (void)close(fd);
     if (bytes == MAP_FAILED)
         return false;
@@ -59,7 +59,7 @@ enum status inflated_read(const char *path, size_t limit, struct inflated *file)
 {
     char copy[PATH_MAX];
     const bool is_shared = name_copy(path, copy);
-    *file = (struct inflated){.bytes = NULL};
+    *file = (struct inflated){.bytes = nullptr};
     if (is_shared && map_copy(copy, limit, file))
         return file_log_input(path);
     TRY(file_read_gzip(path, limit, &file->bytes, &file->length));
@@ -74,5 +74,5 @@ void inflated_release(struct inflated *file)
         (void)munmap(file->bytes, file->length);
     else
         free(file->bytes);
-    *file = (struct inflated){.bytes = NULL};
+    *file = (struct inflated){.bytes = nullptr};
 }

@@ -24,28 +24,28 @@ static char *trimmed(char *field)
 static struct label_row split_line(char *line)
 {
     line = trimmed(line);
-    const int separator = strchr(line, '\t') != NULL  ? '\t'
-                          : strchr(line, ',') != NULL ? ','
-                          : strchr(line, ';') != NULL ? ';'
-                                                      : ' ';
+    const int separator = strchr(line, '\t') != nullptr  ? '\t'
+                          : strchr(line, ',') != nullptr ? ','
+                          : strchr(line, ';') != nullptr ? ';'
+                                                         : ' ';
     char *second = strchr(line, separator);
-    if (second == NULL)
+    if (second == nullptr)
         return (struct label_row){.first = line, .second = ""};
     *second++ = '\0';
-    char *third = separator != ' ' ? strchr(second, separator) : NULL;
-    if (third != NULL)
+    char *third = separator != ' ' ? strchr(second, separator) : nullptr;
+    if (third != nullptr)
         *third++ = '\0';
     return (struct label_row){
-        .first = trimmed(line), .second = trimmed(second), .more = third != NULL && *third != '\0'};
+        .first = trimmed(line), .second = trimmed(second), .more = third != nullptr && *third != '\0'};
 }
 
 enum status label_table_parse(struct region *region, const char *path, const char *text, size_t length,
                               struct label_table *table)
 {
-    char *line = NULL;
+    char *line = nullptr;
     size_t rows = 0;
-    *table = (struct label_table){.row = NULL};
-    if (memchr(text, '\0', length) != NULL)
+    *table = (struct label_table){.row = nullptr};
+    if (memchr(text, '\0', length) != nullptr)
         return fail(STATUS_FORMAT, "%s contains NUL bytes (UTF-16?); save it as UTF-8", path);
     TRY(NEW_IN(region, line, length + 1));
     memcpy(line, text, length);
@@ -69,25 +69,25 @@ static enum status read_text(const char *path, size_t limit, char **text, size_t
 
 enum status label_table_read(struct region *region, const char *path, struct label_table *table)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     TRY(read_text(path, LARGEST_TABLE, &text, &length));
-    const enum status status = label_table_parse(region, path, text != NULL ? text : "", length, table);
+    const enum status status = label_table_parse(region, path, text != nullptr ? text : "", length, table);
     free(text);
     return status;
 }
 
 /* Both lists are in the order of preference. Letter case and underscores do not matter. */
 static const char *const label_headings[] = {"label",  "class",  "labelname", "classname", "category",
-                                             "target", "labels", "classid",   "labelid",   NULL};
+                                             "target", "labels", "classid",   "labelid",   nullptr};
 static const char *const image_headings[] = {"filename", "file", "filepath", "path", "imagepath", "imagename",
-                                             "image",    "img",  "imageid",  "id",   "name",      NULL};
+                                             "image",    "img",  "imageid",  "id",   "name",      nullptr};
 
 /* Return the first of `names` that the header has, or NO_COLUMN. */
 static size_t column_of(const struct table_row *header, const char *const *names)
 {
     size_t column = NO_COLUMN;
-    for (; *names != NULL && column == NO_COLUMN; names++)
+    for (; *names != nullptr && column == NO_COLUMN; names++)
         column = table_column(header, *names);
     return column;
 }
@@ -107,7 +107,7 @@ static enum status take_columns(struct region *region, const struct table *frame
     for (size_t r = 0; r < table->count; r++)
         table->row[r] = (struct label_row){.first = "", .second = ""};
     for (const struct table_row *row = frame->row + 1; row < frame->row + frame->rows; row++) {
-        char *first = NULL, *second = NULL;
+        char *first = nullptr, *second = nullptr;
         TRY(format_in(region, &first, "%s", image < row->cells ? row->cell[image] : ""));
         TRY(format_in(region, &second, "%s", label < row->cells ? row->cell[label] : ""));
         table->row[row->line - 1] = (struct label_row){.first = first, .second = second};
@@ -131,15 +131,15 @@ static enum status follow_header(struct region *region, const char *path, const 
 static enum status mend_row(struct region *region, struct label_row *row)
 {
     const size_t digits = strspn(row->second, "0123456789");
-    char *copy = NULL;
+    char *copy = nullptr;
     if (digits > 0 && (strcmp(row->second + digits, ".0") == 0 || strcmp(row->second + digits, ",0") == 0)) {
         TRY(format_in(region, &copy, "%.*s", (int)digits, row->second));
         row->second = copy;
     }
-    if (strchr(row->first, '\\') == NULL)
+    if (strchr(row->first, '\\') == nullptr)
         return STATUS_OK;
     TRY(format_in(region, &copy, "%s", row->first));
-    for (char *at = strchr(copy, '\\'); at != NULL; at = strchr(at, '\\'))
+    for (char *at = strchr(copy, '\\'); at != nullptr; at = strchr(at, '\\'))
         *at = '/';
     row->first = copy;
     return STATUS_OK;
@@ -147,10 +147,10 @@ static enum status mend_row(struct region *region, struct label_row *row)
 
 enum status label_table_read_frame(struct region *region, const char *path, struct label_table *table)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     TRY(read_text(path, LARGEST_TABLE, &text, &length));
-    enum status status = label_table_parse(region, path, text != NULL ? text : "", length, table);
+    enum status status = label_table_parse(region, path, text != nullptr ? text : "", length, table);
     if (status == STATUS_OK)
         status = follow_header(region, path, text, table);
     for (size_t r = 0; status == STATUS_OK && r < table->count; r++)
@@ -196,11 +196,11 @@ static void on_text(void *context, const char *text, int length)
 enum status label_of_xml(struct region *region, const char *path, const char **class_name)
 {
     struct annotation annotation = {.depth = 0};
-    char *text = NULL, *name = NULL;
+    char *text = nullptr, *name = nullptr;
     size_t length = 0;
     enum status status = STATUS_OK;
-    XML_Parser parser = XML_ParserCreate(NULL);
-    if (parser == NULL)
+    XML_Parser parser = XML_ParserCreate(nullptr);
+    if (parser == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory for an XML parser");
     TRY_TO(done, read_text(path, LARGEST_XML, &text, &length));
     XML_SetUserData(parser, &annotation);

@@ -58,7 +58,7 @@ static int by_key(const void *a, const void *b)
 static long number_of(const char *text)
 {
     const size_t digits = strspn(text, DIGITS);
-    return digits > 0 && digits < 10 && text[digits] == '\0' ? strtol(text, NULL, 10) : -1;
+    return digits > 0 && digits < 10 && text[digits] == '\0' ? strtol(text, nullptr, 10) : -1;
 }
 
 static bool starts_with_wnid(const char *text)
@@ -75,11 +75,11 @@ static int32_t class_of(const struct data_set *set, const char *label)
 
 static enum status find_file(struct search *search, const char *const *names, char **path)
 {
-    for (; *names != NULL; names++)
+    for (; *names != nullptr; names++)
         for (size_t p = 0; p < search->places; p++)
             if (path_has(search->place[p], *names))
                 return format_in(&search->memory, path, "%s/%s", search->place[p], *names);
-    *path = NULL;
+    *path = nullptr;
     return STATUS_OK;
 }
 
@@ -93,10 +93,10 @@ static enum status read_table(struct search *search, const char *path, struct la
 /* True if the row names a folder of another split, as in train/1.jpg. */
 static bool is_of_other_split(const struct search *search, const char *path)
 {
-    for (const char *slash = strchr(path, '/'); slash != NULL; path = slash + 1, slash = strchr(path, '/')) {
+    for (const char *slash = strchr(path, '/'); slash != nullptr; path = slash + 1, slash = strchr(path, '/')) {
         char folder[16];
         (void)snprintf(folder, sizeof folder, "%.*s", (int)(slash - path), path);
-        if (split_of(folder) != SPLIT_NONE && strchr(slash + 1, '/') == NULL)
+        if (split_of(folder) != SPLIT_NONE && strchr(slash + 1, '/') == nullptr)
             return split_of(folder) != search->source->split;
         if (strcmp(folder, "train") == 0)
             return true;
@@ -111,7 +111,7 @@ static enum status match_by_name(struct search *search, const char *path, const 
         const struct label_row *row = &table->row[r];
         const struct key wanted = key_of(row->first);
         const struct key *key = bsearch(&wanted, search->key, count, sizeof wanted, by_key);
-        if (key == NULL || row->second[0] == '\0' || is_of_other_split(search, row->first))
+        if (key == nullptr || row->second[0] == '\0' || is_of_other_split(search, row->first))
             continue;
         if ((key > search->key && by_key(key - 1, key) == 0) ||
             (key + 1 < search->key + count && by_key(key + 1, key) == 0))
@@ -120,7 +120,7 @@ static enum status match_by_name(struct search *search, const char *path, const 
         if (row->more && number_of(row->second) >= 0)
             return fail(STATUS_FORMAT, "%s: line %zu has more than an image and its class number", path, r + 1);
         const char **said = &search->said[key->image];
-        if (*said != NULL && strcmp(*said, row->second) != 0)
+        if (*said != nullptr && strcmp(*said, row->second) != 0)
             return fail(STATUS_FORMAT, "%s: line %zu gives %s a second label", path, r + 1, row->first);
         *said = row->second;
     }
@@ -137,10 +137,10 @@ static enum status match_by_line(struct search *search, const char *path, const 
                         r + 1);
     for (size_t i = 0; i < search->list->count; i++) {
         const char *name = base_name(search->list->image[i].name), *digits = strstr(name, "_val_");
-        if (digits == NULL || strspn(digits + 5, DIGITS) != 8 || strncmp(name, "ILSVRC2010", 10) == 0)
+        if (digits == nullptr || strspn(digits + 5, DIGITS) != 8 || strncmp(name, "ILSVRC2010", 10) == 0)
             return fail(STATUS_FORMAT, "%s has no image names, and %s is not named like ILSVRC2012_val_00000001.JPEG",
                         path, name);
-        const size_t line = strtoul(digits + 5, NULL, 10);
+        const size_t line = strtoul(digits + 5, nullptr, 10);
         if (line < 1 || line > table->count)
             return fail(STATUS_FORMAT, "%s has %zu lines, so none is for %s", path, table->count, name);
         search->said[i] = table->row[line - 1].first;
@@ -178,7 +178,7 @@ static enum status numbering_of_train_list(struct search *search, const char *pa
     for (size_t r = 0; r < table.count; r++) {
         const char *name = table.row[r].first, *end = strrchr(name, '/'), *folder = end;
         const long number = number_of(table.row[r].second);
-        if (end == NULL || number < 0 || number >= MOST_NUMBERS)
+        if (end == nullptr || number < 0 || number >= MOST_NUMBERS)
             continue;
         while (folder > name && folder[-1] != '/')
             folder--;
@@ -228,7 +228,7 @@ static enum status check_span(const char *path, const struct label_table *table,
         most = number > most ? number : most;
         /* The development kit's order, counted from 0, would pass the test below. */
         if (classes == DEVKIT_CLASSES && number == 489 &&
-            strstr(table->row[r].first, "ILSVRC2012_val_00000001") != NULL)
+            strstr(table->row[r].first, "ILSVRC2012_val_00000001") != nullptr)
             return fail(STATUS_FORMAT, "%s numbers the classes in the development kit's order; use the kit itself",
                         path);
     }
@@ -268,7 +268,7 @@ static enum status numbering_of_folders(struct search *search, const char *path,
 {
     const struct data_set *set = search->set;
     const bool reads_names = set->rules > DATA_RULES_HIGH_BYTE;
-    long *number = NULL;
+    long *number = nullptr;
     TRY(NEW_IN(&search->memory, number, (size_t)set->classes));
     const bool has_numbers = reads_names && class_numbers_of_names(set, number);
     const enum status spans = check_span(path, table, (size_t)set->classes);
@@ -278,7 +278,7 @@ static enum status numbering_of_folders(struct search *search, const char *path,
         return numbering->numbers > 0 ? STATUS_OK : spans;
     }
     TRY(spans);
-    const int early = reads_names ? class_out_of_order(set, has_numbers ? number : NULL) : -1;
+    const int early = reads_names ? class_out_of_order(set, has_numbers ? number : nullptr) : -1;
     if (early >= 0)
         return fail(
             STATUS_FORMAT,
@@ -294,23 +294,23 @@ static enum status numbering_of_folders(struct search *search, const char *path,
 static enum status find_numbering(struct search *search, const char *path, const struct label_table *table,
                                   struct numbering *numbering)
 {
-    static const char *const train_lists[] = {"train.txt", "train_list.txt", "train_map.txt", "train.csv", NULL};
+    static const char *const train_lists[] = {"train.txt", "train_list.txt", "train_map.txt", "train.csv", nullptr};
     static const char *const class_lists[] = {
-        "LOC_synset_mapping.txt", "synsets.txt", "synset_words.txt", "classes.txt", "wnids.txt", NULL};
-    char *other = NULL;
+        "LOC_synset_mapping.txt", "synsets.txt", "synset_words.txt", "classes.txt", "wnids.txt", nullptr};
+    char *other = nullptr;
     for (int c = 0; c < search->set->classes; c++)
         if (number_of(search->set->class_name[c]) >= 0)
             return fail(STATUS_FORMAT, "%s: the class folders are named by numbers, but some labels name none of them",
                         path);
     TRY(find_file(search, train_lists, &other));
-    if (other != NULL)
+    if (other != nullptr)
         TRY(numbering_of_train_list(search, other, numbering));
     search->numbering = ", numbered as in the list of training images";
     if (numbering->numbers > 0)
         return STATUS_OK;
     search->numbering = ", whose numbers are taken to count the sorted classes from 0";
     TRY(find_file(search, class_lists, &other));
-    if (other != NULL)
+    if (other != nullptr)
         TRY(numbering_of_class_list(search, other, numbering));
     if (numbering->numbers == 0)
         return numbering_of_folders(search, path, table, numbering);
@@ -326,14 +326,14 @@ static enum status resolve(struct search *search, const char *path, const struct
     bool numbers = false;
     for (size_t i = 0; i < search->list->count; i++) {
         const char *said = search->said[i];
-        const int32_t label = said != NULL ? class_of(search->set, said) : NO_LABEL;
-        image[i].label = said != NULL && said[0] != '\0' && label < 0 ? OTHER_CLASS : label;
-        numbers = numbers || (table != NULL && image[i].label == OTHER_CLASS && number_of(said) >= 0);
+        const int32_t label = said != nullptr ? class_of(search->set, said) : NO_LABEL;
+        image[i].label = said != nullptr && said[0] != '\0' && label < 0 ? OTHER_CLASS : label;
+        numbers = numbers || (table != nullptr && image[i].label == OTHER_CLASS && number_of(said) >= 0);
     }
     if (numbers)
         TRY(find_numbering(search, path, table, &numbering));
     for (size_t i = 0; i < search->list->count; i++) {
-        if (numbers && search->said[i] != NULL) {
+        if (numbers && search->said[i] != nullptr) {
             const long number = number_of(search->said[i]);
             image[i].label = number >= 0 && (size_t)number < numbering.numbers ? numbering.class_of[number] : NO_LABEL;
             if (image[i].label == NO_LABEL)
@@ -369,7 +369,7 @@ static enum status use_names_or_lines(struct search *search, const char *path)
     TRY(read_table(search, path, &table));
     const bool lines = has_one_column(&table);
     TRY(lines ? match_by_line(search, path, &table) : match_by_name(search, path, &table));
-    return resolve(search, path, lines ? NULL : &table);
+    return resolve(search, path, lines ? nullptr : &table);
 }
 
 static enum status use_devkit(struct search *search, const char *path, const struct devkit *devkit,
@@ -377,25 +377,25 @@ static enum status use_devkit(struct search *search, const char *path, const str
 {
     for (size_t r = 0; r < truth->count; r++) {
         const long number = number_of(truth->row[r].first);
-        if (number < 1 || number > DEVKIT_CLASSES || devkit->wnid[number] == NULL || truth->row[r].second[0] != '\0')
+        if (number < 1 || number > DEVKIT_CLASSES || devkit->wnid[number] == nullptr || truth->row[r].second[0] != '\0')
             return fail(STATUS_FORMAT, "%s: line %zu is not the number of a class of the development kit", path, r + 1);
         truth->row[r].first = devkit->wnid[number];
     }
     TRY(match_by_line(search, path, truth));
-    return resolve(search, path, NULL);
+    return resolve(search, path, nullptr);
 }
 
 static enum status use_truth(struct search *search, const char *path)
 {
-    static const char *const maps[] = {"meta.mat", "map_clsloc.txt", "meta_clsloc.mat", NULL};
+    static const char *const maps[] = {"meta.mat", "map_clsloc.txt", "meta_clsloc.mat", nullptr};
     struct label_table truth;
     struct devkit devkit;
-    char *map = NULL;
+    char *map = nullptr;
     TRY(label_table_read(&search->memory, path, &truth));
     if (starts_with_wnid(truth.row[0].first))
         return use_names_or_lines(search, path);
     TRY(find_file(search, maps, &map));
-    if (map == NULL)
+    if (map == nullptr)
         return fail(
             STATUS_FORMAT,
             "%s has the development kit's own class numbers; put the kit's meta.mat or map_clsloc.txt next to it",
@@ -416,12 +416,12 @@ static enum status use_xml(struct search *search, const char *folder)
 {
     for (size_t k = 0; k < search->list->count; k++) {
         const struct key *key = &search->key[k];
-        char *path = NULL;
+        char *path = nullptr;
         TRY(format_in(&search->memory, &path, "%s/%.*s.xml", folder, (int)key->length, key->name));
         if (file_exists(path))
             TRY(label_of_xml(&search->memory, path, &search->said[key->image]));
     }
-    return resolve(search, folder, NULL);
+    return resolve(search, folder, nullptr);
 }
 
 /* ---- the search ---- */
@@ -505,16 +505,16 @@ static enum status try_file(struct search *search, const char *path, use_fn *use
 
 static enum status try_places(struct search *search, const struct label_file *file, bool *found)
 {
-    static const char *const validation[] = {"val", "validation", "valid", NULL}, *const test[] = {"test", NULL};
+    static const char *const validation[] = {"val", "validation", "valid", nullptr}, *const test[] = {"test", nullptr};
     const bool validates = search->source->split == SPLIT_VALIDATION;
     const char *star = strchr(file->name, '*');
     const size_t places = validates || !file->own ? search->places : search->source->tars.count == 0;
     for (size_t p = 0; p < places; p++)
-        for (const char *const *word = validates && star != NULL ? validation : test; *word != NULL; word++) {
-            char *path = NULL;
-            TRY(star == NULL ? format_in(&search->memory, &path, "%s/%s", search->place[p], file->name)
-                             : format_in(&search->memory, &path, "%s/%.*s%s%s", search->place[p],
-                                         (int)(star - file->name), file->name, *word, star + 1));
+        for (const char *const *word = validates && star != nullptr ? validation : test; *word != nullptr; word++) {
+            char *path = nullptr;
+            TRY(star == nullptr ? format_in(&search->memory, &path, "%s/%s", search->place[p], file->name)
+                                : format_in(&search->memory, &path, "%s/%.*s%s%s", search->place[p],
+                                            (int)(star - file->name), file->name, *word, star + 1));
             TRY(try_file(search, path, file->use, found));
         }
     return STATUS_OK;
@@ -522,16 +522,16 @@ static enum status try_places(struct search *search, const struct label_file *fi
 
 static enum status add_places(struct search *search, const char *root, const char *const *below)
 {
-    for (; *below != NULL; below++)
+    for (; *below != nullptr; below++)
         TRY(format_in(&search->memory, &search->place[search->places++], "%s%s", root, *below));
     return STATUS_OK;
 }
 
 static enum status prepare(struct search *search, const char *root)
 {
-    static const char *const itself[] = {"", NULL};
-    static const char *const usual[] = {"", "/meta", "/data", "/devkit/data", "/ILSVRC2012_devkit_t12/data", NULL};
-    static const char *const kaggle[] = {"/../../..", "/../..", "/../../devkit/data", NULL};
+    static const char *const itself[] = {"", nullptr};
+    static const char *const usual[] = {"", "/meta", "/data", "/devkit/data", "/ILSVRC2012_devkit_t12/data", nullptr};
+    static const char *const kaggle[] = {"/../../..", "/../..", "/../../devkit/data", nullptr};
     const struct listing *list = search->list;
     if (search->source->tars.count == 0)
         TRY(add_places(search, search->source->path, itself));
@@ -550,10 +550,10 @@ static enum status prepare(struct search *search, const char *root)
 /* ImageNet's archive of bounding boxes unpacks to val/NAME.xml. */
 static enum status try_xml_beside(struct search *search, const char *root, bool *found)
 {
-    char *folder = NULL, *name = NULL;
+    char *folder = nullptr, *name = nullptr;
     if (search->source->tars.count > 0)
         TRY(format_in(&search->memory, &folder, "%s/%s", root, search->source->split == SPLIT_TEST ? "test" : "val"));
-    const char *path = folder != NULL ? folder : search->source->path;
+    const char *path = folder != nullptr ? folder : search->source->path;
     TRY(format_in(&search->memory, &name, "%.*s.xml", (int)search->key[0].length, search->key[0].name));
     return path_has(path, name) ? try_file(search, path, use_xml, found) : STATUS_OK;
 }

@@ -20,7 +20,7 @@ static enum status find_root(struct region *region, const char *path, const char
     static const char *const below[] = {"ILSVRC/Data/CLS-LOC", "Data/CLS-LOC", "CLS-LOC"};
     *root = path;
     for (size_t k = 0; k < sizeof below / sizeof below[0] && !path_has(path, "train/"); k++) {
-        char *inner = NULL;
+        char *inner = nullptr;
         TRY(format_in(region, &inner, "%s/%s", path, below[k]));
         if (path_has(inner, "train/"))
             *root = inner;
@@ -56,7 +56,7 @@ static enum status skip_double(struct region *region, const char *name, char **p
 /* Describe the folder ROOT/NAME. Its tar files count only if it has neither subfolders nor images. */
 static enum status folder_source(struct region *region, const char *root, const char *name, struct source *source)
 {
-    char *path = NULL;
+    char *path = nullptr;
     struct names tars, others;
     TRY(format_in(region, &path, "%s/%s", root, name));
     TRY(skip_double(region, name, &path));
@@ -94,7 +94,7 @@ static bool holds_classes(struct region *region, const struct source *source)
 {
     struct names classes;
     if (source->tars.count == 0)
-        return source->path != NULL && folder_subfolders(region, source->path, &classes) >= 0 && classes.count > 0;
+        return source->path != nullptr && folder_subfolders(region, source->path, &classes) >= 0 && classes.count > 0;
     const char *first = source->tars.name[0];
     return has_no_shard(&source->tars) &&
            ((source->class_tars && tar_class_name(base_name(first)) > 0) || tar_peek(first) == TAR_FOLDERS);
@@ -102,9 +102,9 @@ static bool holds_classes(struct region *region, const struct source *source)
 
 static bool holds_images(const char *root, const char *name)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct names images;
-    char *path = NULL;
+    char *path = nullptr;
     const bool any = format_in(&scratch, &path, "%s/%s", root, name) >= 0 &&
                      ((folder_names(&scratch, path, is_image, &images) >= 0 && images.count > 0) ||
                       path_has(path, "images/")); /* Tiny ImageNet */
@@ -128,7 +128,7 @@ static bool is_table(const char *name)
 /* In bus/, car/ and train/, the last one is a vehicle. A flat folder of training images would need a table of labels. */
 static bool train_is_class(const char *root, const struct names *folders)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct names tables;
     size_t others = 0;
     for (size_t i = 0; i < folders->count; i++)
@@ -159,7 +159,7 @@ static bool are_classes(const char *root, const struct names *folders)
 
 static enum status find_train(struct region *region, const struct names *folders, struct layout *layout)
 {
-    struct source source = {.path = NULL};
+    struct source source = {.path = nullptr};
     if (path_has(layout->root, "train/"))
         TRY(folder_source(region, layout->root, "train", &source));
     const struct source named = source;
@@ -175,19 +175,19 @@ static enum status find_train(struct region *region, const struct names *folders
         TRY(folder_source(region, layout->root, folders->name[i], &source));
         if (!holds_classes(region, &source))
             continue;
-        if (layout->train.path != NULL)
+        if (layout->train.path != nullptr)
             layout->rival = source.path;
         else
             layout->train = source;
     }
-    if (layout->train.path != NULL)
+    if (layout->train.path != nullptr)
         return STATUS_OK;
     TRY(tar_source(region, layout->root, SPLIT_TRAIN, &source));
     if (holds_classes(region, &source))
         layout->train = source;
     else if (are_classes(layout->root, folders))
         layout->train = (struct source){.path = layout->root, .split = SPLIT_NONE};
-    else if (named.path != NULL && named.tars.count == 0)
+    else if (named.path != nullptr && named.tars.count == 0)
         layout->train = named; /* the reader explains what is wrong with it */
     return STATUS_OK;
 }
@@ -211,7 +211,7 @@ static enum status add_tests(struct region *region, const struct names *folders,
         TRY(add_test(region, layout, &source));
     }
     TRY(tar_source(region, layout->root, split, &source));
-    return source.path != NULL ? add_test(region, layout, &source) : STATUS_OK;
+    return source.path != nullptr ? add_test(region, layout, &source) : STATUS_OK;
 }
 
 enum status layout_find(struct region *region, const char *path, struct layout *layout)

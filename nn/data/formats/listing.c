@@ -91,7 +91,7 @@ static enum status list_classes(struct region *scratch, struct listing *list, st
     TRY(folder_names(&list->set->memory, list->folder, is_listed, &names));
     *classes = (struct names){.name = names.name};
     for (size_t i = 0; i < names.count; i++) {
-        char *name = names.name[i], *path = NULL;
+        char *name = names.name[i], *path = nullptr;
         TRY(format_in(scratch, &path, "%s/%s", list->folder, name));
         if (!is_image(list, name) && list->set->rules > DATA_RULES_FLAT && is_dangling(path))
             return fail(STATUS_FORMAT, "data %s: a dangling link among the class folders; fix or remove it", path);
@@ -107,7 +107,7 @@ static enum status list_classes(struct region *scratch, struct listing *list, st
 
 enum status listing_classes(struct listing *list, struct names *classes)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     const enum status status = list_classes(&scratch, list, classes);
     region_release(&scratch);
     return status;
@@ -135,7 +135,7 @@ static struct folder_id id_of(const char *path)
 
 static enum status find_ancestors(struct scan *scan, const char *folder)
 {
-    char *path = NULL;
+    char *path = nullptr;
     TRY(format_in(&scan->scratch, &path, "%s", folder));
     for (scan->aboves = 0; scan->aboves < MOST_ABOVE; scan->aboves++) {
         scan->above[scan->aboves] = id_of(path);
@@ -150,7 +150,7 @@ static enum status find_ancestors(struct scan *scan, const char *folder)
 static bool is_cycle(const struct scan *scan, const struct level *level)
 {
     bool found = false;
-    for (const struct level *above = level->above; above != NULL; above = above->above)
+    for (const struct level *above = level->above; above != nullptr; above = above->above)
         found = found || is_same(above->id, level->id);
     for (size_t i = 0; i < scan->aboves; i++)
         found = found || is_same(scan->above[i], level->id);
@@ -175,10 +175,10 @@ static enum status add_folder(struct scan *scan, const struct level *level)
             TRY(add_image(list, level->within, name, strlen(name), (struct listed){.tar = -1, .label = scan->label}));
     }
     /* Tiny ImageNet keeps each class in CLASS/images, which needs no warning. */
-    if (level->above != NULL && scan->label >= 0 && strcmp(base_name(level->path), "images") != 0)
+    if (level->above != nullptr && scan->label >= 0 && strcmp(base_name(level->path), "images") != 0)
         list->deep += list->count - before;
     for (size_t i = 0; i < names.count; i++) {
-        char *path = NULL, *within = NULL;
+        char *path = nullptr, *within = nullptr;
         if (names.name[i][0] == '.' || is_image(list, names.name[i]))
             continue;
         TRY(format_in(&scan->scratch, &path, "%s/%s", level->path, names.name[i]));
@@ -204,11 +204,11 @@ static enum status add_class(struct scan *scan, const char *name)
 {
     struct listing *list = scan->list;
     const size_t images_before = list->count, left_before = files_left_out(list);
-    char *path = NULL, *within = NULL;
+    char *path = nullptr, *within = nullptr;
     TRY(format_in(&scan->scratch, &path, "%s/%s", list->folder, name));
     TRY(format_in(&scan->scratch, &within, "%s/", name));
     TRY(add_folder(scan, &(struct level){.path = path, .within = within, .id = id_of(path)}));
-    if (list->emptied == NULL && list->count == images_before && files_left_out(list) > left_before)
+    if (list->emptied == nullptr && list->count == images_before && files_left_out(list) > left_before)
         list->emptied = name;
     return STATUS_OK;
 }
@@ -296,7 +296,7 @@ static void drop_shared_folders(struct listing *list)
         const size_t length = strcspn(first, "/") + 1;
         for (size_t i = 0; i < list->count; i++)
             if (first[length - 1] != '/' || strncmp(list->image[i].name, first, length) != 0 ||
-                strchr(list->image[i].name + length, '/') == NULL)
+                strchr(list->image[i].name + length, '/') == nullptr)
                 return;
         for (size_t i = 0; i < list->count; i++)
             list->image[i].name += length;
@@ -397,7 +397,7 @@ static enum status read_entry(struct data_file tar, const struct listed *image, 
 enum status listing_read(const struct listing *list, size_t index, struct bytes *bytes)
 {
     const struct listed *image = &list->image[index];
-    struct text path = {0};
+    struct text path = {};
     if (image->tar >= 0)
         return read_entry(list->tar[image->tar], image, bytes);
     listing_name(list, index, &path);

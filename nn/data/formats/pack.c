@@ -136,7 +136,7 @@ static enum status read_meta(const char *path, struct data_set *set)
 {
     struct pack *pack = set->state;
     const struct header *header = &pack->header;
-    uint8_t bytes[HEADER] = {0};
+    uint8_t bytes[HEADER] = {};
     TRY(set_open_file(set, path, &pack->file));
     if (pack->file.length >= HEADER)
         TRY(data_file_read(&pack->file, 0, bytes, sizeof bytes));
@@ -159,8 +159,8 @@ static enum status read_names(const char *path, struct data_set *set)
         return STATUS_OK;
     TRY(NEW_IN(&set->memory, set->class_name, (size_t)set->classes));
     for (int c = 0; c < set->classes; c++) {
-        char *stop = name < end ? memchr(name, '\0', (size_t)(end - name)) : NULL;
-        if (stop == NULL)
+        char *stop = name < end ? memchr(name, '\0', (size_t)(end - name)) : nullptr;
+        if (stop == nullptr)
             return damaged(path, "fewer class names than classes");
         set->class_name[c] = name;
         name = stop + 1;
@@ -185,7 +185,7 @@ static enum status find_faults(const struct header *header, struct data_set *set
 
 static enum status pack_open(const char *path, struct data_set *set)
 {
-    struct pack *pack = NULL;
+    struct pack *pack = nullptr;
     TRY(NEW_IN(&set->memory, pack, 1));
     set->state = pack;
     TRY(read_meta(path, set));
@@ -240,7 +240,7 @@ const struct reader reader_pack = {
 enum status pack_check(const char *path)
 {
     struct data_set set = {.reader = &reader_pack};
-    uint8_t *image = NULL;
+    uint8_t *image = nullptr;
     enum status status = STATUS_OK;
     TRY_TO(done, pack_open(path, &set));
     TRY_TO(done, NEW_IN(&set.memory, image, (size_t)set.height * (size_t)set.width * (size_t)set.channels));
@@ -280,7 +280,7 @@ static enum status prepare(struct writer *writer)
                               .classes = (uint32_t)data_classes(writer->data),
                               .traits = facts.traits,
                               .count = {data_train_count(writer->data), data_test_count(writer->data)}};
-    for (size_t c = 0; facts.class_name != NULL && c < header->classes; c++)
+    for (size_t c = 0; facts.class_name != nullptr && c < header->classes; c++)
         header->names_bytes += strlen(facts.class_name[c]) + 1;
     if (!lay_out(header))
         return fail(STATUS_REFUSED, "write %s: the data set is too large for one file", writer->path);
@@ -288,7 +288,7 @@ static enum status prepare(struct writer *writer)
     TRY(NEW_IN(&writer->memory, writer->hashes, (size_t)(header->images_at - header->hashes_at)));
     TRY(NEW_IN(&writer->memory, writer->image, (size_t)image_bytes(header)));
     char *name = (char *)writer->meta + HEADER;
-    for (size_t c = 0; facts.class_name != NULL && c < header->classes; c++)
+    for (size_t c = 0; facts.class_name != nullptr && c < header->classes; c++)
         name = stpcpy(name, facts.class_name[c]) + 1;
     return data_scratch_open(writer->data, &writer->scratch);
 }
@@ -345,7 +345,7 @@ enum status pack_write(const struct data *data, const char *path, struct pack_wr
     TRY_TO(done, write_images(&writer, PART_TEST));
     TRY_TO(done, finish(&writer));
     status = file_commit(writer.file);
-    writer.file = NULL;
+    writer.file = nullptr;
 done:
     *written = (struct pack_written){.train = (size_t)writer.header.count[PART_TRAIN],
                                      .test = (size_t)writer.header.count[PART_TEST],

@@ -18,7 +18,7 @@ static enum status synthetic_open(const char *path, struct data_set *set)
     set->height = set->width = set->size;
     set->channels = COLOURS;
     set->classes = CLASSES;
-    uint8_t *to = NULL;
+    uint8_t *to = nullptr;
     TRY(NEW_IN(&set->memory, to, POOL * image_bytes(set)));
     TRY(set_labels(set, PART_TRAIN, IMAGES));
     TRY(set_labels(set, PART_TEST, 0));

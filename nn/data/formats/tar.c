@@ -90,7 +90,7 @@ static enum status shards_below(struct region *region, const char *folder, enum 
     *shards = (struct names){.count = 0};
     TRY(folder_subfolders(region, folder, &below));
     for (size_t f = 0; shards->count == 0 && f < below.count; f++) {
-        char *path = NULL;
+        char *path = nullptr;
         if (split_of(below.name[f]) != split)
             continue;
         TRY(format_in(region, &path, "%s/%s", folder, below.name[f]));
@@ -119,12 +119,12 @@ static enum status list_shards(struct region *region, const char *folder, int ru
 
 bool tar_has_training(const char *folder)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct names shards[PARTS] = {{.count = 0}};
     bool any = false;
     const bool listed = list_shards(&scratch, folder, DATA_RULES_NEWEST, shards) >= 0;
     for (size_t s = 0; listed && !any && s < shards[PART_TRAIN].count; s++) {
-        char *path = NULL;
+        char *path = nullptr;
         any =
             format_in(&scratch, &path, "%s/%s", folder, shards[PART_TRAIN].name[s]) >= 0 && tar_peek(path) == TAR_SHARD;
     }
@@ -134,7 +134,7 @@ bool tar_has_training(const char *folder)
 
 static bool recognises(const char *path)
 {
-    struct region scratch = {0};
+    struct region scratch = {};
     struct names names;
     const bool any = (folder_names(&scratch, path, is_any, &names) >= 0 && names.count > 0) ||
                      (shards_below(&scratch, path, SPLIT_TRAIN, &names) >= 0 && names.count > 0);
@@ -166,14 +166,14 @@ static enum status select_samples(struct data_set *set, const char *path, struct
 static enum status open_part(const char *folder, struct names names, struct data_set *set, enum part part)
 {
     struct tar *tar = set->state;
-    size_t samples = 0, at = 0, unread = 0, odd[TAR_ODDS] = {0};
+    size_t samples = 0, at = 0, unread = 0, odd[TAR_ODDS] = {};
     bool all_stored = true;
     TRY(NEW_IN(&set->memory, tar->shard[part], names.count));
     tar->shards[part] = names.count;
     for (size_t s = 0; s < names.count; s++) {
         struct shard *shard = &tar->shard[part][s];
         bool scanned = false, stored = true;
-        char *path = NULL;
+        char *path = nullptr;
         TRY(format_in(&set->memory, &path, "%s/%s", folder, names.name[s]));
         TRY(tar_index_open(path, &shard->index, &scanned, &stored));
         TRY(select_samples(set, path, &shard->index, &unread));
@@ -223,7 +223,7 @@ static enum status find_compressed_shards(const char *folder, struct data_set *s
     for (size_t i = 0; i < names.count; i++) {
         const char *name = names.name[i];
         const enum split split = split_of_shard(name);
-        char *unpacked = NULL;
+        char *unpacked = nullptr;
         TRY(format_in(&set->memory, &unpacked, "%.*s%s", (int)(strrchr(name, '.') - name), name,
                       ends_with(name, ".tgz") ? ".tar" : ""));
         if ((split == SPLIT_TRAIN || split == SPLIT_VALIDATION) && !path_has(folder, unpacked))
@@ -257,7 +257,7 @@ static void forget_unlabelled_tests(struct data_set *set, const struct names *sh
 
 static enum status tar_open(const char *folder, struct data_set *set)
 {
-    struct tar *tar = NULL;
+    struct tar *tar = nullptr;
     struct names shards[PARTS] = {{.count = 0}};
     TRY(NEW_IN(&set->memory, tar, 1));
     set->state = tar;
@@ -306,7 +306,7 @@ static const struct shard *find(const struct tar *tar, enum part part, size_t in
 
 static enum status tar_encoded(const struct data_set *set, enum part part, size_t index, struct bytes *bytes)
 {
-    const struct tar_sample *sample = NULL;
+    const struct tar_sample *sample = nullptr;
     const struct shard *shard = find(set->state, part, index, &sample);
     if (sample->length > LARGEST_IMAGE)
         return fail(STATUS_FORMAT, "data %s: byte %llu: an image of %llu bytes exceeds the limit of 1 GiB",
@@ -317,14 +317,14 @@ static enum status tar_encoded(const struct data_set *set, enum part part, size_
 
 static uint64_t tar_length(const struct data_set *set, enum part part, size_t index)
 {
-    const struct tar_sample *sample = NULL;
+    const struct tar_sample *sample = nullptr;
     (void)find(set->state, part, index, &sample);
     return sample->length;
 }
 
 static void tar_name(const struct data_set *set, enum part part, size_t index, struct text *text)
 {
-    const struct tar_sample *sample = NULL;
+    const struct tar_sample *sample = nullptr;
     const struct shard *shard = find(set->state, part, index, &sample);
     text_addf(text, "%s byte %llu", shard->file.path, (unsigned long long)sample->offset);
 }

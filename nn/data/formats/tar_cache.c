@@ -15,8 +15,8 @@ enum { STAMP = 160, MOST_VERSIONS = 99 };
 
 bool tar_cache_number(const char **at, char after, unsigned long long *value)
 {
-    char *end = NULL;
-    if (*at == NULL || **at < '0' || **at > '9')
+    char *end = nullptr;
+    if (*at == nullptr || **at < '0' || **at > '9')
         return false;
     errno = 0;
     *value = strtoull(*at, &end, 10);
@@ -39,7 +39,7 @@ enum status tar_cache_read(const char *tar, const char *kind, int newest, struct
     if (!file_is_plain(cache->path.data) || file_read(cache->path.data, LARGEST_CACHE, &cache->text, &length) < 0)
         return STATUS_OK;
     (void)snprintf(title, sizeof title, "chorale tar %s ", kind);
-    const char *at = strncmp(cache->text, title, strlen(title)) == 0 ? cache->text + strlen(title) : NULL;
+    const char *at = strncmp(cache->text, title, strlen(title)) == 0 ? cache->text + strlen(title) : nullptr;
     if (!tar_cache_number(&at, '\n', &version) || version > MOST_VERSIONS)
         return STATUS_OK;
     if ((int)version > newest)
@@ -48,7 +48,7 @@ enum status tar_cache_read(const char *tar, const char *kind, int newest, struct
                     "delete the file to have it rebuilt",
                     cache->path.data, (int)version, newest);
     const char *end = strchr(at, '\n');
-    if (end == NULL || strlen(cache->text) != length)
+    if (end == nullptr || strlen(cache->text) != length)
         return STATUS_OK;
     cache->head = at;
     cache->body = end + 1;
@@ -65,7 +65,7 @@ void tar_cache_release(struct tar_cache *cache)
 const char *tar_cache_field(const struct tar_cache *cache, const char *key)
 {
     const char *at = strstr(cache->head, key);
-    return at != NULL && at < cache->body ? at + strlen(key) : NULL;
+    return at != nullptr && at < cache->body ? at + strlen(key) : nullptr;
 }
 
 static uint64_t hash_of(const char *head, size_t length, const char *body)
@@ -77,7 +77,7 @@ bool tar_cache_is_intact(const struct tar_cache *cache)
 {
     char wanted[20];
     const char *stored = tar_cache_field(cache, " hash=");
-    if (stored == NULL)
+    if (stored == nullptr)
         return false;
     const uint64_t hash = hash_of(cache->text, (size_t)(stored - cache->text) - strlen("hash="), cache->body);
     (void)snprintf(wanted, sizeof wanted, "%016llx\n", (unsigned long long)hash);
@@ -101,7 +101,7 @@ bool tar_cache_is_fresh(const struct tar_cache *cache)
 enum status tar_cache_write(const struct tar_cache *cache, const struct text *fields, const struct text *body)
 {
     const char *path = text_string(&cache->path);
-    struct text all = {0};
+    struct text all = {};
     char stamp[STAMP];
     TRY(text_check(fields));
     TRY(text_check(body));

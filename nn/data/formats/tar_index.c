@@ -149,7 +149,7 @@ static void add_part(struct scan *scan, enum part_of_sample part)
 static enum status add_entry(void *context, const struct tar_entry *entry)
 {
     struct scan *scan = context;
-    if (entry->name == NULL) {
+    if (entry->name == nullptr) {
         if (entry->offset < scan->index->first_end)
             scan->index->first_end = entry->offset;
         return end_sample(scan);
@@ -157,7 +157,7 @@ static enum status add_entry(void *context, const struct tar_entry *entry)
     const char *base = base_name(entry->name), *dot = strchr(base, '.');
     if (dot == base)
         scan->index->odd[TAR_HIDDEN] += is_hidden_image(base);
-    if (dot == NULL || dot == base)
+    if (dot == nullptr || dot == base)
         return STATUS_OK;
     size_t key = (size_t)(dot - entry->name);
     if (!scan->open || strlen(scan->key) != key || memcmp(scan->key, entry->name, key) != 0) {
@@ -170,13 +170,13 @@ static enum status add_entry(void *context, const struct tar_entry *entry)
     }
     const enum image_kind kind = image_kind_of(dot);
     const bool label = strcasecmp(dot, ".cls") == 0, image = kind == IMAGE_JPEG;
-    const bool raster = kind != IMAGE_KINDS && !image && strchr(dot + 1, '.') == NULL;
+    const bool raster = kind != IMAGE_KINDS && !image && strchr(dot + 1, '.') == nullptr;
     if (!entry->plain) {
         scan->has |= label || image ? HAS_LINK : 0;
     } else if (label) {
         add_part(scan, HAS_LABEL);
         return read_label(scan, entry);
-    } else if (image && strchr(dot + 1, '.') != NULL) {
+    } else if (image && strchr(dot + 1, '.') != nullptr) {
         scan->index->odd[TAR_DOTS]++;
         scan->has |= HAS_COUNTED;
     } else if (image || (raster && (scan->has & HAS_IMAGE) == 0)) {
@@ -211,7 +211,7 @@ enum status tar_index_scan_range(const struct tar_source *source, uint64_t from,
 enum status tar_index_scan(const char *tar, struct tar_index *index)
 {
     struct tar_source source;
-    *index = (struct tar_index){.sample = NULL};
+    *index = (struct tar_index){.sample = nullptr};
     enum status status = tar_source_open(tar, &source);
     if (status >= 0)
         status = tar_index_scan_range(&source, 0, source.size, index);
@@ -222,7 +222,7 @@ enum status tar_index_scan(const char *tar, struct tar_index *index)
 void tar_index_release(struct tar_index *index)
 {
     free(index->sample);
-    *index = (struct tar_index){.sample = NULL};
+    *index = (struct tar_index){.sample = nullptr};
 }
 
 /* ---- samples that are left out ---- */
@@ -261,7 +261,7 @@ void tar_describe_left_out(const size_t odd[TAR_ODDS], struct text *text)
 
 static enum status write_index(const struct tar_cache *cache, const struct tar_index *index)
 {
-    struct text fields = {0}, samples = {0};
+    struct text fields = {}, samples = {};
     text_addf(&fields, "samples=%zu odd=", index->count);
     for (enum tar_odd k = 0; k < TAR_UNKNOWN; k++)
         text_addf(&fields, "%zu%s", index->odd[k], k + 1 < TAR_UNKNOWN ? "," : " ");
@@ -321,7 +321,7 @@ enum status tar_index_open(const char *tar, struct tar_index *index, bool *scann
 {
     struct tar_cache cache;
     enum status status = STATUS_OK;
-    *index = (struct tar_index){.sample = NULL};
+    *index = (struct tar_index){.sample = nullptr};
     *scanned = false;
     *stored = true;
     TRY_TO(done, tar_cache_read(tar, "index", VERSION, &cache));

@@ -18,7 +18,7 @@ size_t tar_class_name(const char *name)
     size_t end = stem;
     while (end > 0 && isdigit((unsigned char)name[end - 1]))
         end--;
-    const bool numbered = end == 0 || (end < stem && strchr("-_.", name[end - 1]) != NULL);
+    const bool numbered = end == 0 || (end < stem && strchr("-_.", name[end - 1]) != nullptr);
     const bool shard = (end == 5 && strncasecmp(name, "shard", end) == 0) ||
                        (end == 4 && strncasecmp(name, "part", end) == 0) || split_of(name) != SPLIT_NONE;
     return numbered || shard ? 0 : stem;
@@ -54,7 +54,7 @@ static enum status visit_inner(struct scan *scan, const struct tar_entry *entry)
 static enum status visit(void *context, const struct tar_entry *entry)
 {
     struct scan *scan = context;
-    if (entry->name == NULL || base_name(entry->name)[0] == '.')
+    if (entry->name == nullptr || base_name(entry->name)[0] == '.')
         return STATUS_OK;
     const char *name = entry->name, *base = base_name(name);
     if (entry->plain && !scan->inner && is_tar(base))
@@ -109,7 +109,7 @@ static enum status parse_lines(const char *at, uint64_t size, tar_image_fn *each
             !tar_cache_number(&at, ',', &name) || offset > size || length > size - offset ||
             name > 2 * TAR_LONGEST_NAME || strnlen(at, (size_t)name) != name || at[name] != '\n')
             return STATUS_FORMAT;
-        if (each != NULL)
+        if (each != nullptr)
             TRY(each(context,
                      &(struct tar_image){.name = at, .name_length = (size_t)name, .offset = offset, .length = length}));
         at += name + 1;
@@ -137,14 +137,14 @@ static bool is_usable(const struct tar_cache *cache, struct tar_list *list)
     if (!tar_cache_number(&at, ' ', &others))
         return false;
     list->others = (size_t)others;
-    return parse_lines(cache->body, (uint64_t)cache->about.st_size, NULL, NULL, &list->images) >= 0;
+    return parse_lines(cache->body, (uint64_t)cache->about.st_size, nullptr, nullptr, &list->images) >= 0;
 }
 
 enum status tar_list(const char *tar, tar_image_fn *each, void *context, struct tar_list *list)
 {
     struct tar_cache cache;
     struct scan scan = {.most = 0};
-    struct text fields = {0};
+    struct text fields = {};
     enum status status = STATUS_OK;
     *list = (struct tar_list){.stored = true};
     TRY_TO(done, tar_cache_read(tar, "list", VERSION, &cache));

@@ -47,7 +47,7 @@ void tar_source_close(const struct tar_source *source)
 /* The caller has checked that the range lies within the source. */
 static enum status read_at(const struct tar_source *source, uint64_t offset, void *to, size_t length)
 {
-    if (source->bytes == NULL)
+    if (source->bytes == nullptr)
         return file_pread(source->fd, source->path, offset, to, length);
     memcpy(to, source->bytes + offset, length);
     return STATUS_OK;
@@ -109,12 +109,12 @@ static void short_name(struct walk *walk)
 static enum status read_pax(struct walk *walk, const char *text, size_t length)
 {
     for (size_t at = 0; at < length;) {
-        char *end = NULL;
+        char *end = nullptr;
         unsigned long long record = strtoull(text + at, &end, 10);
         if (end == text + at || *end != ' ' || record > length - at || record < (size_t)(end - (text + at)) + 3)
             return bad_tar(walk, "malformed pax header");
         const char *key = end + 1, *stop = text + at + record - 1, *sign = memchr(key, '=', (size_t)(stop - key));
-        if (sign == NULL || *stop != '\n')
+        if (sign == nullptr || *stop != '\n')
             return bad_tar(walk, "malformed pax header");
         size_t value = (size_t)(stop - sign) - 1;
         if (sign - key == 4 && memcmp(key, "path", 4) == 0) {
@@ -123,7 +123,7 @@ static enum status read_pax(struct walk *walk, const char *text, size_t length)
             memcpy(walk->long_name, sign + 1, value);
             walk->long_name[value] = '\0';
         } else if (sign - key == 4 && memcmp(key, "size", 4) == 0) {
-            walk->long_size = strtoull(sign + 1, NULL, 10);
+            walk->long_size = strtoull(sign + 1, nullptr, 10);
         }
         at += (size_t)record;
     }
@@ -133,7 +133,7 @@ static enum status read_pax(struct walk *walk, const char *text, size_t length)
 /* Entries of type L (GNU long name) and x (pax) describe the next entry. */
 static enum status read_extension(struct walk *walk, char type, uint64_t length)
 {
-    char *text = NULL;
+    char *text = nullptr;
     enum status status = STATUS_OK;
     if (length > LARGEST_EXTENSION)
         return bad_tar(walk, "an extended header is larger than 1 MiB");

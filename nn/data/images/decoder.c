@@ -54,7 +54,7 @@ void decoder_set_levels(struct decoder *decoder, struct levels levels)
 
 void decoder_close(struct decoder *decoder)
 {
-    if (decoder == NULL)
+    if (decoder == nullptr)
         return;
     jpeg_close(decoder->jpeg);
     region_release(&decoder->resample.memory);
@@ -65,19 +65,19 @@ void decoder_close(struct decoder *decoder)
 enum status decoder_begin(struct decoder *decoder, const uint8_t *bytes, size_t length, int *width, int *height)
 {
     const bool others = !decoder->only_jpeg && length >= 12;
-    decoder->decode = NULL;
+    decoder->decode = nullptr;
     if (others && memcmp(bytes, "\x89PNG", 4) == 0)
         decoder->decode = raster_png;
     if (others && memcmp(bytes, "RIFF", 4) == 0 && memcmp(bytes + 8, "WEBP", 4) == 0)
         decoder->decode = raster_webp;
-    if (decoder->decode != NULL) {
+    if (decoder->decode != nullptr) {
         decoder->raster = (struct raster){.bytes = bytes, .length = length, .levels = decoder->levels};
-        TRY(decoder->decode(&decoder->raster, NULL));
+        TRY(decoder->decode(&decoder->raster, nullptr));
         *width = decoder->raster.width;
         *height = decoder->raster.height;
         return STATUS_OK;
     }
-    if (decoder->jpeg == NULL)
+    if (decoder->jpeg == nullptr)
         TRY(jpeg_open(&decoder->jpeg));
     const enum status status = jpeg_begin(decoder->jpeg, bytes, length, width, height);
     if (status == STATUS_FORMAT && !decoder->only_jpeg && (length < 2 || bytes[0] != 0xff || bytes[1] != 0xd8))
@@ -108,7 +108,7 @@ static enum status decode_whole(struct decoder *decoder)
 
 bool decoder_is_deep(const struct decoder *decoder)
 {
-    return decoder->decode != NULL && decoder->raster.is_deep;
+    return decoder->decode != nullptr && decoder->raster.is_deep;
 }
 
 enum status decoder_mark_values(struct decoder *decoder, bool *occurs)
@@ -130,7 +130,7 @@ static struct resample_axis axis_of(int begin, int extent, int out, int from, in
 
 enum status decoder_view(struct decoder *decoder, const struct view *view, bool reduced, uint8_t *rgb)
 {
-    if (decoder->decode == NULL)
+    if (decoder->decode == nullptr)
         return jpeg_view(decoder->jpeg, view, reduced, rgb);
     struct resample *resample = &decoder->resample;
     const size_t row = (size_t)decoder->raster.width * LANES;

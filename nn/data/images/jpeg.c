@@ -104,14 +104,14 @@ enum status jpeg_open(struct jpeg **jpeg)
     const enum status status = create(*jpeg);
     if (status < 0) {
         jpeg_close(*jpeg);
-        *jpeg = NULL;
+        *jpeg = nullptr;
     }
     return status;
 }
 
 void jpeg_close(struct jpeg *jpeg)
 {
-    if (jpeg == NULL)
+    if (jpeg == nullptr)
         return;
     jpeg_destroy_decompress(&jpeg->library);
     region_release(&jpeg->resample.memory);
@@ -187,13 +187,13 @@ static const char *other_format(const uint8_t *bytes, size_t length)
     for (size_t i = 0; i < sizeof formats / sizeof formats[0]; i++)
         if (length >= strlen(formats[i].magic) && memcmp(bytes, formats[i].magic, strlen(formats[i].magic)) == 0)
             return formats[i].name;
-    return NULL;
+    return nullptr;
 }
 
 enum status jpeg_begin(struct jpeg *jpeg, const uint8_t *bytes, size_t length, int *width, int *height)
 {
     const char *other = other_format(bytes, length);
-    if (other != NULL)
+    if (other != nullptr)
         return fail(STATUS_FORMAT, "not a JPEG file but %s", other);
     if (length < 4 || bytes[0] != 0xff || bytes[1] != 0xd8)
         return fail(STATUS_FORMAT, "not a JPEG file: %s", length == 0 ? "it is empty" : "wrong magic number");
@@ -290,7 +290,7 @@ enum status jpeg_view(struct jpeg *jpeg, const struct view *view, bool reduced, 
 
 enum status jpeg_open(struct jpeg **jpeg)
 {
-    *jpeg = NULL;
+    *jpeg = nullptr;
     return fail(STATUS_UNAVAILABLE,
                 "JPEG files: built without libjpeg-turbo; install libjpeg-dev, rerun cmake, rebuild");
 }

@@ -51,7 +51,7 @@ static void narrow_row(png_structp library, png_row_infop row, png_bytep values)
     const struct raster *raster = png_get_user_transform_ptr(library);
     for (size_t k = 0; k < (size_t)row->width * LANES; k++) {
         const int value = values[2 * k] << 8 | values[2 * k + 1];
-        if (raster->occurs != NULL && k % LANES != LANES - 1)
+        if (raster->occurs != nullptr && k % LANES != LANES - 1)
             raster->occurs[value] = true;
         values[k] = levels_apply(raster->levels, value);
     }
@@ -73,14 +73,14 @@ static void read_pixels(png_structp library, png_infop info, struct raster *rast
         png_error(library, "unsupported pixel format");
     for (int pass = 0; pass < passes; pass++)
         for (int y = 0; y < raster->height; y++)
-            png_read_row(library, rgbx + (size_t)y * row, NULL);
+            png_read_row(library, rgbx + (size_t)y * row, nullptr);
 }
 
 static enum status read_image(png_structp library, png_infop info, struct raster *raster, uint8_t *rgbx)
 {
     if (setjmp(png_jmpbuf(library)) != 0)
         return STATUS_FORMAT;
-    png_set_keep_unknown_chunks(library, PNG_HANDLE_CHUNK_NEVER, NULL, -1); /* skips text and colour profiles */
+    png_set_keep_unknown_chunks(library, PNG_HANDLE_CHUNK_NEVER, nullptr, -1); /* skips text and colour profiles */
     png_read_info(library, info);
     const uint64_t width = png_get_image_width(library, info), height = png_get_image_height(library, info);
     if (width * height > MOST_PIXELS)
@@ -90,7 +90,7 @@ static enum status read_image(png_structp library, png_infop info, struct raster
     raster->width = (int)width;
     raster->height = (int)height;
     raster->is_deep = png_get_bit_depth(library, info) == 16;
-    if (rgbx != NULL)
+    if (rgbx != nullptr)
         read_pixels(library, info, raster, rgbx);
     return STATUS_OK;
 }
@@ -98,13 +98,13 @@ static enum status read_image(png_structp library, png_infop info, struct raster
 enum status raster_png(struct raster *raster, uint8_t *rgbx)
 {
     struct input input = {.raster = raster};
-    png_structp library = png_create_read_struct(PNG_LIBPNG_VER_STRING, NULL, on_error, on_warning);
-    png_infop info = library != NULL ? png_create_info_struct(library) : NULL;
-    if (info != NULL)
+    png_structp library = png_create_read_struct(PNG_LIBPNG_VER_STRING, nullptr, on_error, on_warning);
+    png_infop info = library != nullptr ? png_create_info_struct(library) : nullptr;
+    if (info != nullptr)
         png_set_read_fn(library, &input, on_read);
     const enum status status =
-        info != NULL ? read_image(library, info, raster, rgbx) : fail(STATUS_NO_MEMORY, "PNG: out of memory");
-    png_destroy_read_struct(&library, &info, NULL);
+        info != nullptr ? read_image(library, info, raster, rgbx) : fail(STATUS_NO_MEMORY, "PNG: out of memory");
+    png_destroy_read_struct(&library, &info, nullptr);
     return status;
 }
 

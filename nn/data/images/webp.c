@@ -32,7 +32,7 @@ enum status raster_webp(struct raster *raster, uint8_t *rgbx)
         return fail(STATUS_FORMAT, "WebP: the image exceeds the limit of 2^28 pixels");
     raster->width = config.input.width;
     raster->height = config.input.height;
-    if (rgbx == NULL)
+    if (rgbx == nullptr)
         return STATUS_OK;
     config.output.colorspace = MODE_RGBA;
     config.output.is_external_memory = 1;

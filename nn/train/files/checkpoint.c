@@ -53,13 +53,13 @@ static enum status no_header(void)
 static enum status header_text(const json_t *header, char **out, size_t *length, uint32_t *crc)
 {
     char *body = json_dumps(header, JSON_INDENT(1) | JSON_REAL_PRECISION(17));
-    if (body == NULL)
+    if (body == nullptr)
         return no_header();
     const size_t bytes = strlen(body);
     enum status status = bytes <= HEADER_MOST
                              ? NEW(*out, LINE_BYTES + bytes + 1)
                              : fail(STATUS_REFUSED, "the checkpoint header is too large (%zu bytes)", bytes);
-    if (*out != NULL) {
+    if (*out != nullptr) {
         *crc = checksum(0, body, bytes);
         *length = LINE_BYTES + bytes;
         char line[2 * LINE_BYTES];
@@ -91,12 +91,12 @@ static enum status describe_sections(struct checkpoint_writer *writer, const str
 enum status checkpoint_create(const char *path, json_t *header, const struct checkpoint_section *sections, size_t count,
                               struct checkpoint_writer **out)
 {
-    struct checkpoint_writer *writer = NULL;
-    char *text = NULL;
+    struct checkpoint_writer *writer = nullptr;
+    char *text = nullptr;
     uint32_t crc = 0;
-    *out = NULL;
-    enum status status = header != NULL ? NEW(writer, 1) : no_header();
-    if (writer == NULL) {
+    *out = nullptr;
+    enum status status = header != nullptr ? NEW(writer, 1) : no_header();
+    if (writer == nullptr) {
         json_decref(header);
         return status;
     }
@@ -131,7 +131,7 @@ enum status checkpoint_put(struct checkpoint_writer *writer, const void *data)
 
 enum status checkpoint_commit(struct checkpoint_writer *writer, struct checkpoint_identity *identity)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     struct checkpoint_identity made = {.bytes = writer->total};
     enum status status = STATUS_OK;
@@ -144,9 +144,9 @@ enum status checkpoint_commit(struct checkpoint_writer *writer, struct checkpoin
     }
     TRY_TO(done, file_write_at(writer->file, 0, text, length));
     struct file_writer *file = writer->file;
-    writer->file = NULL;
+    writer->file = nullptr;
     TRY_TO(done, file_commit(file));
-    if (identity != NULL)
+    if (identity != nullptr)
         *identity = made;
 done:
     free(text);
@@ -156,7 +156,7 @@ done:
 
 void checkpoint_abandon(struct checkpoint_writer *writer)
 {
-    if (writer == NULL)
+    if (writer == nullptr)
         return;
     file_abandon(writer->file);
     json_decref(writer->header);
@@ -206,9 +206,9 @@ static enum status read_at(const struct checkpoint *checkpoint, uint64_t offset,
 
 static bool parse_crc(const char *text, uint32_t *crc)
 {
-    if (text == NULL || strlen(text) != 8 || strspn(text, "0123456789abcdef") != 8)
+    if (text == nullptr || strlen(text) != 8 || strspn(text, "0123456789abcdef") != 8)
         return false;
-    *crc = (uint32_t)strtoul(text, NULL, 16);
+    *crc = (uint32_t)strtoul(text, nullptr, 16);
     return true;
 }
 
@@ -217,7 +217,7 @@ static int version_in(const char *line)
 {
     if (strncmp(line, MAGIC, strlen(MAGIC)) != 0)
         return 0;
-    const long version = strtol(line + strlen(MAGIC), NULL, 10);
+    const long version = strtol(line + strlen(MAGIC), nullptr, 10);
     return version > 0 && version <= INT_MAX ? (int)version : 0;
 }
 
@@ -231,7 +231,7 @@ static enum status refuse_newer(enum status status, const char *path, int versio
 /* Parse the first line. It has no checksum, so detect damage by rebuilding the line from the parsed numbers. */
 static enum status read_first_line(struct checkpoint *checkpoint, size_t *bytes, uint32_t *crc)
 {
-    char line[LINE_BYTES + 1] = {0}, again[LINE_BYTES + 64];
+    char line[LINE_BYTES + 1] = {}, again[LINE_BYTES + 64];
     unsigned long length = 0;
     unsigned sum = 0;
     const enum status status = read_at(checkpoint, 0, line, LINE_BYTES);
@@ -249,9 +249,9 @@ static enum status read_first_line(struct checkpoint *checkpoint, size_t *bytes,
                     checkpoint->path, version, CHECKPOINT_OLDEST, CHECKPOINT_VERSION);
     TRY(status);
     const char *numbers = strstr(line, "header "), *crc_word = strstr(line, "crc32 ");
-    if (numbers != NULL && crc_word != NULL) {
-        length = strtoul(numbers + strlen("header "), NULL, 10);
-        sum = (unsigned)strtoul(crc_word + strlen("crc32 "), NULL, 16);
+    if (numbers != nullptr && crc_word != nullptr) {
+        length = strtoul(numbers + strlen("header "), nullptr, 10);
+        sum = (unsigned)strtoul(crc_word + strlen("crc32 "), nullptr, 16);
     }
     (void)snprintf(again, sizeof again, FIRST_LINE, version, (size_t)length, sum);
     if (version == 0 || strcmp(line, again) != 0 || length > HEADER_MOST)
@@ -268,7 +268,7 @@ static enum status read_section(struct checkpoint *checkpoint, const json_t *fro
     struct stored_section *section = &checkpoint->section[checkpoint->sections];
     const json_int_t length = json_integer_value(bytes);
     section->name = json_string_value(json_object_get(from, "name"));
-    if (section->name == NULL || strlen(section->name) >= NAME_BYTES || !json_is_integer(bytes) || length < 0 ||
+    if (section->name == nullptr || strlen(section->name) >= NAME_BYTES || !json_is_integer(bytes) || length < 0 ||
         length > INT64_MAX / 4 || !parse_crc(json_string_value(json_object_get(from, "crc32")), &section->crc32))
         return bad(checkpoint, "its header has a section without name, length or checksum");
     section->offset = *end;
@@ -291,9 +291,9 @@ static enum status parse_header(struct checkpoint *checkpoint, const char *text,
         (checkpoint->version >= VERSION_IN_HEADER ? checkpoint->version : 0))
         return bad(checkpoint, "its first line and its header have different versions: it was damaged");
     const char *order = json_string_value(json_object_get(checkpoint->header, "byte_order"));
-    if (order == NULL || strcmp(order, byte_order()) != 0)
+    if (order == nullptr || strcmp(order, byte_order()) != 0)
         return fail(STATUS_FORMAT, "checkpoint %s: its data is %s, but this machine is %s", checkpoint->path,
-                    order != NULL ? order : "of unknown byte order", byte_order());
+                    order != nullptr ? order : "of unknown byte order", byte_order());
     const json_t *sections = json_object_get(checkpoint->header, "sections");
     if (!json_is_array(sections) || json_array_size(sections) > SECTIONS_MOST)
         return bad(checkpoint, "its header has no list of sections");
@@ -340,7 +340,7 @@ done:
 
 enum status checkpoint_open(const char *path, struct checkpoint **out)
 {
-    *out = NULL;
+    *out = nullptr;
     struct checkpoint *checkpoint;
     TRY(NEW(checkpoint, 1));
     checkpoint->fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* do not block on a pipe */
@@ -359,7 +359,7 @@ enum status checkpoint_open(const char *path, struct checkpoint **out)
 
 void checkpoint_close(struct checkpoint *checkpoint)
 {
-    if (checkpoint == NULL)
+    if (checkpoint == nullptr)
         return;
     if (checkpoint->fd >= 0)
         (void)close(checkpoint->fd);
@@ -403,7 +403,7 @@ enum status checkpoint_verify(struct checkpoint *checkpoint)
     for (size_t s = 0; status >= 0 && s < checkpoint->sections; s++) {
         const struct stored_section *section = &checkpoint->section[s];
         uint32_t crc = 0;
-        if (section->replaced != NULL)
+        if (section->replaced != nullptr)
             continue;
         for (size_t done = 0; status >= 0 && done < section->bytes; done += PIECE) {
             const size_t left = section->bytes - done, bytes = left < PIECE ? left : PIECE;
@@ -422,25 +422,25 @@ static const struct stored_section *section_find(const struct checkpoint *checkp
     for (size_t s = 0; s < checkpoint->sections; s++)
         if (strcmp(checkpoint->section[s].name, name) == 0)
             return &checkpoint->section[s];
-    return NULL;
+    return nullptr;
 }
 
 bool checkpoint_has(const struct checkpoint *checkpoint, const char *name, size_t *bytes)
 {
     const struct stored_section *section = section_find(checkpoint, name);
-    *bytes = section != NULL ? section->bytes : 0;
-    return section != NULL;
+    *bytes = section != nullptr ? section->bytes : 0;
+    return section != nullptr;
 }
 
 enum status checkpoint_read(struct checkpoint *checkpoint, const char *name, void *to, size_t bytes)
 {
     const struct stored_section *section = section_find(checkpoint, name);
-    if (section == NULL)
+    if (section == nullptr)
         return fail(STATUS_FORMAT, "checkpoint %s: it has no section %s", checkpoint->path, name);
     if (section->bytes != bytes)
         return fail(STATUS_FORMAT, "checkpoint %s: its section %s has %zu bytes, expected %zu", checkpoint->path, name,
                     section->bytes, bytes);
-    if (section->replaced != NULL) {
+    if (section->replaced != nullptr) {
         memcpy(to, section->replaced, bytes);
         return STATUS_OK;
     }
@@ -458,14 +458,14 @@ json_t *checkpoint_edit_header(struct checkpoint *checkpoint)
 void checkpoint_rename(struct checkpoint *checkpoint, const char *from, const char *to)
 {
     const struct stored_section *found = section_find(checkpoint, from);
-    if (found != NULL)
+    if (found != nullptr)
         checkpoint->section[found - checkpoint->section].name = to;
 }
 
 void checkpoint_replace(struct checkpoint *checkpoint, const char *name, void *data, size_t bytes)
 {
     const struct stored_section *found = section_find(checkpoint, name);
-    assert(found != NULL);
+    assert(found != nullptr);
     struct stored_section *section = &checkpoint->section[found - checkpoint->section];
     free(section->replaced);
     section->replaced = data;
@@ -488,7 +488,7 @@ enum status checkpoint_folder(const char *path, struct text *folder)
     const char *slash = strrchr(path, '/');
     if (file_is_folder(path))
         text_add(folder, path);
-    else if (slash == NULL)
+    else if (slash == nullptr)
         text_add(folder, ".");
     else
         text_add_bytes(folder, path, slash == path ? 1 : (size_t)(slash - path));
@@ -504,15 +504,15 @@ static bool parse_name(const char *name, uint64_t *step, const char **rest)
     const size_t count = strspn(digits, "0123456789");
     if (count < 9 || count > 18)
         return false;
-    *step = strtoull(digits, NULL, 10);
+    *step = strtoull(digits, nullptr, 10);
     *rest = digits + count;
     return true;
 }
 
 bool checkpoint_parse(const char *path, uint64_t *step)
 {
-    const char *slash = strrchr(path, '/'), *rest = NULL;
-    return parse_name(slash != NULL ? slash + 1 : path, step, &rest) && *rest == '\0';
+    const char *slash = strrchr(path, '/'), *rest = nullptr;
+    return parse_name(slash != nullptr ? slash + 1 : path, step, &rest) && *rest == '\0';
 }
 
 static int latest_first(const void *a, const void *b)
@@ -523,15 +523,15 @@ static int latest_first(const void *a, const void *b)
 
 enum status checkpoint_list(const char *folder, uint64_t **steps, size_t *count)
 {
-    uint64_t *list = NULL;
+    uint64_t *list = nullptr;
     size_t capacity = 0;
     enum status status = STATUS_OK;
-    *steps = NULL;
+    *steps = nullptr;
     *count = 0;
     DIR *entries = opendir(folder);
-    if (entries == NULL)
+    if (entries == nullptr)
         return errno == ENOENT ? STATUS_OK : fail(STATUS_IO, "read folder %s: %s", folder, strerror(errno));
-    for (struct dirent *entry; status >= 0 && (entry = readdir(entries)) != NULL;) {
+    for (struct dirent *entry; status >= 0 && (entry = readdir(entries)) != nullptr;) {
         uint64_t step = 0;
         if (!checkpoint_parse(entry->d_name, &step))
             continue;
@@ -555,11 +555,11 @@ enum status checkpoint_check_folder(const char *folder)
 {
     enum status status = STATUS_OK;
     DIR *entries = opendir(folder);
-    if (entries == NULL)
+    if (entries == nullptr)
         return STATUS_OK;
-    for (struct dirent *entry; status >= 0 && (entry = readdir(entries)) != NULL;) {
+    for (struct dirent *entry; status >= 0 && (entry = readdir(entries)) != nullptr;) {
         uint64_t step = 0;
-        const char *rest = NULL;
+        const char *rest = nullptr;
         struct stat about;
         if (parse_name(entry->d_name, &step, &rest) && fstatat(dirfd(entries), entry->d_name, &about, 0) == 0 &&
             S_ISDIR(about.st_mode))
@@ -586,9 +586,9 @@ enum status checkpoint_check_versions(const char *folder)
 {
     enum status status = STATUS_OK;
     DIR *entries = opendir(folder);
-    if (entries == NULL)
+    if (entries == nullptr)
         return STATUS_OK;
-    for (struct dirent *entry; status >= 0 && (entry = readdir(entries)) != NULL;) {
+    for (struct dirent *entry; status >= 0 && (entry = readdir(entries)) != nullptr;) {
         char start[LINE_BYTES + 1], path[2 * PATH_MAX];
         if (strncmp(entry->d_name, STEM, strlen(STEM)) != 0 && strcmp(entry->d_name, FINAL_MODEL) != 0)
             continue;
@@ -605,11 +605,11 @@ enum status checkpoint_check_versions(const char *folder)
 static void remove_rest(const char *folder, uint64_t oldest, uint64_t latest)
 {
     DIR *entries = opendir(folder);
-    if (entries == NULL)
+    if (entries == nullptr)
         return;
-    for (struct dirent *entry; (entry = readdir(entries)) != NULL;) {
+    for (struct dirent *entry; (entry = readdir(entries)) != nullptr;) {
         uint64_t step = 0;
-        const char *rest = NULL;
+        const char *rest = nullptr;
         if (!parse_name(entry->d_name, &step, &rest) || *rest == '\0')
             continue;
         const size_t length = strlen(rest);
@@ -624,12 +624,12 @@ static void remove_rest(const char *folder, uint64_t oldest, uint64_t latest)
 
 enum status checkpoint_prune(const char *folder, uint64_t latest, size_t kept)
 {
-    uint64_t *steps = NULL, oldest = latest;
+    uint64_t *steps = nullptr, oldest = latest;
     size_t count = 0, good = 0;
     TRY(checkpoint_check_versions(folder));
     TRY(checkpoint_list(folder, &steps, &count));
     for (size_t s = 0; s < count; s++) {
-        struct text path = {0};
+        struct text path = {};
         if (steps[s] <= latest && good < kept) {
             good++;
             oldest = steps[s];

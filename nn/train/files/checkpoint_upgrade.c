@@ -31,7 +31,7 @@ static enum status set(json_t *object, const char *key, json_t *value)
 static const char *option_of(const json_t *options, const char *key)
 {
     const char *value = json_string_value(json_object_get(options, key));
-    return value != NULL ? value : "";
+    return value != nullptr ? value : "";
 }
 
 static bool is(const json_t *options, const char *key, const char *value)
@@ -67,31 +67,32 @@ const char *checkpoint_former_default(int version, const json_t *options, const 
 {
     const bool gossip = strncmp(option_of(options, "allreduce"), "gossip", strlen("gossip")) == 0;
     if (version >= 4)
-        return NULL;
+        return nullptr;
     if (strcmp(key, "data-rules") == 0)
         return version == 2 ? "1" : "2";
     if (strcmp(key, "loss-scaling") == 0)
-        return is(options, "precision", "f16") ? "fixed" : NULL;
+        return is(options, "precision", "f16") ? "fixed" : nullptr;
     if (strcmp(key, "pointwise") == 0)
-        return is(options, "device", "cpu") ? "onednn" : NULL;
+        return is(options, "device", "cpu") ? "onednn" : nullptr;
     if (version != 2)
-        return NULL;
+        return nullptr;
     if (strcmp(key, "winograd") == 0)
-        return is(options, "device", "cpu") ? "avx2" : NULL;
+        return is(options, "device", "cpu") ? "avx2" : nullptr;
     /* Gossip mixed after the whole update. Without overlap, the default is a single bucket. */
     if (strcmp(key, "overlap") == 0)
-        return gossip ? "none" : NULL;
+        return gossip ? "none" : nullptr;
     if (strcmp(key, "residuals") == 0)
-        return gossip && !is(options, "wire", "f32") && strstr(option_of(options, "wire"), "f16") == NULL ? "per-turn"
-                                                                                                          : NULL;
+        return gossip && !is(options, "wire", "f32") && strstr(option_of(options, "wire"), "f16") == nullptr
+                   ? "per-turn"
+                   : nullptr;
     if (strcmp(key, "lr-cap") == 0)
-        return !is(options, "warmup-lr", "0") || !is(options, "lr-end", "0") ? "no" : NULL;
-    return NULL;
+        return !is(options, "warmup-lr", "0") || !is(options, "lr-end", "0") ? "no" : nullptr;
+    return nullptr;
 }
 
 static enum status upgrade_spec(const struct checkpoint *checkpoint, json_t *options)
 {
-    struct text spec = {0};
+    struct text spec = {};
     enum status status =
         checkpoint_upgrade_spec(checkpoint_version(checkpoint), option_of(options, "allreduce"), &spec);
     if (status >= 0)
@@ -111,8 +112,8 @@ static enum status upgrade_options(const struct checkpoint *checkpoint, json_t *
     TRY(upgrade_spec(checkpoint, options));
     for (size_t k = 0; k < LENGTH(added); k++) {
         const char *former = checkpoint_former_default(checkpoint_version(checkpoint), options, added[k][0]);
-        if (json_object_get(options, added[k][0]) == NULL)
-            TRY(set(options, added[k][0], json_string(former != NULL ? former : added[k][1])));
+        if (json_object_get(options, added[k][0]) == nullptr)
+            TRY(set(options, added[k][0], json_string(former != nullptr ? former : added[k][1])));
     }
     return STATUS_OK;
 }
@@ -121,9 +122,9 @@ static enum status upgrade_options(const struct checkpoint *checkpoint, json_t *
 static bool spares_weights(const char *method, const struct wire_format *wire)
 {
     enum { ANY_TEAM = 2 };
-    struct spec spec = {0};
-    struct layout layout = {0};
-    struct method_plan *plan = NULL;
+    struct spec spec = {};
+    struct layout layout = {};
+    struct method_plan *plan = nullptr;
     bool spares = wire_format_spares_weights(wire) && codec_can_round_weights(wire->codec);
     spares = spares && spec_parse(method, &spec) >= 0 && spec.kind == SPEC_METHOD;
     if (spares && layout_flat(ANY_TEAM, &layout) >= 0 && plan_create(&spec, &layout, 0, &plan) >= 0)
@@ -137,14 +138,14 @@ static bool spares_weights(const char *method, const struct wire_format *wire)
 /* 0.4.0 and 0.5.0 both wrote version 5, but only 0.5.0 has this option. */
 static bool precedes_0_5_0(const json_t *options)
 {
-    return json_object_get(options, "tiny-buckets") == NULL;
+    return json_object_get(options, "tiny-buckets") == nullptr;
 }
 
 /* The formats that encode by element rounded the weights up to 0.4.0, and all others up to 0.5.0. */
 static enum status upgrade_wire(int version, json_t *options)
 {
-    struct wire_format wire = {0};
-    struct text rounded = {0};
+    struct wire_format wire = {};
+    struct text rounded = {};
     if (version > VERSION_OF_0_5_0 || wire_format_parse(option_of(options, "wire"), &wire) < 0)
         return STATUS_OK;
     const bool was_rounded = precedes_0_5_0(options) || !wire_format_by_element(&wire);
@@ -218,7 +219,7 @@ static bool is_stored(const struct checkpoint *checkpoint, const struct member *
 {
     const json_t *options = json_object_get(checkpoint_header(checkpoint), "options");
     return checkpoint_version(checkpoint) >= member->since &&
-           (strstr(member->name, "_ema") == NULL || json_object_get(options, "ema") != NULL);
+           (strstr(member->name, "_ema") == nullptr || json_object_get(options, "ema") != nullptr);
 }
 
 /* Add the members to `metrics`, and remove them from the *count values. */
@@ -277,7 +278,7 @@ static enum status upgrade_version_2(struct checkpoint *checkpoint)
     json_t *header = checkpoint_edit_header(checkpoint);
     const json_int_t step = json_integer_value(json_object_get(header, "step"));
     const bool in_flight = json_is_true(json_object_get(header, "in_flight"));
-    if (json_object_get(header, "updates") != NULL) /* the first line of a later version was damaged */
+    if (json_object_get(header, "updates") != nullptr) /* the first line of a later version was damaged */
         return invalid(checkpoint, "updates");
     checkpoint_rename(checkpoint, "gradient", "mean");
     (void)json_object_del(header, "exact"); /* It described the method only, whatever the number of workers. */
@@ -288,7 +289,7 @@ static enum status upgrade_version_2(struct checkpoint *checkpoint)
 enum status checkpoint_upgrade_residuals(struct checkpoint *checkpoint, const struct bucket *bucket, size_t buckets)
 {
     size_t bytes = 0, parameters = 0;
-    float *stored, *residuals = NULL;
+    float *stored, *residuals = nullptr;
     enum status status;
     if (checkpoint_version(checkpoint) != 2)
         return STATUS_OK;
@@ -328,7 +329,7 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint)
         return STATUS_OK;
     if (version == 2)
         TRY(upgrade_version_2(checkpoint));
-    if (json_object_get(header, "rank") != NULL) /* a worker's file has neither metrics nor options */
+    if (json_object_get(header, "rank") != nullptr) /* a worker's file has neither metrics nor options */
         return STATUS_OK;
     TRY(upgrade_counters(json_object_get(header, "sums")));
     if (version >= 4) { /* Its header has "first_version" already. */

@@ -23,7 +23,7 @@ const char *run_folder_file(const char *folder, const char *name, struct text *p
 
 bool run_folder_has(const char *folder, const char *name)
 {
-    struct text path = {0};
+    struct text path = {};
     struct stat about;
     const bool has = stat(run_folder_file(folder, name, &path), &about) == 0 && about.st_size > 0;
     text_release(&path);
@@ -36,7 +36,7 @@ bool run_folder_has(const char *folder, const char *name)
 void run_folder_mark_diverged(const char *folder, uint64_t step)
 {
     char json[64];
-    struct text path = {0};
+    struct text path = {};
     const int length =
         snprintf(json, sizeof json, "{\n  \"diverged\": true,\n  \"step\": %-20llu\n}\n", (unsigned long long)step);
     const int fd =
@@ -69,8 +69,8 @@ static enum status fresh_folder(struct text *folder)
 /* Fail if the folder holds a checkpoint, a summary or a log from an earlier run. */
 static enum status holds_no_run(const char *folder)
 {
-    struct text path = {0};
-    uint64_t *steps = NULL;
+    struct text path = {};
+    uint64_t *steps = nullptr;
     size_t checkpoints = 0;
     enum status status = STATUS_OK;
     if (checkpoint_list(folder, &steps, &checkpoints) < 0)
@@ -109,16 +109,16 @@ static enum status named_folder(const char *out, bool resume, struct text *folde
  * the file is a pipe without a reader. */
 static enum status open_log(const char *folder, bool resume, FILE **log)
 {
-    struct text path = {0};
+    struct text path = {};
     int fd = open(run_folder_file(folder, "metrics.jsonl", &path), O_WRONLY | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0666);
-    *log = fd >= 0 && fcntl(fd, F_SETFL, 0) == 0 ? fdopen(fd, "w") : NULL;
+    *log = fd >= 0 && fcntl(fd, F_SETFL, 0) == 0 ? fdopen(fd, "w") : nullptr;
     enum status status = STATUS_OK;
-    if (*log == NULL) {
+    if (*log == nullptr) {
         status = fail(STATUS_IO, "open %s: %s; use an --out=FOLDER that can be written", text_string(&path),
                       strerror(errno));
         if (fd >= 0)
             (void)close(fd);
-    } else if (setvbuf(*log, NULL, _IONBF, 0) != 0) {
+    } else if (setvbuf(*log, nullptr, _IONBF, 0) != 0) {
         status = fail(STATUS_IO, "open %s: cannot turn buffering off", text_string(&path));
     } else if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
         status = fail(STATUS_REFUSED, "--out=%s: another run is writing there; use another folder", folder);
@@ -131,22 +131,22 @@ static enum status open_log(const char *folder, bool resume, FILE **log)
 
 enum status run_folder(const char *out, bool resume, struct text *folder, FILE **log)
 {
-    *log = NULL;
-    TRY(out != NULL ? named_folder(out, resume, folder) : fresh_folder(folder));
+    *log = nullptr;
+    TRY(out != nullptr ? named_folder(out, resume, folder) : fresh_folder(folder));
     return open_log(text_string(folder), resume, log);
 }
 
 /* A hung rank 0 still holds the lock, and could wake up and write. Replace the file, so that it writes to the old one. */
 enum status run_folder_take_over(const char *folder, FILE **log)
 {
-    struct text path = {0};
-    char *lines = NULL;
+    struct text path = {};
+    char *lines = nullptr;
     size_t bytes = 0;
     enum status status = open_log(folder, true, log);
     if (status != STATUS_REFUSED)
         return status;
     (void)fclose(*log);
-    *log = NULL;
+    *log = nullptr;
     TRY_TO(done, file_read(run_folder_file(folder, "metrics.jsonl", &path), SIZE_MAX / 2, &lines, &bytes));
     TRY_TO(done, file_write_atomic(text_string(&path), lines, bytes));
     status = open_log(folder, true, log);

@@ -13,25 +13,25 @@
 /* Return the upgraded checkpoint, or NULL. Only its header and its metrics are read. */
 static struct checkpoint *open_upgraded(const char *path)
 {
-    struct checkpoint *checkpoint = NULL;
+    struct checkpoint *checkpoint = nullptr;
     if (checkpoint_open(path, &checkpoint) >= 0 && checkpoint_upgrade(checkpoint) >= 0)
         return checkpoint;
     checkpoint_close(checkpoint);
-    return NULL;
+    return nullptr;
 }
 
 /* `place` is a checkpoint or a run's folder. All checkpoints of a run have the same first version and options. */
 static struct checkpoint *open_any(const char *place)
 {
-    struct checkpoint *checkpoint = NULL;
-    uint64_t *steps = NULL;
+    struct checkpoint *checkpoint = nullptr;
+    uint64_t *steps = nullptr;
     size_t count = 0;
     if (checkpoint_is(place))
         return open_upgraded(place);
     if (checkpoint_list(place, &steps, &count) < 0)
-        return NULL;
-    for (size_t k = 0; checkpoint == NULL && k < count; k++) {
-        struct text path = {0};
+        return nullptr;
+    for (size_t k = 0; checkpoint == nullptr && k < count; k++) {
+        struct text path = {};
         checkpoint_path(place, steps[k], -1, &path);
         checkpoint = open_upgraded(text_string(&path));
         text_release(&path);
@@ -42,7 +42,7 @@ static struct checkpoint *open_any(const char *place)
 
 static bool means_today(const char *typed, const char *stored)
 {
-    struct text canonical = {0};
+    struct text canonical = {};
     struct spec spec;
     if (spec_parse(typed, &spec) < 0)
         return false;
@@ -57,8 +57,8 @@ static bool means_today(const char *typed, const char *stored)
 static enum status inherit_spec(struct option_values *options, int version, const char *stored, struct text *changes)
 {
     const char *typed = option_text(options, "allreduce");
-    struct text former = {0};
-    if (stored == NULL || means_today(typed, stored))
+    struct text former = {};
+    if (stored == nullptr || means_today(typed, stored))
         return STATUS_OK;
     const bool meant =
         checkpoint_upgrade_spec(version, typed, &former) >= 0 && strcmp(text_string(&former), stored) == 0;
@@ -73,7 +73,7 @@ static enum status inherit_spec(struct option_values *options, int version, cons
 static enum status keep_stored(struct option_values *options, const json_t *stored, const char *key)
 {
     const char *value = json_string_value(json_object_get(stored, key));
-    if (value == NULL || option_given(options, key))
+    if (value == nullptr || option_given(options, key))
         return STATUS_OK;
     const enum status status = option_set(options, key, value);
     return status == STATUS_USAGE ? STATUS_OK : status;
@@ -83,8 +83,8 @@ static enum status keep_stored(struct option_values *options, const json_t *stor
 static bool lacks_only_rounding(const char *typed, const char *stored)
 {
     struct wire_format wire;
-    struct text rounded = {0};
-    if (strstr(typed, "weights=") != NULL || wire_format_parse(typed, &wire) < 0)
+    struct text rounded = {};
+    if (strstr(typed, "weights=") != nullptr || wire_format_parse(typed, &wire) < 0)
         return false;
     wire_format_canonical_rounded(&wire, &rounded);
     const bool same = strcmp(text_string(&rounded), stored) == 0;
@@ -97,7 +97,7 @@ static bool lacks_only_rounding(const char *typed, const char *stored)
 static enum status inherit_wire(struct option_values *options, const char *stored, struct text *changes)
 {
     const char *typed = option_text(options, "wire");
-    if (typed == NULL || stored == NULL || !lacks_only_rounding(typed, stored))
+    if (typed == nullptr || stored == nullptr || !lacks_only_rounding(typed, stored))
         return STATUS_OK;
     text_addf(changes, " --wire=%s", stored);
     TRY(text_check(changes));
@@ -119,9 +119,9 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
         return STATUS_OK;
     *first_version = (int)version;
     TRY(inherit_spec(options, *first_version, json_string_value(json_object_get(stored, "allreduce")), changes));
-    for (const struct option *option = options->table; option->key != NULL; option++) {
+    for (const struct option *option = options->table; option->key != nullptr; option++) {
         const char *former = checkpoint_former_default(*first_version, stored, option->key);
-        if (former == NULL || option_given(options, option->key))
+        if (former == nullptr || option_given(options, option->key))
             continue;
         TRY(option_set(options, option->key, former));
         if (choice_index("winograd|pointwise", option->key) < 0) /* These are set for every such run. */
@@ -134,8 +134,8 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
 static struct checkpoint *open_resumed(const struct option_values *options)
 {
     const char *resume = option_text(options, "resume");
-    const char *place = resume != NULL && resume[0] == '\0' ? option_text(options, "out") : resume;
-    return place != NULL ? open_any(place) : NULL;
+    const char *place = resume != nullptr && resume[0] == '\0' ? option_text(options, "out") : resume;
+    return place != nullptr ? open_any(place) : nullptr;
 }
 
 /* Invalid rules are left to the later comparison. */
@@ -143,14 +143,14 @@ static void inherit_data_rules(const json_t *header, int *data_rules)
 {
     const char *text = json_string_value(json_object_get(json_object_get(header, "options"), "data-rules"));
     long long rules = 0;
-    if (text != NULL && parse_int(text, &rules) == STATUS_OK && rules >= 1 && rules <= DATA_RULES_NEWEST)
+    if (text != nullptr && parse_int(text, &rules) == STATUS_OK && rules >= 1 && rules <= DATA_RULES_NEWEST)
         *data_rules = (int)rules;
 }
 
 enum status inherit_options(struct option_values *options, int *first_version, int *data_rules, struct text *changes)
 {
     struct checkpoint *checkpoint = open_resumed(options);
-    if (checkpoint == NULL)
+    if (checkpoint == nullptr)
         return STATUS_OK;
     inherit_data_rules(checkpoint_header(checkpoint), data_rules);
     const enum status status = inherit_from(checkpoint_header(checkpoint), options, first_version, changes);
@@ -161,7 +161,7 @@ enum status inherit_options(struct option_values *options, int *first_version, i
 bool inherit_finds_checkpoint(const struct option_values *options)
 {
     struct checkpoint *checkpoint = open_resumed(options);
-    const bool found = checkpoint != NULL;
+    const bool found = checkpoint != nullptr;
     checkpoint_close(checkpoint);
     return found;
 }
@@ -170,7 +170,7 @@ enum status inherit_layout(const struct option_values *options, struct layout *l
 {
     struct checkpoint *checkpoint = open_resumed(options);
     *is_foreign = false;
-    if (checkpoint == NULL)
+    if (checkpoint == nullptr)
         return STATUS_OK;
     const enum status status = stored_order_restore(checkpoint_header(checkpoint), layout, is_foreign);
     checkpoint_close(checkpoint);

@@ -14,9 +14,9 @@ enum { PATH_BYTES = PATH_MAX + NAME_MAX + 64 };
 
 static enum status check_summary(const char *folder, uint64_t last_step)
 {
-    struct text path = {0};
+    struct text path = {};
     run_folder_file(folder, "summary.json", &path);
-    json_t *summary = file_is_plain(text_string(&path)) ? json_load_file(text_string(&path), 0, NULL) : NULL;
+    json_t *summary = file_is_plain(text_string(&path)) ? json_load_file(text_string(&path), 0, nullptr) : nullptr;
     const json_int_t steps = json_integer_value(json_object_get(summary, "steps"));
     json_decref(summary);
     text_release(&path);
@@ -28,7 +28,7 @@ static enum status check_summary(const char *folder, uint64_t last_step)
 
 static bool is_other_intact(const char *path, const struct checkpoint *ours)
 {
-    struct checkpoint *other = NULL;
+    struct checkpoint *other = nullptr;
     const bool is_intact = checkpoint_open(path, &other) >= 0 && checkpoint_verify(other) >= 0;
     const bool differs = is_intact && checkpoint_identity(other).crc32 != checkpoint_identity(ours).crc32;
     checkpoint_close(other);
@@ -37,7 +37,7 @@ static bool is_other_intact(const char *path, const struct checkpoint *ours)
 
 static enum status check_not_replaced(const char *folder, uint64_t step, const struct resume_point *point)
 {
-    struct text path = {0};
+    struct text path = {};
     enum status status = STATUS_OK;
     checkpoint_path(folder, step, -1, &path);
     if (is_other_intact(text_string(&path), point->checkpoint))
@@ -60,7 +60,7 @@ static enum status rename_files(const char *folder, const char *main_file, DIR *
     const char *stem = strrchr(main_file, '/') + 1;
     char damaged[PATH_BYTES], from[PATH_BYTES], to[2 * PATH_BYTES];
     free_damaged_name(main_file, damaged);
-    for (const struct dirent *entry; (entry = readdir(entries)) != NULL;) {
+    for (const struct dirent *entry; (entry = readdir(entries)) != nullptr;) {
         if (strncmp(entry->d_name, stem, strlen(stem)) != 0)
             continue;
         const char *rest = entry->d_name + strlen(stem);
@@ -76,9 +76,9 @@ static enum status rename_files(const char *folder, const char *main_file, DIR *
 
 static enum status set_aside(const char *folder, uint64_t step)
 {
-    struct text path = {0};
+    struct text path = {};
     DIR *entries = opendir(folder);
-    if (entries == NULL)
+    if (entries == nullptr)
         return fail(STATUS_IO, "read folder %s: %s", folder, strerror(errno));
     checkpoint_path(folder, step, -1, &path);
     enum status status = text_check(&path);

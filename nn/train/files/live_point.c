@@ -19,7 +19,7 @@ json_t *live_point_json(const struct live_point *point)
     for (int rank = 0; rank < point->workers; rank++) {
         if (json_array_append_new(workers, worker_json(&point->worker[rank])) != 0) {
             json_decref(workers);
-            return NULL;
+            return nullptr;
         }
     }
     return JSON_EXTEND(json_object(), {"time_s", json_number(point->time_s)},
@@ -47,7 +47,7 @@ static bool parse_worker(const json_t *object, struct meetings_worker *worker)
     worker->steps = worker->passes;
     worker->act = (int)act;
     worker->acts = (int)acts;
-    const bool has_steps = json_object_get(object, "steps") != NULL;
+    const bool has_steps = json_object_get(object, "steps") != nullptr;
     return is_valid && (!has_steps || parse_count(object, "steps", MOST_COUNT, &worker->steps));
 }
 
@@ -57,7 +57,7 @@ bool live_point_parse(const json_t *object, uint64_t steps, struct live_point *p
     const json_t *time = json_object_get(object, "time_s");
     const char *hash = json_string_value(json_object_get(object, "list_hash"));
     uint64_t passes = 0;
-    if (json_array_size(workers) != (size_t)point->workers || !json_is_number(time) || hash == NULL)
+    if (json_array_size(workers) != (size_t)point->workers || !json_is_number(time) || hash == nullptr)
         return false;
     point->tolerant = json_is_true(json_object_get(object, "tolerant"));
     for (int rank = 0; rank < point->workers; rank++) {
@@ -68,7 +68,7 @@ bool live_point_parse(const json_t *object, uint64_t steps, struct live_point *p
         passes += point->worker[rank].passes;
     }
     point->time_s = json_number_value(time);
-    point->log.hash = strtoull(hash, NULL, 16);
+    point->log.hash = strtoull(hash, nullptr, 16);
     const bool ends_step = passes % (uint64_t)point->workers == 0 && passes / (uint64_t)point->workers == steps;
     return ends_step && point->time_s >= 0 && parse_count(object, "list_bytes", INT64_MAX, &point->log.bytes);
 }

@@ -84,7 +84,7 @@ static enum status truncate_log(const struct metrics *metrics, uint64_t bytes)
 
 static enum status restore_from(const struct metrics *metrics, const char *name, bool *same)
 {
-    struct text path = {0};
+    struct text path = {};
     struct stat ours, theirs;
     enum status status = STATUS_OK;
     const int log = fileno(metrics->log);
@@ -155,12 +155,12 @@ enum status metrics_open(const struct metrics_request *request, struct metrics *
     metrics->request = *request;
     metrics->log = request->log;
     metrics->gather_at = request->lockstep ? 1 : MIN_GOSSIP_PENDING;
-    if (request->saved != NULL)
+    if (request->saved != nullptr)
         TRY(restore_totals(metrics));
     begin_times(metrics);
-    if (metrics->log == NULL)
+    if (metrics->log == nullptr)
         return STATUS_OK;
-    return request->saved != NULL ? restore_log(metrics, lost_lines) : truncate_log(metrics, 0);
+    return request->saved != nullptr ? restore_log(metrics, lost_lines) : truncate_log(metrics, 0);
 }
 
 /* ---- steps ---- */
@@ -314,21 +314,21 @@ static void end_line(struct metrics *metrics, uint64_t step, struct text *line)
 
 static enum status write_latest(struct metrics *metrics)
 {
-    struct text line = {0};
+    struct text line = {};
     if (!metrics->unwritten)
         return STATUS_OK;
     metrics->unwritten = false;
-    if (metrics->log == NULL)
+    if (metrics->log == nullptr)
         return STATUS_OK;
     json_t *object = row_json(&metrics->latest, (uint64_t)metrics->totals.steps - 1);
     if (metrics->request.counts_bytes)
         object = JSON_EXTEND(object, {"bytes_sent", json_integer(llround(metrics->totals.sent))});
-    char *dump = object != NULL ? json_dumps(object, JSON_COMPACT | JSON_REAL_PRECISION(12)) : NULL;
-    if (dump != NULL)
+    char *dump = object != nullptr ? json_dumps(object, JSON_COMPACT | JSON_REAL_PRECISION(12)) : nullptr;
+    if (dump != nullptr)
         text_addf(&line, "%.*s", (int)strlen(dump) - 1, dump);
     end_line(metrics, (uint64_t)metrics->totals.steps - 1, &line);
     job_enter(metrics->request.job, JOB_FILES);
-    enum status status = dump == NULL || line.failed
+    enum status status = dump == nullptr || line.failed
                              ? fail(STATUS_NO_MEMORY, "out of memory for a line of metrics.jsonl")
                              : write_line(metrics->log, &line);
     job_enter(metrics->request.job, JOB_COMPUTES);
@@ -404,7 +404,7 @@ enum status metrics_gather(struct metrics *metrics)
 enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *accuracy)
 {
     TRY(metrics_gather(metrics));
-    if (metrics->unwritten && accuracy != NULL)
+    if (metrics->unwritten && accuracy != nullptr)
         metrics->latest.accuracy = *accuracy;
     return write_latest(metrics);
 }
@@ -412,7 +412,7 @@ enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *a
 enum status metrics_add(struct metrics *metrics, const struct step_row *row)
 {
     if (metrics->pendings >= metrics->gather_at)
-        TRY(metrics_flush(metrics, NULL));
+        TRY(metrics_flush(metrics, nullptr));
     metrics->pending[metrics->pendings++] = *row;
     return STATUS_OK;
 }
@@ -468,7 +468,7 @@ enum status metrics_add_consensus(struct metrics *metrics, double mean, double w
     TRY(metrics_gather(metrics));
     if (gap->step + 1 == (uint64_t)metrics->totals.steps)
         TRY(write_latest(metrics));
-    if (metrics->log == NULL || !isfinite(mean) || !isfinite(worst))
+    if (metrics->log == nullptr || !isfinite(mean) || !isfinite(worst))
         return STATUS_OK;
     json_t *fields = json_pack("{sf sf}", "consensus", mean, "consensus_worst", worst);
     const size_t length = json_dumpb(fields, text, sizeof text, JSON_COMPACT | JSON_REAL_PRECISION(12));
@@ -520,7 +520,7 @@ enum status metrics_mark(struct metrics *metrics, struct metrics_mark *mark)
 
 enum status metrics_save(struct metrics *metrics, struct metrics_mark *mark, const double **times, size_t *count)
 {
-    if (metrics->log != NULL && fsync(fileno(metrics->log)) != 0 && errno != EINVAL)
+    if (metrics->log != nullptr && fsync(fileno(metrics->log)) != 0 && errno != EINVAL)
         return fail(STATUS_IO, "write metrics.jsonl: %s", strerror(errno));
     *mark = current_mark(metrics);
     *times = metrics->time;

@@ -64,7 +64,7 @@ json_t *metrics_field_json(const double *values, size_t count)
     for (size_t k = 0; k < count; k++)
         if (json_array_append_new(array, json_number(values[k])) != 0) {
             json_decref(array);
-            return NULL;
+            return nullptr;
         }
     return array;
 }

@@ -12,9 +12,9 @@ static json_t *numbers_json(const int *numbers, int count)
 {
     json_t *array = json_array();
     for (int i = 0; i < count; i++)
-        if (json_array_append_new(array, json_integer(numbers != NULL ? numbers[i] : 0)) != 0) {
+        if (json_array_append_new(array, json_integer(numbers != nullptr ? numbers[i] : 0)) != 0) {
             json_decref(array);
-            return NULL;
+            return nullptr;
         }
     return array;
 }
@@ -57,7 +57,7 @@ static enum status parse_layout(const json_t *stored, int workers, struct layout
 
 static bool have_same_sizes(const struct layout *a, const struct layout *b)
 {
-    struct text one = {0}, other = {0};
+    struct text one = {}, other = {};
     layout_describe_sites(a, &one);
     layout_describe_sites(b, &other);
     const bool same = strcmp(text_string(&one), text_string(&other)) == 0;
@@ -94,7 +94,7 @@ enum status stored_order_restore(const json_t *header, struct layout *layout, bo
     const json_t *stored = json_object_get(header, STORED_ORDER_KEY);
     const json_t *by_rank = json_object_get(stored, "by_rank");
     *is_foreign = false;
-    if (stored != NULL && !json_is_boolean(by_rank))
+    if (stored != nullptr && !json_is_boolean(by_rank))
         return invalid();
     TRY(restore_places(stored, layout, is_foreign));
     if (json_is_false(by_rank))

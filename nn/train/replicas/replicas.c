@@ -34,7 +34,7 @@ static void *take_tasks(void *argument)
         thread->status = tasks->run(tasks->replicas, thread, tasks->context, thread->task);
     if (thread->status < 0)
         (void)snprintf(thread->message, sizeof thread->message, "%s", status_message());
-    return NULL;
+    return nullptr;
 }
 
 /* Each call starts new threads, because an OpenMP pool would spin during the exchanges. New threads also inherit
@@ -42,21 +42,21 @@ static void *take_tasks(void *argument)
 enum status replicas_share(struct replicas *replicas, int count, replicas_task *run, void *context)
 {
     struct shared_tasks tasks = {.replicas = replicas, .run = run, .context = context, .count = count};
-    struct compute_thread *thread = replicas->thread, *failed = NULL;
+    struct compute_thread *thread = replicas->thread, *failed = nullptr;
     int started = 1;
     for (int t = 0; t < replicas->threads; t++)
         thread[t].tasks = &tasks;
     while (started < replicas->threads && started < count &&
-           pthread_create(&thread[started].id, NULL, take_tasks, &thread[started]) == 0)
+           pthread_create(&thread[started].id, nullptr, take_tasks, &thread[started]) == 0)
         started++;
     (void)take_tasks(thread);
     for (int t = 0; t < started; t++) {
         if (t > 0)
-            pthread_join(thread[t].id, NULL);
-        if (thread[t].status < 0 && (failed == NULL || thread[t].task < failed->task))
+            pthread_join(thread[t].id, nullptr);
+        if (thread[t].status < 0 && (failed == nullptr || thread[t].task < failed->task))
             failed = &thread[t];
     }
-    return failed != NULL ? fail(failed->status, "%s", failed->message) : STATUS_OK;
+    return failed != nullptr ? fail(failed->status, "%s", failed->message) : STATUS_OK;
 }
 
 /* ---- opening ---- */
@@ -70,7 +70,7 @@ static enum status open_threads(struct replicas *replicas)
         struct compute_thread *thread = &replicas->thread[replicas->threads++];
         TRY(trainer_open_backend(trainer, 1, &thread->backend));
         trainer->backend = replicas->thread[0].backend;
-        TRY(optimizer_create(trainer->model, &settings->optimizer, NULL, &thread->optimizer));
+        TRY(optimizer_create(trainer->model, &settings->optimizer, nullptr, &thread->optimizer));
         TRY(arena_create(&trainer->space, trainer->model->parameters, &thread->scratch));
     }
     return STATUS_OK;
@@ -131,13 +131,13 @@ enum status replicas_open(const struct train_request *request, struct replicas *
     replicas->workers = request->settings->layout->workers;
     TRY(trainer_prepare(request, trainer));
     trainer->state_count = trainer->model->state;
-    if (trainer->settings->resume != NULL)
+    if (trainer->settings->resume != nullptr)
         TRY(resume_find(trainer, &replicas->resumed));
     TRY(trainer_plan_steps(trainer));
     TRY(repeat_read(trainer));
     const struct traffic_request exchanges = {
         .plan = trainer->plan, .bucket = trainer->bucket, .buckets = trainer->buckets};
-    TRY(explain_buckets(&exchanges, &trainer->decided, NULL));
+    TRY(explain_buckets(&exchanges, &trainer->decided, nullptr));
     TRY(open_threads(replicas));
     TRY(check_memory(replicas));
     TRY(open_workers(replicas));
@@ -147,12 +147,12 @@ enum status replicas_open(const struct train_request *request, struct replicas *
 
 void replicas_close(struct replicas *replicas)
 {
-    if (replicas == NULL)
+    if (replicas == nullptr)
         return;
     struct trainer *trainer = &replicas->trainer;
     resume_close(replicas->resumed);
     ensemble_destroy(replicas->trainer.ensemble);
-    for (int rank = 0; replicas->replica != NULL && rank < replicas->workers; rank++)
+    for (int rank = 0; replicas->replica != nullptr && rank < replicas->workers; rank++)
         loader_close(replicas->replica[rank].loader);
     for (int t = 0; t < replicas->threads; t++) {
         if (t > 0)
@@ -195,7 +195,7 @@ enum status replicas_measure(struct replicas *replicas, struct text *profile)
     TRY_TO(done, loader_next(loader, &batch));
     for (int k = 0; k <= LAYER_TIMES_WARM_UP || (k < LAYER_TIMES_STEPS && clock_seconds() < until); k++) {
         TRY_TO(done,
-               ops->step(thread->backend, replicas->initial, replicas->mean_state[0], batch, thread->scratch, NULL));
+               ops->step(thread->backend, replicas->initial, replicas->mean_state[0], batch, thread->scratch, nullptr));
         TRY_TO(done, ops->collect(thread->backend, &result));
     }
     status = ops->profile(thread->backend, profile);
@@ -215,7 +215,7 @@ static enum status run_batch(const struct replicas *replicas, struct backend *ba
     const struct batch *batch;
     struct step_result result;
     TRY(loader_next(loader, &batch));
-    TRY(ops->step(backend, turn->parameters, replicas->trainer.states[turn->rank], batch, gradient, NULL));
+    TRY(ops->step(backend, turn->parameters, replicas->trainer.states[turn->rank], batch, gradient, nullptr));
     TRY(ops->collect(backend, &result));
     loader_done(loader);
     *loss += result.loss;
@@ -237,10 +237,10 @@ static enum status run_pass(struct replicas *replicas, const struct compute_thre
                                         .factor = {factor, factor},
                                         .from = {turn->gradient, thread->scratch}};
         TRY(run_batch(replicas, thread->backend, turn, thread->scratch, &loss));
-        TRY(optimizer_combine(thread->optimizer, &sum, NULL));
+        TRY(optimizer_combine(thread->optimizer, &sum, nullptr));
     }
     replicas->replica[turn->rank].loss += loss / batches;
-    const uint64_t step = replicas->meetings != NULL ? replicas->meetings->entry[turn->entry].rate_step : turn->step;
+    const uint64_t step = replicas->meetings != nullptr ? replicas->meetings->entry[turn->entry].rate_step : turn->step;
     turn->rate = learning_rate_at(&trainer->rate, step);
     return STATUS_OK;
 }
@@ -310,7 +310,7 @@ static enum status run_step(struct replicas *replicas, uint64_t step)
     struct step_row row = {.images = (double)data_order_all_images(&trainer->order, step),
                            .epoch = (double)data_order_cursor(&trainer->order, step).epoch,
                            .rate = learning_rate_at(&trainer->rate, step)};
-    ensemble_run_to(replicas->trainer.ensemble, replicas->meetings != NULL
+    ensemble_run_to(replicas->trainer.ensemble, replicas->meetings != nullptr
                                                     ? meetings_after(replicas->meetings, step + 1)
                                                     : step + 1 - trainer->first);
     TRY(reach_goal(replicas, step));
@@ -368,10 +368,10 @@ static enum status restore(struct replicas *replicas, struct metrics_request *me
 static enum status finish(struct replicas *replicas)
 {
     struct trainer *trainer = &replicas->trainer;
-    const uint64_t rate_step = trainer->steps - (replicas->meetings != NULL); /* as in the list's final entries */
+    const uint64_t rate_step = trainer->steps - (replicas->meetings != nullptr); /* as in the list's final entries */
     ensemble_finish(replicas->trainer.ensemble, learning_rate_at(&trainer->rate, rate_step));
     TRY(reach_goal(replicas, trainer->steps - 1));
-    TRY(metrics_add_final(trainer->metrics, take_totals(replicas, &(struct step_row){0})));
+    TRY(metrics_add_final(trainer->metrics, take_totals(replicas, &(struct step_row){})));
     count_wire(replicas);
     if (!trainer_statistics_due(trainer, trainer->steps - 1))
         TRY(average_statistics(replicas));
@@ -386,7 +386,7 @@ static enum status begin(struct replicas *replicas)
         .plan = trainer->plan,
         .bucket = replicas->trainer.bucket,
         .buckets = replicas->trainer.buckets,
-        .encoding = {wire_format_changes(wire, DTYPE_F32) ? wire : NULL, comm_segment(trainer->request->comm)},
+        .encoding = {wire_format_changes(wire, DTYPE_F32) ? wire : nullptr, comm_segment(trainer->request->comm)},
         .start = replicas->initial,
         .squares = optimizer_needs_squares(&trainer->settings->optimizer),
         .meetings = replicas->meetings};
@@ -396,14 +396,14 @@ static enum status begin(struct replicas *replicas)
                                       .counts_bytes = true,
                                       .timed_from = trainer->steps};
     TRY(ensemble_create(&ensemble, &replicas->trainer.ensemble));
-    if (trainer->settings->has_checkpoints || replicas->resumed != NULL)
+    if (trainer->settings->has_checkpoints || replicas->resumed != nullptr)
         TRY(worker_state_open_feedback(trainer));
     TRY(output_check_saving(trainer));
-    if (replicas->resumed != NULL)
+    if (replicas->resumed != nullptr)
         TRY(restore(replicas, &metrics));
     TRY(resume_open_metrics(trainer, &metrics));
     resume_close(replicas->resumed);
-    replicas->resumed = NULL;
+    replicas->resumed = nullptr;
     trainer_report_start(trainer);
     return STATUS_OK;
 }
@@ -443,7 +443,7 @@ enum status replicas_train(struct replicas *replicas, const struct meetings *mee
     struct trainer *trainer = &replicas->trainer;
     const struct worker_time start = trainer_time_start(trainer);
     const float *parameters, *state;
-    json_t *summary = NULL;
+    json_t *summary = nullptr;
     replicas->meetings = meetings;
     *halted = false;
     TRY(begin(replicas));

@@ -96,7 +96,7 @@ static enum status test_own_models(struct replicas *replicas, struct living livi
 {
     struct evaluation_results *results = &replicas->trainer.results;
     const int wanted = replicas->trainer.settings->eval_workers, tested = wanted < living.count ? wanted : living.count;
-    double score[SCORES] = {0}, total[SCORES] = {0};
+    double score[SCORES] = {}, total[SCORES] = {};
     for (int k = 0, previous = 0; k < tested; k++) {
         const int rank = living.rank[k * living.count / tested];
         if (k == 0 || results->parameter_hash[rank] != results->parameter_hash[previous] ||
@@ -122,7 +122,7 @@ static enum status evaluate_living(struct replicas *replicas, struct living livi
         TRY(replicas_share(replicas, living.count, hash_worker, living.rank));
     TRY(average_parameters(replicas, living, &average));
     if (!test || data_test_count(trainer->data) == 0)
-        return evaluate_record(trainer, step, NULL);
+        return evaluate_record(trainer, step, nullptr);
     TRY(test_averaged_model(replicas, living, average, step));
     if (last && !trainer->exact)
         TRY(test_own_models(replicas, living));

@@ -43,7 +43,7 @@ static enum status skip_update(struct acts *acts, const struct update *update)
                                      .factor = {1},
                                      .from = {update->parameters}};
     acts_state(acts)->updates--; /* Adam's bias correction counts only the updates that ran. */
-    return update->predicted != NULL ? optimizer_combine(acts->request.optimizer, &copy, NULL) : STATUS_OK;
+    return update->predicted != nullptr ? optimizer_combine(acts->request.optimizer, &copy, nullptr) : STATUS_OK;
 }
 
 static enum status run_update(struct acts *acts, const struct act_task *task, bool *finite)
@@ -58,13 +58,13 @@ static enum status run_update(struct acts *acts, const struct act_task *task, bo
                                   .parameters = acts->arena[task->direct ? task->origin : task->to],
                                   .momentum = acts->arena[task->momentum],
                                   .squares = acts->arena[task->squares],
-                                  .predicted = task->direct ? acts->arena[task->to] : NULL};
+                                  .predicted = task->direct ? acts->arena[task->to] : nullptr};
     const struct acts_screen *screen = &acts->request.screen;
     const uint64_t origin = acts->written_in[task->from[0]];
     acts->report.late_gradient = origin < task->when.step;
     if (acts->screens_mean)
         TRY(screen->inspect(screen->context, origin, acts->arena[task->from[0]], true));
-    if (screen->inspect != NULL && screen->discarded(screen->context, origin))
+    if (screen->inspect != nullptr && screen->discarded(screen->context, origin))
         return skip_update(acts, &update);
     return optimizer_update(acts->request.optimizer, &update, finite);
 }
@@ -79,7 +79,7 @@ static enum status run_average(struct acts *acts, const struct act_task *task)
                                     .terms = 2,
                                     .factor = {keep, 1 - keep},
                                     .from = {acts->average, acts->arena[task->from[0]]}};
-    return optimizer_combine(acts->request.optimizer, &sum, NULL);
+    return optimizer_combine(acts->request.optimizer, &sum, nullptr);
 }
 
 static enum status run_sum(struct acts *acts, const struct act_task *task, bool *finite)
@@ -94,13 +94,13 @@ static enum status run_sum(struct acts *acts, const struct act_task *task, bool 
         sum.from[k] = acts->arena[task->from[k]];
     }
     /* Replicated workers must all fail in the same step, so only their updates report non-finite values. */
-    return optimizer_combine(acts->request.optimizer, &sum, acts->request.plan->facts.replicated ? NULL : finite);
+    return optimizer_combine(acts->request.optimizer, &sum, acts->request.plan->facts.replicated ? nullptr : finite);
 }
 
 static enum status run_local(struct acts *acts, const struct act_task *task)
 {
     const bool updates = task->act.kind == ACT_UPDATE;
-    if (acts->request.optimizer == NULL || (updates && acts->whole_updates && task->bucket > 0))
+    if (acts->request.optimizer == nullptr || (updates && acts->whole_updates && task->bucket > 0))
         return STATUS_OK;
     const uint64_t before = clock_ns();
     bool finite = true;
@@ -109,7 +109,7 @@ static enum status run_local(struct acts *acts, const struct act_task *task)
         acts->report.failed_step = task->when.step;
     acts->report.finite &= finite;
     acts->unchecked = true;
-    if (acts->request.space.device != NULL) { /* the host cannot time a GPU's work */
+    if (acts->request.space.device != nullptr) { /* the host cannot time a GPU's work */
         exchanges_note_gpu_work(acts->request.exchanges);
         return STATUS_OK;
     }
@@ -140,7 +140,7 @@ static enum status check_input(struct acts *acts, const struct act_task *exchang
 /* Create an arena unless it exists. With --device=replay, the optimizer's arenas are created only on demand. */
 static enum status provide(struct acts *acts, int arena)
 {
-    if (arena < 0 || acts->arena[arena] != NULL)
+    if (arena < 0 || acts->arena[arena] != nullptr)
         return STATUS_OK;
     return arena_create(&acts->request.space, acts->count, &acts->arena[arena]);
 }
@@ -148,7 +148,7 @@ static enum status provide(struct acts *acts, int arena)
 static enum status start_exchange(struct acts *acts, const struct act_task *task)
 {
     const struct method_plan *plan = acts->request.plan;
-    const bool on_gpu = acts->request.space.device != NULL; /* There the check would drain the compute queue. */
+    const bool on_gpu = acts->request.space.device != nullptr; /* There the check would drain the compute queue. */
     if (!plan->facts.replicated && plan->layout.workers > 1 && !on_gpu) {
         TRY(check_input(acts, task));
         acts->stopped = !acts->report.finite;
@@ -172,7 +172,7 @@ static enum status add_gradients(struct acts *acts, float *to, float factor, str
                                     .terms = 2,
                                     .factor = {factor, factor},
                                     .from = {acts->earlier, acts->arena[acts->pass.to]}};
-    return acts->earlier != NULL ? optimizer_combine(acts->request.optimizer, &sum, NULL) : STATUS_OK;
+    return acts->earlier != nullptr ? optimizer_combine(acts->request.optimizer, &sum, nullptr) : STATUS_OK;
 }
 
 /* Complete the next bucket of the gradient, and let other acts use it. */
@@ -231,7 +231,7 @@ static enum status compute_batches(struct acts *acts, const struct gradient_watc
     float *gradient = acts->arena[acts->pass.to];
     acts->releases = false;
     for (int k = 0; k + 1 < acts->request.accumulate; k++) {
-        float *to = k == 0 && acts->earlier != NULL ? acts->earlier : gradient;
+        float *to = k == 0 && acts->earlier != nullptr ? acts->earlier : gradient;
         TRY(acts->compute(acts->context, acts->pass.when.step, parameters, to, watch));
         if (k > 0)
             TRY(add_gradients(acts, acts->earlier, 1, (struct bucket){.count = acts->count}));
@@ -247,8 +247,8 @@ static enum status run_pass(struct acts *acts, const struct act_task *task)
                                          .ready = between_layers,
                                          .cut = acts->cut,
                                          .cuts = acts->buckets - 1,
-                                         .need = acts->overlaps_forward ? before_layers : NULL};
-    const bool lone_gpu = request->space.device != NULL && request->plan->layout.workers == 1;
+                                         .need = acts->overlaps_forward ? before_layers : nullptr};
+    const bool lone_gpu = request->space.device != nullptr && request->plan->layout.workers == 1;
     const bool overlaps = request->overlap != OVERLAP_NONE && !lone_gpu;
     const bool watches = overlaps || exchanges_need_driving(request->exchanges);
     TRY(provide(acts, task->to));
@@ -257,7 +257,7 @@ static enum status run_pass(struct acts *acts, const struct act_task *task)
     acts->awaited = acts->overlaps_forward ? acts->buckets : 0;
     acts->report.inside_ns = 0;
     exchanges_note_pass(request->exchanges, true);
-    const enum status status = compute_batches(acts, watches ? &watch : NULL);
+    const enum status status = compute_batches(acts, watches ? &watch : nullptr);
     exchanges_note_pass(request->exchanges, false);
     if (acts->abandoned) /* report.finite tells the caller. */
         return STATUS_OK;
@@ -363,7 +363,7 @@ bool acts_are_settled(const struct acts *acts)
 static enum status perform_pass(struct acts *acts, const struct act_task *task)
 {
     acts->pass = *task;
-    TRY(compute_batches(acts, NULL));
+    TRY(compute_batches(acts, nullptr));
     return add_gradients(acts, acts->arena[task->to], 1 / (float)acts->request.accumulate,
                          (struct bucket){.count = acts->count});
 }
@@ -405,14 +405,14 @@ const struct acts_report *acts_report(const struct acts *acts)
 
 static bool is_needed(const struct acts_request *request, int arena)
 {
-    if (request->optimizer == NULL && request->plan->gathering == NULL) /* a meeting cannot create an arena */
+    if (request->optimizer == nullptr && request->plan->gathering == nullptr) /* a meeting cannot create an arena */
         return arena != MOMENTUM && arena != SQUARES;
     return arena != SQUARES || request->squares || request->plan->facts.uses_squares;
 }
 
 static bool adds_gradients(const struct acts_request *request)
 {
-    return request->accumulate > 1 && request->optimizer != NULL;
+    return request->accumulate > 1 && request->optimizer != nullptr;
 }
 
 int acts_arenas(const struct acts_request *request)
@@ -431,10 +431,10 @@ static enum status set_up(struct acts *acts)
     acts->overlaps_forward = request->overlap == OVERLAP_FORWARD && !alone;
     /* On a GPU one large kernel is the fastest update, unless an exchange or a pass waits for the first buckets. */
     const bool buckets_are_awaited = acts->overlaps_forward || (!request->plan->facts.replicated && !alone);
-    const bool one_kernel = request->space.device != NULL && !buckets_are_awaited;
-    const bool screens = request->screen.inspect != NULL;
+    const bool one_kernel = request->space.device != nullptr && !buckets_are_awaited;
+    const bool screens = request->screen.inspect != nullptr;
     acts->whole_updates =
-        request->optimizer != NULL && (one_kernel || screens || !optimizer_takes_parts(request->optimizer));
+        request->optimizer != nullptr && (one_kernel || screens || !optimizer_takes_parts(request->optimizer));
     /* An overflow may enter the allreduce, and so keep the overlap, only if the method has no vector to store it in. */
     acts->screens_mean = screens && request->plan->facts.replicated && request->plan->vectors == OWN;
     acts->screens_own = screens && !acts->screens_mean;
@@ -449,7 +449,7 @@ static enum status set_up(struct acts *acts)
             TRY(provide(acts, arena));
     if (adds_gradients(request))
         TRY(arena_create(&request->space, acts->count, &acts->earlier));
-    const bool direct_predictions = request->optimizer != NULL && optimizer_can_predict(request->optimizer);
+    const bool direct_predictions = request->optimizer != nullptr && optimizer_can_predict(request->optimizer);
     /* Starting an exchange can copy a bucket. A GPU does that beside its pass, so a replayed pass must not wait. */
     const struct agenda_request agenda = {.plan = request->plan,
                                           .rank = comm_rank(request->space.comm),
@@ -457,7 +457,8 @@ static enum status set_up(struct acts *acts)
                                           .buckets = acts->buckets,
                                           .whole_updates = acts->whole_updates,
                                           .one_team = exchanges_share_team(request->exchanges),
-                                          .pass_first = request->optimizer == NULL && request->overlap != OVERLAP_NONE,
+                                          .pass_first =
+                                              request->optimizer == nullptr && request->overlap != OVERLAP_NONE,
                                           .overlaps_forward = acts->overlaps_forward,
                                           .direct_predictions = direct_predictions};
     return agenda_create(&agenda, &acts->agenda);
@@ -471,14 +472,14 @@ enum status acts_create(const struct acts_request *request, struct acts **out)
     const enum status status = set_up(*out);
     if (status < 0) {
         acts_destroy(*out, false);
-        *out = NULL;
+        *out = nullptr;
     }
     return status;
 }
 
 void acts_destroy(struct acts *acts, bool in_flight)
 {
-    if (acts == NULL)
+    if (acts == nullptr)
         return;
     for (int arena = 0; arena < MAX_ARENAS && !in_flight; arena++)
         arena_destroy(&acts->request.space, acts->arena[arena]);

@@ -39,8 +39,8 @@ static void add_tensor(struct optimizer *optimizer, const struct model *model, c
                              .count = tensor->count,
                              .decay = (float)decay_of(&optimizer->settings, model, tensor),
                              .adapts = lars && tensor->decays};
-    struct run *last = !lars && optimizer->runs > 0 ? &optimizer->run[optimizer->runs - 1] : NULL;
-    if (last != NULL && last->decay == next.decay && last->offset + last->count == next.offset)
+    struct run *last = !lars && optimizer->runs > 0 ? &optimizer->run[optimizer->runs - 1] : nullptr;
+    if (last != nullptr && last->decay == next.decay && last->offset + last->count == next.offset)
         last->count += next.count;
     else
         optimizer->run[optimizer->runs++] = next;
@@ -49,14 +49,14 @@ static void add_tensor(struct optimizer *optimizer, const struct model *model, c
 enum status optimizer_create(const struct model *model, const struct optimizer_settings *settings,
                              const struct optimizer_device *on, struct optimizer **out)
 {
-    *out = NULL;
+    *out = nullptr;
     struct optimizer *optimizer;
     enum status status = STATUS_OK;
-    if (on != NULL && settings->clip > 0)
+    if (on != nullptr && settings->clip > 0)
         return fail(STATUS_REFUSED, "--clip: not supported on a GPU; remove the option, or train on the cpu");
     TRY(NEW(optimizer, 1));
     *optimizer = (struct optimizer){.settings = *settings, .parameters = model->parameters, .finite = true};
-    if (on != NULL)
+    if (on != nullptr)
         optimizer->on = *on;
     TRY_TO(failed, NEW(optimizer->run, (size_t)model->tensors));
     for (int t = 0; t < model->tensors; t++)
@@ -70,7 +70,7 @@ failed:
 
 void optimizer_destroy(struct optimizer *optimizer)
 {
-    if (optimizer == NULL)
+    if (optimizer == nullptr)
         return;
     free(optimizer->run);
     free(optimizer);
@@ -193,7 +193,7 @@ SPECIALISED bool update_all(enum update_rule rule, const struct coefficients *wi
 {
     enum { LINE = 16, PIECE = 4 * LINE, AHEAD = 4 * PIECE };
     int bad = 0;
-    if (with->update->predicted != NULL)
+    if (with->update->predicted != nullptr)
         return predict_piece(rule, with, begin, end) == 0;
     for (; begin + AHEAD + PIECE <= end; begin += PIECE) {
         for (size_t k = 0; k < PIECE; k += LINE) {
@@ -242,7 +242,7 @@ static bool update_slice(const void *work, size_t begin, size_t end)
 static double squares(const float *values, size_t count)
 {
     enum { LANES = 8 };
-    double sum[LANES] = {0}, all = 0;
+    double sum[LANES] = {}, all = 0;
     size_t whole = count - count % LANES;
     for (size_t i = 0; i < whole; i += LANES)
         for (size_t k = 0; k < LANES; k++)
@@ -310,11 +310,11 @@ enum status optimizer_update(struct optimizer *optimizer, const struct update *u
     if (update->count < optimizer->parameters && !optimizer_takes_parts(optimizer))
         return fail(STATUS_INTERNAL,
                     "optimizer: a partial update is impossible, because this optimizer needs the whole gradient");
-    if (update->predicted != NULL && !optimizer_can_predict(optimizer))
+    if (update->predicted != nullptr && !optimizer_can_predict(optimizer))
         return fail(STATUS_INTERNAL, "optimizer: a direct prediction needs sgd, nesterov or lars");
-    if (optimizer_needs_squares(&optimizer->settings) && (update->squares == NULL || update->number == 0))
+    if (optimizer_needs_squares(&optimizer->settings) && (update->squares == nullptr || update->number == 0))
         return fail(STATUS_INTERNAL, "optimizer: adamw needs a vector of squares and the number of the update");
-    if (optimizer->on.ops != NULL)
+    if (optimizer->on.ops != nullptr)
         return optimizer->on.ops->update(optimizer->on.backend, &optimizer->settings, update);
     if (!update_on_host(optimizer, update))
         optimizer->finite = *finite = false;
@@ -333,9 +333,9 @@ enum status optimizer_combine(struct optimizer *optimizer, const struct combinat
 {
     if (sum->terms < 1 || sum->terms > COMBINATION_TERMS)
         return fail(STATUS_INTERNAL, "optimizer: a sum needs 1 to %d terms, not %d", COMBINATION_TERMS, sum->terms);
-    if (optimizer->on.ops != NULL)
-        return optimizer->on.ops->combine(optimizer->on.backend, sum, finite != NULL);
-    if (!run_slices(optimizer, combine_slice, sum, sum->offset, sum->count) && finite != NULL)
+    if (optimizer->on.ops != nullptr)
+        return optimizer->on.ops->combine(optimizer->on.backend, sum, finite != nullptr);
+    if (!run_slices(optimizer, combine_slice, sum, sum->offset, sum->count) && finite != nullptr)
         optimizer->finite = *finite = false;
     return STATUS_OK;
 }
@@ -343,7 +343,7 @@ enum status optimizer_combine(struct optimizer *optimizer, const struct combinat
 enum status optimizer_finite(struct optimizer *optimizer, bool *finite)
 {
     bool all = optimizer->finite;
-    if (optimizer->on.ops != NULL)
+    if (optimizer->on.ops != nullptr)
         TRY(optimizer->on.ops->updates_finite(optimizer->on.backend, &all));
     *finite = *finite && all;
     return STATUS_OK;

@@ -25,7 +25,7 @@ static bool both_have_names(const struct weights *weights, const struct data *da
     bool are_named = !weights->headless && json_array_size(weights->class_names) == (size_t)classes;
     for (int c = 0; are_named && c < classes; c++)
         are_named = json_is_string(name_in_weights(weights, c));
-    return are_named && facts.class_name != NULL;
+    return are_named && facts.class_name != nullptr;
 }
 
 /* Give class `number` of the data the first output in [first, end) that has its name and is not yet taken. */
@@ -33,7 +33,7 @@ static enum status take_output(const struct weights *weights, const struct data 
                                bool *taken, int32_t *output)
 {
     json_t *name = name_in_data(data, number);
-    if (name == NULL)
+    if (name == nullptr)
         return fail(STATUS_NO_MEMORY, "class names: out of memory");
     *output = CLASS_UNKNOWN;
     for (int k = first; k < end && *output == CLASS_UNKNOWN; k++) {
@@ -78,7 +78,7 @@ bool classes_differ(const struct weights *weights, const struct data *data, char
     for (int c = 0; !differs && c < data_classes(data) && c < weights->model->classes; c++) {
         json_t *name = name_in_data(data, c);
         const json_t *trained = name_in_weights(weights, c);
-        differs = name != NULL && !json_equal(name, trained);
+        differs = name != nullptr && !json_equal(name, trained);
         if (differs)
             (void)snprintf(difference, CLASS_DIFFERENCE_BYTES,
                            "class %d is %.80s in the data, but %.80s in the weights", c, json_string_value(name),

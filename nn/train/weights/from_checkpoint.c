@@ -28,10 +28,10 @@ static enum status create_model(const struct reading *reading, const struct chec
     const json_t *options = json_object_get(checkpoint_header(reading->main), "options");
     const char *name = json_string_value(json_object_get(options, "model"));
     const char *side = json_string_value(json_object_get(options, "image-size"));
-    struct model *one = NULL, **model = &reading->weights->model;
+    struct model *one = nullptr, **model = &reading->weights->model;
     long long size = 0;
     size_t bytes = 0;
-    if (name == NULL || side == NULL || parse_int(side, &size) < 0 || size < 1 || size > INT_MAX ||
+    if (name == nullptr || side == nullptr || parse_int(side, &size) < 0 || size < 1 || size > INT_MAX ||
         model_create(name, 1, (int)size, &one) < 0)
         return invalid(reading->main, "options");
     (void)checkpoint_has(file, "parameters", &bytes);
@@ -70,13 +70,13 @@ static enum status add_statistics(struct reading *reading, struct checkpoint *fi
 static enum status add_file(struct reading *reading, struct checkpoint *file)
 {
     struct weights *weights = reading->weights;
-    const bool first = weights->model == NULL;
+    const bool first = weights->model == nullptr;
     if (reading->ema && !checkpoint_has(file, "ema", &(size_t){0}))
         return fail(STATUS_USAGE, "checkpoint %s has no moving average: remove --ema, or train with it",
                     checkpoint_name(reading->main));
     if (first) {
         TRY(create_model(reading, file));
-        assert(weights->model != NULL);
+        assert(weights->model != nullptr);
         TRY(NEW(weights->values, weights->model->parameters + weights->model->state));
         TRY(NEW(reading->sum, weights->model->parameters + weights->model->state));
     }
@@ -108,14 +108,14 @@ static enum status read_mean(struct reading *reading)
     const json_t *normalisation = json_object_get(header, "normalisation");
     const bool shared = checkpoint_has(reading->main, "parameters", &(size_t){0});
     const size_t files = shared ? 1 : json_array_size(entries);
-    if (json_object_get(header, "rank") != NULL)
+    if (json_object_get(header, "rank") != nullptr)
         return fail(STATUS_USAGE, "checkpoint %s is one worker's part: pass the name without .worker-RANK",
                     checkpoint_name(reading->main));
     weights->step = (uint64_t)json_integer_value(json_object_get(header, "step"));
-    weights->of_worker_0 = entries == NULL;
+    weights->of_worker_0 = entries == nullptr;
     weights->training_set = weights_parse_training_set(header);
-    weights->has_normalisation = normalisation != NULL;
-    if (normalisation != NULL && !weights_parse_normalisation(normalisation, &weights->normalisation))
+    weights->has_normalisation = normalisation != nullptr;
+    if (normalisation != nullptr && !weights_parse_normalisation(normalisation, &weights->normalisation))
         return invalid(reading->main, "normalisation");
     size_t models = 0;
     for (size_t rank = 0; rank < files; rank++) {

@@ -66,7 +66,7 @@ enum status run_model_check(const struct run_model *files, bool is_resumed)
     const bool will_set_aside = is_resumed && file_is_plain(path);
     if (files->in_folder && !will_set_aside)
         TRY(output_check_new("--out", path));
-    return files->save != NULL ? check_save(files) : STATUS_OK;
+    return files->save != nullptr ? check_save(files) : STATUS_OK;
 }
 
 enum status run_model_set_aside(const char *folder)
@@ -92,7 +92,7 @@ static enum status write_to_folder(const char *folder, const struct weights *wei
 /* Another run can have taken the name since the start. */
 static enum status write_save(const struct run_model *files, const struct weights *weights)
 {
-    if (files->save == NULL || saves_to_folder_model(files))
+    if (files->save == nullptr || saves_to_folder_model(files))
         return STATUS_OK;
     TRY(check_save(files));
     const enum status status = weights_write(files->save, weights);

@@ -29,7 +29,7 @@ enum { LENGTH_BYTES = 8 };
 static size_t type_bytes(const char *dtype)
 {
     static const char *const types[] = {"BOOL|U8|I8|F8_E4M3|F8_E5M2", "F16|BF16|I16|U16", "F32|I32|U32", "F64|I64|U64"};
-    for (size_t k = 0; dtype != NULL && k < sizeof types / sizeof types[0]; k++)
+    for (size_t k = 0; dtype != nullptr && k < sizeof types / sizeof types[0]; k++)
         if (choice_index(types[k], dtype) >= 0)
             return (size_t)1 << k;
     return 0;
@@ -114,7 +114,7 @@ static enum status read_at(const struct safetensors *file, uint64_t offset, void
 /* Check the first bytes, which also tell what else the file is. */
 static enum status read_length(struct safetensors *file, uint64_t length, size_t *bytes)
 {
-    uint8_t first[32] = {0};
+    uint8_t first[32] = {};
     TRY(read_at(file, 0, first, length < sizeof first ? (size_t)length : sizeof first));
     const uint64_t header = load_le(first, LENGTH_BYTES);
     if (first[LENGTH_BYTES] != '{' && (memcmp(first, "PK\3\4", 4) == 0 || first[0] == 0x80))
@@ -139,7 +139,7 @@ static enum status parse_header(struct safetensors *file, char *text, size_t byt
     json_error_t error;
     TRY(read_at(file, LENGTH_BYTES, text, bytes));
     file->tensors = json_loadb(text, bytes, JSON_REJECT_DUPLICATES, &error);
-    if (file->tensors == NULL)
+    if (file->tensors == nullptr)
         return fail(STATUS_FORMAT, "its header is invalid: %s" CURE, error.text);
     file->metadata = json_incref(json_object_get(file->tensors, METADATA));
     (void)json_object_del(file->tensors, METADATA);
@@ -149,8 +149,8 @@ static enum status parse_header(struct safetensors *file, char *text, size_t byt
 enum status safetensors_open(const char *path, struct safetensors *file)
 {
     struct stat about;
-    struct range *range = NULL;
-    char *text = NULL;
+    struct range *range = nullptr;
+    char *text = nullptr;
     size_t bytes = 0;
     enum status status;
     *file = (struct safetensors){.fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK)}; /* do not block on a pipe */
@@ -181,7 +181,7 @@ void safetensors_close(struct safetensors *file)
 enum status safetensors_read(const struct safetensors *file, const json_t *tensor, float *to)
 {
     const char *dtype = json_string_value(json_object_get(tensor, "dtype"));
-    const struct range range = range_of(NULL, tensor);
+    const struct range range = range_of(nullptr, tensor);
     const size_t bytes = (size_t)(range.end - range.begin);
     uint16_t *halves;
     if (strcmp(dtype, "F32") == 0)
@@ -204,7 +204,7 @@ static enum status write_header(struct file_writer *writer, const struct safeten
                                 json_t *metadata)
 {
     json_t *header = json_pack("{sO}", METADATA, metadata);
-    struct text text = {0};
+    struct text text = {};
     for (size_t k = 0, at = 0, bytes = 0; k < count; k++, at += bytes) {
         (void)tensor_bytes(tensor[k].dtype, tensor[k].shape, &bytes);
         header = JSON_EXTEND(
@@ -212,10 +212,10 @@ static enum status write_header(struct file_writer *writer, const struct safeten
                                                "data_offsets", (json_int_t)at, (json_int_t)(at + bytes))});
     }
     char *dump = json_dumps(header, JSON_COMPACT);
-    if (dump != NULL)
+    if (dump != nullptr)
         text_addf(&text, "%s%*s", dump, (int)(-strlen(dump) % LENGTH_BYTES), ""); /* the padding aligns the tensors */
     const uint64_t length = text.length;
-    enum status status = dump != NULL ? text_check(&text) : fail(STATUS_NO_MEMORY, "out of memory for the header");
+    enum status status = dump != nullptr ? text_check(&text) : fail(STATUS_NO_MEMORY, "out of memory for the header");
     TRY_TO(done, status);
     TRY_TO(done, file_append(writer, &length, sizeof length));
     status = file_append(writer, text.data, text.length);

@@ -101,7 +101,7 @@ static void plain_name(const char *name, struct text *plain)
 /* Find the modules that begin the plain names of all tensors, such as "backbone.". No model of ours has such a prefix. */
 static void find_prefix(json_t *tensors, struct text *prefix)
 {
-    struct text plain = {0};
+    struct text plain = {};
     size_t length = SIZE_MAX;
     const char *name;
     json_t *tensor;
@@ -139,7 +139,7 @@ static enum status check_naming(const json_t *tensors)
 
 static enum status index_tensors(struct reading *reading)
 {
-    struct text plain = {0}, prefix = {0};
+    struct text plain = {}, prefix = {};
     TRY(check_naming(reading->file.tensors));
     find_prefix(reading->file.tensors, &prefix);
     enum status status = text_check(&prefix);
@@ -152,7 +152,7 @@ static enum status index_tensors(struct reading *reading)
         if (status < 0 || ends_with(text_string(&plain), COUNTER))
             continue;
         const char *key = plain.length >= prefix.length ? text_string(&plain) + prefix.length : "";
-        if (json_object_get(reading->tensors, key) != NULL)
+        if (json_object_get(reading->tensors, key) != nullptr)
             status = fail(STATUS_FORMAT, "tensor %.200s appears twice: save only one model", key);
         else if (plain.failed || json_object_set(reading->tensors, key, tensor) != 0)
             status = fail(STATUS_NO_MEMORY, "out of memory for the names of the tensors");
@@ -199,7 +199,7 @@ static enum status guess_model(struct reading *reading, char name[NAME_BYTES])
 /* timm describes its files in a config.json beside them. Other programs' files of that name lack "pretrained_cfg". */
 static enum status read_config(const char *path, const char *model, json_t *about)
 {
-    char name[PATH_MAX], *text = NULL;
+    char name[PATH_MAX], *text = nullptr;
     size_t length = 0;
     json_error_t error;
     enum status status = STATUS_OK;
@@ -209,10 +209,10 @@ static enum status read_config(const char *path, const char *model, json_t *abou
     TRY(file_read(name, CONFIG_MOST, &text, &length));
     json_t *config = json_loadb(text, length, 0, &error), *input = json_object_get(config, "pretrained_cfg");
     const char *architecture = json_string_value(json_object_get(config, "architecture"));
-    if (config == NULL)
+    if (config == nullptr)
         status =
             fail(STATUS_FORMAT, "%s, line %d: %s: correct the file, or move it away", name, error.line, error.text);
-    else if (input != NULL && architecture != NULL && strcmp(architecture, model) != 0)
+    else if (input != nullptr && architecture != nullptr && strcmp(architecture, model) != 0)
         status = fail(STATUS_FORMAT, "%s describes \"%.100s\", not %s: move it away if it belongs to other weights",
                       name, architecture, model);
     (void)json_object_set(about, "mean", json_object_get(input, "mean"));
@@ -229,7 +229,8 @@ static enum status read_metadata(struct reading *reading)
     static const char *const keys[] = {"classes", "image_size", "mean", "std", "class_names", "training_set"};
     for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++) {
         const char *text = json_string_value(json_object_get(reading->file.metadata, keys[k]));
-        if (text != NULL && json_object_set_new(reading->about, keys[k], json_loads(text, JSON_DECODE_ANY, NULL)) != 0)
+        if (text != nullptr &&
+            json_object_set_new(reading->about, keys[k], json_loads(text, JSON_DECODE_ANY, nullptr)) != 0)
             return fail(STATUS_FORMAT, "\"%s\" in its metadata is not JSON: correct or remove it", keys[k]);
     }
     return STATUS_OK;
@@ -247,12 +248,12 @@ static enum status create_model(struct reading *reading, const char *name, struc
     const json_t *size = json_object_get(reading->about, "image_size"),
                  *stated = json_object_get(reading->about, "classes");
     struct model *one;
-    TRY(model_create(name, 1, size != NULL ? as_int(size) : USUAL_SIZE, &one));
+    TRY(model_create(name, 1, size != nullptr ? as_int(size) : USUAL_SIZE, &one));
     const json_t *rows = json_array_get(shape_of(reading, one->tensor[one->tensors - 2].name), 0);
-    const int classes = rows != NULL ? as_int(rows) : 1, side = one->image_size;
-    weights->headless = rows == NULL && shape_of(reading, one->tensor[one->tensors - 1].name) == NULL;
+    const int classes = rows != nullptr ? as_int(rows) : 1, side = one->image_size;
+    weights->headless = rows == nullptr && shape_of(reading, one->tensor[one->tensors - 1].name) == nullptr;
     model_destroy(one);
-    if (rows != NULL && stated != NULL && as_int(stated) != classes)
+    if (rows != nullptr && stated != nullptr && as_int(stated) != classes)
         return fail(STATUS_FORMAT, "its last layer has %d classes, which contradicts its metadata: correct that",
                     classes);
     return model_create(name, classes, side, &weights->model);
@@ -263,21 +264,22 @@ static enum status describe(struct reading *reading, const char *wanted, struct 
     const char *stated = json_string_value(json_object_get(reading->file.metadata, "chorale_model"));
     char name[NAME_BYTES] = "";
     reading->about = json_object();
-    if (stated != NULL || wanted != NULL)
-        (void)snprintf(name, sizeof name, "%s", stated != NULL ? stated : wanted);
+    if (stated != nullptr || wanted != nullptr)
+        (void)snprintf(name, sizeof name, "%s", stated != nullptr ? stated : wanted);
     else
         TRY(guess_model(reading, name));
-    if (stated != NULL)
+    if (stated != nullptr)
         TRY(read_metadata(reading));
     else
         TRY(read_config(text_string(&weights->path), name, reading->about));
-    const bool own = json_object_get(reading->about, "mean") != NULL || json_object_get(reading->about, "std") != NULL;
+    const bool own =
+        json_object_get(reading->about, "mean") != nullptr || json_object_get(reading->about, "std") != nullptr;
     weights->normalisation = DATA_IMAGENET;
-    weights->assumes_imagenet = !own && stated == NULL;
+    weights->assumes_imagenet = !own && stated == nullptr;
     weights->has_normalisation = own || weights->assumes_imagenet;
     if (own && !weights_parse_normalisation(reading->about, &weights->normalisation))
         return fail(STATUS_FORMAT, "\"mean\" or \"std\" in %s is invalid: each needs three numbers",
-                    stated != NULL ? "its metadata" : "the config.json next to it");
+                    stated != nullptr ? "its metadata" : "the config.json next to it");
     weights->class_names = json_incref(json_object_get(reading->about, "class_names"));
     weights->training_set = weights_parse_training_set(reading->about);
     const enum status status = create_model(reading, name, weights);
@@ -301,7 +303,7 @@ static enum status check_entries(const struct reading *reading, const struct wei
     json_t *tensor;
     for (entry = first; entry < end && !(entry->in_head && weights->headless); entry++) {
         const json_t *shape = shape_of(reading, entry->name);
-        if (shape == NULL)
+        if (shape == nullptr)
             return fail(STATUS_FORMAT, "tensor %s of %s is missing: save the whole state_dict(), or check --model",
                         entry->name, model);
         if (!json_equal(shape, entry->shape))
@@ -348,7 +350,7 @@ static enum status read_file(struct reading *reading, const char *model, struct 
 
 enum status weights_from_safetensors(const char *model, struct weights *weights)
 {
-    struct reading reading = {.tensors = NULL};
+    struct reading reading = {.tensors = nullptr};
     const enum status status = read_file(&reading, model, weights);
     safetensors_close(&reading.file);
     json_decref(reading.tensors);
@@ -373,7 +375,7 @@ static json_t *metadata_of(const struct weights *weights)
     json_object_foreach(about, key, value)
     {
         char *text = json_dumps(value, JSON_ENCODE_ANY | JSON_REAL_PRECISION(9));
-        if (text == NULL || strlen(text) < SAFETENSORS_HEADER_MOST / 4)
+        if (text == nullptr || strlen(text) < SAFETENSORS_HEADER_MOST / 4)
             metadata = JSON_EXTEND(metadata, {key, json_string(text)});
         free(text);
     }
@@ -411,7 +413,7 @@ static enum status write_entries(const char *path, const struct weights *weights
 enum status weights_write(const char *path, const struct weights *weights)
 {
     struct entries list = {.count = 0};
-    struct region memory = {0};
+    struct region memory = {};
     if (!all_finite(weights->values, weights->model->parameters + weights->model->state))
         return fail(STATUS_FORMAT, "%s: the model has values that are not finite: lower --lr", path);
     enum status status = list_entries(weights->model, &list);

@@ -14,9 +14,9 @@
 /* Returns a new reference, or NULL. */
 static json_t *load_summary(const char *folder)
 {
-    struct text path = {0};
+    struct text path = {};
     const char *name = run_folder_file(folder, "summary.json", &path);
-    json_t *summary = file_is_plain(name) ? json_load_file(name, 0, NULL) : NULL;
+    json_t *summary = file_is_plain(name) ? json_load_file(name, 0, nullptr) : nullptr;
     text_release(&path);
     return summary;
 }
@@ -34,8 +34,8 @@ static bool finished_with_model(const char *folder, uint64_t step)
 /* Releases up to 0.8.0 wrote FINAL_MODEL. It is outdated if the run was extended beyond it. */
 static bool has_former_model(const char *folder, uint64_t step)
 {
-    struct text path = {0};
-    struct checkpoint *file = NULL;
+    struct text path = {};
+    struct checkpoint *file = nullptr;
     const bool is_readable = checkpoint_open(run_folder_file(folder, FINAL_MODEL, &path), &file) >= 0;
     const bool is_outdated =
         is_readable && (uint64_t)json_integer_value(json_object_get(checkpoint_header(file), "step")) < step;
@@ -47,7 +47,7 @@ static bool has_former_model(const char *folder, uint64_t step)
 /* A folder is a run's, or a download from a model hub. */
 static enum status choose_file(const char *folder, bool ema, struct text *path)
 {
-    uint64_t *steps = NULL;
+    uint64_t *steps = nullptr;
     size_t count = 0;
     TRY(checkpoint_list(folder, &steps, &count));
     const uint64_t newest = count > 0 ? steps[0] : 0;
@@ -80,7 +80,7 @@ static bool all_equal(const json_t *array)
 static bool take_mean_statistics(const char *folder, struct weights *weights)
 {
     const struct model *model = weights->model;
-    struct weights last = {.model = NULL};
+    struct weights last = {.model = nullptr};
     checkpoint_path(folder, weights->step, -1, &last.path);
     const bool found = weights_from_checkpoint(false, &last) >= 0 && last.model->parameters == model->parameters &&
                        last.model->state == model->state;
@@ -102,9 +102,9 @@ static void take_class_names(const json_t *summary, struct weights *weights)
  * with equal models. */
 static enum status consult_summary(bool wants_result, struct weights *weights)
 {
-    struct text folder = {0};
+    struct text folder = {};
     enum status status = checkpoint_folder(text_string(&weights->path), &folder);
-    json_t *summary = status >= 0 ? load_summary(text_string(&folder)) : NULL;
+    json_t *summary = status >= 0 ? load_summary(text_string(&folder)) : nullptr;
     const uint64_t steps = (uint64_t)json_integer_value(json_object_get(summary, "steps"));
     if (wants_result && steps > weights->step)
         status = fail(STATUS_REFUSED,
@@ -129,7 +129,7 @@ static enum status consult_summary(bool wants_result, struct weights *weights)
 enum status weights_read(const char *path, const char *model, bool ema, struct weights *weights)
 {
     const bool is_folder = file_is_folder(path);
-    *weights = (struct weights){.model = NULL};
+    *weights = (struct weights){.model = nullptr};
     if (is_folder)
         TRY(choose_file(path, ema, &weights->path));
     else
@@ -146,7 +146,7 @@ enum status weights_read(const char *path, const char *model, bool ema, struct w
         if (ema)
             return fail(STATUS_USAGE, "%s: only checkpoints have a moving average: remove --ema", path);
     }
-    if (model != NULL && strcmp(model, weights->model->name) != 0)
+    if (model != nullptr && strcmp(model, weights->model->name) != 0)
         return fail(STATUS_USAGE, "%s: it holds %s, not %s: remove --model", path, weights->model->name, model);
     return STATUS_OK;
 }
@@ -157,7 +157,7 @@ void weights_release(struct weights *weights)
     model_destroy(weights->model);
     free(weights->values);
     json_decref(weights->class_names);
-    *weights = (struct weights){.model = NULL};
+    *weights = (struct weights){.model = nullptr};
 }
 
 void weights_warn(const struct weights *weights, void (*note)(void *context, const char *line), void *context)
@@ -195,7 +195,7 @@ bool weights_are_in(const struct weights *weights, const char *path)
 {
     const struct model *model = weights->model;
     const size_t bytes = (model->parameters + model->state) * sizeof(float);
-    struct weights stored = {.model = NULL};
+    struct weights stored = {.model = nullptr};
     const bool is_readable = file_is_plain(path) && weights_read(path, model->name, false, &stored) >= 0;
     const bool is_equal = is_readable && stored.model->parameters == model->parameters &&
                           memcmp((const void *)stored.values, (const void *)weights->values, bytes) == 0;
@@ -222,8 +222,8 @@ void weights_describe(struct weights *weights, const struct data *data)
         weights->normalisation = data_normalisation(data);
     weights->has_normalisation = true;
     json_decref(weights->class_names);
-    weights->class_names = facts.class_name != NULL ? json_array() : NULL;
-    for (int c = 0; facts.class_name != NULL && c < data_classes(data); c++)
+    weights->class_names = facts.class_name != nullptr ? json_array() : nullptr;
+    for (int c = 0; facts.class_name != nullptr && c < data_classes(data); c++)
         (void)json_array_append_new(weights->class_names, json_name(facts.class_name[c]));
 }
 
@@ -267,5 +267,5 @@ struct training_set weights_parse_training_set(const json_t *object)
     json_int_t holdout;
     if (json_unpack(json_object_get(object, "training_set"), "{ss sI}", "hash", &hash, "holdout", &holdout) != 0)
         return (struct training_set){.hash = 0};
-    return (struct training_set){.hash = strtoull(hash, NULL, 16), .holdout = (size_t)holdout};
+    return (struct training_set){.hash = strtoull(hash, nullptr, 16), .holdout = (size_t)holdout};
 }

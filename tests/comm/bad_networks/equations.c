@@ -45,7 +45,7 @@ static bool are_equal(const struct version *one, const struct version *other)
 static struct version *find(const struct version *wanted)
 {
     struct version *version = versions;
-    while (version != NULL && !are_equal(version, wanted))
+    while (version != nullptr && !are_equal(version, wanted))
         version = version->next;
     return version;
 }
@@ -93,7 +93,7 @@ static bool follows_from(const struct version *version, const struct version *fr
     site_set trained_by = 0;
     if (step_after(from) != version->step)
         return false;
-    for (const struct version *copy = versions; copy != NULL; copy = copy->next)
+    for (const struct version *copy = versions; copy != nullptr; copy = copy->next)
         trained_by |= are_equal(copy, from) ? copy->trained_by : 0;
     for (site_set sites = trained_by; sites != 0; sites = (sites - 1) & trained_by) {
         const struct version next = exchange(from, sites);
@@ -105,10 +105,10 @@ static bool follows_from(const struct version *version, const struct version *fr
 
 static bool is_possible(const struct version *version)
 {
-    for (const struct version *from = versions; from != NULL; from = from->next)
+    for (const struct version *from = versions; from != nullptr; from = from->next)
         if (follows_from(version, from, 0))
             return true;
-    return find(version) != NULL;
+    return find(version) != nullptr;
 }
 
 /* ---- what the trainers report ---- */

@@ -31,7 +31,7 @@ struct process *faults_process(int site)
 
 static bool runs(const struct site_runner *site)
 {
-    return site->process != NULL && !site->process->has_ended;
+    return site->process != nullptr && !site->process->has_ended;
 }
 
 static bool may_fail(int site)
@@ -44,7 +44,7 @@ static bool may_fail(int site)
 static const struct model *draw_checkpoint(const struct site_runner *site)
 {
     if (site->checkpoints == 0 || draw_chance(0.25))
-        return NULL;
+        return nullptr;
     return memcpy(allocate(sizeof site->latest), draw_chance(0.7) ? &site->latest : &site->old, sizeof site->latest);
 }
 
@@ -54,8 +54,8 @@ static void start(void *context)
     struct site_runner *site = context;
     if (runs(site) || site->is_finished)
         return;
-    const bool moves = site->process != NULL && site->number != scenario.hub && draw_chance(0.1);
-    if (site->process != NULL)
+    const bool moves = site->process != nullptr && site->number != scenario.hub && draw_chance(0.1);
+    if (site->process != nullptr)
         properties_restart(site->process);
     network.host[site->number].is_down = false;
     network.host[site->number].lookup_s = 0;
@@ -309,7 +309,7 @@ void faults_note_round(uint64_t step, site_set training)
     if (has_victim && site->number == scenario.victim && step == scenario.victims_step)
         after(draw_between(0.01, 2) * scenario.round_s, strike_victim, site);
     if (faults.turns_tables && draw_chance(per_round / set_size(training)))
-        after(draw_between(0.01, 2) * scenario.round_s, turn_the_tables, NULL);
+        after(draw_between(0.01, 2) * scenario.round_s, turn_the_tables, nullptr);
 }
 
 /* ---- the calm ---- */
@@ -348,6 +348,6 @@ void faults_begin(void)
     faults.zeal = draw_between(0.7, 3);
     faults.turns_tables = draw_chance(0.5);
     faults.interval_s = scenario.deadline * draw_between(0.2, 4);
-    after(draw_between(0.3, 1 + (double)scenario.steps * scenario.step_s[0]), strike_again_and_again, NULL);
-    after(scenario.calm_s, become_calm, NULL);
+    after(draw_between(0.3, 1 + (double)scenario.steps * scenario.step_s[0]), strike_again_and_again, nullptr);
+    after(scenario.calm_s, become_calm, nullptr);
 }

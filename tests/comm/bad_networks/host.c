@@ -38,7 +38,7 @@ SEAM(enum status, plan_create)
 {
     static struct method_plan *plans[2][SITES_MOST + 1];
     struct method_plan **kept = &plans[spec_gathers(spec)][layout->workers];
-    if (*kept == NULL)
+    if (*kept == nullptr)
         TRY(REAL(plan_create)(spec, layout, seed, kept));
     *plan = *kept;
     return STATUS_OK;
@@ -59,7 +59,7 @@ SEAM(pid_t, getpid)(void)
 SEAM(int, pthread_sigmask)(int how, const sigset_t *set, sigset_t *former)
 {
     (void)how, (void)set;
-    return former != NULL ? sigemptyset(former) : 0;
+    return former != nullptr ? sigemptyset(former) : 0;
 }
 
 /* The simulated processes never fork, and must not share the lock of site_forks.c. */

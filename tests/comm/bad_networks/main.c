@@ -96,8 +96,8 @@ int main(int argc, char **argv)
         (void)fprintf(stderr, "usage: %s SEED, or %s FIRST COUNT\n", argv[0], argv[0]);
         return 2;
     }
-    (void)setvbuf(stdout, NULL, _IOLBF, 0);
-    outcome = mmap(NULL, sizeof *outcome, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    (void)setvbuf(stdout, nullptr, _IOLBF, 0);
+    outcome = mmap(nullptr, sizeof *outcome, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (outcome == MAP_FAILED) {
         perror("mmap");
         return 2;

@@ -29,8 +29,8 @@ static struct file *listeners;
 
 static void push(struct packet_queue *queue, struct packet *packet)
 {
-    packet->next = NULL;
-    *(queue->first != NULL ? &queue->last->next : &queue->first) = packet;
+    packet->next = nullptr;
+    *(queue->first != nullptr ? &queue->last->next : &queue->first) = packet;
     queue->last = packet;
 }
 
@@ -60,10 +60,10 @@ static double draw_delay_s(const struct file *socket)
 static void transmit(struct file *socket, enum packet_kind kind, const void *data, size_t bytes, double duration_s)
 {
     struct packet *packet = allocate(sizeof *packet + bytes);
-    const bool is_first = socket->outgoing.first == NULL;
+    const bool is_first = socket->outgoing.first == nullptr;
     packet->kind = kind;
     packet->bytes = bytes;
-    if (data != NULL)
+    if (data != nullptr)
         memcpy(packet->data, data, bytes);
     packet->arrives_s =
         fmax(now_s() + draw_delay_s(socket), is_first ? 0 : socket->outgoing.last->arrives_s) + duration_s;
@@ -74,7 +74,7 @@ static void transmit(struct file *socket, enum packet_kind kind, const void *dat
 
 static void signal_peer(struct file *socket, enum packet_kind kind)
 {
-    transmit(socket, kind, NULL, 0, 0);
+    transmit(socket, kind, nullptr, 0, 0);
 }
 
 void network_send(struct file *socket, const void *data, size_t bytes, bool is_model)
@@ -100,7 +100,7 @@ static void send_keepalive(void *context)
     struct file *socket = context;
     if (socket->error != 0)
         return;
-    if (socket->is_connected && socket->outgoing.first == NULL)
+    if (socket->is_connected && socket->outgoing.first == nullptr)
         signal_peer(socket, KEEPALIVE);
     after(KEEPALIVE_S, send_keepalive, socket);
 }
@@ -120,23 +120,23 @@ static const struct defect *find_firewall(const struct file *socket)
     const struct defect *from = &network.host[socket->own.host].defect, *to = &network.host[socket->other.host].defect;
     const unsigned port = 1U << (socket->other.port - FIRST_PORT) % PORTS_PER_SITE;
     if (is_local(socket))
-        return NULL;
+        return nullptr;
     if ((from->closed_out & port) != 0)
         return from;
-    return (to->closed_in & port) != 0 || to->is_behind_nat ? to : NULL;
+    return (to->closed_in & port) != 0 || to->is_behind_nat ? to : nullptr;
 }
 
 static bool is_lost(const struct file *socket, const struct packet *packet)
 {
     const struct host *from = &network.host[socket->own.host], *to = &network.host[socket->other.host];
-    const struct defect *firewall = packet->kind == SYN ? find_firewall(socket) : NULL;
+    const struct defect *firewall = packet->kind == SYN ? find_firewall(socket) : nullptr;
     if (is_local(socket))
         return false;
     if (to->is_down || socket->is_forgotten || now_s() < link_of(socket)->cut_until_s)
         return true;
     if (packet->bytes > NARROW_BYTES && (from->defect.drops_full_packets || to->defect.drops_full_packets))
         return true;
-    if (firewall != NULL && !firewall->rejects)
+    if (firewall != nullptr && !firewall->rejects)
         return true;
     return now_s() < link_of(socket)->lossy_until_s && draw_chance(0.2);
 }
@@ -146,7 +146,7 @@ static bool is_lost(const struct file *socket, const struct packet *packet)
 static struct file *find_listener(struct endpoint at)
 {
     struct file *listener = listeners;
-    while (listener != NULL && (listener->own.host != at.host || listener->own.port != at.port))
+    while (listener != nullptr && (listener->own.host != at.host || listener->own.port != at.port))
         listener = listener->next;
     return listener;
 }
@@ -162,7 +162,7 @@ static void take_syn(struct file *client)
     struct file *server = allocate(sizeof *server);
     *server = (struct file){.own = client->other, .other = client->own, .peer = client, .is_connected = true};
     client->peer = server;
-    if (find_listener(server->own) == NULL || find_firewall(client) != NULL)
+    if (find_listener(server->own) == nullptr || find_firewall(client) != nullptr)
         reset(server);
     else
         signal_peer(server, SYN_ACK);
@@ -171,12 +171,12 @@ static void take_syn(struct file *client)
 static void take_ack(struct file *server)
 {
     struct file *listener = find_listener(server->own);
-    if (listener == NULL) {
+    if (listener == nullptr) {
         reset(server);
         return;
     }
     struct file **end = &listener->backlog;
-    while (*end != NULL)
+    while (*end != nullptr)
         end = &(*end)->next;
     *end = server;
     thread_wake(listener->waiter);
@@ -215,7 +215,7 @@ static void retry(struct file *socket, const struct packet *packet)
         packet->arrives_s + (socket->user_timeout_s > 0 ? socket->user_timeout_s : GIVE_UP_S) - now_s();
     if (left_s < 1e-6 || (socket->is_closed && packet->kind == SYN)) {
         socket->error = ETIMEDOUT;
-        socket->outgoing.first = NULL;
+        socket->outgoing.first = nullptr;
         thread_wake(socket->waiter);
         return;
     }
@@ -228,7 +228,7 @@ static void deliver_first(void *context)
 {
     struct file *socket = context;
     struct packet *packet = socket->outgoing.first;
-    if (packet == NULL)
+    if (packet == nullptr)
         return;
     if (is_lost(socket, packet)) {
         retry(socket, packet);
@@ -236,7 +236,7 @@ static void deliver_first(void *context)
     }
     socket->retry_s = 0;
     socket->outgoing.first = packet->next;
-    if (packet->next != NULL)
+    if (packet->next != nullptr)
         after(fmax(packet->next->arrives_s - now_s(), 0), deliver_first, socket);
     if (packet->kind == SYN)
         take_syn(socket);
@@ -247,7 +247,7 @@ static void deliver_first(void *context)
 size_t network_receive(struct file *socket, void *data, size_t bytes)
 {
     size_t got = 0;
-    while (got < bytes && socket->incoming.first != NULL) {
+    while (got < bytes && socket->incoming.first != nullptr) {
         struct packet *packet = socket->incoming.first;
         const size_t left = packet->bytes - packet->taken, count = left < bytes - got ? left : bytes - got;
         memcpy((char *)data + got, packet->data + packet->taken, count);
@@ -265,7 +265,7 @@ size_t network_receive(struct file *socket, void *data, size_t bytes)
 
 bool network_listen(struct file *socket)
 {
-    if (find_listener(socket->own) != NULL)
+    if (find_listener(socket->own) != nullptr)
         return false;
     socket->kind = FILE_LISTENER;
     socket->next = listeners;
@@ -276,7 +276,7 @@ bool network_listen(struct file *socket)
 struct file *network_accept(struct file *listener)
 {
     struct file *socket = listener->backlog;
-    if (socket != NULL)
+    if (socket != nullptr)
         listener->backlog = socket->next;
     return socket;
 }
@@ -292,7 +292,7 @@ void network_shut_down(struct file *socket)
 
 void network_close(struct file *file)
 {
-    file->waiter = NULL;
+    file->waiter = nullptr;
     network_shut_down(file);
     file->is_closed = true;
     if (file->kind != FILE_LISTENER)
@@ -301,7 +301,7 @@ void network_close(struct file *file)
     while (*at != file)
         at = &(*at)->next;
     *at = file->next;
-    for (struct file *socket; (socket = network_accept(file)) != NULL;)
+    for (struct file *socket; (socket = network_accept(file)) != nullptr;)
         reset(socket);
 }
 
@@ -313,23 +313,23 @@ void network_end_process(struct process *process, bool crashes_host)
     network.host[process->site].is_down = crashes_host;
     for (int fd = 0; fd < FILES_MOST; fd++) {
         struct file *file = process->file[fd];
-        if (file == NULL)
+        if (file == nullptr)
             continue;
         network_close(file);
         if (crashes_host)
-            file->outgoing.first = NULL;
+            file->outgoing.first = nullptr;
     }
 }
 
 void network_forget_connection(const struct process *process)
 {
-    struct file *chosen = NULL;
+    struct file *chosen = nullptr;
     for (int fd = 0, seen = 0; fd < FILES_MOST; fd++) {
         struct file *file = process->file[fd];
-        if (file != NULL && file->is_connected && !is_local(file) && draw_below(++seen) == 0)
+        if (file != nullptr && file->is_connected && !is_local(file) && draw_below(++seen) == 0)
             chosen = file;
     }
-    if (chosen == NULL)
+    if (chosen == nullptr)
         return;
     chosen->is_forgotten = chosen->peer->is_forgotten = true;
     note("a firewall forgets the connection between port %d of site %d and port %d of site %d", chosen->own.port,
@@ -341,9 +341,9 @@ void network_reset_connections(const struct process *process)
     note("the connections of site %d are reset", process->site);
     for (int fd = 0; fd < FILES_MOST; fd++) {
         struct file *file = process->file[fd];
-        if (file == NULL || !file->is_connected || is_local(file))
+        if (file == nullptr || !file->is_connected || is_local(file))
             continue;
-        file->incoming.first = NULL;
+        file->incoming.first = nullptr;
         file->error = ECONNRESET;
         reset(file);
         thread_wake(file->waiter);

@@ -31,7 +31,7 @@ static struct observed_exchange *exchanges;
 
 static struct observed_generation *find_generation(const struct job_generation *elected)
 {
-    for (struct observed_generation *known = generations; known != NULL; known = known->next)
+    for (struct observed_generation *known = generations; known != nullptr; known = known->next)
         if (memcmp(known->elected.token, elected->token, sizeof elected->token) == 0)
             return known;
     struct observed_generation *generation = allocate(sizeof *generation);
@@ -51,7 +51,7 @@ SEAM(void, election_begin)(struct election *election, uint64_t freshness)
 
 SEAM(void, election_close)(struct election *election)
 {
-    this_process()->life->replica = NULL;
+    this_process()->life->replica = nullptr;
     REAL(election_close)(election);
 }
 
@@ -160,7 +160,7 @@ static struct observed_exchange *find_exchange(const struct observed_generation 
     struct observed_exchange wanted = {.generation = generation, .time_s = entry->time_s, .next = exchanges};
     for (int i = 0; i < entry->members; i++)
         wanted.members |= set_of(generation->elected.site[entry->member[i].rank]);
-    for (struct observed_exchange *known = exchanges; known != NULL; known = known->next)
+    for (struct observed_exchange *known = exchanges; known != nullptr; known = known->next)
         if (known->generation == generation && known->members == wanted.members && known->time_s == wanted.time_s)
             return known;
     return exchanges = memcpy(allocate(sizeof wanted), &wanted, sizeof wanted);
@@ -170,8 +170,8 @@ SEAM(enum status, site_exchange)
 (struct site_method *method, struct comm *comm, const struct meetings_entry *entry, size_t *bytes)
 {
     struct life *life = this_process()->life;
-    life->exchange = entry->kind == ENTRY_MEETING ? find_exchange(life->generation, entry) : NULL;
-    if (life->exchange != NULL)
+    life->exchange = entry->kind == ENTRY_MEETING ? find_exchange(life->generation, entry) : nullptr;
+    if (life->exchange != nullptr)
         life->exchange->applied |= set_of(this_process()->site);
     faults_note_phase(entry->finishes ? 0.4 : 0.07, 80);
     return REAL(site_exchange)(method, comm, entry, bytes);
@@ -181,7 +181,7 @@ SEAM(void, site_method_undo)(struct site_method *method)
 {
     const struct life *life = this_process()->life;
     note("site %d undoes an exchange", this_process()->site);
-    if (life->exchange != NULL)
+    if (life->exchange != nullptr)
         life->exchange->applied &= ~set_of(this_process()->site);
     outcome->undone++;
     REAL(site_method_undo)(method);
@@ -197,7 +197,7 @@ SEAM(enum status, final_agree)(struct replica *replica, struct generation *gener
         const int site = generation->elected.site[rank];
         const struct process *process = faults_process(site);
         const bool is_member = process->life == this_process()->life->generation->life[site];
-        if (is_member && process->life->replica != NULL && !process->has_ended &&
+        if (is_member && process->life->replica != nullptr && !process->has_ended &&
             process->life->replica->final_epoch < replica->epoch)
             violation("the final model counts as common, but site %d could still train on", site);
     }

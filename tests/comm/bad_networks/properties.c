@@ -55,7 +55,7 @@ void properties_start(const struct model *model, bool may_give_up)
 
 static bool is_near(float value, float expected)
 {
-    const float tolerance = scenario.wire != NULL ? 0.05F : 1e-3F;
+    const float tolerance = scenario.wire != nullptr ? 0.05F : 1e-3F;
     return fabsf(value - expected) <= tolerance * (1 + fabsf(expected));
 }
 
@@ -101,7 +101,7 @@ static void check_forward(int site, const struct life *life, const chorale_round
 /* Sites store nothing. So one that is restarted at the very end can help a stale site to end the job again. */
 static bool is_end_forgotten(void)
 {
-    for (const struct life *life = seen.restarted; life != NULL; life = life->next_restarted)
+    for (const struct life *life = seen.restarted; life != nullptr; life = life->next_restarted)
         if (life->knows_of_end)
             return true;
     return false;
@@ -125,7 +125,7 @@ static void check_final(int site, const chorale_round *round, const struct model
         violation("site %d ends with a model that has had no round", site);
     if (!scenario_is_majority(round->living)) {
         outcome->unconfirmed++;
-        if (round->warning == NULL || round->living != set_of(site))
+        if (round->warning == nullptr || round->living != set_of(site))
             violation("site %d ends without a majority, and is not told so", site);
         return;
     }
@@ -147,7 +147,7 @@ void properties_round(const chorale_round *round, const struct model *model)
     struct life *life = this_process()->life;
     note("site %d gets %s %d of job %04x among %s, donor %d%s%s", site, round->steps > 0 ? "step" : "the final step",
          (int)round->step, (uint16_t)round->job, set_text(round->living).text, round->donor,
-         round->warning != NULL ? "; " : "", round->warning != NULL ? round->warning : "");
+         round->warning != nullptr ? "; " : "", round->warning != nullptr ? round->warning : "");
     check_whole(site, model);
     check_discarded(site, round);
     check_forward(site, life, round);
@@ -156,7 +156,7 @@ void properties_round(const chorale_round *round, const struct model *model)
         check_final(site, round, model);
     if (life->has_trained && round->donor < 0 && !life->has_founded)
         seen.progress_s = now_s();
-    if (round->warning != NULL && strstr(round->warning, "is left out, because") != NULL)
+    if (round->warning != nullptr && strstr(round->warning, "is left out, because") != nullptr)
         seen.has_named_victim = true;
     life->has_trained = true;
     life->has_founded = false;
@@ -180,7 +180,7 @@ void properties_wait(const char *message)
         return;
     note("%s", message);
     (void)snprintf(life->waits_for, sizeof life->waits_for, "%s", message);
-    life->was_told_why = life->was_told_why || strstr(message, is_behind_nat ? "behind NAT" : ", port ") != NULL;
+    life->was_told_why = life->was_told_why || strstr(message, is_behind_nat ? "behind NAT" : ", port ") != nullptr;
 }
 
 void properties_error(const char *message)
@@ -194,7 +194,7 @@ void properties_closed(void)
 {
     note("site %d has closed", this_process()->site);
     for (int fd = 0; fd < FILES_MOST; fd++)
-        if (this_process()->file[fd] != NULL)
+        if (this_process()->file[fd] != nullptr)
             violation("site %d has closed, but descriptor %d is still open", this_process()->site, fd);
 }
 
@@ -266,8 +266,8 @@ static void check_again_and_again(void *context)
     int finished = 0;
     for (int site = 0; site < scenario.sites; site++) {
         const struct process *process = faults_process(site);
-        finished += process != NULL && process->has_ended && process->life->step == scenario.steps;
-        if (process != NULL && !process->has_ended && !has_ended)
+        finished += process != nullptr && process->has_ended && process->life->step == scenario.steps;
+        if (process != nullptr && !process->has_ended && !has_ended)
             check_admission(site, process->life);
     }
     const double quiet_s = now_s() - fmax(seen.ended_s, seen.progress_s);
@@ -282,5 +282,5 @@ static void check_again_and_again(void *context)
 
 void properties_begin(void)
 {
-    after(CHECK_EVERY_S, check_again_and_again, NULL);
+    after(CHECK_EVERY_S, check_again_and_again, nullptr);
 }

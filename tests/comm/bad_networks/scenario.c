@@ -45,8 +45,8 @@ static void draw_method(void)
                        OUTER_RATE, OUTER_MOMENTUM, method == SMALL_QUORUM ? small_quorum : options[method]);
     scenario.period = (uint64_t)period;
     scenario.is_synchronous = method <= GOSSIP;
-    scenario.wire = draw_chance(0.1) ? "f16" : NULL;
-    if (scenario.wire == NULL && method <= DILOCO)
+    scenario.wire = draw_chance(0.1) ? "f16" : nullptr;
+    if (scenario.wire == nullptr && method <= DILOCO)
         scenario.equations = method == LOCAL ? EQUATIONS_LOCAL : EQUATIONS_DILOCO;
 }
 
@@ -124,7 +124,7 @@ void scenario_draw(void)
     draw_healthy();
     scenario.hub = set_lowest(scenario.healthy);
     note("%s: %d sites with the primary %d make %d steps of %s in %s", plots[scenario.plot], scenario.sites,
-         scenario.primary, (int)scenario.steps, scenario.method, scenario.wire != NULL ? scenario.wire : "f32");
+         scenario.primary, (int)scenario.steps, scenario.method, scenario.wire != nullptr ? scenario.wire : "f32");
     note("deadline %g s, round %.3g s, latency %.3g s, copy %.3g s", scenario.deadline, scenario.round_s,
          scenario.latency_s, scenario.copy_s);
 }

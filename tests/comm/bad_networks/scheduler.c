@@ -138,7 +138,7 @@ void note(const char *format, ...)
 void *allocate(size_t bytes)
 {
     void *memory = calloc(1, bytes);
-    if (memory == NULL)
+    if (memory == nullptr)
         violation("out of memory");
     return memory;
 }
@@ -170,7 +170,7 @@ static struct thread *draw_ready_thread(double *next_s)
             *next_s = ready_s;
     }
     world.threads = kept;
-    return count > 0 ? ready[draw_below(count)] : NULL;
+    return count > 0 ? ready[draw_below(count)] : nullptr;
 }
 
 /* The events run on the stack of the thread that yields, so they must call no seam. */
@@ -182,7 +182,7 @@ static struct thread *next_thread(void)
             world.callback[event.record].run(world.callback[event.record].argument);
         double next_s = event_queue_next_s(&world.events);
         struct thread *thread = draw_ready_thread(&next_s);
-        if (thread != NULL)
+        if (thread != nullptr)
             return thread;
         world.now_s = next_s;
     }
@@ -256,7 +256,7 @@ void thread_wait(double until_s)
 
 void thread_wake(struct thread *thread)
 {
-    if (thread != NULL)
+    if (thread != nullptr)
         thread->due_s = 0;
 }
 
@@ -270,7 +270,7 @@ static void wait_on(const void *object, double until_s)
 {
     world.current->waits_on = object;
     thread_wait(until_s);
-    world.current->waits_on = NULL;
+    world.current->waits_on = nullptr;
 }
 
 static void wake_all_on(const void *object)
@@ -295,7 +295,7 @@ static void *take_stack(void)
 {
     if (world.free_stacks > 0)
         return world.free_stack[--world.free_stacks];
-    return mmap(NULL, STACK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_STACK, -1, 0);
+    return mmap(nullptr, STACK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_STACK, -1, 0);
 }
 
 static struct thread *start_thread(struct process *process, void *(*run)(void *), void *argument)

@@ -46,7 +46,7 @@ static int failure(int error)
 
 static struct file *file_of(int fd)
 {
-    if (fd < 0 || fd >= FILES_MOST || this_process()->file[fd] == NULL)
+    if (fd < 0 || fd >= FILES_MOST || this_process()->file[fd] == nullptr)
         violation("site %d uses the closed descriptor %d", this_process()->site, fd);
     return this_process()->file[fd];
 }
@@ -54,7 +54,7 @@ static struct file *file_of(int fd)
 static int install(struct file *file)
 {
     for (int fd = FIRST_FD; fd < FILES_MOST; fd++) {
-        if (this_process()->file[fd] == NULL) {
+        if (this_process()->file[fd] == nullptr) {
             this_process()->file[fd] = file;
             return fd;
         }
@@ -74,7 +74,7 @@ SEAM(int, close)(int fd)
 {
     pass_seam(SEAM_CLOSE);
     network_close(file_of(fd));
-    this_process()->file[fd] = NULL;
+    this_process()->file[fd] = nullptr;
     return 0;
 }
 
@@ -129,7 +129,7 @@ SEAM(int, getaddrinfo)(const char *name, const char *service, const struct addri
     struct result *result = allocate(sizeof *result);
     result->head = (struct addrinfo){.ai_family = AF_INET, .ai_addr = &result->address};
     *list = &result->head;
-    return write_address((struct endpoint){host, (int)strtol(service, NULL, 10)}, &result->address,
+    return write_address((struct endpoint){host, (int)strtol(service, nullptr, 10)}, &result->address,
                          &result->head.ai_addrlen);
 }
 
@@ -196,9 +196,9 @@ SEAM(int, accept4)(int fd, struct sockaddr *address, socklen_t *bytes, int flags
     (void)flags;
     pass_seam(SEAM_ACCEPT);
     struct file *socket = network_accept(file_of(fd));
-    if (socket != NULL && address != NULL)
+    if (socket != nullptr && address != nullptr)
         (void)write_address(socket->other, address, bytes);
-    return socket != NULL ? install(socket) : failure(EAGAIN);
+    return socket != nullptr ? install(socket) : failure(EAGAIN);
 }
 
 SEAM(int, connect)(int fd, const struct sockaddr *address, socklen_t bytes)
@@ -253,7 +253,7 @@ SEAM(ssize_t, __recv_chk)(int fd, void *data, size_t bytes, size_t room, int fla
 static short events_of(const struct file *file, short wanted)
 {
     const bool is_readable =
-        file->incoming.first != NULL || file->has_eof || file->backlog != NULL || file->counter > 0;
+        file->incoming.first != nullptr || file->has_eof || file->backlog != nullptr || file->counter > 0;
     const int ready = (is_readable ? POLLIN : 0) | (file->is_connected ? POLLOUT : 0);
     return (short)((ready & wanted) | (file->error != 0 ? POLLERR : 0));
 }

@@ -31,7 +31,7 @@ static void initialise(int site, struct model *model)
 static chorale_site *open_site(const struct trainer_request *request, const struct model *model)
 {
     const bool gives_up = scenario.plot == PLOT_CHAOS && !set_has(scenario.healthy, request->site) && draw_chance(0.2);
-    struct text listen = {0}, peers = {0};
+    struct text listen = {}, peers = {};
     chorale_site *site;
     text_addf(&listen, HOST_ADDRESS ":%d", request->site + 1, request->port);
     list_peers(request->site, &peers);
@@ -54,7 +54,7 @@ static chorale_site *open_site(const struct trainer_request *request, const stru
                                           .patience = scenario.patience,
                                           .start_job = model->job,
                                           .start_rounds = model->rounds,
-                                          .start_state = model->state_count > 0 ? model->state : NULL,
+                                          .start_state = model->state_count > 0 ? model->state : nullptr,
                                           .start_state_count = model->state_count,
                                           .wait_patience = gives_up ? 2 * scenario.deadline : FOR_EVER_S};
     properties_start(model, gives_up);
@@ -159,7 +159,7 @@ void *trainer_run(void *context)
 {
     const struct trainer_request *request = context;
     struct model model = {.step = 0};
-    if (request->checkpoint != NULL)
+    if (request->checkpoint != nullptr)
         model = *request->checkpoint;
     else
         initialise(request->site, &model);
@@ -168,5 +168,5 @@ void *trainer_run(void *context)
     chorale_site_close(site);
     properties_closed();
     faults_note_exit(is_finished);
-    return NULL;
+    return nullptr;
 }

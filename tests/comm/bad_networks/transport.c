@@ -158,7 +158,7 @@ static bool read_more(struct file *socket, struct arrival *arrival)
         arrival->have += network_receive(socket, (char *)&arrival->frame + arrival->have, head - arrival->have);
     if (arrival->have < head)
         return false;
-    if (arrival->data == NULL)
+    if (arrival->data == nullptr)
         arrival->data = allocate(arrival->frame.bytes + 1);
     const size_t got = arrival->have - head;
     arrival->have += network_receive(socket, arrival->data + got, arrival->frame.bytes - got);
@@ -181,7 +181,7 @@ static void read_connection(struct stand_in *self, nfds_t index)
 
 static void read_all(struct stand_in *self)
 {
-    for (int fd; self->watching <= INBOUND_MOST && (fd = accept4(self->watch[0].fd, NULL, NULL, 0)) >= 0;)
+    for (int fd; self->watching <= INBOUND_MOST && (fd = accept4(self->watch[0].fd, nullptr, nullptr, 0)) >= 0;)
         self->watch[self->watching++] = (struct pollfd){.fd = fd, .events = POLLIN};
     for (nfds_t i = 1; i < self->watching; i++)
         if (self->watch[i].fd >= 0)
@@ -259,7 +259,7 @@ SEAM(enum status, fabric_open)(const struct fabric_request *request, struct tran
                                              .progress = progress,
                                              .wait = wait_for_news,
                                              .cancel = cancel,
-                                             .describe = NULL};
+                                             .describe = nullptr};
     struct stand_in *self = allocate(sizeof *self);
     unsigned char token[AUTH_TOKEN_BYTES];
     self->transport = (struct transport){.ops = &ops,
@@ -283,7 +283,7 @@ SEAM(enum status, fabric_open)(const struct fabric_request *request, struct tran
 SEAM(double, sockets_quiet_seconds)(const struct sockets *sockets)
 {
     double moved_s = -INFINITY;
-    if (sockets == NULL)
+    if (sockets == nullptr)
         return INFINITY;
     const struct stand_in *self = (const void *)((const char *)sockets - offsetof(struct stand_in, sockets));
     for (nfds_t i = 1; i < self->watching; i++)

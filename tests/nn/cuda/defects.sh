@@ -50,7 +50,7 @@ evaluation-in-next-slot@cuda.c@s/input_slot(backend, 1)/input_slot(backend, 0)/@
 padding-forgotten@net.c@s/\.padding = layer->padding,/.padding = layer->kernel > 3 ? layer->padding : layer->padding * (layer->stride == 1),/@host@gradients_match
 workspace-short@net.c@/^static enum status allocate/,/^}/s/net->workspace_bytes/& \/ 2/@host@gradients_match
 norm-workspace-forgotten@net.c@s/cuda_norm_workspace(&shape)/0 * &/@host@f16_and_bf16
-stale-working-copies@weights.c@s/set_source(weights, &part, NULL);/set_source(weights, \&part, parameters);/@host@twenty
+stale-working-copies@weights.c@s/set_source(weights, &part, nullptr);/set_source(weights, \&part, parameters);/@host@twenty
 stale-after-a-sum@cuda.c@/cuda_weights_changed(.*sum->to/d@host@weights_from
 filter-starts-early@net.c@/TRY(await(stream, net->fork));/d@host@gradients_match
 filter-not-awaited@net.c@s/if (k == begin && backward.first_convolution >= 0)/if (false)/@host@gradients_are_complete

@@ -9,8 +9,8 @@
  * loaded. Other versions go without the stub, because it makes them plan several times slower. */
 static inline void driver_stub_load_if_needed(void)
 {
-    const bool has_driver = dlopen("libcuda.so.1", RTLD_LAZY) != NULL;
-    if (!has_driver && dlopen("libcudnn_engines_runtime_compiled.so.9", RTLD_LAZY) == NULL)
+    const bool has_driver = dlopen("libcuda.so.1", RTLD_LAZY) != nullptr;
+    if (!has_driver && dlopen("libcudnn_engines_runtime_compiled.so.9", RTLD_LAZY) == nullptr)
         (void)dlopen(CHORALE_DRIVER_STUB, RTLD_LAZY);
 }
 

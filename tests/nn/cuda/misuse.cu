@@ -68,37 +68,37 @@ __global__ void garbage_kernel(float *x)
 
 int misuse_reverse(int *x, unsigned blocks, unsigned threads, bool barrier)
 {
-    return launch(reverse_kernel, dim3(blocks), dim3(threads), threads * sizeof(int), NULL, x, barrier);
+    return launch(reverse_kernel, dim3(blocks), dim3(threads), threads * sizeof(int), nullptr, x, barrier);
 }
 
 int misuse_warp_sum(int *x, unsigned blocks, unsigned threads)
 {
-    return launch(warp_kernel, dim3(blocks), dim3(threads), 0, NULL, x);
+    return launch(warp_kernel, dim3(blocks), dim3(threads), 0, nullptr, x);
 }
 
 int misuse_run(enum misuse misuse, int *x)
 {
     switch (misuse) {
     case HALF_AT_BARRIER:
-        return launch(half_at_barrier_kernel, dim3(1), dim3(64), 0, NULL);
+        return launch(half_at_barrier_kernel, dim3(1), dim3(64), 0, nullptr);
     case TWO_BARRIERS:
-        return launch(two_barriers_kernel, dim3(1), dim3(64), 0, NULL);
+        return launch(two_barriers_kernel, dim3(1), dim3(64), 0, nullptr);
     case HALF_A_WARP:
-        return launch(half_a_warp_kernel, dim3(1), dim3(32), 0, NULL, x);
+        return launch(half_a_warp_kernel, dim3(1), dim3(32), 0, nullptr, x);
     case LANES_LEAVE:
-        return launch(lanes_leave_kernel, dim3(1), dim3(32), 0, NULL, x);
+        return launch(lanes_leave_kernel, dim3(1), dim3(32), 0, nullptr, x);
     case BEYOND_SHARED:
-        return launch(beyond_shared_kernel, dim3(1), dim3(64), 64 * sizeof(float), NULL);
+        return launch(beyond_shared_kernel, dim3(1), dim3(64), 64 * sizeof(float), nullptr);
     }
     return 0;
 }
 
 int misuse_garbage(float *x, unsigned blocks, unsigned threads)
 {
-    return launch(garbage_kernel, dim3(blocks), dim3(threads), threads * sizeof(float), NULL, x);
+    return launch(garbage_kernel, dim3(blocks), dim3(threads), threads * sizeof(float), nullptr, x);
 }
 
 int misuse_launch(unsigned grid_x, unsigned grid_y, unsigned block_x, unsigned block_z, size_t shared)
 {
-    return launch(warp_kernel, dim3(grid_x, grid_y), dim3(block_x, 1, block_z), shared, NULL, (int *)NULL);
+    return launch(warp_kernel, dim3(grid_x, grid_y), dim3(block_x, 1, block_z), shared, nullptr, (int *)nullptr);
 }

@@ -17,12 +17,12 @@
 bool on_gpu(void)
 {
     const char *gpu = getenv("CHORALE_REAL_GPU"); /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
-    return gpu != NULL && strcmp(gpu, "1") == 0;
+    return gpu != nullptr && strcmp(gpu, "1") == 0;
 }
 
 const struct device_module *cuda_module(void)
 {
-    const struct device_module *module = NULL;
+    const struct device_module *module = nullptr;
     const bool overwrite = !on_gpu(); /* card.sh may name the folder of a wheel's module. */
     cr_assert_eq(setenv("CHORALE_MODULES", on_gpu() ? CHORALE_MODULE_FOLDER : CHORALE_FAKE_FOLDER, overwrite), 0);
     OK(device_module_load("cuda", &module));
@@ -35,7 +35,7 @@ const struct fake_control *fake_control(void)
         cr_skip_test("this test needs the fake device, not a GPU");
     (void)cuda_module();
     void *handle = dlopen(FAKE_MODULE, RTLD_NOW | RTLD_NOLOAD);
-    const struct fake_control *control = handle != NULL ? dlsym(handle, "chorale_fake") : NULL;
+    const struct fake_control *control = handle != nullptr ? dlsym(handle, "chorale_fake") : nullptr;
     cr_assert_not_null(control);
     return control;
 }
@@ -73,7 +73,7 @@ static int bottleneck(struct build *build, int input, const char *name, int widt
 
 struct model *small_resnet(int image_size)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     struct build build;
     build_begin(&build, "small", 10, image_size, 3);
     int x = conv_norm(&build, BUILD_IMAGES, "stem", 16, 7, 2, true);
@@ -91,8 +91,8 @@ struct model *small_resnet(int image_size)
 
 static float *arena(struct device *device, size_t count)
 {
-    void *memory = NULL;
-    if (device != NULL)
+    void *memory = nullptr;
+    if (device != nullptr)
         OK(device->ops->alloc(device, count * sizeof(float), &memory));
     else
         memory = calloc(count, sizeof(float));
@@ -102,8 +102,8 @@ static float *arena(struct device *device, size_t count)
 
 static void *host(struct device *device, size_t bytes)
 {
-    void *memory = NULL;
-    if (device != NULL)
+    void *memory = nullptr;
+    if (device != nullptr)
         OK(device->ops->host_alloc(device, bytes, &memory));
     else
         memory = calloc(1, bytes);
@@ -141,12 +141,12 @@ void rig_close(struct rig *rig)
     float *const arenas[] = {rig->parameters, rig->gradients, rig->velocity, rig->squares, rig->state};
     rig->ops->close(rig->backend);
     for (size_t k = 0; k < sizeof arenas / sizeof *arenas; k++) {
-        if (rig->device != NULL)
+        if (rig->device != nullptr)
             rig->device->ops->free(rig->device, arenas[k]);
         else
             free(arenas[k]);
     }
-    if (rig->device != NULL) {
+    if (rig->device != nullptr) {
         rig->device->ops->host_free(rig->device, rig->images);
         rig->device->ops->host_free(rig->device, rig->labels);
         rig->device->ops->close(rig->device);
@@ -159,12 +159,12 @@ void rig_close(struct rig *rig)
 /* Copy between host and device memory, or use memcpy() without a device. */
 static void transfer(struct rig *rig, void *to, const void *from, size_t bytes)
 {
-    if (rig->device == NULL) {
+    if (rig->device == nullptr) {
         memcpy(to, from, bytes);
         return;
     }
     const struct device_ops *ops = rig->device->ops;
-    struct device_event *event = NULL;
+    struct device_event *event = nullptr;
     OK(ops->copy(ops->compute(rig->device), to, from, bytes));
     OK(ops->event_create(rig->device, &event));
     OK(ops->record(ops->compute(rig->device), event));
@@ -176,7 +176,7 @@ void rig_fill(struct rig *rig, uint64_t seed)
 {
     const struct model *model = rig->model;
     float *parameters = malloc(model->parameters * sizeof *parameters), *state = malloc(model->state * sizeof *state);
-    cr_assert(parameters != NULL && state != NULL);
+    cr_assert(parameters != nullptr && state != nullptr);
     model_initialise(model, seed, parameters, state);
     OK(rig->ops->to_native(rig->backend, parameters, rig->parameters));
     transfer(rig, rig->state, state, model->state * sizeof *state);
@@ -198,7 +198,7 @@ struct step_result rig_step(struct rig *rig)
 {
     struct step_result result;
     const struct batch batch = rig_batch(rig, rig->batch);
-    OK(rig->ops->step(rig->backend, rig->parameters, rig->state, &batch, rig->gradients, NULL));
+    OK(rig->ops->step(rig->backend, rig->parameters, rig->state, &batch, rig->gradients, nullptr));
     OK(rig->ops->collect(rig->backend, &result));
     return result;
 }
@@ -227,7 +227,7 @@ void rig_update(struct rig *rig, const struct optimizer_settings *by, double rat
                             .parameters = rig->parameters,
                             .momentum = rig->velocity,
                             .squares = rig->squares};
-    if (rig->device == NULL) {
+    if (rig->device == nullptr) {
         update_host(rig, by, rate);
         return;
     }

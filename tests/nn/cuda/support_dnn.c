@@ -13,7 +13,7 @@ __attribute__((constructor)) static void before_each_process(void)
 
 char *h200_description(void)
 {
-    char *text = NULL;
+    char *text = nullptr;
     size_t length = 0;
     OK(file_read(CHORALE_SOURCE_DIR "/tests/nn/cuda/h200.json", 1 << 16, &text, &length));
     cr_assert_not_null(text);
@@ -22,7 +22,7 @@ char *h200_description(void)
 
 struct dnn *open_planning(void)
 {
-    struct dnn *dnn = NULL;
+    struct dnn *dnn = nullptr;
     char *description = h200_description();
     OK(dnn_open(&(struct dnn_request){.planning = true, .description = description}, &dnn));
     free(description);
@@ -34,21 +34,21 @@ enum status dnn_description(const struct dnn *dnn, struct text *text)
 {
     char json[1 << 16] = "";
     int64_t length = 0;
-    cudnnBackendDescriptor_t own = NULL;
+    cudnnBackendDescriptor_t own = nullptr;
     enum status status;
-    if (dnn->device == NULL) {
+    if (dnn->device == nullptr) {
         DNN_TRY(cudnnBackendCreateDescriptor(CUDNN_BACKEND_DEVICEPROP_DESCRIPTOR, &own));
         DNN_TRY_TO(done,
                    cudnnBackendSetAttribute(own, CUDNN_ATTR_DEVICEPROP_HANDLE, CUDNN_TYPE_HANDLE, 1, &dnn->handle));
         DNN_TRY_TO(done, cudnnBackendFinalize(own));
     }
     DNN_TRY_TO(done,
-               cudnnBackendGetAttribute(own != NULL ? own : dnn->device, CUDNN_ATTR_DEVICEPROP_JSON_REPRESENTATION,
+               cudnnBackendGetAttribute(own != nullptr ? own : dnn->device, CUDNN_ATTR_DEVICEPROP_JSON_REPRESENTATION,
                                         CUDNN_TYPE_CHAR, sizeof json - 1, &length, json));
     text_add(text, json);
     status = text_check(text);
 done:
-    if (own != NULL)
+    if (own != nullptr)
         cudnnBackendDestroyDescriptor(own);
     return status;
 }
@@ -91,7 +91,7 @@ struct dnn_convolution_request request_of_layer(const struct layer *layer, int b
 
 struct dnn_convolution *create(struct dnn *dnn, const struct dnn_convolution_request *request)
 {
-    struct dnn_convolution *convolution = NULL;
+    struct dnn_convolution *convolution = nullptr;
     OK(dnn_convolution_create(dnn, request, &convolution));
     cr_assert_not_null(convolution);
     return convolution;

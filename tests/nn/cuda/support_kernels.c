@@ -38,7 +38,7 @@ static struct guarded *map_pages(size_t page, size_t inside)
     struct guarded *guarded = calloc(1, sizeof *guarded);
     cr_assert_not_null(guarded);
     guarded->mapped = inside + 2 * page;
-    void *map = mmap(NULL, guarded->mapped, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    void *map = mmap(nullptr, guarded->mapped, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     cr_assert_neq(map, MAP_FAILED);
     guarded->map = map;
     cr_assert_eq(mprotect(guarded->map, page, PROT_NONE), 0);
@@ -134,7 +134,7 @@ void expect_near(double got, double want, double relative, double absolute, cons
 
 void expect_same_bits(struct first_bits *first, const void *got, size_t bytes, const char *what)
 {
-    if (first->bits == NULL) {
+    if (first->bits == nullptr) {
         first->bits = malloc(bytes + 1);
         cr_assert_not_null(first->bits);
         memcpy(first->bits, got, bytes);
@@ -146,5 +146,5 @@ void expect_same_bits(struct first_bits *first, const void *got, size_t bytes, c
 void first_bits_release(struct first_bits *first)
 {
     free(first->bits);
-    first->bits = NULL;
+    first->bits = nullptr;
 }

@@ -31,7 +31,7 @@ static struct backend_request request_of(int batch, enum precision precision)
 
 static bool has_bf16(void)
 {
-    struct device *device = NULL;
+    struct device *device = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const bool has = !device->lacks_bf16;
     device->ops->close(device);
@@ -163,7 +163,7 @@ Test(cuda, f16_gradients_are_more_accurate_than_bf16)
 /* Three filters of 2.4 million elements are converted in two groups. A gradient that is left out stays 0. */
 Test(cuda, large_filter_gradients_are_all_converted)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     struct build build;
     build_begin(&build, "wide", 10, 2, 3);
     int x = BUILD_IMAGES;
@@ -219,7 +219,7 @@ static uint64_t trained(const char *words, const struct backend_request *request
         fake_control()->configure(words);
     struct rig rig = rig_open(model, request, true);
     const uint64_t hash = train(&rig);
-    if (description != NULL)
+    if (description != nullptr)
         rig.ops->describe(rig.backend, description);
     rig_close(&rig);
     model_destroy(model);
@@ -229,7 +229,7 @@ static uint64_t trained(const char *words, const struct backend_request *request
 Test(cuda, bits_do_not_depend_on_stream_order_or_graphs)
 {
     struct backend_request request = request_of(3, PRECISION_F32);
-    struct text text = {0};
+    struct text text = {};
     const uint64_t bits = trained("seed=1", &request, &text);
     cr_expect_eq(fake_control()->graphs(), 2 * 3, "forward and backward run as graphs from the third step on");
     cr_expect_not_null(strstr(text_string(&text), "fake device"));
@@ -237,7 +237,7 @@ Test(cuda, bits_do_not_depend_on_stream_order_or_graphs)
     for (int seed = 2; seed < 5; seed++) {
         char words[32];
         snprintf(words, sizeof words, "seed=%d", seed);
-        cr_expect_eq(trained(words, &request, NULL), bits, "%s", words);
+        cr_expect_eq(trained(words, &request, nullptr), bits, "%s", words);
     }
     text_clear(&text);
     cr_expect_eq(trained("refuse-capture", &request, &text), bits, "without graphs");
@@ -251,7 +251,7 @@ Test(cuda, bits_do_not_depend_on_stream_order_or_graphs)
 Test(cuda, waits_after_each_node_change_nothing)
 {
     const struct backend_request request = request_of(3, has_bf16() ? PRECISION_BF16 : PRECISION_F16);
-    struct text text = {0};
+    struct text text = {};
     const uint64_t bits = trained("", &request, &text);
     cr_expect_not_null(strstr(text_string(&text), ", graphs"), "%s", text_string(&text));
     text_clear(&text);
@@ -266,13 +266,13 @@ Test(cuda, timed_convolutions_compute_the_same)
 {
     struct backend_request request = request_of(3, PRECISION_F16);
     (void)fake_control(); /* skips on a GPU */
-    const uint64_t bits = trained("", &request, NULL);
+    const uint64_t bits = trained("", &request, nullptr);
     request.deterministic = false;
     request.workspace = 1 << 20;
-    cr_expect_eq(trained("", &request, NULL), bits);
+    cr_expect_eq(trained("", &request, nullptr), bits);
     const uint64_t timed = fake_control()->executions();
     request.patience = 1e-9;
-    cr_expect_eq(trained("", &request, NULL), bits);
+    cr_expect_eq(trained("", &request, nullptr), bits);
     cr_expect_lt(fake_control()->executions(), timed, "timing must stop at the deadline");
 }
 
@@ -285,12 +285,12 @@ static void collect_warning(void *context, const char *line)
 /* The failure occurs while the backend opens, before any graph or gradient exists. */
 Test(cuda, an_engine_that_fails_is_replaced_by_the_next)
 {
-    struct text notes = {0};
+    struct text notes = {};
     struct backend_request request = request_of(3, PRECISION_F16);
-    const uint64_t bits = trained("", &request, NULL);
+    const uint64_t bits = trained("", &request, nullptr);
     request.note = collect_warning;
     request.note_context = &notes;
-    cr_expect_eq(trained("fail=1", &request, NULL), bits);
+    cr_expect_eq(trained("fail=1", &request, nullptr), bits);
     cr_expect_not_null(strstr(text_string(&notes), "stem.conv, forward: engine "), "%s", text_string(&notes));
     cr_expect_not_null(strstr(text_string(&notes), "trying the next one"));
     text_release(&notes);
@@ -298,13 +298,13 @@ Test(cuda, an_engine_that_fails_is_replaced_by_the_next)
 
 Test(cuda, warns_once_when_capture_is_refused)
 {
-    struct text notes = {0};
+    struct text notes = {};
     struct backend_request request = request_of(1, PRECISION_F32);
     request.note = collect_warning;
     request.note_context = &notes;
-    (void)trained("refuse-capture", &request, NULL);
+    (void)trained("refuse-capture", &request, nullptr);
     const char *first = strstr(text_string(&notes), "no CUDA graphs");
-    cr_expect(first != NULL && strstr(first + 1, "no CUDA graphs") == NULL, "%s", text_string(&notes));
+    cr_expect(first != nullptr && strstr(first + 1, "no CUDA graphs") == nullptr, "%s", text_string(&notes));
     text_release(&notes);
 }
 
@@ -374,7 +374,7 @@ Test(cuda, result_changes_when_a_wait_is_dropped)
 Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
 {
     enum { BATCH = 2 };
-    struct model *model = NULL;
+    struct model *model = nullptr;
     fake_control()->configure("idle");
     OK(model_create("resnet50", 1000, 224, &model));
     struct backend_request request = request_of(BATCH, PRECISION_BF16);
@@ -460,10 +460,11 @@ Test(cuda, allows_at_most_two_steps_in_flight)
     rig_fill(&rig, 2);
     const struct batch batch = rig_batch(&rig, 2);
     cr_expect_eq(rig.ops->collect(rig.backend, &result), STATUS_INTERNAL);
-    OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL));
+    OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr));
     rig_update(&rig, &usual, usual_rate);
-    OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL));
-    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL), STATUS_INTERNAL);
+    OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr));
+    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr),
+                 STATUS_INTERNAL);
     struct evaluation sum;
     cr_expect_eq(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch, &sum), STATUS_INTERNAL);
     OK(rig.ops->collect(rig.backend, &one));
@@ -484,7 +485,7 @@ Test(cuda, keeps_separate_graphs_per_gradient_arena)
     struct model *model = small_resnet(16);
     const struct backend_request request = request_of(2, PRECISION_F32);
     struct rig rig = rig_open(model, &request, true);
-    float *zeros = calloc(model->parameters, sizeof *zeros), *gradients[2] = {NULL, NULL};
+    float *zeros = calloc(model->parameters, sizeof *zeros), *gradients[2] = {nullptr, nullptr};
     cr_assert_not_null(zeros);
     rig_fill(&rig, 2);
     for (int k = 0; k < 10; k++) {
@@ -520,7 +521,7 @@ static void losses_of_steps(bool ahead, double loss[UPLOADED_STEPS])
     struct batch batch[UPLOADED_STEPS + 1];
     struct step_result result;
     struct evaluation sum;
-    void *memory = NULL;
+    void *memory = nullptr;
     rig_fill(&rig, 2);
     OK(rig.device->ops->host_alloc(rig.device, sizeof(float[UPLOADED_STEPS + 1][2 * IMAGE_ELEMENTS]), &memory));
     float(*images)[2 * IMAGE_ELEMENTS] = memory;
@@ -531,7 +532,7 @@ static void losses_of_steps(bool ahead, double loss[UPLOADED_STEPS])
         batch[k].canonical = images[k];
     }
     for (int k = 0, collected = 0; k < UPLOADED_STEPS; k++) {
-        OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch[k], rig.gradients, NULL));
+        OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch[k], rig.gradients, nullptr));
         if (ahead)
             OK(rig.ops->upload(rig.backend, &batch[k + 1]));
         const bool pauses = k == 2 || k + 1 == UPLOADED_STEPS;
@@ -543,10 +544,10 @@ static void losses_of_steps(bool ahead, double loss[UPLOADED_STEPS])
             OK(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch[0], &sum));
     }
     if (ahead)
-        cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, batch, rig.gradients, NULL),
+        cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, batch, rig.gradients, nullptr),
                      STATUS_INTERNAL);
     rig.ops->close(rig.backend);
-    rig.backend = NULL;
+    rig.backend = nullptr;
     rig.device->ops->host_free(rig.device, memory);
     rig_close(&rig);
     model_destroy(model);
@@ -569,7 +570,7 @@ Test(cuda, a_batch_may_be_written_over_once_it_is_collected)
     double loss[2][3];
     for (int lagging = 0; lagging < 2; lagging++) {
         struct rig rig = rig_open(model, &request, true);
-        void *memory[2] = {NULL, NULL};
+        void *memory[2] = {nullptr, nullptr};
         rig_fill(&rig, 2);
         for (int k = 0; k < 2; k++)
             OK(rig.device->ops->host_alloc(rig.device, bytes, &memory[k]));
@@ -581,7 +582,7 @@ Test(cuda, a_batch_may_be_written_over_once_it_is_collected)
                 images[i] = rig.images[i] * (float)(k + 1);
             struct step_result result;
             if (k < 3)
-                OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL));
+                OK(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr));
             if (k >= lagging) {
                 OK(rig.ops->collect(rig.backend, &result));
                 loss[lagging][k - lagging] = result.loss;
@@ -611,8 +612,8 @@ static float *native_bits(struct rig *rig, const float *arena)
 {
     const struct device_ops *ops = rig->device->ops;
     const size_t bytes = rig->model->parameters * sizeof(float);
-    struct device_event *done = NULL;
-    void *pinned = NULL, *values = malloc(bytes);
+    struct device_event *done = nullptr;
+    void *pinned = nullptr, *values = malloc(bytes);
     cr_assert_not_null(values);
     OK(ops->host_alloc(rig->device, bytes, &pinned));
     OK(ops->event_create(rig->device, &done));
@@ -648,7 +649,7 @@ Test(cuda, gradients_are_complete_when_reported_ready)
         cut[cuts++] = model->tensor[t].offset;
     fake_control()->configure("seed=5");
     struct rig rig = rig_open(model, &request, true);
-    void *memory = NULL;
+    void *memory = nullptr;
     OK(rig.device->ops->host_alloc(rig.device, bytes, &memory));
     rig_fill(&rig, 2);
     rig_step(&rig);
@@ -714,7 +715,7 @@ Test(cuda, parameters_are_asked_for_before_they_are_read)
     fake_control()->configure("seed=6");
     struct rig rig = rig_open(model, &request, true);
     const struct device_ops *ops = rig.device->ops;
-    void *values = NULL, *nans = NULL;
+    void *values = nullptr, *nans = nullptr;
     OK(ops->host_alloc(rig.device, bytes, &values));
     OK(ops->host_alloc(rig.device, bytes, &nans));
     memset(nans, 0xff, bytes);
@@ -805,7 +806,7 @@ Test(cuda, stored_images_are_resized_on_the_device)
     struct model *model = small_resnet(SIZE);
     const struct backend_request request = request_of(BATCH, PRECISION_F32);
     struct rig rig = rig_open(model, &request, true);
-    void *bytes = NULL;
+    void *bytes = nullptr;
     rig_fill(&rig, 6);
     OK(rig.device->ops->host_alloc(rig.device, BATCH * HEIGHT * WIDTH, &bytes));
     uint8_t *pixels = bytes;
@@ -826,12 +827,12 @@ Test(cuda, stored_images_are_resized_on_the_device)
     struct batch batch = rig_batch(&rig, BATCH);
     struct evaluation ours, theirs;
     OK(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch, &theirs));
-    batch.canonical = NULL;
+    batch.canonical = nullptr;
     batch.stored = &stored;
     OK(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch, &ours));
     cr_expect_float_eq(ours.loss_sum, theirs.loss_sum, tolerated(1e-5) * theirs.loss_sum, "%.9g, resized here %.9g",
                        ours.loss_sum, theirs.loss_sum);
-    batch.stored = NULL;
+    batch.stored = nullptr;
     cr_expect_eq(rig.ops->evaluate(rig.backend, rig.parameters, rig.state, &batch, &ours), STATUS_INTERNAL);
     rig.device->ops->host_free(rig.device, bytes);
     rig_close(&rig);
@@ -872,9 +873,9 @@ static void expect_bits_of_the_optimizer(const struct optimizer_settings *settin
     struct model *model = small_resnet(16);
     const struct backend_request request = request_of(1, PRECISION_F16);
     struct rig rig = rig_open(model, &request, true);
-    struct optimizer *optimizer = NULL;
+    struct optimizer *optimizer = nullptr;
     float *momentum = calloc(model->parameters, sizeof(float)), *squares = calloc(model->parameters, sizeof(float));
-    OK(optimizer_create(model, settings, NULL, &optimizer));
+    OK(optimizer_create(model, settings, nullptr, &optimizer));
     float *parameters = random_floats(model->parameters, 1);
     OK(rig.ops->to_native(rig.backend, parameters, rig.parameters));
     bool finite = true;
@@ -882,8 +883,8 @@ static void expect_bits_of_the_optimizer(const struct optimizer_settings *settin
         float *gradient = random_floats(model->parameters, 2 + k);
         OK(rig.ops->to_native(rig.backend, gradient, rig.gradients));
         rig_update(&rig, settings, usual_rate);
-        const struct update update = {usual_rate, k + 1,   0,   model->parameters, gradient, parameters,
-                                      momentum,   squares, NULL};
+        const struct update update = {usual_rate, k + 1,   0,      model->parameters, gradient, parameters,
+                                      momentum,   squares, nullptr};
         OK(optimizer_update(optimizer, &update, &finite));
         free(gradient);
     }
@@ -977,7 +978,7 @@ Test(cuda, profiling_does_not_affect_training)
     struct model *model = small_resnet(16);
     const struct backend_request request = request_of(2, PRECISION_F32);
     struct rig rig = rig_open(model, &request, true);
-    struct text text = {0};
+    struct text text = {};
     rig_fill(&rig, 2);
     cr_expect_eq(rig.ops->profile(rig.backend, &text), STATUS_REFUSED);
     rig_step(&rig);
@@ -1011,7 +1012,7 @@ Test(cuda, profiling_does_not_affect_training)
 
 static void expect_refusal(const char *words, int number, enum status status, const char *why)
 {
-    struct device *device = NULL;
+    struct device *device = nullptr;
     fake_control()->configure(words);
     cr_expect_eq(cuda_module()->open(&(struct device_request){.number = number}, &device), status, "%s: %s", words,
                  status_message());
@@ -1026,7 +1027,7 @@ Test(cuda, open_reports_a_missing_driver_or_gpu)
     expect_refusal("gpus=0", 0, STATUS_UNAVAILABLE, "finds no GPU");
     expect_refusal("capability=70", 0, STATUS_UNAVAILABLE, "compute capability 7.0: 7.5 or newer");
     expect_refusal("gpus=2", 2, STATUS_USAGE, "no such GPU: use 0 to 1");
-    struct device *device = NULL;
+    struct device *device = nullptr;
     fake_control()->configure("gpus=2");
     OK(cuda_module()->open(&(struct device_request){.number = -1, .local_rank = 3}, &device));
     cr_expect_eq(device->number, 1);
@@ -1036,8 +1037,8 @@ Test(cuda, open_reports_a_missing_driver_or_gpu)
 Test(cuda, refuses_invalid_requests)
 {
     struct model *model = small_resnet(16);
-    struct device *device = NULL;
-    struct backend *backend = NULL;
+    struct device *device = nullptr;
+    struct backend *backend = nullptr;
     const struct backend_ops *ops = cuda_module()->backend;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const struct backend_request good = {.model = model, .batch = 2, .device = device};
@@ -1049,12 +1050,12 @@ Test(cuda, refuses_invalid_requests)
     bad[2].precision = PRECISION_F16;
     bad[2].loss_scale = 3;
     bad[3].label_smoothing = 1;
-    bad[4].device = NULL;
+    bad[4].device = nullptr;
     for (size_t k = 0; k < 5; k++) {
         cr_expect_lt(ops->open(&bad[k], &backend), 0, "request %zu", k);
         cr_expect_null(backend);
     }
-    ops->close(NULL);
+    ops->close(nullptr);
     device->ops->close(device);
     model_destroy(model);
 }
@@ -1068,15 +1069,16 @@ Test(cuda, labels_and_boxes_are_checked)
     struct batch batch = rig_batch(&rig, 2);
     rig.labels[1] = 10;
     OK(rig.ops->upload(rig.backend, &batch)); /* Only the batch's own step may fail. */
-    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL), STATUS_FORMAT);
+    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr), STATUS_FORMAT);
     rig.labels[1] = 9;
     batch.count = 1;
-    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL), STATUS_INTERNAL);
+    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr),
+                 STATUS_INTERNAL);
     const struct image_box outside[2] = {{0, 0, 4, 4, false}, {1, 0, 4, 4, false}};
     static const uint8_t pixels[2 * 4 * 4];
     const struct stored_images stored = {.bytes = pixels, .height = 4, .width = 4, .channels = 1, .box = outside};
     batch = (struct batch){.count = 2, .stored = &stored, .labels = rig.labels};
-    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, NULL), STATUS_FORMAT);
+    cr_expect_eq(rig.ops->step(rig.backend, rig.parameters, rig.state, &batch, rig.gradients, nullptr), STATUS_FORMAT);
     rig_close(&rig);
     model_destroy(model);
 }
@@ -1085,8 +1087,8 @@ Test(cuda, labels_and_boxes_are_checked)
 Test(cuda, frees_everything_when_out_of_memory)
 {
     struct model *model = small_resnet(64);
-    struct device *device = NULL;
-    struct backend *backend = NULL;
+    struct device *device = nullptr;
+    struct backend *backend = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const size_t before = fake_control()->allocated();
     const struct backend_request request = {.model = model, .batch = 64, .device = device, .deterministic = true};
@@ -1108,7 +1110,7 @@ Test(cuda, frees_everything_on_close)
     const struct backend_request request = request_of(2, PRECISION_F16);
     (void)cuda_module();
     const size_t before = fake_control()->allocated();
-    trained("", &request, NULL);
+    trained("", &request, nullptr);
     cr_expect_eq(fake_control()->allocated(), before);
 }
 
@@ -1123,18 +1125,18 @@ struct allocator {
 static void *allocate_and_free(void *context)
 {
     struct allocator *allocator = context;
-    void *memory = NULL;
+    void *memory = nullptr;
     allocator->status = allocator->device->ops->alloc(allocator->device, 64, &memory);
     allocator->device->ops->free(allocator->device, memory);
-    return NULL;
+    return nullptr;
 }
 
 static void allocate_in_a_thread(void *context)
 {
     struct allocator *allocator = context;
     pthread_t thread;
-    cr_assert_eq(pthread_create(&thread, NULL, allocate_and_free, allocator), 0);
-    cr_assert_eq(pthread_join(thread, NULL), 0);
+    cr_assert_eq(pthread_create(&thread, nullptr, allocate_and_free, allocator), 0);
+    cr_assert_eq(pthread_join(thread, nullptr), 0);
     cr_expect_eq(allocator->status, STATUS_OK);
     allocator->done++;
 }
@@ -1146,13 +1148,13 @@ Test(cuda, allocates_while_another_thread_captures)
     const struct backend_request request = request_of(2, PRECISION_F32);
     struct rig rig = rig_open(model, &request, true);
     struct allocator allocator = {.device = rig.device};
-    struct text text = {0};
+    struct text text = {};
     fake_control()->configure("");
     fake_control()->at_capture(allocate_in_a_thread, &allocator);
     rig_fill(&rig, 3);
     for (int k = 0; k < 4; k++)
         (void)rig_step(&rig);
-    fake_control()->at_capture(NULL, NULL);
+    fake_control()->at_capture(nullptr, nullptr);
     cr_expect_eq(allocator.done, 2, "forward and backward");
     rig.ops->describe(rig.backend, &text);
     cr_expect_not_null(strstr(text_string(&text), ", graphs"), "%s", text_string(&text));
@@ -1169,7 +1171,7 @@ static void *keep_allocating(void *context)
     struct allocator *allocator = context;
     while (!atomic_load(&training_ended) && allocator->status == STATUS_OK)
         (void)allocate_and_free(allocator);
-    return NULL;
+    return nullptr;
 }
 
 /* A GPU has no hook in its capture, so the other thread allocates all the time. */
@@ -1181,16 +1183,16 @@ Test(cuda, captures_on_a_gpu_while_another_thread_allocates)
     const struct backend_request request = request_of(3, PRECISION_F32);
     struct rig rig = rig_open(model, &request, true);
     struct allocator allocator = {.device = rig.device};
-    struct text text = {0};
+    struct text text = {};
     pthread_t thread;
-    cr_assert_eq(pthread_create(&thread, NULL, keep_allocating, &allocator), 0);
+    cr_assert_eq(pthread_create(&thread, nullptr, keep_allocating, &allocator), 0);
     const uint64_t bits = train(&rig);
     atomic_store(&training_ended, true);
-    cr_assert_eq(pthread_join(thread, NULL), 0);
+    cr_assert_eq(pthread_join(thread, nullptr), 0);
     cr_expect_eq(allocator.status, STATUS_OK);
     rig.ops->describe(rig.backend, &text);
     cr_expect_not_null(strstr(text_string(&text), ", graphs"), "%s", text_string(&text));
-    cr_expect_eq(bits, trained("", &request, NULL));
+    cr_expect_eq(bits, trained("", &request, nullptr));
     text_release(&text);
     rig_close(&rig);
     model_destroy(model);
@@ -1222,7 +1224,7 @@ Test(cuda, no_step_waits_for_more_than_its_result)
 
 static void device_wait(struct device *device, struct device_queue *queue)
 {
-    struct device_event *event = NULL;
+    struct device_event *event = nullptr;
     OK(device->ops->event_create(device, &event));
     OK(device->ops->record(queue, event));
     OK(device->ops->wait(event));
@@ -1232,8 +1234,8 @@ static void device_wait(struct device *device, struct device_queue *queue)
 Test(cuda, chained_reductions_match_pairwise_ones)
 {
     enum { COUNT = 1003, TERMS = DEVICE_TERMS };
-    struct device *device = NULL;
-    struct device_queue *queue = NULL;
+    struct device *device = nullptr;
+    struct device_queue *queue = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const struct device_ops *ops = device->ops;
     OK(ops->queue_create(device, &queue));
@@ -1285,8 +1287,8 @@ Test(cuda, chained_reductions_match_pairwise_ones)
 
 Test(cuda, new_queues_have_priority_over_compute)
 {
-    struct device *device = NULL;
-    struct device_queue *queue = NULL;
+    struct device *device = nullptr;
+    struct device_queue *queue = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const struct device_ops *ops = device->ops;
     OK(ops->queue_create(device, &queue));
@@ -1301,10 +1303,10 @@ Test(cuda, new_queues_have_priority_over_compute)
 Test(cuda, a_wait_ignores_later_recordings)
 {
     enum { SEEDS = 250, BYTES = 64 };
-    struct device *device = NULL;
-    struct device_queue *first = NULL, *other = NULL;
-    struct device_event *again = NULL, *passed = NULL;
-    void *memory = NULL, *from = NULL, *to = NULL;
+    struct device *device = nullptr;
+    struct device_queue *first = nullptr, *other = nullptr;
+    struct device_event *again = nullptr, *passed = nullptr;
+    void *memory = nullptr, *from = nullptr, *to = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const struct device_ops *ops = device->ops;
     struct device_queue *compute = ops->compute(device);
@@ -1346,10 +1348,10 @@ Test(cuda, a_wait_ignores_later_recordings)
 
 Test(cuda, memory_is_zeroed_and_checked)
 {
-    struct device *device = NULL;
+    struct device *device = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     const struct device_ops *ops = device->ops;
-    void *memory = NULL, *pinned = NULL;
+    void *memory = nullptr, *pinned = nullptr;
     unsigned char host[64];
     OK(ops->alloc(device, sizeof host, &memory));
     OK(ops->host_alloc(device, sizeof host, &pinned));
@@ -1377,8 +1379,8 @@ Test(cuda, memory_is_zeroed_and_checked)
 #if !defined(__SANITIZE_ADDRESS__) /* ASan intercepts SIGSEGV */
 Test(cuda, host_access_to_device_memory_faults, .signal = SIGSEGV)
 {
-    struct device *device = NULL;
-    void *memory = NULL;
+    struct device *device = nullptr;
+    void *memory = nullptr;
     OK(cuda_module()->open(&(struct device_request){.number = 0}, &device));
     OK(device->ops->alloc(device, 64, &memory));
     *(volatile char *)memory = 1;

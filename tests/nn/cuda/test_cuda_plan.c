@@ -18,7 +18,7 @@ TestSuite(cuda_plan, .fini = release_plans);
 
 static struct cuda_plan *plan_of(const struct model *model, int batch)
 {
-    struct cuda_plan *plan = NULL;
+    struct cuda_plan *plan = nullptr;
     const struct cuda_plan_request request = {
         .model = model, .batch = batch, .storage = DTYPE_BF16, .image_channels = 8};
     OK(cuda_plan_create(&request, &region, &plan));
@@ -87,7 +87,7 @@ Test(cuda_plan, live_buffers_never_overlap)
         int size;
     } models[] = {{"cnn", 28}, {"resnet18", 64}, {"resnet50", 64}};
     for (size_t k = 0; k < sizeof models / sizeof models[0]; k++) {
-        struct model *model = NULL;
+        struct model *model = nullptr;
         OK(model_create(models[k].name, 10, models[k].size, &model));
         for (int batch = 1; batch <= 7; batch += 3) {
             struct cuda_plan *plan = plan_of(model, batch);
@@ -101,7 +101,7 @@ Test(cuda_plan, live_buffers_never_overlap)
 /* In ResNet-50 at 224 pixels, gradients must reuse the memory of dead activations. */
 Test(cuda_plan, gradients_take_little_more_than_activations)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     OK(model_create("resnet50", 1000, 224, &model));
     struct cuda_plan *plan = plan_of(model, 64);
     size_t activations = 0, unshared = 0;
@@ -117,8 +117,8 @@ Test(cuda_plan, gradients_take_little_more_than_activations)
 
 static void expect_refusal(struct build *build, const char *why)
 {
-    struct model *model = NULL;
-    struct cuda_plan *plan = NULL;
+    struct model *model = nullptr;
+    struct cuda_plan *plan = nullptr;
     OK(build_end(build, &model));
     const struct cuda_plan_request request = {.model = model, .batch = 1, .storage = DTYPE_F32, .image_channels = 4};
     cr_expect_eq(cuda_plan_create(&request, &region, &plan), STATUS_REFUSED);
@@ -168,8 +168,8 @@ Test(cuda_plan, networks_that_can_not_run_are_refused_by_layer)
 
 Test(cuda_plan, refuses_an_empty_batch)
 {
-    struct model *model = NULL;
-    struct cuda_plan *plan = NULL;
+    struct model *model = nullptr;
+    struct cuda_plan *plan = nullptr;
     OK(model_create("cnn", 10, 28, &model));
     const struct cuda_plan_request none = {.model = model, .batch = 0, .storage = DTYPE_F32, .image_channels = 4};
     cr_expect_eq(cuda_plan_create(&none, &region, &plan), STATUS_USAGE);
@@ -189,8 +189,8 @@ static void expect_moved(const struct moved *moved, const uint64_t *expected)
 static void moved_by(enum dtype storage, int image_channels, const uint64_t *expected)
 {
     struct build build;
-    struct model *model = NULL;
-    struct cuda_plan *plan = NULL;
+    struct model *model = nullptr;
+    struct cuda_plan *plan = nullptr;
     struct moved moved;
     build_begin(&build, "model", 10, 8, 3);
     int a = build_conv(&build, BUILD_IMAGES, "a", 16, 3, 1);

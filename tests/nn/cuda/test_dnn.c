@@ -13,13 +13,13 @@ Test(dnn, reports_the_cudnn_error_without_a_driver)
     int gpus = 0;
     if (cudaGetDeviceCount(&gpus) == cudaSuccess && gpus > 0)
         cr_skip_test("this machine has a GPU");
-    struct dnn *dnn = NULL;
+    struct dnn *dnn = nullptr;
     EXPECT_STATUS(dnn_open(&(struct dnn_request){.planning = false}, &dnn), STATUS_UNAVAILABLE);
     EXPECT_MESSAGE("cudnnCreate: CUDNN_STATUS_NOT_INITIALIZED");
     EXPECT_MESSAGE("driver");
     cr_expect_null(strchr(status_message(), '\n'));
     cr_expect_null(dnn);
-    dnn_close(NULL);
+    dnn_close(nullptr);
 }
 
 Test(dnn, another_major_version_is_refused_by_its_number)
@@ -41,7 +41,7 @@ Test(dnn, a_library_for_another_cuda_is_refused)
 
 static enum status open_with(const char *description)
 {
-    struct dnn *dnn = NULL;
+    struct dnn *dnn = nullptr;
     enum status status = dnn_open(&(struct dnn_request){.planning = true, .description = description}, &dnn);
     cr_expect_null(dnn);
     return status;
@@ -49,7 +49,7 @@ static enum status open_with(const char *description)
 
 Test(dnn, rejects_invalid_descriptions)
 {
-    EXPECT_STATUS(open_with(NULL), STATUS_INTERNAL);
+    EXPECT_STATUS(open_with(nullptr), STATUS_INTERNAL);
     cr_expect_lt(open_with("no JSON"), 0);
     EXPECT_MESSAGE("device description: cuDNN: ");
     cr_expect_lt(open_with("{\"deviceName\":\"H200\"}"), 0, "cuDNN needs more than a name");
@@ -58,8 +58,8 @@ Test(dnn, rejects_invalid_descriptions)
 
 Test(dnn, a_description_can_be_read_back_and_opened_again)
 {
-    struct dnn *dnn = open_planning(), *again = NULL;
-    struct text first = {NULL}, second = {NULL};
+    struct dnn *dnn = open_planning(), *again = nullptr;
+    struct text first = {}, second = {};
     cr_expect_null(dnn->handle);
     OK(dnn_description(dnn, &first));
     OK(dnn_open(&(struct dnn_request){.planning = true, .description = text_string(&first)}, &again));
@@ -76,7 +76,7 @@ Test(dnn, a_description_can_be_read_back_and_opened_again)
 
 static void expect_refused(struct dnn *dnn, struct dnn_convolution_request request, const char *part)
 {
-    struct dnn_convolution *convolution = NULL;
+    struct dnn_convolution *convolution = nullptr;
     EXPECT_STATUS(dnn_convolution_create(dnn, &request, &convolution), STATUS_REFUSED);
     EXPECT_MESSAGE("conv");
     EXPECT_MESSAGE(part);
@@ -115,7 +115,7 @@ Test(dnn, does_not_plan_unused_directions)
     cr_expect_null(choice_of(first, DNN_BACKWARD_DATA));
     cr_expect_not_null(choice_of(first, DNN_BACKWARD_FILTER));
     dnn_convolution_destroy(first);
-    dnn_convolution_destroy(NULL);
+    dnn_convolution_destroy(nullptr);
     dnn_close(dnn);
 }
 
@@ -263,12 +263,12 @@ Test(dnn, planning_runs_nothing)
     struct dnn_convolution *convolution = create(dnn, &request);
     double microseconds = 0;
     char memory[4] = "";
-    EXPECT_STATUS(dnn_convolution_forward(convolution, memory, memory, memory, NULL), STATUS_UNAVAILABLE);
+    EXPECT_STATUS(dnn_convolution_forward(convolution, memory, memory, memory, nullptr), STATUS_UNAVAILABLE);
     EXPECT_MESSAGE("planning only");
-    EXPECT_STATUS(dnn_convolution_backward_data(convolution, memory, memory, memory, NULL), STATUS_UNAVAILABLE);
-    EXPECT_STATUS(dnn_convolution_backward_filter(convolution, memory, memory, memory, NULL), STATUS_UNAVAILABLE);
-    EXPECT_STATUS(dnn_convolution_choose(convolution, &(struct dnn_buffers){NULL}, true), STATUS_UNAVAILABLE);
-    EXPECT_STATUS(dnn_measure(dnn, NULL, NULL, &microseconds), STATUS_UNAVAILABLE);
+    EXPECT_STATUS(dnn_convolution_backward_data(convolution, memory, memory, memory, nullptr), STATUS_UNAVAILABLE);
+    EXPECT_STATUS(dnn_convolution_backward_filter(convolution, memory, memory, memory, nullptr), STATUS_UNAVAILABLE);
+    EXPECT_STATUS(dnn_convolution_choose(convolution, &(struct dnn_buffers){}, true), STATUS_UNAVAILABLE);
+    EXPECT_STATUS(dnn_measure(dnn, nullptr, nullptr, &microseconds), STATUS_UNAVAILABLE);
     dnn_convolution_destroy(convolution);
     dnn_close(dnn);
 }
@@ -278,14 +278,14 @@ Test(dnn, planning_runs_nothing)
 static json_t *tensor_named(const json_t *graph, const char *name)
 {
     size_t k = 0;
-    json_t *tensor = NULL;
+    json_t *tensor = nullptr;
     json_array_foreach(json_object_get(graph, "tensors"), k, tensor)
     {
         if (strcmp(json_string_value(json_object_get(tensor, "name")), name) == 0)
             return tensor;
     }
     cr_assert_fail("no tensor %s", name);
-    return NULL;
+    return nullptr;
 }
 
 static void expect_dimensions(const json_t *graph, const json_t *node, const char *role, const char *name,
@@ -309,7 +309,7 @@ static void can_be_read_back(const struct dnn_convolution *convolution, enum dnn
     cr_assert_eq(cudnnBackendGetAttribute(plan->execution, CUDNN_ATTR_EXECUTION_PLAN_JSON_REPRESENTATION,
                                           CUDNN_TYPE_CHAR, sizeof text, &length, text),
                  CUDNN_STATUS_SUCCESS);
-    json_t *document = json_loads(text, 0, NULL);
+    json_t *document = json_loads(text, 0, nullptr);
     const json_t *graph = json_object_get(document, "operationGraph");
     const json_t *node = json_array_get(json_object_get(graph, "nodes"), 0);
     cr_assert_not_null(node, "%s", text);

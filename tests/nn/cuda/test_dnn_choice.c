@@ -63,7 +63,7 @@ cudnnStatus_t cudnnSetStream(cudnnHandle_t handle, cudaStream_t stream)
 cudaError_t cudaEventCreate(cudaEvent_t *event)
 {
     *event = calloc(1, sizeof **event);
-    return *event != NULL ? cudaSuccess : cudaErrorMemoryAllocation;
+    return *event != nullptr ? cudaSuccess : cudaErrorMemoryAllocation;
 }
 
 cudaError_t cudaEventDestroy(cudaEvent_t event)
@@ -112,7 +112,7 @@ cudnnStatus_t cudnnBackendSetAttribute(cudnnBackendDescriptor_t descriptor, cudn
                                        cudnnBackendAttributeType_t type, int64_t count, const void *elements)
 {
     static set_attribute_fn *library;
-    if (library == NULL) {
+    if (library == nullptr) {
         void *symbol = dlsym(RTLD_NEXT, "cudnnBackendSetAttribute");
         memcpy(&library, &symbol, sizeof library);
     }
@@ -127,14 +127,14 @@ typedef cudnnStatus_t destroy_fn(cudnnBackendDescriptor_t descriptor);
 cudnnStatus_t cudnnBackendDestroyDescriptor(cudnnBackendDescriptor_t descriptor)
 {
     static destroy_fn *library;
-    if (library == NULL) {
+    if (library == nullptr) {
         void *symbol = dlsym(RTLD_NEXT, "cudnnBackendDestroyDescriptor");
         memcpy(&library, &symbol, sizeof library);
     }
     cr_assert_not_null(library);
     for (size_t k = 0; k < mock.costs; k++) {
         if (mock.cost[k].plan == descriptor)
-            mock.cost[k].plan = NULL;
+            mock.cost[k].plan = nullptr;
     }
     return library(descriptor);
 }
@@ -165,7 +165,7 @@ static void collect_warning(void *context, const char *line)
 
 static struct dnn *open_mock(void)
 {
-    struct dnn *dnn = NULL;
+    struct dnn *dnn = nullptr;
     char *description = h200_description();
     OK(dnn_open(
         &(struct dnn_request){.stream = STREAM, .description = description, .note = collect_warning, .context = &notes},
@@ -193,7 +193,7 @@ static void engine_of(const struct dnn_convolution *convolution, enum dnn_direct
                       char *engine)
 {
     cr_assert_lt(candidate, convolution->shape->direction[direction].plans);
-    snprintf(engine, sizeof((struct dnn_choice *)NULL)->engine, "%s",
+    snprintf(engine, sizeof((struct dnn_choice *)nullptr)->engine, "%s",
              convolution->shape->direction[direction].plan[candidate].choice.engine);
 }
 
@@ -435,7 +435,7 @@ Test(dnn_choice, time_is_the_median_of_a_few_samples)
     OK(dnn_measure(dnn, take_no_time, &calls, &microseconds));
     cr_expect_eq(microseconds, 0);
     cr_expect_lt(calls, 16, "a time of 0 must not increase the run count");
-    EXPECT_STATUS(dnn_measure(dnn, fails, NULL, &microseconds), STATUS_IO);
+    EXPECT_STATUS(dnn_measure(dnn, fails, nullptr, &microseconds), STATUS_IO);
     dnn_close(dnn);
 }
 
@@ -446,7 +446,7 @@ Test(dnn_choice, warns_when_nvrtc_is_missing)
     char name[32];
     struct dnn *dnn = open_mock();
     snprintf(name, sizeof name, "libnvrtc.so.%zu", cudnnGetCudartVersion() / 1000);
-    const bool here = dlopen(name, RTLD_LAZY | RTLD_NOLOAD) != NULL;
+    const bool here = dlopen(name, RTLD_LAZY | RTLD_NOLOAD) != nullptr;
     cr_expect_eq(notes.length == 0, here, "dnn_open() must load NVRTC or warn: %s", text_string(&notes));
     text_clear(&notes);
     dnn_load_compiler(dnn, "libnvrtc.so.0");

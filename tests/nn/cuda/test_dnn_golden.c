@@ -111,7 +111,7 @@ static void plan_layer(struct dnn *dnn, const struct layer *layer, int batch, si
     struct dnn_convolution *convolution = create(dnn, &request);
     for (size_t d = 0; d < DNN_DIRECTIONS; d++) {
         const struct dnn_choice *choice = dnn_convolution_choice(convolution, (enum dnn_direction)d);
-        if (choice == NULL)
+        if (choice == nullptr)
             continue;
         add_line(text, precisions[precision].name, &request, (enum dnn_direction)d, choice);
         cr_expect_leq(choice->workspace, request.workspace_cap);
@@ -155,10 +155,10 @@ static void compare(const char *seen, const char *golden)
 
 static bool of_this_version(struct dnn *dnn, const char *golden)
 {
-    struct text version = {NULL}, line = {NULL};
+    struct text version = {}, line = {};
     text_addf(&version, "cuDNN %s", dnn->version);
     text_addf(&line, "\n%s\n", text_string(&version));
-    bool same = strstr(golden, text_string(&line)) != NULL;
+    bool same = strstr(golden, text_string(&line)) != nullptr;
     if (!same)
         (void)fprintf(stderr, "plans are not compared: h200.plans was not made with %s\n", text_string(&version));
     text_release(&line);
@@ -171,12 +171,12 @@ Test(dnn_golden, every_convolution_of_the_resnets_has_plans_on_a_described_h200)
     struct dnn *dnn = open_planning();
     struct shapes shapes = shapes_create();
     cr_expect_eq(shapes.convolutions, 53 + 20);
-    struct text text = {NULL};
+    struct text text = {};
     plan_all(dnn, &shapes, &text);
-    if (getenv("CHORALE_WRITE_GOLDEN") != NULL) {
+    if (getenv("CHORALE_WRITE_GOLDEN") != nullptr) {
         OK(file_write_atomic(GOLDEN, text_string(&text), text.length));
     } else {
-        char *golden = NULL;
+        char *golden = nullptr;
         size_t length = 0;
         OK(file_read(GOLDEN, 1 << 20, &golden, &length));
         if (of_this_version(dnn, golden))
@@ -197,7 +197,7 @@ static void keep_warning(void *context, const char *line)
 
 static json_t *read_gpu(const char *file)
 {
-    json_t *gpu = json_load_file(file, 0, NULL);
+    json_t *gpu = json_load_file(file, 0, nullptr);
     cr_assert_not_null(gpu, "%s", file);
     return gpu;
 }
@@ -206,8 +206,8 @@ static json_t *read_gpu(const char *file)
 static int without_tensor_cores(const json_t *gpu, int batch, enum dtype type, size_t cap, struct text *warning)
 {
     struct dnn_convolution *convolution[SHAPES_MAX];
-    struct model *model = NULL;
-    struct dnn *dnn = NULL;
+    struct model *model = nullptr;
+    struct dnn *dnn = nullptr;
     char *description = json_dumps(gpu, JSON_COMPACT);
     size_t count = 0;
     int passes = 0;
@@ -239,13 +239,13 @@ static int without_tensor_cores(const json_t *gpu, int batch, enum dtype type, s
 Test(dnn_golden, tf32_keeps_its_tensor_cores_on_an_a100_or_warns)
 {
     json_t *a100 = read_gpu(CHORALE_SOURCE_DIR "/tests/nn/cuda/a100.json");
-    struct text warning = {NULL}, expected = {NULL};
+    struct text warning = {}, expected = {};
     cr_expect_eq(without_tensor_cores(a100, 256, DTYPE_F32, dnn_workspace_cap(20 * 1024 * MIB), &warning), 0);
     cr_expect_str_empty(text_string(&warning));
     const int passes = without_tensor_cores(a100, 256, DTYPE_F32, dnn_workspace_cap(0), &warning);
     text_addf(&expected, "256 MiB leaves %d convolution passes without tensor cores: use --workspace=", passes);
     cr_assert_not_null(strstr(text_string(&warning), text_string(&expected)), "%d: %s", passes, text_string(&warning));
-    const size_t advised = strtoul(strchr(text_string(&warning), '=') + 1, NULL, 10) * MIB;
+    const size_t advised = strtoul(strchr(text_string(&warning), '=') + 1, nullptr, 10) * MIB;
     cr_expect_eq(without_tensor_cores(a100, 256, DTYPE_F32, advised, &warning), 0, "the advice must help");
     text_release(&warning);
     text_release(&expected);
@@ -254,7 +254,7 @@ Test(dnn_golden, tf32_keeps_its_tensor_cores_on_an_a100_or_warns)
 
 Test(dnn_golden, f16_has_tensor_cores_on_a_t4)
 {
-    struct text warning = {NULL};
+    struct text warning = {};
     const size_t cap = dnn_workspace_cap(12 * 1024 * MIB);
     json_t *t4 = read_gpu(CHORALE_SOURCE_DIR "/tests/nn/cuda/t4.json");
     cr_expect_eq(without_tensor_cores(t4, 64, DTYPE_F16, cap, &warning), 0);
@@ -290,7 +290,7 @@ Test(dnn_golden, resnet50_has_plans_on_capabilities_8_6_to_12_0)
 {
     static const enum dtype types[] = {DTYPE_BF16, DTYPE_F16, DTYPE_F32};
     const size_t cap = dnn_workspace_cap(12 * 1024 * MIB);
-    struct text warning = {NULL};
+    struct text warning = {};
     for (size_t g = 0; g < COUNT(other_gpus); g++) {
         json_t *gpu = describe(&other_gpus[g]);
         for (size_t t = 0; t < COUNT(types); t++) {

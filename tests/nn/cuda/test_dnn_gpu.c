@@ -298,7 +298,7 @@ static bool is_fake(void)
 {
     struct cudaDeviceProp properties;
     CUDA_OK(cudaGetDeviceProperties(&properties, 0));
-    return strstr(properties.name, "fake") != NULL;
+    return strstr(properties.name, "fake") != nullptr;
 }
 
 static bool seen_before(const struct model *model, int layer)
@@ -376,7 +376,7 @@ Test(dnn_gpu, matches_plain_loops_in_f16)
 /* Use ResNet-50 on a GPU, and the small cnn on the slow fake device. */
 static void check_model(enum dtype type)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     OK(is_fake() ? model_create("cnn", 10, 8, &model) : model_create("resnet50", 1000, 224, &model));
     cr_assert_not_null(model);
     for (int k = 0; k < model->layers; k++) {
@@ -402,11 +402,11 @@ Test(dnn_gpu, describes_itself)
 {
     if (is_fake())
         cr_skip_test("the fake device has none of these properties");
-    struct text text = {0};
+    struct text text = {};
     const char *path = getenv("CHORALE_DESCRIBE_GPU"); /* NOLINT(concurrency-mt-unsafe): no concurrent setenv() */
     OK(dnn_description(dnn, &text));
     cr_expect_not_null(strstr(text_string(&text), "\"deviceVer\""), "%s", text_string(&text));
-    if (path != NULL)
+    if (path != nullptr)
         OK(file_write_atomic(path, text_string(&text), text.length));
     text_release(&text);
 }

@@ -67,7 +67,7 @@ static void check_reduce(enum dtype dtype, enum reduce_op op, int terms, size_t 
     for (int t = 1; t < terms; t++)
         kernel_reduce(dtype, op, want, want, at[t], count, t == terms - 1 ? divisor : 1);
     unsigned char *dst = over >= 0 ? at[over] : (unsigned char *)device((count + skip) * size) + skip * size;
-    DONE(cuda_reduce(NULL, dtype, op, dst, (const void *const *)at, terms, count, divisor));
+    DONE(cuda_reduce(nullptr, dtype, op, dst, (const void *const *)at, terms, count, divisor));
     cr_assert_eq(memcmp(dst, want, count * size), 0, "%s %s of %d terms, %zu at %zu", dtype_name(dtype),
                  reduce_op_name(op), terms, count, skip);
     free(want);
@@ -100,11 +100,11 @@ Test(kernels_collective, refuses_invalid_reductions)
     const void *term[] = {x, x};
     for (int d = 0; d < DTYPE_COUNT; d++) {
         const enum dtype dtype = (enum dtype)d;
-        REFUSED(cuda_reduce(NULL, dtype, REDUCE_SUM, x, term, 1, 1, 1));
-        REFUSED(cuda_reduce(NULL, dtype, REDUCE_SUM, x, term, CUDA_TERMS_MOST + 1, 1, 1));
-        REFUSED(cuda_reduce(NULL, dtype, REDUCE_OP_COUNT, x, term, 2, 1, 1));
+        REFUSED(cuda_reduce(nullptr, dtype, REDUCE_SUM, x, term, 1, 1, 1));
+        REFUSED(cuda_reduce(nullptr, dtype, REDUCE_SUM, x, term, CUDA_TERMS_MOST + 1, 1, 1));
+        REFUSED(cuda_reduce(nullptr, dtype, REDUCE_OP_COUNT, x, term, 2, 1, 1));
     }
-    REFUSED(cuda_reduce(NULL, DTYPE_COUNT, REDUCE_SUM, x, term, 2, 1, 1));
+    REFUSED(cuda_reduce(nullptr, DTYPE_COUNT, REDUCE_SUM, x, term, 2, 1, 1));
     devices_release();
 }
 
@@ -119,13 +119,13 @@ static void check_products(enum dtype dtype, size_t count, size_t skip, double w
     }
     if (dtype < DTYPE_I32) {
         kernel_axpy(dtype, want, a, b, 1, weight, count);
-        DONE(cuda_axpy(NULL, dtype, got, a, b, weight, count));
+        DONE(cuda_axpy(nullptr, dtype, got, a, b, weight, count));
         cr_assert_eq(memcmp(got, want, count * size), 0, "axpy %s %zu", dtype_name(dtype), count);
     } else {
-        REFUSED(cuda_axpy(NULL, dtype, got, a, b, weight, count));
+        REFUSED(cuda_axpy(nullptr, dtype, got, a, b, weight, count));
     }
     kernel_scale(dtype, want, a, weight, count);
-    DONE(cuda_scale(NULL, dtype, a, a, weight, count));
+    DONE(cuda_scale(nullptr, dtype, a, a, weight, count));
     cr_assert_eq(memcmp(a, want, count * size), 0, "scale %s %zu", dtype_name(dtype), count);
     free(want);
     devices_release();
@@ -141,5 +141,5 @@ Test(kernels_collective, products_have_the_bits_of_the_host)
             check_products(dtypes[d], counts[k], 1, -0.7);
         }
     }
-    REFUSED(cuda_scale(NULL, DTYPE_I32, NULL, NULL, 2, 1));
+    REFUSED(cuda_scale(nullptr, DTYPE_I32, nullptr, nullptr, 2, 1));
 }

@@ -72,7 +72,7 @@ static void check_cast(enum dtype to_type, enum dtype from_type, size_t count, s
         cast_on_host(from_type, from + i * from_size, DTYPE_F32, &value, 1);
     }
     cast_on_host(to_type, want, from_type, from, count);
-    DONE(cuda_cast(NULL, to_type, to, from_type, from, count));
+    DONE(cuda_cast(nullptr, to_type, to, from_type, from, count));
     cr_assert_eq(memcmp(to, want, count * to_size), 0, "%s from %s, %zu at %zu from %zu", dtype_name(to_type),
                  dtype_name(from_type), count, skip_to, skip_from);
     for (size_t i = 0; i < skip_to * to_size; i++)
@@ -105,9 +105,9 @@ Test(kernels_convert, casts_in_place)
     for (size_t i = 0; i < COUNT_OF(values); i++)
         values[i] = number(2, i);
     uint16_t *x = device_storage(DTYPE_BF16, values, COUNT_OF(values));
-    DONE(cuda_cast(NULL, DTYPE_F16, x, DTYPE_BF16, x, COUNT_OF(values)));
+    DONE(cuda_cast(nullptr, DTYPE_F16, x, DTYPE_BF16, x, COUNT_OF(values)));
     for (size_t i = 0; i < COUNT_OF(values); i++)
         cr_assert_eq(x[i], f16_from_f32(bf16_to_f32(bf16_from_f32(values[i]))));
-    REFUSED(cuda_cast(NULL, DTYPE_I32, x, DTYPE_BF16, x, 1));
+    REFUSED(cuda_cast(nullptr, DTYPE_I32, x, DTYPE_BF16, x, 1));
     devices_release();
 }

@@ -18,7 +18,7 @@ static void check_planes(enum dtype storage, int images, int channels, int heigh
     for (size_t i = 0; i < from_count; i++)
         from[i] = number(1, i);
     void *to = device(to_count * dtype_size(storage));
-    DONE(cuda_images_from_planes(NULL, storage, to, from, images, channels, height, width, padded));
+    DONE(cuda_images_from_planes(nullptr, storage, to, from, images, channels, height, width, padded));
     for (size_t i = 0; i < to_count; i++) {
         const size_t c = i % (size_t)padded, pixel = i / (size_t)padded, n = pixel / plane, p = pixel % plane;
         const bool real = c < (size_t)channels;
@@ -40,8 +40,8 @@ Test(kernels_images, converts_nchw_to_padded_nhwc)
             check_planes(*storage, 1, 11, 2, 3, 16);
         }
     }
-    REFUSED(cuda_images_from_planes(NULL, DTYPE_F32, NULL, NULL, 1, 3, 1, 1, 2));
-    DONE(cuda_images_from_planes(NULL, DTYPE_F32, NULL, NULL, 0, 3, 1, 1, 3));
+    REFUSED(cuda_images_from_planes(nullptr, DTYPE_F32, nullptr, nullptr, 1, 3, 1, 1, 2));
+    DONE(cuda_images_from_planes(nullptr, DTYPE_F32, nullptr, nullptr, 0, 3, 1, 1, 3));
 }
 
 /* ---- comparison with nn/data/data.c ---- */
@@ -107,8 +107,8 @@ static const struct image_box pieces[][IMAGES] = {
 static void check_against_data(const char *folder, int size, const struct image_box *piece, bool cropped)
 {
     const struct data_request request = {.path = folder, .image_size = size};
-    struct data *data = NULL;
-    struct data_scratch *scratch = NULL;
+    struct data *data = nullptr;
+    struct data_scratch *scratch = nullptr;
     cr_assert_geq(data_open(&request, &data), 0, "%s", status_message());
     cr_assert_geq(data_scratch_open(data, &scratch), 0, "%s", status_message());
     const size_t plane = (size_t)size * (size_t)size, bytes = (size_t)HEIGHT * WIDTH;
@@ -125,14 +125,14 @@ static void check_against_data(const char *folder, int size, const struct image_
                                        .height = HEIGHT,
                                        .width = WIDTH,
                                        .channels = 1,
-                                       .crops = cropped ? crops : NULL,
+                                       .crops = cropped ? crops : nullptr,
                                        .mean = {DATA_MEAN, DATA_MEAN, DATA_MEAN},
                                        .deviation = {DATA_DEVIATION, DATA_DEVIATION, DATA_DEVIATION},
                                        .to = to,
                                        .out_height = size,
                                        .out_width = size,
                                        .padded = 8};
-    DONE(cuda_images_resize(NULL, DTYPE_F32, &resize));
+    DONE(cuda_images_resize(nullptr, DTYPE_F32, &resize));
     for (size_t n = 0; n < IMAGES; n++) {
         data_canonical(data, scratch, from + n * bytes, cropped ? &piece[n] : &pieces[0][0], want);
         for (size_t i = 0; i < plane * 8; i++) {
@@ -199,7 +199,7 @@ static void check_ramp(float top, float left, float height, float width, uint32_
     *crop = (struct cuda_crop){top, left, height, width, flip};
     float *to = device((size_t)OUT * OUT * 3 * sizeof *to);
     const struct cuda_resize resize = coloured(from, to, crop);
-    DONE(cuda_images_resize(NULL, DTYPE_F32, &resize));
+    DONE(cuda_images_resize(nullptr, DTYPE_F32, &resize));
     for (int y = 0; y < OUT; y++) {
         for (int x = 0; x < OUT; x++) {
             const int column = flip ? OUT - 1 - x : x;
@@ -248,10 +248,10 @@ Test(kernels_images, crop_reads_nothing_outside)
         const size_t bytes = (size_t)OUT * OUT * 3 * dtype_size(*storage);
         void *one = device(bytes), *other = device(bytes);
         struct cuda_resize resize = coloured(from, one, crop);
-        DONE(cuda_images_resize(NULL, *storage, &resize));
-        resize = coloured(cut, other, NULL);
+        DONE(cuda_images_resize(nullptr, *storage, &resize));
+        resize = coloured(cut, other, nullptr);
         resize.height = TALL, resize.width = WIDE;
-        DONE(cuda_images_resize(NULL, *storage, &resize));
+        DONE(cuda_images_resize(nullptr, *storage, &resize));
         cr_assert_eq(memcmp(one, other, bytes), 0);
     }
     devices_release();
@@ -273,16 +273,16 @@ Test(kernels_images, normalises_each_channel)
                                        .out_height = 1,
                                        .out_width = 1,
                                        .padded = 4};
-    DONE(cuda_images_resize(NULL, DTYPE_F32, &resize));
+    DONE(cuda_images_resize(nullptr, DTYPE_F32, &resize));
     cr_assert_eq(to[0], -1);
     cr_assert_eq(to[1], 6);
     expect_near((double)to[2], 0, 0, 1e-7, "mean", 2);
     cr_assert_eq(to[3], 0);
     struct cuda_resize bad = resize;
     bad.channels = 2;
-    REFUSED(cuda_images_resize(NULL, DTYPE_F32, &bad));
+    REFUSED(cuda_images_resize(nullptr, DTYPE_F32, &bad));
     bad = resize;
     bad.padded = 2;
-    REFUSED(cuda_images_resize(NULL, DTYPE_F32, &bad));
+    REFUSED(cuda_images_resize(nullptr, DTYPE_F32, &bad));
     devices_release();
 }

@@ -12,7 +12,7 @@ static void check_bias(size_t rows, size_t columns)
     float *dy = device(rows * columns * sizeof *dy), *gradient = device(columns * sizeof *gradient);
     for (size_t i = 0; i < rows * columns; i++)
         dy[i] = number(1, i);
-    DONE(cuda_bias_gradient(NULL, dy, gradient, rows, columns, 0.5F));
+    DONE(cuda_bias_gradient(nullptr, dy, gradient, rows, columns, 0.5F));
     for (size_t o = 0; o < columns; o++) {
         double sum = 0;
         for (size_t r = 0; r < rows; r++)
@@ -99,8 +99,8 @@ static void check_cross_entropy(enum dtype type, size_t rows, size_t classes, fl
                                           .row_loss = device(rows * sizeof(float)),
                                           .row_rank = device(rows * sizeof(uint32_t)),
                                           .loss = zeroed(sizeof(struct cuda_loss))};
-    DONE(cuda_cross_entropy(NULL, &in));
-    struct cuda_loss sum = {0};
+    DONE(cuda_cross_entropy(nullptr, &in));
+    struct cuda_loss sum = {};
     for (size_t r = 0; r < rows; r++) {
         const struct want want = row_of(logits + r * classes, labels[r], classes, (double)smoothing, gradient);
         expect_near((double)in.row_loss[r], want.loss, 2e-6, 2e-6, "loss", r);
@@ -141,7 +141,7 @@ Test(kernels_loss, cross_entropy_matches_the_reference)
 /* The gradient is optional, and the loss must not depend on the thread order. */
 Test(kernels_loss, computes_the_loss_without_a_gradient)
 {
-    struct first_bits bits = {0};
+    struct first_bits bits = {};
     float logits[70 * 10];
     for (size_t i = 0; i < COUNT_OF(logits); i++)
         logits[i] = 9 * number(4, i);
@@ -160,7 +160,7 @@ Test(kernels_loss, computes_the_loss_without_a_gradient)
                                               .row_loss = device(70 * sizeof(float)),
                                               .row_rank = device(70 * sizeof(uint32_t)),
                                               .loss = loss};
-        DONE(cuda_cross_entropy(NULL, &in));
+        DONE(cuda_cross_entropy(nullptr, &in));
         expect_same_bits(&bits, loss, sizeof *loss, "loss");
         devices_release();
     }
@@ -185,16 +185,16 @@ Test(kernels_loss, handles_extreme_logits)
                                           .row_loss = loss_of,
                                           .row_rank = rank,
                                           .loss = loss};
-    DONE(cuda_cross_entropy(NULL, &in));
+    DONE(cuda_cross_entropy(nullptr, &in));
     expect_near((double)loss_of[0], log(2), 1e-6, 0, "loss", 0);
     cr_assert_eq(rank[0], 1);
     cr_assert(isnan(loss_of[1]));
     cr_assert(isnan(loss->sum));
     struct cuda_cross_entropy none = in;
     none.rows = 0;
-    DONE(cuda_cross_entropy(NULL, &none));
+    DONE(cuda_cross_entropy(nullptr, &none));
     cr_assert_eq(loss->sum, 0);
     none.classes = 0;
-    REFUSED(cuda_cross_entropy(NULL, &none));
+    REFUSED(cuda_cross_entropy(nullptr, &none));
     devices_release();
 }

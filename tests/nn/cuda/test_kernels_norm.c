@@ -117,17 +117,18 @@ static void set_up(struct test *test, const struct cuda_shape *shape, enum dtype
     test->z = numbers(storage, test->count, 2, 0, variant & ADDEND ? 1.0F : 0.0F);
     test->dy = numbers(storage, out_count, 3, 0.25F, 1);
     test->more = numbers(storage, out_count, 4, 0, variant & MORE ? 1.0F : 0.0F);
-    test->norm = (struct cuda_norm){.storage = storage,
-                                    .shape = *shape,
-                                    .inputs = variant & PAIR ? 2 : 1,
-                                    .epsilon = 1e-5F,
-                                    .relu = variant & RELU,
-                                    .pool = variant & POOL,
-                                    .saved = saves ? device(cuda_norm_saved(storage, out_count, variant & POOL)) : NULL,
-                                    .workspace = device(cuda_norm_workspace(shape))};
+    test->norm =
+        (struct cuda_norm){.storage = storage,
+                           .shape = *shape,
+                           .inputs = variant & PAIR ? 2 : 1,
+                           .epsilon = 1e-5F,
+                           .relu = variant & RELU,
+                           .pool = variant & POOL,
+                           .saved = saves ? device(cuda_norm_saved(storage, out_count, variant & POOL)) : nullptr,
+                           .workspace = device(cuda_norm_workspace(shape))};
     for (int n = 0; n < test->norm.inputs; n++)
         set_up_input(test, n, n == 0 ? center : -center);
-    void *z = variant & ADDEND ? device_storage(storage, test->z, test->count) : NULL;
+    void *z = variant & ADDEND ? device_storage(storage, test->z, test->count) : nullptr;
     test->forward = (struct cuda_norm_forward){
         .addend = z, .y = z && variant & IN_PLACE ? z : device(out_count * dtype_size(storage)), .momentum = 0.1F};
 }
@@ -207,7 +208,7 @@ static void check_forward(struct test *test, double tolerance)
     const float *running_mean = channel_numbers(test->channels, 7, 0);
     const float *running_variance = channel_numbers(test->channels, 8, 1);
     const double rows = (double)test->rows, unbias = rows > 1 ? rows / (rows - 1) : 1;
-    DONE(cuda_norm_forward(NULL, &test->norm, &test->forward));
+    DONE(cuda_norm_forward(nullptr, &test->norm, &test->forward));
     for (int n = 0; n < test->norm.inputs; n++) {
         const struct cuda_norm_input *in = &test->norm.input[n];
         for (size_t c = 0; c < test->channels; c++) {
@@ -227,15 +228,15 @@ static void check_forward(struct test *test, double tolerance)
 static void check_infer(struct test *test)
 {
     struct cuda_norm norm = test->norm;
-    norm.saved = norm.workspace = NULL;
+    norm.saved = norm.workspace = nullptr;
     for (int n = 0; n < norm.inputs; n++) {
         struct cuda_norm_input *in = &norm.input[n];
-        in->mean = in->inverse = NULL;
+        in->mean = in->inverse = nullptr;
         for (size_t c = 0; c < test->channels; c++)
             test->moments[n][c] = (struct moments){(double)in->running_mean[c], (double)in->running_variance[c]};
     }
-    test->forward.addend = test->variant & ADDEND ? device_storage(test->storage, test->z, test->count) : NULL;
-    DONE(cuda_norm_infer(NULL, &norm, &test->forward));
+    test->forward.addend = test->variant & ADDEND ? device_storage(test->storage, test->z, test->count) : nullptr;
+    DONE(cuda_norm_infer(nullptr, &norm, &test->forward));
     check_outputs(test, 1e-6, 2e-6, "evaluated");
 }
 
@@ -252,7 +253,7 @@ static float gradient_of(const struct test *test, size_t o)
 static void set_up_backward(struct test *test)
 {
     void *dy = device_storage(test->storage, test->dy, test->out_count);
-    void *more = test->variant & MORE ? device_storage(test->storage, test->more, test->out_count) : NULL;
+    void *more = test->variant & MORE ? device_storage(test->storage, test->more, test->out_count) : nullptr;
     void *const overwritten[2] = {more ? more : dy, dy};
     test->backward = (struct cuda_norm_backward){.dy = dy, .more = more, .scale = 1 / loss_scale};
     for (int n = 0; n < test->norm.inputs; n++)
@@ -290,7 +291,7 @@ static void check_backward(struct test *test)
     for (size_t o = 0; o < test->out_count; o++)
         g[source_of(test, o)] += (double)gradient_of(test, o);
     set_up_backward(test);
-    DONE(cuda_norm_backward(NULL, &test->norm, &test->backward));
+    DONE(cuda_norm_backward(nullptr, &test->norm, &test->backward));
     for (int n = 0; n < test->norm.inputs; n++) {
         for (size_t c = 0; c < test->channels; c++)
             check_channel_backward(test, n, g, c);
@@ -305,7 +306,7 @@ static void check_backward(struct test *test)
 /* Check one variant in every thread order. */
 static void check_shape(const struct cuda_shape *shape, enum dtype storage, size_t variant)
 {
-    struct first_bits y = {0}, dx = {0}, dgamma = {0}, running = {0};
+    struct first_bits y = {}, dx = {}, dgamma = {}, running = {};
     EACH_ORDER(order)
     {
         struct test test;
@@ -418,7 +419,7 @@ Test(kernels_norm, adds_many_partial_sums_accurately)
     struct test test;
     set_up(&test, &(struct cuda_shape){32, 112, 112, 8}, DTYPE_F32, 0, 0);
     redraw(&test, channels);
-    DONE(cuda_norm_forward(NULL, &test.norm, &test.forward));
+    DONE(cuda_norm_forward(nullptr, &test.norm, &test.forward));
     check_statistics(&test);
     check_backward(&test);
     tear_down(&test);
@@ -443,9 +444,9 @@ Test(kernels_norm, nan_is_not_hidden_by_relu)
     set_up(&test, &(struct cuda_shape){6, 1, 1, 8}, DTYPE_F16, ADDEND | RELU, 0);
     test.x[0][2 * 8 + 3] = NAN;
     test.norm.input[0].x = device_storage(DTYPE_F16, test.x[0], test.count);
-    DONE(cuda_norm_forward(NULL, &test.norm, &test.forward));
+    DONE(cuda_norm_forward(nullptr, &test.norm, &test.forward));
     set_up_backward(&test);
-    DONE(cuda_norm_backward(NULL, &test.norm, &test.backward));
+    DONE(cuda_norm_backward(nullptr, &test.norm, &test.backward));
     for (size_t i = 0; i < test.count; i++) {
         const bool lost = i % 8 == 3;
         cr_assert_eq(isnan(storage_at(DTYPE_F16, test.forward.y, i)) != 0, lost);
@@ -462,7 +463,7 @@ Test(kernels_norm, nan_is_not_hidden_by_pooling)
     set_up(&test, &(struct cuda_shape){1, 3, 3, 8}, DTYPE_F32, POOL | RELU, 0);
     test.x[0][1 * 8 + 3] = NAN;
     test.norm.input[0].x = device_f32(test.x[0], test.count);
-    DONE(cuda_norm_infer(NULL, &test.norm, &test.forward));
+    DONE(cuda_norm_infer(nullptr, &test.norm, &test.forward));
     for (size_t o = 0; o < test.out_count; o++)
         cr_assert_eq(isnan(storage_at(DTYPE_F32, test.forward.y, o)) != 0, o == 3 || o == 8 + 3, "output %zu", o);
     tear_down(&test);
@@ -482,19 +483,19 @@ Test(kernels_norm, refuses_invalid_arguments)
     bad[3].shape.height = INT32_MAX;
     bad[4].inputs = 3;
     bad[5].pool = true;
-    bad[6].saved = NULL;
+    bad[6].saved = nullptr;
     for (size_t k = 0; k < COUNT_OF(bad); k++) {
-        REFUSED(cuda_norm_forward(NULL, &bad[k], &test.forward));
-        REFUSED(cuda_norm_backward(NULL, &bad[k], &test.backward));
+        REFUSED(cuda_norm_forward(nullptr, &bad[k], &test.forward));
+        REFUSED(cuda_norm_backward(nullptr, &bad[k], &test.backward));
     }
-    REFUSED(cuda_norm_infer(NULL, &bad[1], &test.forward));
+    REFUSED(cuda_norm_infer(nullptr, &bad[1], &test.forward));
     struct cuda_norm norm = test.norm;
     norm.input[1].dx = norm.input[0].dx;
-    REFUSED(cuda_norm_backward(NULL, &norm, &test.backward));
+    REFUSED(cuda_norm_backward(nullptr, &norm, &test.backward));
     norm = test.norm;
     norm.shape.images = 0;
-    DONE(cuda_norm_forward(NULL, &norm, &test.forward));
-    DONE(cuda_norm_backward(NULL, &norm, &test.backward));
+    DONE(cuda_norm_forward(nullptr, &norm, &test.forward));
+    DONE(cuda_norm_backward(nullptr, &norm, &test.backward));
     cr_assert_eq(cuda_norm_workspace(&norm.shape), 0);
     tear_down(&test);
 }

@@ -26,8 +26,8 @@ static void check_average(const struct cuda_shape *shape, enum dtype storage)
     for (size_t i = 0; i < small; i++)
         dy[i] = storage_round(storage, number(4, i));
     void *y = device(small * dtype_size(storage)), *dx = device(count * dtype_size(storage));
-    DONE(cuda_average_pool_forward(NULL, storage, shape, device_storage(storage, x, count), y));
-    DONE(cuda_average_pool_backward(NULL, storage, shape, device_storage(storage, dy, small), dx));
+    DONE(cuda_average_pool_forward(nullptr, storage, shape, device_storage(storage, x, count), y));
+    DONE(cuda_average_pool_backward(nullptr, storage, shape, device_storage(storage, dy, small), dx));
     const double epsilon = storage_epsilon(storage);
     for (size_t i = 0; i < small; i++) {
         double sum = 0;
@@ -57,10 +57,10 @@ Test(kernels_pool, refuses_invalid_arguments)
 {
     const struct cuda_shape empty = {0, 4, 4, 8}, flat = {1, 0, 4, 8};
     void *x = device(4096), *y = device(4096);
-    DONE(cuda_average_pool_forward(NULL, DTYPE_F32, &empty, x, y));
-    DONE(cuda_average_pool_backward(NULL, DTYPE_F32, &empty, x, y));
-    REFUSED(cuda_average_pool_forward(NULL, DTYPE_F32, &flat, x, y));
-    REFUSED(cuda_average_pool_backward(NULL, DTYPE_I64, &shapes[0], x, y));
-    REFUSED(cuda_average_pool_forward(NULL, DTYPE_F32, &shapes[0], (char *)x + 4, y));
+    DONE(cuda_average_pool_forward(nullptr, DTYPE_F32, &empty, x, y));
+    DONE(cuda_average_pool_backward(nullptr, DTYPE_F32, &empty, x, y));
+    REFUSED(cuda_average_pool_forward(nullptr, DTYPE_F32, &flat, x, y));
+    REFUSED(cuda_average_pool_backward(nullptr, DTYPE_I64, &shapes[0], x, y));
+    REFUSED(cuda_average_pool_forward(nullptr, DTYPE_F32, &shapes[0], (char *)x + 4, y));
     devices_release();
 }

@@ -51,7 +51,7 @@ static void check_copy(const struct table *table, const float *parameters, enum 
 
 static struct model *small_model(void)
 {
-    struct model *model = NULL;
+    struct model *model = nullptr;
     cr_assert_geq(model_create("cnn", 7, 8, &model), 0, "%s", status_message());
     return model;
 }
@@ -115,7 +115,7 @@ Test(kernels_update, packs_working_copies)
         pair_open(&pair);
         const size_t bytes = pair.table.copy_elements * dtype_size(*storage);
         void *copy = memset(device(bytes), 0, bytes);
-        DONE(cuda_pack(NULL, &pair.table.arena, pair.update.parameters, *storage, copy));
+        DONE(cuda_pack(nullptr, &pair.table.arena, pair.update.parameters, *storage, copy));
         check_copy(&pair.table, pair.parameters, *storage, copy);
         pair_close(&pair);
     }
@@ -137,7 +137,7 @@ Test(kernels_update, working_copies_are_rounded_to_nearest_even)
         *tensor = (struct cuda_tensor){.count = count, .channels = 1, .padded = 1};
         for (size_t i = 0; i < count; i++)
             values[i] = i % 2 == 0 ? special[i / 2] : -special[i / 2];
-        DONE(cuda_pack(NULL, &(struct cuda_arena){.tensor = tensor, .tensors = 1, .end = count}, values, *storage,
+        DONE(cuda_pack(nullptr, &(struct cuda_arena){.tensor = tensor, .tensors = 1, .end = count}, values, *storage,
                        copy));
         for (size_t i = 0; i < count; i++) {
             const float got = storage_at(*storage, copy, i), want = storage_round(*storage, values[i]);
@@ -175,8 +175,8 @@ static void expect_bits_of_the_optimizer(enum update_rule rule, float norm_decay
         struct pair pair;
         pair_open(&pair);
         const size_t bytes = pair.model->parameters * sizeof(float);
-        struct optimizer *optimizer = NULL;
-        cr_assert_geq(optimizer_create(pair.model, &settings, NULL, &optimizer), 0);
+        struct optimizer *optimizer = nullptr;
+        cr_assert_geq(optimizer_create(pair.model, &settings, nullptr, &optimizer), 0);
         float *squares = memset(device(bytes), 0, bytes);
         pair.update.nesterov = rule == UPDATE_NESTEROV;
         pair.update.gradient_scale = 1 / (float)summands;
@@ -186,8 +186,8 @@ static void expect_bits_of_the_optimizer(enum update_rule rule, float norm_decay
             pair.update.rate = 0.05F / (float)(step + 1);
             const struct update update = update_host(&pair, optimizer, step);
             const struct adamw_factors factors = adamw_factors_of(&settings, &update);
-            DONE(rule == UPDATE_ADAMW ? cuda_adamw(NULL, &pair.table.arena, &pair.update, &factors, squares)
-                                      : cuda_sgd(NULL, &pair.table.arena, &pair.update));
+            DONE(rule == UPDATE_ADAMW ? cuda_adamw(nullptr, &pair.table.arena, &pair.update, &factors, squares)
+                                      : cuda_sgd(nullptr, &pair.table.arena, &pair.update));
             cr_assert_eq(memcmp(pair.update.parameters, pair.parameters, bytes), 0, "step %d", step);
         }
         cr_assert_eq(*pair.update.not_finite, 0);
@@ -228,8 +228,8 @@ static int update_by(enum update_rule rule, struct pair *pair, float *predicted)
     pair->update.nesterov = rule == UPDATE_NESTEROV;
     pair->update.predicted = predicted;
     if (rule == UPDATE_LARS)
-        return cuda_lars(NULL, &pair->table.arena, &pair->update, &lars);
-    return cuda_sgd(NULL, &pair->table.arena, &pair->update);
+        return cuda_lars(nullptr, &pair->table.arena, &pair->update, &lars);
+    return cuda_sgd(nullptr, &pair->table.arena, &pair->update);
 }
 
 Test(kernels_update, an_update_writes_the_working_copies)
@@ -244,12 +244,12 @@ Test(kernels_update, an_update_writes_the_working_copies)
             pair.update.copy = memset(device(bytes), 0, bytes);
             pair.update.storage = *storage;
             DONE(rule == UPDATE_ADAMW
-                     ? cuda_adamw(NULL, &pair.table.arena, &pair.update, &factors, device_f32(pair.squares, count))
-                     : update_by(rule, &pair, NULL));
+                     ? cuda_adamw(nullptr, &pair.table.arena, &pair.update, &factors, device_f32(pair.squares, count))
+                     : update_by(rule, &pair, nullptr));
             cr_assert_arr_neq(pair.update.parameters, pair.parameters, count * sizeof(float));
             check_copy(&pair.table, pair.update.parameters, *storage, pair.update.copy);
             pair.update.storage = DTYPE_I32;
-            REFUSED(cuda_sgd(NULL, &pair.table.arena, &pair.update));
+            REFUSED(cuda_sgd(nullptr, &pair.table.arena, &pair.update));
             pair_close(&pair);
         }
     }
@@ -266,12 +266,12 @@ Test(kernels_update, a_prediction_has_the_bits_of_an_update_and_changes_no_input
         DONE(update_by(rule, &pair, predicted));
         cr_assert_eq(memcmp(pair.update.parameters, pair.parameters, bytes), 0);
         cr_assert_eq(memcmp(pair.update.momentum, pair.gradients, bytes), 0);
-        DONE(update_by(rule, &pair, NULL));
+        DONE(update_by(rule, &pair, nullptr));
         cr_assert_eq(memcmp(predicted, pair.update.parameters, bytes), 0, "rule %d", (int)rule);
         cr_assert_neq(memcmp(predicted, pair.parameters, bytes), 0);
         REFUSED(update_by(rule, &pair, predicted + 1));
         pair.update.predicted = predicted;
-        REFUSED(cuda_adamw(NULL, &pair.table.arena, &pair.update, &(struct adamw_factors){0}, device(bytes)));
+        REFUSED(cuda_adamw(nullptr, &pair.table.arena, &pair.update, &(struct adamw_factors){}, device(bytes)));
         pair_close(&pair);
     }
 }
@@ -291,8 +291,8 @@ static void expect_bits_of_a_sum(struct optimizer *optimizer, int terms, size_t 
         host.from[t] = host.to = vector[t];
         gpu.from[t] = gpu.to = device_f32(vector[t], LENGTH);
     }
-    cr_assert_geq(optimizer_combine(optimizer, &host, NULL), 0);
-    DONE(cuda_combine(NULL, &gpu, not_finite));
+    cr_assert_geq(optimizer_combine(optimizer, &host, nullptr), 0);
+    DONE(cuda_combine(nullptr, &gpu, not_finite));
     cr_assert_arr_eq(gpu.to, host.to, sizeof vector[0], "%d terms, %zu elements from %zu", terms, count, offset);
     cr_assert_eq(*not_finite, bad >= offset && bad < offset + count);
     devices_release();
@@ -302,15 +302,15 @@ Test(kernels_update, sums_have_the_bits_of_the_optimizer)
 {
     static const size_t cases[][3] = {{0, 2100, 1007}, {3, 2090, 2}, {3, 2090, 2092}, {13, 2, 15}, {8, 0, 8}};
     struct model *model = small_model();
-    struct optimizer *optimizer = NULL;
-    cr_assert_geq(optimizer_create(model, &(struct optimizer_settings){0}, NULL, &optimizer), 0);
+    struct optimizer *optimizer = nullptr;
+    cr_assert_geq(optimizer_create(model, &(struct optimizer_settings){}, nullptr, &optimizer), 0);
     EACH_ORDER(order)
     {
         for (int terms = 1; terms <= COMBINATION_TERMS; terms++)
             for (size_t k = 0; k < COUNT_OF(cases); k++)
                 expect_bits_of_a_sum(optimizer, terms, cases[k][0], cases[k][1], cases[k][2]);
     }
-    REFUSED(cuda_combine(NULL, &(struct combination){.terms = COMBINATION_TERMS + 1}, NULL));
+    REFUSED(cuda_combine(nullptr, &(struct combination){.terms = COMBINATION_TERMS + 1}, nullptr));
     optimizer_destroy(optimizer);
     model_destroy(model);
 }
@@ -325,7 +325,7 @@ Test(kernels_update, lars_is_close_to_the_host_optimizer)
                                                 .bias_decay = 2e-3,
                                                 .summands = 3};
     struct pair pair;
-    struct optimizer *optimizer = NULL;
+    struct optimizer *optimizer = nullptr;
     pair_open(&pair);
     const int tensors = pair.table.arena.tensors;
     const struct cuda_lars lars = {.trust = (float)LARS_TRUST,
@@ -335,11 +335,11 @@ Test(kernels_update, lars_is_close_to_the_host_optimizer)
     pair.update.weight_decay = 5e-3F;
     pair.update.norm_decay = 1e-3F;
     pair.update.bias_decay = 2e-3F;
-    cr_assert_geq(optimizer_create(pair.model, &settings, NULL, &optimizer), 0);
+    cr_assert_geq(optimizer_create(pair.model, &settings, nullptr, &optimizer), 0);
     for (int step = 0; step < 3; step++) {
         pair.update.rate = 4.0F / (float)(step + 1);
         update_host(&pair, optimizer, step);
-        DONE(cuda_lars(NULL, &pair.table.arena, &pair.update, &lars));
+        DONE(cuda_lars(nullptr, &pair.table.arena, &pair.update, &lars));
         for (size_t i = 0; i < pair.model->parameters; i++)
             expect_near((double)pair.update.parameters[i], (double)pair.parameters[i], 1e-6, 1e-6, "w", i);
     }
@@ -358,7 +358,7 @@ Test(kernels_update, flags_non_finite_gradients)
         gradients[indices[k]] = k == 1 ? NAN : INFINITY;
         pair.update.gradients = gradients;
         *pair.update.not_finite = 0;
-        DONE(cuda_sgd(NULL, &pair.table.arena, &pair.update));
+        DONE(cuda_sgd(nullptr, &pair.table.arena, &pair.update));
         cr_assert_eq(*pair.update.not_finite, 1, "index %zu", indices[k]);
     }
     pair_close(&pair);
@@ -382,8 +382,8 @@ Test(kernels_update, skips_gaps_in_the_table)
         memset(copy, 0, 44 * sizeof(float));
         const struct cuda_update update = {
             .gradients = gradients, .parameters = parameters, .momentum = momentum, .gradient_scale = 1, .rate = 0.5F};
-        DONE(cuda_sgd(NULL, &arena, &update));
-        DONE(cuda_pack(NULL, &arena, parameters, DTYPE_F32, copy));
+        DONE(cuda_sgd(nullptr, &arena, &update));
+        DONE(cuda_pack(nullptr, &arena, parameters, DTYPE_F32, copy));
         for (size_t i = 0; i < COUNT; i++) {
             const bool covered = (i >= 3 && i < 5) || (i >= 7 && i < 27) || (i >= 30 && i < 40);
             cr_assert_eq(parameters[i], (float)i - (covered ? 0.5F : 0), "element %zu", i);
@@ -415,7 +415,7 @@ static double norm_of(const float *values, const struct cuda_tensor *tensor)
 
 Test(kernels_update, lars_matches_the_reference)
 {
-    struct first_bits bits = {0};
+    struct first_bits bits = {};
     EACH_ORDER(order)
     {
         struct pair pair;
@@ -425,7 +425,7 @@ Test(kernels_update, lars_matches_the_reference)
         pair.update.weight_decay = 5e-3F;
         const struct cuda_lars lars = {
             .trust = 0.001F, .rates = device((size_t)tensors * sizeof(float)), .workspace = lars_workspace(tensors)};
-        DONE(cuda_lars(NULL, &pair.table.arena, &pair.update, &lars));
+        DONE(cuda_lars(nullptr, &pair.table.arena, &pair.update, &lars));
         for (int t = 0; t < tensors; t++) {
             const struct cuda_tensor *tensor = &pair.table.arena.tensor[t];
             const double w = norm_of(pair.parameters, tensor), g = norm_of(pair.gradients, tensor);
@@ -474,10 +474,10 @@ Test(kernels_update, unpacks_filter_gradients)
                                          .tensors = COUNT_OF(tensors),
                                          .end = COUNT};
         const void *copy = device_storage(*type, packed, COPY);
-        DONE(cuda_unpack(NULL, &arena, *type, copy, 0.125F, gradients));
+        DONE(cuda_unpack(nullptr, &arena, *type, copy, 0.125F, gradients));
         for (size_t i = 0; i < COUNT; i++)
             cr_assert_eq(gradients[i], want[i], "element %zu", i);
-        REFUSED(cuda_unpack(NULL, &arena, *type, copy, 1, gradients + 1));
+        REFUSED(cuda_unpack(nullptr, &arena, *type, copy, 1, gradients + 1));
         devices_release();
     }
 }

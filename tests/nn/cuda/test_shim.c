@@ -124,5 +124,5 @@ Test(shim, launcher_defers_and_repeats_kernels)
     shim_run(queued_kernel);
     cr_assert_eq(flag, 1, "a launch must be repeatable");
     shim_release(queued_kernel);
-    shim_set_launcher(NULL);
+    shim_set_launcher(nullptr);
 }

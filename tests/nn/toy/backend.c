@@ -30,11 +30,11 @@ static float *floats(const void *memory, size_t count)
 
 static enum status open_backend(const struct backend_request *request, struct backend **backend)
 {
-    *backend = NULL;
-    if (request->sums != NULL)
+    *backend = nullptr;
+    if (request->sums != nullptr)
         return fail(STATUS_REFUSED, "the toy exchanges nothing during a step");
     struct backend_request cpu = *request;
-    cpu.device = NULL;
+    cpu.device = nullptr;
     cpu.precision = PRECISION_F32;
     struct backend *made;
     TRY(NEW(made, 1));
@@ -56,7 +56,7 @@ static enum status open_backend(const struct backend_request *request, struct ba
 
 static void close_backend(struct backend *backend)
 {
-    if (backend == NULL)
+    if (backend == nullptr)
         return;
     mock_finish(backend->device);
     backend_cpu.close(backend->cpu);
@@ -100,11 +100,11 @@ static void run_step(struct mock_kernel *work)
     struct backend *backend = step->backend;
     const struct model *model = backend->model;
     struct step_result *result = &backend->result[backend->done % SLOTS];
-    float *gradients = step->gradients != NULL ? floats(step->gradients, model->parameters) : backend->own;
+    float *gradients = step->gradients != nullptr ? floats(step->gradients, model->parameters) : backend->own;
     (void)toy_touch(step->batch.canonical, 1, true); /* It aborts unless the memory is pinned. */
     (void)toy_touch(step->batch.labels, 1, true);
     must(backend_cpu.step(backend->cpu, floats(step->parameters, model->parameters), floats(step->state, model->state),
-                          &step->batch, gradients, NULL));
+                          &step->batch, gradients, nullptr));
     must(backend_cpu.collect(backend->cpu, result));
     result->updates_finite = backend->finite;
     if ((long long)backend->done == toy_settings()->nan && toy_local_rank() == 0)
@@ -157,7 +157,7 @@ static enum status enqueue_step(struct backend *backend, const float *parameters
         return fail(STATUS_IO, "device cuda: the toy is lost");
     if (backend->enqueued - backend->collected >= SLOTS)
         return fail(STATUS_INTERNAL, "toy: more than %d steps are uncollected", SLOTS);
-    if (watch != NULL && watch->need != NULL) /* The toy computes both passes in one kernel. */
+    if (watch != nullptr && watch->need != nullptr) /* The toy computes both passes in one kernel. */
         TRY(watch->need(watch->context, backend->model->parameters));
     struct step *step;
     TRY(NEW(step, 1));
@@ -165,14 +165,14 @@ static enum status enqueue_step(struct backend *backend, const float *parameters
                           .backend = backend,
                           .parameters = parameters,
                           .state = state,
-                          .gradients = watch == NULL ? gradients : NULL,
+                          .gradients = watch == nullptr ? gradients : nullptr,
                           .batch = *batch,
                           .loss_scale = backend->loss_scale};
     if (is_held(backend->enqueued))
         toy_hold(true);
     mock_launch(backend->device, &step->work);
     backend->enqueued++;
-    return watch != NULL ? enqueue_pieces(backend, gradients, watch) : STATUS_OK;
+    return watch != nullptr ? enqueue_pieces(backend, gradients, watch) : STATUS_OK;
 }
 
 static enum status collect(struct backend *backend, struct step_result *result)
@@ -215,13 +215,13 @@ static void update_tensor(const struct update_work *of, size_t offset, size_t co
             element_adamw(g[i], &w[i], &u[i], &v[i], rate, &by, decay);
         return;
     }
-    float *to = update->predicted != NULL ? floats(update->predicted + offset, count) : w;
+    float *to = update->predicted != nullptr ? floats(update->predicted + offset, count) : w;
     for (size_t i = 0; i < count; i++) {
         float weight = w[i], velocity = u[i];
         (of->settings.rule == UPDATE_NESTEROV ? element_nesterov : element_sgd)(g[i], &weight, &velocity, rate,
                                                                                 momentum, decay);
         to[i] = weight;
-        if (update->predicted == NULL)
+        if (update->predicted == nullptr)
             u[i] = velocity;
     }
 }

@@ -22,9 +22,9 @@ static void configure(void)
 {
     const char *words = getenv("CHORALE_TOY"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
     settings = (struct toy_settings){.seed = 1, .gpus = 1, .end = -1, .nan = -1, .hold = -1, .limit = -1};
-    for (const char *at = words != NULL ? words : ""; *at != '\0'; at += strcspn(at, " "), at += strspn(at, " ")) {
+    for (const char *at = words != nullptr ? words : ""; *at != '\0'; at += strcspn(at, " "), at += strspn(at, " ")) {
         const char *equals = strchr(at, '=');
-        const long long value = equals != NULL ? (long long)strtoull(equals + 1, NULL, 10) : 0;
+        const long long value = equals != nullptr ? (long long)strtoull(equals + 1, nullptr, 10) : 0;
         if (strncmp(at, "seed=", 5) == 0)
             settings.seed = (uint64_t)value;
         else if (strncmp(at, "gpus=", 5) == 0)
@@ -76,7 +76,7 @@ static void close_device(struct device *device)
     if (mock_gpu_live(gpu) > 0)
         toy_fault("closed with memory, queues or events that are not freed");
     mock_gpu_destroy(gpu);
-    gpu = NULL;
+    gpu = nullptr;
 }
 
 static void describe(const struct device *device, struct text *text)
@@ -87,10 +87,10 @@ static void describe(const struct device *device, struct text *text)
 enum status toy_open(const struct device_request *request, struct device **device)
 {
     const int gpus = toy_settings()->gpus;
-    *device = NULL;
+    *device = nullptr;
     if (gpus == 0 || request->number >= gpus)
         return fail(STATUS_UNAVAILABLE, "device cuda: the toy has %d GPUs", gpus);
-    if (gpu != NULL)
+    if (gpu != nullptr)
         toy_fault("opened twice");
     local_rank = request->local_rank;
     gpu = mock_gpu_create_lifelike(rng_key(toy_settings()->seed, "toy", (uint64_t)local_rank, 0));

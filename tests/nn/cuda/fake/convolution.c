@@ -118,7 +118,7 @@ static void image(const struct loops *loops, int n)
 static void *checked(size_t count, size_t size)
 {
     void *memory = calloc(count, size);
-    if (memory == NULL)
+    if (memory == nullptr)
         abort();
     return memory;
 }

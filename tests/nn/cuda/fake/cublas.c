@@ -15,7 +15,7 @@ struct cublasContext {
 cublasStatus_t cublasCreate(cublasHandle_t *handle)
 {
     *handle = calloc(1, sizeof **handle);
-    return *handle != NULL ? CUBLAS_STATUS_SUCCESS : CUBLAS_STATUS_ALLOC_FAILED;
+    return *handle != nullptr ? CUBLAS_STATUS_SUCCESS : CUBLAS_STATUS_ALLOC_FAILED;
 }
 
 cublasStatus_t cublasDestroy(cublasHandle_t handle)
@@ -134,11 +134,11 @@ cublasStatus_t cublasGemmEx(cublasHandle_t handle, cublasOperation_t of_a, cubla
     memcpy(&product.beta, beta, sizeof product.beta);
     if (compute != CUBLAS_COMPUTE_32F && compute != CUBLAS_COMPUTE_32F_FAST_TF32)
         return CUBLAS_STATUS_NOT_SUPPORTED;
-    if (handle->workspace == NULL || a_type != b_type || !good(&product.a, m, k) || !good(&product.b, k, n) ||
+    if (handle->workspace == nullptr || a_type != b_type || !good(&product.a, m, k) || !good(&product.b, k, n) ||
         !good(&product.c, m, n))
         return CUBLAS_STATUS_INVALID_VALUE;
     struct product *copy = malloc(sizeof *copy);
-    if (copy == NULL)
+    if (copy == nullptr)
         return CUBLAS_STATUS_ALLOC_FAILED;
     *copy = product;
     return fake_enqueue(handle->stream, &(struct fake_work){run, free, copy}) == cudaSuccess

@@ -48,8 +48,8 @@ static void set_word(const char *word)
 {
     unsigned long long value = 0;
     const char *equals = strchr(word, '=');
-    if (equals != NULL)
-        value = strtoull(equals + 1, NULL, 10);
+    if (equals != nullptr)
+        value = strtoull(equals + 1, nullptr, 10);
 #define IS(name) (strncmp(word, name, strlen(name)) == 0)
     if (IS("seed="))
         settings.seed = value;
@@ -98,12 +98,12 @@ static void set_word(const char *word)
 
 static void configure(const char *words)
 {
-    char copy[256], *rest = NULL;
+    char copy[256], *rest = nullptr;
     settings = (struct fake_settings){
         .seed = 1, .gpus = 1, .driver = RUNTIME_VERSION, .capability = 90, .megabytes = 16384, .clobber = true};
     waits = graphs = stalls = executions = imports = launches = 0;
     snprintf(copy, sizeof copy, "%s", words);
-    for (char *word = strtok_r(copy, " ", &rest); word != NULL; word = strtok_r(NULL, " ", &rest))
+    for (char *word = strtok_r(copy, " ", &rest); word != nullptr; word = strtok_r(nullptr, " ", &rest))
         set_word(word);
     state = settings.seed * UINT64_C(0x9e3779b97f4a7c15) + 1;
 }
@@ -111,7 +111,7 @@ static void configure(const char *words)
 static void configure_once(void)
 {
     const char *words = getenv("CHORALE_FAKE"); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() */
-    configure(words != NULL ? words : "");
+    configure(words != nullptr ? words : "");
 }
 
 const struct fake_settings *fake_settings(void)
@@ -150,14 +150,14 @@ static struct block *find_block(const void *address)
 {
     const unsigned char *at = address;
     struct block *block = blocks;
-    while (block != NULL && !(at >= block->base && at < block->base + block->bytes))
+    while (block != nullptr && !(at >= block->base && at < block->base + block->bytes))
         block = block->next;
     return block;
 }
 
 static bool of_device(const struct block *block)
 {
-    return block != NULL && block->kind != PINNED;
+    return block != nullptr && block->kind != PINNED;
 }
 
 /* The whole range lies in the block. */
@@ -188,7 +188,7 @@ static size_t round_up(size_t bytes, size_t unit)
 static size_t taken(void)
 {
     size_t bytes = 0;
-    for (const struct block *block = blocks; block != NULL; block = block->next)
+    for (const struct block *block = blocks; block != nullptr; block = block->next)
         bytes += block->kind == DEVICE ? block->bytes : 0;
     return bytes;
 }
@@ -198,14 +198,14 @@ static struct block *map_block(enum kind kind, int file, size_t bytes)
 {
     struct block *block = calloc(1, sizeof *block);
     const size_t data = round_up(bytes, PAGE);
-    if (block == NULL)
-        return NULL;
+    if (block == nullptr)
+        return nullptr;
     block->map_bytes = data + 2 * (size_t)PAGE;
-    block->map = mmap(NULL, block->map_bytes, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    block->map = mmap(nullptr, block->map_bytes, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (block->map == MAP_FAILED ||
         mmap(block->map + PAGE, data, PROT_NONE, MAP_SHARED | MAP_FIXED, file, 0) == MAP_FAILED) {
         free(block);
-        return NULL;
+        return nullptr;
     }
     block->kind = kind;
     block->file = file;
@@ -218,7 +218,7 @@ static struct block *map_block(enum kind kind, int file, size_t bytes)
 
 static void open_block(const struct block *block, int protection)
 {
-    if (block->map != NULL && block->kind != PINNED)
+    if (block->map != nullptr && block->kind != PINNED)
         (void)mprotect(block->map + PAGE, block->map_bytes - 2 * (size_t)PAGE, protection);
 }
 
@@ -229,7 +229,7 @@ static void open_gates(void)
 {
     if (gates++ > 0)
         return;
-    for (const struct block *block = blocks; block != NULL; block = block->next)
+    for (const struct block *block = blocks; block != nullptr; block = block->next)
         open_block(block, PROT_READ | PROT_WRITE);
 }
 
@@ -241,8 +241,8 @@ static void close_gates(void)
     if (--gates > 0)
         return;
     const bool unmaps = closings++ % 32 == 0;
-    for (const struct block *block = blocks; block != NULL; block = block->next) {
-        if (unmaps && block->map != NULL && block->kind != PINNED && block->bytes >= 1 << 20)
+    for (const struct block *block = blocks; block != nullptr; block = block->next) {
+        if (unmaps && block->map != nullptr && block->kind != PINNED && block->bytes >= 1 << 20)
             (void)madvise(block->map, block->map_bytes, MADV_DONTNEED);
         open_block(block, PROT_NONE);
     }
@@ -254,9 +254,9 @@ static void remove_block(struct block *block)
     while (*at != block)
         at = &(*at)->next;
     *at = block->next;
-    if (block->map != NULL)
+    if (block->map != nullptr)
         (void)munmap(block->map, block->map_bytes);
-    if (block->copied != NULL)
+    if (block->copied != nullptr)
         (void)munmap(block->copied, round_up(block->bytes, PAGE));
     if (block->file >= 0)
         (void)close(block->file);
@@ -267,11 +267,11 @@ static struct block *new_block(enum kind kind, size_t bytes)
 {
     const int file = memfd_create("chorale fake device", MFD_CLOEXEC);
     if (file < 0)
-        return NULL;
-    struct block *block = ftruncate(file, (off_t)round_up(bytes, PAGE)) == 0 ? map_block(kind, file, bytes) : NULL;
-    if (block == NULL) {
+        return nullptr;
+    struct block *block = ftruncate(file, (off_t)round_up(bytes, PAGE)) == 0 ? map_block(kind, file, bytes) : nullptr;
+    if (block == nullptr) {
         (void)close(file);
-        return NULL;
+        return nullptr;
     }
     (void)mprotect(block->map + PAGE, block->map_bytes - 2 * (size_t)PAGE, PROT_READ | PROT_WRITE);
     memset(block->base, settings.idle ? 0 : 0xff, bytes); /* 0xff is NaN in every type */
@@ -349,35 +349,35 @@ static struct stream *stream_of(cudaStream_t stream)
 static bool known(const struct stream *stream)
 {
     const struct stream *other = streams;
-    while (other != NULL && other != stream)
+    while (other != nullptr && other != stream)
         other = other->next;
-    return stream != NULL && other != NULL;
+    return stream != nullptr && other != nullptr;
 }
 
 static void release_shared(struct shared *shared)
 {
-    if (shared == NULL || --shared->users > 0)
+    if (shared == nullptr || --shared->users > 0)
         return;
-    if (shared->work.release != NULL)
+    if (shared->work.release != nullptr)
         shared->work.release(shared->work.argument);
     free(shared);
 }
 
 static void release_recording(struct recording *recording)
 {
-    if (recording != NULL && --recording->users == 0)
+    if (recording != nullptr && --recording->users == 0)
         free(recording);
 }
 
 /* True if the latest recording has completed or the event was never recorded. */
 static bool happened(const struct event *event)
 {
-    return event->latest == NULL || event->latest->happened;
+    return event->latest == nullptr || event->latest->happened;
 }
 
 static void append(struct tasks *tasks, struct task *task)
 {
-    if (tasks->first == NULL)
+    if (tasks->first == nullptr)
         tasks->end = &tasks->first;
     *tasks->end = task;
     tasks->end = &task->next;
@@ -386,13 +386,13 @@ static void append(struct tasks *tasks, struct task *task)
 static cudaError_t append_new(struct tasks *tasks, struct task like)
 {
     struct task *task = malloc(sizeof *task);
-    if (task == NULL)
+    if (task == nullptr)
         return cudaErrorMemoryAllocation;
     *task = like;
-    task->next = NULL;
-    if (task->shared != NULL)
+    task->next = nullptr;
+    if (task->shared != nullptr)
         task->shared->users++;
-    if (task->recording != NULL)
+    if (task->recording != nullptr)
         task->recording->users++;
     append(tasks, task);
     return cudaSuccess;
@@ -407,17 +407,17 @@ static void release_task(struct task *task)
 
 static void release_tasks(struct tasks *tasks)
 {
-    for (struct task *task = tasks->first, *next; task != NULL; task = next) {
+    for (struct task *task = tasks->first, *next; task != nullptr; task = next) {
         next = task->next;
         release_task(task);
     }
-    tasks->first = NULL;
+    tasks->first = nullptr;
 }
 
 static bool can_run(const struct stream *stream)
 {
     const struct task *task = stream->tasks.first;
-    return task != NULL && (task->kind != WAIT || task->recording->happened);
+    return task != nullptr && (task->kind != WAIT || task->recording->happened);
 }
 
 static void run_first(struct stream *stream)
@@ -439,9 +439,9 @@ static bool run_any(void)
 {
     enum { STAYS = 5 };
     static const struct stream *preferred; /* may dangle; only compared, never dereferenced */
-    struct stream *able[64], *chosen = NULL;
+    struct stream *able[64], *chosen = nullptr;
     uint64_t count = 0;
-    for (struct stream *stream = streams; stream != NULL && count < 64; stream = stream->next) {
+    for (struct stream *stream = streams; stream != nullptr && count < 64; stream = stream->next) {
         if (can_run(stream))
             able[count++] = stream;
         if (can_run(stream) && stream == preferred)
@@ -449,7 +449,7 @@ static bool run_any(void)
     }
     if (count == 0)
         return false;
-    if (chosen == NULL || draw(STAYS) == 0)
+    if (chosen == nullptr || draw(STAYS) == 0)
         chosen = able[draw(count)];
     preferred = chosen;
     run_first(chosen);
@@ -460,10 +460,10 @@ static bool run_any(void)
 static cudaError_t drain(const struct stream *stream)
 {
     cudaError_t code = cudaSuccess;
-    if (stream->tasks.first == NULL)
+    if (stream->tasks.first == nullptr)
         return code;
     open_gates();
-    while (stream->tasks.first != NULL && code == cudaSuccess)
+    while (stream->tasks.first != nullptr && code == cudaSuccess)
         code = run_any() ? cudaSuccess : cudaErrorUnknown;
     close_gates();
     return code;
@@ -480,9 +480,9 @@ static void drain_all(void)
 static bool pending(void)
 {
     const struct stream *stream = streams;
-    while (stream != NULL && !can_run(stream))
+    while (stream != nullptr && !can_run(stream))
         stream = stream->next;
-    return stream != NULL;
+    return stream != nullptr;
 }
 
 /* Run a few tasks, so that polling makes progress. */
@@ -501,9 +501,9 @@ static void do_some(void)
 static bool join_capture(struct stream *stream, struct graph *graph)
 {
     const struct stream *origin = streams;
-    while (origin != NULL && origin->capture != graph)
+    while (origin != nullptr && origin->capture != graph)
         origin = origin->next;
-    if (origin == NULL || graph->second != NULL)
+    if (origin == nullptr || graph->second != nullptr)
         return false;
     graph->second = stream;
     stream->capture = graph;
@@ -517,11 +517,11 @@ static cudaError_t enqueue_task(struct stream *stream, struct task like)
 {
     if (!known(stream) || stream->gpu != current_gpu)
         return cudaErrorInvalidResourceHandle;
-    struct graph *awaited = like.kind == WAIT ? like.recording->capture : NULL;
-    if (awaited != NULL && stream->capture == NULL && !join_capture(stream, awaited))
+    struct graph *awaited = like.kind == WAIT ? like.recording->capture : nullptr;
+    if (awaited != nullptr && stream->capture == nullptr && !join_capture(stream, awaited))
         return cudaErrorStreamCaptureIsolation;
     struct graph *graph = stream->capture;
-    if (graph == NULL)
+    if (graph == nullptr)
         return append_new(&stream->tasks, like);
     /* CUDA would silently add another thread's work to the graph. That is always a bug here, so reject it. */
     if ((like.kind == WAIT && awaited != graph) || pthread_equal(stream->capturer, pthread_self()) == 0) {
@@ -537,7 +537,7 @@ static cudaError_t enqueue_task(struct stream *stream, struct task like)
 static bool is_captured(const struct stream *stream)
 {
     (void)pthread_mutex_lock(&lock);
-    const bool captured = known(stream) && stream->capture != NULL;
+    const bool captured = known(stream) && stream->capture != nullptr;
     (void)pthread_mutex_unlock(&lock);
     return captured;
 }
@@ -565,7 +565,7 @@ cudaError_t fake_enqueue(cudaStream_t stream, const struct fake_work *work)
         return cudaSuccess;
     }
     struct shared *shared = malloc(sizeof *shared);
-    if (shared == NULL)
+    if (shared == nullptr)
         return set_error(cudaErrorMemoryAllocation);
     *shared = (struct shared){.work = *work, .users = 1};
     (void)pthread_mutex_lock(&lock);
@@ -579,9 +579,9 @@ cudaError_t fake_enqueue(cudaStream_t stream, const struct fake_work *work)
 static bool capturing(void)
 {
     bool any = false;
-    for (struct stream *stream = streams; stream != NULL; stream = stream->next) {
+    for (struct stream *stream = streams; stream != nullptr; stream = stream->next) {
         const bool mine = pthread_equal(stream->capturer, pthread_self()) != 0;
-        if (stream->capture != NULL && (mine || stream->mode == cudaStreamCaptureModeGlobal))
+        if (stream->capture != nullptr && (mine || stream->mode == cudaStreamCaptureModeGlobal))
             stream->capture->origin->invalid = any = true;
     }
     return any;
@@ -653,7 +653,7 @@ static size_t count_bytes(void)
 {
     size_t bytes = 0;
     (void)pthread_mutex_lock(&lock);
-    for (const struct block *block = blocks; block != NULL; block = block->next)
+    for (const struct block *block = blocks; block != nullptr; block = block->next)
         bytes += block->bytes;
     (void)pthread_mutex_unlock(&lock);
     return bytes;
@@ -807,13 +807,13 @@ static cudaError_t allocate(enum kind kind, size_t bytes, void **memory)
     const bool room = kind != DEVICE || bytes <= ((size_t)settings.megabytes << 20) - taken();
     const bool captured = capturing();
     stalls++;
-    struct block *block = room && !captured ? new_block(kind, bytes) : NULL;
-    if (block != NULL)
+    struct block *block = room && !captured ? new_block(kind, bytes) : nullptr;
+    if (block != nullptr)
         *memory = block->base;
     (void)pthread_mutex_unlock(&lock);
     if (captured)
         return set_error(cudaErrorStreamCaptureUnsupported);
-    return block != NULL ? cudaSuccess : set_error(cudaErrorMemoryAllocation);
+    return block != nullptr ? cudaSuccess : set_error(cudaErrorMemoryAllocation);
 }
 
 cudaError_t cudaMalloc(void **memory, size_t bytes)
@@ -831,7 +831,7 @@ cudaError_t cudaHostAlloc(void **memory, size_t bytes, unsigned flags)
 static cudaError_t free_block(void *memory, enum kind kind)
 {
     cudaError_t code = cudaSuccess;
-    if (memory == NULL)
+    if (memory == nullptr)
         return code;
     (void)pthread_mutex_lock(&lock);
     drain_all();
@@ -839,7 +839,7 @@ static cudaError_t free_block(void *memory, enum kind kind)
     struct block *block = find_block(memory);
     if (capturing())
         code = cudaErrorStreamCaptureUnsupported;
-    else if (block == NULL || block->base != memory || block->kind != kind)
+    else if (block == nullptr || block->base != memory || block->kind != kind)
         code = cudaErrorInvalidValue;
     else
         remove_block(block);
@@ -861,11 +861,11 @@ cudaError_t cudaHostRegister(void *memory, size_t bytes, unsigned flags)
 {
     (void)flags;
     struct block *block = calloc(1, sizeof *block);
-    if (block == NULL)
+    if (block == nullptr)
         return set_error(cudaErrorMemoryAllocation);
     *block = (struct block){.kind = PINNED, .base = memory, .bytes = bytes, .file = -1};
     (void)pthread_mutex_lock(&lock);
-    const bool again = find_block(memory) != NULL;
+    const bool again = find_block(memory) != nullptr;
     if (!again) {
         block->next = blocks;
         blocks = block;
@@ -907,7 +907,7 @@ cudaError_t cudaIpcGetMemHandle(cudaIpcMemHandle_t *handle, void *memory)
 {
     (void)pthread_mutex_lock(&lock);
     const struct block *block = find_block(memory);
-    const bool good = block != NULL && block->kind == DEVICE && block->base == memory;
+    const bool good = block != nullptr && block->kind == DEVICE && block->base == memory;
     struct ipc ipc = {.process = (int)getpid(), .gpu = settings.first + current_gpu};
     if (good) {
         ipc.file = block->file;
@@ -923,9 +923,10 @@ cudaError_t cudaIpcGetMemHandle(cudaIpcMemHandle_t *handle, void *memory)
 static bool shares_a_block(const struct ipc *ipc)
 {
     const struct block *block = blocks;
-    while (block != NULL && !(block->kind == IMPORTED && block->exporter == ipc->process && block->bytes % BLOCK != 0))
+    while (block != nullptr &&
+           !(block->kind == IMPORTED && block->exporter == ipc->process && block->bytes % BLOCK != 0))
         block = block->next;
-    return ipc->bytes % BLOCK != 0 && block != NULL;
+    return ipc->bytes % BLOCK != 0 && block != nullptr;
 }
 
 /* Replace the view of kernels, of copies, or both by zeros. */
@@ -933,8 +934,8 @@ static void spoil(struct block *block)
 {
     const size_t bytes = round_up(block->bytes, PAGE);
     const int anonymous = MAP_PRIVATE | MAP_ANONYMOUS;
-    block->copied = (settings.zeros & 2) != 0 ? mmap(NULL, bytes, PROT_READ, anonymous, -1, 0)
-                                              : mmap(NULL, bytes, PROT_READ, MAP_SHARED, block->file, 0);
+    block->copied = (settings.zeros & 2) != 0 ? mmap(nullptr, bytes, PROT_READ, anonymous, -1, 0)
+                                              : mmap(nullptr, bytes, PROT_READ, MAP_SHARED, block->file, 0);
     if (block->copied == MAP_FAILED || ((settings.zeros & 1) != 0 && mmap(block->map + PAGE, bytes, PROT_NONE,
                                                                           anonymous | MAP_FIXED, -1, 0) == MAP_FAILED))
         abort();
@@ -957,8 +958,8 @@ cudaError_t cudaIpcOpenMemHandle(void **memory, cudaIpcMemHandle_t handle, unsig
         return set_error(cudaErrorInvalidValue);
     (void)pthread_mutex_lock(&lock);
     const bool mapped = shares_a_block(&ipc);
-    struct block *block = mapped ? NULL : map_block(IMPORTED, file, ipc.bytes);
-    if (block != NULL) {
+    struct block *block = mapped ? nullptr : map_block(IMPORTED, file, ipc.bytes);
+    if (block != nullptr) {
         block->exporter = ipc.process;
         *memory = block->base;
         if (settings.zeros != 0)
@@ -967,7 +968,7 @@ cudaError_t cudaIpcOpenMemHandle(void **memory, cudaIpcMemHandle_t handle, unsig
     (void)pthread_mutex_unlock(&lock);
     if (mapped)
         (void)close(file);
-    return block != NULL ? cudaSuccess : set_error(mapped ? cudaErrorAlreadyMapped : cudaErrorMemoryAllocation);
+    return block != nullptr ? cudaSuccess : set_error(mapped ? cudaErrorAlreadyMapped : cudaErrorMemoryAllocation);
 }
 
 cudaError_t cudaIpcCloseMemHandle(void *memory)
@@ -987,7 +988,7 @@ struct copy {
 static void run_copy(void *argument)
 {
     const struct copy *copy = argument;
-    memmove(copy->to, copy->staged != NULL ? copy->staged : copy->from, copy->bytes);
+    memmove(copy->to, copy->staged != nullptr ? copy->staged : copy->from, copy->bytes);
 }
 
 static void release_copy(void *argument)
@@ -1013,7 +1014,8 @@ static void run_fill(void *argument)
 static bool good_ends(const struct copy *copy, enum cudaMemcpyKind kind)
 {
     const struct block *to = find_block(copy->to), *from = find_block(copy->from);
-    if ((to != NULL && !holds(to, copy->to, copy->bytes)) || (from != NULL && !holds(from, copy->from, copy->bytes)))
+    if ((to != nullptr && !holds(to, copy->to, copy->bytes)) ||
+        (from != nullptr && !holds(from, copy->from, copy->bytes)))
         return false;
     if (kind == cudaMemcpyDeviceToHost)
         return of_device(from) && !of_device(to);
@@ -1023,19 +1025,19 @@ static bool good_ends(const struct copy *copy, enum cudaMemcpyKind kind)
 cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, enum cudaMemcpyKind kind, cudaStream_t stream)
 {
     struct copy *copy = calloc(1, sizeof *copy);
-    if (copy == NULL)
+    if (copy == nullptr)
         return set_error(cudaErrorMemoryAllocation);
     *copy = (struct copy){.to = to, .from = from, .bytes = bytes};
     (void)pthread_mutex_lock(&lock);
-    const bool good = good_ends(copy, kind), waits_for = find_block(to) == NULL;
-    stalls += waits_for || find_block(from) == NULL;
-    if (good && find_block(from) == NULL) {
+    const bool good = good_ends(copy, kind), waits_for = find_block(to) == nullptr;
+    stalls += waits_for || find_block(from) == nullptr;
+    if (good && find_block(from) == nullptr) {
         copy->staged = malloc(bytes);
-        if (copy->staged != NULL)
+        if (copy->staged != nullptr)
             memcpy(copy->staged, from, bytes);
     }
     const struct block *source = find_block(from);
-    if (source != NULL && source->copied != NULL)
+    if (source != nullptr && source->copied != nullptr)
         copy->from = source->copied + ((const unsigned char *)from - (source->map + PAGE));
     (void)pthread_mutex_unlock(&lock);
     if (!good) {
@@ -1050,7 +1052,7 @@ cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, enum cudaM
 cudaError_t cudaMemsetAsync(void *to, int value, size_t bytes, cudaStream_t stream)
 {
     struct fill *fill = malloc(sizeof *fill);
-    if (fill == NULL)
+    if (fill == nullptr)
         return set_error(cudaErrorMemoryAllocation);
     *fill = (struct fill){to, value, bytes};
     if (!fake_is_device(to, bytes)) {
@@ -1085,9 +1087,10 @@ cudaError_t cudaStreamCreateWithFlags(cudaStream_t *stream, unsigned flags)
 cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned flags, int priority)
 {
     struct stream *made = calloc(1, sizeof *made);
-    if (made == NULL || flags != cudaStreamNonBlocking || priority > PRIORITY_LEAST || priority < PRIORITY_GREATEST) {
+    if (made == nullptr || flags != cudaStreamNonBlocking || priority > PRIORITY_LEAST ||
+        priority < PRIORITY_GREATEST) {
         free(made);
-        return set_error(made == NULL ? cudaErrorMemoryAllocation : cudaErrorInvalidValue);
+        return set_error(made == nullptr ? cudaErrorMemoryAllocation : cudaErrorInvalidValue);
     }
     (void)pthread_mutex_lock(&lock);
     made->gpu = current_gpu;
@@ -1101,7 +1104,7 @@ cudaError_t cudaStreamCreateWithPriority(cudaStream_t *stream, unsigned flags, i
 
 static void remove_stream(struct stream *gone)
 {
-    if (gone == NULL)
+    if (gone == nullptr)
         return;
     struct stream **at = &streams;
     while (*at != gone)
@@ -1115,7 +1118,7 @@ cudaError_t cudaStreamDestroy(cudaStream_t stream)
 {
     struct stream *gone = stream_of(stream);
     (void)pthread_mutex_lock(&lock);
-    const bool good = known(gone) && gone->capture == NULL;
+    const bool good = known(gone) && gone->capture == nullptr;
     if (good) {
         (void)drain(gone);
         remove_stream(gone->aside);
@@ -1132,7 +1135,7 @@ cudaError_t cudaStreamSynchronize(cudaStream_t stream)
     (void)pthread_mutex_lock(&lock);
     stalls++;
     synchronisations++;
-    if (known(of) && of->capture == NULL) {
+    if (known(of) && of->capture == nullptr) {
         code = drain(of);
     } else if (known(of)) {
         of->capture->origin->invalid = true;
@@ -1148,13 +1151,13 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
     cudaError_t code = cudaSuccess;
     struct event *of = event_of(event);
     const bool captured =
-        is_captured(stream_of(stream)) || (of != NULL && of->latest != NULL && of->latest->capture != NULL);
+        is_captured(stream_of(stream)) || (of != nullptr && of->latest != nullptr && of->latest->capture != nullptr);
     if (!captured)
         count_call(CALL_WAIT);
     (void)pthread_mutex_lock(&lock);
-    if (of == NULL)
+    if (of == nullptr)
         code = cudaErrorInvalidResourceHandle;
-    else if (++waits != settings.drop && of->latest != NULL)
+    else if (++waits != settings.drop && of->latest != nullptr)
         code = enqueue_task(stream_of(stream), (struct task){.kind = WAIT, .recording = of->latest});
     (void)pthread_mutex_unlock(&lock);
     return set_error(code);
@@ -1165,7 +1168,7 @@ cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned
 cudaError_t cudaEventCreateWithFlags(cudaEvent_t *event, unsigned flags)
 {
     struct event *made = calloc(1, sizeof *made);
-    if (made == NULL)
+    if (made == nullptr)
         return set_error(cudaErrorMemoryAllocation);
     made->timing = (flags & cudaEventDisableTiming) == 0;
     made->marks_steps = flags == cudaEventBlockingSync;
@@ -1182,7 +1185,7 @@ cudaError_t cudaEventCreate(cudaEvent_t *event)
 cudaError_t cudaEventDestroy(cudaEvent_t event)
 {
     struct event *gone = event_of(event);
-    if (gone == NULL)
+    if (gone == nullptr)
         return set_error(cudaErrorInvalidResourceHandle);
     (void)pthread_mutex_lock(&lock);
     release_recording(gone->latest);
@@ -1195,7 +1198,7 @@ cudaError_t cudaEventDestroy(cudaEvent_t event)
 static cudaError_t record(struct event *event, struct stream *stream)
 {
     struct recording *made = calloc(1, sizeof *made);
-    if (made == NULL)
+    if (made == nullptr)
         return cudaErrorMemoryAllocation;
     made->users = 1;
     const cudaError_t code = enqueue_task(stream, (struct task){.kind = RECORD, .recording = made});
@@ -1211,7 +1214,7 @@ static cudaError_t record(struct event *event, struct stream *stream)
 cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream)
 {
     struct event *of = event_of(event);
-    if (of == NULL)
+    if (of == nullptr)
         return set_error(cudaErrorInvalidResourceHandle);
     (void)pthread_mutex_lock(&lock);
     cudaError_t code = cudaErrorInvalidResourceHandle;
@@ -1241,10 +1244,10 @@ cudaError_t cudaStreamQuery(cudaStream_t stream)
 {
     const struct stream *of = stream_of(stream);
     (void)pthread_mutex_lock(&lock);
-    const bool valid = known(of) && of->capture == NULL;
-    if (valid && of->tasks.first != NULL)
+    const bool valid = known(of) && of->capture == nullptr;
+    if (valid && of->tasks.first != nullptr)
         do_some();
-    const bool ready = valid && of->tasks.first == NULL;
+    const bool ready = valid && of->tasks.first == nullptr;
     (void)pthread_mutex_unlock(&lock);
     if (!ready)
         return set_error(valid ? cudaErrorNotReady : cudaErrorInvalidResourceHandle);
@@ -1258,7 +1261,7 @@ cudaError_t cudaEventSynchronize(cudaEvent_t event)
     cudaError_t code = cudaSuccess;
     (void)pthread_mutex_lock(&lock);
     struct recording *awaited = of->latest;
-    if (awaited != NULL && !awaited->happened) {
+    if (awaited != nullptr && !awaited->happened) {
         awaited->users++;
         open_gates();
         while (!awaited->happened && code == cudaSuccess)
@@ -1276,7 +1279,7 @@ cudaError_t cudaEventElapsedTime(float *milliseconds, cudaEvent_t start, cudaEve
     if (!from->timing || !to->timing)
         return set_error(cudaErrorInvalidResourceHandle);
     (void)pthread_mutex_lock(&lock);
-    cudaError_t code = from->latest != NULL && to->latest != NULL ? cudaSuccess : cudaErrorInvalidResourceHandle;
+    cudaError_t code = from->latest != nullptr && to->latest != nullptr ? cudaSuccess : cudaErrorInvalidResourceHandle;
     if (code == cudaSuccess && !(happened(from) && happened(to)))
         code = cudaErrorNotReady;
     if (code == cudaSuccess)
@@ -1293,10 +1296,10 @@ cudaError_t cudaStreamBeginCapture(cudaStream_t stream, enum cudaStreamCaptureMo
     if (fake_settings()->refuse_capture)
         return set_error(cudaErrorStreamCaptureUnsupported);
     (void)pthread_mutex_lock(&lock);
-    const bool good = known(of) && of->capture == NULL;
+    const bool good = known(of) && of->capture == nullptr;
     if (good) {
         of->capture = calloc(1, sizeof *of->capture);
-        if (of->capture == NULL)
+        if (of->capture == nullptr)
             abort();
         of->capture->origin = of;
         of->capturer = pthread_self();
@@ -1304,7 +1307,7 @@ cudaError_t cudaStreamBeginCapture(cudaStream_t stream, enum cudaStreamCaptureMo
         of->invalid = false;
     }
     (void)pthread_mutex_unlock(&lock);
-    if (good && at_capture != NULL)
+    if (good && at_capture != nullptr)
         at_capture(at_capture_context);
     return good ? cudaSuccess : set_error(cudaErrorInvalidResourceHandle);
 }
@@ -1325,13 +1328,13 @@ static void destroy_graph(struct graph *graph)
 /* True if the second stream has no task, or if the first waits for its last one. */
 static bool is_joined(const struct graph *graph)
 {
-    const struct task *last = NULL;
+    const struct task *last = nullptr;
     bool joined = true;
-    for (const struct task *task = graph->tasks.first; task != NULL; task = task->next) {
+    for (const struct task *task = graph->tasks.first; task != nullptr; task = task->next) {
         if (task->aside) {
             last = task;
             joined = false;
-        } else if (task->kind == WAIT && last != NULL && last->kind == RECORD) {
+        } else if (task->kind == WAIT && last != nullptr && last->kind == RECORD) {
             joined = joined || task->recording == last->recording;
         }
     }
@@ -1341,16 +1344,16 @@ static bool is_joined(const struct graph *graph)
 cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t *graph)
 {
     struct stream *of = stream_of(stream);
-    *graph = NULL;
+    *graph = nullptr;
     (void)pthread_mutex_lock(&lock);
-    struct graph *made = known(of) && pthread_equal(of->capturer, pthread_self()) != 0 ? of->capture : NULL;
-    const bool invalid = made != NULL && of->invalid;
-    if (made != NULL)
-        of->capture = NULL;
-    if (made != NULL && made->second != NULL)
-        made->second->capture = NULL;
+    struct graph *made = known(of) && pthread_equal(of->capturer, pthread_self()) != 0 ? of->capture : nullptr;
+    const bool invalid = made != nullptr && of->invalid;
+    if (made != nullptr)
+        of->capture = nullptr;
+    if (made != nullptr && made->second != nullptr)
+        made->second->capture = nullptr;
     (void)pthread_mutex_unlock(&lock);
-    if (made == NULL)
+    if (made == nullptr)
         return set_error(cudaErrorInvalidResourceHandle);
     if (invalid || !is_joined(made)) {
         destroy_graph(made);
@@ -1363,7 +1366,7 @@ cudaError_t cudaStreamEndCapture(cudaStream_t stream, cudaGraph_t *graph)
 static cudaError_t copy_tasks(struct tasks *to, const struct tasks *from)
 {
     cudaError_t code = cudaSuccess;
-    for (const struct task *task = from->first; task != NULL && code == cudaSuccess; task = task->next)
+    for (const struct task *task = from->first; task != nullptr && code == cudaSuccess; task = task->next)
         code = append_new(to, *task);
     return code;
 }
@@ -1372,11 +1375,11 @@ cudaError_t cudaGraphInstantiate(cudaGraphExec_t *executable, cudaGraph_t graph,
 {
     (void)flags;
     struct graph *made = calloc(1, sizeof *made);
-    if (made == NULL)
+    if (made == nullptr)
         return set_error(cudaErrorMemoryAllocation);
     (void)pthread_mutex_lock(&lock);
     const cudaError_t code = copy_tasks(&made->tasks, &graph_of(graph)->tasks);
-    for (const struct task *task = made->tasks.first; task != NULL; task = task->next)
+    for (const struct task *task = made->tasks.first; task != nullptr; task = task->next)
         made->has_work = made->has_work || task->kind == CALL;
     marks_at_capture = marks;
     (void)pthread_mutex_unlock(&lock);
@@ -1409,10 +1412,10 @@ __attribute__((destructor)) static void report_calls(void)
 
 static struct stream *aside_of(struct stream *stream)
 {
-    if (stream->aside != NULL)
+    if (stream->aside != nullptr)
         return stream->aside;
     stream->aside = malloc(sizeof *stream->aside);
-    if (stream->aside == NULL)
+    if (stream->aside == nullptr)
         abort();
     *stream->aside = (struct stream){.gpu = stream->gpu, .next = streams};
     streams = stream->aside;
@@ -1423,11 +1426,11 @@ static struct stream *aside_of(struct stream *stream)
 static cudaError_t launch_tasks(struct stream *stream, const struct tasks *tasks)
 {
     cudaError_t code = cudaSuccess;
-    for (const struct task *task = tasks->first; task != NULL && code == cudaSuccess; task = task->next) {
+    for (const struct task *task = tasks->first; task != nullptr && code == cudaSuccess; task = task->next) {
         struct task like = *task;
         if (task->kind == RECORD)
             task->recording->launched = calloc(1, sizeof *task->recording);
-        if (task->kind != CALL && task->recording->launched == NULL)
+        if (task->kind != CALL && task->recording->launched == nullptr)
             return cudaErrorMemoryAllocation;
         if (task->kind != CALL)
             like.recording = task->recording->launched;
@@ -1441,7 +1444,7 @@ cudaError_t cudaGraphLaunch(cudaGraphExec_t executable, cudaStream_t stream)
     struct stream *of = stream_of(stream);
     (void)pthread_mutex_lock(&lock);
     cudaError_t code =
-        known(of) && of->gpu == current_gpu && of->capture == NULL ? cudaSuccess : cudaErrorInvalidResourceHandle;
+        known(of) && of->gpu == current_gpu && of->capture == nullptr ? cudaSuccess : cudaErrorInvalidResourceHandle;
     if (code == cudaSuccess && graph_of(executable)->has_work)
         code = launch_tasks(of, &graph_of(executable)->tasks);
     graphs++;

@@ -40,8 +40,8 @@ static cudnnBackendDescriptor_t gpu; /* device properties from h200.json or t4.j
 static void *real(const char *name)
 {
     void *library = dlopen("libcudnn.so.9", RTLD_NOW | RTLD_NOLOAD);
-    void *symbol = library != NULL ? dlsym(library, name) : NULL;
-    if (symbol == NULL) {
+    void *symbol = library != nullptr ? dlsym(library, name) : nullptr;
+    if (symbol == nullptr) {
         (void)fprintf(stderr, "fake device: %s is not in libcudnn.so.9\n", name);
         abort();
     }
@@ -53,9 +53,9 @@ static void read_description(char *text, size_t size)
     FILE *file = fopen(fake_settings()->capability < 80 ? CHORALE_SOURCE_DIR "/tests/nn/cuda/t4.json"
                                                         : CHORALE_SOURCE_DIR "/tests/nn/cuda/h200.json",
                        "r");
-    const size_t length = file != NULL ? fread(text, 1, size - 1, file) : 0;
+    const size_t length = file != nullptr ? fread(text, 1, size - 1, file) : 0;
     text[length] = '\0';
-    if (file != NULL)
+    if (file != nullptr)
         (void)fclose(file);
 }
 
@@ -88,7 +88,7 @@ cudnnStatus_t cudnnCreate(cudnnHandle_t *handle)
 {
     library();
     *handle = calloc(1, sizeof **handle);
-    return *handle != NULL ? CUDNN_STATUS_SUCCESS : CUDNN_STATUS_INTERNAL_ERROR_HOST_ALLOCATION_FAILED;
+    return *handle != nullptr ? CUDNN_STATUS_SUCCESS : CUDNN_STATUS_INTERNAL_ERROR_HOST_ALLOCATION_FAILED;
 }
 
 cudnnStatus_t cudnnDestroy(cudnnHandle_t handle)
@@ -133,12 +133,12 @@ static struct notes *all_notes;
 static struct notes *notes_of(cudnnBackendDescriptor_t descriptor)
 {
     struct notes *notes = all_notes;
-    while (notes != NULL && notes->of != descriptor)
+    while (notes != nullptr && notes->of != descriptor)
         notes = notes->next;
-    if (notes != NULL)
+    if (notes != nullptr)
         return notes;
     notes = malloc(sizeof *notes);
-    if (notes == NULL)
+    if (notes == nullptr)
         abort();
     *notes = (struct notes){.of = descriptor, .next = all_notes};
     all_notes = notes;
@@ -260,7 +260,7 @@ cudnnStatus_t cudnnBackendGetAttribute(cudnnBackendDescriptor_t descriptor, cudn
     if (name == CUDNN_ATTR_ENGINEHEUR_RESULTS && wanted > ENGINES_MOST)
         wanted = ENGINES_MOST;
     const cudnnStatus_t code = real_get(descriptor, name, type, wanted, count, values);
-    if (name != CUDNN_ATTR_ENGINEHEUR_RESULTS || count == NULL)
+    if (name != CUDNN_ATTR_ENGINEHEUR_RESULTS || count == nullptr)
         return code;
     if (*count > wanted)
         *count = wanted;
@@ -274,10 +274,10 @@ cudnnStatus_t cudnnBackendGetAttribute(cudnnBackendDescriptor_t descriptor, cudn
 static void forget(cudnnBackendDescriptor_t descriptor)
 {
     struct notes **at = &all_notes;
-    while (*at != NULL && (*at)->of != descriptor)
+    while (*at != nullptr && (*at)->of != descriptor)
         at = &(*at)->next;
     struct notes *notes = *at;
-    if (notes != NULL)
+    if (notes != nullptr)
         *at = notes->next;
     free(notes);
 }
@@ -315,7 +315,7 @@ static void *address_of(const struct pack *pack, const struct tensor *tensor)
         if (pack->id[k] == tensor->id)
             return pack->address[k];
     }
-    return NULL;
+    return nullptr;
 }
 
 static struct fake_convolution convolution_of(const struct operation *operation, const struct pack *pack)
@@ -352,7 +352,7 @@ static cudnnStatus_t enqueue(cudnnHandle_t handle, const struct fake_convolution
     if (!fake_convolution_check(convolution))
         return CUDNN_STATUS_BAD_PARAM;
     struct fake_convolution *copy = malloc(sizeof *copy);
-    if (copy == NULL)
+    if (copy == nullptr)
         return CUDNN_STATUS_INTERNAL_ERROR_HOST_ALLOCATION_FAILED;
     *copy = *convolution;
     return fake_enqueue(handle->stream, &(struct fake_work){run, free, copy}) == cudaSuccess

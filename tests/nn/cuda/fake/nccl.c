@@ -60,33 +60,33 @@ static const struct fake_control *find_control(void)
     Dl_info here;
     char path[4096];
     if (dladdr(&current_gpu, &here) == 0)
-        return NULL;
+        return nullptr;
     snprintf(path, sizeof path, "%s", here.dli_fname);
     char *slash = strrchr(path, '/');
-    if (slash == NULL)
-        return NULL;
+    if (slash == nullptr)
+        return nullptr;
     snprintf(slash + 1, sizeof path - (size_t)(slash + 1 - path), "chorale-device-cuda.so");
     void *module = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
-    return module != NULL ? dlsym(module, FAKE_CONTROL_SYMBOL) : NULL;
+    return module != nullptr ? dlsym(module, FAKE_CONTROL_SYMBOL) : nullptr;
 }
 
 static const char *variable(const char *name)
 {
     const char *value = getenv(name); /* NOLINT(concurrency-mt-unsafe): no thread calls setenv() now */
-    return value != NULL ? value : "";
+    return value != nullptr ? value : "";
 }
 
 /* Return what follows this setting in CHORALE_FAKE, or NULL. */
 static const char *after(const char *setting)
 {
     const char *found = strstr(variable("CHORALE_FAKE"), setting);
-    return found != NULL ? found + strlen(setting) : NULL;
+    return found != nullptr ? found + strlen(setting) : nullptr;
 }
 
 /* Never return if CHORALE_FAKE has this setting. */
 static void stick_with(const char *setting)
 {
-    if (after(setting) == NULL)
+    if (after(setting) == nullptr)
         return;
     for (;;)
         (void)pause();
@@ -107,7 +107,7 @@ static void read_configuration(void)
 {
     FILE *file = fopen(variable("NCCL_CONF_FILE"), "re");
     char name[128], value[128];
-    if (file == NULL)
+    if (file == nullptr)
         return;
     while (fscanf(file, " %127[^=]=%127s", name, value) == 2)
         (void)setenv(name, value, 0); /* NOLINT(concurrency-mt-unsafe): as NCCL does */
@@ -117,7 +117,7 @@ static void read_configuration(void)
 static void read_debug_settings(void)
 {
     static const char *const names[] = {[LOG_VERSION] = "VERSION", [LOG_WARN] = "WARN", [LOG_INFO] = "INFO"};
-    if (debug.file != NULL)
+    if (debug.file != nullptr)
         return;
     read_configuration();
     const char *subsystems = variable("NCCL_DEBUG_SUBSYS");
@@ -125,8 +125,8 @@ static void read_debug_settings(void)
         if (strcasecmp(variable("NCCL_DEBUG"), names[level]) == 0)
             debug.level = level;
     snprintf(debug.subsystems, sizeof debug.subsystems, "%s", subsystems[0] != '\0' ? subsystems : "INIT,ENV");
-    debug.file = debug.level > LOG_VERSION ? fopen(variable("NCCL_DEBUG_FILE"), "we") : NULL;
-    if (debug.file == NULL)
+    debug.file = debug.level > LOG_VERSION ? fopen(variable("NCCL_DEBUG_FILE"), "we") : nullptr;
+    if (debug.file == nullptr)
         debug.file = stdout;
 }
 
@@ -134,7 +134,7 @@ static void read_debug_settings(void)
 static void log_info(const char *subsystem, const char *text)
 {
     const bool excludes = debug.subsystems[0] == '^';
-    const bool selected = subsystem == NULL || (strstr(debug.subsystems, subsystem) != NULL) != excludes;
+    const bool selected = subsystem == nullptr || (strstr(debug.subsystems, subsystem) != nullptr) != excludes;
     if (debug.level < LOG_INFO || !selected)
         return;
     fprintf(debug.file, "fake:%ld:%ld [%d] NCCL INFO %s\n", (long)getpid(), (long)getpid(), current_gpu, text);
@@ -144,13 +144,13 @@ static void log_info(const char *subsystem, const char *text)
 static void log_version(int rank)
 {
     static const char version[] = "NCCL version 2.28.9+fake";
-    if (after("nccl-old") != NULL && debug.level >= LOG_VERSION && rank == 0) {
+    if (after("nccl-old") != nullptr && debug.level >= LOG_VERSION && rank == 0) {
         puts(version);
         (void)fflush(stdout);
     } else if ((debug.level == LOG_VERSION || debug.level == LOG_WARN) && rank == 0) {
         fprintf(debug.file, "%s\n", version);
     }
-    log_info(NULL, version);
+    log_info(nullptr, version);
 }
 
 static void log_initialisation(int rank)
@@ -158,12 +158,12 @@ static void log_initialisation(int rank)
     const bool only_sockets =
         strcmp(variable("NCCL_IB_DISABLE"), "1") == 0 || strcasecmp(variable("NCCL_NET"), "Socket") == 0;
     const char *named = after("nccl-net=");
-    const char *network = only_sockets ? "Socket" : named != NULL ? named : "IB";
+    const char *network = only_sockets ? "Socket" : named != nullptr ? named : "IB";
     char line[128];
     read_debug_settings();
     log_version(rank);
     snprintf(line, sizeof line, "Using network %.*s", (int)strcspn(network, " "), network);
-    for (char *at = strchr(line, '~'); at != NULL; at = strchr(at, '~'))
+    for (char *at = strchr(line, '~'); at != nullptr; at = strchr(at, '~'))
         *at = ' ';
     if (strcmp(line, "Using network ") != 0)
         log_info("INIT", line);
@@ -225,18 +225,18 @@ static struct segment *map_segment(const char *name, bool first)
     for (int tries = 0; file < 0 && tries < WAIT_S * 1000; tries++) {
         file = open(name, O_RDWR | (first ? O_CREAT | O_EXCL : 0), 0600);
         if (file < 0)
-            (void)nanosleep(&pause, NULL);
+            (void)nanosleep(&pause, nullptr);
     }
     if (file < 0 || ftruncate(file, sizeof(struct segment)) != 0)
-        return NULL;
-    struct segment *segment = mmap(NULL, sizeof *segment, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+        return nullptr;
+    struct segment *segment = mmap(nullptr, sizeof *segment, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     (void)close(file);
     if (segment == MAP_FAILED)
-        return NULL;
+        return nullptr;
     if (first)
         make_shared(segment);
     while (__atomic_load_n(&segment->ready, __ATOMIC_ACQUIRE) == 0)
-        (void)nanosleep(&pause, NULL);
+        (void)nanosleep(&pause, nullptr);
     return segment;
 }
 
@@ -254,26 +254,26 @@ ncclResult_t ncclCommInitRankConfig(ncclComm_t *out, int size, ncclUniqueId id, 
 {
     log_initialisation(rank);
     stick_with("nccl-stuck=1");
-    if (after("nccl-slow=") != NULL)
-        (void)sleep((unsigned)strtoul(after("nccl-slow="), NULL, 10));
+    if (after("nccl-slow=") != nullptr)
+        (void)sleep((unsigned)strtoul(after("nccl-slow="), nullptr, 10));
     struct ncclComm *comm = calloc(1, sizeof *comm);
-    if (comm == NULL || config->blocking != 1 || size > RANKS_MOST) {
+    if (comm == nullptr || config->blocking != 1 || size > RANKS_MOST) {
         free(comm);
         return ncclInvalidArgument;
     }
     *comm = (struct ncclComm){.segment = map_segment(id.internal, rank == 0), .rank = rank, .size = size};
-    if (comm->segment != NULL) {
+    if (comm->segment != nullptr) {
         comm->segment->gpu[rank] = current_gpu;
         (void)gethostname(comm->segment->host[rank], sizeof comm->segment->host[rank]);
     }
-    const bool met = comm->segment != NULL && meet(comm);
+    const bool met = comm->segment != nullptr && meet(comm);
     if (rank == 0)
         (void)unlink(id.internal);
     if (met && gpus_differ(comm)) {
         *out = comm;
         return ncclSuccess;
     }
-    if (comm->segment != NULL)
+    if (comm->segment != nullptr)
         (void)munmap(comm->segment, sizeof *comm->segment);
     free(comm);
     return ncclInvalidUsage;
@@ -369,10 +369,10 @@ ncclResult_t ncclAllReduce(const void *input, void *output, size_t count, ncclDa
     log_info("COLL", line);
     stick_with("nccl-stuck=2");
     const struct fake_control *control = find_control();
-    if (control == NULL || !control->is_device(input) || !control->is_device(output))
+    if (control == nullptr || !control->is_device(input) || !control->is_device(output))
         return ncclInvalidArgument;
     struct call *call = malloc(sizeof *call);
-    if (call == NULL)
+    if (call == nullptr)
         return ncclSystemError;
     *call = (struct call){comm, input, output, count, type, op};
     return control->enqueue(stream, &(struct fake_work){run, free, call}) == cudaSuccess ? ncclSuccess

@@ -10,7 +10,7 @@
 
 static bool has_line(FILE *log, const char *name)
 {
-    char *line = NULL;
+    char *line = nullptr;
     size_t room = 0;
     bool found = false;
     rewind(log);
@@ -23,7 +23,7 @@ static bool has_line(FILE *log, const char *name)
 static bool all_ran(FILE *log)
 {
     size_t kernels = 0, ran = 0;
-    for (; ptx_kernel(kernels) != NULL; kernels++) {
+    for (; ptx_kernel(kernels) != nullptr; kernels++) {
         if (has_line(log, ptx_kernel(kernels)))
             ran++;
         else
@@ -38,11 +38,11 @@ int main(int argc, char **argv)
     struct criterion_test_set *tests = criterion_initialize();
     char path[] = "/tmp/chorale-ptx-XXXXXX";
     FILE *log = fdopen(mkstemp(path), "r");
-    if (log == NULL || setenv(PTX_LOG, path, 1) != 0)
+    if (log == nullptr || setenv(PTX_LOG, path, 1) != 0)
         ptx_fault(path, "cannot create the log of kernels");
     bool passed = true;
     if (criterion_handle_args(argc, argv, true)) /* A filter leaves kernels out on purpose. */
-        passed = criterion_run_all_tests(tests) && (criterion_options.pattern != NULL || all_ran(log));
+        passed = criterion_run_all_tests(tests) && (criterion_options.pattern != nullptr || all_ran(log));
     (void)fclose(log);
     (void)unlink(path);
     criterion_finalize(tests);

@@ -59,8 +59,8 @@ void log_once(struct kernel *kernel)
 {
     if (std::exchange(kernel->logged, true))
         return;
-    FILE *file = getenv(PTX_LOG) != NULL ? fopen(getenv(PTX_LOG), "a") : NULL;
-    if (file == NULL || fprintf(file, "%s\n", kernel->name) < 0 || fclose(file) != 0)
+    FILE *file = getenv(PTX_LOG) != nullptr ? fopen(getenv(PTX_LOG), "a") : nullptr;
+    if (file == nullptr || fprintf(file, "%s\n", kernel->name) < 0 || fclose(file) != 0)
         ptx_fault(PTX_LOG, "cannot append to this file");
 }
 
@@ -68,12 +68,12 @@ void log_once(struct kernel *kernel)
 
 void ptx_add(const char *name, void (*run)(const struct ptx_thread *thread), unsigned threads)
 {
-    translated().push_back({name, run, threads, NULL, false});
+    translated().push_back({name, run, threads, nullptr, false});
 }
 
 const char *ptx_kernel(size_t k)
 {
-    return k < registered().size() ? registered()[k].name : NULL;
+    return k < registered().size() ? registered()[k].name : nullptr;
 }
 
 void ptx_fault(const char *where, const char *what)

@@ -59,10 +59,10 @@ typedef void *fiber_state;
 void fiber_prepare(fiber_state *state, unsigned char *stack, void (*entry)())
 {
     void **top = reinterpret_cast<void **>(stack + STACK_BYTES);
-    *--top = NULL; /* A dummy return address aligns the stack as a call would. */
+    *--top = nullptr; /* A dummy return address aligns the stack as a call would. */
     *--top = reinterpret_cast<void *>(entry);
     for (int k = 0; k < 6; k++)
-        *--top = NULL;
+        *--top = nullptr;
     *state = top;
 }
 
@@ -78,7 +78,7 @@ void fiber_prepare(fiber_state *state, unsigned char *stack, void (*entry)())
     getcontext(state);
     state->uc_stack.ss_sp = stack;
     state->uc_stack.ss_size = STACK_BYTES;
-    state->uc_link = NULL;
+    state->uc_link = nullptr;
     makecontext(state, entry, 0);
 }
 
@@ -95,7 +95,7 @@ struct stack {
     stack()
     {
         const size_t page = (size_t)sysconf(_SC_PAGESIZE);
-        void *got = mmap(NULL, page + STACK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+        void *got = mmap(nullptr, page + STACK_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
         if (got == MAP_FAILED || mprotect(got, page, PROT_NONE) != 0)
             misuse("no memory for stacks", __FILE__, __LINE__);
         memory = static_cast<unsigned char *>(got) + page;
