@@ -91,9 +91,9 @@ struct wire_format {
 };
 
 /* Parse NAME[:key=value[,key=value...]]. Fails with STATUS_USAGE. Release with wire_format_release(). */
-enum status wire_format_parse(const char *text, struct wire_format *format) MUST_CHECK;
+enum status wire_format_parse(const char *text, struct wire_format *format);
 /* The same for a codec that need not be in the catalogue. `options` is the text after the colon, or NULL. */
-enum status wire_format_open(const struct codec *codec, const char *options, struct wire_format *format) MUST_CHECK;
+enum status wire_format_open(const struct codec *codec, const char *options, struct wire_format *format);
 void wire_format_release(struct wire_format *format);
 /* Append the canonical spelling, with sorted keys and without defaults. A zeroed format is "none". */
 void wire_format_canonical(const struct wire_format *format, struct text *text);
@@ -103,9 +103,9 @@ bool wire_format_changes(const struct wire_format *format, enum dtype dtype);
 /* STATUS_REFUSED if the format cannot be used. Encoding needs f32 elements. All but those that round by element also
  * need a sum or mean. Pages rule out gossip, and error feedback rules out schedules that send partial sums. */
 enum status wire_format_check(const struct wire_format *format, enum dtype dtype, enum reduce_op op,
-                              const struct shape *shape) MUST_CHECK;
+                              const struct shape *shape);
 /* Like wire_format_check(), for f32 exchanges that keep no residual (emit_compressed_exchange() in method.h). */
-enum status wire_format_check_compressed(const struct wire_format *format, const struct shape *shape) MUST_CHECK;
+enum status wire_format_check_compressed(const struct wire_format *format, const struct shape *shape);
 /* True if the format rounds each element separately (CODEC_CLOSED_UNDER_SUM). */
 bool wire_format_by_element(const struct wire_format *format);
 size_t wire_format_page(const struct wire_format *format); /* values per page; 0 without pages, or for NULL */
@@ -134,10 +134,10 @@ double wire_format_ratio(const struct wire_format *format, size_t segment);
 size_t wire_format_encode(const struct wire_format *format, uint64_t key, const float *values, size_t count,
                           void *bytes);
 enum status wire_format_decode(const struct wire_format *format, const void *bytes, size_t length, float *values,
-                               size_t count) MUST_CHECK;
+                               size_t count);
 /* Only for formats with pages: sums = addends + the decoded values. */
 enum status wire_format_decode_add(const struct wire_format *format, const void *bytes, size_t length,
-                                   const float *addends, float *sums, size_t count) MUST_CHECK;
+                                   const float *addends, float *sums, size_t count);
 double wire_format_error(const struct wire_format *format, size_t count, double norm, double most);
 
 /* Sums of squares over the finite elements. */

@@ -14,12 +14,10 @@ struct groups {
 };
 
 /* If `group_of` is NULL, each worker forms its own group, unless `count` is 1. The arrays live in `memory`. */
-enum status groups_create(struct region *memory, int workers, int count, const int *group_of,
-                          struct groups *groups) MUST_CHECK;
+enum status groups_create(struct region *memory, int workers, int count, const int *group_of, struct groups *groups);
 
 /* Copy `from`. If `rank_of` is not NULL, worker w becomes rank_of[w], and keeps its place in its group. */
-enum status groups_copy(struct region *memory, const struct groups *from, const int *rank_of,
-                        struct groups *to) MUST_CHECK;
+enum status groups_copy(struct region *memory, const struct groups *from, const int *rank_of, struct groups *to);
 
 static inline int group_size(const struct groups *groups, int group)
 {
@@ -31,6 +29,6 @@ static inline int group_size(const struct groups *groups, int group)
 /* Group the workers as the option `over` says, and set *unit to "workers", "nodes" or "sites". auto means nodes if there
  * are several, and any of them has several workers. */
 enum status groups_over(struct region *memory, const char *over, const struct layout *layout, struct groups *groups,
-                        const char **unit) MUST_CHECK;
+                        const char **unit);
 
 #endif

@@ -16,17 +16,17 @@ struct layout {
 };
 
 /* Put all workers on one node. */
-enum status layout_flat(int workers, struct layout *layout) MUST_CHECK;
+enum status layout_flat(int workers, struct layout *layout);
 /* Parse "2x4" (two nodes of four) or "4+2". A slash separates sites, as in "2x4/4+2". If `workers` is positive, the
  * layout must have that many workers; a mismatch returns STATUS_USAGE. */
-enum status layout_parse(const char *text, int workers, struct layout *layout) MUST_CHECK;
+enum status layout_parse(const char *text, int workers, struct layout *layout);
 /* Put `group` workers on each node. The last node may have fewer. */
-enum status layout_groups(int workers, int group, struct layout *layout) MUST_CHECK;
-enum status layout_copy(const struct layout *from, struct layout *to) MUST_CHECK;
+enum status layout_groups(int workers, int group, struct layout *layout);
+enum status layout_copy(const struct layout *from, struct layout *to);
 /* Workers with equal labels form a site. `label` has a number from 0 for each worker, or is NULL for one site. */
-enum status layout_set_sites(struct layout *layout, const int *label) MUST_CHECK;
+enum status layout_set_sites(struct layout *layout, const int *label);
 /* Build the layout of a subset of the workers. Nodes and sites are renumbered in order of first appearance. */
-enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub) MUST_CHECK;
+enum status layout_of_members(const struct layout *real, const int *workers, int count, struct layout *sub);
 /* Return a view of a layout with sites, in which they are the nodes. Do not release it. */
 static inline struct layout layout_sites_as_nodes(const struct layout *layout)
 {

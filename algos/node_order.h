@@ -18,7 +18,7 @@ struct node_order {
 /* True if each worker's position is its rank. */
 bool node_order_is_by_rank(const struct layout *layout);
 /* Sets *order to NULL if node_order_is_by_rank(). Free it with node_order_destroy(), which accepts NULL. */
-enum status node_order_create(const struct layout *layout, struct node_order **order) MUST_CHECK;
+enum status node_order_create(const struct layout *layout, struct node_order **order);
 void node_order_destroy(struct node_order *order);
 
 static inline int node_order_position(const struct node_order *order, int rank)

@@ -7,6 +7,6 @@
 
 /* Replace *shape, which was set up for order->layout, with a shape that owns it and `order`. After a failure, both still
  * belong to the caller. */
-enum status ranked_shape_wrap(struct node_order *order, struct shape **shape) MUST_CHECK;
+enum status ranked_shape_wrap(struct node_order *order, struct shape **shape);
 
 #endif

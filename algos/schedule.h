@@ -119,16 +119,16 @@ struct sink {
 
 /* Emit one op on the vector, in sink->round and sink->lane. `final` sets OP_FINAL.
  * For scratch ranges, REDUCE, COPY, WAIT or OP_MORE, use the helpers in algos/algorithms/message.h. */
-enum status emit_send(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks) MUST_CHECK;
-enum status emit_recv(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks) MUST_CHECK;
-enum status emit_recv_reduce(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks, bool final) MUST_CHECK;
+enum status emit_send(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks);
+enum status emit_recv(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks);
+enum status emit_recv_reduce(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks, bool final);
 /* For gossip: emit dst = dst_weight * dst + weight * (data from peer), or dst = weight * dst. */
 enum status emit_recv_mix(struct sink *sink, int peer, uint32_t chunk, uint32_t chunks, double dst_weight,
-                          double weight) MUST_CHECK;
-enum status emit_scale(struct sink *sink, uint32_t chunk, uint32_t chunks, double weight) MUST_CHECK;
+                          double weight);
+enum status emit_scale(struct sink *sink, uint32_t chunk, uint32_t chunks, double weight);
 /* Synchronise `lanes` consecutive lanes, starting at `first_lane`. Within this group, ops emitted after the fence wait
  * for ops emitted before it. */
-enum status emit_fence(struct sink *sink, uint16_t first_lane, uint16_t lanes) MUST_CHECK;
+enum status emit_fence(struct sink *sink, uint16_t first_lane, uint16_t lanes);
 
 /* ---- algorithms ---- */
 
@@ -253,27 +253,26 @@ static inline bool shape_rotates(const struct shape *shape)
 
 /* Set *file to the input file given in option `key`, or to NULL if the option is unset. Returns STATUS_REFUSED if
  * spec_read_files() has not loaded the file. */
-enum status shape_file(const struct shape_request *request, const char *key, const struct attachment **file) MUST_CHECK;
+enum status shape_file(const struct shape_request *request, const char *key, const struct attachment **file);
 
 /* ---- using a schedule ---- */
 
 /* Returns STATUS_REFUSED if the algorithm does not support this team. Free the shape with shape_destroy(). */
-enum status shape_create(const struct algorithm *algorithm, const struct shape_request *request,
-                         struct shape **shape) MUST_CHECK;
+enum status shape_create(const struct algorithm *algorithm, const struct shape_request *request, struct shape **shape);
 void shape_destroy(struct shape *shape); /* accepts NULL */
 /* Return `status`. If it is an error, first destroy *shape and set it to NULL. */
-enum status shape_keep_if(enum status status, struct shape **shape) MUST_CHECK;
+enum status shape_keep_if(enum status status, struct shape **shape);
 
 /* True if the reduce-scatter and allgather phases can run separately. The algorithm must define owner() for this. */
 bool shape_has_halves(const struct shape *shape);
 /* Append the algorithm's describe() text. Returns false if the text is empty. */
 bool shape_describe(const struct shape *shape, struct text *text);
 /* Emit all rounds of `rank` in order. */
-enum status shape_emit_all(const struct shape *shape, int rank, struct sink *sink) MUST_CHECK;
+enum status shape_emit_all(const struct shape *shape, int rank, struct sink *sink);
 /* Count the payload bytes and non-empty messages that `rank` sends for `count` elements of `size` bytes.
  * Ops joined by OP_MORE are one message. Either output may be NULL. */
 enum status shape_traffic(const struct shape *shape, int rank, size_t count, size_t size, size_t *bytes_sent,
-                          size_t *messages) MUST_CHECK;
+                          size_t *messages);
 
 /* Return the index of the first element of chunk c. For c == chunks, return `count`. */
 size_t partition_offset(size_t count, uint32_t chunks, uint32_t c);

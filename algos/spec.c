@@ -116,9 +116,9 @@ static enum status unknown_name(const char *name, bool outermost)
     const char *usual = outermost ? usual_name(name) : nullptr;
     const char *nearest = usual != nullptr ? usual : suggest_name(name, &words);
     if (nearest != nullptr)
-        fail(STATUS_USAGE, "unknown algorithm %s: did you mean %s?", name, nearest);
+        (void)fail(STATUS_USAGE, "unknown algorithm %s: did you mean %s?", name, nearest);
     else
-        fail(STATUS_USAGE, "unknown algorithm %s: choose from %s(see chorale list)", name, text_string(&known));
+        (void)fail(STATUS_USAGE, "unknown algorithm %s: choose from %s(see chorale list)", name, text_string(&known));
     text_release(&words);
     text_release(&known);
     return STATUS_USAGE;
@@ -136,9 +136,9 @@ static enum status unknown_graph(const char *name)
     }
     const char *nearest = suggest_name(name, &words);
     if (nearest != nullptr)
-        fail(STATUS_USAGE, "unknown graph %s: did you mean %s? (%s)", name, nearest, text_string(&known));
+        (void)fail(STATUS_USAGE, "unknown graph %s: did you mean %s? (%s)", name, nearest, text_string(&known));
     else
-        fail(STATUS_USAGE, "unknown graph %s: use one of %s", name, text_string(&known));
+        (void)fail(STATUS_USAGE, "unknown graph %s: use one of %s", name, text_string(&known));
     text_release(&words);
     text_release(&known);
     return STATUS_USAGE;
@@ -152,7 +152,7 @@ static enum status unknown_collective(const char *name)
     TRY(NEW(names, count));
     for (size_t i = 0; i < count; i++)
         names[i] = collectives[i]->name;
-    fail_unknown("collective", name, names, count);
+    (void)fail_unknown("collective", name, names, count);
     free(names);
     return STATUS_USAGE;
 }
@@ -324,11 +324,11 @@ static enum status missing_key(const struct spec *spec, const char *value)
         text_addf(&fitting, needs_brackets ? "%s=[%s]" : "%s=%s", entry->key, value);
     }
     if (fitting.length > 0)
-        fail(STATUS_USAGE, "\"%s\" is not an option: use %s", value, text_string(&fitting));
+        (void)fail(STATUS_USAGE, "\"%s\" is not an option: use %s", value, text_string(&fitting));
     else if (keys.length > 0)
-        fail(STATUS_USAGE, "\"%s\" is not an option: use key=value (%s)", value, text_string(&keys));
+        (void)fail(STATUS_USAGE, "\"%s\" is not an option: use key=value (%s)", value, text_string(&keys));
     else
-        fail(STATUS_USAGE, "\"%s\" is not an option: %s takes no options", value, spec_name(spec));
+        (void)fail(STATUS_USAGE, "\"%s\" is not an option: %s takes no options", value, spec_name(spec));
     text_release(&fitting);
     text_release(&keys);
     return STATUS_USAGE;

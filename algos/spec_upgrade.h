@@ -19,10 +19,10 @@ enum spec_origin { SPEC_OF_E98D41F, SPEC_OF_81D4C50, SPEC_OF_0_3_0, SPEC_OF_0_5_
  * `spec` may be stored text or a command line's value: aliases, presets and nested specs are translated too. A
  * trailing "#hash" of spec_identity() is kept. Options that `spec` sets keep their values. A spec whose meaning is
  * unchanged keeps its canonical spelling. Returns STATUS_USAGE for an invalid spec, and then appends nothing. */
-enum status spec_upgrade(enum spec_origin release, const char *spec, struct text *upgraded) MUST_CHECK;
+enum status spec_upgrade(enum spec_origin release, const char *spec, struct text *upgraded);
 
 /* The inverse, for files that store only a hash of their spec. Append the canonical spelling that `release` had for
  * `spec`, which must be a result of spec_upgrade(). Returns STATUS_REFUSED for e98d41f, which stored no such hash. */
-enum status spec_downgrade(enum spec_origin release, const char *spec, struct text *spelled) MUST_CHECK;
+enum status spec_downgrade(enum spec_origin release, const char *spec, struct text *spelled);
 
 #endif

@@ -24,14 +24,13 @@ struct event_queue {
 };
 
 /* The time must not be negative. */
-enum status event_queue_push(struct event_queue *queue, double time_s, uint32_t round, uint32_t kind,
-                             uint32_t record) MUST_CHECK;
+enum status event_queue_push(struct event_queue *queue, double time_s, uint32_t round, uint32_t kind, uint32_t record);
 /* Returns false if the queue is empty. */
 bool event_queue_pop(struct event_queue *queue, struct event *event);
 /* Return the time of the event that would be popped next, or INFINITY. */
 double event_queue_next_s(struct event_queue *queue);
 /* Overwrites *copy, which must be released even after a failure. */
-enum status event_queue_copy(const struct event_queue *queue, struct event_queue *copy) MUST_CHECK;
+enum status event_queue_copy(const struct event_queue *queue, struct event_queue *copy);
 void event_queue_release(struct event_queue *queue);
 
 #endif

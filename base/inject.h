@@ -79,13 +79,13 @@ struct inject {
 };
 
 /* Parse --inject. Returns STATUS_USAGE for malformed or contradictory entries, and STATUS_REFUSED for drop=. */
-enum status inject_parse(const char *text, struct inject *inject) MUST_CHECK;
+enum status inject_parse(const char *text, struct inject *inject);
 /* Append the settings to `text` in the syntax of --inject. Appends nothing if no fault is configured. */
 void inject_describe(const struct inject *inject, struct text *text);
 
 /* Both checks return STATUS_USAGE if a rank is out of range, or if an entry needs the other kind of run. */
-enum status inject_check_real(const struct inject *inject, int workers) MUST_CHECK;
-enum status inject_check_simulated(const struct inject *inject, int workers) MUST_CHECK; /* accepts NULL */
+enum status inject_check_real(const struct inject *inject, int workers);
+enum status inject_check_simulated(const struct inject *inject, int workers); /* accepts NULL */
 
 /* Returns true if only messages between nodes are impaired, so that shared memory within a node can stay on. */
 bool inject_spares_nodes(const struct inject *inject);

@@ -23,7 +23,7 @@ struct jobs {
 
 /* Run all jobs and wait for all children. Children do not flush stdio buffers. Returns any error from done(). Returns
  * STATUS_NO_MEMORY or STATUS_IO if shared memory, a pipe or a process cannot be created. */
-enum status jobs_run(const struct jobs *jobs) MUST_CHECK;
+enum status jobs_run(const struct jobs *jobs);
 /* True if `death` means that something ended the process from outside, such as a resource limit or kill(1). */
 bool jobs_cut_short(const char *death);
 

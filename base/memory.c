@@ -59,7 +59,7 @@ void *region_new(struct region *region, size_t count, size_t size)
         return nullptr;
     void *memory = calloc(bytes != 0 ? bytes : 1, 1);
     if (memory == nullptr)
-        fail(STATUS_NO_MEMORY, "out of memory: cannot allocate %zu bytes", bytes);
+        (void)fail(STATUS_NO_MEMORY, "out of memory: cannot allocate %zu bytes", bytes);
     if (memory == nullptr || region == nullptr)
         return memory;
     union region_block *block = memory;

@@ -30,17 +30,16 @@ struct region {
 void region_release(struct region *region);
 
 /* The functions behind NEW_IN() and GROW_IN(). If `region` is NULL, the caller must free() the memory. */
-void *region_new(struct region *region, size_t count, size_t size) MUST_CHECK; /* returns NULL on failure */
-enum status region_grow(struct region *region, void *array_address, size_t *capacity, size_t needed,
-                        size_t size) MUST_CHECK;
+[[nodiscard]] void *region_new(struct region *region, size_t count, size_t size); /* returns NULL on failure */
+enum status region_grow(struct region *region, void *array_address, size_t *capacity, size_t needed, size_t size);
 
 /* NEW() for untyped pointers, with elements of `size` bytes. */
-enum status memory_zeroed(void **out, size_t count, size_t size) MUST_CHECK;
+enum status memory_zeroed(void **out, size_t count, size_t size);
 /* Allocate zeroed, page-aligned memory, preferring huge pages for 2 MiB or more. Free with memory_pages_release(). */
-enum status memory_pages(void **out, size_t bytes) MUST_CHECK;
+enum status memory_pages(void **out, size_t bytes);
 void memory_pages_release(void *pointer, size_t bytes);
 /* Copy a string to the heap. If `string` is NULL, *out becomes NULL. */
-enum status memory_string(char **out, const char *string) MUST_CHECK;
+enum status memory_string(char **out, const char *string);
 
 bool checked_multiply(size_t a, size_t b, size_t *out); /* false on overflow */
 bool checked_add(size_t a, size_t b, size_t *out);

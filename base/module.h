@@ -20,6 +20,6 @@ struct module_request {
 
 /* Load the module and return its exported table, which stays valid until the program exits. Returns STATUS_UNAVAILABLE
  * if the module is missing, cannot be loaded or has another version. */
-enum status module_load(const struct module_request *request, const void **table) MUST_CHECK;
+enum status module_load(const struct module_request *request, const void **table);
 
 #endif

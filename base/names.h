@@ -29,7 +29,7 @@ int name_find(const char *word, const char *const *names, size_t count);
 int name_choose(const char *word, const char *choices, struct text *canonical);
 /* Like name_find(), but also accept a part of a name, such as V100 for v100-fp32. *index is -1 if nothing matches. A
  * part of several names returns STATUS_USAGE. */
-enum status name_find_part(const char *word, const char *const *names, size_t count, int *index) MUST_CHECK;
+enum status name_find_part(const char *word, const char *const *names, size_t count, int *index);
 
 /* Append `path`, with $HOME in place of the tilde of a leading "~/". A path that exists as written stays as it is. */
 void path_expand(struct text *text, const char *path);

@@ -57,11 +57,11 @@ struct option_values {
 #define OPTION_TABLES(...) ((const struct option *const[]){__VA_ARGS__, nullptr})
 
 /* Initialise `values` with every option unset. `table` must outlive `values`. */
-enum status option_values_init(struct option_values *values, const struct option *table) MUST_CHECK;
+enum status option_values_init(struct option_values *values, const struct option *table);
 /* Like option_values_init(), for the concatenation of OPTION_TABLES(a, b, ...). The rows are copied. */
-enum status option_values_join(struct option_values *values, const struct option *const *tables) MUST_CHECK;
+enum status option_values_join(struct option_values *values, const struct option *const *tables);
 /* Copy the option values. The table is not copied, so from->table must outlive `to`. */
-enum status option_values_copy(struct option_values *to, const struct option_values *from) MUST_CHECK;
+enum status option_values_copy(struct option_values *to, const struct option_values *from);
 void option_values_release(struct option_values *values);
 
 /* Return the row with this key, or NULL. */
@@ -79,7 +79,7 @@ int choice_index(const char *choices, const char *word);
 
 /* Validate a value and store its canonical spelling (64M for 65536K, 0.1 for 0.10).
  * An unknown key or an invalid value returns STATUS_USAGE. */
-enum status option_set(struct option_values *values, const char *key, const char *text) MUST_CHECK;
+enum status option_set(struct option_values *values, const char *key, const char *text);
 bool option_given(const struct option_values *values, const char *key);
 void option_unset(struct option_values *values, const char *key);
 
@@ -94,15 +94,15 @@ const char *option_text(const struct option_values *values, const char *key); /*
 /* Parse argv[1..]. The forms are "--key=value", "--key value", "-n 4" and "-n4"; "--" ends the options.
  * A value that looks like an option needs the first form (--key=-n).
  * Positional arguments are stored in `rest`, a zeroed array of argc pointers. Pass NULL to reject them. */
-enum status option_parse(struct option_values *values, int argc, char **argv, char **rest) MUST_CHECK;
+enum status option_parse(struct option_values *values, int argc, char **argv, char **rest);
 /* Return STATUS_USAGE for an argument that the table lacks, with a correction if `name` looks misspelt. */
-enum status option_unknown(const struct option *table, const char *dashes, const char *name) MUST_CHECK;
+enum status option_unknown(const struct option *table, const char *dashes, const char *name);
 
 /* Return TOPIC if argv has --help=TOPIC, "basics" if it has --help or -h, and otherwise NULL. */
 const char *option_help_topic(int argc, char **argv);
 /* Append the help for one group of options, or for "all". `topic` is the first word of the group's name. A final line
  * lists the remaining groups. An unknown topic returns STATUS_USAGE. */
-enum status option_help(const struct option *table, const char *topic, struct text *text) MUST_CHECK;
+enum status option_help(const struct option *table, const char *topic, struct text *text);
 /* Append `words`, wrapped at 100 columns. Continuation lines are indented by `indent` spaces. */
 void option_wrap(struct text *text, size_t indent, const char *words);
 const char *option_group(const struct option *option);
@@ -112,6 +112,6 @@ const char *option_type_name(const struct option *option); /* "flag", "int", "si
 void option_describe(const struct option_values *values, struct text *text);
 
 /* Return STATUS_INTERNAL if the table has a duplicate key or letter, or an invalid default. */
-enum status option_table_check(const struct option *table) MUST_CHECK;
+enum status option_table_check(const struct option *table);
 
 #endif

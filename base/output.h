@@ -20,11 +20,11 @@ bool output_holds_data(const char *path);               /* false for all that is
 bool output_is_own(const char *path, const char *mark); /* a file with the `mark` of output_check_own() */
 
 /* For output that is costly or cannot be repeated: refuse any file that holds data. */
-enum status output_check_new(const char *option, const char *path) MUST_CHECK;
+enum status output_check_new(const char *option, const char *path);
 
 /* For output that is cheap to recompute: also accept a file whose first OUTPUT_MARK_WINDOW bytes contain `mark`, a text
  * that only this command writes. */
-enum status output_check_own(const char *option, const char *path, const char *mark) MUST_CHECK;
+enum status output_check_own(const char *option, const char *path, const char *mark);
 
 struct output_size {
     uint64_t largest_file, total; /* bytes */
@@ -32,6 +32,6 @@ struct output_size {
 
 /* Check the free space and ulimit -f for output in `path`, which is a folder or a file to write. Returns STATUS_IO if the
  * output cannot fit. A file system that reports no size is accepted, and quotas are not seen. */
-enum status output_check_room(const char *path, struct output_size size) MUST_CHECK;
+enum status output_check_room(const char *path, struct output_size size);
 
 #endif

@@ -6,7 +6,7 @@
 #ifndef CHORALE_BASE_STATUS_H
 #define CHORALE_BASE_STATUS_H
 
-enum status {
+enum [[nodiscard]] status{
     STATUS_OK = 0,
     STATUS_AGAIN = 1,    /* not complete yet; call again after progress                              */
     STATUS_USAGE = -1,   /* invalid user input: unknown name, malformed spec, value out of range */
@@ -21,8 +21,6 @@ enum status {
     STATUS_INTERNAL = -10,   /* a bug in chorale, or an unexpected failure of a library call */
     STATUS_INTERRUPTED = -11 /* a signal asked this process to stop                                      */
 };
-
-#define MUST_CHECK __attribute__((warn_unused_result))
 
 /* Store a printf-style error message for this thread and return `status`. The message is truncated to 1023 bytes, and
  * control characters become spaces. */

@@ -15,7 +15,7 @@
 /* Start the thread, which blocks all signals and lasts until the process ends. Until then, and in a child of fork(),
  * suspensions go unnoticed. Call this once, and only from a program. Returns STATUS_UNAVAILABLE if the thread cannot
  * start. */
-enum status suspension_watch(void) MUST_CHECK;
+enum status suspension_watch(void);
 
 /* Return clock_system_ns() without the suspensions. This is clock_ns(). It can wait for the thread, so a signal handler
  * must not call it. */

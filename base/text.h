@@ -29,7 +29,7 @@ void text_add_fixed(struct text *text, double value, int decimals);
 /* Append the value as one word for a POSIX shell, with quotes if it needs them. */
 void text_add_shell_word(struct text *text, const char *value);
 const char *text_string(const struct text *text); /* never NULL */
-enum status text_check(const struct text *text) MUST_CHECK;
+enum status text_check(const struct text *text);
 void text_clear(struct text *text); /* empties, keeps the memory */
 void text_release(struct text *text);
 
@@ -38,14 +38,14 @@ const char *plural(size_t count);
 
 /* Parse the whole string as a decimal number or inf. Returns STATUS_FORMAT for white space, hexadecimal, nan or
  * overflow. All parse functions leave their output unchanged on failure. */
-enum status parse_real(const char *string, double *value) MUST_CHECK;
-enum status parse_int(const char *string, long long *value) MUST_CHECK;
+enum status parse_real(const char *string, double *value);
+enum status parse_int(const char *string, long long *value);
 /* Parse a byte count with an optional K, M, G or T (1K = 1KB = 1KiB = 1024), such as "8", "64M" or "1.5 kB". This and
  * parse_quantity() follow the rules of units.h for spellings and errors. */
-enum status parse_size(const char *string, size_t *bytes) MUST_CHECK;
+enum status parse_size(const char *string, size_t *bytes);
 /* Parse a number with a unit, such as "1.9us", "56Gbit/s" or "4KiB", and convert it to the unit `dimension`.
  * `dimension` must be "s", "B/s", "s/B", "B", "images/s" or "". A missing or wrong unit returns STATUS_FORMAT. */
-enum status parse_quantity(const char *string, const char *dimension, double *value) MUST_CHECK;
+enum status parse_quantity(const char *string, const char *dimension, double *value);
 
 /* Return the candidate closest to `word` by edit distance, for a "did you mean" hint. Returns NULL if no candidate is
  * similar enough. */

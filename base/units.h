@@ -15,15 +15,15 @@
 #include "base/text.h"
 
 /* Parse "0.1", "1e-3", "1_000", "25.6M" or "90%", which is 0.9. */
-enum status units_number(const char *text, double *value) MUST_CHECK;
+enum status units_number(const char *text, double *value);
 /* Parse a whole number, such as "1000", "1e3", "1k" or "7B". */
-enum status units_whole(const char *text, long long *value) MUST_CHECK;
+enum status units_whole(const char *text, long long *value);
 /* Parse a time. A number without a unit means seconds. */
-enum status units_seconds(const char *text, double *seconds) MUST_CHECK;
+enum status units_seconds(const char *text, double *seconds);
 /* Parse a size as parse_size() does, but neither round it nor check its range. */
-enum status units_bytes(const char *text, double *bytes) MUST_CHECK;
+enum status units_bytes(const char *text, double *bytes);
 /* Parse a percentage: "90" and "90%" are both 90. */
-enum status units_percent(const char *text, double *percent) MUST_CHECK;
+enum status units_percent(const char *text, double *percent);
 
 /* Rewrite "1,5us" as "1.5us" and "25,557,032" as "25557032", in place. Use it only where a comma cannot separate
  * values. "1,500" has both meanings and stays as it is. */

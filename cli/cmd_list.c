@@ -376,12 +376,12 @@ static enum status unknown_entry(const json_t *document, const char *name)
     text_add(&names, "platforms profiles models recipes");
     const char *nearest = suggest_name(name, &names);
     if (nearest != nullptr)
-        fail(STATUS_USAGE, "nothing is called %s: did you mean %s? (see chorale list)", name, nearest);
+        (void)fail(STATUS_USAGE, "nothing is called %s: did you mean %s? (see chorale list)", name, nearest);
     else
-        fail(STATUS_USAGE,
-             "nothing is called %s: see chorale list algorithms, methods, graphs, wires, platforms, profiles, "
-             "models or recipes",
-             name);
+        (void)fail(STATUS_USAGE,
+                   "nothing is called %s: see chorale list algorithms, methods, graphs, wires, platforms, profiles, "
+                   "models or recipes",
+                   name);
     text_release(&names);
     return STATUS_USAGE;
 }

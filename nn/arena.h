@@ -16,10 +16,10 @@ struct arena_space {
 
 /* Allocate a zeroed arena. If the communicator exchanges data through shared memory, the arena is placed there. Closing
  * the communicator also frees the arena. */
-enum status arena_create(const struct arena_space *space, size_t count, float **arena) MUST_CHECK;
+enum status arena_create(const struct arena_space *space, size_t count, float **arena);
 void arena_destroy(const struct arena_space *space, float *arena); /* accepts NULL; the arena must not be in use */
 
 /* Copy `count` elements from host memory to an arena, or the reverse. On a GPU this waits for the compute queue. */
-enum status arena_copy(const struct arena_space *space, float *to, const float *from, size_t count) MUST_CHECK;
+enum status arena_copy(const struct arena_space *space, float *to, const float *from, size_t count);
 
 #endif

@@ -15,6 +15,6 @@ struct throughput {
 
 /* Simulate a training that was just opened. The caller destroys *list, even after a failure. */
 enum status asynchronous_run(struct training *training, uint64_t steps, struct meetings **list,
-                             struct throughput *throughput) MUST_CHECK;
+                             struct throughput *throughput);
 
 #endif

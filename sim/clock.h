@@ -28,9 +28,9 @@ struct sim_clock {
 };
 
 /* Simulate request->steps steps. Release the clock with sim_clock_release(); a failure leaves it empty. */
-enum status sim_clock_run(const struct sim_train_request *request, struct sim_clock *clock) MUST_CHECK;
+enum status sim_clock_run(const struct sim_train_request *request, struct sim_clock *clock);
 /* Fill the clock with the times of a complete list. clock->meetings stays NULL. */
-enum status sim_clock_recall(const struct meetings *list, struct sim_clock *clock) MUST_CHECK;
+enum status sim_clock_recall(const struct meetings *list, struct sim_clock *clock);
 void sim_clock_release(struct sim_clock *clock);
 
 /* Return the time at which the last worker reaches the end of `row`. */

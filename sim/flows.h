@@ -30,11 +30,10 @@ struct flows {
 
 /* Only the first `period` workers send, and they stand for the others (rounds.h). `usage` may be NULL.
  * Release even after a failure. */
-enum status flows_init(struct flows *flows, const struct limits *limits, struct usage_log *usage,
-                       int period) MUST_CHECK;
+enum status flows_init(struct flows *flows, const struct limits *limits, struct usage_log *usage, int period);
 void flows_release(struct flows *flows);
 /* Book a segment between two nodes, whose send starts at `begin_s`. *end_s excludes the latency. Needs `are_limited`. */
-enum status flows_book(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s) MUST_CHECK;
+enum status flows_book(struct flows *flows, int from, int to, double bytes, double begin_s, double *end_s);
 /* Return the end of the worker's last segment, or 0. */
 double flows_drained_s(const struct flows *flows, int worker);
 

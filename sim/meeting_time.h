@@ -16,10 +16,10 @@ struct meeting_timer {
     size_t cached, capacity;
 };
 
-enum status meeting_timer_init(struct meeting_timer *timer, struct training *training) MUST_CHECK;
+enum status meeting_timer_init(struct meeting_timer *timer, struct training *training);
 /* The members average `means` vectors, and each one that is behind receives `copies` vectors. This sets entry->bytes, and
  * advances *time_s from the start of these transfers to their end. */
 enum status meeting_time(struct meeting_timer *timer, struct meetings_entry *entry, int means, int copies,
-                         double *time_s) MUST_CHECK;
+                         double *time_s);
 
 #endif

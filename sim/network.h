@@ -56,16 +56,16 @@ struct network {
 
 /* `plan` supplies the layout. It and `region` must outlive the network. Release the network even after a failure. */
 enum status network_init(struct network *network, const struct sim_request *request, const struct method_plan *plan,
-                         struct region *region) MUST_CHECK;
+                         struct region *region);
 void network_release(struct network *network); /* accepts a zeroed one */
 /* Add the exchange of a bucket of `count` floats. Worker r has its input at ready_s[r], provided that all exchanges up to
  * number `after` have ended. */
 enum status network_add(struct network *network, const struct act_task *task, size_t count, const double *ready_s,
-                        uint64_t after) MUST_CHECK;
+                        uint64_t after);
 /* Raise each worker's clock to the end of all exchanges up to this one, except those that were waited for before. */
-enum status network_wait(struct network *network, uint64_t exchange, double *clock_s) MUST_CHECK;
+enum status network_wait(struct network *network, uint64_t exchange, double *clock_s);
 /* Find when each worker would end all exchanges if no more were added. The exchanges stay in flight. */
-enum status network_forecast(struct network *network, double *end_s) MUST_CHECK;
+enum status network_forecast(struct network *network, double *end_s);
 /* Drop all exchanges in flight, so that workers and ports are free. */
 void network_clear(struct network *network);
 /* Return the events, engines, messages and bytes so far. */

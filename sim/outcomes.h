@@ -63,8 +63,7 @@ struct outcome_query {
 };
 
 /* Find or simulate an outcome. It stays valid until `forgotten` reaches the query's exchange. */
-enum status outcomes_find(struct outcomes *outcomes, const struct outcome_query *query,
-                          const struct outcome **outcome) MUST_CHECK;
+enum status outcomes_find(struct outcomes *outcomes, const struct outcome_query *query, const struct outcome **outcome);
 /* True if an exchange begins when the last worker joins it, and holds all workers and ports until it ends. */
 bool outcomes_is_call(const struct outcomes *outcomes, const struct carrier *carrier);
 

@@ -16,7 +16,7 @@
 /* False if rounds_run() would give up at once. */
 bool rounds_is_possible(const struct sim_request *request, const struct shape *shape);
 /* Returns STATUS_AGAIN, and changes no time, if the result cannot be certified. */
-enum status rounds_run(const struct exchange *exchange, struct sim_result *result) MUST_CHECK;
+enum status rounds_run(const struct exchange *exchange, struct sim_result *result);
 
 /* ---- fold.c ---- */
 

@@ -61,7 +61,7 @@ unsigned sim_window(const struct sim_request *request); /* the request's, or the
 
 /* Find what a schedule adds to each byte between nodes: its own measured cost, or the fanout cost, or 0. */
 enum status sim_extra_cost(const struct platform *platform, const struct shape *shape, const struct layout *layout,
-                           double *seconds_per_byte) MUST_CHECK;
+                           double *seconds_per_byte);
 
 /* Return a copy of `request` whose progress reports cover only the range [from, from + part] of the progress bar. */
 struct sim_request sim_part(const struct sim_request *request, double from, double part);
@@ -83,13 +83,13 @@ const char *sim_engine_name(const struct sim_result *result);
 /* Simulate a schedule on `count` elements of `size` bytes. Worker r starts at start_s[r] (NULL = all at 0) and finishes
  * at done_s[r] (may be NULL). A deadlock is STATUS_INTERNAL. Beyond the limits in work.h, returns STATUS_REFUSED. */
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
-                         const double *start_s, double *done_s, struct sim_result *result) MUST_CHECK;
+                         const double *start_s, double *done_s, struct sim_result *result);
 
 /* Predict the time for `count` elements by interpolating between simulations of the two nearest powers of two.
  * Simulating `count` directly could make a larger vector seem faster, because the message order varies with size. All
  * workers start together. Sets only `time_s`, `events`, `engines` and `wall_s`. */
 enum status sim_time(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
-                     struct sim_result *result) MUST_CHECK;
+                     struct sim_result *result);
 
 /* The end of a step, for a caller that adds exchanges of its own. The arrays have one element per worker. */
 struct sim_step {
@@ -155,11 +155,11 @@ struct sim_train_result {
     bool could_drift;           /* an allreduce lacks TRAIT_EQUAL_BITS, so real workers would reject it */
     struct sim_result totals;   /* for the whole run, until the last worker finishes */
 };
-enum status sim_train(const struct sim_train_request *request, struct sim_train_result *result) MUST_CHECK;
+enum status sim_train(const struct sim_train_request *request, struct sim_train_result *result);
 
 /* Find the bandwidth between nodes at which training reaches `efficiency`, to about 0.1 %. The rest of the platform is
  * unchanged. *bytes_per_s is infinite if no bandwidth suffices, and 0 if nothing is sent between nodes. Returns
  * STATUS_REFUSED for a single node. */
-enum status sim_bandwidth(const struct sim_train_request *request, double efficiency, double *bytes_per_s) MUST_CHECK;
+enum status sim_bandwidth(const struct sim_train_request *request, double efficiency, double *bytes_per_s);
 
 #endif

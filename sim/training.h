@@ -37,24 +37,24 @@ struct training {
 /* Cut the request's model into buckets. They are those of PyTorch's DDP if the profile says so, or if `library` is true,
  * except with forward overlap, which DDP lacks. The caller frees *buckets, even after a failure. */
 enum status training_cut(const struct sim_train_request *request, bool library, uint32_t fragments,
-                         struct bucket **buckets, size_t *count) MUST_CHECK;
+                         struct bucket **buckets, size_t *count);
 /* True if only one exchange runs at a time, as with a library's calls. */
 bool training_runs_in_turn(const struct sim_train_request *request);
 /* Check the request, and create the plan and the buckets. Call training_close() even after a failure. */
-enum status training_open(const struct sim_train_request *request, struct training *training) MUST_CHECK;
+enum status training_open(const struct sim_train_request *request, struct training *training);
 void training_close(struct training *training);
 /* Announce the number of steps, before the first one. Progress reports need it. */
-enum status training_expect(struct training *training, uint64_t steps) MUST_CHECK;
+enum status training_expect(struct training *training, uint64_t steps);
 
 /* Advance clock_s from the start of a step to its end. As in the trainer, a step ends when the parameters are up to
  * date. With forward overlap, it ends when its exchanges have been handed to the network. */
-enum status training_step(struct training *training, uint64_t step) MUST_CHECK;
+enum status training_step(struct training *training, uint64_t step);
 /* Run the acts that follow the last of `steps` steps, and wait for all exchanges. */
-enum status training_finish(struct training *training, uint64_t steps) MUST_CHECK;
+enum status training_finish(struct training *training, uint64_t steps);
 /* Drop the exchanges in flight, and set all clocks to `time_s`. */
 void training_restart(struct training *training, double time_s);
 
 /* sim_clock_run() for a training that was just opened. It is defined in clock.c. */
-enum status training_run(struct training *training, struct sim_clock *clock) MUST_CHECK;
+enum status training_run(struct training *training, struct sim_clock *clock);
 
 #endif

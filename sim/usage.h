@@ -38,8 +38,7 @@ struct usage {
     struct usage_stage stage[USAGE_STAGES_MOST];
 };
 
-enum status usage_log_create(const struct platform *platform, const struct layout *layout,
-                             struct usage_log **log) MUST_CHECK;
+enum status usage_log_create(const struct platform *platform, const struct layout *layout, struct usage_log **log);
 /* This function and the next three accept NULL. */
 void usage_log_destroy(struct usage_log *log);
 void usage_log_clear(struct usage_log *log);
@@ -50,7 +49,7 @@ void usage_log_hop(struct usage_log *log, size_t resource, double begin_s, doubl
 void usage_log_worker(struct usage_log *log, enum usage_kind kind, int worker, double begin_s, double seconds,
                       double share);
 /* Summarise an exchange that lasted from 0 to `duration_s`. Fails if the log has run out of memory. */
-enum status usage_summarise(struct usage_log *log, double duration_s, struct usage *usage) MUST_CHECK;
+enum status usage_summarise(struct usage_log *log, double duration_s, struct usage *usage);
 /* Return the longest time for which one resource is busy. */
 double usage_busiest_s(const struct usage *usage);
 

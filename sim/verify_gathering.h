@@ -16,6 +16,6 @@ enum { GATHERING_CHECKS = 6 };
 extern const struct gathering_check gathering_checks[GATHERING_CHECKS];
 
 /* Run all checks. The results are like those of verify_method(). */
-enum status verify_gathering(const struct method_plan *plan, const char *exceptions[GATHERING_CHECKS]) MUST_CHECK;
+enum status verify_gathering(const struct method_plan *plan, const char *exceptions[GATHERING_CHECKS]);
 
 #endif

@@ -21,13 +21,12 @@ struct sim_work {
 /* Estimate the work from a sample of the workers, for `count` elements of `size` bytes. A segment has `segment` bytes;
  * 0 = messages are not split. */
 enum status sim_work_estimate(const struct shape *shape, size_t count, size_t size, size_t segment,
-                              struct sim_work *work) MUST_CHECK;
+                              struct sim_work *work);
 /* Like sim_work_estimate(), but returns STATUS_REFUSED beyond the limits. */
-enum status sim_work_check(const struct shape *shape, size_t count, size_t size, size_t segment,
-                           struct sim_work *work) MUST_CHECK;
+enum status sim_work_check(const struct shape *shape, size_t count, size_t size, size_t segment, struct sim_work *work);
 /* Find whether a node sends to several other nodes. Only the first, the middle and the last node are examined. */
-enum status sim_work_fans_out(const struct shape *shape, const struct layout *layout, bool *fans_out) MUST_CHECK;
+enum status sim_work_fans_out(const struct shape *shape, const struct layout *layout, bool *fans_out);
 /* Hash the ops of a few workers, and the nodes of all. Equal schedules of different algorithms get equal hashes. */
-enum status sim_work_hash(const struct shape *shape, const struct layout *layout, uint64_t *hash) MUST_CHECK;
+enum status sim_work_hash(const struct shape *shape, const struct layout *layout, uint64_t *hash);
 
 #endif

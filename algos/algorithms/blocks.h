@@ -26,7 +26,7 @@ struct block_sets {
  * Then `blocks` must be a power of `radix`. Each message must carry d, d + s, d + 2s, ..., where s is a power of
  * `radix` and d < s. */
 enum status block_sets_create(struct region *memory, const uint32_t *set_of, uint32_t blocks, uint32_t sets,
-                              uint32_t radix, struct block_sets **made) MUST_CHECK;
+                              uint32_t radix, struct block_sets **made);
 
 /* Map a chunk number to its block number. The function is its own inverse. */
 uint32_t block_of_chunk(const struct block_sets *sets, uint32_t chunk);
@@ -39,8 +39,7 @@ struct block_move {
     bool reducing;
     bool final; /* This reduction completes the receiver's own block. */
 };
-enum status blocks_emit(const struct block_sets *sets, int rank, const struct block_move *move,
-                        struct sink *sink) MUST_CHECK;
+enum status blocks_emit(const struct block_sets *sets, int rank, const struct block_move *move, struct sink *sink);
 
 /* Reverse the order of the lowest `digits` digits of `value`. */
 uint32_t reversed_digits(uint32_t value, uint32_t radix, int digits);

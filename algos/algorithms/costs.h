@@ -34,7 +34,7 @@ struct costs {
 
 /* Parse `text`; `name` is the file name for error messages. Returns STATUS_FORMAT for malformed input or a file
  * without times. Release with costs_release(). */
-enum status costs_parse(const char *text, const char *name, struct costs *costs) MUST_CHECK;
+enum status costs_parse(const char *text, const char *name, struct costs *costs);
 void costs_release(struct costs *costs);
 /* Prefix the latest error with the file's `name` and the place of the curve's first row. Returns `status`. */
 enum status costs_blame(const struct costs *costs, const struct cost_curve *curve, const char *name,

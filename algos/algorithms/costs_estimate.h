@@ -24,6 +24,6 @@ struct estimate_request {
 };
 
 /* Returns STATUS_INTERNAL for a malformed schedule. */
-enum status costs_estimate(const struct estimate_request *request, double *seconds) MUST_CHECK;
+enum status costs_estimate(const struct estimate_request *request, double *seconds);
 
 #endif

@@ -12,6 +12,6 @@
  * vector has `bytes`. The result is 0 on one node. Only the first, the middle and the last node are examined, so that
  * the work does not grow with the square of the team. */
 enum status costs_between_nodes(const struct shape *shape, const struct layout *layout, const struct cost_model *link,
-                                const struct cost_model *interface, size_t bytes, double *seconds) MUST_CHECK;
+                                const struct cost_model *interface, size_t bytes, double *seconds);
 
 #endif

@@ -28,23 +28,23 @@ struct radices {
 /* Factor the worker count into group sizes up to `largest`. Sets shape->state and shape->scratch. If no such factors
  * exist, fewer workers stay active, and each serves at most `fold` idle workers. The choice minimises rounds first,
  * then messages. `passes` is the number of rounds per factor. */
-enum status radix_choose(struct shape *shape, int largest, int fold, int passes, bool far_first) MUST_CHECK;
+enum status radix_choose(struct shape *shape, int largest, int fold, int passes, bool far_first);
 /* Like radix_choose(), but factor the worker count as base * base * ... * rest. Adjacent ranks exchange first. */
-enum status radix_divide(struct shape *shape, int base) MUST_CHECK;
+enum status radix_divide(struct shape *shape, int base);
 
 /* Implements describe(), for example "groups of 4x4, 3 workers folded". */
 void radix_describe(const struct shape *shape, struct text *text);
 
 /* Emit an allreduce of the whole vector among the workers whose numbers differ only in `digit`. */
-enum status radix_exchange(const struct shape *shape, int rank, int digit, struct sink *sink) MUST_CHECK;
+enum status radix_exchange(const struct shape *shape, int rank, int digit, struct sink *sink);
 /* Emit a reduce-scatter or an allgather among the same workers. shape->chunks must equal radices.core. */
-enum status radix_scatter(const struct shape *shape, int rank, int digit, struct sink *sink) MUST_CHECK;
-enum status radix_gather(const struct shape *shape, int rank, int digit, struct sink *sink) MUST_CHECK;
+enum status radix_scatter(const struct shape *shape, int rank, int digit, struct sink *sink);
+enum status radix_gather(const struct shape *shape, int rank, int digit, struct sink *sink);
 int radix_owner(const struct shape *shape, uint32_t chunk);
 
 /* Fold: extra workers send their vectors to their core worker. Unfold: they receive the result. */
-enum status radix_fold(const struct shape *shape, int rank, struct sink *sink) MUST_CHECK;
-enum status radix_unfold(const struct shape *shape, int rank, struct sink *sink) MUST_CHECK;
+enum status radix_fold(const struct shape *shape, int rank, struct sink *sink);
+enum status radix_unfold(const struct shape *shape, int rank, struct sink *sink);
 
 /* Closed-form times in seconds. radix_fold_cost() includes the unfold. radix_parts_cost() covers all rounds of
  * radix_scatter() and radix_gather(). */

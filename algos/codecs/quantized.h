@@ -10,6 +10,6 @@
 size_t quantized_encode_as(enum rice_version version, double bits, const float *values, size_t count,
                            unsigned char *bytes);
 enum status quantized_decode_as(enum rice_version version, double bits, const unsigned char *bytes,
-                                const float *addends, float *sums, size_t count) MUST_CHECK;
+                                const float *addends, float *sums, size_t count);
 
 #endif

@@ -20,18 +20,18 @@ struct explain_totals {
 
 /* Count the traffic for a vector of `count` elements of `size` bytes. `model` may be NULL. */
 enum status explain_totals(const struct shape *shape, size_t count, size_t size, const struct cost_model *model,
-                           struct explain_totals *totals) MUST_CHECK;
+                           struct explain_totals *totals);
 
 /* Append the totals and, for small teams, a table of the ops with a legend. The limits below bound the table. */
 #define EXPLAIN_PICTURE_WORKERS 8
 #define EXPLAIN_PICTURE_ROUNDS 32
 #define EXPLAIN_PICTURE_COLUMNS 160
 enum status explain_shape(const struct shape *shape, size_t count, size_t size, const struct cost_model *model,
-                          struct text *text) MUST_CHECK;
+                          struct text *text);
 
 /* Append the output of `chorale explain` for the --allreduce value `spec`. It lists the ops of training step 0.
  * A format with pages changes these, and what `auto` chooses. `wire` may be NULL. */
 enum status explain_spec(const struct spec *spec, const struct layout *layout, const struct wire_format *wire,
-                         size_t count, size_t size, const struct cost_model *model, struct text *text) MUST_CHECK;
+                         size_t count, size_t size, const struct cost_model *model, struct text *text);
 
 #endif

@@ -6,6 +6,6 @@
 
 /* Append the distinct choices to `decided`. Unless `sum_error` is NULL, *sum_error is the squared error of the sums
  * relative to their squares, for independent, normally distributed gradients. It is NAN unless pages are sent. */
-enum status explain_buckets(const struct traffic_request *request, struct text *decided, double *sum_error) MUST_CHECK;
+enum status explain_buckets(const struct traffic_request *request, struct text *decided, double *sum_error);
 
 #endif

@@ -14,6 +14,6 @@ struct explain_request {
 };
 
 /* Add the figures of explain_spec() to the object *row. The caller releases *row, which can be NULL after a failure. */
-enum status explain_json(const struct explain_request *request, json_t **row) MUST_CHECK;
+enum status explain_json(const struct explain_request *request, json_t **row);
 
 #endif

@@ -5,7 +5,7 @@
 #include "algos/plan/plan.h"
 
 /* Append the method's properties and its acts. Each exchange is followed by the computation that can hide it. */
-enum status explain_method(const struct method_plan *plan, struct text *text) MUST_CHECK;
+enum status explain_method(const struct method_plan *plan, struct text *text);
 /* Return how many vectors of the model's size a worker needs, with an optimizer that has no second moment. */
 int explain_memory(const struct method_plan *plan);
 

@@ -40,8 +40,7 @@ struct event_graph {
 /* Build the graph for a vector of `count` elements. With `joined`, ops linked by OP_MORE share one event (at most 64
  * ops per event). Without `joined`, each op has its own event, and each connection completes its receives in order.
  * Returns STATUS_REFUSED above EVENT_GRAPH_MAX_EVENTS. On success, release with event_graph_release(). */
-enum status event_graph_build(const struct shape *shape, size_t count, bool joined,
-                              struct event_graph *graph) MUST_CHECK;
+enum status event_graph_build(const struct shape *shape, size_t count, bool joined, struct event_graph *graph);
 void event_graph_release(struct event_graph *graph);
 
 #endif

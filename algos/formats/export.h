@@ -43,15 +43,14 @@ struct exporter {
 
 /* Prepare an export. Returns STATUS_REFUSED if the schedule is too large or does not compute a plain, unweighted sum.
  * On success, release with export_end(). */
-enum status export_begin(const struct export_request *request, enum export_format format,
-                         struct exporter *exporter) MUST_CHECK;
+enum status export_begin(const struct export_request *request, enum export_format format, struct exporter *exporter);
 /* Return a text near the start of each file in this format, by which an earlier export can be told from other files. */
 const char *export_mark(enum export_format format);
 int export_files(const struct exporter *exporter); /* 1, or the number of workers for Chakra */
 /* Append the content of file `index` to *text. */
-enum status export_file(const struct exporter *exporter, int index, struct text *text) MUST_CHECK;
+enum status export_file(const struct exporter *exporter, int index, struct text *text);
 /* Find the most steps that a thread block has in an export as EXPORT_MSCCL. */
-enum status export_most_steps(const struct exporter *exporter, uint32_t *steps) MUST_CHECK;
+enum status export_most_steps(const struct exporter *exporter, uint32_t *steps);
 void export_end(struct exporter *exporter);
 
 #endif

@@ -15,7 +15,7 @@ static inline int export_tag(const struct exporter *x, const struct graph_event 
     return (int)(event->sequence * x->request.shape->lanes + event->op.lane);
 }
 
-enum status export_goal(const struct exporter *x, struct text *text) MUST_CHECK;
-enum status export_chakra(const struct exporter *x, int rank, struct text *text) MUST_CHECK;
+enum status export_goal(const struct exporter *x, struct text *text);
+enum status export_chakra(const struct exporter *x, int rank, struct text *text);
 
 #endif

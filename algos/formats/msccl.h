@@ -110,7 +110,7 @@ struct msccl {
 
 /* Parse `text`. The name `file` must outlive *msccl. Returns STATUS_FORMAT with "file:line: reason" for an invalid
  * file, and STATUS_REFUSED for a collective other than allreduce. On success, release with msccl_release(). */
-enum status msccl_parse(const char *text, size_t length, const char *file, struct msccl *msccl) MUST_CHECK;
+enum status msccl_parse(const char *text, size_t length, const char *file, struct msccl *msccl);
 void msccl_release(struct msccl *msccl);
 
 #endif

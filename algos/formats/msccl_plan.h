@@ -25,7 +25,7 @@ struct msccl_plan {
 
 /* Returns STATUS_FORMAT if the messages can deadlock, and STATUS_REFUSED if the plan is too large. On success, release
  * with msccl_plan_release(). */
-enum status msccl_plan(const struct msccl *msccl, const struct msccl_run *run, struct msccl_plan *plan) MUST_CHECK;
+enum status msccl_plan(const struct msccl *msccl, const struct msccl_run *run, struct msccl_plan *plan);
 void msccl_plan_release(struct msccl_plan *plan);
 
 #endif

@@ -27,7 +27,7 @@ struct msccl_run {
 };
 
 /* Returns STATUS_REFUSED if the file is too large to check. On success, release with msccl_run_release(). */
-enum status msccl_run(const struct msccl *msccl, struct msccl_run *run) MUST_CHECK;
+enum status msccl_run(const struct msccl *msccl, struct msccl_run *run);
 void msccl_run_release(struct msccl_run *run);
 
 #endif

@@ -55,6 +55,6 @@ struct batches {
 };
 
 /* Append the steps of one schedule. Returns STATUS_FORMAT if the schedule is malformed or deadlocks. */
-enum status batches_add(const struct batches_request *request, struct batches *batches) MUST_CHECK;
+enum status batches_add(const struct batches_request *request, struct batches *batches);
 
 #endif

@@ -35,7 +35,7 @@ void lane_order_release(struct lane_order *order);
 void lane_order_restart(struct lane_order *order); /* resets the clocks and keeps the memory */
 
 /* Record a WAIT or FENCE. Ops must be valid and arrive in emission order. */
-enum status lane_order_take(struct lane_order *order, uint64_t position, const struct op *op) MUST_CHECK;
+enum status lane_order_take(struct lane_order *order, uint64_t position, const struct op *op);
 
 /* The current clock of `lane`. */
 uint32_t lane_order_clock(const struct lane_order *order, uint16_t lane);

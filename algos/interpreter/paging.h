@@ -26,10 +26,9 @@ static inline bool paging_applies(size_t page, const struct layout *layout, size
 
 /* Create *paged, which borrows `shape`. It cannot run reduce-scatter and allgather separately. `shape` must not be
  * gossip. Returns STATUS_FORMAT for a faulty schedule. */
-enum status paging_create(const struct shape *shape, const struct layout *layout, size_t page,
-                          struct shape **paged) MUST_CHECK;
+enum status paging_create(const struct shape *shape, const struct layout *layout, size_t page, struct shape **paged);
 /* Like paging_create(), but replace *shape by a schedule that owns it. A failure destroys *shape. */
-enum status paging_adapt(const struct layout *layout, size_t page, struct shape **shape) MUST_CHECK;
+enum status paging_adapt(const struct layout *layout, size_t page, struct shape **shape);
 
 /* Return the squared error of the result as a multiple of that of rounding it once, if the workers' vectors are
  * independent and the errors small. A ring on n nodes has (n + 1) / 2. A schedule that was not adapted has 0. */

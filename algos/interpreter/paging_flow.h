@@ -36,6 +36,6 @@ static inline uint32_t paging_chunks_of(const struct op *op)
 
 /* Allocates the arrays in `memory`. Fails like paging_create(). */
 enum status paging_decide(const struct shape *shape, const struct layout *layout, struct region *memory,
-                          struct decisions *decisions) MUST_CHECK;
+                          struct decisions *decisions);
 
 #endif

@@ -42,7 +42,7 @@ static inline bool step_is_producer(const struct step *step)
 /* List the steps of the first `period` workers (struct decisions). Store the first step of each of their rounds in
  * first[rank * rounds + round]. Fails like paging_create(). Release the graph even after a failure. */
 enum status flow_graph_create(const struct shape *shape, const struct layout *layout, int period, uint32_t *first,
-                              struct flow_graph *graph) MUST_CHECK;
+                              struct flow_graph *graph);
 void flow_graph_release(struct flow_graph *graph);
 
 #endif

@@ -39,11 +39,11 @@ struct runs_part {
 typedef void runs_rule(const struct chunk_facts *from, struct chunk_facts *to);
 
 /* All functions fail only for lack of memory. runs_create() makes one run. Release it with free(runs->run). */
-enum status runs_create(struct runs *runs, uint32_t chunks, struct chunk_facts facts) MUST_CHECK;
+enum status runs_create(struct runs *runs, uint32_t chunks, struct chunk_facts facts);
 /* Apply a rule to each chunk of `to`, with the same `from`. */
-enum status runs_apply(struct runs_part to, runs_rule *rule, struct chunk_facts from) MUST_CHECK;
+enum status runs_apply(struct runs_part to, runs_rule *rule, struct chunk_facts from);
 /* Apply a rule chunk by chunk. The parts have equal lengths, and belong to different runs. The rule sees the `shift` of
  * `from` as it would be at the position in `to`. */
-enum status runs_carry(struct runs_part from, struct runs_part to, runs_rule *rule) MUST_CHECK;
+enum status runs_carry(struct runs_part from, struct runs_part to, runs_rule *rule);
 
 #endif

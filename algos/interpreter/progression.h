@@ -63,7 +63,7 @@ struct action {
 
 /* `shape` must outlive the progression. Free with progression_destroy(). */
 enum status progression_create(const struct shape *shape, int rank, const struct progression_params *params,
-                               struct progression **progression) MUST_CHECK;
+                               struct progression **progression);
 void progression_destroy(struct progression *progression); /* accepts NULL */
 
 /* Rewind, to run the same collective again without allocating. */
@@ -71,7 +71,7 @@ void progression_restart(struct progression *progression);
 
 /* Store the next segment to start in *action. Returns STATUS_AGAIN if none is ready, or if all are done. Returns
  * STATUS_FORMAT for a malformed op, which progression_flaw() then describes. */
-enum status progression_next(struct progression *progression, struct action *action) MUST_CHECK;
+enum status progression_next(struct progression *progression, struct action *action);
 
 enum flaw_kind { FLAW_NONE, FLAW_BAD_OP, FLAW_SCRATCH, FLAW_WAIT };
 

@@ -23,6 +23,6 @@ enum rounding {
  * can't run reduce-scatter and allgather separately. Free *rounded with shape_destroy() before freeing `shape`.
  * ROUNDING_SEGMENTS returns STATUS_REFUSED if a worker compresses scratch memory, compresses a chunk twice, or splits a
  * compressed range. */
-enum status rounding_shape(const struct shape *shape, int rank, enum rounding kind, struct shape **rounded) MUST_CHECK;
+enum status rounding_shape(const struct shape *shape, int rank, enum rounding kind, struct shape **rounded);
 
 #endif

@@ -21,7 +21,7 @@ struct routes {
 };
 
 /* Look up a route's number. An unknown route is appended. */
-enum status routes_find(struct routes *routes, int src, int dst, uint16_t lane, uint32_t *number) MUST_CHECK;
+enum status routes_find(struct routes *routes, int src, int dst, uint16_t lane, uint32_t *number);
 void routes_release(struct routes *routes);
 
 #endif

@@ -93,8 +93,9 @@ enum status mixing_require(const struct mixing *mixing, unsigned needs)
     for (size_t i = 0; i < count; i++)
         if ((needs & ~graphs[i]->traits) == 0)
             text_addf(&names, "%s%s", names.length > 0 ? ", " : "one of ", graphs[i]->name);
-    fail(STATUS_REFUSED, "the graph %s %s: use %s", mixing->graph->name, lack_of(missing),
-         missing == GRAPH_ROW_STOCHASTIC ? "another graph, or a push-sum method such as sgp" : text_string(&names));
+    (void)fail(STATUS_REFUSED, "the graph %s %s: use %s", mixing->graph->name, lack_of(missing),
+               missing == GRAPH_ROW_STOCHASTIC ? "another graph, or a push-sum method such as sgp"
+                                               : text_string(&names));
     text_release(&names);
     return STATUS_REFUSED;
 }

@@ -22,10 +22,10 @@ struct mixing; /* not thread-safe */
 /* Set up the graph that option `key` of request->options names, for the request's layout and seed. Returns
  * STATUS_REFUSED if the graph does not support the worker count, and STATUS_INTERNAL if its weights lack a
  * trait that it declares. */
-enum status mixing_create(const struct shape_request *request, const char *key, struct mixing **mixing) MUST_CHECK;
+enum status mixing_create(const struct shape_request *request, const char *key, struct mixing **mixing);
 /* Like mixing_create(), for a spec from spec_parse_graph(). */
 enum status mixing_from_spec(const struct spec *graph, const struct layout *layout, uint64_t seed,
-                             struct mixing **mixing) MUST_CHECK;
+                             struct mixing **mixing);
 void mixing_destroy(struct mixing *mixing); /* accepts NULL */
 
 /* Return the order of the workers in the graph, or NULL if it is that of their ranks. */
@@ -33,16 +33,16 @@ const struct node_order *mixing_order(const struct mixing *mixing);
 /* Return the number of turns after which W repeats, or 0 if it never repeats. */
 uint64_t mixing_period(const struct mixing *mixing);
 /* Return STATUS_REFUSED, and suggest other graphs, unless the graph has all traits in `needs` (enum graph_trait). */
-enum status mixing_require(const struct mixing *mixing, unsigned needs) MUST_CHECK;
+enum status mixing_require(const struct mixing *mixing, unsigned needs);
 /* Return STATUS_REFUSED unless repeated mixing leads all vertices to the mean. Disconnected and periodic graphs
  * fail. A graph that never repeats is accepted. */
-enum status mixing_require_consensus(const struct mixing *mixing) MUST_CHECK;
+enum status mixing_require_consensus(const struct mixing *mixing);
 /* Return w_ii of W(turn). */
 double mixing_share(const struct mixing *mixing, int rank, uint64_t turn);
 /* Compute to = W(turn) from. Both arrays have one value per worker and must not overlap. */
 void mixing_apply(const struct mixing *mixing, uint64_t turn, const double *from, double *to);
 /* Create the schedule that applies W(turn) to vectors; run it with REDUCE_SUM. Free it with shape_destroy(). */
-enum status mixing_schedule(const struct mixing *mixing, uint64_t turn, struct shape **shape) MUST_CHECK;
+enum status mixing_schedule(const struct mixing *mixing, uint64_t turn, struct shape **shape);
 /* Make each row of such a schedule sum to exactly 1 in f32. The weights of peers are rounded down to 12 bits, and the
  * worker's own weight takes the rest. The graph must be row-stochastic. */
 void mixing_round_weights(struct shape *shape);
@@ -53,7 +53,7 @@ void mixing_spare_weights(struct shape *shape);
 /* True if a schedule of any algorithm is adapted in that way. It then needs no error feedback. */
 bool mixing_spares_weights(const struct shape *shape);
 /* Create a schedule of that kind for the mean of all `workers`. Their results differ by their rounding errors. */
-enum status mixing_spared_mean(int workers, struct shape **shape) MUST_CHECK;
+enum status mixing_spared_mean(int workers, struct shape **shape);
 
 #define MIXING_GAP_WORKERS 128
 
@@ -69,7 +69,7 @@ struct mixing_figures {
     uint64_t exact_after;
     const char *unit; /* This string constant names the vertices: "workers", "nodes" or "sites". */
 };
-enum status mixing_analyse(const struct mixing *mixing, struct mixing_figures *figures) MUST_CHECK;
+enum status mixing_analyse(const struct mixing *mixing, struct mixing_figures *figures);
 
 /* Above MIXING_GAP_WORKERS workers, the contraction is known for circulant graphs, and for static symmetric graphs of
  * up to this many workers. */

@@ -26,8 +26,8 @@ struct graph_row mixing_graph_row(const struct mixing *mixing, int vertex, uint6
 /* Like mixing_graph_row(), with the weights corrected for unequal group sizes. */
 struct graph_row mixing_group_row(const struct mixing *mixing, int group, uint64_t turn);
 /* Validate the graph's rows, and set mixing->traits and mixing->degree from them. */
-enum status mixing_survey(struct mixing *mixing) MUST_CHECK;
+enum status mixing_survey(struct mixing *mixing);
 /* Compute mixing_figures.contraction of a repeating graph without a dense matrix, or NAN if its form allows no shortcut. */
-enum status mixing_large_contraction(const struct mixing *mixing, double *contraction) MUST_CHECK;
+enum status mixing_large_contraction(const struct mixing *mixing, double *contraction);
 
 #endif

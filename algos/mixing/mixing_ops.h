@@ -17,7 +17,7 @@ struct matrix {
 };
 
 /* The emit() of a shape whose state is a struct matrix. */
-enum status mixing_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink) MUST_CHECK;
+enum status mixing_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink);
 /* Return the most chunks that one member of the group owns. */
 uint32_t mixing_largest_share(const struct groups *groups, int group);
 /* Round down to 12 significant bits and to a multiple of 2^-24, so that sums up to 1 are exact in f32. */

@@ -60,7 +60,7 @@ struct act_task {
     uint64_t id;     /* equal for all tasks of one act; rises in emission order */
 };
 
-enum status agenda_create(const struct agenda_request *request, struct agenda **agenda) MUST_CHECK;
+enum status agenda_create(const struct agenda_request *request, struct agenda **agenda);
 void agenda_destroy(struct agenda *agenda); /* accepts NULL */
 int agenda_arenas(const struct method_plan *plan);
 /* Return the arena that holds `vector` once all added acts have finished. */
@@ -69,10 +69,10 @@ int agenda_arena(const struct agenda *agenda, int vector);
 int agenda_detach(struct agenda *agenda, int vector);
 
 /* Add the acts of the next step. Earlier acts may still be running. */
-enum status agenda_add(struct agenda *agenda, struct plan_step when) MUST_CHECK;
+enum status agenda_add(struct agenda *agenda, struct plan_step when);
 /* Add a sum into memory of the caller, such as a moving average. Its tasks are COMBINEs of this one term with `to` set to
  * NO_ARENA. They see the vector as the acts added so far leave it, and such sums keep their order. */
-enum status agenda_add_outside_sum(struct agenda *agenda, struct plan_step when, struct term term) MUST_CHECK;
+enum status agenda_add_outside_sum(struct agenda *agenda, struct plan_step when, struct term term);
 /* Get a task that may start now. Returns false if no task is ready. A pass is one task for all buckets. */
 bool agenda_next(struct agenda *agenda, struct act_task *task);
 /* True if the running pass may read the bucket's parameters and write its gradient. The answer then stays true. Without

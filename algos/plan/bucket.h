@@ -45,17 +45,17 @@ struct bucket {
  * the last tensors. The fragments have nearly equal sizes that do not depend on `bytes`, and no bucket spans two.
  * Returns STATUS_REFUSED for more fragments than tensors. The caller frees *buckets. */
 enum status buckets_cut(const size_t *tensor, size_t tensors, size_t bytes, uint32_t fragments, struct bucket **buckets,
-                        size_t *count) MUST_CHECK;
+                        size_t *count);
 /* Like buckets_cut(), for `total` floats with unknown tensors. The fragments are equal, and the buckets are full. The
  * caller frees *buckets, even after a failure. */
 enum status buckets_cut_anywhere(size_t total, size_t bytes, uint32_t fragments, struct bucket **buckets,
-                                 size_t *count) MUST_CHECK;
+                                 size_t *count);
 /* Merge each tiny bucket into the next one of its fragment, which may then exceed `bytes` slightly. A fragment's last
  * bucket stays, because the one before would otherwise have to wait for it. Does nothing unless `bytes` is a size. */
 void buckets_join_tiny(struct bucket *buckets, size_t *count, size_t bytes);
 size_t bucket_default(enum overlap overlap, bool gpu);
 /* Parse the value of --bucket. NULL selects `otherwise`. */
-enum status bucket_parse(const char *text, size_t otherwise, size_t *bytes) MUST_CHECK;
+enum status bucket_parse(const char *text, size_t otherwise, size_t *bytes);
 void bucket_describe(size_t bytes, struct text *text); /* appends such a value */
 
 #endif

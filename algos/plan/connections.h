@@ -8,7 +8,7 @@
 #define CONNECTIONS_AUTO 0
 
 /* Read a number or "auto". Anything else gives STATUS_USAGE, with `name` as the option or variable to blame. */
-enum status connections_parse(const char *name, const char *text, unsigned *connections) MUST_CHECK;
+enum status connections_parse(const char *name, const char *text, unsigned *connections);
 /* True if the rate of one connection or worker is clearly below that of many. */
 bool connections_are_limited(double one, double many);
 /* Return the number to use, given the rate of one connection and the rate that many reach together. */

@@ -465,11 +465,12 @@ enum status matching_stuck(const struct matching *loop)
         return fail(STATUS_INTERNAL, "the partner selection rule %s starts no exchange, although all workers wait",
                     loop->plan->gathering->gathering->name);
     text_add_fixed(&time, matching_idle_s(loop), 1);
-    fail(STATUS_REFUSED,
-         "the quorum of %d cannot be reached after %s simulated seconds: worker%s %s%s died: use a quorum of at most "
-         "%d, or add join= to --inject",
-         loop->plan->quorum, text_string(&time), plural(dead), text_string(&names),
-         dead > NAMED_WORKERS ? " and more" : "", loop->workers - (int)dead);
+    (void)fail(
+        STATUS_REFUSED,
+        "the quorum of %d cannot be reached after %s simulated seconds: worker%s %s%s died: use a quorum of at most "
+        "%d, or add join= to --inject",
+        loop->plan->quorum, text_string(&time), plural(dead), text_string(&names),
+        dead > NAMED_WORKERS ? " and more" : "", loop->workers - (int)dead);
     text_release(&names);
     text_release(&time);
     return STATUS_REFUSED;

@@ -35,7 +35,7 @@ struct matching_request {
 
 struct matching;
 
-enum status matching_create(const struct matching_request *request, struct matching **loop) MUST_CHECK;
+enum status matching_create(const struct matching_request *request, struct matching **loop);
 void matching_destroy(struct matching *loop); /* accepts NULL */
 
 /* A loop that takes over the list of real workers learns this first: the worker has not reported its latest pass. */
@@ -44,18 +44,18 @@ void matching_expect_pass(struct matching *loop, int rank);
 void matching_admit(struct matching *loop, int rank);
 
 /* Let all workers go on, but withhold further passes once the list has `passes`. Call this first, and after a pause. */
-enum status matching_allow(struct matching *loop, uint64_t passes) MUST_CHECK;
+enum status matching_allow(struct matching *loop, uint64_t passes);
 /* Lower that limit. */
 void matching_withhold(struct matching *loop, uint64_t passes);
 /* Begin the final acts, or go on with them. Nothing may be in flight. */
-enum status matching_finish(struct matching *loop) MUST_CHECK;
+enum status matching_finish(struct matching *loop);
 
 /* Add the entries that begin up to `until_s`, which may be INFINITY. Returns STATUS_INTERNAL if the gathering chooses a
  * worker that cannot come. */
-enum status matching_run(struct matching *loop, double until_s) MUST_CHECK;
+enum status matching_run(struct matching *loop, double until_s);
 /* A real worker has ended its pass, or its part in a meeting or join (ENTRY_MEETING). `now_s` must not fall. Returns
  * STATUS_FORMAT if the worker has no such entry in flight. */
-enum status matching_report(struct matching *loop, int rank, enum entry_kind kind, double now_s) MUST_CHECK;
+enum status matching_report(struct matching *loop, int rank, enum entry_kind kind, double now_s);
 
 struct matching_state {
     int unreported;  /* the reports that real workers still owe */
@@ -70,6 +70,6 @@ bool matching_has_work(const struct matching *loop);
 /* Return the time at which the last entry ends. Nothing may be unreported. */
 double matching_idle_s(const struct matching *loop);
 /* Fail because work is left, although nothing is in flight and the gathering forms no meeting. */
-enum status matching_stuck(const struct matching *loop) MUST_CHECK;
+enum status matching_stuck(const struct matching *loop);
 
 #endif

@@ -104,9 +104,9 @@ int meetings_member(const struct meetings_entry *entry, int rank);
 size_t meetings_after(const struct meetings *list, uint64_t steps);
 /* List exactly the acts of the entry. `rate` is the learning rate of entry->rate_step. */
 enum status meetings_script(const struct method_plan *plan, const struct meetings_entry *entry, double rate,
-                            struct script *script) MUST_CHECK;
+                            struct script *script);
 /* Create the schedule of a meeting's mean, which is `ring` for every vector size. Free it with shape_destroy(). */
-enum status meetings_shape(int members, struct shape **shape) MUST_CHECK;
+enum status meetings_shape(int members, struct shape **shape);
 
 /* ---- files ---- */
 
@@ -123,27 +123,26 @@ int meetings_threads(const char *line);
  * another method, worker count or number of steps. steps = 0 accepts any number. The list of a tolerant run makes the
  * plan tolerant. */
 enum status meetings_parse(const char *text, const char *name, struct method_plan *plan, uint64_t steps,
-                           struct meetings **list) MUST_CHECK;
+                           struct meetings **list);
 
 /* ---- writing a list; an impossible entry or ending returns STATUS_USAGE ---- */
 
-enum status meetings_create(const struct method_plan *plan, uint64_t steps, struct meetings **list) MUST_CHECK;
+enum status meetings_create(const struct method_plan *plan, uint64_t steps, struct meetings **list);
 /* Append an entry. Set its kind, time_s, and the members' `rank` and `visited`. ACTS also needs `acts`, and JOIN needs
  * `source`. `bytes` is kept, and the other fields are derived. */
-enum status meetings_add(struct meetings *list, const struct method_plan *plan, struct meetings_entry entry) MUST_CHECK;
+enum status meetings_add(struct meetings *list, const struct method_plan *plan, struct meetings_entry entry);
 /* Derive the fields of a meeting or join as meetings_add() would now, but leave the list unchanged. `member` holds the
  * entry's members, and receives their derived fields. */
 enum status meetings_preview(struct meetings *list, const struct method_plan *plan, struct meetings_entry *entry,
-                             struct meeting_member *member) MUST_CHECK;
+                             struct meeting_member *member);
 int meetings_living(const struct meetings *list);
 /* List the acts that remain in the worker's current step. */
 enum status meetings_pending(const struct meetings *list, const struct method_plan *plan, int rank,
-                             struct script *script) MUST_CHECK;
+                             struct script *script);
 bool meetings_has_pass(const struct meetings *list, const struct method_plan *plan,
-                       int rank); /* it may begin another */
-enum status meetings_finish(struct meetings *list,
-                            const struct method_plan *plan) MUST_CHECK; /* begin the final acts */
-enum status meetings_end(struct meetings *list, double end_s) MUST_CHECK;
+                       int rank);                                                   /* it may begin another */
+enum status meetings_finish(struct meetings *list, const struct method_plan *plan); /* begin the final acts */
+enum status meetings_end(struct meetings *list, double end_s);
 
 /* A live run holds only the end of its list. Such a list can be continued, but not followed. */
 
@@ -151,7 +150,7 @@ enum status meetings_end(struct meetings *list, double end_s) MUST_CHECK;
 void meetings_forget(struct meetings *list, size_t entries);
 /* Let a new list continue another one that ended at `time_s`, before its final acts. `worker` has its positions. */
 enum status meetings_continue(struct meetings *list, const struct method_plan *plan,
-                              const struct meetings_worker *worker, double time_s) MUST_CHECK;
+                              const struct meetings_worker *worker, double time_s);
 /* Let a list without entries go on where `other` has ended. They must have the same plan. */
 void meetings_adopt(struct meetings *list, const struct meetings *other);
 

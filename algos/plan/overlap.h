@@ -33,6 +33,6 @@ void overlap_order(const struct bucket *bucket, size_t buckets, size_t *order);
 /* Find out how many collectives of a process group may run at once under OVERLAP_FORWARD. Each further one takes
  * bandwidth from the bucket that the pass needs next. So the answer is 1 if the schedule keeps the outermost link busy
  * in every round, as a ring does, and otherwise 2. This emits all rounds for the workers of one node or site. */
-enum status overlap_in_flight(const struct shape *shape, const struct layout *layout, unsigned *most) MUST_CHECK;
+enum status overlap_in_flight(const struct shape *shape, const struct layout *layout, unsigned *most);
 
 #endif

@@ -18,9 +18,9 @@ static enum status unsuitable_gathering(const struct gathering *gathering)
     for (size_t i = 0; i < count; i++)
         if ((methods[i]->gatherings & gathering->style) != 0)
             text_addf(&names, "%s%s", names.length > 0 ? ", " : "", methods[i]->name);
-    fail(STATUS_REFUSED,
-         "its equations do not hold under the partner selection rule %s: use a method that supports it (%s)",
-         gathering->name, text_string(&names));
+    (void)fail(STATUS_REFUSED,
+               "its equations do not hold under the partner selection rule %s: use a method that supports it (%s)",
+               gathering->name, text_string(&names));
     text_release(&names);
     return STATUS_REFUSED;
 }
@@ -384,7 +384,7 @@ enum status plan_create(const struct spec *spec, const struct layout *layout, ui
         *out = plan;
         return STATUS_OK;
     }
-    fail_context(status, "%s", plan->method->name);
+    (void)fail_context(status, "%s", plan->method->name);
 failed:
     plan_destroy(plan);
     return status;

@@ -70,8 +70,7 @@ struct method_plan {
  * random graphs. Returns STATUS_USAGE or STATUS_REFUSED for unsuitable options or worker counts, and STATUS_INTERNAL
  * if the method breaks a rule of method.h. Open options are resolved for SGD, so call spec_resolve() first for another
  * optimizer. */
-enum status plan_create(const struct spec *spec, const struct layout *layout, uint64_t seed,
-                        struct method_plan **plan) MUST_CHECK;
+enum status plan_create(const struct spec *spec, const struct layout *layout, uint64_t seed, struct method_plan **plan);
 /* Adapt a new plan to its wire format, which may be NULL. Rounding a model would erase every update below half of
  * the format's spacing. So under a lossy format:
  *
@@ -80,7 +79,7 @@ enum status plan_create(const struct spec *spec, const struct layout *layout, ui
  *
  * If the format encodes whole segments, graphs also send the models' differences from `reference`.
  * If it has pages, plan_shape() adapts each allreduce to them. Fails like plan_create(). */
-enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire) MUST_CHECK;
+enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire);
 /* Let a plan with a gathering go on after deaths. Its quorum then follows the number of living workers. The survivors
  * also make the passes of the dead ones, so the plan is never in lockstep. */
 void plan_tolerate(struct method_plan *plan);
@@ -99,8 +98,7 @@ struct plan_step {
 };
 
 /* List the acts of worker `rank`. Returns STATUS_INTERNAL if one is malformed. */
-enum status plan_script(const struct method_plan *plan, int rank, struct plan_step when,
-                        struct script *script) MUST_CHECK;
+enum status plan_script(const struct method_plan *plan, int rank, struct plan_step when, struct script *script);
 bool acts_equal(const struct act *a, const struct act *b); /* NULL equals only NULL */
 bool scripts_equal(const struct script *a, const struct script *b);
 /* Return the carrier that option `by` names, or NULL. */
@@ -109,8 +107,7 @@ const struct carrier *plan_carrier(const struct method_plan *plan, const char *b
 const struct node_order *plan_graph_order(const struct method_plan *plan);
 /* Create the schedule of an exchange of `count` floats. Run it with REDUCE_SUM if it has TRAIT_MIXING, and with
  * REDUCE_AVG otherwise. Free it with shape_destroy(). */
-enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count,
-                       struct shape **shape) MUST_CHECK;
+enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count, struct shape **shape);
 /* Return a number that is equal for turns with the same schedule. Callers use it to cache schedules. */
 uint64_t carrier_phase(const struct carrier *carrier, uint64_t turn);
 /* Apply an exchange to one number per worker. The arrays must not overlap. */
@@ -121,7 +118,7 @@ struct plan_ending {
     bool has_acts;         /* finish() emits acts */
     uint64_t unused_steps; /* number of last steps whose gradients miss at least one fragment of the final model */
 };
-enum status plan_ending(const struct method_plan *plan, uint64_t steps, struct plan_ending *ending) MUST_CHECK;
+enum status plan_ending(const struct method_plan *plan, uint64_t steps, struct plan_ending *ending);
 
 const char *plan_vector_name(const struct method_plan *plan, int vector);
 /* True if the vector starts as the initial parameters. All other vectors start as zeros. */
@@ -131,6 +128,6 @@ bool plan_starts_as_parameters(const struct method_plan *plan, int vector);
 bool plan_conserves_mean(const struct method_plan *plan);
 
 /* Fill plan->facts and check the rules of method.h. plan_create() calls this. */
-enum status plan_examine(struct method_plan *plan) MUST_CHECK;
+enum status plan_examine(struct method_plan *plan);
 
 #endif

@@ -5,6 +5,6 @@
 #include "algos/plan/plan.h"
 
 /* Extend *hash by the ops of all the plan's schedules for `count` floats. */
-enum status plan_hash(const struct method_plan *plan, size_t count, uint64_t *hash) MUST_CHECK;
+enum status plan_hash(const struct method_plan *plan, size_t count, uint64_t *hash);
 
 #endif

@@ -20,8 +20,7 @@ struct plan_routes {
 };
 
 /* List the routes of all steps and of the final acts. The list lives in `memory`. */
-enum status plan_routes_list(const struct method_plan *plan, struct region *memory,
-                             struct plan_routes *routes) MUST_CHECK;
+enum status plan_routes_list(const struct method_plan *plan, struct region *memory, struct plan_routes *routes);
 /* Adapt the list after its plan was replaced by one with the same routes. */
 void plan_routes_update(const struct method_plan *plan, struct plan_routes *routes);
 /* Return the index of an exchange's route, or routes->count if it has none. */
@@ -35,11 +34,11 @@ uint64_t plan_route_key(const struct method_plan *plan, const struct plan_route 
 bool plan_could_drift(const struct carrier *carrier, const struct shape *shape);
 /* Like plan_shape(), but refuse unequal bits and an unsuitable wire format. Free *shape even after a failure. */
 enum status plan_route_shape(const struct method_plan *plan, const struct act *act, size_t count,
-                             const struct wire_format *wire, struct shape **shape) MUST_CHECK;
+                             const struct wire_format *wire, struct shape **shape);
 /* Create the schedule that averages `count` elements outside the acts, such as batch-norm statistics. An exact method
  * uses its own allreduce, without a wire format; other methods, MPI and NCCL use a ring of `workers`. Free it with
  * shape_destroy(). */
 enum status plan_mean_shape(const struct method_plan *plan, const struct plan_routes *routes, int workers, size_t count,
-                            struct shape **shape) MUST_CHECK;
+                            struct shape **shape);
 
 #endif

@@ -36,7 +36,7 @@ struct encoding {
 /* Count the bytes that `rank` sends in one collective on `count` floats, under the default scratch limit. With a
  * format with pages, `shape` must come from spec_shape_paged(). */
 enum status traffic_of_shape(const struct shape *shape, int rank, size_t count, struct encoding encoding,
-                             size_t *bytes) MUST_CHECK;
+                             size_t *bytes);
 
 struct traffic_request {
     const struct method_plan *plan;
@@ -53,15 +53,15 @@ struct run_traffic {
 /* Count `steps` steps from step `first` on. An exchange counts in the step that emits it. Returns STATUS_REFUSED for an
  * external library or an unsuitable wire format. */
 enum status traffic_of_run(const struct traffic_request *request, uint64_t first, uint64_t steps,
-                           struct run_traffic *traffic) MUST_CHECK;
+                           struct run_traffic *traffic);
 /* Find the number of steps after which both the acts and their graphs repeat. `from` is at least plan->cycle.start. */
-enum status traffic_period(const struct method_plan *plan, uint64_t from, uint64_t *period) MUST_CHECK;
+enum status traffic_period(const struct method_plan *plan, uint64_t from, uint64_t *period);
 
 /* Return the value of --wire. If `given` is NULL, that is the method's default, or "f32". */
 const char *traffic_wire(const struct spec *spec, const char *given);
 /* These return STATUS_REFUSED if `wire` does not suit the method, or one exchange with its schedule. */
-enum status traffic_check_method(const struct method_plan *plan, const struct wire_format *wire) MUST_CHECK;
+enum status traffic_check_method(const struct method_plan *plan, const struct wire_format *wire);
 enum status traffic_check_exchange(const struct method_plan *plan, const struct act *act, const struct shape *shape,
-                                   const struct wire_format *wire) MUST_CHECK;
+                                   const struct wire_format *wire);
 
 #endif

@@ -9,15 +9,15 @@
 #include "algos/plan/plan.h"
 
 /* Allocate the initial weights. weights[vector * workers + rank] belongs to one worker's vector. Use free(). */
-enum status weights_create(const struct method_plan *plan, double **weights) MUST_CHECK;
+enum status weights_create(const struct method_plan *plan, double **weights);
 /* Advance all weights by one step. `script` holds the acts of `rank` in that step. Each emit_debias() act in it gets
  * the factor 1 / weight, and each act with a `centring` gets its factor. Returns STATUS_INTERNAL if a divisor is not
  * positive. */
 enum status weights_advance(const struct method_plan *plan, struct plan_step when, double *weights, int rank,
-                            struct script *script) MUST_CHECK;
+                            struct script *script);
 
 /* These do the same for one act: a pass or sum of one worker, or an exchange of all. Updates change no weight. */
-enum status weights_assign(const struct method_plan *plan, double *weights, int rank, struct act *act) MUST_CHECK;
+enum status weights_assign(const struct method_plan *plan, double *weights, int rank, struct act *act);
 void weights_exchange(const struct method_plan *plan, double *weights, const struct act *act);
 
 #endif

@@ -51,8 +51,7 @@ struct toy_run {
 };
 
 /* The plan must outlive the run. */
-enum status toy_create(const struct method_plan *plan, const struct toy_settings *settings,
-                       struct toy_run **run) MUST_CHECK;
+enum status toy_create(const struct method_plan *plan, const struct toy_settings *settings, struct toy_run **run);
 void toy_destroy(struct toy_run *run); /* accepts NULL */
 
 /* Return a worker's vector, which the caller may change. Its push-sum weight follows at index run->elements. */
@@ -61,8 +60,8 @@ double *toy_vector(const struct toy_run *run, int rank, int vector);
 void toy_set_start(struct toy_run *run, int rank, const double *parameters);
 
 /* Run the next step on all workers, or the acts that follow the last step. */
-enum status toy_step(struct toy_run *run, double rate) MUST_CHECK;
-enum status toy_finish(struct toy_run *run, double rate) MUST_CHECK;
+enum status toy_step(struct toy_run *run, double rate);
+enum status toy_finish(struct toy_run *run, double rate);
 
 /* ---- pieces that toy_shuffle.c shares ---- */
 
@@ -75,7 +74,7 @@ struct toy_update {
 /* Run the optimizer on the elements of `part`. Clipping measures only these elements. */
 void toy_optimize(const struct toy_settings *settings, const struct toy_update *update, struct bucket part);
 /* Cut the model with buckets_cut(). The caller frees *buckets. */
-enum status toy_buckets(const struct toy_run *run, size_t bytes, struct bucket **buckets, size_t *count) MUST_CHECK;
+enum status toy_buckets(const struct toy_run *run, size_t bytes, struct bucket **buckets, size_t *count);
 /* Return an input element of an exchange as the workers receive it. */
 double toy_on_wire(const struct toy_run *run, const struct act *exchange, size_t element, double value);
 

@@ -18,6 +18,6 @@ struct shuffle_request {
 };
 
 /* Returns STATUS_INTERNAL for a deadlock, a race, or any bit that differs from the sequential run. */
-enum status toy_shuffle(const struct shuffle_request *request) MUST_CHECK;
+enum status toy_shuffle(const struct shuffle_request *request);
 
 #endif

@@ -62,19 +62,18 @@ struct verify_result {
 
 /* A faulty schedule returns STATUS_OK with result->ok false. STATUS_REFUSED means that the proof needs too much
  * memory. */
-enum status verify_shape(const struct shape *shape, struct verify_result *result) MUST_CHECK;
+enum status verify_shape(const struct shape *shape, struct verify_result *result);
 /* Like verify_shape(), with a memory limit of about `bytes` instead of VERIFY_BYTES. */
-enum status verify_shape_within(const struct shape *shape, size_t bytes, struct verify_result *result) MUST_CHECK;
+enum status verify_shape_within(const struct shape *shape, size_t bytes, struct verify_result *result);
 
 /* Prove that the workers also get equal bits with a wire format with pages (algos/interpreter/paging.h), and that every
  * message between nodes is encoded, but no value twice. Such a format encodes nothing on a single node, so the proof
  * then assumes nodes of 1, 2, 3, ... workers. `result` comes from verify_shape(), and changes only if there is a fault.
  * This does nothing unless `result` has proved an allreduce with equal bits, for at most 32 workers on one node, or
  * VERIFY_EXACT_WORKERS on several. */
-enum status verify_pages(const struct shape *shape, const struct layout *layout,
-                         struct verify_result *result) MUST_CHECK;
+enum status verify_pages(const struct shape *shape, const struct layout *layout, struct verify_result *result);
 
 /* Extend *hash by the ops of `rank`, with the rank subtracted from each peer and chunk (see TRAIT_ROTATES). */
-enum status verify_hash_ops(const struct shape *shape, int rank, uint64_t *hash) MUST_CHECK;
+enum status verify_hash_ops(const struct shape *shape, int rank, uint64_t *hash);
 
 #endif

@@ -11,12 +11,12 @@ void verify_report(struct verify_result *result, enum fault fault, const char *f
 const char *verify_op_words(const struct op *op); /* "RECV from" */
 
 /* Check that every send has a matching receive, and vice versa. Memory use grows with the number of messages. */
-enum status verify_matching(const struct shape *shape, struct verify_result *result) MUST_CHECK;
+enum status verify_matching(const struct shape *shape, struct verify_result *result);
 
 /* Check for data races between lanes (streams). A WAIT or FENCE must order each pair of conflicting ops. */
-enum status verify_races(const struct shape *shape, struct verify_result *result) MUST_CHECK;
+enum status verify_races(const struct shape *shape, struct verify_result *result);
 
 /* Check the claim TRAIT_ROTATES. All ops must be well-formed. */
-enum status verify_rotation(const struct shape *shape, struct verify_result *result) MUST_CHECK;
+enum status verify_rotation(const struct shape *shape, struct verify_result *result);
 
 #endif

@@ -21,6 +21,6 @@ extern const struct method_check method_checks[METHOD_CHECKS];
 
 /* Run all checks. exceptions[i] becomes NULL if check i has passed, or a string literal that explains why it was
  * skipped. A failed check returns STATUS_INTERNAL, and the message names it. */
-enum status verify_method(const struct method_plan *plan, const char *exceptions[METHOD_CHECKS]) MUST_CHECK;
+enum status verify_method(const struct method_plan *plan, const char *exceptions[METHOD_CHECKS]);
 
 #endif

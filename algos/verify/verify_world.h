@@ -120,9 +120,9 @@ struct world {
 
 #define report(w, ...) verify_report((w)->result, __VA_ARGS__)
 
-enum status values_create(struct world *w) MUST_CHECK;
+enum status values_create(struct world *w);
 void values_post(const struct world *w, const struct started *started);
-enum status values_deliver(struct world *w, const struct started *send, const struct started *post) MUST_CHECK;
+enum status values_deliver(struct world *w, const struct started *send, const struct started *post);
 void values_release(struct store *store);
 void values_compute(struct world *w, const struct started *started);
 void values_check_results(struct world *w);

@@ -7,6 +7,6 @@
 
 /* A CSV needs the columns allreduce, workers, bytes and time_us. Its header may repeat. Returns STATUS_FORMAT for other
  * text and for truncated rows. Messages begin with `name`. */
-enum status records_of_bench(const char *text, const char *name, json_t **rows) MUST_CHECK;
+enum status records_of_bench(const char *text, const char *name, json_t **rows);
 
 #endif

@@ -40,6 +40,6 @@ bool decimals_assume_comma(const struct decimals *decimals, const char *cell);
 /* Parse a cell such as "1234.5", "1,234.5" or "1.234,5 ms". *unit points into the cell, and may be empty. Returns
  * STATUS_FORMAT if it is no number, and STATUS_USAGE if it has two meanings. The caller adds the fix to the message. */
 enum status cell_quantity(const struct decimals *decimals, struct magnitude column, const char *cell, double *value,
-                          const char **unit) MUST_CHECK;
+                          const char **unit);
 
 #endif

@@ -13,6 +13,6 @@ void csv_end(struct text *row); /* appends "\n" */
 
 /* Read the next field into *field, removing quotes, and advance the cursor *at. *last becomes true for the last field
  * of a row. Returns STATUS_FORMAT for an unclosed quote or a missing separator. */
-enum status csv_next(const char **at, char separator, struct text *field, bool *last) MUST_CHECK;
+enum status csv_next(const char **at, char separator, struct text *field, bool *last);
 
 #endif

@@ -14,9 +14,9 @@ json_t *json_number(double value);
  * escaped like "\xff". Use this for file paths. */
 json_t *json_name(const char *name);
 /* Print the document and a newline. Real numbers have 12 significant digits. */
-enum status json_print(FILE *stream, const json_t *document) MUST_CHECK;
+enum status json_print(FILE *stream, const json_t *document);
 /* Like json_print(), but into a file by file_write_atomic(). */
-enum status json_write(const char *path, const json_t *document) MUST_CHECK;
+enum status json_write(const char *path, const json_t *document);
 
 json_t *json_count(uint64_t count); /* json_integer() for unsigned values */
 
@@ -28,6 +28,6 @@ struct json_member {
     const char *key;
     json_t *value;
 };
-json_t *json_extend(json_t *object, const struct json_member *members) MUST_CHECK;
+json_t *json_extend(json_t *object, const struct json_member *members);
 
 #endif

@@ -40,8 +40,8 @@ struct profile {
 };
 
 /* Fails with STATUS_IO or STATUS_FORMAT. Syntax errors name the file and line. Release with profile_release(). */
-enum status profile_read(const char *path, struct profile *profile) MUST_CHECK;
-enum status profile_parse(const char *text, const char *name_for_messages, struct profile *profile) MUST_CHECK;
+enum status profile_read(const char *path, struct profile *profile);
+enum status profile_parse(const char *text, const char *name_for_messages, struct profile *profile);
 void profile_release(struct profile *profile);
 /* Compute the forward and backward times for `batch` images (>= 1). If the layers were measured at another batch size,
  * scale their times linearly and set *scaled. `scaled` may be NULL. */

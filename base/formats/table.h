@@ -47,19 +47,19 @@ struct table {
 /* Find the header, and split the rows from there on. Returns STATUS_AGAIN if no row is a header, and the call may then
  * be repeated with another function. Returns STATUS_FORMAT for a misplaced quote, for data above the header, and beyond
  * the limits. */
-enum status table_split(const char *text, table_header_fn *is_header, struct table *table) MUST_CHECK;
+enum status table_split(const char *text, table_header_fn *is_header, struct table *table);
 /* This table_header_fn is for unknown headings. It recognises a row of words above a row of numbers. */
 bool table_heads_numbers(const struct table_row *row, const struct table_row *next);
 /* Find the further headers of concatenated tables, move a row of units into the header above it, and drop remarks
  * and rows of totals. Each row then has the cells of its header. Returns STATUS_FORMAT for a row of data that has another width. */
-enum status table_tidy(struct table *table) MUST_CHECK;
+enum status table_tidy(struct table *table);
 void table_release(struct table *table);
 
-enum status table_insert_cell(struct table *table, struct table_row *row, size_t column, const char *text) MUST_CHECK;
+enum status table_insert_cell(struct table *table, struct table_row *row, size_t column, const char *text);
 /* Return the last column whose cell is a spelling of `name`, or NO_COLUMN. */
 size_t table_column(const struct table_row *row, const char *name);
 /* Find the column that a user names by its heading, or by its number from 1. Returns STATUS_FORMAT if there is none. */
-enum status table_named_column(const struct table_row *header, const char *name, size_t *column) MUST_CHECK;
+enum status table_named_column(const struct table_row *header, const char *name, size_t *column);
 size_t table_numbers(const struct table_row *row); /* counts the cells for which cell_is_number() holds */
 bool table_rows_are_equal(const struct table_row *a, const struct table_row *b);
 /* Prefix the latest error with the table's name and this line. Returns `status`. */

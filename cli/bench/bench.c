@@ -28,7 +28,7 @@ static enum dtype sum_type(const struct bench_settings *settings)
 {
     enum dtype dtype = settings->dtype;
     if (is_encoded(settings) && !shares_scales(settings))
-        (void)!dtype_parse(settings->wire->codec->name, &dtype);
+        (void)dtype_parse(settings->wire->codec->name, &dtype);
     return dtype;
 }
 

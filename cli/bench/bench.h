@@ -81,15 +81,14 @@ struct bench_row {
  * If a compressed result exceeds the wire format's error bound, all elements count as wrong. */
 typedef enum status bench_row_fn(void *context, const struct bench_row *row);
 enum status bench_spec(const struct worker *worker, const struct spec *spec, const struct bench_settings *settings,
-                       bench_row_fn *row, void *context, size_t *faults) MUST_CHECK;
+                       bench_row_fn *row, void *context, size_t *faults);
 
 /* Return STATUS_REFUSED if the algorithm cannot run on this node layout. This works before any worker is started. */
-enum status bench_possible(const struct spec *spec, const struct layout *layout,
-                           const struct bench_settings *settings) MUST_CHECK;
+enum status bench_possible(const struct spec *spec, const struct layout *layout, const struct bench_settings *settings);
 
 /* Return STATUS_REFUSED if this host lacks the memory for `workers` workers, each with its vectors and `scratch`
  * bytes. */
-enum status bench_memory(const struct bench_settings *settings, int workers, size_t scratch) MUST_CHECK;
+enum status bench_memory(const struct bench_settings *settings, int workers, size_t scratch);
 
 /* Totals over the rows of one algorithm, for the table's footer. */
 struct bench_totals {
@@ -106,12 +105,12 @@ struct bench_winners {
     } * winner;
     size_t count, capacity;
 };
-enum status bench_winners_add(struct bench_winners *winners, const struct bench_row *row) MUST_CHECK;
+enum status bench_winners_add(struct bench_winners *winners, const struct bench_row *row);
 void bench_print_winners(const struct bench_settings *settings, const struct bench_winners *winners);
 void bench_winners_release(struct bench_winners *winners);
 
 /* Return STATUS_USAGE unless every name in the comma-separated list is a CSV column. */
-enum status bench_columns_check(const char *columns) MUST_CHECK;
+enum status bench_columns_check(const char *columns);
 /* If stdout is a file of benchmark CSV, append the columns of its last header to `columns`. */
 void bench_columns_of_stdout(struct text *columns);
 
@@ -119,7 +118,7 @@ void bench_columns_of_stdout(struct text *columns);
  * footer lines, which scripts search for. */
 void bench_print_head(const struct bench_settings *settings, int workers, const char *transport);
 void bench_print_spec(const struct bench_settings *settings, const char *name, const char *timed);
-enum status bench_print_row(const struct bench_row *row, json_t *rows, struct bench_totals *totals) MUST_CHECK;
+enum status bench_print_row(const struct bench_row *row, json_t *rows, struct bench_totals *totals);
 void bench_print_end(const struct bench_settings *settings, const struct bench_totals *totals);
 
 #endif

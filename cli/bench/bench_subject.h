@@ -49,12 +49,12 @@ static inline bool is_deterministic(const struct spec *spec)
     return spec->kind == SPEC_SCHEDULE && option_flag(&spec->options, "deterministic");
 }
 
-enum status subject_call(struct subject *s, bool in_place) MUST_CHECK;
-enum status subject_upload(const struct subject *s, bool output) MUST_CHECK;
-enum status subject_download(const struct subject *s) MUST_CHECK;
-enum status subject_make_collectives(struct subject *s) MUST_CHECK;
+enum status subject_call(struct subject *s, bool in_place);
+enum status subject_upload(const struct subject *s, bool output);
+enum status subject_download(const struct subject *s);
+enum status subject_make_collectives(struct subject *s);
 void subject_drop_collectives(struct subject *s);
-enum status subject_check(struct subject *s, struct bench_row *row, size_t *faults) MUST_CHECK;
-enum status subject_statistics(struct subject *s, struct bench_row *row) MUST_CHECK;
+enum status subject_check(struct subject *s, struct bench_row *row, size_t *faults);
+enum status subject_statistics(struct subject *s, struct bench_row *row);
 
 #endif

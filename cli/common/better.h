@@ -8,9 +8,8 @@
 
 /* Find the fastest form of request->train.spec. Its allreduce may change if the spec is a method that leaves `inner`
  * open, and the bucket unless request->keeps says otherwise. Release *spec after a success. */
-enum status better_form(const struct advice_request *request, struct spec *spec, size_t *bucket) MUST_CHECK;
+enum status better_form(const struct advice_request *request, struct spec *spec, size_t *bucket);
 /* Append the options by which `way` differs from the request's training, each after a space. */
-enum status better_options(const struct advice_request *request, const struct candidate *way,
-                           struct text *text) MUST_CHECK;
+enum status better_options(const struct advice_request *request, const struct candidate *way, struct text *text);
 
 #endif

@@ -15,7 +15,7 @@ extern const struct option simulator_options[];  /* of chorale sim and plan */
 /* Apply --intra-rate and --connections of simulator_options, if they are given. `usual_intra_rate` is a profile's, in
  * bytes per second, or 0. It replaces a rate that the platform only assumes. */
 enum status prediction_set_links(const struct option_values *options, double usual_intra_rate,
-                                 struct platform *platform) MUST_CHECK;
+                                 struct platform *platform);
 
 /* Return the fields of any simulation of `count` floats. Each function returns a new reference, or NULL. */
 json_t *prediction_json(const struct sim_request *request, const char *name, int workers, size_t count,

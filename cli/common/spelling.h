@@ -9,6 +9,6 @@
 
 /* Rewrite the options that are set. An invalid value stays as it is, so that its reader can report it.
  * Returns STATUS_USAGE for a bucket size that lacks its unit, such as --bucket=25. */
-enum status spelling_rewrite(struct option_values *values) MUST_CHECK;
+enum status spelling_rewrite(struct option_values *values);
 
 #endif

@@ -13,7 +13,7 @@ struct tensors {
 };
 
 /* In both functions, `profile` is a path, or the name of a bundled profile. */
-enum status tensors_read(const char *profile, struct tensors *tensors) MUST_CHECK;
+enum status tensors_read(const char *profile, struct tensors *tensors);
 /* True if the profile's device is a GPU, which decides the default buckets. False if it cannot be read. */
 bool tensors_on_gpu(const char *profile);
 

@@ -17,7 +17,7 @@ struct workload {
 };
 
 /* `tensors` asks for the tensors of a built-in model. Call workload_release() even after a failure. */
-enum status workload_read(const struct option_values *options, bool tensors, struct workload *workload) MUST_CHECK;
+enum status workload_read(const struct option_values *options, bool tensors, struct workload *workload);
 void workload_release(struct workload *workload);
 /* Return a request with the model, the batch and the workers of network.layout. */
 struct sim_train_request workload_request(const struct workload *workload, struct sim_request network);

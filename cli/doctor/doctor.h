@@ -38,7 +38,7 @@ __attribute__((format(printf, 5, 6))) void report_add(struct report *report, enu
 /* Add the finding that this host has no adapter for the transport `name`, which is no fault. */
 void report_add_no_adapter(struct report *report, const char *name);
 /* Add the findings of a document that report_print() has written. Accepts NULL, which is an error. */
-enum status report_read(struct report *report, json_t *document) MUST_CHECK;
+enum status report_read(struct report *report, json_t *document);
 int report_print(const struct report *report, bool json); /* returns the exit code */
 
 struct links;

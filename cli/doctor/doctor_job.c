@@ -313,7 +313,7 @@ int doctor_job(const struct doctor_request *request, struct report *report)
     if (suspension_watch() != STATUS_OK || job_join(&options, &checkup.job) != STATUS_OK) {
         char cause[1024];
         (void)snprintf(cause, sizeof cause, "%s", status_message());
-        (void)!check_this_host(report); /* the finding below is bad in any case */
+        (void)check_this_host(report); /* the finding below is bad in any case */
         report_enter(report, "job");
         report_add(report, DOCTOR_BAD, "workers", "--local checks this host alone", "%s", cause);
         return report_print(report, request->json);

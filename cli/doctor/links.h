@@ -53,7 +53,7 @@ struct links {
 
 /* ---- links_judge.c: no clock and no network ---- */
 
-enum status links_create(int hosts, struct links *links) MUST_CHECK;
+enum status links_create(int hosts, struct links *links);
 struct host_link *links_between(const struct links *links, int one, int other);
 /* Each pair meets in one of links_rounds() rounds. A host that sits a round out is its own partner. */
 int links_rounds(int hosts);
@@ -70,13 +70,13 @@ bool links_is_narrow(const struct links *links, struct link_speed speed, struct 
 /* A speed is slow if it is late or narrow.
  * A host is slow if even its best link is slow beside `usual_best`. Other links are compared with `usual`.
  * A host is unreachable if all of its tested links failed, while a link between other hosts works. */
-enum status links_judge(struct links *links) MUST_CHECK;
+enum status links_judge(struct links *links);
 
 /* ---- links_measure.c ---- */
 
 /* Collective. The hosts are the job's nodes. A round trip may take a quarter of the job's deadline. After three rounds
  * with a failure, the remaining links stay untested. A failed link is no error of this function. Only rank 0's table is
  * filled. */
-enum status links_measure(struct job *job, struct transport *transport, struct links *links) MUST_CHECK;
+enum status links_measure(struct job *job, struct transport *transport, struct links *links);
 
 #endif

@@ -7,6 +7,6 @@
 
 /* `chosen` is one of the invention's finalists. Returns the status of the output. */
 enum status invent_print(const struct option_values *options, const struct invent_request *request,
-                         const struct invention *invention, const struct finalist *chosen) MUST_CHECK;
+                         const struct invention *invention, const struct finalist *chosen);
 
 #endif

@@ -97,6 +97,6 @@ json_t *planning_flow_limits_json(const struct planning *planning); /* a new ref
 /* ---- report.c ---- */
 
 /* Print the whole report on stdout. Returns the status of program_print(). */
-enum status planning_print(const struct planning *planning) MUST_CHECK;
+enum status planning_print(const struct planning *planning);
 
 #endif

@@ -9,9 +9,9 @@
 extern const struct option init_options[]; /* --init and --ema of the commands that do not train */
 
 /* Read the weights of --init, and make their network and image size the defaults. `options` are those of training. */
-enum status init_read(struct option_values *options, bool ema, struct weights *weights) MUST_CHECK;
+enum status init_read(struct option_values *options, bool ema, struct weights *weights);
 /* Fill in the settings that depend on the job. */
-enum status init_join(struct train_settings *settings, const struct worker *worker) MUST_CHECK;
+enum status init_join(struct train_settings *settings, const struct worker *worker);
 void init_print(const struct weights *weights);
 
 #endif

@@ -23,6 +23,6 @@ struct recipe_instead {
  * Workers cannot reread a pipe, so a piped recipe is copied to a file. `argument` then receives the option
  * "--recipe=PATH" for the workers. For a regular file, `argument` stays empty. `argument` may be NULL. */
 enum status recipe_read(const char *path, const struct recipe_instead *instead, size_t count,
-                        struct option_values *values, struct text *argument) MUST_CHECK;
+                        struct option_values *values, struct text *argument);
 
 #endif

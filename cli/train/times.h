@@ -41,32 +41,32 @@ struct times {
 /* ---- times.c ---- */
 
 /* Read --platform, --nodes, --inject and --reduce-on. */
-enum status times_open(struct times *times, const struct option_values *options, int workers) MUST_CHECK;
+enum status times_open(struct times *times, const struct option_values *options, int workers);
 void times_release(struct times *times);
 int times_connections(const struct time_column *column); /* per peer */
 /* Return STATUS_REFUSED if the nodes of some platform would change the bits that `plan` computes. If `plan` or a
  * platform has no sites, that platform is timed with the sites of `plan`. */
-enum status times_check_nodes(struct times *times, const struct method_plan *plan) MUST_CHECK;
+enum status times_check_nodes(struct times *times, const struct method_plan *plan);
 /* Return the layout to train with: the first platform's nodes, and the first sites that a platform gives them. */
 const struct layout *times_layout(const struct times *times);
 /* `name` is a path or a bundled profile. `measured` means that it is the profile.txt of the run's folder. This replaces
  * a profile that was read before. */
-enum status times_read_profile(struct times *times, const char *name, bool measured) MUST_CHECK;
+enum status times_read_profile(struct times *times, const char *name, bool measured);
 /* Like times_read_profile() for a run of release 0.5.0 or earlier, in which a bundled profile meant today's NAME-even.
  * The summary keeps `name`. Other profiles are read as they are. */
-enum status times_read_former_profile(struct times *times, const char *name) MUST_CHECK;
+enum status times_read_former_profile(struct times *times, const char *name);
 /* Fill all columns. This function sets the request's platform, layout, profile, tensors, steps and injection. */
-enum status times_simulate(struct times *times, struct sim_train_request request, uint64_t steps) MUST_CHECK;
+enum status times_simulate(struct times *times, struct sim_train_request request, uint64_t steps);
 /* Fill the only column with the times that a stored list has recorded. Its key becomes "meetings". */
-enum status times_recall(struct times *times, const struct meetings *list) MUST_CHECK;
+enum status times_recall(struct times *times, const struct meetings *list);
 
 /* ---- times_output.c ---- */
 
 /* The caller holds the folder's lock (run_folder()) from reading the summary until storing it. */
-enum status times_read_summary(const char *folder, json_t **summary) MUST_CHECK;
+enum status times_read_summary(const char *folder, json_t **summary);
 /* Add the columns to `summary`, and replace summary.json and metrics.jsonl atomically. The times of another timed model
  * are dropped. If `prints` is set, print the table's rows. */
-enum status times_store(const struct times *times, const char *folder, json_t *summary, bool prints) MUST_CHECK;
+enum status times_store(const struct times *times, const char *folder, json_t *summary, bool prints);
 
 /* The sum of the losses since the table's last row. */
 struct loss_sum {

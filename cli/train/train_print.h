@@ -16,7 +16,6 @@ void train_print_start(void *context, const struct train_start *start);
 void train_note_start(void *context, const struct train_start *start); /* only its warning, on stderr, for --json */
 void train_print_progress(void *context, const struct train_progress *progress);
 
-enum status train_print_summary(const struct train_settings *settings, const json_t *summary,
-                                const char *folder) MUST_CHECK;
+enum status train_print_summary(const struct train_settings *settings, const json_t *summary, const char *folder);
 
 #endif

@@ -5,9 +5,9 @@
 #include "nn/train/settings.h"
 
 /* Refuse the options that need --platform if it is missing, and those that need real workers if it is given. */
-enum status train_simulated_check(const struct option_values *options) MUST_CHECK;
+enum status train_simulated_check(const struct option_values *options);
 
-enum status train_simulated(const struct train_settings *settings, bool *halted) MUST_CHECK;
-enum status train_add_times(const struct option_values *options) MUST_CHECK; /* --add-times */
+enum status train_simulated(const struct train_settings *settings, bool *halted);
+enum status train_add_times(const struct option_values *options); /* --add-times */
 
 #endif

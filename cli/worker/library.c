@@ -55,7 +55,7 @@ enum status library_possible(const struct spec *spec, const char *device)
 /* The end of the process also ends NCCL's kernel. */
 static void report_and_exit(struct job *job, enum status status)
 {
-    fail_context(status, "rank %d on %s", job_rank(job), job_host(job));
+    (void)fail_context(status, "rank %d on %s", job_rank(job), job_host(job));
     nccl_log_flush();
     (void)fflush(stdout);
     if (!job_abort(job, status, status_message()))

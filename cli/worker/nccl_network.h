@@ -8,6 +8,6 @@
  * of all workers, as in "IB+Socket". `fallback` gets the cause and the fix if any worker's NCCL uses sockets beside an
  * active RDMA adapter, and else "". Both are equal on all workers. Fails only if the job or an allocation does. */
 enum status nccl_network_judge(const struct worker *worker, const char *network, struct external_library *library,
-                               char fallback[FALLBACK_BYTES]) MUST_CHECK;
+                               char fallback[FALLBACK_BYTES]);
 
 #endif

@@ -28,9 +28,9 @@ void placement_unset_invalid_threads(void);
  * always 1 if `computes` is false. Fails for --bind=core with more workers than cores. Release the result with
  * placement_release(). */
 enum status placement_make(const struct option_values *options, struct job *job, bool computes,
-                           struct placement *placement) MUST_CHECK;
+                           struct placement *placement);
 /* Collective. Keep this worker's binding, and learn the others' after job_regroup(). It matches placement_make(). */
-enum status placement_gather(struct job *job, struct placement *placement) MUST_CHECK;
+enum status placement_gather(struct job *job, struct placement *placement);
 void placement_release(struct placement *placement);
 
 /* Append a text such as "nodes 1x2, CPUs 0 | 1 (bound), 1 thread each, hwloc 2.9.0". */

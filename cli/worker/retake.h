@@ -21,6 +21,6 @@ struct retake {
 void retake_begin(struct retake *retake);
 /* Collective. Rank 0 prints the length of a suspension. The third attempt counts in any case, because a scheduler can
  * suspend a job periodically. */
-enum status retake_end(struct retake *retake, struct job *job) MUST_CHECK;
+enum status retake_end(struct retake *retake, struct job *job);
 
 #endif

@@ -12,7 +12,7 @@
 /* Block all signals that come from outside in the calling thread, and start the thread that receives them until the
  * process ends. Call this once, before any other thread starts, because threads inherit the mask. A child of fork()
  * gets the former mask back. Returns STATUS_UNAVAILABLE if the thread cannot start. */
-enum status signal_thread_start(void) MUST_CHECK;
+enum status signal_thread_start(void);
 
 /* Like raise(), which has no effect while the calling thread blocks the signal. The signal then stays unblocked in this
  * thread, so use this only to end the process. Async-signal-safe. */

@@ -468,7 +468,7 @@ static enum status leave(struct worker *worker)
 
 static void report_failure(struct worker *worker, enum status status)
 {
-    fail_context(status, "rank %d on %s", job_rank(worker->job), job_host(worker->job));
+    (void)fail_context(status, "rank %d on %s", job_rank(worker->job), job_host(worker->job));
     if (job_abort(worker->job, status, status_message()))
         return;
     if (worker->library != nullptr) /* Delay by rank, so that one rank prints and aborts before the others can print. */

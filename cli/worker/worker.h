@@ -47,7 +47,7 @@ struct worker {
 /* Return the value of -n, or the count that --nodes implies, or else 0. */
 int worker_count(const struct option_values *options);
 /* Get the text of --connections, or else of CHORALE_CONNECTIONS, or NULL. An invalid one gives STATUS_USAGE. */
-enum status worker_connections(const struct option_values *options, const char **connections) MUST_CHECK;
+enum status worker_connections(const struct option_values *options, const char **connections);
 
 /* Start `workers` copies of this command and wait for them. Prints any error and returns the exit code. */
 int worker_launch(const struct option_values *options, int workers, int argc, char **argv);
@@ -68,12 +68,12 @@ enum {
  * process without a launcher runs as the only worker. Inside a multi-task batch job, running alone requires -n 1, to
  * catch a forgotten srun or mpirun. */
 enum status worker_open(const struct option_values *options, int workers, unsigned wants,
-                        const struct accelerator *accelerator, struct worker *worker) MUST_CHECK;
+                        const struct accelerator *accelerator, struct worker *worker);
 
 /* Join the job's next generation and open a new comm. Call it if job_can_regroup() accepts an error, also one from
  * this function or from worker_open(). `worker->job` becomes NULL if the job cannot continue. */
 enum status worker_regroup(const struct option_values *options, unsigned wants, const struct accelerator *accelerator,
-                           struct worker *worker) MUST_CHECK;
+                           struct worker *worker);
 
 /* Leave the job, or abort it if `status` is an error. The error is printed once per job. Returns the exit code. */
 int worker_close(struct worker *worker, enum status status);

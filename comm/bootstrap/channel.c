@@ -282,7 +282,7 @@ static enum status handle_ask(struct channel *channel, const struct control_fram
         atomic_store(&channel->asked, true);
     else if (channel->hosted && channel->rank > 0)
         channel->beat_ms = ms < BEAT_MS_MOST ? (int)ms : BEAT_MS_MOST;
-    (void)!send_answer(channel, nullptr, 0); /* ignore errors: the next read detects a lost server */
+    (void)send_answer(channel, nullptr, 0); /* ignore errors: the next read detects a lost server */
     return STATUS_OK;
 }
 
@@ -301,7 +301,7 @@ static enum status send_halt(struct channel *channel)
 /* This thread answers, because the caller's thread may be waiting for a worker that is already in channel_halts(). */
 static enum status handle_halt(struct channel *channel, const struct control_frame *frame)
 {
-    (void)!send_halt(channel); /* ignore errors: the next read detects a lost server */
+    (void)send_halt(channel); /* ignore errors: the next read detects a lost server */
     if (frame->length == 0)
         return STATUS_OK;
     if (frame->length != 8)
@@ -628,7 +628,7 @@ bool channel_wants_pending(struct channel *channel)
 void channel_send_pending(struct channel *channel, const char *text)
 {
     const size_t length = strnlen(text, CONTROL_ANSWER_BYTES);
-    (void)!send_answer(channel, text, length); /* ignore errors: the channel's thread detects a lost server */
+    (void)send_answer(channel, text, length); /* ignore errors: the channel's thread detects a lost server */
 }
 
 enum job_phase channel_enter(struct channel *channel, enum job_phase phase)
@@ -703,7 +703,7 @@ enum status channel_agree(struct channel *channel, enum status status, const cha
     (void)snprintf(copy, sizeof copy, "%s", text);
     TRY(channel_check(channel));
     /* If sending fails, the channel's thread reports the lost server. */
-    (void)!send_frame(channel, CONTROL_ABORT, payload, control_text_put(payload, status, copy), nullptr, 0);
+    (void)send_frame(channel, CONTROL_ABORT, payload, control_text_put(payload, status, copy), nullptr, 0);
     for (const uint64_t due = deadline_after(ABORT_SECONDS); !deadline_passed(due); clock_sleep_ns(1000000))
         TRY(channel_check(channel));
     (void)fail(status, "%s", copy);

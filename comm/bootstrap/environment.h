@@ -33,14 +33,14 @@ struct environment {
 };
 
 /* Returns STATUS_USAGE if a launcher's variables are incomplete or malformed. The message names the variable. */
-enum status environment_read(struct environment *env) MUST_CHECK;
+enum status environment_read(struct environment *env);
 
 /* Returns the value of an environment variable, or NULL if it is unset or empty. `name` may be NULL. */
 const char *environment_variable(const char *name);
 /* Read the variable `name` as an integer in [low, high]. If `name` is unset and `by` is NULL, *out is unchanged. If
  * `name` is unset and `by` is given, fail with "NAME is not set although BY is". */
-enum status environment_number(const char *name, const char *by, int low, int high, int *out) MUST_CHECK;
+enum status environment_number(const char *name, const char *by, int low, int high, int *out);
 /* Get the first host of a Slurm host list: "n[01-03,7],m" yields "n01". `host` needs ADDRESS_HOST_BYTES. */
-enum status environment_first_host(const char *list, char *host) MUST_CHECK;
+enum status environment_first_host(const char *list, char *host);
 
 #endif

@@ -31,7 +31,6 @@ void fallbacks_note_ipc(void *fallbacks, const char *line); /* the same for a fa
 /* Collective. Rank 0 gets a new JSON array of the workers' first different warnings, and the others an empty one. No
  * other thread may add a warning meanwhile. `fallbacks` may be NULL. Failures of CUDA IPC are listed only if rank 0
  * sets `with_ipc`. */
-enum status fallbacks_gather(const struct fallbacks *fallbacks, struct job *job, bool with_ipc,
-                             json_t **lines) MUST_CHECK;
+enum status fallbacks_gather(const struct fallbacks *fallbacks, struct job *job, bool with_ipc, json_t **lines);
 
 #endif

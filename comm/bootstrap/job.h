@@ -87,14 +87,14 @@ bool job_is_worker(void);
 bool job_is_launched_here(void);
 /* Detect a forgotten srun before running as a single worker. Returns STATUS_USAGE inside a Slurm batch script that
  * requested several tasks. */
-enum status job_check_alone(void) MUST_CHECK;
+enum status job_check_alone(void);
 /* Read CHORALE_DEADLINE into *seconds (0 if unset). Returns STATUS_USAGE if it is set but not a positive number. */
-enum status job_environment_deadline(double *seconds) MUST_CHECK;
+enum status job_environment_deadline(double *seconds);
 
 /* Join the job described by the environment and wait for all workers. Without a launcher, create a job of one worker
  * that has no socket or thread. `options` may be NULL. A failed join does not call options->failed. It returns
  * STATUS_USAGE (invalid environment), STATUS_TIMEOUT, STATUS_PEER_LOST or STATUS_IO. Free with job_destroy(). */
-enum status job_join(const struct job_options *options, struct job **job) MUST_CHECK;
+enum status job_join(const struct job_options *options, struct job **job);
 
 /* A rank, a size and an allgather function, used to start a job from MPI or to start NCCL from a job. An allgather of 0
  * bytes must act as a barrier. */
@@ -108,8 +108,7 @@ struct job_manager {
 };
 /* Create a job on top of MPI; collective. Failure detection is left to mpiexec: job_check() always succeeds,
  * job_abort() does nothing, and `failed` is never called. Free with job_destroy(). */
-enum status job_adopt(const struct job_manager *manager, const struct job_options *options,
-                      struct job **job) MUST_CHECK;
+enum status job_adopt(const struct job_manager *manager, const struct job_options *options, struct job **job);
 
 int job_rank(const struct job *job);
 int job_size(const struct job *job);
@@ -142,31 +141,31 @@ double job_round_trip(const struct job *job);
  * deadline, which starts when the first one arrives.
  * The server sends all contributions, compressed, to each worker. So clear their unused bytes. Use this only to set up,
  * and the next three for anything that repeats. */
-enum status job_allgather(struct job *job, const void *mine, size_t bytes, void *all) MUST_CHECK;
+enum status job_allgather(struct job *job, const void *mine, size_t bytes, void *all);
 /* These have the limits and errors of job_allgather(), but their traffic grows only linearly with the job's size.
  * job_gather() fills `all` on rank 0 only, and the other workers may pass NULL. In an adopted job it is no barrier. */
-enum status job_gather(struct job *job, const void *mine, size_t bytes, void *all) MUST_CHECK;
-enum status job_broadcast(struct job *job, int root, void *data, size_t bytes) MUST_CHECK;
+enum status job_gather(struct job *job, const void *mine, size_t bytes, void *all);
+enum status job_broadcast(struct job *job, int root, void *data, size_t bytes);
 /* Replace the first `sums` values by their sums over the workers, and the next `maxima` by their maxima. Terms are added
  * in rank order, and all workers get the same bits. A maximum ignores NaNs, unless all workers pass one. */
-enum status job_reduce(struct job *job, double *values, size_t sums, size_t maxima) MUST_CHECK;
+enum status job_reduce(struct job *job, double *values, size_t sums, size_t maxima);
 /* Returns STATUS_MISMATCH unless all workers pass the same sites. This calls job_allgather(). */
-enum status job_agree_on_sites(struct job *job, const struct layout *layout) MUST_CHECK;
-enum status job_barrier(struct job *job) MUST_CHECK;
+enum status job_agree_on_sites(struct job *job, const struct layout *layout);
+enum status job_barrier(struct job *job);
 
 /* End a loop early on all workers, which need not be in lockstep. Every worker calls this after each step, with rising
  * consecutive numbers. Once `wanted` is true on any worker, *halts is true on all for the same `step`: the first one that
  * no worker has passed. That happens once per generation. Until then the call sends nothing and never waits.
  * An adopted job has no control channel for this, so its workers must all pass the same `wanted`. */
-enum status job_halts(struct job *job, uint64_t step, bool wanted, bool *halts) MUST_CHECK;
+enum status job_halts(struct job *job, uint64_t step, bool wanted, bool *halts);
 /* Tell the local launcher that this worker behaves as launch_request.forwards_sigterm describes. */
-enum status job_saves_on_signal(struct job *job) MUST_CHECK;
+enum status job_saves_on_signal(struct job *job);
 bool job_is_adopted(const struct job *job);
 
 /* Returns the job's failure, or STATUS_OK. Costs one atomic load; call it in wait loops. */
-enum status job_check(struct job *job) MUST_CHECK;
+enum status job_check(struct job *job);
 /* Like job_check(), but wait a second for a failure. Call this after a symptom, such as a broken connection. */
-enum status job_await_cause(struct job *job) MUST_CHECK;
+enum status job_await_cause(struct job *job);
 
 /* A worker's current activity. No deadline fits the phases after JOB_COMPUTES. Other workers therefore do not time out
  * while one worker is in such a phase; a long wait only causes a warning. */
@@ -198,7 +197,7 @@ void job_send_pending(struct job *job, const char *text);
 bool job_abort(struct job *job, enum status status, const char *message);
 /* Like job_abort(), for a worker that keeps running and has no `failed` callback. Waits up to 3 seconds for the cause
  * that the server sends to all workers, and returns that error. Thread-safe. */
-enum status job_fail(struct job *job, enum status status, const char *message) MUST_CHECK;
+enum status job_fail(struct job *job, enum status status, const char *message);
 
 /* Generations. With options->tolerate, a dead or hung worker does not trigger `failed`. Waits return an error instead,
  * and the survivors form the job's next generation (bootstrap/membership.h). Rank 0 always runs the control server.
@@ -209,7 +208,7 @@ bool job_can_regroup(struct job *job, enum status status);
 /* Form the next generation from the survivors and any restarted workers. Close the comm first. Returns
  * STATUS_PEER_LOST if too many are missing, and sets *options->reported if another worker prints that. After a
  * failure, only job_destroy() is allowed. */
-enum status job_regroup(struct job *job) MUST_CHECK;
+enum status job_regroup(struct job *job);
 /* Returns true now and then while a restarted worker waits for job_regroup(). Call it often; only rank 0 gets true. */
 bool job_has_joiner(struct job *job);
 int job_generation(const struct job *job);
@@ -222,7 +221,7 @@ bool job_site_host(const struct job *job, char *host, size_t room);
 
 /* Every worker must call this before it exits; otherwise even exit code 0 counts as a failure. The call waits for the
  * server's acknowledgement, but not for other workers. Failures are still detected until job_destroy(). */
-enum status job_leave(struct job *job) MUST_CHECK;
+enum status job_leave(struct job *job);
 void job_destroy(struct job *job); /* accepts NULL */
 /* Call this in the child after fork(), and never use the job there again. It closes the child's copies of the control
  * sockets, which would hide the parent's death. Async-signal-safe. */

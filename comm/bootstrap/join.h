@@ -27,18 +27,18 @@ struct joined {
 /* Wait until all workers have joined. On failure nothing is left open. Returns STATUS_USAGE, STATUS_TIMEOUT,
  * STATUS_PEER_LOST, STATUS_IO or STATUS_UNAVAILABLE (no PMIx module, port in use). */
 enum status join_hosted(const struct environment *env, const struct job_options *options, double deadline,
-                        const char *host_name, struct joined *joined) MUST_CHECK;
+                        const char *host_name, struct joined *joined);
 
 /* Open a listening socket for membership.h: rank 0's on the job's address, and the others' on a free port. `address`
  * receives the job's address and must hold ADDRESS_BYTES. */
 enum status join_listen(const struct environment *env, const struct job_options *options, double deadline,
-                        char *address, int *listener) MUST_CHECK;
+                        char *address, int *listener);
 
 /* Encode the record that rank 0 publishes: token and address, or an error. `text` needs STORE_VALUE_BYTES. */
 void join_record_encode(const char *address, const unsigned char token[AUTH_TOKEN_BYTES], char *text);
 void join_record_encode_error(const char *why, char *text);
 /* `address` must hold ADDRESS_BYTES. Returns STATUS_FORMAT for invalid text, STATUS_UNAVAILABLE for an error record. */
 enum status join_record_decode(const char *text, struct rank_names names, char *address,
-                               unsigned char token[AUTH_TOKEN_BYTES]) MUST_CHECK;
+                               unsigned char token[AUTH_TOKEN_BYTES]);
 
 #endif

@@ -33,7 +33,7 @@ struct label_source {
 /* Returns true if the source should be polled: it is open and its sink has room. */
 bool label_source_wanted(const struct label_source *source);
 /* Move available lines to the sink. Closes the source at EOF or when the sink has failed. */
-enum status label_source_pump(struct label_source *source) MUST_CHECK;
+enum status label_source_pump(struct label_source *source);
 void label_source_close(struct label_source *source);
 
 bool label_sink_wanted(const struct label_sink *sink);

@@ -53,6 +53,6 @@ struct launch_result {
  * Without `must_join`, they also get the other variables of torchrun (docs/values.md).
  * Fails only if the job cannot start: STATUS_USAGE, STATUS_UNAVAILABLE (resource limit), STATUS_IO,
  * STATUS_NO_MEMORY. */
-enum status launch_local(const struct launch_request *request, struct launch_result *result) MUST_CHECK;
+enum status launch_local(const struct launch_request *request, struct launch_result *result);
 
 #endif

@@ -147,7 +147,7 @@ struct launcher {
 /* --- members.c --- */
 
 /* Call members_release() even if this fails. */
-enum status members_init(struct launcher *launcher, int size, double deadline) MUST_CHECK;
+enum status members_init(struct launcher *launcher, int size, double deadline);
 void members_release(struct launcher *launcher); /* also closes `listener` and `control_fd` */
 /* Add a descriptor to the next members_poll(), which sets *ready. A negative descriptor is never ready. */
 void members_watch(struct launcher *launcher, int fd, short events, bool *ready);
@@ -175,7 +175,7 @@ bool collect_frame(struct launcher *launcher, int rank, const struct control_fra
 /* After a timeout, request the pending operations of all workers. */
 void heartbeat_diagnose(struct launcher *launcher);
 /* Handle an ANSWER frame. May return STATUS_FORMAT or STATUS_NO_MEMORY. */
-enum status heartbeat_answer(struct launcher *launcher, int rank, const struct control_frame *frame) MUST_CHECK;
+enum status heartbeat_answer(struct launcher *launcher, int rank, const struct control_frame *frame);
 /* Send heartbeats when due. After a timeout, write a report file. The job's error then names the file and the rank that
  * probably caused the timeout. */
 void heartbeat_check(struct launcher *launcher);
@@ -212,7 +212,7 @@ void shutdown_reap(struct launcher *launcher);
 /* --- guardian.c --- */
 
 /* Call before starting the first worker, so that no worker ever runs without the guardian. */
-enum status guardian_start(struct launcher *launcher) MUST_CHECK;
+enum status guardian_start(struct launcher *launcher);
 /* Send a worker's process group id to the guardian. The caller must ignore SIGPIPE, in case the guardian has died. */
 void guardian_add(const struct guardian *guardian, int rank, pid_t pid);
 void guardian_end(struct guardian *guardian); /* kills the guardian, not the workers */

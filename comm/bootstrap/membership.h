@@ -28,11 +28,11 @@ struct membership;
 
 /* `env` must be of kind LAUNCHER_ADDRESS. `options` is copied. Call membership_close() even after a failure. */
 enum status membership_open(const struct environment *env, const struct job_options *options, double deadline,
-                            struct membership **membership) MUST_CHECK;
+                            struct membership **membership);
 void membership_close(struct membership *membership); /* accepts NULL */
 
 /* Form the next generation. The first one needs all workers. The caller must have closed the previous channel. */
-enum status membership_join(struct membership *membership, struct joined *joined) MUST_CHECK;
+enum status membership_join(struct membership *membership, struct joined *joined);
 
 /* These implement their job_*() counterparts. */
 bool membership_has_joiner(struct membership *membership);

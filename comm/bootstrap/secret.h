@@ -15,7 +15,7 @@ struct secret {
 };
 
 /* Returns STATUS_USAGE if the variable is too short, or if it is unset and neither file is usable. */
-enum status secret_read(struct secret *secret) MUST_CHECK;
+enum status secret_read(struct secret *secret);
 /* Derive a token from the secret and a text. Neither the text nor other tokens tell anything about it. */
 void secret_derive(const struct secret *secret, const char *text, unsigned char token[AUTH_TOKEN_BYTES]);
 

@@ -29,7 +29,7 @@ struct server_request {
 /* Raise RLIMIT_NOFILE to fit so many sockets. If that fails, socket() or accept() reports the error later. */
 void server_reserve_files(int sockets);
 
-enum status server_open(const struct server_request *request, struct server **server) MUST_CHECK;
+enum status server_open(const struct server_request *request, struct server **server);
 /* Wait up to a second until the other workers know of the failure. Returns the job's error, or NULL on timeout. */
 const char *server_settle(struct server *server);
 /* Wait, up to the deadline, until all workers have left or know of a failure. Then free the server. The caller must

@@ -27,6 +27,6 @@ struct spawn_request {
 /* Start argv[0] in a new process group with default signal actions, and return after the exec. The kernel kills the
  * worker when the calling thread exits. Returns STATUS_USAGE (no such command), STATUS_UNAVAILABLE (too many processes
  * or open files) or STATUS_IO. */
-enum status spawn_worker(const struct spawn_request *request, pid_t *pid) MUST_CHECK;
+enum status spawn_worker(const struct spawn_request *request, pid_t *pid);
 
 #endif

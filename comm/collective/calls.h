@@ -166,7 +166,7 @@ static inline bool collective_scales(const struct collective *c)
 #pragma GCC visibility push(hidden)
 
 /* Fill team->job_ranks from team->ranks. */
-enum status team_set_job_ranks(struct team *team, struct rank_names names) MUST_CHECK;
+enum status team_set_job_ranks(struct team *team, struct rank_names names);
 /* Register an initialised team. The team takes over any of its messages that arrived early. */
 void calls_add_team(struct calls *calls, struct team *team);
 void calls_remove_team(struct calls *calls, struct team *team); /* also frees its ranks and early messages */
@@ -176,17 +176,16 @@ void collective_unlink(struct collective *c); /* end the run, and add its traffi
 /* Describe the running collectives for a timeout error. List at most `ops` pending operations per collective. */
 void calls_describe(struct calls *calls, size_t ops, struct text *text);
 
-enum status early_add(struct early **list, const struct wire_header *header, const void *payload) MUST_CHECK;
+enum status early_add(struct early **list, const struct wire_header *header, const void *payload);
 void early_free(struct early **list);
 
 /* Call this if `peer` called a different collective. Sends our arguments to `peer` and sets a deadline for a reply. */
-enum status mismatch_report(struct calls *calls, const struct collective *c, int peer) MUST_CHECK;
+enum status mismatch_report(struct calls *calls, const struct collective *c, int peer);
 /* The same for a message whose collective is finished here. A broadcast can finish before all workers have called it. */
-enum status mismatch_report_late(struct calls *calls, const struct team *team,
-                                 const struct wire_header *header) MUST_CHECK;
+enum status mismatch_report_late(struct calls *calls, const struct team *team, const struct wire_header *header);
 /* Handle a peer's mismatch report: return an error that describes both calls. `c` is our call, or NULL if none runs. */
 enum status mismatch_received(struct calls *calls, const struct collective *c, const struct wire_header *header,
-                              const void *payload) MUST_CHECK;
+                              const void *payload);
 
 #pragma GCC visibility pop
 

@@ -169,7 +169,7 @@ enum status comm_progress(struct comm *comm, bool *moved)
         comm_issue_end(comm, began_ns);
     if (status < 0) {
         (void)comm_fail(comm, status);
-        (void)!mail_flush(&comm->calls.mail); /* send queued messages, so peers learn of a mismatched call */
+        (void)mail_flush(&comm->calls.mail); /* send queued messages, so peers learn of a mismatched call */
         return comm_failed(comm);
     }
     comm->moved = comm->moved || *moved;
@@ -325,7 +325,7 @@ void comm_leave(struct comm *comm)
     if (comm->calls.mail.open != nullptr && comm->status == STATUS_OK) {
         const enum status status = mail_flush(&comm->calls.mail);
         if (status < 0)
-            (void)!comm_fail(comm, status);
+            (void)comm_fail(comm, status);
     }
     if (!comm->has_thread)
         return;

@@ -61,10 +61,10 @@ struct comm_request {
     size_t scratch;
 };
 
-enum status comm_open(const struct comm_request *request, struct comm **comm) MUST_CHECK;
+enum status comm_open(const struct comm_request *request, struct comm **comm);
 void comm_close(struct comm *comm); /* accepts NULL; abandons pending transfers */
 /* Advance running collectives as far as possible without blocking. Does nothing if there is a progress thread. */
-enum status comm_drive(struct comm *comm) MUST_CHECK;
+enum status comm_drive(struct comm *comm);
 bool comm_has_thread(const struct comm *comm);
 int comm_rank(const struct comm *comm);
 int comm_size(const struct comm *comm);
@@ -101,14 +101,14 @@ void comm_revoke(struct comm *comm);
 /* Allocate a zeroed, page-aligned vector. Workers of one node can read it without a copy if they share memory.
  * Collectives accept any other memory too. STATUS_NO_MEMORY reports the needed and available bytes. comm_free() or
  * comm_close() frees the vector. */
-enum status comm_alloc(struct comm *comm, size_t bytes, void **memory) MUST_CHECK;
+enum status comm_alloc(struct comm *comm, size_t bytes, void **memory);
 void comm_free(struct comm *comm, void *memory); /* accepts NULL; all workers must have finished using the memory */
 /* Let the node's workers read `memory` without a copy until comm_free(), which leaves it mapped. `memory` must be a
  * shared mapping of the first `bytes` of `fd` (else STATUS_USAGE). STATUS_UNAVAILABLE means that it stays private. */
-enum status comm_adopt(struct comm *comm, void *memory, size_t bytes, int fd) MUST_CHECK;
+enum status comm_adopt(struct comm *comm, void *memory, size_t bytes, int fd);
 
 /* Like comm_alloc() and comm_free(), for device memory. Returns STATUS_USAGE if the comm has no device. */
-enum status comm_device_alloc(struct comm *comm, size_t bytes, void **memory) MUST_CHECK;
+enum status comm_device_alloc(struct comm *comm, size_t bytes, void **memory);
 void comm_device_free(struct comm *comm, void *memory); /* queued device work on the memory must be complete */
 
 /* The team of all workers, owned by the comm. */
@@ -117,7 +117,7 @@ struct team *comm_world(struct comm *comm);
  * that share several teams must create them in the same order. At most 255 teams exist at once. Returns STATUS_USAGE
  * if a rank is out of range or repeated, or the caller is not listed. Destroy a team after its collectives and
  * before its comm. */
-enum status team_create(struct comm *comm, const int *ranks, int count, struct team **team) MUST_CHECK;
+enum status team_create(struct comm *comm, const int *ranks, int count, struct team **team);
 void team_destroy(struct team *team); /* accepts NULL */
 int team_rank(const struct team *team);
 
@@ -176,7 +176,7 @@ struct collective_traffic {
     struct codec_statistics wire; /* compression losses, summed over all encodings; zero if a device encodes */
 };
 
-enum status collective_create(const struct collective_request *request, struct collective **collective) MUST_CHECK;
+enum status collective_create(const struct collective_request *request, struct collective **collective);
 /* Accepts NULL. Destroying a running collective aborts it, and all later calls on the comm fail. */
 void collective_destroy(struct collective *collective);
 
@@ -188,7 +188,7 @@ void collective_destroy(struct collective *collective);
  * With on_device, call this from the thread that uses the compute queue. The run begins once the work now in that
  * queue is complete; other collectives continue meanwhile. After collective_test() or collective_wait() returns
  * STATUS_OK, new work in any queue sees the result. */
-enum status collective_start(struct collective *collective, const void *input, void *output) MUST_CHECK;
+enum status collective_start(struct collective *collective, const void *input, void *output);
 /* Start a run of a collective with `compressed` set. First `sent` becomes the input as the other workers decode it, or
  * a copy without a wire format. Then the workers' `sent` vectors are reduced into `output`. This also holds for one
  * worker. `sent` must not overlap the other buffers, and is in use until the run completes.
@@ -196,17 +196,16 @@ enum status collective_start(struct collective *collective, const void *input, v
  * `key` selects the elements of random-k. All workers pass the same key, and a new one for each step and bucket. The
  * collective keeps no state between runs, so checkpoints need nothing from it. */
 enum status collective_start_compressed(struct collective *collective, const void *input, void *output, void *sent,
-                                        uint64_t key) MUST_CHECK;
+                                        uint64_t key);
 /* Poll once. Returns STATUS_OK if the run is complete, otherwise STATUS_AGAIN. */
-enum status collective_test(struct collective *collective) MUST_CHECK;
+enum status collective_test(struct collective *collective);
 /* Block until the run is complete. Fails with STATUS_TIMEOUT, STATUS_PEER_LOST, STATUS_IO or STATUS_MISMATCH. A
  * mismatch message describes both workers' calls. After a failure the comm can only be closed. */
-enum status collective_wait(struct collective *collective) MUST_CHECK;
+enum status collective_wait(struct collective *collective);
 /* Like collective_wait(), but return when any of `count` >= 1 collectives of one comm is complete. */
-enum status collective_wait_any(struct collective *const *collectives, size_t count) MUST_CHECK;
+enum status collective_wait_any(struct collective *const *collectives, size_t count);
 /* Predict the bytes and messages that this worker sends in one run. `size` is the bytes per element on the wire. */
-enum status collective_due(const struct collective *collective, size_t size, size_t *bytes_sent,
-                           size_t *messages) MUST_CHECK;
+enum status collective_due(const struct collective *collective, size_t size, size_t *bytes_sent, size_t *messages);
 /* The bytes of scratch memory for `count` elements of `size` bytes, under the default scratch limit. */
 size_t collective_scratch(const struct shape *shape, size_t count, size_t size);
 void collective_traffic(const struct collective *collective, struct collective_traffic *traffic);

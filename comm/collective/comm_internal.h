@@ -44,7 +44,7 @@ static inline void comm_issue_end(struct comm *comm, uint64_t began_ns)
 }
 
 /* Return the stored failure, or STATUS_OK. */
-static inline MUST_CHECK enum status comm_failed(const struct comm *comm)
+static inline enum status comm_failed(const struct comm *comm)
 {
     return comm->status == STATUS_OK ? STATUS_OK : fail(comm->status, "%s", comm->message);
 }
@@ -53,10 +53,10 @@ static inline MUST_CHECK enum status comm_failed(const struct comm *comm)
 
 void comm_enter(struct comm *comm); /* takes the lock, which all other functions here require */
 void comm_leave(struct comm *comm); /* flushes messages, wakes the progress thread if needed, and unlocks */
-enum status comm_fail(struct comm *comm, enum status status);         /* stores the first failure; returns `status` */
-enum status comm_progress(struct comm *comm, bool *moved) MUST_CHECK; /* polls once */
+enum status comm_fail(struct comm *comm, enum status status); /* stores the first failure; returns `status` */
+enum status comm_progress(struct comm *comm, bool *moved);    /* polls once */
 /* One iteration of a blocking wait: poll, and if idle, check the deadline and back off. *idle starts at 0. */
-enum status comm_wait_step(struct comm *comm, unsigned *idle) MUST_CHECK;
+enum status comm_wait_step(struct comm *comm, unsigned *idle);
 /* True if `memory` is from comm_alloc(). Call this only on a comm that has a device. */
 bool comm_owns_host(const struct comm *comm, const void *memory);
 

@@ -72,7 +72,7 @@ struct device_queue *device_enqueue(struct device_link *link, enum side side)
 {
     struct device_side *s = &link->side[side];
     if (needs_event(link, side)) /* After a failure, the mark's users wait for later work too. */
-        (void)!mark_record(link, s->latest);
+        (void)mark_record(link, s->latest);
     s->number++;
     return s->queue;
 }

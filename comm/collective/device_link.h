@@ -80,8 +80,7 @@ struct device_link {
 
 /* Create the link. The caller must close *link even after a failure. If request->job is set and shared memory is in
  * use, all workers must call this together. They then test whether they can read each other's device memory. */
-enum status device_link_open(const struct comm_request *request, struct mail *mail,
-                             struct device_link **link) MUST_CHECK;
+enum status device_link_open(const struct comm_request *request, struct mail *mail, struct device_link **link);
 /* Drain the queues and release imported memory. Accepts NULL. Call before closing the transport. If `wait` is set,
  * give neighbours a short time to release their imports of our memory. */
 void device_link_release(struct device_link *link, bool wait);
@@ -94,21 +93,21 @@ struct device_queue *device_enqueue(struct device_link *link, enum side side);
 bool device_has_done(const struct device_link *link, enum side side, uint64_t number);
 
 /* Set a mark at the current end of a queue. Release the mark with device_mark_give(). */
-enum status device_mark_take(struct device_link *link, enum side side, struct device_mark **mark) MUST_CHECK;
+enum status device_mark_take(struct device_link *link, enum side side, struct device_mark **mark);
 /* Record an event (mark) in the queue that runs the model. Do not pass this mark to device_after(). */
-enum status device_mark_compute(struct device_link *link, struct device_mark **mark) MUST_CHECK;
+enum status device_mark_compute(struct device_link *link, struct device_mark **mark);
 void device_mark_give(struct device_link *link, struct device_mark *mark); /* accepts NULL */
 /* Ask the device once about the queue's waiting tasks, the first of which must not be known to be done. STATUS_OK means
  * that device_has_done() now holds for that one, and STATUS_AGAIN that nothing new is known. */
-enum status device_poll(struct device_link *link, enum side side) MUST_CHECK;
+enum status device_poll(struct device_link *link, enum side side);
 /* device_after() makes future work in queue `side` wait for `mark`, which may be NULL. device_after_all() makes it wait
  * for everything enqueued so far in queue `other`. */
-enum status device_after(struct device_link *link, enum side side, struct device_mark *mark) MUST_CHECK;
-enum status device_after_all(struct device_link *link, enum side side, enum side other) MUST_CHECK;
+enum status device_after(struct device_link *link, enum side side, struct device_mark *mark);
+enum status device_after_all(struct device_link *link, enum side side, enum side other);
 /* Suspend `task` until queue `side` has finished all work enqueued so far. */
-enum status device_wait_for(struct device_link *link, enum side side, struct task *task) MUST_CHECK;
+enum status device_wait_for(struct device_link *link, enum side side, struct task *task);
 
-enum status device_buffer_take(struct device_link *link, enum shelf shelf, struct device_buffer **buffer) MUST_CHECK;
+enum status device_buffer_take(struct device_link *link, enum shelf shelf, struct device_buffer **buffer);
 /* Recycle a buffer and take ownership of `mark`, the event after its last use. Pass NULL for an idle buffer. */
 void device_buffer_give(struct device_link *link, struct device_buffer *buffer, struct device_mark *mark);
 
@@ -116,7 +115,7 @@ void device_buffer_give(struct device_link *link, struct device_buffer *buffer, 
 
 /* Allocate device memory and, if possible, share it with this node's workers. Only a limited number of allocations can
  * be shared. Set `buffers` for internal buffers, which have a reserved quota. */
-enum status device_memory_alloc(struct device_link *link, size_t bytes, bool buffers, void **memory) MUST_CHECK;
+enum status device_memory_alloc(struct device_link *link, size_t bytes, bool buffers, void **memory);
 void device_memory_free(struct device_link *link, void *memory);
 bool device_memory_owns(const struct device_link *link, const void *memory); /* accepts interior pointers */
 void device_memory_close(struct device_link *link);                          /* frees all vectors */
@@ -124,6 +123,6 @@ void device_unshare(struct device_link *link, bool wait);
 
 /* --- device_probe.c --- */
 
-enum status device_share(struct device_link *link) MUST_CHECK; /* tests CUDA IPC; sets link->shares and link->no_ipc */
+enum status device_share(struct device_link *link); /* tests CUDA IPC; sets link->shares and link->no_ipc */
 
 #endif

@@ -82,46 +82,45 @@ static inline enum status task_finish(struct collective *c, struct task *task)
 void table_add(struct collective *c, struct task *task);
 bool is_eager(const struct collective *c, int peer, size_t bytes);
 /* Send from host memory. For a device vector, the action must forward kept bytes. */
-enum status start_send(struct collective *c, const struct action *action) MUST_CHECK;
+enum status start_send(struct collective *c, const struct action *action);
 /* Send the task's segment as soon as the receiver's grant (clear-to-send) has arrived. */
-enum status await_grant(struct collective *c, struct task *task) MUST_CHECK;
-enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref) MUST_CHECK;
+enum status await_grant(struct collective *c, struct task *task);
+enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref);
 /* Call this after reading a neighbour's memory. It fails if the neighbour may have reused that memory. */
-enum status check_sender(const struct collective *c, int peer) MUST_CHECK;
-enum status acknowledge(struct collective *c, const struct task *task) MUST_CHECK;
+enum status check_sender(const struct collective *c, int peer);
+enum status acknowledge(struct collective *c, const struct task *task);
 /* Record that the data for a RECV_REDUCE has arrived. The task stays in c->table until the reduction runs. */
 void operand_arrived(struct collective *c, struct task *task);
-enum status new_task(struct collective *c, enum task_kind kind, const struct action *action,
-                     struct task **task) MUST_CHECK;
+enum status new_task(struct collective *c, enum task_kind kind, const struct action *action, struct task **task);
 
 /* --- executor_device.c: the counterparts for device vectors --- */
-enum status device_start(struct collective *c) MUST_CHECK;
+enum status device_start(struct collective *c);
 bool device_orphan(struct collective *c); /* like mail_orphan(), for tasks that wait for the device */
-enum status device_compute(struct collective *c, struct chain *chain) MUST_CHECK; /* also releases the chain's tasks */
-enum status device_local(struct collective *c, const struct action *action) MUST_CHECK;
+enum status device_compute(struct collective *c, struct chain *chain); /* also releases the chain's tasks */
+enum status device_local(struct collective *c, const struct action *action);
 /* Enqueue what wire_state_keep_error() computes on the host. The action is not completed. */
-enum status device_keep_error(struct collective *c, const struct action *action) MUST_CHECK;
-enum status device_start_send(struct collective *c, const struct action *action) MUST_CHECK;
+enum status device_keep_error(struct collective *c, const struct action *action);
+enum status device_start_send(struct collective *c, const struct action *action);
 /* Fetch the values of a send that encodes pages, or of an OP_SCALE with a coding, for the host to encode. */
-enum status device_fetch(struct collective *c, const struct action *action) MUST_CHECK;
+enum status device_fetch(struct collective *c, const struct action *action);
 /* Decode a message with pages into pinned memory, and pass the values to the device. */
-enum status device_decode(struct collective *c, struct task *task, const void *bytes, bool offered) MUST_CHECK;
-enum status device_granted(struct collective *c, struct task *task) MUST_CHECK;
-enum status device_deliver(struct collective *c, struct task *task, const void *payload, size_t bytes) MUST_CHECK;
+enum status device_decode(struct collective *c, struct task *task, const void *bytes, bool offered);
+enum status device_granted(struct collective *c, struct task *task);
+enum status device_deliver(struct collective *c, struct task *task, const void *payload, size_t bytes);
 /* Copy a segment from the sender's memory. `data` is device memory if `from_device` is set, else pinned memory. */
-enum status device_take_offer(struct collective *c, struct task *task, const void *data, bool from_device) MUST_CHECK;
+enum status device_take_offer(struct collective *c, struct task *task, const void *data, bool from_device);
 /* Call this right after failing to map the sender's device memory. It warns with status_message() and asks the sender
  * to use pinned host memory from now on. */
-enum status device_refuse_offer(struct collective *c, struct task *task) MUST_CHECK;
+enum status device_refuse_offer(struct collective *c, struct task *task);
 /* Resend a segment through pinned memory. The caller must first remove the task from c->offers. */
-enum status device_refused(struct collective *c, struct task *task) MUST_CHECK;
+enum status device_refused(struct collective *c, struct task *task);
 /* Copy an operand out of the sender's memory. The caller has removed the task from `c->borrowed`. */
-enum status device_copy_borrowed(struct collective *c, struct task *task) MUST_CHECK;
+enum status device_copy_borrowed(struct collective *c, struct task *task);
 void device_acknowledged(struct collective *c, struct task *task);
-enum status device_received(struct collective *c, struct task *task) MUST_CHECK; /* a network receive completed */
+enum status device_received(struct collective *c, struct task *task); /* a network receive completed */
 bool device_is_behind(const struct collective *c); /* true if too many tasks are waiting for the device */
 /* Call when the schedule is complete. Returns STATUS_AGAIN until the queued device work is complete too. */
-enum status device_close(struct collective *c) MUST_CHECK;
+enum status device_close(struct collective *c);
 
 #pragma GCC visibility pop
 

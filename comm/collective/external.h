@@ -48,10 +48,9 @@ const char *external_manager(void);
 /* Load an MPI module and initialise MPI; collective. Returns STATUS_UNAVAILABLE if the module is missing, has the wrong
  * version or fails to initialise. Close with external_close(). With `threads`, a second thread may make the calls of
  * external_allreduce() while the first one uses the job. Some MPIs are slower in that mode. */
-enum status external_open(const char *stem, bool threads, struct external_library **library) MUST_CHECK;
+enum status external_open(const char *stem, bool threads, struct external_library **library);
 /* Create a job on top of an MPI library. Call job_destroy() before closing the library. */
-enum status external_job(struct external_library *library, const struct job_options *options,
-                         struct job **job) MUST_CHECK;
+enum status external_job(struct external_library *library, const struct job_options *options, struct job **job);
 /* Called with status_message() set, from any thread, if NCCL fails or misses the job's deadline. NCCL then holds the
  * calling thread or its queue, and even freeing memory would block. The callback must report and _exit(). */
 typedef void external_stuck_fn(struct job *job, enum status status);
@@ -65,19 +64,18 @@ struct external_watchers {
  * NCCL loads its kernels and connects the GPUs in its initialisation and its first allreduce, which has taken 55 s on a
  * DGX B200 (NVIDIA/nccl#1646). So each of the two gets five minutes, unless the job's deadline is below its default. */
 enum status external_join(const char *stem, struct job *job, struct device *device, struct external_watchers watchers,
-                          struct external_library **library) MUST_CHECK;
+                          struct external_library **library);
 /* With MPI this is a blocking call on host buffers, and `queue` is NULL. With NCCL it takes device buffers and is
  * enqueued on `queue`. `input` may equal `output`. Returns STATUS_IO for library errors and unsupported types. */
 enum status external_allreduce(struct external_library *library, const void *input, void *output, size_t count,
-                               enum dtype dtype, enum reduce_op op, struct device_queue *queue) MUST_CHECK;
+                               enum dtype dtype, enum reduce_op op, struct device_queue *queue);
 /* True for NCCL. Its algorithms that add in the switch (NVLS) accept sums but no averages, so training asks it for the
  * sum, as PyTorch's DDP does. Accepts NULL. */
 bool external_prefers_sums(const struct external_library *library);
 /* Query an event of the device while the library has work there. Returns STATUS_AGAIN until the event is complete. */
-enum status external_query(struct external_library *library, struct device_event *event) MUST_CHECK;
+enum status external_query(struct external_library *library, struct device_event *event);
 /* Wait until one of the events is complete; `other` may be NULL. A dead peer, an error or the deadline calls `stuck`. */
-enum status external_wait(struct external_library *library, struct device_event *event,
-                          struct device_event *other) MUST_CHECK;
+enum status external_wait(struct external_library *library, struct device_event *event, struct device_event *other);
 bool external_allows_thread(const struct external_library *library); /* `threads` of external_open() */
 double external_deadline(const struct external_library *library);    /* that of its job, in seconds */
 void external_describe(const struct external_library *library, struct text *text);

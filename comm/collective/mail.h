@@ -108,30 +108,30 @@ static inline size_t eager_most(const struct mail *mail, int peer)
 
 /* The caller must zero `mail` and set mail->transport first. Call mail_close() even if mail_open() fails. mail_close()
  * also closes the transport. */
-enum status mail_open(struct mail *mail, size_t segment) MUST_CHECK;
+enum status mail_open(struct mail *mail, size_t segment);
 void mail_close(struct mail *mail);
 
 /* Get an unused task. Error paths need not recycle it, because mail_close() frees all tasks. */
-enum status task_take(struct mail *mail, enum task_kind kind, struct task **task) MUST_CHECK;
+enum status task_take(struct mail *mail, enum task_kind kind, struct task **task);
 void task_give(struct mail *mail, struct task *task); /* recycles the task and its buffers */
-enum status small_take(struct mail *mail, void **buffer) MUST_CHECK;
+enum status small_take(struct mail *mail, void **buffer);
 /* Get a buffer for one segment. If shared memory is in use, other workers on this node can read the buffer. */
-enum status bounce_take(struct mail *mail, void **buffer) MUST_CHECK;
+enum status bounce_take(struct mail *mail, void **buffer);
 /* Post a send or receive, or queue it if the transport is full. */
-enum status task_submit(struct mail *mail, struct task *task) MUST_CHECK;
+enum status task_submit(struct mail *mail, struct task *task);
 
 /* Send a copy of a small message, filling in header->source and header->bytes. `owner` may be NULL.
  * Network messages with the same owner and peer are batched until mail_flush(). */
 enum status mail_send(struct mail *mail, struct task_owner *owner, int peer, struct wire_header *header,
-                      const void *payload, size_t bytes) MUST_CHECK;
-enum status mail_grant(struct mail *mail, const struct task *receive) MUST_CHECK;
-enum status mail_flush(struct mail *mail) MUST_CHECK;
+                      const void *payload, size_t bytes);
+enum status mail_grant(struct mail *mail, const struct task *receive);
+enum status mail_flush(struct mail *mail);
 
 /* Post queued tasks until the transport is full. Sets *moved if any was posted. */
-enum status mail_post_receives(struct mail *mail, bool *moved) MUST_CHECK;
-enum status mail_post_sends(struct mail *mail, bool *moved) MUST_CHECK;
+enum status mail_post_receives(struct mail *mail, bool *moved);
+enum status mail_post_sends(struct mail *mail, bool *moved);
 /* Update the queues and counters after the transport has completed `task`. Returns the transfer's error, if any. */
-enum status mail_completed(struct mail *mail, struct task *task) MUST_CHECK;
+enum status mail_completed(struct mail *mail, struct task *task);
 /* Detach all tasks from `owner` before it is destroyed, and cancel posted receives among them. True if any existed. */
 bool mail_orphan(struct mail *mail, const struct task_owner *owner);
 /* Like mail_orphan(), but only for the tasks in `list`. */
@@ -140,9 +140,8 @@ bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_o
 #pragma GCC visibility pop
 
 /* Like mail_send(), but builds the header from `owner`, `class` and `action`. It is inline to reduce latency. */
-static inline MUST_CHECK enum status mail_send_for(struct mail *mail, struct task_owner *owner, int peer,
-                                                   enum wire_class class, const struct action *action,
-                                                   const void *payload, size_t bytes)
+static inline enum status mail_send_for(struct mail *mail, struct task_owner *owner, int peer, enum wire_class class,
+                                        const struct action *action, const void *payload, size_t bytes)
 {
     struct wire_header header = {.class = (uint8_t) class,
                                  .team = owner->team,

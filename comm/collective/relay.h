@@ -15,12 +15,12 @@
 #pragma GCC visibility push(hidden)
 
 /* Set c->relay.possible if the collective can run as a relay. Both workers get the same answer. */
-enum status relay_plan(struct collective *c) MUST_CHECK;
+enum status relay_plan(struct collective *c);
 /* Start a run. It becomes a relay if either worker has `wanted` set. Otherwise c->relay.state turns to RELAY_OFF when
  * the peer's first message arrives, and the caller interprets the schedule. */
-enum status relay_start(struct collective *c, bool wanted) MUST_CHECK;
+enum status relay_start(struct collective *c, bool wanted);
 /* Handle a message of this run while c->relay.state is not RELAY_OFF. The caller has checked its hash. */
-enum status relay_arrived(struct collective *c, const struct wire_header *header, const void *payload) MUST_CHECK;
+enum status relay_arrived(struct collective *c, const struct wire_header *header, const void *payload);
 bool relay_is_complete(const struct collective *c);
 void relay_release(struct collective *c); /* recycles the buffer of an unfinished run */
 

@@ -10,12 +10,12 @@
 #pragma GCC visibility push(hidden)
 
 /* These two work on the collective's side, host or device. They take the communicator's lock. */
-enum status scratch_allocate(const struct collective *c, size_t bytes, void **memory) MUST_CHECK;
+enum status scratch_allocate(const struct collective *c, size_t bytes, void **memory);
 void scratch_free(const struct collective *c, void *memory);
 
 /* Point c->scratch to c->lent_bytes bytes that no running collective uses. Call this without the lock, just before the
  * start. It does nothing if c->lent_bytes is 0. */
-enum status scratch_borrow(struct collective *c) MUST_CHECK;
+enum status scratch_borrow(struct collective *c);
 /* Forget a collective that is being destroyed. Memory that is still `in_use` is never lent again. Needs the lock. */
 void scratch_return(const struct collective *c, bool in_use);
 /* Free the list of loans. comm_close() frees their memory with all other buffers. */

@@ -16,16 +16,15 @@
 struct slices;
 
 /* Compute the scratch memory needed if each slice has `slice` elements. Returns STATUS_NO_MEMORY on overflow. */
-enum status slices_scratch(const struct shape *shape, size_t count, size_t size, size_t slice,
-                           size_t *bytes) MUST_CHECK;
+enum status slices_scratch(const struct shape *shape, size_t count, size_t size, size_t slice, size_t *bytes);
 
 /* Cut params->count elements into slices of `slice` elements each. `slice` must be positive unless the vector is empty.
  * `shape` must outlive *slices. Returns the same errors as progression_create(). */
 enum status slices_create(const struct shape *shape, int rank, const struct progression_params *params, size_t slice,
-                          struct slices **slices) MUST_CHECK;
+                          struct slices **slices);
 void slices_destroy(struct slices *slices); /* accepts NULL */
 void slices_restart(struct slices *slices);
-enum status slices_next(struct slices *slices, struct action *action) MUST_CHECK;
+enum status slices_next(struct slices *slices, struct action *action);
 void slices_complete(struct slices *slices, const struct action *action);
 /* Return the offset in the vector of the data that an action sends or writes, even if it lies in scratch memory. */
 size_t slices_position(const struct slices *slices, const struct action *action);

@@ -22,7 +22,7 @@ struct wire_pages {
 /* Allocate the store for a vector of `count` elements and `scratch` more. Only a worker that calls wire_pages_stage()
  * on its input needs `with_input`. */
 enum status wire_pages_allocate(struct wire_pages *pages, struct region *memory, size_t count, size_t scratch,
-                                bool with_input) MUST_CHECK;
+                                bool with_input);
 
 /* Write the message of a send with CODING_BYTES, and return its length. Here and below, `position` is the offset of the
  * segment in the vector (slices_position()). */
@@ -33,13 +33,13 @@ void wire_pages_stage(const struct wire_pages *pages, struct action *send, size_
 /* Decode a message, whose length the caller has checked, and keep its bytes if the op asks for it. Corrupt bytes
  * can give STATUS_FORMAT. */
 enum status wire_pages_receive(const struct wire_pages *pages, const struct action *receive, const void *bytes,
-                               float *values) MUST_CHECK;
+                               float *values);
 /* sums = addends + the decoded message, divided if the op completes a mean. `sums` may be `addends`. */
 enum status wire_pages_add(const struct wire_pages *pages, const struct action *reduce, const void *bytes,
-                           const float *addends, float *sums) MUST_CHECK;
+                           const float *addends, float *sums);
 /* Perform an OP_SCALE with a coding. It writes `to`, which may be `from`, only if it has CODING_KEEPS. */
 enum status wire_pages_round(const struct wire_pages *pages, const struct action *round, size_t position,
-                             const float *from, float *to) MUST_CHECK;
+                             const float *from, float *to);
 /* Copy the bytes of an OP_COPY with CODING_KEEPS. The caller copies the values. */
 void wire_pages_copy(const struct wire_pages *pages, const struct action *copy);
 

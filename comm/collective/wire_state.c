@@ -65,7 +65,7 @@ enum status wire_state_create(const struct collective_request *request, int rank
     TRY(choose_shape(state, request, rank));
     state->half = DTYPE_F32;
     if (by_element)
-        (void)!dtype_parse(format->codec->name, &state->half);
+        (void)dtype_parse(format->codec->name, &state->half);
     TRY(choose_segment(state, segment));
     TRY(NEW_IN(&state->region, state->buffer, segment));
     if (wire_format_has_pages(format))

@@ -31,26 +31,24 @@ struct wire_state {
 /* Create *state, unless the request needs no compression. Call wire_state_destroy() even after a failure. `rank` is the
  * rank in the team, and `segment` is in bytes. Returns STATUS_REFUSED if the format does not support the request. */
 enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
-                              struct wire_state **state) MUST_CHECK;
+                              struct wire_state **state);
 void wire_state_destroy(struct wire_state *state);           /* accepts NULL */
 const char *wire_state_name(const struct wire_state *state); /* "" for NULL */
 /* Prepare one worker's state for a format with pages. `scratch` is the number of elements of its scratch memory. The
  * store belongs to `state`. */
 enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
-                                  struct wire_pages *pages) MUST_CHECK;
+                                  struct wire_pages *pages);
 /* The remaining functions are for formats without pages. */
 /* Encode the segment that starts at element `offset` of the vector. Returns the encoded length in bytes. */
 size_t wire_state_encode(struct wire_state *state, const float *values, size_t offset, size_t count, void *bytes);
 /* Encode `from` and decode it into `to`, so that the sender holds the same values as its receivers. This implements
  * OP_ROUND_SOURCE. The two buffers must be identical or must not overlap. */
-enum status wire_state_round(struct wire_state *state, float *to, const float *from, size_t offset,
-                             size_t count) MUST_CHECK;
+enum status wire_state_round(struct wire_state *state, float *to, const float *from, size_t offset, size_t count);
 /* Store in `to` what an op with OP_SPARE or OP_REPAY makes of the segment `from`, before it adds any message. The two
  * buffers must be identical or must not overlap. */
 enum status wire_state_keep_error(struct wire_state *state, const struct op *op, float *to, const float *from,
-                                  size_t offset, size_t count) MUST_CHECK;
+                                  size_t offset, size_t count);
 /* Round a whole vector of `count` elements, cut into the same slices, chunks and segments as its messages. */
-enum status wire_state_round_all(struct wire_state *state, float *to, const float *from, size_t count,
-                                 size_t slice) MUST_CHECK;
+enum status wire_state_round_all(struct wire_state *state, float *to, const float *from, size_t count, size_t slice);
 
 #endif

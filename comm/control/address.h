@@ -12,14 +12,14 @@
 enum { ADDRESS_HOST_BYTES = 256, ADDRESS_BYTES = ADDRESS_HOST_BYTES + 16 };
 
 /* Format an address into a buffer of ADDRESS_BYTES. */
-enum status address_print(const char *host, int port, char *address) MUST_CHECK;
+enum status address_print(const char *host, int port, char *address);
 /* Split "HOST:PORT" and strip IPv6 brackets. `host` must hold ADDRESS_HOST_BYTES. `what` prefixes error messages. */
-enum status address_split(const char *what, const char *address, char *host, int *port) MUST_CHECK;
+enum status address_split(const char *what, const char *address, char *host, int *port);
 /* Format a socket's peer or local address, or "?" on failure. */
 void address_of(int fd, bool other_end, char *address);
 
 /* Release *list with freeaddrinfo(). Returns STATUS_UNAVAILABLE if the name does not resolve. */
-enum status address_resolve(const char *host, int port, struct addrinfo **list) MUST_CHECK;
+enum status address_resolve(const char *host, int port, struct addrinfo **list);
 bool address_is_loopback(const struct sockaddr *address);
 
 /* Open a non-blocking listening socket. Returns 0 or an errno value. */

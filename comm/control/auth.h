@@ -14,7 +14,7 @@
 enum { AUTH_MAC_BYTES = 32, AUTH_NONCE_BYTES = 32, AUTH_TOKEN_BYTES = 16 };
 
 /* Fresh random bytes from the kernel: nonces, tokens. */
-enum status auth_random(unsigned char *bytes, size_t count) MUST_CHECK;
+enum status auth_random(unsigned char *bytes, size_t count);
 /* Derive a token from a secret of any length. */
 void auth_token(const char *secret, unsigned char token[AUTH_TOKEN_BYTES]);
 

@@ -14,7 +14,7 @@ struct blob {
 };
 
 /* Create a frame whose payload is `payload` bytes long and zeroed. The caller holds one reference. */
-enum status blob_create(struct blob **blob, enum control_type type, size_t payload) MUST_CHECK;
+enum status blob_create(struct blob **blob, enum control_type type, size_t payload);
 unsigned char *blob_payload(struct blob *blob);
 void blob_release(struct blob *blob); /* drops one reference; accepts NULL */
 

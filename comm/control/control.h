@@ -106,14 +106,14 @@ struct control_frame {
 
 /* Returns STATUS_OK for a complete frame, STATUS_AGAIN for a partial one, and STATUS_PEER_LOST at EOF. An unknown type
  * or a payload above `limit` is STATUS_FORMAT. May also return STATUS_IO or STATUS_NO_MEMORY. */
-enum status control_read(struct control_reader *reader, int fd, size_t limit, struct control_frame *frame) MUST_CHECK;
+enum status control_read(struct control_reader *reader, int fd, size_t limit, struct control_frame *frame);
 void control_reader_release(struct control_reader *reader);
 
 void control_header(unsigned char header[CONTROL_HEADER_BYTES], enum control_type type, size_t payload);
 
 /* Start a thread with all signals blocked. *wake is a new eventfd for waking the thread. The caller must close *wake
  * unless the value is negative. */
-enum status control_thread_start(pthread_t *thread, int *wake, void *(*run)(void *), void *argument) MUST_CHECK;
+enum status control_thread_start(pthread_t *thread, int *wake, void *(*run)(void *), void *argument);
 
 /* Returns true for the errors that a dead or hung worker causes. */
 bool control_is_loss(enum status status);
@@ -139,25 +139,25 @@ struct control_process control_process_get(const unsigned char *bytes);
 
 /* The payload has CONTROL_CHALLENGE_BYTES. Decoding returns STATUS_FORMAT for another protocol version. */
 void control_challenge_put(unsigned char *payload, const unsigned char nonce[AUTH_NONCE_BYTES]);
-enum status control_challenge_get(const struct control_frame *frame, unsigned char nonce[AUTH_NONCE_BYTES]) MUST_CHECK;
+enum status control_challenge_get(const struct control_frame *frame, unsigned char nonce[AUTH_NONCE_BYTES]);
 
 /* Encode HELLO into a buffer of CONTROL_HELLO_BYTES and return its length. `nonce` is the server's. */
 size_t control_hello_put(unsigned char *payload, const struct control_hello *hello,
                          const unsigned char token[CONTROL_TOKEN_BYTES], const unsigned char nonce[AUTH_NONCE_BYTES]);
 /* Returns STATUS_FORMAT for a malformed frame. Returns STATUS_REFUSED for a wrong token, but still fills *hello. */
 enum status control_hello_get(const struct control_frame *frame, const unsigned char token[CONTROL_TOKEN_BYTES],
-                              const unsigned char nonce[AUTH_NONCE_BYTES], struct control_hello *hello) MUST_CHECK;
+                              const unsigned char nonce[AUTH_NONCE_BYTES], struct control_hello *hello);
 
 /* Encode an error for ABORT or STOP, truncating long texts. Returns the length, at most 4 + CONTROL_TEXT_BYTES. */
 size_t control_text_put(unsigned char *payload, enum status status, const char *text);
 /* Decode an error. `text` must hold CONTROL_TEXT_BYTES + 1 bytes. Invalid error codes decode as STATUS_INTERNAL. */
-enum status control_text_get(const unsigned char *payload, size_t length, enum status *status, char *text) MUST_CHECK;
+enum status control_text_get(const unsigned char *payload, size_t length, enum status *status, char *text);
 
 /* Encode as lowercase hexadecimal. `text` needs 2 * count + 1 bytes. */
 void control_hex_put(const unsigned char *bytes, size_t count, char *text);
 /* Returns the number of bytes decoded, or -1 if the text is invalid or encodes more than `most`. */
 int control_hex_get(const char *text, unsigned char *bytes, size_t most);
 void control_token_text(const unsigned char token[CONTROL_TOKEN_BYTES], char text[CONTROL_TOKEN_TEXT]);
-enum status control_token_parse(const char *text, unsigned char token[CONTROL_TOKEN_BYTES]) MUST_CHECK;
+enum status control_token_parse(const char *text, unsigned char token[CONTROL_TOKEN_BYTES]);
 
 #endif

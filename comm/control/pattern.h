@@ -40,8 +40,7 @@ void pattern_combine(struct pattern pattern, const unsigned char *all, int worke
 /* Returns true if the server sends the result through pattern_compress(). `bytes` is the size of a contribution. */
 bool pattern_compresses(struct pattern pattern, size_t bytes);
 /* The caller frees *compressed. Fails only for lack of memory. */
-enum status pattern_compress(const unsigned char *all, size_t bytes, unsigned char **compressed,
-                             size_t *length) MUST_CHECK;
+enum status pattern_compress(const unsigned char *all, size_t bytes, unsigned char **compressed, size_t *length);
 /* Returns false unless the data, which came from the network, gives exactly `bytes`. */
 bool pattern_expand(const unsigned char *compressed, size_t length, void *all, size_t bytes);
 

@@ -23,6 +23,6 @@ int rank_in_job(struct rank_names names, int rank);
 /* Return the same as a decimal text, which lives until the end of the caller's expression. */
 struct rank_name rank_name(struct rank_names names, int rank);
 /* Return STATUS_USAGE if a job rank is negative or repeated. */
-enum status rank_names_check(struct rank_names names) MUST_CHECK;
+enum status rank_names_check(struct rank_names names);
 
 #endif

@@ -47,7 +47,7 @@ struct election_request {
 struct election;
 
 /* Listen, and start the monitor thread. Returns STATUS_UNAVAILABLE if one of the ports is taken. */
-enum status election_open(const struct election_request *request, struct election **election) MUST_CHECK;
+enum status election_open(const struct election_request *request, struct election **election);
 void election_close(struct election *election); /* accepts NULL */
 
 /* ---- forming a generation ---- */
@@ -58,7 +58,7 @@ void election_begin(struct election *election, uint64_t freshness);
 /* Wait until this site is a member of a new generation. The caller must then pass *generation to job_join(), which
  * takes ownership of its listener. Returns STATUS_AGAIN after `seconds`, and STATUS_REFUSED if this site does not belong
  * to the job. */
-enum status election_await(struct election *election, double seconds, struct job_generation *generation) MUST_CHECK;
+enum status election_await(struct election *election, double seconds, struct job_generation *generation);
 /* Returns true if a job runs without this site, and nothing is known that would keep it from admitting the site. */
 bool election_is_welcome(struct election *election);
 /* Append what the site is waiting for, in words that follow "waits for", and return the cure. */

@@ -75,7 +75,7 @@ bool message_send(int fd, const unsigned char token[AUTH_TOKEN_BYTES], struct me
 /* Read what has arrived, without a wait. Returns STATUS_AGAIN until the message is complete, and STATUS_PEER_LOST, without
  * a text, if the connection ends before that. Of a stranger's message, only the greeting is valid. */
 enum status message_receive(int fd, const unsigned char token[AUTH_TOKEN_BYTES], const struct message *own,
-                            struct inbox *inbox) MUST_CHECK;
+                            struct inbox *inbox);
 /* A stranger has another token or another release. */
 bool message_is_from_stranger(const struct message *own, const struct inbox *inbox);
 

@@ -93,7 +93,7 @@ static inline bool is_member(const struct site_status *status)
 /* ---- monitor.c; the caller of these three does not need the lock ---- */
 
 /* Start the thread. The monitor owns `listener`, even after a failure. Call monitor_stop() in either case. */
-enum status monitor_start(struct election *election, int listener) MUST_CHECK;
+enum status monitor_start(struct election *election, int listener);
 void monitor_wake(const struct monitor *monitor); /* makes the thread call voting_decide() at once */
 void monitor_stop(struct monitor *monitor);       /* accepts NULL */
 

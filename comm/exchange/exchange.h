@@ -44,7 +44,7 @@ struct exchanges;
 
 /* Collective. The request's `spec`, `plan`, `bucket` and `wire` must outlive the exchanges. Returns STATUS_REFUSED if the
  * algorithm does not support the worker count or the wire format. */
-enum status exchanges_create(const struct exchange_request *request, struct exchanges **exchanges) MUST_CHECK;
+enum status exchanges_create(const struct exchange_request *request, struct exchanges **exchanges);
 void exchanges_destroy(struct exchanges *exchanges); /* accepts NULL */
 
 /* Append to `text` the algorithms that a selector such as --allreduce=auto chose for the first step's buckets. */
@@ -61,12 +61,12 @@ const struct bucket *exchanges_buckets(const struct exchanges *exchanges, size_t
 
 /* Start an agenda's exchange of one bucket. `arena` maps the task's arena numbers to memory. On a GPU the exchange is
  * ordered after the work enqueued so far, and before the work enqueued after exchanges_poll() has returned the task. */
-enum status exchanges_start(struct exchanges *exchanges, const struct act_task *task, float *const *arena) MUST_CHECK;
+enum status exchanges_start(struct exchanges *exchanges, const struct act_task *task, float *const *arena);
 /* Get a finished task, or return STATUS_AGAIN. The buckets of an act finish in order. Returns STATUS_INTERNAL if the
  * bytes sent differ from the number that the schedule predicts. */
-enum status exchanges_poll(struct exchanges *exchanges, struct act_task *task) MUST_CHECK;
+enum status exchanges_poll(struct exchanges *exchanges, struct act_task *task);
 /* Block until exchanges_poll() has a task to return. */
-enum status exchanges_wait(struct exchanges *exchanges) MUST_CHECK;
+enum status exchanges_wait(struct exchanges *exchanges);
 
 /* Return true if the transport might still access an exchanged vector, which must then not be freed. */
 bool exchanges_in_flight(const struct exchanges *exchanges);
@@ -95,7 +95,7 @@ struct exchange_tally {
     uint64_t inside_ns;  /* the part of blocked_ns that was spent inside backend->step() */
 };
 /* Store the totals of the step that ends at `now_ns` in *tally, and reset the counters for the next step. */
-enum status exchanges_take(struct exchanges *exchanges, uint64_t now_ns, struct exchange_tally *tally) MUST_CHECK;
+enum status exchanges_take(struct exchanges *exchanges, uint64_t now_ns, struct exchange_tally *tally);
 /* Discard the tally and start a new one at `now_ns`. */
 void exchanges_mark(struct exchanges *exchanges, uint64_t now_ns);
 
@@ -106,23 +106,21 @@ uint64_t exchanges_inside_ns(const struct exchanges *exchanges);
 struct codec_statistics exchanges_wire(const struct exchanges *exchanges);
 
 /* The blocking sum of --bn=sync, as a callback on the exchanges. It adds to the tally's times, but not to its bytes. */
-enum status exchanges_add(void *context, double *values, size_t count) MUST_CHECK;
+enum status exchanges_add(void *context, double *values, size_t count);
 
 /* Collective. Average a vector in place, with identical bits on all workers. The exchange_tally does not count this
  * call. `what` names the call in error messages. */
-enum status exchanges_mean(struct exchanges *exchanges, const char *what, float *vector, size_t count) MUST_CHECK;
+enum status exchanges_mean(struct exchanges *exchanges, const char *what, float *vector, size_t count);
 /* Like exchanges_mean(), for the sum. */
-enum status exchanges_total(struct exchanges *exchanges, const char *what, float *vector, size_t count) MUST_CHECK;
+enum status exchanges_total(struct exchanges *exchanges, const char *what, float *vector, size_t count);
 
 /* Blocking calls for all members of a meeting or a join. Average a model-sized vector among them. With `latest`, copy it
  * from the source to the members that are behind. */
-enum status exchanges_meet(struct exchanges *exchanges, const struct meetings_entry *entry, bool latest,
-                           float *vector) MUST_CHECK;
+enum status exchanges_meet(struct exchanges *exchanges, const struct meetings_entry *entry, bool latest, float *vector);
 /* Copy `state` from the source to the members that are behind. The exchange_tally does not count this call. */
 enum status exchanges_copy_state(struct exchanges *exchanges, const struct meetings_entry *entry, float *state,
-                                 size_t count) MUST_CHECK;
+                                 size_t count);
 /* The same for a number in host memory. */
-enum status exchanges_copy_count(struct exchanges *exchanges, const struct meetings_entry *entry,
-                                 uint64_t *count) MUST_CHECK;
+enum status exchanges_copy_count(struct exchanges *exchanges, const struct meetings_entry *entry, uint64_t *count);
 
 #endif

@@ -34,20 +34,20 @@ struct exchange_calls {
 
 /* Return the period of a route's graph, or 0 if it is too long to cache. */
 size_t exchange_cached_period(const struct plan_route *route);
-enum status exchange_calls_open(struct exchange_calls *calls, struct region *memory) MUST_CHECK;
+enum status exchange_calls_open(struct exchange_calls *calls, struct region *memory);
 void exchange_calls_clear(const struct exchange_calls *calls); /* releases all collectives */
 /* Find the collective of bucket `b` in a turn of route `r`, or build it from the request's team, name, wire format, residual and device. */
 enum status exchange_calls_find(const struct exchange_calls *calls, size_t r, uint64_t turn, size_t b,
-                                struct collective_request request, struct exchange_call **call) MUST_CHECK;
+                                struct collective_request request, struct exchange_call **call);
 /* Start the task's call on the whole vectors `from`, `to` and `sent` (or NULL). See plan_route_key() for `runs`. */
 enum status exchange_calls_start(const struct exchange_calls *calls, size_t r, const struct act_task *task,
-                                 const struct exchange_call *call, float *const vector[3], uint32_t *runs) MUST_CHECK;
+                                 const struct exchange_call *call, float *const vector[3], uint32_t *runs);
 
 /* Run call->shape once on `request.count` floats. If the running collective fails, set *lost, which may be NULL. */
 enum status exchange_call_run(struct comm *comm, struct collective_request request, struct exchange_call *call,
-                              const float *input, float *output, bool *lost) MUST_CHECK;
+                              const float *input, float *output, bool *lost);
 /* Get the traffic of a finished call. Returns STATUS_INTERNAL if its bytes differ from the schedule's. */
-enum status exchange_call_traffic(const struct exchange_call *call, struct collective_traffic *traffic) MUST_CHECK;
+enum status exchange_call_traffic(const struct exchange_call *call, struct collective_traffic *traffic);
 void exchange_call_release(struct exchange_call *call);
 
 #endif

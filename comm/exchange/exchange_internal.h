@@ -64,6 +64,6 @@ struct exchanges {
 /* Add an interval to tally.flight_ns, counting overlaps once. Callers must add intervals in order of start time. */
 void exchanges_count_flight(struct exchanges *exchanges, uint64_t from_ns, uint64_t to_ns);
 /* Add to tally.flight_ns the time of all buckets that exchanges_poll() has not returned yet. */
-enum status exchanges_count_running(struct exchanges *exchanges, uint64_t now_ns) MUST_CHECK;
+enum status exchanges_count_running(struct exchanges *exchanges, uint64_t now_ns);
 
 #endif

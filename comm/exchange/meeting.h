@@ -29,6 +29,6 @@ struct meeting {
  * `member` must have room for all workers. Set `spares` and `graph_plan` first. */
 void meeting_of_entry(const struct meetings_entry *entry, bool copies, int *member, struct meeting *meeting);
 /* Exchange `vector`, in place unless there is an `input`. Workers that are no members return at once. */
-enum status meeting_run(const struct meeting *meeting, float *vector) MUST_CHECK;
+enum status meeting_run(const struct meeting *meeting, float *vector);
 
 #endif

@@ -14,7 +14,7 @@ struct timeline;
 
 /* Start recording in memory, and check that FOLDER/trace.RANK.json can be written. The folder is created if needed.
  * Together, the `size` workers remove the folder's simulated traces. Any other trace gives STATUS_REFUSED. */
-enum status timeline_create(const char *folder, int rank, int size, struct timeline **timeline) MUST_CHECK;
+enum status timeline_create(const char *folder, int rank, int size, struct timeline **timeline);
 void timeline_destroy(struct timeline *timeline); /* accepts NULL */
 /* Give the process the label "simulated", which viewers show beside its name. */
 void timeline_mark_simulated(struct timeline *timeline);
@@ -26,6 +26,6 @@ enum { TIMELINE_STEPS, TIMELINE_BUCKETS }; /* rows; bucket b uses row TIMELINE_B
 void timeline_add(struct timeline *timeline, const char *name, size_t row, uint64_t step, uint64_t from_ns,
                   uint64_t to_ns);
 
-enum status timeline_write(const struct timeline *timeline) MUST_CHECK;
+enum status timeline_write(const struct timeline *timeline);
 
 #endif

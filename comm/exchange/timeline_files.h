@@ -11,10 +11,10 @@
 #define TIMELINE_SIMULATED "\"labels\":\"simulated\"" /* near the start of a simulated timeline */
 
 /* Returns STATUS_REFUSED if one of the worker's files must be kept. */
-enum status timeline_files_check(const char *folder, int rank, int size) MUST_CHECK;
+enum status timeline_files_check(const char *folder, int rank, int size);
 /* Remove the worker's files, if they pass that check. */
-enum status timeline_files_remove(const char *folder, int rank, int size) MUST_CHECK;
+enum status timeline_files_remove(const char *folder, int rank, int size);
 /* For a resumed run, which repeats its --trace: move the worker's files into FOLDER/earlier-N, with the first free N. */
-enum status timeline_files_set_aside(const char *folder, int rank, int size) MUST_CHECK;
+enum status timeline_files_set_aside(const char *folder, int rank, int size);
 
 #endif

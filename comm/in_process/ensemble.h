@@ -33,11 +33,10 @@ struct ensemble_request {
 };
 
 /* Returns STATUS_REFUSED for an external library, and for schedules and wire formats that a real run refuses. */
-enum status ensemble_create(const struct ensemble_request *request, struct ensemble **ensemble) MUST_CHECK;
+enum status ensemble_create(const struct ensemble_request *request, struct ensemble **ensemble);
 void ensemble_destroy(struct ensemble *ensemble); /* accepts NULL */
 /* Check one exchange of `count` floats as ensemble_create() does. */
-enum status ensemble_check_exchange(const struct ensemble_request *request, const struct act *act,
-                                    size_t count) MUST_CHECK;
+enum status ensemble_check_exchange(const struct ensemble_request *request, const struct act *act, size_t count);
 
 /* ---- running ---- */
 
@@ -69,7 +68,7 @@ struct turn {
 /* Complete the previous group of turns and get the next one, which is valid until the next call. A group has at most
  * one turn per worker, in rank order, and holds either only passes or none. *turns is 0 at the goal.
  * Returns STATUS_FORMAT if a gradient or sum is not finite. */
-enum status ensemble_next(struct ensemble *ensemble, struct turn **turn, int *turns) MUST_CHECK;
+enum status ensemble_next(struct ensemble *ensemble, struct turn **turn, int *turns);
 
 /* ---- results ---- */
 
@@ -86,14 +85,14 @@ const struct ensemble_worker *ensemble_worker(const struct ensemble *ensemble, i
 
 /* Replace the caller's vector[rank] of each living worker by their mean, as the trainer's exchanges_mean() does. The
  * vectors must be distinct. The bytes are not counted. */
-enum status ensemble_mean(struct ensemble *ensemble, float *const *vector, size_t count) MUST_CHECK;
+enum status ensemble_mean(struct ensemble *ensemble, float *const *vector, size_t count);
 /* Store that mean of the living workers' PARAMETERS in `average`. The workers' own vectors do not change. */
-enum status ensemble_average(struct ensemble *ensemble, float *average) MUST_CHECK;
+enum status ensemble_average(struct ensemble *ensemble, float *average);
 
 /* ---- checkpoints with fixed partners, at rest or before the first act of a step is complete ---- */
 
 /* Call this after the plan was replaced by one with the same vectors and routes. */
-enum status ensemble_replan(struct ensemble *ensemble) MUST_CHECK;
+enum status ensemble_replan(struct ensemble *ensemble);
 
 /* The caller may read and write this state. */
 uint64_t *ensemble_updates(struct ensemble *ensemble, int rank);
@@ -102,8 +101,8 @@ uint32_t *ensemble_runs(struct ensemble *ensemble, size_t route); /* one per buc
 float *ensemble_residual(struct ensemble *ensemble, size_t route, int rank); /* NULL without error feedback */
 
 /* `data` needs no alignment. Workers that get equal data share it again. */
-enum status ensemble_set_vector(struct ensemble *ensemble, int rank, int vector, const void *data) MUST_CHECK;
+enum status ensemble_set_vector(struct ensemble *ensemble, int rank, int vector, const void *data);
 /* All workers must get the same step. Goals still count only the steps that this ensemble has run. */
-enum status ensemble_set_step(struct ensemble *ensemble, int rank, uint64_t step) MUST_CHECK;
+enum status ensemble_set_step(struct ensemble *ensemble, int rank, uint64_t step);
 
 #endif

@@ -25,6 +25,6 @@ struct joint_request {
 };
 
 /* Returns STATUS_REFUSED for an unsuitable wire format, and STATUS_FORMAT for a faulty schedule. */
-enum status joint_run(const struct joint_request *request) MUST_CHECK;
+enum status joint_run(const struct joint_request *request);
 
 #endif

@@ -13,10 +13,10 @@ struct queue *group_queue(const chorale_group *group);
 const struct layout *group_layout(const chorale_group *group);
 const struct wire_format *group_wire(const chorale_group *group);
 /* Fails if the group is NULL, or belongs to the parent of a fork(). */
-enum status group_programs(chorale_group *group, struct shared_programs **programs) MUST_CHECK;
+enum status group_programs(chorale_group *group, struct shared_programs **programs);
 
 /* messages.c: report the ops of a ring or a gossip turn, on `count` floats from element `offset` on. */
 enum status messages_report(const struct shape *shape, int rank, size_t offset, size_t count,
-                            chorale_on_message *report, void *context) MUST_CHECK;
+                            chorale_on_message *report, void *context);
 
 #endif

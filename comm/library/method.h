@@ -103,25 +103,25 @@ struct chorale_method {
 };
 
 /* Return STATUS_OK if the method has workers, has not failed, and belongs to this process. */
-enum status method_check(const chorale_method *method) MUST_CHECK;
+enum status method_check(const chorale_method *method);
 /* Like method_check(), but also reject the call `what` during an update. */
-enum status method_check_rest(const chorale_method *method, const char *what) MUST_CHECK;
+enum status method_check_rest(const chorale_method *method, const char *what);
 /* Return `status`. A failure ends the method and its group. */
-enum status method_record(chorale_method *method, enum status status) MUST_CHECK;
+enum status method_record(chorale_method *method, enum status status);
 
 /* Real workers use these three. They allocate a vector in the group's memory, check that all workers pass the same
  * `value`, and report a vector that is not finite. */
-enum status method_allocate(const chorale_method *method, float **vector) MUST_CHECK;
-enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint) MUST_CHECK;
-enum status method_not_finite(const chorale_method *method, int vector) MUST_CHECK;
+enum status method_allocate(const chorale_method *method, float **vector);
+enum status method_agree(const chorale_method *method, uint64_t value, const char *complaint);
+enum status method_not_finite(const chorale_method *method, int vector);
 
 /* Return true if a step's first act after the pass is an exchange that can run during the pass. */
 bool method_mixes_early(const chorale_method *method, const struct act *act);
 bool act_covers(const struct act *act, const struct bucket *bucket);
 /* method_acts.c: ops->next() for fixed partners, if the method lists its acts. */
-enum status method_next_acts(chorale_method *method) MUST_CHECK;
-enum status method_check_exchange(const chorale_method *method, size_t index) MUST_CHECK; /* of the current acts */
-uint64_t method_exchange_number(const chorale_method *method, int index);                 /* see struct plan_route */
+enum status method_next_acts(chorale_method *method);
+enum status method_check_exchange(const chorale_method *method, size_t index); /* of the current acts */
+uint64_t method_exchange_number(const chorale_method *method, int index);      /* see struct plan_route */
 
 bool method_has_vector(const chorale_method *method, int vector); /* false for state that the optimizer keeps */
 size_t method_state_bytes(const chorale_method *method);
@@ -134,8 +134,7 @@ struct twin_request {
     bool rounds_weights; /* only for a method that spares them */
 };
 /* Set up a method without workers that equals `method`, except as requested. The caller closes *twin in any case. */
-enum status method_twin(const chorale_method *method, const struct twin_request *request,
-                        chorale_method **twin) MUST_CHECK;
+enum status method_twin(const chorale_method *method, const struct twin_request *request, chorale_method **twin);
 /* Return the identity that the method would have under another name. */
 uint64_t method_identity(const chorale_method *method, const char *name);
 
@@ -143,18 +142,18 @@ uint64_t method_identity(const chorale_method *method, const char *name);
 
 /* Bring `header` to STATE_VERSION. If options.method had another meaning for that release and the state belongs to that
  * meaning, *twin receives such a method. Otherwise it is NULL. The caller adopts or closes it. */
-enum status method_upgrade(const chorale_method *method, struct state_header *header, chorale_method **twin) MUST_CHECK;
+enum status method_upgrade(const chorale_method *method, struct state_header *header, chorale_method **twin);
 /* Continue with the schedules and the name of `twin`, and take ownership of it. Call this after ops->restart(). */
-enum status method_adopt(chorale_method *method, chorale_method *twin) MUST_CHECK;
+enum status method_adopt(chorale_method *method, chorale_method *twin);
 
 /* Return the platform with the costs of the path of the method's wire format, or of uncompressed calls. */
 struct platform method_platform(const chorale_method *method, bool compressed);
-enum status method_read_platform(const char *name, struct platform *platform) MUST_CHECK;
+enum status method_read_platform(const char *name, struct platform *platform);
 /* Describe a simulation of `steps` steps, which refers to `method` and *profile. */
 enum status method_request(const chorale_method *method, uint64_t steps, struct profile *profile,
-                           struct sim_train_request *request) MUST_CHECK;
+                           struct sim_train_request *request);
 void method_read_clock(const struct sim_clock *clock, double *seconds, double *bytes); /* as chorale_method_times() */
 /* Parse the list `text` of an asynchronous run, or simulate one if it is NULL. This sets the clock and facts.steps. */
-enum status method_list_meetings(chorale_method *method, const char *text) MUST_CHECK;
+enum status method_list_meetings(chorale_method *method, const char *text);
 
 #endif

@@ -45,6 +45,6 @@ const struct batches *program_cache_find(const struct program_cache *cache, cons
  * is known, or the cache is too full. The copy lives in `memory`, which must last as long as the cache. Returns
  * STATUS_NO_MEMORY if an allocation fails. */
 enum status program_cache_keep(struct program_cache *cache, const struct program_key *key, uint64_t period,
-                               const struct batches *batches, struct region *memory) MUST_CHECK;
+                               const struct batches *batches, struct region *memory);
 
 #endif

@@ -79,7 +79,7 @@ static void run_first(struct queue *queue)
     pthread_mutex_lock(&queue->lock);
     work->status = status;
     if (status < 0)
-        (void)!memory_string(&work->error, status_message());
+        (void)memory_string(&work->error, status_message());
     TAILQ_INSERT_TAIL(work->forgotten ? &queue->callbacks : &queue->complete, work, link);
     queue->busy = false;
     pthread_cond_broadcast(&queue->changed);
@@ -134,7 +134,7 @@ static void *serve(void *context)
             continue;
         }
         if (++queue->working == queue->threads && has_callback)
-            (void)!add_thread(queue); /* Without a spare thread, this one continues afterwards. */
+            (void)add_thread(queue); /* Without a spare thread, this one continues afterwards. */
         (calls_back ? call_back_first : run_first)(queue);
         queue->working--;
     }

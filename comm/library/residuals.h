@@ -24,7 +24,7 @@ struct residuals {
 void residuals_init(struct residuals *residuals);
 void residuals_release(struct residuals *residuals);
 /* Get the residual for an allreduce: one f32 per element. A new one is zero. It stays valid until residuals_drop(). */
-enum status residuals_use(struct residuals *residuals, const struct call *call, float **values) MUST_CHECK;
+enum status residuals_use(struct residuals *residuals, const struct call *call, float **values);
 /* Return a residual that is beyond the limits, or NULL. */
 const float *residuals_surplus(const struct residuals *residuals);
 void residuals_drop(struct residuals *residuals, const float *values);

@@ -68,15 +68,15 @@ size_t call_element_bytes(const struct call *call);               /* 1 for broad
 void runner_init(struct runner *runner);
 void runner_release(struct runner *runner);
 /* Check that the call's spec supports the workers and the wire format. Thread-safe. */
-enum status runner_check(const struct runner *runner, const struct call *call) MUST_CHECK;
+enum status runner_check(const struct runner *runner, const struct call *call);
 /* True if the wire format is meant for such a call. Only runner_shape() tells whether its schedule can use it. */
 bool runner_wire_applies(const struct runner *runner, const struct call *call);
 /* Create the schedule of a call, and describe the vector that it runs on. Needs no comm. The caller destroys *shape. */
 enum status runner_shape(const struct runner *runner, const struct call *call, struct shape **shape,
-                         struct operand *operand) MUST_CHECK;
+                         struct operand *operand);
 /* Append the canonical names of the schedule that runs an allreduce, and of the format of its messages. Thread-safe. */
 enum status runner_resolve(const struct runner *runner, const struct call *call, struct text *schedule,
-                           struct text *wire) MUST_CHECK;
-enum status runner_run(struct runner *runner, const struct call *call) MUST_CHECK;
+                           struct text *wire);
+enum status runner_run(struct runner *runner, const struct call *call);
 
 #endif

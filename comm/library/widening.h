@@ -20,7 +20,7 @@ struct widening {
 
 /* Convert `count` elements of f16 or bf16 to widening->values. `vector` needs no alignment. Fails with
  * STATUS_NO_MEMORY. */
-enum status widening_load(struct widening *widening, enum dtype dtype, const void *vector, size_t count) MUST_CHECK;
+enum status widening_load(struct widening *widening, enum dtype dtype, const void *vector, size_t count);
 /* Round widening->values to `dtype`, and write them to `vector`. Returns how many finite values became infinite. */
 uint64_t widening_store(const struct widening *widening, enum dtype dtype, void *vector, size_t count);
 void widening_release(struct widening *widening);

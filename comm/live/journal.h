@@ -31,7 +31,7 @@ void journal_put(const struct journal_record *record, struct text *journal);
 /* Read the first record of `bytes`, and set *used to its length. Returns STATUS_AGAIN if it is incomplete, and
  * STATUS_FORMAT if it is impossible. `member` has room for all `workers`, and record->entry points to it afterwards. */
 enum status journal_get(const char *bytes, size_t length, int workers, struct meeting_member *member,
-                        struct journal_record *record, size_t *used) MUST_CHECK;
+                        struct journal_record *record, size_t *used);
 /* Remove the first `bytes` of a text. */
 void journal_drop(struct text *text, size_t bytes);
 

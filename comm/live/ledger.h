@@ -32,7 +32,7 @@ struct ledger_request {
     size_t metadata_bytes; /* see ledger_metadata() */
 };
 
-enum status ledger_create(const struct ledger_request *request, struct ledger **ledger) MUST_CHECK;
+enum status ledger_create(const struct ledger_request *request, struct ledger **ledger);
 void ledger_destroy(struct ledger *ledger); /* accepts NULL */
 
 /* Begin a run, because this worker has a model and no other has a run. `start` is new, or from meetings_continue(), and
@@ -55,22 +55,21 @@ uint64_t ledger_position(const struct ledger *ledger);
 /* Collective. Agree on the log, and mark the other workers as failed. `plan` must be tolerant, and outlive the generation.
  * If *undoes is set, the caller must restore the vectors of its latest meeting at once. That can be so even after a
  * failure. Returns STATUS_MISMATCH if no worker has a model. */
-enum status ledger_regroup(struct ledger *ledger, struct job *job, const struct method_plan *plan,
-                           bool *undoes) MUST_CHECK;
+enum status ledger_regroup(struct ledger *ledger, struct job *job, const struct method_plan *plan, bool *undoes);
 /* On rank 0: open the log at this mark, and let the ledger write all later lines to it. The log is borrowed. */
 struct meetings_log_mark ledger_log_mark(const struct ledger *ledger);
-enum status ledger_write_to(struct ledger *ledger, struct meetings_log *log) MUST_CHECK;
+enum status ledger_write_to(struct ledger *ledger, struct meetings_log *log);
 /* Follow the matchmaker at the hub of `star`. Rank 0 gets that new matchmaker, and must run it. `deadline` is the time
  * in seconds for one message. */
 enum status ledger_connect(struct ledger *ledger, const struct star *star, uint64_t seed, double deadline,
-                           struct matchmaker **matchmaker) MUST_CHECK;
+                           struct matchmaker **matchmaker);
 /* Stop using the star and the log. Destroy the matchmaker first. */
 void ledger_disconnect(struct ledger *ledger);
 
 /* ---- following the matchmaker ---- */
 
 /* Read what has arrived, without a wait. Returns STATUS_PEER_LOST if the connection has ended. */
-enum status ledger_receive(struct ledger *ledger) MUST_CHECK;
+enum status ledger_receive(struct ledger *ledger);
 /* Take this worker's next order. Returns false if none has arrived. A meeting or join names its members and its source
  * by their ranks in this generation, and is valid until the next call of ledger_receive(). */
 bool ledger_next(struct ledger *ledger, struct matchmaker_order *order);

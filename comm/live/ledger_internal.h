@@ -79,13 +79,13 @@ struct ledger {
 };
 
 /* Apply all whole records of `bytes`, and set *used to their length. */
-enum status ledger_apply(struct ledger *ledger, const char *bytes, size_t length, size_t *used) MUST_CHECK;
+enum status ledger_apply(struct ledger *ledger, const char *bytes, size_t length, size_t *used);
 /* Drop this worker's orders, because it has no model. */
 void ledger_drop_work(struct ledger *ledger);
 
 /* Append all that the workers share. */
 void ledger_save_snapshot(const struct ledger *ledger, struct text *bytes);
 /* Replace all that the workers share, and drop this worker's orders. */
-enum status ledger_load_snapshot(struct ledger *ledger, const char *at, size_t length) MUST_CHECK;
+enum status ledger_load_snapshot(struct ledger *ledger, const char *at, size_t length);
 
 #endif

@@ -29,15 +29,15 @@ struct matchmaker_request {
 
 struct matchmaker;
 
-enum status matchmaker_create(const struct matchmaker_request *request, struct matchmaker **maker) MUST_CHECK;
+enum status matchmaker_create(const struct matchmaker_request *request, struct matchmaker **maker);
 void matchmaker_destroy(struct matchmaker *maker); /* accepts NULL */
 
 /* Lead the workers to a pause after `steps` steps, or after the next step if one of them reports SIGTERM. The log and
  * the rows are then complete up to the pause. Returns STATUS_PEER_LOST if a worker's connection ends, and
  * STATUS_INTERNAL if the gathering fails. After an error, only matchmaker_destroy() is allowed. */
-enum status matchmaker_run(struct matchmaker *maker, uint64_t steps) MUST_CHECK;
+enum status matchmaker_run(struct matchmaker *maker, uint64_t steps);
 /* After the last step, lead the workers through the method's final acts to a last pause, and end the log. */
-enum status matchmaker_finish(struct matchmaker *maker) MUST_CHECK;
+enum status matchmaker_finish(struct matchmaker *maker);
 /* Let those two functions return STATUS_INTERRUPTED within 0.1 s. */
 void matchmaker_stop(struct matchmaker *maker);
 

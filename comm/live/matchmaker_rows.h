@@ -17,12 +17,11 @@ struct matchmaker_row {
 
 struct matchmaker_rows;
 
-enum status matchmaker_rows_create(int workers, uint64_t first_step, struct matchmaker_rows **rows) MUST_CHECK;
+enum status matchmaker_rows_create(int workers, uint64_t first_step, struct matchmaker_rows **rows);
 void matchmaker_rows_destroy(struct matchmaker_rows *rows); /* accepts NULL */
 
 /* A pass or a meeting begins. Its members' reports belong to *step. */
-enum status matchmaker_rows_begin(struct matchmaker_rows *rows, const struct meetings_entry *entry,
-                                  uint64_t *step) MUST_CHECK;
+enum status matchmaker_rows_begin(struct matchmaker_rows *rows, const struct meetings_entry *entry, uint64_t *step);
 void matchmaker_rows_report(struct matchmaker_rows *rows, uint64_t step, const struct matchmaker_report *report);
 /* A pass of this step will never be reported. The step's means then cover its other passes. */
 void matchmaker_rows_lose(struct matchmaker_rows *rows, uint64_t step);
@@ -39,7 +38,6 @@ void matchmaker_rows_keep_from(struct matchmaker_rows *rows, uint64_t first_step
 void matchmaker_rows_rewind(struct matchmaker_rows *rows); /* let all kept rows be taken again */
 /* Append the kept rows in this host's byte order, or replace them by such bytes. No other thread may use the rows. */
 void matchmaker_rows_save(const struct matchmaker_rows *rows, struct text *bytes);
-enum status matchmaker_rows_load(struct matchmaker_rows *rows, uint64_t first_step, const char *bytes,
-                                 size_t length) MUST_CHECK;
+enum status matchmaker_rows_load(struct matchmaker_rows *rows, uint64_t first_step, const char *bytes, size_t length);
 
 #endif

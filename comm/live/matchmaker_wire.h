@@ -44,9 +44,9 @@ struct matchmaker_report {
 void matchmaker_order_put(const struct matchmaker_order *order, struct text *outbox);
 /* `member` has room for all `workers`, and order->entry points to it afterwards. */
 enum status matchmaker_order_receive(int socket, double deadline, int workers, struct meeting_member *member,
-                                     struct matchmaker_order *order) MUST_CHECK;
+                                     struct matchmaker_order *order);
 
-enum status matchmaker_report_send(int socket, double deadline, const struct matchmaker_report *report) MUST_CHECK;
-enum status matchmaker_report_receive(int socket, double deadline, struct matchmaker_report *report) MUST_CHECK;
+enum status matchmaker_report_send(int socket, double deadline, const struct matchmaker_report *report);
+enum status matchmaker_report_receive(int socket, double deadline, struct matchmaker_report *report);
 
 #endif

@@ -21,13 +21,13 @@ struct meetings_log_request {
 struct meetings_log;
 
 /* Replace the file. If the earlier lines are missing or were changed, the log is lost: it then touches no file. */
-enum status meetings_log_open(const struct meetings_log_request *request, struct meetings_log **log) MUST_CHECK;
+enum status meetings_log_open(const struct meetings_log_request *request, struct meetings_log **log);
 void meetings_log_close(struct meetings_log *log); /* accepts NULL */
 
 /* Append whole lines. Both functions return STATUS_IO if writing fails. */
-enum status meetings_log_add(struct meetings_log *log, const struct text *lines) MUST_CHECK;
+enum status meetings_log_add(struct meetings_log *log, const struct text *lines);
 /* Sync the file to disk, and return the state for a checkpoint. */
-enum status meetings_log_save(const struct meetings_log *log, struct meetings_log_mark *mark) MUST_CHECK;
+enum status meetings_log_save(const struct meetings_log *log, struct meetings_log_mark *mark);
 
 /* Get the hash_bytes() of the whole file. Returns false if the log is lost. */
 bool meetings_log_hash(const struct meetings_log *log, uint64_t *hash);

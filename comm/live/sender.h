@@ -28,7 +28,7 @@ struct sender_ops {
 };
 
 /* Close a non-NULL *sender even after a failure. */
-enum status sender_open_orders(const struct matchmaker_request *request, struct sender **sender) MUST_CHECK;
-enum status sender_open_journal(const struct matchmaker_request *request, struct sender **sender) MUST_CHECK;
+enum status sender_open_orders(const struct matchmaker_request *request, struct sender **sender);
+enum status sender_open_journal(const struct matchmaker_request *request, struct sender **sender);
 
 #endif

@@ -18,12 +18,12 @@ struct star {
 };
 
 /* Collective. Returns STATUS_REFUSED in an adopted job, which has no token. Call star_close() even after a failure. */
-enum status star_open(struct job *job, struct star *star) MUST_CHECK;
+enum status star_open(struct job *job, struct star *star);
 void star_close(struct star *star);
 
 /* Transfer exactly `bytes`. Both return STATUS_PEER_LOST if the connection ends, or STATUS_TIMEOUT. */
-enum status star_send(int socket, const void *data, size_t bytes, double deadline) MUST_CHECK;
-enum status star_receive(int socket, void *data, size_t bytes, double deadline) MUST_CHECK;
+enum status star_send(int socket, const void *data, size_t bytes, double deadline);
+enum status star_receive(int socket, void *data, size_t bytes, double deadline);
 
 /* ---- the two sides of star_open() ---- */
 
@@ -34,10 +34,10 @@ struct star_key {
 };
 
 /* Listen on a numeric address, at *port, or at a free port if that is 0. If `host` is NULL, listen on all addresses. */
-enum status star_listen(const char *host, int *listener, int *port) MUST_CHECK;
+enum status star_listen(const char *host, int *listener, int *port);
 /* Fill each hub[rank] that is -1. Returns STATUS_TIMEOUT with the first missing rank. The caller closes all sockets. */
-enum status star_accept(int listener, const struct star_key *key, int workers, int *hub) MUST_CHECK;
+enum status star_accept(int listener, const struct star_key *key, int workers, int *hub);
 /* Returns STATUS_REFUSED if the other end has another token. The caller closes *socket unless it is -1. */
-enum status star_connect(const char *host, int port, const struct star_key *key, int rank, int *socket) MUST_CHECK;
+enum status star_connect(const char *host, int port, const struct star_key *key, int rank, int *socket);
 
 #endif

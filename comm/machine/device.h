@@ -130,6 +130,6 @@ struct device_module {
 };
 
 /* Load chorale-device-NAME.so permanently, or return STATUS_UNAVAILABLE. See base/module.h for the search path. */
-enum status device_module_load(const char *name, const struct device_module **module) MUST_CHECK;
+enum status device_module_load(const char *name, const struct device_module **module);
 
 #endif

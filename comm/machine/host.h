@@ -34,7 +34,7 @@ struct host_cpus {
 /* Get the calling thread's affinity mask. The set is empty if the machine has more than HOST_CPUS. */
 void host_cpus_allowed(struct host_cpus *cpus);
 /* Bind the calling thread, and threads that it starts later, to `cpus`. Returns STATUS_UNAVAILABLE on failure. */
-enum status host_bind(const struct host_cpus *cpus) MUST_CHECK;
+enum status host_bind(const struct host_cpus *cpus);
 bool host_cpus_has(const struct host_cpus *cpus, unsigned cpu);
 void host_cpus_add(struct host_cpus *cpus, unsigned cpu); /* cpu < HOST_CPUS */
 int host_cpus_count(const struct host_cpus *cpus);
@@ -54,14 +54,14 @@ uint64_t host_memory_available(void);
 #define HOST_ADDRESS_BYTES 64 /* enough for any numeric address */
 
 /* Get an interface's address, preferring IPv4. On STATUS_USAGE the message lists the available interfaces. */
-enum status host_interface_address(const char *interface, char address[HOST_ADDRESS_BYTES]) MUST_CHECK;
+enum status host_interface_address(const char *interface, char address[HOST_ADDRESS_BYTES]);
 
 /* Find the interface that has this address. Returns false and an empty name if no interface has it. */
 #define HOST_INTERFACE_BYTES 32
 bool host_address_interface(const char *address, char interface[HOST_INTERFACE_BYTES]);
 
 /* Get the first active non-loopback interface's address, preferring IPv4. Returns STATUS_UNAVAILABLE if none exists. */
-enum status host_outward_address(char address[HOST_ADDRESS_BYTES]) MUST_CHECK;
+enum status host_outward_address(char address[HOST_ADDRESS_BYTES]);
 /* The same among the interfaces that NCCL_SOCKET_IFNAME allows. Returns false if it is unset, or allows none of them. */
 bool host_nccl_address(char address[HOST_ADDRESS_BYTES]);
 

@@ -20,7 +20,7 @@ struct rdma_device {
 
 /* List the adapters by name, those of Slingshot first. `region` owns the result. A host without the folders has none.
  * Thread-safe. */
-enum status rdma_devices(struct region *region, struct rdma_device **devices, size_t *count) MUST_CHECK;
+enum status rdma_devices(struct region *region, struct rdma_device **devices, size_t *count);
 /* True if the IP interface, such as "ib0" or "hsn0", belongs to this adapter. Thread-safe. */
 bool rdma_has_interface(const char *device, const char *interface);
 

@@ -23,7 +23,7 @@ const char *topology_library(void);
 
 /* Find the cores that have a CPU in `allowed`. A CPU unknown to hwloc counts as one core. This function calls setenv(),
  * so other threads must not call getenv() meanwhile. Release the result with topology_release(). */
-enum status topology_read(const struct host_cpus *allowed, struct topology *topology) MUST_CHECK;
+enum status topology_read(const struct host_cpus *allowed, struct topology *topology);
 void topology_release(struct topology *topology);
 
 struct topology_pci {
@@ -58,7 +58,7 @@ struct bind_request {
  * because two of them on one host would pick the same cores. BIND_AUTO never overrides a binding made by the launcher
  * or OpenMP. BIND_CORE fails with STATUS_REFUSED if workers outnumber cores. */
 enum status bind_plan(const struct bind_request *request, const struct topology *topology, struct host_cpus *cpus,
-                      const char **why) MUST_CHECK;
+                      const char **why);
 
 /* Returns the default number of threads per worker: `min(cores, quota) / sharers`, but at least 1. */
 int bind_threads(const struct topology *topology, int sharers, double quota);

@@ -17,10 +17,10 @@ void inject_regroup(struct inject *inject, const struct job *job);
 /* Create a transport that delays messages and then sends them via `inner`. Takes ownership of `inner`, even on
  * error. */
 enum status inject_open(const struct inject *inject, uint64_t seed, struct transport *inner,
-                        struct transport **transport) MUST_CHECK;
+                        struct transport **transport);
 /* Apply node-bandwidth=, if it is set, to a transport from inject_open(). All workers must call this. The caller closes
  * the transport, even on error. node_links_open() names the errors. */
-enum status inject_limit_nodes(struct transport *transport, struct job *job) MUST_CHECK;
+enum status inject_limit_nodes(struct transport *transport, struct job *job);
 
 /* Call at the start of each step. Kills or stops the process if die= names this step and the worker's first rank. */
 void inject_step(const struct inject *inject, const struct job *job, uint64_t step);

@@ -39,11 +39,11 @@ struct node_address {
  * `crowded` if workers outnumber cores; this disables busy-waiting. Send *address to the neighbours even if this
  * returns STATUS_UNAVAILABLE, because they detect the failure from *address. */
 enum status node_create(int rank, int size, const int *node_of, bool crowded, struct node **node,
-                        struct node_address *address) MUST_CHECK;
+                        struct node_address *address);
 /* Set the workers' names in later messages. The array must outlive the node. */
 void node_set_names(struct node *node, struct rank_names names);
 /* Map the neighbours' blocks, or return STATUS_UNAVAILABLE. `addresses` is indexed by rank. */
-enum status node_attach(struct node *node, const struct node_address *addresses) MUST_CHECK;
+enum status node_attach(struct node *node, const struct node_address *addresses);
 /* True if `peer` is a neighbour or this worker. */
 bool node_has(const struct node *node, int peer);
 void node_close(struct node *node); /* accepts NULL; frees the arenas, too */
@@ -60,7 +60,7 @@ struct node_message {
 /* Returns STATUS_AGAIN if the ring is full. Messages between two workers arrive in order. Call node_kick() after one
  * or more sends to wake the receivers. */
 enum status node_send(struct node *node, int peer, const unsigned char header[NODE_HEADER_BYTES], const void *payload,
-                      size_t bytes) MUST_CHECK;
+                      size_t bytes);
 void node_kick(struct node *node);
 /* node_peek() finds a message without consuming it; node_take() consumes it. Taken messages stay readable until
  * node_release() frees them all. */
@@ -97,9 +97,9 @@ enum arena_kind {
 /* Allocate an arena: zeroed, page-aligned host memory that neighbours can read. Returns STATUS_AGAIN if the arena table
  * is full or the file size limit (ulimit -f) is too low. Returns STATUS_NO_MEMORY if the node is out of memory.
  * node_free() returns false if `memory` is not an arena. */
-enum status node_alloc(struct node *node, size_t bytes, enum arena_kind kind, void **memory) MUST_CHECK;
+enum status node_alloc(struct node *node, size_t bytes, enum arena_kind kind, void **memory);
 bool node_free(struct node *node, void *memory);
-enum status node_adopt(struct node *node, void *memory, size_t bytes, int fd) MUST_CHECK; /* see comm_adopt() */
+enum status node_adopt(struct node *node, void *memory, size_t bytes, int fd); /* see comm_adopt() */
 
 /* --- device memory --- */
 
@@ -107,7 +107,7 @@ void node_use_device(struct node *node, struct device *device); /* call before t
 /* Let neighbours import a device allocation through `handle`. Returns STATUS_AGAIN if the arena table is full. Set
  * `buffers` for internal bounce buffers, which are allowed to use the table's reserved entries. */
 enum status node_publish(struct node *node, void *memory, size_t bytes, const struct device_export *handle,
-                         bool buffers) MUST_CHECK;
+                         bool buffers);
 /* Undo node_publish(). Returns true if neighbours still have `memory` open. In that case, do not free `memory` until
  * node_imports() returns 0 for *entry. */
 bool node_withdraw(struct node *node, void *memory, int *entry);
@@ -120,11 +120,9 @@ void node_release_imports(struct node *node, bool all);
 bool node_locate(const struct node *node, const void *data, size_t bytes, struct arena_ref *ref);
 /* Translate a neighbour's reference into a local pointer. Returns STATUS_FORMAT if `ref` is out of bounds, and
  * STATUS_PEER_LOST if the arena is gone. STATUS_UNAVAILABLE means that device memory can't be imported. */
-enum status node_map(struct node *node, int peer, const struct arena_ref *ref, size_t bytes,
-                     const void **data) MUST_CHECK;
+enum status node_map(struct node *node, int peer, const struct arena_ref *ref, size_t bytes, const void **data);
 /* Like node_map(), for a slot that the neighbour lends us. Only ARENA_BUFFERS may be written, else STATUS_FORMAT. */
-enum status node_map_writable(struct node *node, int peer, const struct arena_ref *ref, size_t bytes,
-                              void **data) MUST_CHECK;
+enum status node_map_writable(struct node *node, int peer, const struct arena_ref *ref, size_t bytes, void **data);
 /* A failed worker no longer waits for its readers. It calls node_revoke() before it changes or frees any arena.
  * Data from node_map() was valid only if node_is_revoked() is false after reading it. */
 void node_revoke(struct node *node); /* accepts NULL */

@@ -125,7 +125,7 @@ static inline struct neighbour *neighbour_of(const struct node *node, int peer)
 
 /* Open a neighbour's memfd as *out, which the caller must close. Returns STATUS_UNAVAILABLE if the memfd is
  * inaccessible or too small. With `sealed`, it must also be sealed against shrinking. */
-enum status node_open_fd(int64_t pid, int64_t fd, size_t bytes, bool sealed, int *out) MUST_CHECK;
+enum status node_open_fd(int64_t pid, int64_t fd, size_t bytes, bool sealed, int *out);
 void arenas_close(struct node *node);
 
 #endif

@@ -28,7 +28,7 @@ uint64_t link_clocks_book(struct link_clocks *from, struct link_clocks *to, doub
 
 /* All workers must call this. `job` must outlive the links. Returns STATUS_USAGE if the job has a single node, or if
  * its workers cannot share memory. */
-enum status node_links_open(struct job *job, double bytes_per_s, struct node_links **links) MUST_CHECK;
+enum status node_links_open(struct job *job, double bytes_per_s, struct node_links **links);
 void node_links_close(struct node_links *links); /* accepts NULL */
 
 /* Book a message to `peer` at the time `now_ns` of clock_system_ns(). Returns when it is due; never before `now_ns`. A message

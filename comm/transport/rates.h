@@ -20,6 +20,6 @@ struct rates_request {
 };
 
 /* All workers must call this, and all get the same rate, which is the sum over the senders. */
-enum status rates_measure(const struct rates_request *request, double *bytes_per_s) MUST_CHECK;
+enum status rates_measure(const struct rates_request *request, double *bytes_per_s);
 
 #endif

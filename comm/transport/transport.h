@@ -121,7 +121,7 @@ struct fabric_request {
 };
 
 /* Read a number or "auto". NULL stands for CHORALE_CONNECTIONS, or else "auto". Returns STATUS_USAGE otherwise. */
-enum status fabric_parse_connections(const char *option, unsigned *connections) MUST_CHECK;
+enum status fabric_parse_connections(const char *option, unsigned *connections);
 
 /* Open a transport. All workers must call this. "auto", "shm" and "shm+..." first try chorale's own shared memory
  * (node.h), unless `request->provider` is set. If that reaches all workers, libfabric is not loaded. Loading changes no
@@ -132,23 +132,23 @@ enum status fabric_parse_connections(const char *option, unsigned *connections) 
  *
  * Returns STATUS_USAGE for an unknown name, and STATUS_UNAVAILABLE if libfabric, a provider or a resource is missing, or
  * the probe fails. All workers then get the same error, and the job can try another transport. */
-enum status fabric_open(const struct fabric_request *request, struct transport **transport) MUST_CHECK;
+enum status fabric_open(const struct fabric_request *request, struct transport **transport);
 
 /* The transports that "auto" tries between nodes, best first. Returns NULL after the last. */
 const char *fabric_candidate(size_t index);
 /* Append this host's adapters for a transport such as "verbs", one per line. Finding none is no error. Pass the job if
  * this process opens a transport later, else NULL. */
-enum status fabric_adapters(const struct job *job, const char *name, struct text *names) MUST_CHECK;
+enum status fabric_adapters(const struct job *job, const char *name, struct text *names);
 
 /* Set defaults for libfabric's environment variables. fabric_open() does this automatically. Call this function earlier
  * if another library might initialise libfabric first. Other threads may call getenv() meanwhile, but not setenv(). */
 void fabric_set_environment(void);
 /* Load libfabric and append its version, or return STATUS_UNAVAILABLE. */
-enum status fabric_version(struct text *text) MUST_CHECK;
+enum status fabric_version(struct text *text);
 
 /* The transport of a job with one worker (--transport=loopback). It carries no messages and needs no libfabric. */
-enum status solo_open(struct transport **transport) MUST_CHECK;
+enum status solo_open(struct transport **transport);
 /* The same for a job on one node. On success the transport owns `node`, which may be NULL for one worker. */
-enum status solo_open_node(struct node *node, int rank, int size, struct transport **transport) MUST_CHECK;
+enum status solo_open_node(struct node *node, int rank, int size, struct transport **transport);
 
 #endif

@@ -36,7 +36,7 @@ struct wire_header {
 
 void wire_encode(const struct wire_header *header, unsigned char bytes[WIRE_HEADER_BYTES]);
 /* Decode the first message in `total` bytes. Returns STATUS_FORMAT if it is truncated or its class is unknown. */
-enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_header *header) MUST_CHECK;
+enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_header *header);
 
 #define WIRE_EPOCHS 4096             /* the most collectives of one team that run at once */
 #define WIRE_TAG_SMALL ((uint64_t)0) /* the tag of all small messages */
@@ -50,6 +50,6 @@ struct wire_grant {
 };
 #define WIRE_GRANT_BYTES 8
 void wire_encode_grant(struct wire_grant grant, unsigned char bytes[WIRE_GRANT_BYTES]);
-enum status wire_decode_grant(const void *payload, size_t bytes, struct wire_grant *grant) MUST_CHECK;
+enum status wire_decode_grant(const void *payload, size_t bytes, struct wire_grant *grant);
 
 #endif

@@ -19,6 +19,6 @@ struct cross_entropy {
  * the true class if either score is NaN. `gradient` (count, classes) receives the gradient of the mean loss. `top5` and
  * `gradient` may be NULL. Returns STATUS_FORMAT if a label is out of range. */
 enum status cross_entropy(const struct cross_entropy *of, double *loss_sum, size_t *correct, size_t *top5,
-                          float *gradient) MUST_CHECK;
+                          float *gradient);
 
 #endif

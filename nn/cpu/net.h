@@ -21,7 +21,7 @@ struct net_request {
     const struct worker_sums *sums; /* for synchronised batch norm, else NULL */
 };
 
-enum status net_create(const struct net_request *request, struct net **net) MUST_CHECK;
+enum status net_create(const struct net_request *request, struct net **net);
 void net_destroy(struct net *net);        /* accepts NULL */
 size_t net_memory(const struct net *net); /* bytes */
 
@@ -29,8 +29,8 @@ size_t net_memory(const struct net *net); /* bytes */
 const char *net_slow_layer(const struct net *net);
 
 /* Convert parameters between PyTorch's element order (canonical) and the order that our kernels use (native). */
-enum status net_to_native(struct net *net, const float *canonical, float *native) MUST_CHECK;
-enum status net_to_canonical(struct net *net, const float *native, float *canonical) MUST_CHECK;
+enum status net_to_native(struct net *net, const float *canonical, float *native);
+enum status net_to_canonical(struct net *net, const float *native, float *canonical);
 
 /* Train on only the first `images` of the next batches. The caller sets the loss gradient of the others to 0, and divides
  * the summed loss by `divisor`. A new net trains on all images. */
@@ -38,12 +38,12 @@ void net_set_images(struct net *net, int images, double divisor);
 /* Run the forward pass and update the running statistics in `state`. `images` has the shape (batch, C, H, W) and must
  * stay valid until net_backward() returns. */
 enum status net_train(struct net *net, const float *parameters, float *state, const float *images,
-                      const struct gradient_watch *watch) MUST_CHECK;
-enum status net_evaluate(struct net *net, const float *parameters, const float *state, const float *images) MUST_CHECK;
+                      const struct gradient_watch *watch);
+enum status net_evaluate(struct net *net, const float *parameters, const float *state, const float *images);
 /* Run the backward pass and overwrite `gradients`. Before each call, run net_train() and write the loss gradient to
  * net_last_gradient(). If `watch` is not NULL, watch->ready() is called after each layer. */
 enum status net_backward(struct net *net, const float *parameters, float *gradients,
-                         const struct gradient_watch *watch) MUST_CHECK;
+                         const struct gradient_watch *watch);
 
 /* The output of the final linear layer, and its gradient: (batch, classes). */
 const float *net_last_output(const struct net *net);

@@ -35,7 +35,7 @@ static inline size_t norm_exchanged(size_t channels)
 /* Normalise the input, add `addend` unless it is NULL, and apply the optional ReLU. `parameters` holds all gammas, then
  * all betas. `state` holds the running means, then the running variances. */
 enum status norm_train(struct norm *norm, const float *parameters, float *state, const float *addend, bool relu,
-                       float *result) MUST_CHECK;
+                       float *result);
 void norm_evaluate(struct norm *norm, const float *parameters, const float *state, const float *addend, bool relu,
                    float *result);
 
@@ -51,6 +51,6 @@ struct norm_backward {
 };
 /* Compute the input and parameter gradients. Synchronised batch norm runs an allreduce to compute the input gradient.
  * The parameter gradients always cover only this worker's batch. */
-enum status norm_backward(struct norm *norm, const struct norm_backward *in) MUST_CHECK;
+enum status norm_backward(struct norm *norm, const struct norm_backward *in);
 
 #endif

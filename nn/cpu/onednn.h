@@ -13,7 +13,7 @@
 struct onednn; /* engine and stream */
 struct conv;   /* one convolution: forward, backward-weights and backward-data */
 
-enum status onednn_create(struct onednn **library) MUST_CHECK;
+enum status onednn_create(struct onednn **library);
 void onednn_destroy(struct onednn *library); /* accepts NULL; the caller must destroy all convolutions first */
 void onednn_describe(struct text *text);     /* "oneDNN 2.6.3, AVX2" */
 int onednn_block(void);                      /* number of channels per block in oneDNN's layouts: 8 or 16 */
@@ -31,22 +31,21 @@ struct conv_shape {
     bool forward, weights_gradient, data_gradient; /* the passes that will be run */
 };
 
-enum status conv_create(struct onednn *library, const struct conv_shape *shape, struct conv **conv) MUST_CHECK;
+enum status conv_create(struct onednn *library, const struct conv_shape *shape, struct conv **conv);
 void conv_destroy(struct conv *conv); /* accepts NULL */
 
 /* Sizes of the `scratch` and `rearranged` buffers that the calls below need. */
 size_t conv_scratch_bytes(const struct conv *conv);
 size_t conv_rearranged_bytes(const struct conv *conv);
 
-enum status conv_forward(struct conv *conv, const float *source, const float *weights, float *result,
-                         void *scratch) MUST_CHECK;
+enum status conv_forward(struct conv *conv, const float *source, const float *weights, float *result, void *scratch);
 enum status conv_backward_weights(struct conv *conv, const float *source, const float *result_gradient,
-                                  float *weights_gradient, void *scratch) MUST_CHECK;
+                                  float *weights_gradient, void *scratch);
 enum status conv_backward_data(struct conv *conv, const float *result_gradient, const float *weights,
-                               float *source_gradient, void *scratch, float *rearranged) MUST_CHECK;
+                               float *source_gradient, void *scratch, float *rearranged);
 
 /* Convert weights between (O, I, kh, kw) and the layout that the three passes use. */
-enum status conv_reorder_weights(struct conv *conv, bool to_native, const float *from, float *to) MUST_CHECK;
+enum status conv_reorder_weights(struct conv *conv, bool to_native, const float *from, float *to);
 
 /* True if both convolutions use the same weight layout. */
 bool conv_same_order(const struct conv *a, const struct conv *b);
@@ -57,6 +56,6 @@ struct product {
     bool a_transposed, b_transposed;
     float beta;
 };
-enum status onednn_product(const struct product *product, const float *a, const float *b, float *c) MUST_CHECK;
+enum status onednn_product(const struct product *product, const float *a, const float *b, float *c);
 
 #endif

@@ -37,6 +37,6 @@ struct plan {
 
 /* The plan is allocated in `memory`. STATUS_REFUSED: a layer is not supported. */
 enum status cpu_plan_create(struct region *memory, const struct model *model, int batch, int block, bool image_gradient,
-                            struct plan **plan) MUST_CHECK;
+                            struct plan **plan);
 
 #endif

@@ -37,7 +37,7 @@ bool winograd_supported(void); /* true if the CPU is supported */
 int winograd_tile(const struct value *source, const struct value *result, int stride, bool narrow);
 
 /* The number of scratch floats that the calls below need. Align the buffer to 64 bytes. */
-enum status winograd_scratch(const struct winograd *winograd, size_t *count) MUST_CHECK;
+enum status winograd_scratch(const struct winograd *winograd, size_t *count);
 
 void winograd_forward(const struct winograd *winograd, const float *source, const float *weights, float *result,
                       float *scratch);

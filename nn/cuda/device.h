@@ -12,11 +12,11 @@
 
 /* Open a GPU; close it with device->ops->close(). STATUS_USAGE: no GPU has that number. STATUS_UNAVAILABLE: the
  * driver or GPU is missing or too old, or cuDNN or cuBLAS has the wrong major version. */
-enum status cuda_device_open(const struct device_request *request, struct device **device) MUST_CHECK;
+enum status cuda_device_open(const struct device_request *request, struct device **device);
 
 /* The stream of device->ops->compute(device). */
 cudaStream_t cuda_device_stream(struct device *device);
 /* Make the GPU current in this thread. Call this before using its memory, streams or events through the runtime. */
-enum status cuda_device_use(const struct device *device) MUST_CHECK;
+enum status cuda_device_use(const struct device *device);
 
 #endif

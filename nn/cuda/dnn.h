@@ -40,20 +40,19 @@ struct dnn_request {
 };
 
 /* Open cuDNN. If libnvrtc is missing, print a warning and use only cuDNN's precompiled engines. */
-enum status dnn_open(const struct dnn_request *request, struct dnn **dnn) MUST_CHECK;
+enum status dnn_open(const struct dnn_request *request, struct dnn **dnn);
 void dnn_close(struct dnn *dnn); /* accepts NULL; the caller must destroy all convolutions first */
 
 /* Fail with STATUS_UNAVAILABLE unless `version`, from cudnnGetVersion(), has the major version of this build. */
-enum status dnn_check_version(size_t version) MUST_CHECK;
+enum status dnn_check_version(size_t version);
 /* Likewise for CUDA's `version` from cudnnGetCudartVersion(). cuDNN aborts if it misses the cuBLAS of its own CUDA. */
-enum status dnn_check_runtime(size_t version) MUST_CHECK;
+enum status dnn_check_runtime(size_t version);
 /* Pass a warning to the request's `note` callback. */
 void dnn_warn(const struct dnn *dnn, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* Measure the GPU time of the kernels that `work` enqueues. The result is the median of a few samples after a warm-up.
  * If `microseconds` is NULL, run the work only once. Synchronises with the stream. */
-enum status dnn_measure(struct dnn *dnn, enum status (*work)(void *argument), void *argument,
-                        double *microseconds) MUST_CHECK;
+enum status dnn_measure(struct dnn *dnn, enum status (*work)(void *argument), void *argument, double *microseconds);
 
 /* ---- convolutions ---- */
 
@@ -90,7 +89,7 @@ struct dnn_convolution;
 
 /* Convolutions of equal shape share their plans. The request is copied. */
 enum status dnn_convolution_create(struct dnn *dnn, const struct dnn_convolution_request *request,
-                                   struct dnn_convolution **convolution) MUST_CHECK;
+                                   struct dnn_convolution **convolution);
 void dnn_convolution_destroy(struct dnn_convolution *convolution); /* accepts NULL */
 
 /* Return a workspace_cap for a GPU with `room` bytes to spare: a quarter of them, from 256 MiB to 4 GiB. With less than
@@ -120,7 +119,7 @@ bool dnn_convolution_undecided(const struct dnn_convolution *convolution);
  * engines that fail. Returns STATUS_REFUSED if all engines fail, and STATUS_UNAVAILABLE if cuDNN was opened without a
  * GPU. */
 enum status dnn_convolution_choose(struct dnn_convolution *convolution, const struct dnn_buffers *buffers,
-                                   bool measure) MUST_CHECK;
+                                   bool measure);
 
 /* Return the engine for `direction`, or NULL if that direction was not requested. The pointer is valid until the next
  * call of dnn_convolution_choose(). */
@@ -129,12 +128,12 @@ const struct dnn_choice *dnn_convolution_choice(const struct dnn_convolution *co
 
 /* Compute y, the convolution of x with the filters w. */
 enum status dnn_convolution_forward(struct dnn_convolution *convolution, const void *x, const void *w, void *y,
-                                    void *workspace) MUST_CHECK;
+                                    void *workspace);
 /* Compute the input gradient dx. */
 enum status dnn_convolution_backward_data(struct dnn_convolution *convolution, const void *w, const void *dy, void *dx,
-                                          void *workspace) MUST_CHECK;
+                                          void *workspace);
 /* Compute the filter gradient dw. */
 enum status dnn_convolution_backward_filter(struct dnn_convolution *convolution, const void *x, const void *dy,
-                                            void *dw, void *workspace) MUST_CHECK;
+                                            void *dw, void *workspace);
 
 #endif

@@ -22,7 +22,7 @@ struct dnn {
 
 /* Convert a cuDNN code to a status with a message; "not supported" becomes STATUS_REFUSED. `call` is the source text of
  * the cuDNN call, and supplies the function name for the message. */
-enum status dnn_status(cudnnStatus_t code, const char *call) MUST_CHECK;
+enum status dnn_status(cudnnStatus_t code, const char *call);
 #define DNN_TRY(call) TRY(dnn_status((call), #call))
 #define DNN_TRY_TO(label, call) TRY_TO(label, dnn_status((call), #call))
 
@@ -30,7 +30,7 @@ enum status dnn_status(cudnnStatus_t code, const char *call) MUST_CHECK;
  * missing. NVRTC is never unloaded. */
 void dnn_load_compiler(const struct dnn *dnn, const char *name);
 /* Fail with STATUS_UNAVAILABLE if `dnn` was opened without a GPU (dnn_request.planning). */
-enum status dnn_need_device(const struct dnn *dnn, const char *what) MUST_CHECK;
+enum status dnn_need_device(const struct dnn *dnn, const char *what);
 
 #define PLANS_MAX 16 /* maximum number of candidate engines for one pass of a convolution */
 
@@ -79,10 +79,9 @@ struct dnn_convolution {
 };
 
 /* Build up to `wanted` plans within the request's limits, best first. STATUS_REFUSED: no engine fits. */
-enum status dnn_plan_candidates(struct dnn *dnn, struct shape *shape, enum dnn_direction direction,
-                                size_t wanted) MUST_CHECK;
+enum status dnn_plan_candidates(struct dnn *dnn, struct shape *shape, enum dnn_direction direction, size_t wanted);
 enum status dnn_plan_run(cudnnHandle_t handle, const struct plan *plan, struct pack *pack,
-                         const struct addresses *addresses) MUST_CHECK;
+                         const struct addresses *addresses);
 void dnn_plan_release(struct plan *plan);
 void dnn_operations_release(struct shape *shape);
 void dnn_pack_release(struct pack *pack);

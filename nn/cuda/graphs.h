@@ -25,7 +25,7 @@ struct cuda_graph_key {
 
 /* If `capture` is false, graphs are disabled and cuda_graphs_describe() reports `reason`. `dnn` prints warnings. */
 enum status cuda_graphs_create(cudaStream_t stream, const struct dnn *dnn, bool capture, const char *reason,
-                               struct cuda_graphs **graphs) MUST_CHECK;
+                               struct cuda_graphs **graphs);
 void cuda_graphs_destroy(struct cuda_graphs *graphs); /* accepts NULL; launched work must be complete */
 /* Capture each graph again at its next launch. Call this when a kernel's argument has changed. */
 void cuda_graphs_forget(struct cuda_graphs *graphs);
@@ -33,7 +33,7 @@ void cuda_graphs_forget(struct cuda_graphs *graphs);
 /* Launch the graph cached for `key`, or call `enqueue` if there is none. For a given key, `enqueue` must always enqueue
  * the same work. */
 enum status cuda_graphs_launch(struct cuda_graphs *graphs, const struct cuda_graph_key *key,
-                               enum status (*enqueue)(void *argument), void *argument) MUST_CHECK;
+                               enum status (*enqueue)(void *argument), void *argument);
 
 /* Append "graphs" or "no graphs (REASON)" to `text`. */
 void cuda_graphs_describe(const struct cuda_graphs *graphs, struct text *text);

@@ -41,14 +41,14 @@ enum { CUDA_BAD_ARGUMENT = 1 };
 
 /* Convert between f32, f16 and bf16 through f32, rounding to nearest even. Bit-identical to base/half.h. The ranges
  * must not overlap, but `to` may equal `from` if both types have the same size. */
-int cuda_cast(cuda_stream stream, enum dtype to_type, void *to, enum dtype from_type, const void *from,
-              size_t count) MUST_CHECK;
+[[nodiscard]] int cuda_cast(cuda_stream stream, enum dtype to_type, void *to, enum dtype from_type, const void *from,
+                            size_t count);
 
 /* ---- images ---- */
 
 /* Convert f32 (N, C, H, W) to (N, H, W, padded) in the storage type. Padding channels are zeroed. */
-int cuda_images_from_planes(cuda_stream stream, enum dtype storage, void *to, const float *from, int images,
-                            int channels, int height, int width, int padded) MUST_CHECK;
+[[nodiscard]] int cuda_images_from_planes(cuda_stream stream, enum dtype storage, void *to, const float *from,
+                                          int images, int channels, int height, int width, int padded);
 
 /* A crop box in source pixels. It must lie inside the image. */
 struct cuda_crop {
@@ -68,7 +68,7 @@ struct cuda_resize {
 /* Crop, resize bilinearly, mirror and normalise in one pass. Sampling matches PyTorch's align_corners=False, without
  * antialiasing, and reads no pixel outside the crop. Before rounding to the storage type, the result is
  * bit-identical to data_canonical() in nn/data/data.h. */
-int cuda_images_resize(cuda_stream stream, enum dtype storage, const struct cuda_resize *resize) MUST_CHECK;
+[[nodiscard]] int cuda_images_resize(cuda_stream stream, enum dtype storage, const struct cuda_resize *resize);
 
 /* ---- batch norm ---- */
 
@@ -126,12 +126,12 @@ struct cuda_norm_forward {
 
 /* Batch norm for training, in two launches. Statistics use Welford's and Chan's formulas, which stay accurate when the
  * mean is much larger than the deviation. */
-int cuda_norm_forward(cuda_stream stream, const struct cuda_norm *norm,
-                      const struct cuda_norm_forward *forward) MUST_CHECK;
+[[nodiscard]] int cuda_norm_forward(cuda_stream stream, const struct cuda_norm *norm,
+                                    const struct cuda_norm_forward *forward);
 
 /* Normalise with the running statistics, for evaluation. Ignores `mean`, `inverse`, `saved`, `workspace` and `momentum`. */
-int cuda_norm_infer(cuda_stream stream, const struct cuda_norm *norm,
-                    const struct cuda_norm_forward *forward) MUST_CHECK;
+[[nodiscard]] int cuda_norm_infer(cuda_stream stream, const struct cuda_norm *norm,
+                                  const struct cuda_norm_forward *forward);
 
 struct cuda_norm_backward {
     void *dy;         /* the gradient of y, which is overwritten; after a sum, it receives the gradient of the addend */
@@ -140,22 +140,22 @@ struct cuda_norm_backward {
 };
 
 /* Compute dx, dgamma and dbeta of each input, in two launches. */
-int cuda_norm_backward(cuda_stream stream, const struct cuda_norm *norm,
-                       const struct cuda_norm_backward *backward) MUST_CHECK;
+[[nodiscard]] int cuda_norm_backward(cuda_stream stream, const struct cuda_norm *norm,
+                                     const struct cuda_norm_backward *backward);
 
 /* ---- pooling ---- */
 
 /* Global average pooling from (N, H, W, C) to (N, C). */
-int cuda_average_pool_forward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *x,
-                              void *y) MUST_CHECK;
-int cuda_average_pool_backward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape, const void *dy,
-                               void *dx) MUST_CHECK;
+[[nodiscard]] int cuda_average_pool_forward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape,
+                                            const void *x, void *y);
+[[nodiscard]] int cuda_average_pool_backward(cuda_stream stream, enum dtype storage, const struct cuda_shape *shape,
+                                             const void *dy, void *dx);
 
 /* ---- the linear layer's bias, and the loss ---- */
 
 /* gradient[o] = scale * sum over r of dy[r][o]. */
-int cuda_bias_gradient(cuda_stream stream, const float *dy, float *gradient, size_t rows, size_t columns,
-                       float scale) MUST_CHECK;
+[[nodiscard]] int cuda_bias_gradient(cuda_stream stream, const float *dy, float *gradient, size_t rows, size_t columns,
+                                     float scale);
 
 /* Totals over a batch. An image whose label is out of range counts only in bad_labels. */
 struct cuda_loss {
@@ -179,7 +179,7 @@ struct cuda_cross_entropy {
     struct cuda_loss *loss; /* receives the batch totals; must be zeroed before the first call */
 };
 
-int cuda_cross_entropy(cuda_stream stream, const struct cuda_cross_entropy *in) MUST_CHECK;
+[[nodiscard]] int cuda_cross_entropy(cuda_stream stream, const struct cuda_cross_entropy *in);
 
 /* ---- parameters ---- */
 
@@ -204,13 +204,13 @@ struct cuda_arena {
 
 /* Convert the parameters to the type and padding that cuDNN and cuBLAS need. Padding elements are never written, so the
  * caller must zero `copy` before the first call. */
-int cuda_pack(cuda_stream stream, const struct cuda_arena *arena, const float *parameters, enum dtype storage,
-              void *copy) MUST_CHECK;
+[[nodiscard]] int cuda_pack(cuda_stream stream, const struct cuda_arena *arena, const float *parameters,
+                            enum dtype storage, void *copy);
 
 /* The reverse, for gradients in the layout of `copy`: remove the padding, convert to f32 and multiply by `scale`. The
  * gradients of tensors without a copy stay as they are. */
-int cuda_unpack(cuda_stream stream, const struct cuda_arena *arena, enum dtype storage, const void *copy, float scale,
-                float *gradients) MUST_CHECK;
+[[nodiscard]] int cuda_unpack(cuda_stream stream, const struct cuda_arena *arena, enum dtype storage, const void *copy,
+                              float scale, float *gradients);
 
 struct cuda_update {
     const float *gradients;
@@ -229,11 +229,11 @@ struct cuda_update {
  * Bit-identical to nn/train/step/optimizer.c.
  *     SGD       u = m * u + (g + d * w), w = w - lr * u
  *     Nesterov  w = w - lr * ((g + d * w) + m * u) */
-int cuda_sgd(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update) MUST_CHECK;
+[[nodiscard]] int cuda_sgd(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update);
 
 /* AdamW (nn/update.h), bit-identical to nn/train/step/optimizer.c. It ignores `momentum_factor` and `nesterov`. */
-int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
-               const struct adamw_factors *factors, float *squares) MUST_CHECK;
+[[nodiscard]] int cuda_adamw(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
+                             const struct adamw_factors *factors, float *squares);
 
 struct cuda_lars {
     float trust;     /* the trust coefficient eta */
@@ -246,12 +246,12 @@ size_t cuda_lars_workspace(int tensors);
 /* LARS (You, Gitman, Ginsburg 2017). Norms are per tensor. v is the velocity; see cuda_sgd() for the other symbols.
  *     v = m * v + lr * local * (g + d * w), w = w - v
  *     local = trust * norm(w) / (norm(g) + d * norm(w)), or 1 if a norm is 0 or the tensor has no decay */
-int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
-              const struct cuda_lars *lars) MUST_CHECK;
+[[nodiscard]] int cuda_lars(cuda_stream stream, const struct cuda_arena *arena, const struct cuda_update *update,
+                            const struct cuda_lars *lars);
 
 /* Compute a weighted sum, bit-identical to nn/train/step/optimizer.c. The struct is in host memory.
  * *not_finite is set to 1 if a result is infinite or NaN; the pointer may be NULL. */
-int cuda_combine(cuda_stream stream, const struct combination *sum, uint32_t *not_finite) MUST_CHECK;
+[[nodiscard]] int cuda_combine(cuda_stream stream, const struct combination *sum, uint32_t *not_finite);
 
 /* ---- collectives ---- */
 
@@ -260,13 +260,14 @@ enum { CUDA_TERMS_MOST = 16 };
 /* dst = ((term[0] op term[1]) op term[2]) ..., element by element. REDUCE_AVG divides the result by `divisor`.
  * Bit-identical to pairwise kernel_reduce() calls (comm/kernels/kernels.h) for every type and operator. The host array `term`
  * has 2 to CUDA_TERMS_MOST device pointers. `dst` may equal a term, but must not overlap one partly. */
-int cuda_reduce(cuda_stream stream, enum dtype dtype, enum reduce_op op, void *dst, const void *const *term, int terms,
-                size_t count, double divisor) MUST_CHECK;
+[[nodiscard]] int cuda_reduce(cuda_stream stream, enum dtype dtype, enum reduce_op op, void *dst,
+                              const void *const *term, int terms, size_t count, double divisor);
 /* cuda_axpy() computes dst = a + weight * b in f32 or f64. cuda_scale() computes dst = weight * a in any float type.
  * Both are bit-identical to the host versions in comm/kernels/kernels.h. `dst` may alias `a` or `b`. */
-int cuda_axpy(cuda_stream stream, enum dtype dtype, void *dst, const void *a, const void *b, double weight,
-              size_t count) MUST_CHECK;
-int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, double weight, size_t count) MUST_CHECK;
+[[nodiscard]] int cuda_axpy(cuda_stream stream, enum dtype dtype, void *dst, const void *a, const void *b,
+                            double weight, size_t count);
+[[nodiscard]] int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, double weight,
+                             size_t count);
 
 #ifdef __cplusplus
 }

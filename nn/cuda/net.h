@@ -38,7 +38,7 @@ struct cuda_net_request {
 };
 
 /* Even if creation fails, the caller must call cuda_net_destroy() before releasing request->region. */
-enum status cuda_net_create(const struct cuda_net_request *request, struct cuda_net **net) MUST_CHECK;
+enum status cuda_net_create(const struct cuda_net_request *request, struct cuda_net **net);
 void cuda_net_destroy(struct cuda_net *net); /* accepts NULL */
 
 /* Buffers to fill on the compute stream before a forward pass: NHWC images, and one label per image. */
@@ -65,15 +65,15 @@ struct cuda_pass {
 /* Enqueue a part of the training forward pass: the nodes that need no parameter from index `to` on, except those that
  * the part up to `from` has run. Both are borders of tensors. The part that ends at the last parameter also computes the
  * loss, and the gradient with respect to the logits. */
-enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to) MUST_CHECK;
+enum status cuda_net_forward(struct cuda_net *net, const struct cuda_pass *pass, size_t from, size_t to);
 /* Enqueue the backward pass of nodes end - 1 down to `begin`, overwriting their parameter gradients. The forward pass,
  * and the backward pass of all later nodes, must already be enqueued. */
-enum status cuda_net_backward(struct cuda_net *net, const struct cuda_pass *pass, int begin, int end) MUST_CHECK;
+enum status cuda_net_backward(struct cuda_net *net, const struct cuda_pass *pass, int begin, int end);
 /* Return the first node with parameters at or after `offset`. Once the backward pass has finished this node, all
  * gradients from `offset` on are ready. */
 int cuda_net_needs(const struct cuda_net *net, size_t offset);
 /* Enqueue a forward pass in evaluation mode. The loss covers the first `count` images, without label smoothing. */
-enum status cuda_net_evaluate(struct cuda_net *net, const struct cuda_pass *pass, int count) MUST_CHECK;
+enum status cuda_net_evaluate(struct cuda_net *net, const struct cuda_pass *pass, int count);
 /* Return the device address of the most recently computed loss. */
 const struct cuda_loss *cuda_net_loss(const struct cuda_net *net);
 

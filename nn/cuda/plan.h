@@ -68,8 +68,7 @@ struct cuda_plan_request {
 };
 
 /* Allocate the plan in `region`. Returns STATUS_REFUSED for an unsupported layer, STATUS_USAGE for a bad batch size. */
-enum status cuda_plan_create(const struct cuda_plan_request *request, struct region *region,
-                             struct cuda_plan **plan) MUST_CHECK;
+enum status cuda_plan_create(const struct cuda_plan_request *request, struct region *region, struct cuda_plan **plan);
 
 void cuda_plan_moved(const struct cuda_plan *plan, struct moved *moved);
 

@@ -18,8 +18,8 @@ struct cuda_region {
 /* Allocate `bytes` zeroed bytes of device memory or pinned host memory, and store the address in `pointer`. */
 #define DEVICE_ALLOC(region, pointer, bytes) cuda_region_alloc(region, &(pointer), bytes, false)
 #define PINNED_ALLOC(region, pointer, bytes) cuda_region_alloc(region, &(pointer), bytes, true)
-enum status cuda_region_alloc(struct cuda_region *region, void *pointer_address, size_t bytes, bool pinned) MUST_CHECK;
-enum status cuda_region_event(struct cuda_region *region, unsigned flags, cudaEvent_t *event) MUST_CHECK;
+enum status cuda_region_alloc(struct cuda_region *region, void *pointer_address, size_t bytes, bool pinned);
+enum status cuda_region_event(struct cuda_region *region, unsigned flags, cudaEvent_t *event);
 
 /* Free one block of device memory early and set *memory to NULL. Does nothing if *memory is NULL. */
 void cuda_region_free(struct cuda_region *region, void **memory);

@@ -12,8 +12,8 @@
 
 /* Convert `code` to STATUS_OK, STATUS_NO_MEMORY or STATUS_INTERNAL. `what` names the operation in the error message.
  * CUDA's last error is cleared if possible, so that later calls do not report it again. */
-enum status cuda_check(cudaError_t code, const char *what) MUST_CHECK;
+enum status cuda_check(cudaError_t code, const char *what);
 /* Check the return value of a function in kernels.h. */
-enum status cuda_launched(int code, const char *what) MUST_CHECK;
+enum status cuda_launched(int code, const char *what);
 
 #endif

@@ -8,6 +8,6 @@
  * files, and one of each class. Returns STATUS_REFUSED for a fault (faults.h), if over 1 % of the images can't be
  * decoded, if no image of a class can, or if many test images are training images (copies.h). Does nothing unless
  * data_facts.checked is set. */
-enum status data_check(const struct data *data, bool test) MUST_CHECK;
+enum status data_check(const struct data *data, bool test);
 
 #endif

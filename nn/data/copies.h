@@ -8,6 +8,6 @@
 #include "nn/data/data.h"
 
 /* Returns STATUS_REFUSED if over a tenth of the test images are copies. Images that can't be read are skipped. */
-enum status data_check_copies(const struct data *data) MUST_CHECK;
+enum status data_check_copies(const struct data *data);
 
 #endif

@@ -76,17 +76,17 @@ struct data;
 
 /* Open a data set; free it with data_close(). Returns STATUS_IO for a missing file and STATUS_FORMAT for a damaged
  * file. Returns STATUS_UNAVAILABLE for JPEG data if the build lacks libjpeg-turbo. */
-enum status data_open(const struct data_request *request, struct data **data) MUST_CHECK;
+enum status data_open(const struct data_request *request, struct data **data);
 void data_close(struct data *data); /* accepts NULL */
 size_t data_train_count(const struct data *data);
 size_t data_test_count(const struct data *data); /* 0 without a test set */
 int data_classes(const struct data *data);
 int data_size(const struct data *data); /* side of the output images in pixels */
 /* Set *side to the shorter side of a typical image in the data set itself, in pixels, or to 0 if none can be read. */
-enum status data_own_size(const struct data *data, int *side) MUST_CHECK;
+enum status data_own_size(const struct data *data, int *side);
 /* Reduce the test set to `count` images, of which each class has its share. They depend only on the labels. The hashes
  * stay those of the whole set. Does nothing if `count` is 0 or covers the set. No loader may be open. */
-enum status data_sample_tests(struct data *data, size_t count) MUST_CHECK;
+enum status data_sample_tests(struct data *data, size_t count);
 struct normalisation data_normalisation(const struct data *data);
 /* NULL selects the data set's own. No loader may be open. */
 void data_set_normalisation(struct data *data, const struct normalisation *normalisation);
@@ -131,14 +131,14 @@ void data_facts(const struct data *data, struct data_facts *facts);
 /* Compute a hash for checking that two data sets have the same images. Only 64 training and 64 test images are read, so
  * changes to other images can go unnoticed. For tar archives, the hash also covers every image's size in bytes.
  * Unreadable images count as empty. */
-enum status data_contents(const struct data *data, uint64_t *hash) MUST_CHECK;
+enum status data_contents(const struct data *data, uint64_t *hash);
 
 /* Identifies the images that a model was trained on. */
 struct training_set {
     uint64_t hash;  /* of the training labels and a sample of the images, held-out ones included; 0 if unknown */
     size_t holdout; /* so many of these images were only tested */
 };
-enum status data_training_set(const struct data *data, struct training_set *training_set) MUST_CHECK;
+enum status data_training_set(const struct data *data, struct training_set *training_set);
 
 /* Fill *form with the dimensions and normalisation constants of loaded images. The pointers in *form are set to NULL.
  * Image files are resized during loading, so they have the network's input size. */
@@ -146,7 +146,7 @@ void data_form(const struct data *data, struct stored_images *form);
 
 /* Per-thread buffers for reading and decoding. */
 struct data_scratch;
-enum status data_scratch_open(const struct data *data, struct data_scratch **scratch) MUST_CHECK;
+enum status data_scratch_open(const struct data *data, struct data_scratch **scratch);
 void data_scratch_close(struct data_scratch *scratch); /* accepts NULL */
 
 /* The destination of one loaded image. */
@@ -161,9 +161,9 @@ struct data_image {
 /* Load image `i` of the batch for worker `rank` at `step`. `order` must have at least one batch per epoch. Each thread
  * needs its own `scratch`. An undecodable image is replaced; if the replacements also fail, returns STATUS_FORMAT. */
 enum status data_train_image(const struct data *data, struct data_scratch *scratch, const struct data_order *order,
-                             uint64_t step, int rank, int i, const struct data_image *to) MUST_CHECK;
+                             uint64_t step, int rank, int i, const struct data_image *to);
 enum status data_test_image(const struct data *data, struct data_scratch *scratch, size_t index,
-                            const struct data_image *to) MUST_CHECK;
+                            const struct data_image *to);
 /* True if this process has failed to decode the image. */
 bool data_is_undecodable(const struct data *data, bool test, size_t index);
 int32_t data_label(const struct data *data, bool test, size_t index);
@@ -171,13 +171,13 @@ int32_t data_label(const struct data *data, bool test, size_t index);
 void data_name(const struct data *data, bool test, size_t index, struct text *text);
 /* Read an image's dimensions. If `decode` is set, also check that it decodes. Returns STATUS_FORMAT for a bad image. */
 enum status data_check_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
-                             bool decode, int *width, int *height) MUST_CHECK;
+                             bool decode, int *width, int *height);
 /* Hash the stored bytes of a sample, and count them. */
 enum status data_hash_image(const struct data *data, struct data_scratch *scratch, bool test, size_t index,
-                            uint64_t *hash, size_t *bytes) MUST_CHECK;
+                            uint64_t *hash, size_t *bytes);
 /* Load a sample without augmentation; image files are cropped to a centred square. *label is -1 if decoding fails. */
 enum status data_square(const struct data *data, struct data_scratch *scratch, bool test, size_t index, uint8_t *bytes,
-                        int32_t *label) MUST_CHECK;
+                        int32_t *label);
 /* True if the latest data_square() neither cropped nor scaled its image. */
 bool data_square_is_whole(const struct data_scratch *scratch);
 /* Crop, resize and normalise a loaded image into a network input of shape (3, side, side). */

@@ -9,10 +9,10 @@
 #include "nn/data/reader.h"
 
 /* Choose `count` of a part's images in this way, and write their indices to `chosen`. */
-enum status holdout_choose(const struct data_set *set, enum part part, size_t count, size_t *chosen) MUST_CHECK;
+enum status holdout_choose(const struct data_set *set, enum part part, size_t count, size_t *chosen);
 
 /* Fill *view, which borrows from `whole`. Release it with set_release(), also after a failure. `count` must be
  * positive. Returns STATUS_USAGE if no training image would be left, unless `count` is DATA_HOLD_OUT_ALL. */
-enum status holdout_open(const struct data_set *whole, size_t count, struct data_set *view) MUST_CHECK;
+enum status holdout_open(const struct data_set *whole, size_t count, struct data_set *view);
 
 #endif

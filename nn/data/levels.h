@@ -10,6 +10,6 @@
 
 /* Narrow set->levels if the sampled images use less than a quarter of the range. Record a fault (faults.h) if most of
  * them would still be blank. Images that can't be read are skipped. Fails only for lack of memory. */
-enum status set_choose_levels(struct data_set *set) MUST_CHECK;
+enum status set_choose_levels(struct data_set *set);
 
 #endif

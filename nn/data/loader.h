@@ -38,13 +38,13 @@ struct loader_request {
 };
 
 /* The request is copied. Its data, order and device must outlive the loader. */
-enum status loader_open(const struct loader_request *request, struct loader **loader) MUST_CHECK;
+enum status loader_open(const struct loader_request *request, struct loader **loader);
 /* Join the threads and free all batches. Accepts NULL. */
 void loader_close(struct loader *loader);
 
 /* Wait for the next batch. It is valid until loader_done() releases it. Only one thread may call this function, at most
  * request->batches times. */
-enum status loader_next(struct loader *loader, const struct batch **batch) MUST_CHECK;
+enum status loader_next(struct loader *loader, const struct batch **batch);
 /* Return the batch that loader_next() will return, if the threads have loaded it without an error. Otherwise
  * return NULL. Never waits. Only the thread that calls loader_next() may call this function. */
 const struct batch *loader_peek(struct loader *loader);

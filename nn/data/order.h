@@ -62,19 +62,18 @@ size_t data_order_sample(const struct data_order *order, uint64_t epoch, size_t 
 size_t data_order_substitute(const struct data_order *order, uint64_t epoch, int rank, size_t sample, int attempt);
 
 /* Return the indices 0 .. count-1, stably sorted by label. The caller frees them. */
-enum status data_sort_by_label(const int32_t *labels, size_t count, int classes, uint32_t **sorted) MUST_CHECK;
+enum status data_sort_by_label(const int32_t *labels, size_t count, int classes, uint32_t **sorted);
 
 /* Return order->by_label for SHARD_DIRICHLET. The caller frees it. A smaller `alpha` gives each worker fewer classes.
  * Once a class is used up, workers draw from the other classes, so the shares keep their equal sizes. */
 enum status data_deal_dirichlet(const struct data_order *order, const int32_t *labels, int classes, double alpha,
-                                uint32_t **dealt) MUST_CHECK;
+                                uint32_t **dealt);
 /* Compute the total variation distance between the labels of a share and of the whole set, as a mean over the workers.
  * It is 0 for equal proportions, and 1 - 1 / workers if no class is shared. This needs order->by_label. */
-enum status data_order_skew(const struct data_order *order, const int32_t *labels, int classes,
-                            double *skew) MUST_CHECK;
+enum status data_order_skew(const struct data_order *order, const int32_t *labels, int classes, double *skew);
 
 /* Parse "global", "fixed", "label" or "dirichlet:ALPHA". Fails with STATUS_USAGE. */
-enum status data_shard_parse(const char *text, enum data_shard *shard, double *alpha) MUST_CHECK;
+enum status data_shard_parse(const char *text, enum data_shard *shard, double *alpha);
 const char *data_shard_name(enum data_shard shard); /* without ":ALPHA" */
 
 #endif

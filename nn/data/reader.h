@@ -75,23 +75,22 @@ extern const struct reader *const readers[]; /* all formats, in the order that d
 
 /* Choose a reader (detect.c). `words` is the value of --data: FORMAT:PATH, PATH, "synthetic" or NULL for the default.
  * `region` owns *path. Returns STATUS_IO if no format matches, and STATUS_USAGE if a required path is missing. */
-enum status reader_choose(struct region *region, const char *words, const struct reader **reader,
-                          char **path) MUST_CHECK;
+enum status reader_choose(struct region *region, const char *words, const struct reader **reader, char **path);
 /* True if the folder has WebDataset shards for training, in itself or in train/. */
 bool tar_has_training(const char *folder);
 void set_release(struct data_set *set);
 
 /* Read an image into `bytes`, and begin to decode it. Raw pixels must have three channels. */
 enum status set_begin_image(const struct data_set *set, enum part part, size_t index, struct decoder *decoder,
-                            struct bytes *bytes, int *width, int *height) MUST_CHECK;
+                            struct bytes *bytes, int *width, int *height);
 
 /* ---- for readers ---- */
 
 const char *part_name(enum part part); /* "training" or "test" */
 /* Set the sample count of the training or test set and allocate its labels, zeroed. */
-enum status set_labels(struct data_set *set, enum part part, size_t count) MUST_CHECK;
+enum status set_labels(struct data_set *set, enum part part, size_t count);
 /* If FOLDER/NAME exists, read the classes from it, one name per line. */
-enum status set_class_names(struct data_set *set, const char *folder, const char *name) MUST_CHECK;
+enum status set_class_names(struct data_set *set, const char *folder, const char *name);
 /* Return the class with a name of `length` bytes, or -1. The class names must be sorted. */
 int32_t set_find_class(const struct data_set *set, const char *name, size_t length);
 /* False if the set's rules or the build exclude files with such names. set_why_unread() gives the reason. */
@@ -102,20 +101,19 @@ struct text *set_note(struct data_set *set);
 /* Check the labels after open(), and warn about classes without images. If set->classes is 0, infer the class count
  * from the largest training label. Returns STATUS_FORMAT if the training set is empty, a label is out of range, or most
  * inferred classes are empty. */
-enum status set_check_classes(struct data_set *set, const char *path) MUST_CHECK;
+enum status set_check_classes(struct data_set *set, const char *path);
 
 struct names {
     char **name;
     size_t count;
 };
 /* List a folder's entries, sorted by name and filtered by want(). If `want` is NULL, only dot files are omitted. */
-enum status folder_names(struct region *region, const char *path, bool (*want)(const char *name),
-                         struct names *names) MUST_CHECK;
+enum status folder_names(struct region *region, const char *path, bool (*want)(const char *name), struct names *names);
 /* True for the folder that zip on macOS adds. folder_subfolders() leaves it out. */
 bool is_archive_litter(const char *name);
-enum status folder_subfolders(struct region *region, const char *path, struct names *folders) MUST_CHECK;
+enum status folder_subfolders(struct region *region, const char *path, struct names *folders);
 /* Like asprintf(), but `region` owns the string. */
-enum status format_in(struct region *region, char **string, const char *format, ...) MUST_CHECK
+enum status format_in(struct region *region, char **string, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 bool path_has(const char *folder, const char *name);  /* FOLDER/NAME exists */
 bool ends_with(const char *name, const char *ending); /* ignores case */
@@ -144,14 +142,14 @@ struct data_file {
     struct timespec changed;
 };
 /* Open a file, which must not be empty. set_release() closes it. `path` and `file` must live as long as the set. */
-enum status set_open_file(struct data_set *set, const char *path, struct data_file *file) MUST_CHECK;
+enum status set_open_file(struct data_set *set, const char *path, struct data_file *file);
 /* Read from the file; thread-safe. Returns STATUS_IO if the file's size or mtime changed after it was opened, because
  * the cached labels and offsets could then be wrong. */
-enum status data_file_read(const struct data_file *file, uint64_t offset, void *to, size_t length) MUST_CHECK;
+enum status data_file_read(const struct data_file *file, uint64_t offset, void *to, size_t length);
 
 uint64_t load_le(const uint8_t *from, size_t bytes); /* a little-endian number of up to 8 bytes */
 /* Read exactly `length` bytes. STATUS_FORMAT: the file ends early. */
-enum status file_pread(int fd, const char *path, uint64_t offset, void *to, size_t length) MUST_CHECK;
-enum status bytes_reserve(struct bytes *bytes, size_t length) MUST_CHECK; /* resizes the buffer to `length` */
+enum status file_pread(int fd, const char *path, uint64_t offset, void *to, size_t length);
+enum status bytes_reserve(struct bytes *bytes, size_t length); /* resizes the buffer to `length` */
 
 #endif

@@ -11,6 +11,6 @@ struct survey {
 };
 
 /* Images that can't be read are skipped, because loading them reports the error. Fails only for lack of memory. */
-enum status survey_images(const struct data_set *set, struct survey *survey) MUST_CHECK;
+enum status survey_images(const struct data_set *set, struct survey *survey);
 
 #endif

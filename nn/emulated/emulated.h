@@ -11,6 +11,6 @@
 /* Build the model that the profile names. Free the model with model_destroy(). Returns STATUS_FORMAT if a built-in
  * model and the profile differ in parameter count. An unknown model becomes a placeholder with one tensor per profiled
  * layer, and at least one tensor. */
-enum status emulated_model(const char *profile_path, struct model **model) MUST_CHECK;
+enum status emulated_model(const char *profile_path, struct model **model);
 
 #endif

@@ -31,7 +31,7 @@ struct build {
 /* Start an empty model. `channels` is the number of image channels, which is 3 except in tests. */
 void build_begin(struct build *build, const char *name, int classes, int image_size, int channels);
 /* Return the model, or free it and return the first error. */
-enum status build_end(struct build *build, struct model **model) MUST_CHECK;
+enum status build_end(struct build *build, struct model **model);
 
 /* Add a convolution with a square filter of side `kernel`. The padding is `kernel` / 2. */
 int build_conv(struct build *build, int input, const char *name, int out_channels, int kernel, int stride);

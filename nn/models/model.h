@@ -65,7 +65,7 @@ extern const char model_names[];        /* all models, as "|resnet18|resnet20|..
 
 /* `name` and the least image_size are those of a line in catalogue.def.
  * STATUS_USAGE: invalid argument. Free with model_destroy(). */
-enum status model_create(const char *name, int classes, int image_size, struct model **model) MUST_CHECK;
+enum status model_create(const char *name, int classes, int image_size, struct model **model);
 void model_destroy(struct model *model); /* accepts NULL */
 /* Floating-point operations of the convolutions and linear layers in one training step, forward and backward. */
 double model_flop(const struct model *model, int images);

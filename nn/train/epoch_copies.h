@@ -8,14 +8,14 @@
 #include "nn/train/trainer.h"
 
 /* Allocate all copies, so that no step has to. */
-enum status epoch_copies_open(struct trainer *trainer) MUST_CHECK;
+enum status epoch_copies_open(struct trainer *trainer);
 /* True if the log needs the distance after `step`. */
 bool epoch_copies_due(const struct trainer *trainer, uint64_t step);
 /* True if it is due, but the run has to pause because it keeps no further copy. */
 bool epoch_copies_need_pause(const struct trainer *trainer, uint64_t step);
 /* Copy the parameters after `step`, whose row the metrics must have. Nothing is sent. */
-enum status epoch_copies_take(struct trainer *trainer, uint64_t step) MUST_CHECK;
+enum status epoch_copies_take(struct trainer *trainer, uint64_t step);
 /* Collective. Log the distances of all copies. Call this in each pause, before an evaluation or a checkpoint. */
-enum status epoch_copies_compare(struct trainer *trainer) MUST_CHECK;
+enum status epoch_copies_compare(struct trainer *trainer);
 
 #endif

@@ -24,16 +24,16 @@ struct evaluation_results {
     double consensus, consensus_worst;
 };
 
-enum status evaluate_open(struct trainer *trainer) MUST_CHECK;
+enum status evaluate_open(struct trainer *trainer);
 /* Collective. Compute hashes, consensus distance and, if `test` is set, the accuracy. Then flush the metrics. Call
  * this only between steps. Returns STATUS_INTERNAL if the hashes differ although the method is exact. */
-enum status evaluate_model(struct trainer *trainer, uint64_t step, bool test) MUST_CHECK;
+enum status evaluate_model(struct trainer *trainer, uint64_t step, bool test);
 
 /* Collective. Compute only the hashes and the consensus distance, for an arena with the parameters after `step`. */
-enum status evaluate_consensus(struct trainer *trainer, uint64_t step, const float *parameters) MUST_CHECK;
+enum status evaluate_consensus(struct trainer *trainer, uint64_t step, const float *parameters);
 
 /* Collective. Write the final model (output.h), after the last evaluate_model(). Differing models are averaged. */
-enum status evaluate_save_model(const struct trainer *trainer) MUST_CHECK;
+enum status evaluate_save_model(const struct trainer *trainer);
 
 bool evaluate_due(const struct trainer *trainer, uint64_t step); /* --eval asks for a test after this step */
 
@@ -47,7 +47,7 @@ struct test_part {
     int index, parts;
     double score[SCORES];
 };
-enum status evaluate_part(const struct trainer *trainer, struct backend *backend, struct test_part *part) MUST_CHECK;
+enum status evaluate_part(const struct trainer *trainer, struct backend *backend, struct test_part *part);
 struct accuracy evaluate_accuracy(const double score[SCORES]);
 
 /* Return true if all workers have equal parameters and running statistics in an evaluation after `step`. */
@@ -57,7 +57,7 @@ bool evaluate_all_equal(const struct trainer *trainer, const uint64_t *hash);
 void evaluate_clear(struct trainer *trainer);                                /* sets all accuracies to NAN */
 void evaluate_set_common(struct trainer *trainer, struct accuracy accuracy); /* all workers have this accuracy */
 /* Collective. Log the results. Unless `shown` is NULL, report it as progress and fail if its loss is not finite. */
-enum status evaluate_record(const struct trainer *trainer, uint64_t step, const struct accuracy *shown) MUST_CHECK;
+enum status evaluate_record(const struct trainer *trainer, uint64_t step, const struct accuracy *shown);
 
 double evaluate_distance(const float *a, const float *b, size_t count); /* squared */
 /* FNV-1a over the values as 32-bit words. */

@@ -74,10 +74,11 @@ static enum status send_report(struct follower *follower, struct matchmaker_repo
 /* The main thread might never return, so the job's callback must end this process. */
 static enum status report_hang(struct job *job, double computing_s, double usual_s)
 {
-    fail(STATUS_TIMEOUT,
-         "rank %d on %s: its computation seems to hang: it has taken %.1f s, and a usual iteration takes %.3g s: check "
-         "that worker, or raise --deadline",
-         job_rank(job), job_host(job), computing_s, usual_s);
+    (void)fail(
+        STATUS_TIMEOUT,
+        "rank %d on %s: its computation seems to hang: it has taken %.1f s, and a usual iteration takes %.3g s: check "
+        "that worker, or raise --deadline",
+        job_rank(job), job_host(job), computing_s, usual_s);
     return job_fail(job, STATUS_TIMEOUT, status_message());
 }
 

@@ -24,21 +24,21 @@ struct follower_request {
     struct ledger *ledger; /* NULL without --tolerate */
     struct undo *undo;     /* NULL without a ledger, or without values to restore */
 };
-enum status follower_create(const struct follower_request *request, struct follower **follower) MUST_CHECK;
+enum status follower_create(const struct follower_request *request, struct follower **follower);
 void follower_destroy(struct follower *follower); /* accepts NULL; the thread must not run */
 
 /* Follow the orders up to the next pause. The thread inherits the caller's floating-point mode. */
-enum status follower_start(struct follower *follower) MUST_CHECK;
+enum status follower_start(struct follower *follower);
 /* Wait for a pass or for acts. Returns false at the pause, and if the follower has failed. */
 bool follower_next(struct follower *follower, struct meetings_entry *entry);
 /* Let the follower go on. Its meetings may change any vector then. Only GRADIENT waits for follower_end_pass(). */
 void follower_release(struct follower *follower);
 /* Report the end of a pass to the matchmaker. */
-enum status follower_end_pass(struct follower *follower, const struct matchmaker_report *report) MUST_CHECK;
+enum status follower_end_pass(struct follower *follower, const struct matchmaker_report *report);
 /* Tell the watch that a computation begins or ends. Waits for images and injected delays are no computations. */
 void follower_watch(struct follower *follower, bool computes);
 /* End the thread, and return its error. Before the pause, this waits only for a meeting that has begun. */
-enum status follower_join(struct follower *follower, struct matchmaker_pause *pause) MUST_CHECK;
+enum status follower_join(struct follower *follower, struct matchmaker_pause *pause);
 
 /* The thread must have ended. */
 size_t follower_final_bytes(const struct follower *follower); /* sent in the method's final acts */

@@ -17,24 +17,24 @@
 struct resumed;
 
 /* Collective. Set trainer->live if settings->live is set. Call this once the vectors exist. `resumed` may be NULL. */
-enum status live_open(struct trainer *trainer, const struct resumed *resumed) MUST_CHECK;
+enum status live_open(struct trainer *trainer, const struct resumed *resumed);
 void live_close(struct trainer *trainer); /* close the backend first */
 
 /* With --tolerate, keep this worker's model after a failure. Call this before the trainer is closed. */
-enum status live_keep(const struct trainer *trainer) MUST_CHECK;
+enum status live_keep(const struct trainer *trainer);
 
 /* The passes that this worker made before the checkpoint or in earlier generations. */
 uint64_t live_first_pass(const struct live *live);
 
 /* Collective. Train until `steps` steps are complete. After SIGTERM, the pause can come earlier. */
-enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_pause *pause) MUST_CHECK;
+enum status live_run(struct trainer *trainer, uint64_t steps, struct matchmaker_pause *pause);
 /* Collective. Call this once all work of that pause is done. */
-enum status live_leave_pause(struct trainer *trainer) MUST_CHECK;
+enum status live_leave_pause(struct trainer *trainer);
 /* Collective. Run the method's final acts, and count their bytes in the metrics. */
-enum status live_finish(struct trainer *trainer) MUST_CHECK;
+enum status live_finish(struct trainer *trainer);
 
 /* On rank 0, in a pause: sync the list to disk, and return a new object for the header of a checkpoint. */
-enum status live_save(const struct live *live, json_t **saved) MUST_CHECK;
+enum status live_save(const struct live *live, json_t **saved);
 /* On rank 0, after live_finish(): add the passes, their rate and the list's hash to a summary, as JSON_EXTEND() does. */
 json_t *live_add_summary(json_t *object, const struct trainer *trainer);
 

@@ -11,17 +11,17 @@
 #include "nn/train/trainer.h"
 
 /* Collective. With --meetings, set trainer->meetings. Fails if the list does not fit the run or differs between workers. */
-enum status repeat_read(struct trainer *trainer) MUST_CHECK;
+enum status repeat_read(struct trainer *trainer);
 /* Prepare a real worker to follow that list, if there is one. */
-enum status repeat_open(struct trainer *trainer) MUST_CHECK;
+enum status repeat_open(struct trainer *trainer);
 
 /* Collective. This replaces acts_step(), and leaves nothing in flight. `pass` gets the trainer as its context. */
-enum status repeat_step(struct trainer *trainer, struct plan_step when, acts_pass *pass) MUST_CHECK;
+enum status repeat_step(struct trainer *trainer, struct plan_step when, acts_pass *pass);
 
 /* Both members of a join call this. It needs no list, and does not wait for a GPU's compute queue in a live run. */
-enum status repeat_join(const struct trainer *trainer, const struct meetings_entry *entry) MUST_CHECK;
+enum status repeat_join(const struct trainer *trainer, const struct meetings_entry *entry);
 
 /* Collective. With --meetings, wait for all workers. The wait does not time out while one of them makes passes. */
-enum status repeat_barrier(const struct trainer *trainer) MUST_CHECK;
+enum status repeat_barrier(const struct trainer *trainer);
 
 #endif

@@ -26,25 +26,24 @@ struct resumed;
  * Damaged checkpoints are skipped with a warning, but one of a newer version is an error.
  * All workers must find the same checkpoint. *resumed stays NULL if the folder has no checkpoint.
  * Returns STATUS_USAGE if an option differs from the checkpoint's. Call resume_close() even after a failure. */
-enum status resume_find(struct trainer *trainer, struct resumed **resumed) MUST_CHECK;
+enum status resume_find(struct trainer *trainer, struct resumed **resumed);
 /* Collective. Load the checkpoint into the trainer, unless the run would replace later results (later_results.h).
  * Points `metrics->saved` at data that is valid until resume_close(). */
-enum status resume_restore(struct trainer *trainer, struct resumed *resumed,
-                           struct metrics_request *metrics) MUST_CHECK;
+enum status resume_restore(struct trainer *trainer, struct resumed *resumed, struct metrics_request *metrics);
 /* Open trainer->metrics, also in a new run. Warn if the earlier lines of the log are lost. */
-enum status resume_open_metrics(struct trainer *trainer, const struct metrics_request *metrics) MUST_CHECK;
+enum status resume_open_metrics(struct trainer *trainer, const struct metrics_request *metrics);
 bool resume_at_epoch_end(const struct resumed *resumed);
 /* The main file's header, its folder, and the error for an invalid field of that header. */
 const json_t *resume_header(const struct resumed *resumed);
 const char *resume_folder(const struct resumed *resumed);
-enum status resume_bad_header(const struct resumed *resumed, const char *key) MUST_CHECK;
+enum status resume_bad_header(const struct resumed *resumed, const char *key);
 void resume_close(struct resumed *resumed); /* accepts NULL */
 
 enum { CHECKPOINTS_KEPT = 2 };
 
 /* Collective. Write a checkpoint after `steps` finished steps, and remove all but the newest CHECKPOINTS_KEPT. A model
  * with NaN or infinity is not written, and ends the run. A write error leaves older checkpoints intact. */
-enum status resume_save(struct trainer *trainer, uint64_t steps) MUST_CHECK;
+enum status resume_save(struct trainer *trainer, uint64_t steps);
 bool save_has_worker_files(const struct trainer *trainer);
 /* A lower bound on the size of one checkpoint, which leaves out the headers. */
 struct checkpoint_bytes {

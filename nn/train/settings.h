@@ -84,11 +84,11 @@ struct train_settings {
 /* Return the table for option_parse(). The caller must define --seed, --nodes and --inject itself. Not thread-safe. */
 const struct option *settings_options(void);
 /* Fill the fields, resolve dependent defaults and reject conflicting options. `options` must outlive the settings. */
-enum status settings_parse(const struct option_values *options, struct train_settings *settings) MUST_CHECK;
+enum status settings_parse(const struct option_values *options, struct train_settings *settings);
 /* True if the workers could skip a step together, as dynamic loss scaling does. */
 bool settings_can_skip_steps(const struct train_settings *settings);
 /* With `on_device`, call this once the GPU is open. It resolves the precision and the loss scale. */
-enum status settings_use_device(struct train_settings *settings, const struct device *device) MUST_CHECK;
+enum status settings_use_device(struct train_settings *settings, const struct device *device);
 /* Return the default of --loaders with a GPU. Workers of a host that have the same CPUs divide them equally.
  * Each worker leaves two of its share to the threads that feed the GPU.
  * `cpus` is indexed by rank, and `quota` is host_cpu_quota(). */
@@ -99,7 +99,7 @@ void settings_release(struct train_settings *settings); /* also needed after a f
 const char *settings_unused_by_schedule(const struct option_values *options);
 
 /* Collective. Returns STATUS_MISMATCH with the first option that differs between workers. */
-enum status settings_agree(const struct train_settings *settings, struct job *job) MUST_CHECK;
+enum status settings_agree(const struct train_settings *settings, struct job *job);
 /* Return the options as a new JSON object, or NULL if out of memory. For a checkpoint all values are strings. */
 json_t *settings_for_checkpoint(const struct train_settings *settings);
 json_t *settings_for_summary(const struct train_settings *settings);

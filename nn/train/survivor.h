@@ -13,7 +13,7 @@
 
 struct survivor;
 
-enum status survivor_create(const struct job *job, struct survivor **survivor) MUST_CHECK;
+enum status survivor_create(const struct job *job, struct survivor **survivor);
 void survivor_destroy(struct survivor *survivor); /* accepts NULL */
 struct ledger *survivor_ledger(const struct survivor *survivor);
 
@@ -21,22 +21,21 @@ struct ledger *survivor_ledger(const struct survivor *survivor);
 
 /* No worker has a model yet. The ledger takes ownership of `list`, even after a failure. `mark` is that of rank 0. */
 enum status survivor_begin(struct survivor *survivor, struct trainer *trainer, struct meetings *list,
-                           struct meetings_log_mark mark) MUST_CHECK;
+                           struct meetings_log_mark mark);
 /* Go on with the run. This sets trainer->first, and points `metrics` at data that is valid until the next pause. */
-enum status survivor_continue(struct survivor *survivor, struct trainer *trainer,
-                              struct metrics_request *metrics) MUST_CHECK;
+enum status survivor_continue(struct survivor *survivor, struct trainer *trainer, struct metrics_request *metrics);
 
 /* A pause begins after `steps` steps. The pause after the final acts counts as one more. This sets trainer->alive. */
-enum status survivor_enter_pause(struct survivor *survivor, struct trainer *trainer, uint64_t steps) MUST_CHECK;
+enum status survivor_enter_pause(struct survivor *survivor, struct trainer *trainer, uint64_t steps);
 /* Collective. Remember the metrics, for the case of a failure after this pause. */
-enum status survivor_leave_pause(struct survivor *survivor, struct trainer *trainer) MUST_CHECK;
+enum status survivor_leave_pause(struct survivor *survivor, struct trainer *trainer);
 /* On rank 0, print the deaths and joins that are new. The follower may be running. */
 void survivor_tell(struct survivor *survivor, const struct trainer *trainer);
 
 /* The generation has failed, and its follower has ended. Copy the vectors. `undo` may be NULL. `has_joined` is true if
  * this worker has received a model in this generation, which the list might not know yet. */
 enum status survivor_keep(struct survivor *survivor, const struct trainer *trainer, const struct undo *undo,
-                          bool has_joined) MUST_CHECK;
+                          bool has_joined);
 
 json_t *survivor_changes_json(struct survivor *survivor); /* a new array for summary.json */
 

@@ -19,9 +19,9 @@
 
 /* Collective. Agree on the run's history, and adapt trainer->settings. Sets trainer->folder if the run has one.
  * In generation 0, refuse a run that could not continue with fewer workers. */
-enum status tolerance_begin(struct trainer *trainer) MUST_CHECK;
+enum status tolerance_begin(struct trainer *trainer);
 /* Collective. Call it once trainer->folder exists. Afterwards no earlier generation can change that folder. */
-enum status tolerance_claim_folder(const struct trainer *trainer) MUST_CHECK;
+enum status tolerance_claim_folder(const struct trainer *trainer);
 /* Return the path through which to change files in trainer->folder. */
 const char *tolerance_folder(const struct trainer *trainer);
 /* Return NULL unless this is a live run with --tolerate. */
@@ -35,7 +35,7 @@ void tolerance_expect_checkpoint(const struct trainer *trainer, int workers);
 void tolerance_position(struct trainer *trainer);
 /* Collective. Load the snapshot or the live run's model, if there is one. A worker without the snapshot gets a
  * neighbour's. */
-enum status tolerance_restore(struct trainer *trainer, struct metrics_request *metrics) MUST_CHECK;
+enum status tolerance_restore(struct trainer *trainer, struct metrics_request *metrics);
 /* Record and print the membership changes. Returns true if an earlier generation has already begun to train. */
 bool tolerance_announce(struct trainer *trainer);
 
@@ -43,9 +43,9 @@ bool tolerance_announce(struct trainer *trainer);
 bool tolerance_snapshot_due(const struct trainer *trainer, uint64_t steps);
 /* Collective. Call it after each step, and after its evaluation and checkpoint (`saved`). Returns STATUS_PEER_LOST on
  * all workers to end the generation, so that a restarted worker can join. */
-enum status tolerance_step(struct trainer *trainer, uint64_t steps, bool saved) MUST_CHECK;
+enum status tolerance_step(struct trainer *trainer, uint64_t steps, bool saved);
 json_t *tolerance_json(const struct trainer *trainer); /* a new reference for summary.json */
 /* Collective. Record trainer->folder and the error `status`, or wait until rank 0 has written the results. */
-enum status tolerance_end(struct trainer *trainer, enum status status) MUST_CHECK;
+enum status tolerance_end(struct trainer *trainer, enum status status);
 
 #endif

@@ -42,7 +42,7 @@ struct train_progress {
 
 /* With --tolerate, the state that a worker keeps between the generations of its job. Create it right after joining. */
 struct tolerance;
-enum status tolerance_create(const struct job *job, struct tolerance **tolerance) MUST_CHECK;
+enum status tolerance_create(const struct job *job, struct tolerance **tolerance);
 void tolerance_destroy(struct tolerance *tolerance); /* accepts NULL */
 
 /* The caller's handling of SIGTERM, and of the signals that it treats alike. */
@@ -74,7 +74,7 @@ struct train_request {
  * With request->tolerance, another call after job_regroup() continues the run.
  * If a signal has stopped the run, this returns STATUS_OK without a summary, and rank 0 has noted how to resume.
  * `folder` receives the output folder's path. The caller releases `folder` and *summary, even after a failure. */
-enum status train_run(const struct train_request *request, json_t **summary, struct text *folder) MUST_CHECK;
+enum status train_run(const struct train_request *request, json_t **summary, struct text *folder);
 
 struct train_test {
     struct accuracy accuracy;
@@ -83,6 +83,6 @@ struct train_test {
     struct normalisation normalisation;
 };
 /* Collective. Evaluate settings->weights, and write no file. A data set without a test set is tested as a whole. */
-enum status train_test(const struct train_request *request, struct train_test *test) MUST_CHECK;
+enum status train_test(const struct train_request *request, struct train_test *test);
 
 #endif

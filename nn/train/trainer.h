@@ -90,20 +90,20 @@ struct trainer {
 /* ---- trainer.c ---- */
 
 /* Collective. Set up the plan, output folder, data, model and data order. Call trainer_close() even after a failure. */
-enum status trainer_prepare(const struct train_request *request, struct trainer *trainer) MUST_CHECK;
+enum status trainer_prepare(const struct train_request *request, struct trainer *trainer);
 /* The same for train_test(): only the data and the model. */
-enum status trainer_prepare_test(const struct train_request *request, struct trainer *trainer) MUST_CHECK;
+enum status trainer_prepare_test(const struct train_request *request, struct trainer *trainer);
 /* Write the initial values, which come from the seed and from --init, in PyTorch's element order. */
 void trainer_initial_values(const struct trainer *trainer, float *parameters, float *state);
 /* Compute the run length in steps and the learning-rate schedule. */
-enum status trainer_plan_steps(struct trainer *trainer) MUST_CHECK;
-enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **backend) MUST_CHECK;
+enum status trainer_plan_steps(struct trainer *trainer);
+enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **backend);
 /* Collective. Check that this host has room for so many backends and vectors, and for the workers' residuals.
  * An error is clearer than an OOM kill. */
-enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors) MUST_CHECK;
+enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors);
 /* Copy a vector between an arena and host memory, where it has PyTorch's element order. */
-enum status trainer_to_native(const struct trainer *trainer, const float *values, float *arena) MUST_CHECK;
-enum status trainer_to_canonical(const struct trainer *trainer, const float *arena, float *values) MUST_CHECK;
+enum status trainer_to_native(const struct trainer *trainer, const float *values, float *arena);
+enum status trainer_to_canonical(const struct trainer *trainer, const float *arena, float *values);
 void trainer_report_start(const struct trainer *trainer);
 void trainer_close(struct trainer *trainer); /* leaves `folder` to the caller */
 
@@ -116,7 +116,7 @@ bool trainer_got_sigterm(const struct trainer *trainer);                    /* o
 /* On rank 0, note that a signal has stopped the run after `steps` steps, and how to resume it. */
 void trainer_report_halt(const struct trainer *trainer, uint64_t steps);
 /* Record that the model is not finite after `steps` steps, and return the error. All workers must call it. */
-enum status trainer_model_diverged(const struct trainer *trainer, uint64_t steps) MUST_CHECK;
+enum status trainer_model_diverged(const struct trainer *trainer, uint64_t steps);
 
 bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step);
 /* Return true if the workers average their running statistics after each epoch and at the end. */
@@ -135,13 +135,13 @@ struct worker_time trainer_time_since(const struct trainer *trainer, struct work
 /* ---- trainer_data.c ---- */
 
 /* Collective. Open the data set, compare it among the workers, and check the parts that will be used. */
-enum status trainer_open_data(struct trainer *trainer, bool only_tests) MUST_CHECK;
+enum status trainer_open_data(struct trainer *trainer, bool only_tests);
 /* Collective. Count the training or the test images in use, without those that any worker has failed to decode. */
-enum status trainer_count_usable(const struct trainer *trainer, bool test, size_t *usable) MUST_CHECK;
+enum status trainer_count_usable(const struct trainer *trainer, bool test, size_t *usable);
 
 /* ---- steps.c ---- */
 
-enum status steps_open(struct trainer *trainer) MUST_CHECK;
+enum status steps_open(struct trainer *trainer);
 void steps_close(struct trainer *trainer); /* close the backend first: it might still be reading a batch */
 /* What a step waits for before its time is taken. */
 enum step_end {
@@ -151,13 +151,13 @@ enum step_end {
     STEP_END_COMPLETE, /* also all exchanges and all other workers, so that a pause can follow */
 };
 /* Run one step. A non-finite gradient is an error. */
-enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end) MUST_CHECK;
+enum status steps_run(struct trainer *trainer, uint64_t step, enum step_end end);
 /* Wait for the GPU and the exchanges of the latest step, outside its time. */
-enum status steps_drain(struct trainer *trainer, uint64_t step) MUST_CHECK;
+enum status steps_drain(struct trainer *trainer, uint64_t step);
 /* Run the acts that follow the last step, such as applying the last gradient of double buffering. */
-enum status steps_finish(struct trainer *trainer) MUST_CHECK;
+enum status steps_finish(struct trainer *trainer);
 /* Fail because the loss is not finite, or else because the gradient is not. */
-enum status steps_not_finite(const struct trainer *trainer, uint64_t step, double loss) MUST_CHECK;
+enum status steps_not_finite(const struct trainer *trainer, uint64_t step, double loss);
 /* The wait for images counts from this step on. The first batch is always late, and would make a cell look starved. */
 uint64_t steps_first_wait(const struct trainer *trainer);
 /* Write failure.json to the run's folder, so that scripts can tell divergence from other errors. Any worker may call. */
@@ -165,7 +165,7 @@ void steps_record_divergence(const struct trainer *trainer, uint64_t step);
 /* Exclude the time since the last step from the next step's timing. */
 void steps_restart_clock(struct trainer *trainer);
 /* Fail if a loss of this worker was not finite. */
-enum status steps_check_loss(const struct trainer *trainer) MUST_CHECK;
+enum status steps_check_loss(const struct trainer *trainer);
 double steps_images_per_s(const struct trainer *trainer); /* 0 until a step has been timed */
 
 /* A live run has no steps of its own, and uses these parts. `step` names the pass in errors and traces. */
@@ -173,14 +173,14 @@ struct batch_result {
     double loss, compute_s;
 };
 /* Wait for this worker's next batch. *batch is NULL with --device=replay. */
-enum status steps_load(struct trainer *trainer, uint64_t step, const struct batch **batch) MUST_CHECK;
+enum status steps_load(struct trainer *trainer, uint64_t step, const struct batch **batch);
 /* Compute that batch's gradient, and wait for the GPU. A loss that is not finite is an error. */
 enum status steps_compute(struct trainer *trainer, uint64_t step, const struct batch *batch, const float *parameters,
-                          float *gradient, struct batch_result *result) MUST_CHECK;
+                          float *gradient, struct batch_result *result);
 /* Wait for the GPU, and fail unless all updates and sums were finite. */
-enum status steps_check_finite(struct trainer *trainer, uint64_t step) MUST_CHECK;
+enum status steps_check_finite(struct trainer *trainer, uint64_t step);
 /* On rank 0, log and report the next step. `row` has the loss, times and bytes as means over the workers. */
-enum status steps_record(struct trainer *trainer, struct step_row row) MUST_CHECK;
+enum status steps_record(struct trainer *trainer, struct step_row row);
 
 struct loader_request steps_loader_request(const struct trainer *trainer);
 struct acts_request steps_acts_request(const struct trainer *trainer); /* without `screen` */
@@ -191,7 +191,7 @@ void steps_report(const struct trainer *trainer, const struct train_progress *pr
 /* ---- summary.c ---- */
 
 /* Collective. Total the counters over all workers and over the earlier parts of a resumed run. */
-enum status summary_counters(const struct trainer *trainer, struct run_counters *total) MUST_CHECK;
+enum status summary_counters(const struct trainer *trainer, struct run_counters *total);
 /* Both return a new reference, or NULL if out of memory. */
 json_t *summary_versions(const struct trainer *trainer);
 json_t *summary_hash(uint64_t hash);
@@ -199,6 +199,6 @@ json_t *summary_hash(uint64_t hash);
 json_t *summary_add_init(json_t *object, const struct trainer *trainer);
 /* Collective. Build the summary; rank 0 writes summary.json. Only rank 0's summary has the values of each worker.
  * `used` is this worker's time in the measured steps. */
-enum status summary_write(struct trainer *trainer, const struct worker_time *used, json_t **summary) MUST_CHECK;
+enum status summary_write(struct trainer *trainer, const struct worker_time *used, json_t **summary);
 
 #endif

@@ -9,12 +9,12 @@
 struct undo;
 
 /* Allocate one arena for each exchange of a meeting. The trainer is borrowed. Destroy *undo even after a failure. */
-enum status undo_create(const struct trainer *trainer, struct undo **undo) MUST_CHECK;
+enum status undo_create(const struct trainer *trainer, struct undo **undo);
 void undo_destroy(struct undo *undo); /* accepts NULL */
 
 void undo_begin(struct undo *undo); /* a meeting begins */
 /* Copy a vector that the meeting is about to change. On a GPU this does not wait for the compute queue. */
-enum status undo_keep(struct undo *undo, int vector) MUST_CHECK;
+enum status undo_keep(struct undo *undo, int vector);
 void undo_end(struct undo *undo); /* all its exchanges have succeeded */
 
 /* Return the former values of a vector, or NULL if the meeting has not touched it. */

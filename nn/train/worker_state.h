@@ -13,8 +13,7 @@ int worker_state_end(const struct trainer *trainer);
 /* Return a vector in the backend's layout, or NULL if checkpoints omit it. */
 const float *worker_state_vector(const struct trainer *trainer, int rank, int vector);
 /* Set such a vector from values in PyTorch's element order. */
-enum status worker_state_set_vector(const struct trainer *trainer, int rank, int vector,
-                                    const float *values) MUST_CHECK;
+enum status worker_state_set_vector(const struct trainer *trainer, int rank, int vector, const float *values);
 float *worker_state_statistics(const struct trainer *trainer, int rank); /* an arena of trainer->state_count floats */
 uint64_t *worker_state_updates(const struct trainer *trainer, int rank);
 double *worker_state_weights(const struct trainer *trainer); /* see struct agenda_state */
@@ -23,10 +22,10 @@ double *worker_state_weights(const struct trainer *trainer); /* see struct agend
 struct exchange_feedback worker_state_feedback(const struct trainer *trainer, int rank);
 void worker_state_set_feedback(const struct trainer *trainer, int rank);
 /* Replicas call this once before the two functions above. */
-enum status worker_state_open_feedback(struct trainer *trainer) MUST_CHECK;
+enum status worker_state_open_feedback(struct trainer *trainer);
 /* Convert `count` residuals in host memory, which are whole vectors, between PyTorch's element order and the backend's,
  * which depends on the processor. `to` may be `from`. */
 enum status worker_state_reorder(const struct trainer *trainer, bool to_native, const float *from, float *to,
-                                 size_t count) MUST_CHECK;
+                                 size_t count);
 
 #endif

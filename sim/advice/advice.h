@@ -65,14 +65,14 @@ struct advice {
 struct candidate advice_given(const struct advice_request *request);
 /* Replace *way by the best candidate of a quick search, if that gains ADVICE_LEAST_GAIN, or if *way cannot be simulated.
  * A zeroed *way is no rival. If nothing can be simulated, the result is the best estimate. */
-enum status advice_improve(const struct advice_request *request, struct candidate *way) MUST_CHECK;
+enum status advice_improve(const struct advice_request *request, struct candidate *way);
 
 /* Fill all of the advice but `inexact`. Returns STATUS_REFUSED if no candidate can be simulated. Call advice_release()
  * even after a failure. */
-enum status advice_exact(const struct advice_request *request, struct advice *advice) MUST_CHECK;
+enum status advice_exact(const struct advice_request *request, struct advice *advice);
 /* Add the inexact wire formats and methods, after advice_exact() has succeeded. A method uses the best schedule that is
  * cheap enough to simulate. */
-enum status advice_inexact(const struct advice_request *request, struct advice *advice) MUST_CHECK;
+enum status advice_inexact(const struct advice_request *request, struct advice *advice);
 void advice_release(struct advice *advice);
 
 /* Return the best exact way that was simulated. It exists once advice_exact() has succeeded. */

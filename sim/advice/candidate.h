@@ -82,7 +82,7 @@ bool advice_shards_span_nodes(const struct advice_request *request);
 bool advice_rounds_between_nodes(const struct advice_request *request);
 
 /* Make the spec that the candidate runs. Release it after a success. */
-enum status candidate_spec(const struct candidate *candidate, struct spec *spec) MUST_CHECK;
+enum status candidate_spec(const struct candidate *candidate, struct spec *spec);
 bool candidate_has_spec(const struct candidate *candidate, const char *spec);
 /* True if both have the same spec, the same code sends it, and both or neither overlap the forward pass. */
 bool candidate_is_like(const struct candidate *candidate, const struct candidate *other);
@@ -104,19 +104,16 @@ struct sim_train_request candidate_request(const struct advice_request *request,
 
 /* Prove the candidate's schedule, unless it is a library's or the request keeps it. A wrong one that the user has named
  * is an error. */
-enum status candidate_prove(const struct advice_request *request, const struct candidate *candidate,
-                            bool *is_right) MUST_CHECK;
+enum status candidate_prove(const struct advice_request *request, const struct candidate *candidate, bool *is_right);
 /* Simulate the candidate's spec and wire format in `train`, and subtract the events from *events_left, which may be
  * infinite. The simulator refuses a candidate that it cannot run, or that needs more than both *events_left and
  * EVENTS_COSTLY. A refusal is no error, but leaves `simulated` false. Other failures of sim_train() are returned. */
-enum status candidate_simulate_in(struct sim_train_request train, struct candidate *candidate,
-                                  double *events_left) MUST_CHECK;
+enum status candidate_simulate_in(struct sim_train_request train, struct candidate *candidate, double *events_left);
 /* Call candidate_simulate_in() with candidate_request(). */
-enum status candidate_simulate(const struct advice_request *request, struct candidate *candidate,
-                               double *events_left) MUST_CHECK;
+enum status candidate_simulate(const struct advice_request *request, struct candidate *candidate, double *events_left);
 
 /* Append a copy. This fails only if memory runs out, and it may move the rows. */
-enum status candidates_append(struct candidates *list, const struct candidate *candidate) MUST_CHECK;
+enum status candidates_append(struct candidates *list, const struct candidate *candidate);
 /* Both sorts are stable. They put the fastest first, but the derived candidates after all others. */
 void candidates_sort_by_estimate(struct candidates *list);
 void candidates_sort_by_step(struct candidates *list);

@@ -45,6 +45,6 @@ void costs_staged(enum staging staging, struct host_costs host, const struct lay
 /* Describe one of the `shards` groups in which the workers with the same shard exchange. Consecutive workers form a
  * replica. The group gets its share of the interfaces. Returns STATUS_USAGE if the groups would differ.
  * The layout is replaced, and the caller releases it even after a failure. */
-enum status costs_of_shard(int shards, struct layout *layout, struct platform *platform) MUST_CHECK;
+enum status costs_of_shard(int shards, struct layout *layout, struct platform *platform);
 
 #endif

@@ -9,7 +9,7 @@
 /* Append every exact algorithm and known library with every bucket size, the usual algorithms first. Of algorithms that
  * have the same schedule on this layout, only the first is listed. An algorithm that refuses the layout is left out,
  * and other failures are returned. The caller frees list->row, even after a failure. */
-enum status candidates_list(const struct advice_request *request, struct candidates *list) MUST_CHECK;
+enum status candidates_list(const struct advice_request *request, struct candidates *list);
 /* True if this schedule stands for DDP's own allreduce, for lack of a library's times. */
 bool candidates_stand_in(const struct advice_request *request, const char *spec);
 /* Return the library whose times are those of DDP's own allreduce, or NULL. */

@@ -58,7 +58,7 @@ struct routed_training {
 
 /* Adapt a training, which needs a layout, to its path. Call path_release() even after a failure. */
 enum status path_route(const struct path_request *request, const struct sim_train_request *training,
-                       struct routed_training *routed) MUST_CHECK;
+                       struct routed_training *routed);
 void path_release(struct routed_training *routed);
 
 #endif

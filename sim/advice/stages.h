@@ -12,7 +12,7 @@
 
 /* Fill `exact`, but do not sort it. It stays empty if nothing can be simulated. Without `quick`, also fill `today`,
  * `rivals`, `has_ahead` and `ahead`, and add to `untried`. */
-enum status advice_search(const struct advice_request *request, bool quick, struct advice *advice) MUST_CHECK;
+enum status advice_search(const struct advice_request *request, bool quick, struct advice *advice);
 
 /* ---- advice.c ---- */
 
@@ -24,10 +24,10 @@ bool advice_hides_exchange(const struct candidate *row);
 /* ---- limit.c ---- */
 
 /* Fill `fault`, `mended_step_s` and `slowed_step_s`. */
-enum status advice_find_faults(const struct advice_request *request, struct advice *advice) MUST_CHECK;
+enum status advice_find_faults(const struct advice_request *request, struct advice *advice);
 /* Fill `serial`, and `gain`, `assumed` and `limit` for the winner, and add to `untried`. */
-enum status advice_find_limit(const struct advice_request *request, struct advice *advice) MUST_CHECK;
+enum status advice_find_limit(const struct advice_request *request, struct advice *advice);
 /* Fill `bound` and `invent`. This needs the limit. */
-enum status advice_find_bound(const struct advice_request *request, struct advice *advice) MUST_CHECK;
+enum status advice_find_bound(const struct advice_request *request, struct advice *advice);
 
 #endif

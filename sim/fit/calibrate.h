@@ -26,6 +26,6 @@ struct calibration_row {
  * times equally well, the fit prefers alpha, then beta. Returns STATUS_USAGE for an invalid row. Returns STATUS_REFUSED
  * if all rows are skipped, or if the sizes are too similar to fit both latency and bandwidth. */
 enum status calibrate_record(const struct calibration_row *rows, size_t count, struct cost_model *out,
-                             struct fit_record *record) MUST_CHECK;
+                             struct fit_record *record);
 
 #endif

@@ -14,6 +14,6 @@ void curves_sort_rows(struct measurement *rows, size_t count);
 size_t curves_end(const struct measurement *rows, size_t count, size_t first);
 /* Replace the curves of `measured`. Of several rows of one size, the fastest counts. Returns STATUS_REFUSED for more
  * than CURVES_MOST curves. */
-enum status curves_make(const struct measurement *rows, size_t count, struct measured *measured) MUST_CHECK;
+enum status curves_make(const struct measurement *rows, size_t count, struct measured *measured);
 
 #endif

@@ -17,7 +17,6 @@ struct hosts_verdict {
 /* Judge rows of one library and layout, in the order of measurement_compare(). Append a line on each of the slowest sets
  * of hosts to `report`. Remove the sizes that only slow hosts have measured, which would look like dips, if two sizes
  * remain. Fails only if memory runs out. */
-enum status hosts_compare(struct measurement *row, size_t *count, struct hosts_verdict *verdict,
-                          struct text *report) MUST_CHECK;
+enum status hosts_compare(struct measurement *row, size_t *count, struct hosts_verdict *verdict, struct text *report);
 
 #endif

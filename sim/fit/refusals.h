@@ -21,8 +21,8 @@ struct repeats {
 
 struct repeats repeats_compare(const struct measurement *row, size_t count);
 /* Return STATUS_REFUSED, with a message that names the example. */
-enum status repeats_refuse(const struct repeats *repeats) MUST_CHECK;
+enum status repeats_refuse(const struct repeats *repeats);
 /* Return STATUS_REFUSED if a row is impossibly fast, or if the times fall too often as the sizes rise. */
-enum status refuse_misread_times(const struct measurement *row, size_t count) MUST_CHECK;
+enum status refuse_misread_times(const struct measurement *row, size_t count);
 
 #endif

@@ -91,10 +91,10 @@ static inline bool fit_row_is_in(const struct fit_row *row, enum fit_subset subs
 
 /* Set `simulated_s` of each row in the subset. */
 enum status fit_simulate_rows(struct schedule_fit *fit, enum fit_subset subset, const struct figures *parameters,
-                              enum fit_fidelity fidelity) MUST_CHECK;
+                              enum fit_fidelity fidelity);
 /* Set `shares` of each fitted row whose equation no longer gives its `simulated_s`. To find them, each parameter is
  * raised by the fraction `relative_step`. */
 enum status fit_linearise_rows(struct schedule_fit *fit, const struct figures *parameters, const struct figures *guess,
-                               double relative_step) MUST_CHECK;
+                               double relative_step);
 
 #endif

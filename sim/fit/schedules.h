@@ -15,13 +15,12 @@
  * as are the errors. Does nothing else if no row remains. Returns STATUS_REFUSED if the sizes are too similar.
  * The platform's own nodes and pairs stay. Beside own nodes, so does the bandwidth between nodes, if it has one. */
 enum status schedules_fit(const struct measurement *rows, size_t count, size_t segment, struct platform *platform,
-                          struct text *report) MUST_CHECK;
+                          struct text *report);
 
 /* ---- timed.c ---- */
 
 /* Simulate one allreduce of `bytes`. The request needs a layout. */
-enum status schedules_predict(const struct sim_request *network, const char *spec, size_t bytes,
-                              double *seconds) MUST_CHECK;
+enum status schedules_predict(const struct sim_request *network, const char *spec, size_t bytes, double *seconds);
 
 /* Schedules are timed as a training runs them, with so many equal buckets in flight. The time of a single allreduce does
  * not show how much of its delay other buckets can fill. */
@@ -35,10 +34,10 @@ static inline size_t schedules_bucket_count(size_t bytes)
  * The simulator's gaps on a link come and go with the size of the buckets, so they must not explain a measured delay. The
  * request needs a layout. */
 enum status schedules_predict_buckets(const struct sim_request *network, const char *spec, size_t bytes,
-                                      double *seconds) MUST_CHECK;
+                                      double *seconds);
 /* Set `extra` of each schedule in platform->measured.timed, from the `seconds` that it took for the buckets of `bytes`.
  * The fastest one then also has the least time in schedules_predict_buckets(). `platform` is that of the request. */
 enum status schedules_fit_extras(const struct sim_request *network, size_t bytes, const double *seconds,
-                                 struct platform *platform, struct text *report) MUST_CHECK;
+                                 struct platform *platform, struct text *report);
 
 #endif

@@ -35,7 +35,7 @@ struct borders {
 
 /* The result points to `request`, and into `memory`. On an unequal platform, this visits all pairs of nodes. */
 enum status borders_measure(const struct sim_request *request, enum grouping grouping, enum direction direction,
-                            struct region *memory, struct borders *borders) MUST_CHECK;
+                            struct region *memory, struct borders *borders);
 int borders_group(const struct borders *borders, int node);
 /* Return the highest rate that any byte of a message can have on this hop. */
 double hop_best_rate(const struct hop *hop);

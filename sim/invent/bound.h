@@ -15,6 +15,6 @@ struct bound {
 
 /* Find the bound for `count` elements of `size` bytes. This reads the request's platform, wire format and layout, which
  * must not be NULL. On an unequal platform, the work grows with the square of the nodes. Thread-safe. */
-enum status sim_bound(const struct sim_request *request, size_t count, size_t size, struct bound *bound) MUST_CHECK;
+enum status sim_bound(const struct sim_request *request, size_t count, size_t size, struct bound *bound);
 
 #endif

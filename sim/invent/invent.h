@@ -45,12 +45,12 @@ struct invention {
 };
 
 /* Returns STATUS_REFUSED at once beyond the limits above. Call invention_release(), even after a failure. */
-enum status invent_search(const struct invent_request *request, struct invention *invention) MUST_CHECK;
+enum status invent_search(const struct invent_request *request, struct invention *invention);
 /* Choose by the measured times if there are any, or else by the simulated ones, and prove that finalist. */
 enum status invent_choose(const struct invent_request *request, struct invention *invention,
-                          const struct finalist **chosen) MUST_CHECK;
+                          const struct finalist **chosen);
 /* Parse a finalist's spec, with its file attached. The caller releases *spec, even after a failure. */
-enum status finalist_spec(const struct finalist *finalist, struct spec *spec) MUST_CHECK;
+enum status finalist_spec(const struct finalist *finalist, struct spec *spec);
 void invention_release(struct invention *invention);
 
 #endif

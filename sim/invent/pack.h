@@ -16,6 +16,6 @@ struct packing {
 };
 
 /* Append a file for the algorithm `trees` (algos/algorithms/trees.c). */
-enum status pack_trees(const struct packing *packing, struct text *file) MUST_CHECK;
+enum status pack_trees(const struct packing *packing, struct text *file);
 
 #endif

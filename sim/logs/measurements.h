@@ -71,7 +71,7 @@ struct measurements {
 
 /* Append the rows of `text`. Returns STATUS_REFUSED if a check of the benchmark failed, and STATUS_FORMAT if the text
  * has no allreduce times. Messages begin with `name`. */
-enum status measurements_parse(const char *text, const char *name, struct measurements *list) MUST_CHECK;
+enum status measurements_parse(const char *text, const char *name, struct measurements *list);
 /* Set `conditions` and `over_tcp` from the name of a transport, such as "shm+tcp". `inject` may be NULL. */
 void measurements_set_transport(struct measurements *list, const char *transport, const char *inject);
 void measurements_release(struct measurements *list);

@@ -39,22 +39,20 @@ bool nccl_rank_is_line(const struct log_line *line);
 /* Read a line of that form. Returns false if its rank is no number, or out of range. */
 bool nccl_rank_parse(const struct log_line *line, struct nccl_rank *rank);
 /* Store the GPU's name in list->gpu and list->conditions. Returns STATUS_REFUSED if an earlier run had another GPU. */
-enum status nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line,
-                               struct measurements *list) MUST_CHECK;
+enum status nccl_rank_note_gpu(const struct nccl_rank *rank, const struct log_line *line, struct measurements *list);
 
 /* Return STATUS_REFUSED if the rank shows that each host ran the benchmark alone. */
-enum status nccl_ranks_check_one_job(const struct nccl_ranks *ranks, const struct nccl_rank *rank,
-                                     size_t line_number) MUST_CHECK;
+enum status nccl_ranks_check_one_job(const struct nccl_ranks *ranks, const struct nccl_rank *rank, size_t line_number);
 /* Empty the list for a run whose first line is `first`. That line must still be added. */
 void nccl_ranks_restart(struct nccl_ranks *ranks, const struct nccl_rank *first);
-enum status nccl_ranks_add(struct nccl_ranks *ranks, const struct nccl_rank *rank) MUST_CHECK;
+enum status nccl_ranks_add(struct nccl_ranks *ranks, const struct nccl_rank *rank);
 /* Return true if no line is missing up to the highest rank. */
 bool nccl_ranks_are_gapless(const struct nccl_ranks *ranks);
 /* Find the nodes of a run of `workers`. Returns false, and leaves *nodes, if the list does not tell. */
 bool nccl_ranks_find_nodes(const struct nccl_ranks *ranks, int workers, int *nodes);
 /* Copy the hosts into `run`, with memory of `region`. A list that lacks some of the `workers` gives none. */
 enum status nccl_ranks_copy_hosts(const struct nccl_ranks *ranks, int workers, struct region *region,
-                                  struct logged_run *run) MUST_CHECK;
+                                  struct logged_run *run);
 void nccl_ranks_release(struct nccl_ranks *ranks);
 
 #endif

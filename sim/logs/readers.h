@@ -29,18 +29,17 @@ double log_number(const char *word);
 bool log_is_type(const char *word); /* of the elements, as nccl-tests prints it */
 
 /* Append a row, or count it as skipped if it lacks bytes or a positive time. */
-enum status measurements_add(struct measurements *list, const char *allreduce, double bytes,
-                             struct measurement row) MUST_CHECK;
+enum status measurements_add(struct measurements *list, const char *allreduce, double bytes, struct measurement row);
 enum status measurements_skip(struct measurements *list, enum skip reason, size_t rows); /* always STATUS_OK */
-enum status measurements_failed(struct measurements *list) MUST_CHECK; /* reports a failed check at list->at */
+enum status measurements_failed(struct measurements *list); /* reports a failed check at list->at */
 
 #define ALGBW_LEAST 0.1 /* GB/s; with two decimals, a smaller bandwidth is too coarse to give the time */
 
 void nccl_json_as_log(const char *text, struct text *log);
-enum status read_nccl_tests(struct log_line *line, struct measurements *list) MUST_CHECK;
-enum status read_printed_tables(struct log_line *line, struct measurements *list) MUST_CHECK;
-enum status read_time_table(const char *text, struct measurements *list) MUST_CHECK;
+enum status read_nccl_tests(struct log_line *line, struct measurements *list);
+enum status read_printed_tables(struct log_line *line, struct measurements *list);
+enum status read_time_table(const char *text, struct measurements *list);
 /* Interpret one row of any table. Its members are named as in the table's heading. */
-enum status read_record(const json_t *row, const char *tool, struct measurements *list) MUST_CHECK;
+enum status read_record(const json_t *row, const char *tool, struct measurements *list);
 
 #endif

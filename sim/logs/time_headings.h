@@ -31,8 +31,8 @@ struct time_cells time_cells_of(const json_t *row);
 /* Read the text of a table as rows, each with RECORD_LINE. Returns STATUS_AGAIN if no header has known headings.
  * `headings` may be NULL. Otherwise it is a list such as "size_mib=2,time_ms=Dauer", whose entries give a known heading
  * to a column, and take their meaning from all other columns. `decimal` is as in struct decimals. */
-enum status time_records(const char *text, const char *headings, char decimal, json_t *rows) MUST_CHECK;
+enum status time_records(const char *text, const char *headings, char decimal, json_t *rows);
 /* For a text that gave no times. If it is a table of numbers, fail with STATUS_FORMAT, and explain --headings. */
-enum status time_headings_ask(const char *text) MUST_CHECK;
+enum status time_headings_ask(const char *text);
 
 #endif

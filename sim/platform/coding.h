@@ -38,9 +38,9 @@ struct coding_costs codings_find(const struct codings *codings, const struct wir
 /* Return the time that the network takes from that processor, for each byte on the wire. */
 double codings_network_s_per_byte(const struct codings *codings, const struct wire_format *wire);
 /* State the costs of one format. Returns STATUS_FORMAT for a second statement, or beyond CODINGS_MOST. */
-enum status codings_add(struct codings *codings, const char *format, struct coding_costs costs) MUST_CHECK;
+enum status codings_add(struct codings *codings, const char *format, struct coding_costs costs);
 /* Read a line that begins with `encode`. Returns STATUS_FORMAT if it is wrong. */
-enum status codings_read(const struct lines *lines, struct codings *codings) MUST_CHECK;
+enum status codings_read(const struct lines *lines, struct codings *codings);
 /* Append the lines that codings_read() reads. */
 void codings_text(const struct codings *codings, struct text *text);
 

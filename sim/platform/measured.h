@@ -68,9 +68,9 @@ struct measured {
 
 /* Read the current line. Returns STATUS_AGAIN if it begins with another word than library, times, nominal, fit,
  * conditions, derived, schedule, channels or slow. */
-enum status measured_read(const struct lines *lines, struct measured *measured) MUST_CHECK;
+enum status measured_read(const struct lines *lines, struct measured *measured);
 /* Check the whole after the last line of the file `name`. */
-enum status measured_check(const struct measured *measured, const char *name) MUST_CHECK;
+enum status measured_check(const struct measured *measured, const char *name);
 void measured_text(const struct measured *measured, struct text *text);
 /* Sort `count` > 0 sizes of relative errors, and store their median and 95th percentile. */
 void fit_record_errors(struct fit_record *record, double *errors, size_t count);

@@ -43,10 +43,10 @@ bool nccl_mpi_is_known(const struct platform *platform, const char *library);
 /* Predict from the nearest curves. If all logs of NCCL set NCCL_ALGO, "nccl" takes the fastest of them, as NCCL tries
  * to. Returns STATUS_REFUSED if the platform has no times of the library. */
 enum status nccl_mpi_predict(const struct platform *platform, const char *library, int nodes, int workers, double bytes,
-                             struct nccl_mpi_time *time) MUST_CHECK;
+                             struct nccl_mpi_time *time);
 /* Predict `count` floats in the format `wire` (may be NULL), which must be f32, f16 or bf16. *sent is a ring's bytes per worker. */
 enum status nccl_mpi_exchange(const struct platform *platform, const char *library, const struct layout *layout,
-                              const struct wire_format *wire, size_t count, double *seconds, size_t *sent) MUST_CHECK;
+                              const struct wire_format *wire, size_t count, double *seconds, size_t *sent);
 
 /* True if the platform's links were derived from a library's times, and not fitted to chorale's own schedules. */
 bool nccl_mpi_derives(const struct platform *platform);
@@ -60,7 +60,7 @@ double nccl_mpi_further_s(const struct platform *platform, const struct layout *
  * Append lines about the fit to `report`. Does nothing if no row is of nccl or mpi. Unless `force` is set, returns
  * STATUS_REFUSED if runs of one layout disagree and their hosts do not explain it, or if a curve misses its own rows. */
 enum status nccl_mpi_fit(const struct measurement *rows, size_t count, bool force, struct platform *platform,
-                         struct text *report) MUST_CHECK;
+                         struct text *report);
 /* Return the time on the curve's own layout. */
 double nccl_mpi_curve_seconds(const struct library_curve *curve, double bytes);
 /* These three return bus bandwidths in bytes per second: B, that of one point, and the highest of all points. */

@@ -96,7 +96,7 @@ bool platform_limits_bind(const struct platform *platform);
 /* Return the number of connections that --connections=auto would measure. */
 int platform_connections_needed(const struct platform *platform);
 /* Apply a value of --connections, which may be NULL. It has no effect unless the platform limits each connection. */
-enum status platform_set_connections(struct platform *platform, const char *text) MUST_CHECK;
+enum status platform_set_connections(struct platform *platform, const char *text);
 bool platform_beyond_cache(const struct platform *platform, double bytes);
 /* Return a node's site. It is at most the node's number. */
 int platform_site(const struct platform *platform, int node);
@@ -120,15 +120,15 @@ void platform_rate_note(const struct platform *platform, struct text *text);
 void platform_pairs_note(const struct platform *platform, struct text *text);
 /* Read a platform file, or a table of pairs (docs/formats.md).
  * A bandwidth in place of the path describes equal nodes. */
-enum status platform_read(const char *path, struct platform *platform) MUST_CHECK;
+enum status platform_read(const char *path, struct platform *platform);
 /* The same, and say what the reader has understood of its tables, and what it has assumed. *notes begins as {0}. */
-enum status platform_read_noted(const char *path, struct platform *platform, struct pairs_notes *notes) MUST_CHECK;
+enum status platform_read_noted(const char *path, struct platform *platform, struct pairs_notes *notes);
 /* Unlike platform_read(), this refuses a line `table`, which names another file. */
-enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform) MUST_CHECK;
+enum status platform_parse(const char *text, const char *name_for_messages, struct platform *platform);
 /* Give the nodes of a layout the platform's sites, unless the layout has its own. */
-enum status platform_place(const struct platform *platform, struct layout *layout) MUST_CHECK;
+enum status platform_place(const struct platform *platform, struct layout *layout);
 /* Distribute `workers` workers over the platform's nodes and sites. */
-enum status platform_layout(const struct platform *platform, int workers, struct layout *layout) MUST_CHECK;
+enum status platform_layout(const struct platform *platform, int workers, struct layout *layout);
 /* Append the platform in the format that platform_parse() reads. */
 void platform_text(const struct platform *platform, struct text *text);
 /* Get the parameters for the cost formulas. Uses the intra link if one node holds all workers, else the inter link.

@@ -35,8 +35,7 @@ extern const struct role_words {
 bool columns_are_known(const struct table_row *row, const struct table_row *next);
 bool columns_head_matrix(const struct table_row *row, const struct table_row *next);
 /* The table must be tidy, and have a row below its header. */
-enum status columns_find(const struct table *table, const struct pairs_options *options,
-                         struct columns *columns) MUST_CHECK;
+enum status columns_find(const struct table *table, const struct pairs_options *options, struct columns *columns);
 /* Append a line for each column, which says how it is read. */
 void columns_describe(const struct table *table, const struct columns *columns, struct text *text);
 /* Return the words by which a message names the place for an option. */

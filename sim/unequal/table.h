@@ -24,11 +24,10 @@ struct pairs_notes {
 };
 
 /* Read the current line, `table FILE`. A relative FILE is in the folder of the file lines->name. */
-enum status unequal_read_table(const struct lines *lines, struct unequal *unequal,
-                               struct pairs_notes *notes) MUST_CHECK;
+enum status unequal_read_table(const struct lines *lines, struct unequal *unequal, struct pairs_notes *notes);
 /* Add the pairs of a CSV. After a failure, `unequal` may have some of them. */
 enum status unequal_parse_table(const char *text, const char *name, const struct pairs_options *options,
-                                struct unequal *unequal, struct pairs_notes *notes) MUST_CHECK;
+                                struct unequal *unequal, struct pairs_notes *notes);
 /* True if the text has the header of a table of pairs, or its shape. */
 bool unequal_is_table(const char *text);
 void pairs_notes_release(struct pairs_notes *notes);

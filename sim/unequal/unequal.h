@@ -58,16 +58,16 @@ static inline struct link unequal_node(const struct unequal *unequal, int node)
 /* Return the pair of two nodes, or of two sites, or NULL. */
 const struct pair *unequal_pair(const struct unequal *unequal, int from, int to);
 /* Add a pair. It also serves the opposite direction until that is added. Each direction can be added once. */
-enum status unequal_add_pair(struct unequal *unequal, int from, int to, struct link link) MUST_CHECK;
+enum status unequal_add_pair(struct unequal *unequal, int from, int to, struct link link);
 /* Find two node numbers or two names of sites. If `creates`, an unknown name adds a site of one node. */
 enum status unequal_find_ends(struct unequal *unequal, const char *from, const char *to, bool creates,
-                              int end[static 2]) MUST_CHECK;
+                              int end[static 2]);
 /* Add the pairs of a table, which may supply the figures that known pairs lack. `added` has all sites of `unequal`, and
  * may have further ones. */
-enum status unequal_merge(struct unequal *unequal, const struct unequal *added) MUST_CHECK;
+enum status unequal_merge(struct unequal *unequal, const struct unequal *added);
 
 /* Read the current line if it is `site`, `link pair`, or `link inter` with node=. Otherwise return STATUS_AGAIN. */
-enum status unequal_read(const struct lines *lines, struct unequal *unequal) MUST_CHECK;
+enum status unequal_read(const struct lines *lines, struct unequal *unequal);
 void unequal_text(const struct unequal *unequal, struct text *text);
 
 /* ---- unmeasured.c ---- */

@@ -300,7 +300,7 @@ Test(codec, decoders_survive_random_bytes)
             cr_assert(noise != nullptr && out != nullptr);
             for (size_t i = 0; i < length; i++)
                 noise[i] = (unsigned char)rng_below(3 + round, i, i % 4 == 0 ? 4 : 256);
-            (void)!wire_format_decode(&format, noise, length, out, elements);
+            (void)wire_format_decode(&format, noise, length, out, elements);
             free(noise);
             free(out);
         }

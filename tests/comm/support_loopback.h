@@ -13,6 +13,6 @@ enum loopback_mode {
 };
 
 /* Create `size` endpoints, each usable from its own thread. Close each with ops->close(). */
-enum status loopback_open(int size, enum loopback_mode mode, uint64_t seed, struct transport **transports) MUST_CHECK;
+enum status loopback_open(int size, enum loopback_mode mode, uint64_t seed, struct transport **transports);
 
 #endif

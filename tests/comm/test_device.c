@@ -660,14 +660,14 @@ static void die_after(const struct way *way, const struct shape *shape, const st
     start_all(&cluster, call, v, c);
     for (int i = 0; i < rounds; i++)
         for (int r = 0; r < p; r++)
-            (void)!collective_test(c[r]);
+            (void)collective_test(c[r]);
     for (int r = 0; r < p; r++) {
         collective_destroy(c[r]);
         comm_close(cluster.comm[r]);
         cluster.comm[r] = nullptr;
         for (int i = 0; r == 0 && i < 20; i++)
             for (int other = 1; other < p; other++)
-                (void)!collective_test(c[other]);
+                (void)collective_test(c[other]);
     }
     for (int r = 0; r < p; r++)
         vectors_free(&cluster, r, &v[r], 0);

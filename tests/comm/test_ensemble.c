@@ -207,7 +207,7 @@ static void draw_entry(struct run *run, uint64_t key, bool churn)
     for (int r = 0; r < workers; r++)
         if (meets && all ? comes(run, r) : r == rank || (r == other && (meets || entry.kind == ENTRY_JOIN)))
             member[entry.members++] = (struct meeting_member){.rank = r, .visited = meets && !all && r != rank};
-    (void)!meetings_add(run->list, run->plan, entry);
+    (void)meetings_add(run->list, run->plan, entry);
 }
 
 static bool steps_are_over(const struct run *run)

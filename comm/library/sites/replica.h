@@ -106,10 +106,10 @@ struct recovery {
 };
 
 /* Collective. Compare the members' models, and raise replica->epoch. Nothing else changes. */
-enum status recovery_plan(struct replica *replica, struct job *job, struct recovery *plan) MUST_CHECK;
+enum status recovery_plan(struct replica *replica, struct job *job, struct recovery *plan);
 /* Collective. Carry the plan out. Another collective must lie between the two calls, which proves that a majority knows
  * the epoch. Otherwise a later generation could get the same one. */
-enum status recovery_run(struct replica *replica, struct job *job, const struct recovery *plan) MUST_CHECK;
+enum status recovery_run(struct replica *replica, struct job *job, const struct recovery *plan);
 struct log_origin recovery_origin(const struct replica *replica); /* of the site's present log */
 /* Return the job's count of rounds after so many passes of all sites in the log. */
 uint64_t recovery_rounds_after(const struct replica *replica, uint64_t passes);
@@ -119,7 +119,7 @@ uint64_t recovery_step_after(const struct replica *replica, uint64_t passes);
 /* ---- site_links.c ---- */
 
 /* Collective. Open generation->comm. If a link does not work, its ends suspect each other, and all members fail. */
-enum status links_open(struct replica *replica, struct generation *generation) MUST_CHECK;
+enum status links_open(struct replica *replica, struct generation *generation);
 void links_close(struct replica *replica, struct generation *generation);
 /* These enclose every use of generation->comm. While a long transfer moves, no other member's wait times out. */
 void links_begin_transfer(struct generation *generation);
@@ -128,7 +128,7 @@ void links_end_transfer(struct generation *generation);
 /* ---- site_follower.c ---- */
 
 /* Collective. Train until the log has ended. Call follower_close() in any case. */
-enum status follower_run(struct replica *replica, struct generation *generation) MUST_CHECK;
+enum status follower_run(struct replica *replica, struct generation *generation);
 void follower_close(struct replica *replica, struct generation *generation);
 /* If the log has committed the exchange in doubt, make it permanent. Returns true if that was a meeting. */
 bool follower_note_commit(struct replica *replica);
@@ -147,6 +147,6 @@ void outliers_judge(struct replica *replica);
 /* ---- site_final.c ---- */
 
 /* Collective. At least one member must have a `final_epoch`. Succeeds once all members have the same final model. */
-enum status final_agree(struct replica *replica, struct generation *generation) MUST_CHECK;
+enum status final_agree(struct replica *replica, struct generation *generation);
 
 #endif

@@ -68,7 +68,7 @@ struct chorale_site {
 /* ---- site_options.c ---- */
 
 /* Fill in the options of the site. site->method must be open. */
-enum status site_read_options(const chorale_site_options *options, chorale_site *site) MUST_CHECK;
+enum status site_read_options(const chorale_site_options *options, chorale_site *site);
 
 /* ---- site_round.c; for the site's thread ---- */
 

@@ -49,13 +49,13 @@ struct site_method {
 
 /* ---- site_plan.c ---- */
 
-enum status site_open_plan(const chorale_site_options *options, struct site_method *method) MUST_CHECK;
-enum status site_use_graph_of(struct site_method *method, int members) MUST_CHECK; /* sets `graph_plan` */
+enum status site_open_plan(const chorale_site_options *options, struct site_method *method);
+enum status site_use_graph_of(struct site_method *method, int members); /* sets `graph_plan` */
 
 /* ---- site_method.c ---- */
 
 /* Close the method even after a failure. */
-enum status site_method_open(const chorale_site_options *options, struct site_method *method) MUST_CHECK;
+enum status site_method_open(const chorale_site_options *options, struct site_method *method);
 void site_method_close(struct site_method *method);
 /* Let the next round begin from the present PARAMETERS, whichever act was due. */
 void site_method_restart(struct site_method *method);
@@ -70,7 +70,7 @@ void site_method_fill_mailbox(struct site_method *method); /* with the present m
 double site_method_hand_in(struct site_method *method, const float *model);
 void site_method_discard_round(struct site_method *method); /* makes the mailbox's round change nothing */
 /* Perform an entry's updates and sums. Returns STATUS_FORMAT if a result is not finite. */
-enum status site_method_perform(struct site_method *method, const struct meetings_entry *entry) MUST_CHECK;
+enum status site_method_perform(struct site_method *method, const struct meetings_entry *entry);
 
 void site_method_save(struct site_method *method, int vector); /* does nothing if it is saved already */
 /* The same without a copy. Returns the present values. The caller must then write the whole vector, which may have moved. */
@@ -87,10 +87,9 @@ void site_method_undo(struct site_method *method);
 /* Perform a meeting or a join, and add the bytes sent. The entry names its members by their ranks in `comm`. Even after a
  * failure, site_method_commit() or site_method_undo() must follow before the next exchange, except on a join's source. */
 enum status site_exchange(struct site_method *method, struct comm *comm, const struct meetings_entry *entry,
-                          size_t *bytes) MUST_CHECK;
+                          size_t *bytes);
 /* Copy `count` floats from the first of these ranks to the others, and add the bytes sent unless `bytes` is NULL. */
-enum status site_copy(struct comm *comm, const int *rank, int ranks, float *values, size_t count,
-                      size_t *bytes) MUST_CHECK;
+enum status site_copy(struct comm *comm, const int *rank, int ranks, float *values, size_t count, size_t *bytes);
 /* Return a hash of the bits. It is 0 if and only if all of them are 0. */
 uint64_t site_digest(const float *values, size_t count);
 

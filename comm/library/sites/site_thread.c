@@ -93,7 +93,7 @@ static enum status run_generation(struct replica *replica, struct generation *ge
     if (plan.kind != RECOVERY_FINISH)
         TRY(follower_run(replica, generation));
     TRY(final_agree(replica, generation));
-    (void)!job_leave(generation->job); /* Otherwise the members that are not as far would see a failure. */
+    (void)job_leave(generation->job); /* Otherwise the members that are not as far would see a failure. */
     follower_offer(replica, replica->site->steps, 0, generation_members(generation));
     return STATUS_OK;
 }

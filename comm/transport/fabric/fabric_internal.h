@@ -225,18 +225,18 @@ struct fabric {
 
 extern const struct transport_ops fabric_ops;
 /* Open one more endpoint for sending, or close all but the first `kept`. Both update transport.connections. */
-enum status fabric_add_endpoint(struct fabric *fabric) MUST_CHECK;
+enum status fabric_add_endpoint(struct fabric *fabric);
 void fabric_close_endpoints(struct fabric *fabric, unsigned kept);
 
 /* ---- fabric_tags.c ---- */
 
 /* Returns STATUS_UNAVAILABLE if the provider's tags are too narrow. */
-enum status fabric_offer_tags(const struct fabric *fabric, struct fabric_tag_offer *offer) MUST_CHECK;
+enum status fabric_offer_tags(const struct fabric *fabric, struct fabric_tag_offer *offer);
 /* `common` begins as the offer of rank 0. Merge those of all other workers into it, and then set the tags. */
 void fabric_merge_offer(struct fabric_tag_offer *common, const struct fabric_tag_offer *offer);
 void fabric_set_tags(struct fabric *fabric, const struct fabric_tag_offer *common);
 /* Post the sinks that are idle. Call this if tags.has_idle_sink is set. */
-enum status fabric_post_sinks(struct fabric *fabric) MUST_CHECK;
+enum status fabric_post_sinks(struct fabric *fabric);
 /* Returns true if the context of a completion is a sink, which is then idle. */
 bool fabric_take_sink(struct fabric *fabric, void *context);
 
@@ -250,7 +250,7 @@ static inline uint64_t fabric_wire_tag(const struct fabric *fabric, int sender, 
 /* ---- fabric_load.c ---- */
 
 /* Load libfabric, or return STATUS_UNAVAILABLE. `job` sizes the providers' queues, and may be NULL. */
-enum status fabric_load(const struct job *job, struct libfabric *fi) MUST_CHECK;
+enum status fabric_load(const struct job *job, struct libfabric *fi);
 /* Omni-Path's providers keep jobs apart by a key. All workers must set the same one before their first query. */
 #define FABRIC_KEY_BYTES 40
 bool fabric_propose_key(char key[FABRIC_KEY_BYTES]); /* true if this process has the key already */
@@ -273,8 +273,7 @@ void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s, in
 enum status fabric_unknown(const char *name); /* returns STATUS_USAGE and suggests a name */
 /* Call fi_getinfo() for a provider and an optional source address. If nothing matches, this succeeds with an empty list.
  * Release the list with fi_freeinfo(). */
-enum status fabric_query(const struct libfabric *fi, const char *provider, const char *source,
-                         struct fi_info **list) MUST_CHECK;
+enum status fabric_query(const struct libfabric *fi, const char *provider, const char *source, struct fi_info **list);
 enum status fabric_not_offered(const char *provider); /* the error for an empty list */
 /* Return the first entry that we can use, or NULL. An entry named exactly `provider` wins: "tcp" over "tcp;ofi_rxm". */
 const struct fi_info *fabric_first(const struct fi_info *list, const char *provider);
@@ -297,40 +296,39 @@ void fabric_record_outcome(struct fabric_trial *trial, int rank, bool failed);
 /* ---- Steps that all workers must call together. ---- */
 
 /* Gather each worker's `status` and status_message(). The verdict is the failure of the lowest rank. */
-enum status fabric_agree(struct job *job, enum status status, struct fabric_verdict *verdict) MUST_CHECK;
+enum status fabric_agree(struct job *job, enum status status, struct fabric_verdict *verdict);
 /* Load libfabric and list the candidates. */
-enum status fabric_choose(const struct fabric_request *request, struct fabric_plan *plan) MUST_CHECK;
+enum status fabric_choose(const struct fabric_request *request, struct fabric_plan *plan);
 /* Open an endpoint and connect it to all workers. The caller closes *fabric, which may be NULL, after any failure. */
 enum status fabric_connect(const struct fabric_request *request, const struct fabric_plan *plan,
                            const struct fabric_choice *choice, struct fabric_trial *trial, struct fabric **fabric,
-                           struct fabric_verdict *verdict) MUST_CHECK;
+                           struct fabric_verdict *verdict);
 /* Give a connected TCP transport the connections of the plan, and a window that suits them. */
 enum status fabric_add_connections(struct fabric *fabric, const struct fabric_request *request,
-                                   const struct fabric_plan *plan) MUST_CHECK;
+                                   const struct fabric_plan *plan);
 /* Set fabric->info to this worker's adapter. If `strict` is false, an interface without an adapter is ignored. */
 enum status fabric_take_adapter(struct fabric *fabric, const struct fabric_request *request, bool strict,
-                                struct fabric_trial *trial, struct fabric_verdict *verdict) MUST_CHECK;
+                                struct fabric_trial *trial, struct fabric_verdict *verdict);
 /* Find this worker's IP address that the other hosts can reach. An empty result leaves the choice to libfabric. */
-enum status fabric_reach(const struct fabric *fabric, struct job *job, char address[HOST_ADDRESS_BYTES]) MUST_CHECK;
+enum status fabric_reach(const struct fabric *fabric, struct job *job, char address[HOST_ADDRESS_BYTES]);
 /* Exchange and compare a few messages, waiting at most `seconds`. Their outcomes are recorded in the trial.
  * `with_node` means that the workers of a node will use shared memory. */
 enum status fabric_probe(struct fabric *fabric, struct job *job, bool with_node, double seconds,
-                         struct fabric_trial *trial, struct fabric_verdict *verdict) MUST_CHECK;
+                         struct fabric_trial *trial, struct fabric_verdict *verdict);
 /* Add the adapters that made the last attempt fail to trial->dropped. This needs trial->has_choice.
  * Sets *dropped to false if no adapter stands out, or if a host would have none left. */
-enum status fabric_drop_adapters(struct job *job, struct fabric_trial *trial, bool *dropped) MUST_CHECK;
+enum status fabric_drop_adapters(struct job *job, struct fabric_trial *trial, bool *dropped);
 /* For a job that is left with sockets: append the kernel's RDMA adapters of all hosts to `notes`. *loss tells if one of
  * them is active, unless the request names an interface that belongs to none of them. */
-enum status fabric_find_hidden(const struct fabric_request *request, struct text *notes,
-                               enum fabric_loss *loss) MUST_CHECK;
+enum status fabric_find_hidden(const struct fabric_request *request, struct text *notes, enum fabric_loss *loss);
 /* Add shared memory within each node, and update the transport's name, as in "shm+tcp". */
-enum status fabric_add_node(struct fabric *fabric, struct job *job) MUST_CHECK;
+enum status fabric_add_node(struct fabric *fabric, struct job *job);
 /* Open a transport without libfabric for a job on one node. If that is impossible, all workers get STATUS_AGAIN. */
-enum status fabric_open_node(const struct fabric_request *request, struct transport **transport) MUST_CHECK;
+enum status fabric_open_node(const struct fabric_request *request, struct transport **transport);
 
 /* ---- fabric_keeper.c ---- */
 
 /* Wrap `inner` with a thread that polls it while the caller does not. The result owns `inner`, even on failure. */
-enum status fabric_keep(struct transport *inner, struct transport **transport) MUST_CHECK;
+enum status fabric_keep(struct transport *inner, struct transport **transport);
 
 #endif

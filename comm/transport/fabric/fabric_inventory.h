@@ -47,9 +47,9 @@ struct inventory {
 };
 
 /* Fill a zeroed inventory whose `spreads` is set. Call inventory_release() even after a failure. */
-enum status inventory_read(const struct libfabric *fi, const char *provider, struct inventory *inventory) MUST_CHECK;
+enum status inventory_read(const struct libfabric *fi, const char *provider, struct inventory *inventory);
 /* Like inventory_read() for a libfabric that offers nothing. Release only `memory`. */
-enum status inventory_read_kernel(struct inventory *inventory) MUST_CHECK;
+enum status inventory_read_kernel(struct inventory *inventory);
 void inventory_release(const struct libfabric *fi, struct inventory *inventory);
 /* True if `names` lists a usable adapter. NULL stands for all names. */
 bool inventory_has(const struct inventory *inventory, const char *names);
@@ -72,7 +72,6 @@ void inventory_list(const struct inventory *inventory, bool for_people, struct t
 /* Describe the adapters that are left out, once the fates are final. `workers` use this host's chosen adapters. */
 void idle_describe(const struct inventory *inventory, int workers, struct fabric_idle *idle);
 /* Collective. Append the different notes of all hosts, and set *loss to the first that any of them has. */
-enum status idle_gather(struct job *job, const struct fabric_idle *mine, struct text *notes,
-                        enum fabric_loss *loss) MUST_CHECK;
+enum status idle_gather(struct job *job, const struct fabric_idle *mine, struct text *notes, enum fabric_loss *loss);
 
 #endif

@@ -46,7 +46,7 @@ bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
         if (value != nullptr && value[0] != '\0')
             return snprintf(key, FABRIC_KEY_BYTES, "%s", value) > 0;
     }
-    (void)!auth_random(bytes, sizeof bytes); /* A constant key works too, except beside another job. */
+    (void)auth_random(bytes, sizeof bytes); /* A constant key works too, except beside another job. */
     for (size_t i = 0; i < sizeof bytes; i++)
         key += snprintf(key, 4, "%s%02x", i == 4 || i == 6 || i == 8 || i == 10 ? "-" : "", bytes[i]);
     return false;

@@ -82,7 +82,7 @@ static enum status node_join(struct job *job, bool willing, struct node **node, 
     TRY(NEW(records, (size_t)size));
     if (willing && workers_at(layout, layout->node_of[rank]) > 1 && host_may_write(TRANSPORT_SHM_BYTES))
         /* A failure is not fatal. It leaves mine.magic at 0, and this node's workers then use libfabric instead. */
-        (void)!node_create(rank, size, layout->node_of, job_is_crowded(job), node, &mine);
+        (void)node_create(rank, size, layout->node_of, job_is_crowded(job), node, &mine);
     if (*node != nullptr)
         node_set_names(*node, job_names(job));
     TRY_TO(done, job_allgather(job, &mine, sizeof mine, records));

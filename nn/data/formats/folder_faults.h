@@ -6,6 +6,6 @@
 
 /* Record them in `set`, whose labels must be complete, and count its left-out images. `has_splits` is false if the
  * class folders lie directly in the data set's folder. */
-enum status folder_find_faults(struct data_set *set, const struct listing list[PARTS], bool has_splits) MUST_CHECK;
+enum status folder_find_faults(struct data_set *set, const struct listing list[PARTS], bool has_splits);
 
 #endif

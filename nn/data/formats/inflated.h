@@ -17,7 +17,7 @@ struct inflated {
 };
 
 /* Fails like file_read_gzip(). A folder that is missing or full costs only time. */
-enum status inflated_read(const char *path, size_t limit, struct inflated *file) MUST_CHECK;
+enum status inflated_read(const char *path, size_t limit, struct inflated *file);
 void inflated_release(struct inflated *file); /* accepts a zeroed struct */
 
 #endif

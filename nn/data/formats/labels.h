@@ -10,6 +10,6 @@
 
 /* Look for a label file in and around `root`, and set the label of each image. The set must have its classes, sorted by
  * name. An image without a label, or of another class, gets a negative label. *found is false if no file is usable. */
-enum status labels_find(const char *root, const struct source *source, struct listing *list, bool *found) MUST_CHECK;
+enum status labels_find(const char *root, const struct source *source, struct listing *list, bool *found);
 
 #endif

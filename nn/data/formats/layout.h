@@ -24,6 +24,6 @@ struct layout {
 /* True if `name` is "valid", and another folder has a name such as "invalid" or "not_valid". Both are then classes. */
 bool layout_has_opposite(const struct names *folders, const char *name);
 /* `region` owns the result. */
-enum status layout_find(struct region *region, const char *path, struct layout *layout) MUST_CHECK;
+enum status layout_find(struct region *region, const char *path, struct layout *layout);
 
 #endif

@@ -35,21 +35,21 @@ struct listing {
 
 /* List the class folders, and count the images beside them as LEFT_LOOSE. A dangling link is an error, because
  * skipping a class would renumber all later classes. */
-enum status listing_classes(struct listing *list, struct names *classes) MUST_CHECK;
+enum status listing_classes(struct listing *list, struct names *classes);
 /* Add the images of the class folders, by class and name. The files of a folder come before its subfolders. */
-enum status listing_add_classes(struct listing *list, const struct names *classes) MUST_CHECK;
+enum status listing_add_classes(struct listing *list, const struct names *classes);
 /* Add all images in and below the folder, without labels. */
-enum status listing_add_all(struct listing *list) MUST_CHECK;
+enum status listing_add_all(struct listing *list);
 /* Add the images of tar files, sorted by name and without labels. Leading folders that all names share are removed,
  * except the last one. */
-enum status listing_add_tars(struct listing *list, const struct source *source) MUST_CHECK;
+enum status listing_add_tars(struct listing *list, const struct source *source);
 /* The number of images that are left out. */
 size_t listing_left_out(const struct listing *list);
 /* Drop the images whose label is negative, and sort the others as listing_add_classes() does. */
 void listing_sort(struct listing *list);
 
 /* Both are thread-safe. A dangling link returns STATUS_FORMAT, like a damaged image. */
-enum status listing_read(const struct listing *list, size_t index, struct bytes *bytes) MUST_CHECK;
+enum status listing_read(const struct listing *list, size_t index, struct bytes *bytes);
 void listing_name(const struct listing *list, size_t index, struct text *text);
 
 #endif

@@ -26,9 +26,9 @@ struct pack_written {
     size_t left_out;    /* images that could not be decoded */
 };
 /* Write all images to a pack file, with image files cropped to centred squares. The file appears only when it is complete. */
-enum status pack_write(const struct data *data, const char *path, struct pack_written *written) MUST_CHECK;
+enum status pack_write(const struct data *data, const char *path, struct pack_written *written);
 /* Verify the checksums of all images. STATUS_FORMAT: the pack is damaged. */
-enum status pack_check(const char *path) MUST_CHECK;
+enum status pack_check(const char *path);
 /* For pack.c: set the traits of a pack of an earlier version (pack_old.c). Returns false if it can't be read. */
 bool pack_migrate(uint32_t version, uint32_t *traits);
 

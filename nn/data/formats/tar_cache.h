@@ -25,15 +25,14 @@ struct tar_cache {
 
 /* Read the cache of `tar`, if any. Returns STATUS_FORMAT for a cache from a newer version. The caller must call
  * tar_cache_release(), also after a failure. */
-enum status tar_cache_read(const char *tar, const char *kind, int newest, struct tar_cache *cache) MUST_CHECK;
+enum status tar_cache_read(const char *tar, const char *kind, int newest, struct tar_cache *cache);
 void tar_cache_release(struct tar_cache *cache);
 /* Return the value of a field of the second line, such as " odd=", or NULL. */
 const char *tar_cache_field(const struct tar_cache *cache, const char *key);
 bool tar_cache_is_intact(const struct tar_cache *cache); /* the hash is right */
 bool tar_cache_is_fresh(const struct tar_cache *cache);  /* size, times and inode are those of the tar file */
 /* Replace the cache, but not a user's file of that name. Each field in `fields` ends with a space. */
-enum status tar_cache_write(const struct tar_cache *cache, const struct text *fields,
-                            const struct text *body) MUST_CHECK;
+enum status tar_cache_write(const struct tar_cache *cache, const struct text *fields, const struct text *body);
 /* Parse a decimal number followed by the character `after`, and advance *at past both. *at may be NULL. */
 bool tar_cache_number(const char **at, char after, unsigned long long *value);
 

@@ -48,11 +48,11 @@ struct tar_index {
 };
 
 /* Read every tar header. STATUS_FORMAT: the file is damaged. Release with tar_index_release(). */
-enum status tar_index_scan(const char *tar, struct tar_index *index) MUST_CHECK;
+enum status tar_index_scan(const char *tar, struct tar_index *index);
 /* Load the cached FILE.tar.index. If the cache is missing or invalid, rebuild it and set *scanned to true. If the cache
  * can't be written, the call still succeeds and sets *stored to false. An index from a newer version is left alone
  * and returns STATUS_FORMAT. */
-enum status tar_index_open(const char *tar, struct tar_index *index, bool *scanned, bool *stored) MUST_CHECK;
+enum status tar_index_open(const char *tar, struct tar_index *index, bool *scanned, bool *stored);
 void tar_index_release(struct tar_index *index);
 
 /* Return the number of skipped samples. */
@@ -66,7 +66,7 @@ void tar_describe_left_out(const size_t odd[TAR_ODDS], struct text *text);
 bool tar_index_migrate(const struct tar_cache *cache, struct tar_index *index);
 /* Like tar_index_scan(), for the bytes [from, until) of an open file. */
 enum status tar_index_scan_range(const struct tar_source *source, uint64_t from, uint64_t until,
-                                 struct tar_index *index) MUST_CHECK;
+                                 struct tar_index *index);
 /* Both return false for malformed text. Without `kinds`, lines have three numbers. */
 bool tar_index_parse_samples(const struct tar_cache *cache, bool kinds, struct tar_index *index);
 bool tar_index_parse_odd(const struct tar_cache *cache, struct tar_index *index);

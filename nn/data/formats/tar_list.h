@@ -36,8 +36,8 @@ struct tar_list {
 };
 /* Call `each` (which may be NULL) for every image, in the order of the file. STATUS_FORMAT: the file is damaged or has
  * .cls entries, or its cache is from a newer version. */
-enum status tar_list(const char *tar, tar_image_fn *each, void *context, struct tar_list *list) MUST_CHECK;
+enum status tar_list(const char *tar, tar_image_fn *each, void *context, struct tar_list *list);
 /* Scan the file, and call `each` for the images that tar_list() leaves out: links, and formats that are not read. */
-enum status tar_list_foreign(const char *tar, tar_image_fn *each, void *context) MUST_CHECK;
+enum status tar_list_foreign(const char *tar, tar_image_fn *each, void *context);
 
 #endif

@@ -28,11 +28,11 @@ struct tar_entry {
 typedef enum status tar_visit_fn(void *context, const struct tar_entry *entry);
 
 /* Open a regular file. The caller must call tar_source_close(), also after a failure. */
-enum status tar_source_open(const char *path, struct tar_source *source) MUST_CHECK;
+enum status tar_source_open(const char *path, struct tar_source *source);
 void tar_source_close(const struct tar_source *source);
 /* Visit the entries, except folders, that lie in the bytes [from, until). A header must begin at `from`, and `until`
  * must not exceed the source's size. STATUS_FORMAT: the file is damaged. */
 enum status tar_walk(const struct tar_source *source, uint64_t from, uint64_t until, tar_visit_fn *visit,
-                     void *context) MUST_CHECK;
+                     void *context);
 
 #endif

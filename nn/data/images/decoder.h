@@ -22,19 +22,18 @@ struct decoder;
 /* False if the build lacks the library for this kind. */
 bool decoder_has(enum image_kind kind);
 /* With `only_jpeg`, PNG and WebP files count as bad images. */
-enum status decoder_open(bool only_jpeg, struct decoder **decoder) MUST_CHECK;
+enum status decoder_open(bool only_jpeg, struct decoder **decoder);
 void decoder_close(struct decoder *decoder); /* accepts NULL */
 /* Applies to the images that begin later. The default is LEVELS_WHOLE. */
 void decoder_set_levels(struct decoder *decoder, struct levels levels);
 /* Read the header. `bytes` must stay valid until decoder_view() returns. */
-enum status decoder_begin(struct decoder *decoder, const uint8_t *bytes, size_t length, int *width,
-                          int *height) MUST_CHECK;
+enum status decoder_begin(struct decoder *decoder, const uint8_t *bytes, size_t length, int *width, int *height);
 /* Like decoder_begin(), for raw pixels of shape (height, width, 3). */
 void decoder_begin_raw(struct decoder *decoder, const uint8_t *rgb, int width, int height);
 bool decoder_is_deep(const struct decoder *decoder); /* The image that has begun has 16 bits per value. */
 /* Decode such an image, only to set occurs[v] for each of its values v. The array has DEEP_VALUES elements. */
-enum status decoder_mark_values(struct decoder *decoder, bool *occurs) MUST_CHECK;
+enum status decoder_mark_values(struct decoder *decoder, bool *occurs);
 /* Decode `view` into `rgb`, of shape (view->size, view->size, 3). view->flip is ignored. For `reduced` see jpeg.h. */
-enum status decoder_view(struct decoder *decoder, const struct view *view, bool reduced, uint8_t *rgb) MUST_CHECK;
+enum status decoder_view(struct decoder *decoder, const struct view *view, bool reduced, uint8_t *rgb);
 
 #endif

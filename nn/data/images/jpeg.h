@@ -19,11 +19,11 @@
 struct jpeg;
 
 /* Create a decoder. Returns STATUS_UNAVAILABLE if the build lacks libjpeg-turbo. */
-enum status jpeg_open(struct jpeg **jpeg) MUST_CHECK;
+enum status jpeg_open(struct jpeg **jpeg);
 void jpeg_close(struct jpeg *jpeg); /* accepts NULL */
 /* Read the header. `bytes` must stay valid until jpeg_view() returns. */
-enum status jpeg_begin(struct jpeg *jpeg, const uint8_t *bytes, size_t length, int *width, int *height) MUST_CHECK;
+enum status jpeg_begin(struct jpeg *jpeg, const uint8_t *bytes, size_t length, int *width, int *height);
 /* Decode the crop `view` into `rgb`, an array of shape (view->size, view->size, 3). view->flip is ignored. */
-enum status jpeg_view(struct jpeg *jpeg, const struct view *view, bool reduced, uint8_t *rgb) MUST_CHECK;
+enum status jpeg_view(struct jpeg *jpeg, const struct view *view, bool reduced, uint8_t *rgb);
 
 #endif

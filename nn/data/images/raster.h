@@ -38,7 +38,7 @@ struct raster {
 
 /* With rgbx == NULL, check the header and set `width`, `height` and `is_deep`. Otherwise decode into `rgbx`, which has
  * the shape (height, width, 4). */
-enum status raster_png(struct raster *raster, uint8_t *rgbx) MUST_CHECK;
-enum status raster_webp(struct raster *raster, uint8_t *rgbx) MUST_CHECK;
+enum status raster_png(struct raster *raster, uint8_t *rgbx);
+enum status raster_webp(struct raster *raster, uint8_t *rgbx);
 
 #endif

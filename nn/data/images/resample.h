@@ -39,7 +39,7 @@ struct resample {
 
 /* Start a new image. */
 enum status resample_begin(struct resample *resample, const struct resample_axis *across,
-                           const struct resample_axis *down) MUST_CHECK;
+                           const struct resample_axis *down);
 /* Call for each input row in [down.begin, down.end), in order. `rgbx` starts at column `across.begin` and has 4 bytes
  * per pixel. Completed output rows are written to `rgb`, which has (size, size, 3) bytes. */
 void resample_row(struct resample *resample, const uint8_t *rgbx, uint8_t *rgb);

@@ -42,29 +42,29 @@ struct checkpoint_writer;
 /* Start a file. Takes ownership of `header`, even on failure, and adds "version", "byte_order" and "sections".
  * Write errors return STATUS_IO. */
 enum status checkpoint_create(const char *path, json_t *header, const struct checkpoint_section *sections, size_t count,
-                              struct checkpoint_writer **writer) MUST_CHECK;
+                              struct checkpoint_writer **writer);
 /* Write the next section. */
-enum status checkpoint_put(struct checkpoint_writer *writer, const void *data) MUST_CHECK;
+enum status checkpoint_put(struct checkpoint_writer *writer, const void *data);
 /* Publish the file after its last section. Frees the writer, even on failure. `identity` may be NULL. */
-enum status checkpoint_commit(struct checkpoint_writer *writer, struct checkpoint_identity *identity) MUST_CHECK;
+enum status checkpoint_commit(struct checkpoint_writer *writer, struct checkpoint_identity *identity);
 void checkpoint_abandon(struct checkpoint_writer *writer); /* removes the partial file; accepts NULL */
 
 struct checkpoint;
 
 /* Open a file and check its header. Returns STATUS_IO if it is unreadable. Returns STATUS_FORMAT if it is damaged,
  * or has an unknown version or another byte order. An older file appears as it is stored; see checkpoint_upgrade.h. */
-enum status checkpoint_open(const char *path, struct checkpoint **checkpoint) MUST_CHECK;
+enum status checkpoint_open(const char *path, struct checkpoint **checkpoint);
 void checkpoint_close(struct checkpoint *checkpoint); /* accepts NULL */
 const json_t *checkpoint_header(const struct checkpoint *checkpoint);
 int checkpoint_version(const struct checkpoint *checkpoint);      /* as stored */
 const char *checkpoint_name(const struct checkpoint *checkpoint); /* the path */
 struct checkpoint_identity checkpoint_identity(const struct checkpoint *checkpoint);
 /* Verify the checksums of all sections. */
-enum status checkpoint_verify(struct checkpoint *checkpoint) MUST_CHECK;
+enum status checkpoint_verify(struct checkpoint *checkpoint);
 /* Return true and the section's length if the section exists. */
 bool checkpoint_has(const struct checkpoint *checkpoint, const char *name, size_t *bytes);
 /* Read a section. Returns STATUS_FORMAT if it is missing, damaged, or not exactly `bytes` long. */
-enum status checkpoint_read(struct checkpoint *checkpoint, const char *name, void *to, size_t bytes) MUST_CHECK;
+enum status checkpoint_read(struct checkpoint *checkpoint, const char *name, void *to, size_t bytes);
 
 /* For checkpoint_upgrade.c. These change the open checkpoint, never its file. */
 json_t *checkpoint_edit_header(struct checkpoint *checkpoint);
@@ -76,18 +76,18 @@ void checkpoint_replace(struct checkpoint *checkpoint, const char *name, void *d
 /* Append to `path` the file name of worker `rank`'s checkpoint, or of the main checkpoint if rank < 0. */
 void checkpoint_path(const char *folder, uint64_t step, int rank, struct text *path);
 /* Append the parent folder of `path` to `folder`. If `path` is itself a folder, append it unchanged. */
-enum status checkpoint_folder(const char *path, struct text *folder) MUST_CHECK;
+enum status checkpoint_folder(const char *path, struct text *folder);
 /* Return true and the step if the path has the form FOLDER/checkpoint-STEP. */
 bool checkpoint_parse(const char *path, uint64_t *step);
 /* List the steps of a folder's checkpoints, newest first. The caller frees *steps. A missing folder counts as empty. */
-enum status checkpoint_list(const char *folder, uint64_t **steps, size_t *count) MUST_CHECK;
+enum status checkpoint_list(const char *folder, uint64_t **steps, size_t *count);
 /* Delete unfinished files and checkpoints after step `latest`. Of the remaining checkpoints, keep only the `kept`
  * newest. A failed deletion is ignored. If checkpoint_check_versions() fails, nothing is deleted. */
-enum status checkpoint_prune(const char *folder, uint64_t latest, size_t kept) MUST_CHECK;
+enum status checkpoint_prune(const char *folder, uint64_t latest, size_t kept);
 /* Return STATUS_REFUSED if a subfolder is named like a checkpoint file. Writing that checkpoint would fail later. */
-enum status checkpoint_check_folder(const char *folder) MUST_CHECK;
+enum status checkpoint_check_folder(const char *folder);
 /* Return STATUS_REFUSED, with the file's name, if the folder has a checkpoint or final model of a newer version. */
-enum status checkpoint_check_versions(const char *folder) MUST_CHECK;
+enum status checkpoint_check_versions(const char *folder);
 /* Return true if the file starts with a checkpoint's magic string. */
 bool checkpoint_is(const char *path);
 

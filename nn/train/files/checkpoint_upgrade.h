@@ -16,13 +16,12 @@
 #include "nn/train/files/checkpoint.h"
 
 /* Upgrade a main file, a worker's file or a final model. Call this once. Returns STATUS_FORMAT for an invalid file. */
-enum status checkpoint_upgrade(struct checkpoint *checkpoint) MUST_CHECK;
+enum status checkpoint_upgrade(struct checkpoint *checkpoint);
 /* Upgrade the section "residuals" of a worker's file, whose older layout depends on the run's buckets. */
-enum status checkpoint_upgrade_residuals(struct checkpoint *checkpoint, const struct bucket *bucket,
-                                         size_t buckets) MUST_CHECK;
+enum status checkpoint_upgrade_residuals(struct checkpoint *checkpoint, const struct bucket *bucket, size_t buckets);
 
 /* Append today's canonical spelling of what `spec` meant to the program that wrote `version`. */
-enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded) MUST_CHECK;
+enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded);
 /* True if a run with this "first_version" ignores sites. 0 stands for this version. */
 bool checkpoint_ignores_sites(int first_version);
 /* True if a run with this "first_version" began with release 0.5.0 or an earlier one. */

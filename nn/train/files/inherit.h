@@ -16,10 +16,9 @@
  * `changes` for each rewritten option that selects another algorithm than today's default.
  *
  * Every worker calls this on its own. A missing or damaged checkpoint changes nothing: resume_find() reports it. */
-enum status inherit_options(struct option_values *options, int *first_version, int *data_rules,
-                            struct text *changes) MUST_CHECK;
+enum status inherit_options(struct option_values *options, int *first_version, int *data_rules, struct text *changes);
 bool inherit_finds_checkpoint(const struct option_values *options); /* false without --resume */
 /* Give `layout` the order of the resumed run's workers, as stored_order_restore() does. The same remarks apply. */
-enum status inherit_layout(const struct option_values *options, struct layout *layout, bool *is_foreign) MUST_CHECK;
+enum status inherit_layout(const struct option_values *options, struct layout *layout, bool *is_foreign);
 
 #endif

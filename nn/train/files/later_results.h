@@ -13,9 +13,9 @@ struct resume_point {
 /* Call this before a resumed run writes to the `folder` of its checkpoint. Returns STATUS_REFUSED if the run would
  * replace an intact checkpoint, or the summary of a longer run. Later checkpoints that are unusable are renamed to
  * checkpoint-STEP.damaged, because the cause can be temporary. */
-enum status later_results_protect(const char *folder, const struct resume_point *point) MUST_CHECK;
+enum status later_results_protect(const char *folder, const struct resume_point *point);
 
 /* Copy metrics.jsonl to the first free name metrics.earlier-N.jsonl, unless it is empty. */
-enum status later_results_keep_log(const char *folder) MUST_CHECK;
+enum status later_results_keep_log(const char *folder);
 
 #endif

@@ -26,9 +26,9 @@
 /* Create the folder `out`, or a new results/train-DATE-N if `out` is NULL. Fails if another run is using the folder. A
  * folder with an earlier run's files requires `resume`. *log receives metrics.jsonl, open and locked. The caller must
  * close *log, even after a failure. */
-enum status run_folder(const char *out, bool resume, struct text *folder, FILE **log) MUST_CHECK;
+enum status run_folder(const char *out, bool resume, struct text *folder, FILE **log);
 /* Like run_folder(), for a worker that has become rank 0 of a running job. */
-enum status run_folder_take_over(const char *folder, FILE **log) MUST_CHECK;
+enum status run_folder_take_over(const char *folder, FILE **log);
 const char *run_folder_file(const char *folder, const char *name, struct text *path); /* stored in `path` */
 bool run_folder_has(const char *folder, const char *name); /* true if the file exists and is not empty */
 /* Write failure.json. Several workers or threads may call this at once, and the last one wins. Errors are ignored,
@@ -91,25 +91,25 @@ struct metrics_mark {
 struct metrics;
 
 /* Sets *lost_lines if a resumed run cannot recover the earlier lines of metrics.jsonl. */
-enum status metrics_open(const struct metrics_request *request, struct metrics **metrics, bool *lost_lines) MUST_CHECK;
+enum status metrics_open(const struct metrics_request *request, struct metrics **metrics, bool *lost_lines);
 
 /* Record the metrics of one step. All workers must call this function, because it periodically gathers their rows. */
-enum status metrics_add(struct metrics *metrics, const struct step_row *row) MUST_CHECK;
+enum status metrics_add(struct metrics *metrics, const struct step_row *row);
 /* Record a step without a collective. `row` combines all workers, and `sent` is the mean of their bytes. */
-enum status metrics_add_combined(struct metrics *metrics, struct step_row row, double sent) MUST_CHECK;
+enum status metrics_add_combined(struct metrics *metrics, struct step_row row, double sent);
 /* The same for a step of replicas, which has no times. */
-enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, double sent) MUST_CHECK;
+enum status metrics_add_untimed(struct metrics *metrics, struct step_row row, double sent);
 /* Collective. Gather and log the pending rows. Hold back the last row, so that evaluation can add its accuracy. */
-enum status metrics_gather(struct metrics *metrics) MUST_CHECK;
+enum status metrics_gather(struct metrics *metrics);
 /* Collective. Gather and write all rows. `accuracy` belongs to the last row and may be NULL. */
-enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *accuracy) MUST_CHECK;
+enum status metrics_flush(struct metrics *metrics, const struct step_accuracy *accuracy);
 /* Leave blanks for the consensus distance in the line of `step`, which must be the latest row that was added. */
-enum status metrics_await_consensus(struct metrics *metrics, uint64_t step) MUST_CHECK;
+enum status metrics_await_consensus(struct metrics *metrics, uint64_t step);
 /* Collective. Fill in the oldest such blanks. No line moves, so a program can follow the log meanwhile. Fill in all
  * before taking a mark. A log that is a pipe keeps its blanks. */
-enum status metrics_add_consensus(struct metrics *metrics, double mean, double worst) MUST_CHECK;
+enum status metrics_add_consensus(struct metrics *metrics, double mean, double worst);
 /* Collective. Count the bytes that this worker sent after the last step. */
-enum status metrics_add_final(struct metrics *metrics, double bytes) MUST_CHECK;
+enum status metrics_add_final(struct metrics *metrics, double bytes);
 
 /* The totals cover the gathered rows and are equal on all workers. In a live run, only rank 0 has rows. */
 const struct metrics_totals *metrics_totals(const struct metrics *metrics);
@@ -118,10 +118,9 @@ bool metrics_saw_sigterm(const struct metrics *metrics); /* in any of the gather
 const double *metrics_sorted_times(struct metrics *metrics, size_t *count);
 
 /* Collective. Gather the pending rows, and give all workers rank 0's mark. It can serve as request.saved. */
-enum status metrics_mark(struct metrics *metrics, struct metrics_mark *mark) MUST_CHECK;
+enum status metrics_mark(struct metrics *metrics, struct metrics_mark *mark);
 /* Sync metrics.jsonl to disk, and return the state for a checkpoint. *times is valid until the next gather. */
-enum status metrics_save(struct metrics *metrics, struct metrics_mark *mark, const double **times,
-                         size_t *count) MUST_CHECK;
+enum status metrics_save(struct metrics *metrics, struct metrics_mark *mark, const double **times, size_t *count);
 
 /* Return one field of a mark as a new JSON number, or as an array if it has several values. NULL if out of memory. */
 json_t *metrics_field_json(const double *values, size_t count);

@@ -6,6 +6,6 @@
 
 /* Collective. Set *rank to the lowest rank that cannot write to rank 0's `folder` under that path, or to -1. A folder of
  * the same name on another disk does not count. Returns STATUS_IO if rank 0 cannot write there itself. */
-enum status shared_folder_check(struct job *job, const char *folder, int *rank) MUST_CHECK;
+enum status shared_folder_check(struct job *job, const char *folder, int *rank);
 
 #endif

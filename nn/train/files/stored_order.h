@@ -15,6 +15,6 @@ json_t *stored_order_json(const struct layout *layout);
 /* Give `layout` the order in a checkpoint's header. A header without one is from a release that ordered by rank. A layout
  * with other numbers of workers per node or site keeps its own nodes. Set *is_foreign if the order then no longer follows
  * the nodes that `layout` had. Returns STATUS_FORMAT if the stored order is invalid. */
-enum status stored_order_restore(const json_t *header, struct layout *layout, bool *is_foreign) MUST_CHECK;
+enum status stored_order_restore(const json_t *header, struct layout *layout, bool *is_foreign);
 
 #endif

@@ -16,6 +16,6 @@ enum { SUMMARY_VERSION = 6 };
 
 /* Return a copy of `stored` whose settings have today's spelling of their former meaning. The caller releases it with
  * json_decref(), even after a failure. Returns STATUS_REFUSED for a newer version, and STATUS_FORMAT if it is invalid. */
-enum status summary_upgrade(const json_t *stored, json_t **upgraded) MUST_CHECK;
+enum status summary_upgrade(const json_t *stored, json_t **upgraded);
 
 #endif

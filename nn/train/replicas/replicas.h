@@ -14,18 +14,18 @@ struct replicas;
 
 /* Create the output folder and load the data. settings->layout defines the workers. The request must outlive the
  * replicas, and its job and comm consist of this process alone. Close *replicas even after a failure. */
-enum status replicas_open(const struct train_request *request, struct replicas **replicas) MUST_CHECK;
+enum status replicas_open(const struct train_request *request, struct replicas **replicas);
 void replicas_close(struct replicas *replicas); /* accepts NULL */
 
 uint64_t replicas_steps(const struct replicas *replicas);
 const char *replicas_folder(const struct replicas *replicas);
 const struct meetings *replicas_stored_meetings(const struct replicas *replicas); /* NULL without --meetings */
 /* Time a few passes on one thread, and append their profile (base/formats/profile.h). This does not affect training. */
-enum status replicas_measure(struct replicas *replicas, struct text *profile) MUST_CHECK;
+enum status replicas_measure(struct replicas *replicas, struct text *profile);
 
 /* Train once, and write the model, metrics.jsonl and summary.json. `meetings` is NULL for fixed partners; otherwise a step is as
  * many passes as there are workers. Progress reports carry the workers' mean loss and the averaged model's accuracy.
  * In a run with checkpoints, a signal writes a checkpoint instead of the summary, and sets *halted. */
-enum status replicas_train(struct replicas *replicas, const struct meetings *meetings, bool *halted) MUST_CHECK;
+enum status replicas_train(struct replicas *replicas, const struct meetings *meetings, bool *halted);
 
 #endif

@@ -41,11 +41,11 @@ struct replicas {
 
 typedef enum status replicas_task(struct replicas *replicas, struct compute_thread *thread, void *context, int task);
 /* Share `count` independent tasks among the threads. Returns the error of the lowest failing task. */
-enum status replicas_share(struct replicas *replicas, int count, replicas_task *run, void *context) MUST_CHECK;
+enum status replicas_share(struct replicas *replicas, int count, replicas_task *run, void *context);
 
 /* Find the average of the living workers' models, after the last evaluation. The replicas own both arrays. */
-enum status replicas_common_model(struct replicas *replicas, const float **parameters, const float **state) MUST_CHECK;
+enum status replicas_common_model(struct replicas *replicas, const float **parameters, const float **state);
 /* The counterpart of evaluate_model(). */
-enum status replicas_evaluate(struct replicas *replicas, uint64_t step, bool test) MUST_CHECK;
+enum status replicas_evaluate(struct replicas *replicas, uint64_t step, bool test);
 
 #endif

@@ -43,26 +43,26 @@ struct acts;
 /* Return the number of model-sized arenas that acts_create() allocates. */
 int acts_arenas(const struct acts_request *request);
 /* All vectors start as zeros. Before the first step, the caller fills them through acts_vector(). */
-enum status acts_create(const struct acts_request *request, struct acts **acts) MUST_CHECK;
+enum status acts_create(const struct acts_request *request, struct acts **acts);
 /* Accepts NULL. The GPU must be idle. If `in_flight` is set, the arenas are left for comm_close() to free. */
 void acts_destroy(struct acts *acts, bool in_flight);
 
 /* Collective. Run a step, or the acts that follow the last step. Returns when PARAMETERS is up to date and all
  * exchanges have started. Exchanges that only later steps need stay in flight. With OVERLAP_FORWARD, it does not wait for
  * PARAMETERS, and sets report.lags. */
-enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context) MUST_CHECK;
+enum status acts_step(struct acts *acts, struct plan_step when, acts_pass *pass, void *context);
 /* Collective. Bring PARAMETERS and the moving average up to date, and clear report.lags. */
-enum status acts_catch_up(struct acts *acts) MUST_CHECK;
+enum status acts_catch_up(struct acts *acts);
 /* After a step, compute average = keep * average + (1 - keep) * PARAMETERS. Each bucket is added as soon as it is up to
  * date. `average` must be the same in all calls. */
-enum status acts_average(struct acts *acts, struct plan_step when, float *average, float keep) MUST_CHECK;
+enum status acts_average(struct acts *acts, struct plan_step when, float *average, float keep);
 /* Collective. Complete all acts that are still in flight. This does not change the results of later steps. */
-enum status acts_settle(struct acts *acts) MUST_CHECK;
+enum status acts_settle(struct acts *acts);
 bool acts_are_settled(const struct acts *acts); /* no act is in flight */
 /* Run one pass, update or sum on whole vectors. A run uses either this function or acts_step(). Here vectors never
  * share memory, so the caller may write them between acts. */
 enum status acts_perform(struct acts *acts, const struct act *act, struct plan_step when, acts_pass *pass,
-                         void *context) MUST_CHECK;
+                         void *context);
 
 /* Return the memory of a vector, or NULL if the run does not need the vector. The address can change in each step.
  * PARAMETERS may be read between steps unless report.lags is set, and the other vectors after acts_settle(). Vectors may

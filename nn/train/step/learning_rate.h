@@ -53,7 +53,7 @@ double learning_rate_at(const struct learning_rate *rate, uint64_t step);
 
 /* Set the milestones from a list of epochs such as "30,60,80", rounding up to whole steps. The list may be empty.
  * Returns STATUS_USAGE unless the numbers are positive and ascending. */
-enum status learning_rate_milestones(struct learning_rate *rate, const char *epochs, double steps_per_epoch) MUST_CHECK;
+enum status learning_rate_milestones(struct learning_rate *rate, const char *epochs, double steps_per_epoch);
 /* Set the default milestones: epochs 30, 60 and 80 of a 90-epoch run (Goyal et al.), scaled to a run of `steps`. */
 void learning_rate_usual_milestones(struct learning_rate *rate, uint64_t steps);
 /* Add `steps` to all milestones, clamping at step 0. */

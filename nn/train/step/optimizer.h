@@ -22,7 +22,7 @@ struct optimizer_device {
 
 /* The model is needed only during this call. `on` is NULL for host memory. Clipping on a GPU returns STATUS_REFUSED. */
 enum status optimizer_create(const struct model *model, const struct optimizer_settings *settings,
-                             const struct optimizer_device *on, struct optimizer **optimizer) MUST_CHECK;
+                             const struct optimizer_device *on, struct optimizer **optimizer);
 void optimizer_destroy(struct optimizer *optimizer); /* accepts NULL */
 
 /* Return true if updates use `squares`. Otherwise that pointer may be NULL. */
@@ -34,10 +34,10 @@ bool optimizer_can_predict(const struct optimizer *optimizer);
 
 /* Update a range. Updating all ranges, in any order, is bitwise equal to one update of the whole model.
  * A non-finite gradient clears *finite and leaves the parameters unusable. */
-enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite) MUST_CHECK;
+enum status optimizer_update(struct optimizer *optimizer, const struct update *update, bool *finite);
 /* Compute a weighted sum. A non-finite result clears *finite. If `finite` is NULL, such a result is never reported. */
-enum status optimizer_combine(struct optimizer *optimizer, const struct combination *sum, bool *finite) MUST_CHECK;
+enum status optimizer_combine(struct optimizer *optimizer, const struct combination *sum, bool *finite);
 /* Wait for enqueued work, and clear *finite if any gradient or sum so far was not finite. */
-enum status optimizer_finite(struct optimizer *optimizer, bool *finite) MUST_CHECK;
+enum status optimizer_finite(struct optimizer *optimizer, bool *finite);
 
 #endif

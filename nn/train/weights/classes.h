@@ -16,7 +16,7 @@ struct class_match {
 
 /* Match the names. match->output belongs to `memory`. Fails only for lack of memory. */
 enum status classes_match(const struct weights *weights, const struct data *data, struct region *memory,
-                          struct class_match *match) MUST_CHECK;
+                          struct class_match *match);
 
 /* Return true if a class number has different names on the two sides, and describe the first such class. */
 bool classes_differ(const struct weights *weights, const struct data *data, char difference[CLASS_DIFFERENCE_BYTES]);

@@ -16,12 +16,12 @@ struct run_model {
 };
 
 /* Check before the first step that run_model_write() will be allowed to write. Has the errors of base/output.h. */
-enum status run_model_check(const struct run_model *files, bool is_resumed) MUST_CHECK;
+enum status run_model_check(const struct run_model *files, bool is_resumed);
 /* Rename the folder's model, if there is one, because the run has gone beyond it. Returns STATUS_IO on failure. */
-enum status run_model_set_aside(const char *folder) MUST_CHECK;
+enum status run_model_set_aside(const char *folder);
 /* Write both files. If --save cannot be written, the folder gets the model in any case, and the error names that file. */
-enum status run_model_write(const struct run_model *files, const struct weights *weights) MUST_CHECK;
+enum status run_model_write(const struct run_model *files, const struct weights *weights);
 /* Write the model of an unfinished run to its folder, under a name that no script takes for a result. */
-enum status run_model_write_interrupted(const char *folder, const struct weights *weights) MUST_CHECK;
+enum status run_model_write_interrupted(const char *folder, const struct weights *weights);
 
 #endif

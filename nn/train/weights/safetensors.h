@@ -26,10 +26,10 @@ struct safetensors {
 
 /* Open a file and check its header. Returns STATUS_IO if it is unreadable, and STATUS_FORMAT if it is invalid. Close it
  * even after a failure. */
-enum status safetensors_open(const char *path, struct safetensors *file) MUST_CHECK;
+enum status safetensors_open(const char *path, struct safetensors *file);
 void safetensors_close(struct safetensors *file);
 /* Read a member of file->tensors as f32. `to` must have room for its shape. It must be F32, F16 or BF16. */
-enum status safetensors_read(const struct safetensors *file, const json_t *tensor, float *to) MUST_CHECK;
+enum status safetensors_read(const struct safetensors *file, const json_t *tensor, float *to);
 
 struct safetensors_tensor {
     const char *name, *dtype; /* dtype: "F32", "I64", ... */
@@ -39,6 +39,6 @@ struct safetensors_tensor {
 
 /* Write a file atomically. To keep the tensors aligned, list wider types first. Nothing changes its owner. */
 enum status safetensors_write(const char *path, const struct safetensors_tensor *tensor, size_t count,
-                              json_t *metadata) MUST_CHECK;
+                              json_t *metadata);
 
 #endif

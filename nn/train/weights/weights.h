@@ -30,7 +30,7 @@ struct weights {
 /* Read a safetensors file, a checkpoint, or the newest of them in a folder. `model` is the expected network, or NULL to
  * find it out. `ema` selects a checkpoint's moving average. A folder whose run went on after its last save is refused.
  * Release *weights even after a failure. */
-enum status weights_read(const char *path, const char *model, bool ema, struct weights *weights) MUST_CHECK;
+enum status weights_read(const char *path, const char *model, bool ema, struct weights *weights);
 void weights_release(struct weights *weights);
 /* Call note(context, line) for each way in which the weights may not be what the user expects. */
 void weights_warn(const struct weights *weights, void (*note)(void *context, const char *line), void *context);
@@ -38,14 +38,14 @@ void weights_warn(const struct weights *weights, void (*note)(void *context, con
 /* Overwrite the values of `model`, which is the same network. Its last layer stays unless weights_fit() is true. */
 void weights_copy(const struct weights *weights, const struct model *model, float *parameters, float *state);
 bool weights_fit(const struct weights *weights, int classes);
-enum status weights_check_classes(const struct weights *weights, int classes) MUST_CHECK; /* fails unless they fit */
+enum status weights_check_classes(const struct weights *weights, int classes); /* fails unless they fit */
 
 bool weights_are_in(const struct weights *weights, const char *path); /* true if that file has exactly these values */
 /* Check the name and the place of the file of --save. An existing file is refused unless `may_replace` is set. */
-enum status weights_check_file(const char *path, bool may_replace) MUST_CHECK;
+enum status weights_check_file(const char *path, bool may_replace);
 /* Take the class names from `data`, and its normalisation unless the weights have one. */
 void weights_describe(struct weights *weights, const struct data *data);
-enum status weights_write(const char *path, const struct weights *weights) MUST_CHECK;
+enum status weights_write(const char *path, const struct weights *weights);
 
 /* Add "mean" and "std" to a JSON object, as JSON_EXTEND() does, or read them. Parsing fails for invalid values. */
 json_t *weights_add_normalisation(json_t *object, const struct normalisation *normalisation);
@@ -55,7 +55,7 @@ json_t *weights_add_training_set(json_t *object, struct training_set training_se
 struct training_set weights_parse_training_set(const json_t *object);
 
 /* The two readers behind weights_read(). They read weights->path. */
-enum status weights_from_safetensors(const char *model, struct weights *weights) MUST_CHECK;
-enum status weights_from_checkpoint(bool ema, struct weights *weights) MUST_CHECK;
+enum status weights_from_safetensors(const char *model, struct weights *weights);
+enum status weights_from_checkpoint(bool ema, struct weights *weights);
 
 #endif
