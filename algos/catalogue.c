@@ -1,4 +1,5 @@
 /* catalogue.c - the entries of catalogue.def as arrays, with lookup by name. */
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/method.h"
@@ -49,47 +50,45 @@ static const struct external externals[] = {
 #include "algos/catalogue.def"
 };
 
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
-
 const struct algorithm *const *catalogue_algorithms(size_t *count)
 {
-    *count = LENGTH(algorithms);
+    *count = countof(algorithms);
     return algorithms;
 }
 
 const struct algorithm *const *catalogue_collectives(size_t *count)
 {
-    *count = LENGTH(collectives);
+    *count = countof(collectives);
     return collectives;
 }
 
 const struct method *const *catalogue_methods(size_t *count)
 {
-    *count = LENGTH(methods);
+    *count = countof(methods);
     return methods;
 }
 
 const struct graph *const *catalogue_graphs(size_t *count)
 {
-    *count = LENGTH(graphs);
+    *count = countof(graphs);
     return graphs;
 }
 
 const struct gathering *const *catalogue_gatherings(size_t *count)
 {
-    *count = LENGTH(gatherings);
+    *count = countof(gatherings);
     return gatherings;
 }
 
 const struct preset *catalogue_presets(size_t *count)
 {
-    *count = LENGTH(presets);
+    *count = countof(presets);
     return presets;
 }
 
 const struct external *catalogue_externals(size_t *count)
 {
-    *count = LENGTH(externals);
+    *count = countof(externals);
     return externals;
 }
 
@@ -109,7 +108,7 @@ static bool is_called(const char *name, const char *aliases, const char *word)
 
 const struct algorithm *algorithm_find(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(algorithms); i++)
+    for (size_t i = 0; i < countof(algorithms); i++)
         if (is_called(algorithms[i]->name, algorithms[i]->aliases, name))
             return algorithms[i];
     return nullptr;
@@ -117,7 +116,7 @@ const struct algorithm *algorithm_find(const char *name)
 
 const struct algorithm *catalogue_collective(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(collectives); i++)
+    for (size_t i = 0; i < countof(collectives); i++)
         if (is_called(collectives[i]->name, collectives[i]->aliases, name))
             return collectives[i];
     return nullptr;
@@ -125,7 +124,7 @@ const struct algorithm *catalogue_collective(const char *name)
 
 const struct method *method_find(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(methods); i++)
+    for (size_t i = 0; i < countof(methods); i++)
         if (is_called(methods[i]->name, methods[i]->aliases, name))
             return methods[i];
     return nullptr;
@@ -133,7 +132,7 @@ const struct method *method_find(const char *name)
 
 const struct graph *graph_find(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(graphs); i++)
+    for (size_t i = 0; i < countof(graphs); i++)
         if (is_called(graphs[i]->name, graphs[i]->aliases, name))
             return graphs[i];
     return nullptr;
@@ -141,7 +140,7 @@ const struct graph *graph_find(const char *name)
 
 const struct gathering *gathering_find(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(gatherings); i++)
+    for (size_t i = 0; i < countof(gatherings); i++)
         if (is_called(gatherings[i]->name, "", name))
             return gatherings[i];
     return nullptr;
@@ -149,7 +148,7 @@ const struct gathering *gathering_find(const char *name)
 
 const struct preset *preset_find(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(presets); i++)
+    for (size_t i = 0; i < countof(presets); i++)
         if (is_called(presets[i].name, presets[i].aliases, name))
             return &presets[i];
     return nullptr;
@@ -157,7 +156,7 @@ const struct preset *preset_find(const char *name)
 
 const struct external *external_find(const char *name)
 {
-    for (size_t i = 0; i < LENGTH(externals); i++)
+    for (size_t i = 0; i < countof(externals); i++)
         if (is_called(externals[i].name, "", name))
             return &externals[i];
     return nullptr;

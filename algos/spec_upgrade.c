@@ -1,6 +1,7 @@
 /* spec_upgrade.c - rewrites the text of a release's spec, one nesting level at a time. */
 #include "algos/spec_upgrade.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -10,7 +11,6 @@
 #define MAX_OPTIONS 32
 #define MAX_DEPTH 16
 #define HASH_DIGITS 16
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 /* Up to the release `last`, the entry `name` behaved as it does with key=value. The first row for a key wins. */
 static const struct {
@@ -129,7 +129,7 @@ static enum status expand_preset(enum spec_origin release, struct level *level)
     if (preset == nullptr)
         return STATUS_OK;
     const char *spec = preset->spec;
-    for (size_t i = 0; i < LENGTH(former_presets); i++)
+    for (size_t i = 0; i < countof(former_presets); i++)
         if (release <= SPEC_OF_81D4C50 && strcmp(former_presets[i].name, preset->name) == 0)
             spec = former_presets[i].spec;
     return read_level(spec, strlen(spec), level);
@@ -148,7 +148,7 @@ static const struct option *resolve(struct level *level)
 
 static enum status add_former_defaults(enum spec_origin release, struct level *level)
 {
-    for (size_t i = 0; i < LENGTH(former_defaults); i++)
+    for (size_t i = 0; i < countof(former_defaults); i++)
         if (release <= former_defaults[i].last && strcmp(former_defaults[i].name, level->name) == 0)
             TRY(add_default(level, former_defaults[i].key, former_defaults[i].value));
     return STATUS_OK;
@@ -156,7 +156,7 @@ static enum status add_former_defaults(enum spec_origin release, struct level *l
 
 static void drop_former_defaults(enum spec_origin release, struct level *level)
 {
-    for (size_t i = 0; i < LENGTH(former_defaults); i++) {
+    for (size_t i = 0; i < countof(former_defaults); i++) {
         struct setting *setting = setting_of(level, former_defaults[i].key);
         if (release <= former_defaults[i].last && strcmp(former_defaults[i].name, level->name) == 0 &&
             setting != nullptr && strcmp(setting->value, former_defaults[i].value) == 0)

@@ -1,6 +1,7 @@
 /* suggest.c - see suggest.h. */
 #include "algos/suggest.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -21,7 +22,7 @@ static void normalise(const char *typed, char words[TYPED_BYTES])
     for (; typed[length] != '\0' && length + 1 < TYPED_BYTES; length++)
         words[length] = (char)(typed[length] == '_' ? '-' : name_lower(typed[length]));
     words[length] = '\0';
-    for (size_t i = 0; i < sizeof fillers / sizeof *fillers; i++) {
+    for (size_t i = 0; i < countof(fillers); i++) {
         char *filler = strstr(words, fillers[i]);
         if (filler == nullptr)
             continue;

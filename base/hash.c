@@ -1,4 +1,6 @@
 /* hash.c - FNV-1a (G. Fowler, L. C. Noll, K.-P. Vo). */
+#include <stdcountof.h>
+
 #include "base/hash.h"
 
 #define PRIME UINT64_C(0x100000001b3)
@@ -31,7 +33,7 @@ uint64_t hash_quick(const void *data, size_t bytes)
         d = (d ^ word_at(at + 24)) * PRIME;
     }
     const uint64_t rest[] = {a, b, c, d, bytes};
-    for (size_t i = 0; i < sizeof rest / sizeof rest[0]; i++)
+    for (size_t i = 0; i < countof(rest); i++)
         hash = (hash ^ rest[i] ^ rest[i] >> 32) * PRIME;
     return hash_bytes(hash, at, left);
 }

@@ -1,11 +1,10 @@
 /* names.c - see names.h. */
 #include "base/names.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
-
-#define COUNT(array) (sizeof(array) / sizeof(array)[0])
 
 /* Two words are synonyms if one row holds both. */
 static const char *const synonyms[] = {
@@ -95,7 +94,7 @@ char *name_unquote(char *text)
         {"\"", "\""}, {"'", "'"}, {"\xe2\x80\x9c", "\xe2\x80\x9d"}, {"\xe2\x80\x98", "\xe2\x80\x99"}};
     text = name_trim(text);
     const size_t length = strlen(text);
-    for (size_t i = 0; i < COUNT(quotes); i++) {
+    for (size_t i = 0; i < countof(quotes); i++) {
         const size_t size = strlen(quotes[i][0]);
         if (length >= 2 * size && strncmp(text, quotes[i][0], size) == 0 &&
             strstr(text + size, quotes[i][1]) == text + length - size) {
@@ -142,15 +141,15 @@ enum likeness { UNLIKE, SYNONYM, SPELLING, EQUAL };
 struct query {
     struct span word;
     bool rows_are_known; /* Many searches end before they need the rows. */
-    bool is_in_row[COUNT(synonyms)];
+    bool is_in_row[countof(synonyms)];
 };
 
 static bool is_synonym(struct query *query, struct span name)
 {
-    for (size_t i = 0; !query->rows_are_known && i < COUNT(synonyms); i++)
+    for (size_t i = 0; !query->rows_are_known && i < countof(synonyms); i++)
         query->is_in_row[i] = has_word(synonyms[i], "|", query->word);
     query->rows_are_known = true;
-    for (size_t i = 0; i < COUNT(synonyms); i++)
+    for (size_t i = 0; i < countof(synonyms); i++)
         if (query->is_in_row[i] && has_word(synonyms[i], "|", name))
             return true;
     return false;

@@ -3,6 +3,7 @@
 
 #include <assert.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -80,7 +81,7 @@ static const char *const synonyms[][2] = {
 
 const char *option_synonym(const struct option *table, const struct option *option)
 {
-    for (size_t i = 0; i < sizeof synonyms / sizeof *synonyms; i++) {
+    for (size_t i = 0; i < countof(synonyms); i++) {
         for (int side = 0; side < 2; side++) {
             const char *other = synonyms[i][1 - side];
             if (strcmp(option->key, synonyms[i][side]) == 0 && option_find(table, other) == nullptr)

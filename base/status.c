@@ -2,6 +2,7 @@
 #include "base/status.h"
 
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #define MESSAGE_SIZE 1024
@@ -68,7 +69,7 @@ const char *status_name(enum status status)
                                         "io",          "format",   "timeout",    "peer-lost", "mismatch",
                                         "unavailable", "internal", "interrupted"};
     const size_t index = (size_t)STATUS_AGAIN - (size_t)status;
-    return index < sizeof names / sizeof names[0] ? names[index] : "unknown";
+    return index < countof(names) ? names[index] : "unknown";
 }
 
 int status_exit_code(enum status status)

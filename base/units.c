@@ -3,6 +3,7 @@
 
 #include <ctype.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,7 +13,6 @@
 
 #define DIGITS "0123456789"
 #define EXACT_LIMIT 9007199254740992.0 /* 2^53: a double holds every whole number up to here */
-#define COUNT(array) (sizeof(array) / sizeof(array)[0])
 
 enum { VALUE_BYTES = 512, UNIT_BYTES = 32, EXPONENT_MOST = 99999 };
 
@@ -144,7 +144,7 @@ static const struct {
 
 static bool multiple(const struct parts *parts, double *value)
 {
-    for (size_t i = 0; i < COUNT(multiples); i++) {
+    for (size_t i = 0; i < countof(multiples); i++) {
         if (is_one_of(parts->lower, multiples[i].names) && shifted(parts, multiples[i].shift, value)) {
             *value = ldexp(*value, multiples[i].doublings);
             return parts->infinite || isfinite(*value);
@@ -219,8 +219,8 @@ static size_t read_prefix(const char *unit, int *power, bool *binary)
                                            {"mebi", "mega", "mi", "m"},
                                            {"gibi", "giga", "gi", "g"},
                                            {"tebi", "tera", "ti", "t"}};
-    for (size_t i = 0; i < COUNT(names); i++) {
-        for (size_t form = 0; form < COUNT(names[i]); form++) {
+    for (size_t i = 0; i < countof(names); i++) {
+        for (size_t form = 0; form < countof(names[i]); form++) {
             if (name_begins(unit, names[i][form])) {
                 *power = (int)i + 1;
                 *binary = form % 2 == 0;
@@ -327,7 +327,7 @@ static bool time_scale(struct parts *parts, struct scale *scale)
         {"h|hr|hrs|hour|hours", {3600, 1, nullptr}},
         {"m", {1, 1, "m can mean minutes or milliseconds: write min or ms"}},
     };
-    for (size_t i = 0; i < COUNT(times); i++) {
+    for (size_t i = 0; i < countof(times); i++) {
         if (is_one_of(parts->lower, times[i].names)) {
             *scale = times[i].scale;
             return true;
@@ -404,7 +404,7 @@ enum status parse_quantity(const char *string, const char *dimension, double *va
     struct parts parts;
     struct scale scale;
     double plain;
-    for (size_t i = 0; i < COUNT(dimensions); i++) {
+    for (size_t i = 0; i < countof(dimensions); i++) {
         if (strcmp(dimensions[i].name, dimension) != 0)
             continue;
         if (!split(string, &parts) || !dimensions[i].scale(&parts, &scale) || !shifted(&parts, 0, &plain))

@@ -1,4 +1,5 @@
 /* cmd_data.c - chorale data: fetch, index, pack and inspect data sets. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -535,7 +536,7 @@ static enum status act(const struct option_values *options, char **words, size_t
     static const char *const names[] = {"inspect", "pack", "index", "fetch"};
     static enum status (*const run[])(const struct option_values *, char **, size_t) = {run_inspect, run_pack,
                                                                                         run_index, run_fetch};
-    enum { ACTIONS = sizeof names / sizeof *names };
+    enum { ACTIONS = countof(names) };
     if (count == 0)
         return fail(STATUS_USAGE,
                     "chorale data needs an action: use inspect, pack, index or fetch (see chorale data --help)");

@@ -1,4 +1,5 @@
 /* cmd_list.c - chorale list: builds the catalogue as JSON and renders the text from that document. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -67,7 +68,7 @@ static json_t *options_json(const struct option *table)
 static json_t *traits_json(unsigned traits)
 {
     json_t *list = json_array();
-    for (size_t i = 0; i < sizeof trait_names / sizeof *trait_names; i++)
+    for (size_t i = 0; i < countof(trait_names); i++)
         if (traits & trait_names[i].trait)
             json_array_append_new(list, json_string(trait_names[i].name));
     return list;
@@ -104,7 +105,7 @@ static json_t *method_json(const struct method *method)
                                   method->needs_sgd ? "needs-sgd" : nullptr};
     json_t *entry = entry_json(method->name, method->aliases, "method", method->summary, method->source, facts.exact, 0,
                                method->options);
-    for (size_t i = 0; i < sizeof traits / sizeof *traits; i++)
+    for (size_t i = 0; i < countof(traits); i++)
         if (traits[i] != nullptr)
             json_array_append_new(json_object_get(entry, "traits"), json_string(traits[i]));
     if (known)
@@ -321,7 +322,7 @@ static enum status list_text(bool details)
     json_t *document = catalogue_json();
     if (document == nullptr)
         return fail(STATUS_NO_MEMORY, "list: out of memory");
-    for (size_t i = 0; i < sizeof sections / sizeof *sections; i++)
+    for (size_t i = 0; i < countof(sections); i++)
         add_section(&text, &sections[i], json_object_get(document, sections[i].key), details);
     text_add(&text, details ? "Options of every allreduce algorithm\n"
                             : "chorale list --long adds options, sources and traits.\n");
@@ -349,7 +350,7 @@ static bool has_name(const json_t *entry, const char *name)
 static bool add_kind(struct text *text, const json_t *document, const char *word)
 {
     const size_t before = text->length;
-    for (size_t i = 0; i < sizeof sections / sizeof *sections; i++)
+    for (size_t i = 0; i < countof(sections); i++)
         if (name_same(word, sections[i].word))
             add_section(text, &sections[i], json_object_get(document, sections[i].key), false);
     if (choice_index("platforms|profiles|recipes", word) >= 0)
@@ -365,7 +366,7 @@ static bool add_kind(struct text *text, const json_t *document, const char *word
 static enum status unknown_entry(const json_t *document, const char *name)
 {
     struct text names = {};
-    for (size_t s = 0; s < sizeof sections / sizeof *sections; s++) {
+    for (size_t s = 0; s < countof(sections); s++) {
         const json_t *entries = json_object_get(document, sections[s].key);
         text_addf(&names, "%s ", sections[s].word);
         for (size_t i = 0; i < json_array_size(entries); i++) {
@@ -390,7 +391,7 @@ static enum status unknown_entry(const json_t *document, const char *name)
 static enum status add_named(struct text *text, const json_t *document, const char *name)
 {
     bool found = false;
-    for (const struct section *section = sections; section < sections + sizeof sections / sizeof *sections; section++) {
+    for (const struct section *section = sections; section < sections + countof(sections); section++) {
         const json_t *entries = json_object_get(document, section->key);
         for (size_t i = 0; i < json_array_size(entries); i++) {
             json_t *entry = json_array_get(entries, i);

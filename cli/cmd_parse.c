@@ -1,6 +1,7 @@
 /* cmd_parse.c - chorale parse: prints the plain form of a value, so that scripts accept the program's spellings. */
 #include <limits.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -231,7 +232,7 @@ static int parse_options(int argc, char **argv)
 {
     static const char *const names[] = {"bench", "train", "sim", "verify", "explain", "export"};
     static int (*const commands[])(int, char **) = {cmd_bench, cmd_train, cmd_sim, cmd_verify, cmd_explain, cmd_export};
-    const size_t count = sizeof names / sizeof names[0];
+    const size_t count = countof(names);
     const int index = name_find(argv[0], names, count);
     if (index < 0)
         return program_error(fail_unknown("command", argv[0], names, count));
@@ -248,7 +249,7 @@ static enum status parse_value(const char *kind, const char *text)
                  {"sizes", sizes},     {"rate", rate},     {"rates", rates},    {"time", seconds},
                  {"list", items},      {"specs", specs},   {"wire", wire},      {"platform", platform},
                  {"profile", profile}, {"recipe", recipe}, {"network", network}};
-    enum { KINDS = sizeof kinds / sizeof kinds[0] };
+    enum { KINDS = countof(kinds) };
     const char *names[KINDS];
     struct text out = {};
     for (size_t i = 0; i < KINDS; i++)

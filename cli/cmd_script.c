@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <libgen.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +35,7 @@ static enum status find_scripts(char finder[SCRIPT_BYTES], char starter[SCRIPT_B
     char program[PATH_BYTES];
     program_path(program);
     const char *const program_folder = dirname(program);
-    for (size_t i = 0; i < sizeof layouts / sizeof *layouts; i++) {
+    for (size_t i = 0; i < countof(layouts); i++) {
         const char *const folder = layouts[i].is_installed ? program_folder : CHORALE_EXPERIMENTS;
         (void)snprintf(finder, SCRIPT_BYTES, "%s/%s", folder, layouts[i].finder);
         (void)snprintf(starter, SCRIPT_BYTES, "%s/%s", folder, layouts[i].starter);

@@ -1,4 +1,5 @@
 /* cmd_verify.c - chorale verify: proves algorithms correct for each requested worker count. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -341,7 +342,7 @@ static int largest_divisor(int workers)
 static enum status verify_on_nodes(const struct spec *spec, int workers, struct row *row)
 {
     const int per_node[] = {1, largest_divisor(workers), workers % 3 != 0 ? 3 : 4, workers / 2 + 1};
-    for (size_t i = 0; i < sizeof per_node / sizeof *per_node; i++) {
+    for (size_t i = 0; i < countof(per_node); i++) {
         struct layout layout = {};
         const bool repeats = i > 0 && per_node[i] == per_node[i - 1];
         if (repeats || per_node[i] >= workers || per_node[i] < 1)

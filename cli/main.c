@@ -1,5 +1,6 @@
 /* main.c - sets up signals and dispatches to the commands in cmd_*.c. */
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -36,7 +37,7 @@ static const struct {
     {"parse", cmd_parse, "print the plain form of a value such as 10Gbps, for scripts"},
     {"doctor", cmd_doctor, "check this host and this build, and suggest fixes"},
 };
-enum { COMMANDS = sizeof commands / sizeof *commands };
+enum { COMMANDS = countof(commands) };
 
 static int end_output(void)
 {
@@ -109,7 +110,7 @@ static int meant_command(const char *word)
     for (int i = 0; i < COMMANDS; i++)
         if (name_begins(word, names[i])) /* such as benchmark */
             near = names[i];
-    for (size_t i = 0; i < sizeof other_words / sizeof *other_words; i++)
+    for (size_t i = 0; i < countof(other_words); i++)
         if (choice_index(other_words[i][0], word) >= 0)
             near = other_words[i][1];
     return near != nullptr ? name_find(near, names, COMMANDS) : -1;
@@ -172,7 +173,7 @@ static void handle_signals_as_pid_1(void)
     static const int deadly[] = {SIGHUP, SIGINT, SIGQUIT, SIGPIPE, SIGTERM, SIGUSR1, SIGUSR2, SIGXCPU};
     const struct sigaction end = {.sa_handler = end_by_signal};
     struct sigaction action;
-    for (size_t i = 0; getpid() == 1 && i < sizeof deadly / sizeof *deadly; i++)
+    for (size_t i = 0; getpid() == 1 && i < countof(deadly); i++)
         if (sigaction(deadly[i], nullptr, &action) == 0 && action.sa_handler == SIG_DFL)
             (void)sigaction(deadly[i], &end, nullptr);
 }

@@ -2,6 +2,7 @@
 #include "sim/work.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "algos/verify/verify.h"
@@ -99,7 +100,7 @@ enum status sim_work_fans_out(const struct shape *shape, const struct layout *la
 {
     const int examined[] = {0, layout->nodes / 2, layout->nodes - 1};
     struct targets targets = {.sink = {.op = note_target}, .layout = layout};
-    for (size_t i = 0; layout->nodes > 2 && i < sizeof examined / sizeof *examined; i++) {
+    for (size_t i = 0; layout->nodes > 2 && i < countof(examined); i++) {
         targets.node = targets.target = examined[i];
         for (int r = 0; r < layout->workers && !targets.several; r++)
             if (layout->node_of[r] == targets.node)

@@ -8,6 +8,7 @@
  *         tests/fuzz_control.c comm/bootstrap/[a-z]*.c comm/machine/host.c base/[a-z]*.c \
  *         $(pkg-config --cflags --libs nettle jansson) -lz -lm && ./fuzz
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -287,7 +288,7 @@ static size_t make_text(struct draw *draw, char *text)
         text[0] = '\0';
     length = strlen(text);
     for (size_t count = below(draw, 12); count > 0; count--) {
-        const char *word = words[below(draw, sizeof words / sizeof *words)];
+        const char *word = words[below(draw, countof(words))];
         memcpy(text + length, word, strlen(word));
         length += strlen(word);
     }

@@ -6,6 +6,7 @@
  * --only=KIND --from=N --count=1. Every second input has its checksums repaired, to reach the code behind them. For a
  * long run use --seconds=N, which all kinds share; --only takes a comma-separated list. */
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -224,11 +225,11 @@ static void write_extreme(struct draw *draw, struct input *input, size_t at)
     static const uint64_t numbers[] = {0,          1,          0x7f,       0xff,      0x7fff,    0xffff,
                                        0x7fffffff, 0xffffffff, 0x80000000, INT64_MAX, UINT64_MAX};
     if (below(draw, 3) == 0) {
-        const char *text = digits[below(draw, sizeof digits / sizeof digits[0])];
+        const char *text = digits[below(draw, countof(digits))];
         memcpy(input->bytes + at, text, least(strlen(text), input->length - at));
         return;
     }
-    const uint64_t number = numbers[below(draw, sizeof numbers / sizeof numbers[0])];
+    const uint64_t number = numbers[below(draw, countof(numbers))];
     const size_t width = (size_t)1 << below(draw, 4);
     const bool little = below(draw, 2) == 0;
     for (size_t i = 0; i < width && at + i < input->length; i++)
@@ -614,7 +615,7 @@ static bool try_raster(struct draw *draw, bool repaired)
     int width = 0, height = 0;
     if (decoder == nullptr && decoder_open(false, &decoder) < 0)
         broken("no decoder");
-    (void)snprintf(name, sizeof name, "nn/golden/downloads/%s", names[below(draw, sizeof names / sizeof names[0])]);
+    (void)snprintf(name, sizeof name, "nn/golden/downloads/%s", names[below(draw, countof(names))]);
     get_source(name, &input);
     mutate(draw, &input);
     if (repaired && ends_with(name, ".png"))
@@ -744,7 +745,7 @@ static bool try_labels(struct draw *draw, bool second)
         {"ILSVRC2012_devkit_t12.tar.gz", nullptr, nullptr, nullptr},
     };
     static struct input input, other;
-    const size_t k = below(draw, sizeof cases / sizeof cases[0]);
+    const size_t k = below(draw, countof(cases));
     const bool archive = ends_with(cases[k].name, ".gz");
     struct data *data = nullptr;
     write_imagenet(&input);
@@ -863,7 +864,7 @@ static const struct {
              {"cifar", try_cifar},         {"folder", try_folder}, {"pack", try_pack},   {"checkpoint", try_checkpoint},
              {"recipe", try_recipe},       {"raster", try_raster}, {"tars", try_tars},   {"list", try_list},
              {"old-index", try_old_index}, {"labels", try_labels}};
-enum { KINDS = sizeof kinds / sizeof kinds[0] };
+enum { KINDS = countof(kinds) };
 
 static const char *word(int argc, char **argv, const char *key)
 {

@@ -7,6 +7,7 @@
  *   clang -g -O1 -fsanitize=fuzzer,address,undefined -DCHORALE_LIBFUZZER -D_POSIX_C_SOURCE=200809L -I. -o fuzz \
  *         tests/fuzz_msccl.c $(find algos base -name '*.c') -ljansson -lexpat -lz -lm && ./fuzz FOLDER tests/algos/data
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -98,7 +99,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t length)
 #define MOST_BYTES 65536
 
 static const char *const names[] = {"exchange2.xml", "ring3.xml", "pairs3.xml", "oneshot3.xml", "tree3.xml"};
-enum { SEEDS = sizeof names / sizeof *names };
+enum { SEEDS = countof(names) };
 
 static const char *const words[] = {
     "<step",    "</tb>",        "</gpu>",    "</algo>",         "<tb ",          "<gpu ",   "/>",      "<!--",
@@ -106,7 +107,7 @@ static const char *const words[] = {
     "\"rrcs\"", "\"cpy\"",      "\"re\"",    "\"nop\"",         "\"i\"",         "\"o\"",   "\"s\"",   "depid=",
     "deps=",    "hasdep=\"1\"", "cnt=",      "inplace=\"0\"",   "inplace=\"1\"", "\"-1\"",  "\"0\"",   "\"1\"",
     "\"2\"",    "\"3\"",        "\"32767\"", "\"99999999999\"", "chan=\"1\"",    "&",       "\n"};
-enum { WORDS = sizeof words / sizeof *words };
+enum { WORDS = countof(words) };
 
 struct source {
     char *text[SEEDS];

@@ -5,6 +5,7 @@
  * a longer run. A page depends only on the seed and its number, so --from=N --count=1 repeats one of them. */
 #include <float.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +18,6 @@
 #include "base/float_bits.h"
 #include "base/rng.h"
 
-#define COUNT(array) (sizeof(array) / sizeof(array)[0])
 enum { POOL = 1 << 16 };
 
 static const char *const texts[] = {"quantized",          "quantized:bits=2",    "quantized:bits=2.5",
@@ -91,8 +91,8 @@ static void fill(float *values, size_t count)
 {
     static const int centres[] = {0, -10, -20, 10, -33, -36, -63, 48, -126, -140, 124}, spreads[] = {1, 1, 4, 20, 250};
     static const size_t longest_tensors[] = {4000, 4000, 300, 60};
-    const int centre = centres[draw(2) ? draw(4) : draw(COUNT(centres))], spread = spreads[draw(COUNT(spreads))];
-    const size_t longest = longest_tensors[draw(COUNT(longest_tensors))], from = draw(POOL);
+    const int centre = centres[draw(2) ? draw(4) : draw(countof(centres))], spread = spreads[draw(countof(spreads))];
+    const size_t longest = longest_tensors[draw(countof(longest_tensors))], from = draw(POOL);
     for (size_t i = 0; i < count;) {
         const enum pattern pattern = (enum pattern)draw(draw(4) ? ANY_FINITE : PATTERNS);
         const size_t marked = draw(RICE_BLOCK), end = draw(2) ? i + 1 + draw(longest) : (i | (RICE_BLOCK - 1)) + 1;
@@ -104,7 +104,7 @@ static void fill(float *values, size_t count)
     }
     static const float specials[] = {NAN, -NAN, INFINITY, -INFINITY};
     for (size_t left = draw(16) > 0 ? 0 : (size_t)1 << draw(8); left > 0; left--)
-        values[draw(count)] = specials[draw(COUNT(specials))];
+        values[draw(count)] = specials[draw(countof(specials))];
 }
 
 static void corrupt(unsigned char *bytes, size_t length)
@@ -230,22 +230,22 @@ int main(int argc, char **argv)
                                             {.key = "count", .type = OPTION_INT, .default_text = "10000"},
                                             {.key = nullptr}};
     struct option_values values;
-    struct wire_format formats[COUNT(texts)];
+    struct wire_format formats[countof(texts)];
     require(option_values_init(&values, options) >= 0 && option_parse(&values, argc, argv, nullptr) >= 0, "usage");
     const uint64_t seed = (uint64_t)option_int(&values, "seed"), from = (uint64_t)option_int(&values, "from");
     const uint64_t count = (uint64_t)option_int(&values, "count");
     option_values_release(&values);
-    rng_fill_normal(normals, COUNT(normals), 1, seed);
-    for (size_t i = 0; i < COUNT(words); i++)
+    rng_fill_normal(normals, countof(normals), 1, seed);
+    for (size_t i = 0; i < countof(words); i++)
         words[i] = (uint32_t)rng_u64(seed + 1, i);
-    for (size_t f = 0; f < COUNT(texts); f++)
+    for (size_t f = 0; f < countof(texts); f++)
         require(wire_format_parse(texts[f], &formats[f]) == STATUS_OK, texts[f]);
     for (page_number = from; page_number < from + count; page_number++) {
         page_key = rng_key(seed, "page", page_number, 0);
         draws = 0;
-        try_page(&formats[page_number % COUNT(texts)]);
+        try_page(&formats[page_number % countof(texts)]);
     }
-    for (size_t f = 0; f < COUNT(texts); f++)
+    for (size_t f = 0; f < countof(texts); f++)
         wire_format_release(&formats[f]);
     printf("fuzz_pages: %llu pages in %d versions; %llu were refused once they were corrupt\n",
            (unsigned long long)count, rice_best_version() + 1, (unsigned long long)refused);

@@ -4,6 +4,7 @@
  * behind those. A reader must succeed or report the file. An input depends only on --seed and its number. Reproduce a
  * crash with --from=N --count=1. For a long run use --seconds=N. */
 #include <glob.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -65,7 +66,7 @@ static json_t *odd_value(void)
                                         "\"rhd:order=[\"",
                                         "\"auto:costs=\"",
                                         "\"gossip:graph=[ring:over=nodes]\""};
-    return json_loads(texts[below(sizeof texts / sizeof *texts)], JSON_DECODE_ANY, nullptr);
+    return json_loads(texts[below(countof(texts))], JSON_DECODE_ANY, nullptr);
 }
 
 static json_t *mutated_string(const json_t *string)
@@ -80,7 +81,7 @@ static json_t *mutated_string(const json_t *string)
 static void mutate_json(json_t *object)
 {
     static const char *const favourites[] = {"options", "allreduce", "metrics", "first_version", "summary_version"};
-    const char *name = favourites[below(sizeof favourites / sizeof *favourites)];
+    const char *name = favourites[below(countof(favourites))];
     void *at = json_object_iter(object);
     for (size_t k = at != nullptr ? below(json_object_size(object)) : 0; k > 0; k--)
         at = json_object_iter_next(object, at);
@@ -285,7 +286,7 @@ static unsigned long long argument(int argc, char **argv, const char *name, unsi
 int main(int argc, char **argv)
 {
     static bool (*const kinds[])(void) = {try_checkpoint, try_checkpoint, try_summary, try_state};
-    enum { KINDS = sizeof kinds / sizeof *kinds };
+    enum { KINDS = countof(kinds) };
     const unsigned long long seed = argument(argc, argv, "--seed=", 1), from = argument(argc, argv, "--from=", 0);
     const unsigned long long count = argument(argc, argv, "--count=", COUNT),
                              seconds = argument(argc, argv, "--seconds=", 0);

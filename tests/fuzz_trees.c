@@ -3,6 +3,7 @@
  *
  * Use --seconds=300 for a longer run. Inputs depend only on the seed and their number, so --from=N --count=1 reproduces a
  * crash, and prints the input. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -78,7 +79,7 @@ static size_t some_line(struct input *input)
 static void mutate(struct input *input)
 {
     const size_t kind = below(input, 8), at = below(input, input->length), line = some_line(input);
-    const char *word = words[below(input, sizeof words / sizeof *words)];
+    const char *word = words[below(input, countof(words))];
     const char byte = (char)below(input, 256), digit = (char)('0' + below(input, WORKERS));
     char moved[7] = "";
     (void)snprintf(moved, sizeof moved, "%.6s", input->text + line);

@@ -4,6 +4,7 @@
  * --logs fuzzes only the readers of benchmarks' logs, and the fit of their rows. --pairs fuzzes only tables of pairs.
  * Inputs depend only on the seed and their number, so --from=N --count=1 prints and repeats one of them. */
 #define _GNU_SOURCE /* memfd_create */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,7 +26,6 @@
 #include "cli/train/recipe.h"
 #include "sim/platform/nccl_mpi.h"
 
-#define COUNT(array) (sizeof(array) / sizeof(array)[0])
 enum { MOST_BYTES = 2048 };
 
 static const struct option table[] = {
@@ -65,10 +65,10 @@ static void try_value(const char *text)
     size_t *sizes, count;
     int *counts, index;
     double number;
-    for (size_t i = 0; i < COUNT(dimensions); i++)
+    for (size_t i = 0; i < countof(dimensions); i++)
         (void)taken(parse_quantity(text, dimensions[i], &number), text);
     (void)taken(units_percent(text, &number), text);
-    (void)taken(name_find_part(text, names, COUNT(names), &index), text);
+    (void)taken(name_find_part(text, names, countof(names), &index), text);
     (void)taken(list_counts(text, 1024, &counts, &count), text);
     (void)taken(list_sizes(text, &sizes, &count), text);
     free(counts);
@@ -332,14 +332,14 @@ static void mutate(struct draw *draw, char *text)
                                         "\xc2",     "\xc2\xa0",
                                         "\xe2\x80", "18446744073709551615"};
     char piece[40] = "";
-    const char *other = seeds[below(draw, COUNT(seeds))].text;
+    const char *other = seeds[below(draw, countof(seeds))].text;
     const size_t length = strlen(text), at = below(draw, length + 1), kind = below(draw, 8);
     const size_t gone = below(draw, 2) * below(draw, (kind == 2 || length - at < 4 ? length - at : 4) + 1);
     if (kind == 0)
         piece[0] = (char)below(draw, 256);
     else
         (void)snprintf(piece, sizeof piece, "%s",
-                       kind == 1 ? other + below(draw, strlen(other)) : words[below(draw, COUNT(words))]);
+                       kind == 1 ? other + below(draw, strlen(other)) : words[below(draw, countof(words))]);
     const size_t size = strlen(piece), copies = below(draw, 50) == 0 ? below(draw, 600) : 1;
     if (length - gone + size * copies >= MOST_BYTES)
         return;
@@ -353,9 +353,9 @@ static void try_input(uint64_t seed, uint64_t number, void (*only)(const char *t
 {
     char text[MOST_BYTES], *input = nullptr;
     struct draw draw = {.seed = rng_u64(seed, number)};
-    const struct seed *from = &seeds[below(&draw, COUNT(seeds))];
+    const struct seed *from = &seeds[below(&draw, countof(seeds))];
     while (only != nullptr && from->try != only)
-        from = &seeds[below(&draw, COUNT(seeds))];
+        from = &seeds[below(&draw, countof(seeds))];
     (void)snprintf(text, sizeof text, "%s", from->text);
     for (size_t left = 1 + below(&draw, 4); left > 0; left--)
         mutate(&draw, text);

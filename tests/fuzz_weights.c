@@ -3,6 +3,7 @@
  * Inputs are mutations of valid files: of their JSON members, of their bytes, and of their length. The reader must name
  * the file in its error, or return weights that survive being written and read again. An input depends only on --seed
  * and its number. Reproduce a crash with --from=N --count=1. For a long run use --seconds=N. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -38,7 +39,7 @@ static size_t below(size_t bound)
 {
     return (size_t)rng_below(key, counter++, bound);
 }
-#define ANY(array) (array)[below(sizeof(array) / sizeof *(array))]
+#define ANY(array) (array)[below(countof(array))]
 
 static void make_seed(struct seed *seed)
 {

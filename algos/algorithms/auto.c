@@ -36,6 +36,7 @@
  * Source: tables of R. Thakur, R. Rabenseifner, W. Gropp, IJHPCA 19(1), 2005; NCCL's tuning model.
  */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -50,7 +51,6 @@
 #define FAST_SHARE_MOST                                                                                                \
     1.6 /* and this on the fast one. With less, a ring would win on few nodes, where it sends more. */
 #define PAIR_RING_BYTES ((size_t)16 << 10) /* where comm/collective/relay.h begins */
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 /* A parameter of the cost model. */
 #define FIGURE(name, standard, dimension, least, text)                                                                 \
@@ -259,7 +259,7 @@ static enum status choose_by_form(const struct shape_request *request, struct ch
         return STATUS_OK;
     TRY(consider_spec(request, "hierarchical:inter=all-pairs", nullptr, choice));
     TRY(consider_spec(request, "hierarchical:inter=one-shot", nullptr, choice));
-    for (size_t i = 0; needs_hierarchies && i < LENGTH(short_hierarchies); i++)
+    for (size_t i = 0; needs_hierarchies && i < countof(short_hierarchies); i++)
         TRY(consider_spec(request, short_hierarchies[i], nullptr, choice));
     return STATUS_OK;
 }

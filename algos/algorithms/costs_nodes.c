@@ -2,6 +2,7 @@
 #include "algos/algorithms/costs_nodes.h"
 
 #include <math.h>
+#include <stdcountof.h>
 
 #include "algos/groups.h"
 
@@ -63,7 +64,7 @@ enum status costs_between_nodes(const struct shape *shape, const struct layout *
     TRY_TO(done, groups_create(&memory, layout->workers, layout->nodes, layout->node_of, &nodes));
     for (uint32_t round = 0; round < shape->rounds; round++) {
         struct busiest busiest = {};
-        for (size_t i = 0; i < sizeof examined / sizeof examined[0]; i++)
+        for (size_t i = 0; i < countof(examined); i++)
             TRY_TO(done, examine_node(shape, layout, &nodes, examined[i], round, &busiest));
         const double needed_s = interface->latency_s + busiest.node * chunk_bytes * interface->seconds_per_byte;
         const double counted_s = link->latency_s + busiest.worker * chunk_bytes * link->seconds_per_byte;

@@ -12,6 +12,7 @@
 
 #include <math.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -42,8 +43,6 @@ static const struct trial halves[] = {
 };
 
 static const struct trial rounding = {.lossy = true, .segment = NONE, .lookahead = 12, .order = OLDEST_FIRST};
-
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 /* ---- faults ---- */
 
@@ -620,13 +619,13 @@ static enum status verify_all(const struct shape *shape, const struct scope *sco
 {
     const bool in_halves = shape_has_halves(shape) && shape->split > 0;
     struct subject subject = {.shape = shape, .whole = shape, .scope = scope, .trees = trees, .first = true};
-    for (size_t i = 0; i < LENGTH(trials) && result->fault == FAULT_NONE; i++)
+    for (size_t i = 0; i < countof(trials) && result->fault == FAULT_NONE; i++)
         if (applies(&trials[i], shape, in_halves)) {
             TRY(run_trial(&subject, &trials[i], result));
             subject.first = false;
         }
     if (in_halves && result->fault == FAULT_NONE && owners_in_range(shape, result))
-        for (size_t i = 0; i < LENGTH(halves) && result->fault == FAULT_NONE; i++)
+        for (size_t i = 0; i < countof(halves) && result->fault == FAULT_NONE; i++)
             TRY(verify_half(shape, scope, &halves[i], result));
     if (result->fault == FAULT_NONE)
         check_traits(shape, result);

@@ -1,6 +1,8 @@
 /* bench_records.c - see bench_records.h. */
 #include "base/formats/bench_records.h"
 
+#include <stdcountof.h>
+
 #include "base/formats/table.h"
 
 #define REMEDY "use the output of chorale bench --json or --format=csv"
@@ -20,7 +22,7 @@ static enum status check_headers(const struct table *table)
 {
     static const char *const required[] = {"workers", "bytes", "time_us"};
     for (const struct table_row *row = table->row; row < table->row + table->rows; row++)
-        for (size_t i = 0; row->header == row && i < sizeof required / sizeof *required; i++)
+        for (size_t i = 0; row->header == row && i < countof(required); i++)
             if (table_column(row, required[i]) == NO_COLUMN)
                 return fail(STATUS_FORMAT, "%s:%zu: the column %s is missing: " REMEDY, table->name, row->line,
                             required[i]);

@@ -2,6 +2,7 @@
 #include "base/formats/cell.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -29,7 +30,7 @@ bool cell_is_missing(const char *cell)
 {
     static const char *const marks[] = {"",   "-",   "--",   "\xe2\x80\x93", "\xe2\x80\x94", "?",   "x",
                                         "na", "n/a", "#n/a", "nan",          "null",         "none"};
-    for (size_t i = 0; i < sizeof marks / sizeof *marks; i++)
+    for (size_t i = 0; i < countof(marks); i++)
         if (name_same(cell, marks[i]))
             return true;
     return false;
@@ -50,7 +51,7 @@ bool cell_is_summary(const char *cell)
     if (length == 0 || length >= sizeof word || cell_unit(cell) != nullptr)
         return false;
     (void)snprintf(word, sizeof word, "%.*s", (int)length, cell);
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++)
+    for (size_t i = 0; i < countof(words); i++)
         if (name_same(word, words[i]))
             return true;
     return false;

@@ -10,6 +10,7 @@
 #include "base/formats/profile.h"
 
 #include <ctype.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -45,7 +46,7 @@ static enum status read_model(struct reading *reading)
     };
     TRY(lines_once(&reading->lines, &reading->model_line, "model"));
     TRY(lines_word(&reading->lines, 1, "name", profile->model, sizeof profile->model));
-    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    TRY(lines_fields(&reading->lines, 2, fields, countof(fields)));
     profile->parameters = (size_t)fields[0].value;
     profile->classes = (int)fields[1].value;
     profile->image_size = (int)fields[2].value;
@@ -108,7 +109,7 @@ static enum status read_step(struct reading *reading)
     TRY(lines_once(&reading->lines, &reading->step_line, "step"));
     if (reading->layer_line != 0)
         return refuse_both(reading, reading->layer_line);
-    TRY(lines_fields(&reading->lines, 1, fields, sizeof fields / sizeof fields[0]));
+    TRY(lines_fields(&reading->lines, 1, fields, countof(fields)));
     profile->affine = true;
     profile->fixed_s = fields[0].value;
     profile->per_image_s = fields[1].value;
@@ -124,7 +125,7 @@ static enum status read_layer_work(struct reading *reading, struct profile_layer
     };
     if (reading->work_line == 0)
         reading->work_line = reading->lines.number;
-    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    TRY(lines_fields(&reading->lines, 2, fields, countof(fields)));
     layer->parameters = (size_t)fields[0].value;
     layer->work = fields[1].value;
     return STATUS_OK;
@@ -141,7 +142,7 @@ static enum status read_layer_times(struct reading *reading, struct profile_laye
         return refuse_both(reading, reading->step_line);
     if (reading->layer_line == 0)
         reading->layer_line = reading->lines.number;
-    TRY(lines_fields(&reading->lines, 2, fields, sizeof fields / sizeof fields[0]));
+    TRY(lines_fields(&reading->lines, 2, fields, countof(fields)));
     layer->parameters = (size_t)fields[0].value;
     layer->forward_s = fields[1].value;
     layer->backward_s = fields[2].value;
@@ -201,7 +202,7 @@ static enum status read_host(struct reading *reading)
         {.key = "copy", .dimension = "B/s", .min = 1, .max = HIGHEST_RATE},
     };
     TRY(lines_once(&reading->lines, &reading->host_line, "host"));
-    TRY(lines_fields(&reading->lines, 1, fields, sizeof fields / sizeof fields[0]));
+    TRY(lines_fields(&reading->lines, 1, fields, countof(fields)));
     reading->profile->message_s = fields[0].value;
     reading->profile->copy_rate = fields[1].value;
     return STATUS_OK;
@@ -223,7 +224,7 @@ static enum status read_line(struct reading *reading)
                                                                read_layer, read_scaling, read_buckets, read_intra,
                                                                read_host,  read_usual};
     const char *word = reading->lines.word[0];
-    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
+    for (size_t i = 0; i < countof(words); i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
     return lines_fail(&reading->lines,

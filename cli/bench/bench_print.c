@@ -1,5 +1,6 @@
 /* bench_print.c - prints benchmark results as an nccl-tests or OSU table, CSV or JSON. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -65,7 +66,7 @@ static const char *const csv_columns[] = {
     "refused",      "equal_bits",   "deterministic", "decided",  "files_hash",     "wire_infinite",
     "wire_nan",     "wire_flushed", "wire_error",    "provider", "adapter",        "connections"};
 
-enum { CSV_COLUMNS = sizeof csv_columns / sizeof *csv_columns };
+enum { CSV_COLUMNS = countof(csv_columns) };
 
 /* Return the column named at *list, or NULL. *list moves to the next name, and becomes NULL after the last. */
 static const char *next_column(const char **list)

@@ -2,6 +2,7 @@
 #include "cli/calibrate/calibrate_job.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -32,7 +33,7 @@ static const struct {
     bool alone;
 } series[] = {{"ring", false},      {"rhd", false}, {"rd", false}, {"hierarchical", false},
               {"circulant", false}, {"ring", true}, {"rd", true}};
-enum { SERIES = sizeof series / sizeof *series };
+enum { SERIES = countof(series) };
 
 struct calibration {
     const struct option_values *options;

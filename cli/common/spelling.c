@@ -1,6 +1,7 @@
 /* spelling.c - see spelling.h. */
 #include "cli/common/spelling.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -149,7 +150,7 @@ static enum status check_bucket(const char *bucket)
 enum status spelling_rewrite(struct option_values *values)
 {
     enum status status = check_bucket(given_text(values, "bucket"));
-    for (size_t i = 0; status >= 0 && i < sizeof rules / sizeof rules[0]; i++) {
+    for (size_t i = 0; status >= 0 && i < countof(rules); i++) {
         struct text plain = {};
         char *value = nullptr;
         TRY(memory_string(&value, given_text(values, rules[i].key)));

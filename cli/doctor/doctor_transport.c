@@ -2,6 +2,7 @@
 #define _GNU_SOURCE /* pipe2 */
 #include <errno.h>
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -29,7 +30,7 @@ static enum status run_bench(const char *name, const char *adapter, double secon
     char program[4096] = "", transport[96], interface[160], deadline[48];
     char rest[][24] = {"bench",   "--allreduce=ring", "--sizes=1M",    "--iters=1",    "--warmup=0",
                        "--check", "--bind=none",      "--in-place=no", "--format=json"};
-    enum { REST = sizeof rest / sizeof rest[0] };
+    enum { REST = countof(rest) };
     char *words[REST + 5] = {program, [REST + 1] = transport, deadline, adapter != nullptr ? interface : nullptr};
     struct launch_result result;
     for (int i = 0; i < REST; i++)

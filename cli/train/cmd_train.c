@@ -1,4 +1,5 @@
 /* cmd_train.c - chorale train. The options are in nn/train/settings.c, and the output is in train_print.c. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -37,7 +38,7 @@ struct plan {
 };
 
 static const struct recipe_instead instead[] = {{"steps", "epochs"}, {"warmup-steps", "warmup-epochs"}};
-enum { INSTEAD = sizeof instead / sizeof instead[0] };
+enum { INSTEAD = countof(instead) };
 
 /* If --lr is lower than the recipe file's warmup-lr or lr-end, reduce those rates to --lr. */
 static enum status cap_recipe_rates(struct option_values *options, bool warmup_given, bool end_given)

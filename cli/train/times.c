@@ -2,6 +2,7 @@
 #include "cli/train/times.h"
 
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -152,7 +153,7 @@ enum status times_check_nodes(struct times *times, const struct method_plan *pla
 static uint64_t hash_of_profile(char *text)
 {
     static const char *const left_out[] = {"\nintra ", "\nusual "};
-    for (size_t i = 0; i < sizeof left_out / sizeof *left_out; i++) {
+    for (size_t i = 0; i < countof(left_out); i++) {
         char *line = strstr(text, left_out[i]);
         const char *next = line != nullptr ? strchr(line + 1, '\n') : nullptr;
         if (next != nullptr)

@@ -3,6 +3,7 @@
 
 #include <limits.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/plan/spec_shape.h"
@@ -47,7 +48,7 @@ static enum status check_given(const struct option_values *options, const char *
     const bool sets_times = choice_index("add-times|platform|profile|reduce-on|inject|nodes|json", key) >= 0;
     if (option_given(options, "add-times") && !sets_times)
         return fail(STATUS_USAGE, "--%s: --add-times uses the settings of the finished run: remove the option", key);
-    for (size_t k = 0; k < sizeof unsupported / sizeof unsupported[0]; k++)
+    for (size_t k = 0; k < countof(unsupported); k++)
         if (choice_index(unsupported[k].keys, key) >= 0 &&
             (unsupported[k].accepted == nullptr || strcmp(option_text(options, key), unsupported[k].accepted) != 0))
             return fail(STATUS_REFUSED, "--%s: the workers of --platform %s: remove the option", key,

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -11,7 +12,7 @@
 #include "comm/bootstrap/launch.h"
 
 static const int caught[] = {SIGTERM, SIGINT, SIGHUP, LAUNCH_WARNINGS};
-enum { CAUGHT = sizeof caught / sizeof *caught };
+enum { CAUGHT = countof(caught) };
 
 /* termination_catch() sets these two before it installs the handler, which only reads them. */
 static struct sigaction former_action[CAUGHT]; /* One can be libfabric's handler, which cleans up /dev/shm. */

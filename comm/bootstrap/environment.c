@@ -1,6 +1,7 @@
 /* environment.c - parsing the environment variables of launchers. */
 #include "comm/bootstrap/environment.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -73,7 +74,7 @@ static void add_batch(struct text *text)
 {
     static const char *const variables[] = {"SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID",
                                             "LSB_JOBINDEX", "JOB_ID",    "SGE_TASK_ID"};
-    for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) {
+    for (size_t i = 0; i < countof(variables); i++) {
         const char *value = environment_variable(variables[i]);
         if (value != nullptr)
             text_addf(text, " %s=%s", variables[i], value);
@@ -131,7 +132,7 @@ static const struct names {
     {"Platform MPI", "MPI_RANKID", "MPI_NRANKS", "MPI_LOCALRANKID", "MPI_LOCALNRANKS", nullptr},
     {"AWS Batch", "AWS_BATCH_JOB_NODE_INDEX", "AWS_BATCH_JOB_NUM_NODES", nullptr, nullptr, nullptr},
 };
-enum { KNOWN = sizeof known / sizeof *known };
+enum { KNOWN = countof(known) };
 
 /* Returns true if the variable is set to a value other than `alone`. Pass the value that a one-worker job has. */
 static bool is_other(const char *name, const char *alone)
@@ -329,7 +330,7 @@ static enum status check_incomplete(long shell)
     };
     const bool alone =
         environment_variable("PMI_SIZE") != nullptr && !is_other("PMI_SIZE", "1"); /* one worker needs no PMI_FD */
-    for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
+    for (size_t i = 0; i < countof(pairs); i++) {
         const bool is_set = environment_variable(pairs[i].set) != nullptr && !is_inherited(shell, pairs[i].set);
         const bool is_needed = !alone || strcmp(pairs[i].missing, "PMI_FD") != 0;
         if (is_set && is_needed && environment_variable(pairs[i].missing) == nullptr)

@@ -8,6 +8,7 @@
 #include <netinet/in.h>
 #include <poll.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -58,7 +59,7 @@ static const int warnings[] = {LAUNCH_WARNINGS};
 
 bool launch_is_warning(int signal)
 {
-    for (size_t k = 0; k < sizeof warnings / sizeof *warnings; k++)
+    for (size_t k = 0; k < countof(warnings); k++)
         if (warnings[k] == signal)
             return true;
     return false;
@@ -81,7 +82,7 @@ static enum status signals_redirect(struct setting *setting, int *descriptor)
     sigaddset(&taken, SIGTERM);
     if (!is_ignored(SIGHUP)) /* nohup */
         sigaddset(&taken, SIGHUP);
-    for (size_t k = 0; k < sizeof warnings / sizeof *warnings; k++)
+    for (size_t k = 0; k < countof(warnings); k++)
         if (!is_ignored(warnings[k]))
             sigaddset(&taken, warnings[k]);
     if (!is_ignored(SIGTSTP))

@@ -3,6 +3,7 @@
 #include "comm/control/process.h"
 
 #include <signal.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
@@ -57,5 +58,5 @@ const char *process_signal_name(int signal)
         NAMED(SIGXFSZ), NAMED(SIGVTALRM), NAMED(SIGPROF), NAMED(SIGWINCH),  NAMED(SIGPOLL), NAMED(SIGPWR),
         NAMED(SIGSYS)};
 #undef NAMED
-    return signal > 0 && (size_t)signal < sizeof names / sizeof *names ? names[signal] : nullptr;
+    return signal > 0 && (size_t)signal < countof(names) ? names[signal] : nullptr;
 }

@@ -1,5 +1,6 @@
 /* method_time.c - platforms, simulated time, and the meetings of asynchronous runs. */
 #include <limits.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/file.h"
@@ -12,7 +13,7 @@ static const struct {
 } platforms[] = {
 #include "platforms.def"
 };
-#define PLATFORMS (sizeof platforms / sizeof platforms[0])
+#define PLATFORMS countof(platforms)
 
 const char *chorale_platform_name(size_t index)
 {

@@ -10,6 +10,7 @@
 #include <netdb.h>
 #include <netinet/in.h>
 #include <sched.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -44,7 +45,7 @@ static uint64_t mix_name(uint64_t hash)
 static uint64_t mix_given(uint64_t hash)
 {
     static const char *const variables[] = {"CHORALE_NODE", "SLURM_NODEID"};
-    for (size_t i = 0; i < sizeof variables / sizeof variables[0]; i++) {
+    for (size_t i = 0; i < countof(variables); i++) {
         const char *value = getenv(variables[i]);
         if (value != nullptr && value[0] != '\0')
             hash = hash_bytes(hash_bytes(hash, variables[i], strlen(variables[i])), value, strlen(value));
@@ -209,7 +210,7 @@ uint64_t host_memory_available(void)
 {
     static const struct hierarchy hierarchies[] = {{"0::", "/sys/fs/cgroup"}, {":memory:", "/sys/fs/cgroup/memory"}};
     const uint64_t host = number_in("/proc/meminfo", "MemAvailable:", 1024, UINT64_MAX);
-    const double room = least_granted(hierarchies, sizeof hierarchies / sizeof *hierarchies, room_in);
+    const double room = least_granted(hierarchies, countof(hierarchies), room_in);
     const uint64_t least = room < (double)host ? (uint64_t)room : host;
     if (least == UINT64_MAX)
         return 0;
@@ -313,7 +314,7 @@ double host_cpu_quota(void)
 {
     static const struct hierarchy hierarchies[] = {
         {"0::", "/sys/fs/cgroup"}, {":cpu:", "/sys/fs/cgroup/cpu"}, {":cpu,cpuacct:", "/sys/fs/cgroup/cpu"}};
-    const double least = least_granted(hierarchies, sizeof hierarchies / sizeof *hierarchies, quota_in);
+    const double least = least_granted(hierarchies, countof(hierarchies), quota_in);
     return isinf(least) ? 0 : least;
 }
 

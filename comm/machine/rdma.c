@@ -3,6 +3,7 @@
 
 #include <dirent.h>
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -118,7 +119,7 @@ static const struct device_class {
     const char *name;
     void (*read)(const char *folder, struct rdma_device *device);
 } classes[] = {{"cxi", read_slingshot}, {"infiniband", read_infiniband}};
-enum { CLASSES = sizeof classes / sizeof classes[0] };
+enum { CLASSES = countof(classes) };
 
 /* An empty `device` gives the folder of the class. */
 static void find_folder(const struct device_class *of, const char *device, char folder[FOLDER_BYTES])

@@ -11,6 +11,7 @@
 #include <math.h>
 #include <mpi.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -419,7 +420,7 @@ static bool find_dtype(MPI_Datatype type, enum dtype *dtype)
         enum dtype dtype;
     } known[] = {{MPI_FLOAT, DTYPE_F32},   {MPI_DOUBLE, DTYPE_F64}, {MPI_INT, DTYPE_I32},      {MPI_INT32_T, DTYPE_I32},
                  {MPI_INT64_T, DTYPE_I64}, {MPI_LONG, DTYPE_I64},   {MPI_LONG_LONG, DTYPE_I64}};
-    for (size_t i = 0; i < sizeof known / sizeof *known; i++) {
+    for (size_t i = 0; i < countof(known); i++) {
         if (known[i].type == type) {
             *dtype = known[i].dtype;
             return true;

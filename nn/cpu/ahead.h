@@ -5,6 +5,7 @@
 #ifndef CHORALE_NN_CPU_AHEAD_H
 #define CHORALE_NN_CPU_AHEAD_H
 
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -31,7 +32,7 @@ struct ahead {
 
 static inline void ahead_add(struct ahead *ahead, struct lines range)
 {
-    if (range.runs > 0 && range.lines > 0 && ahead->ranges < sizeof ahead->range / sizeof *ahead->range)
+    if (range.runs > 0 && range.lines > 0 && ahead->ranges < countof(ahead->range))
         ahead->range[ahead->ranges++] = range;
 }
 

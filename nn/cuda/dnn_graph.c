@@ -6,6 +6,7 @@
  * `dnn_request.description` if that is set, and otherwise for the current GPU.
  */
 #include <inttypes.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "nn/cuda/dnn_internal.h"
@@ -25,7 +26,6 @@ struct attribute {
     int64_t count;
     const void *value;
 };
-#define COUNT(array) (sizeof(array) / sizeof *(array))
 
 static void destroy(descriptor *made)
 {
@@ -62,7 +62,7 @@ static enum status make_tensor(int64_t id, cudnnDataType_t type, int64_t n, int6
         {CUDNN_ATTR_TENSOR_STRIDES, CUDNN_TYPE_INT64, 4, strides},
         {CUDNN_ATTR_TENSOR_BYTE_ALIGNMENT, CUDNN_TYPE_INT64, 1, &alignment},
     };
-    return make(CUDNN_BACKEND_TENSOR_DESCRIPTOR, attributes, COUNT(attributes), tensor);
+    return make(CUDNN_BACKEND_TENSOR_DESCRIPTOR, attributes, countof(attributes), tensor);
 }
 
 static enum status make_tensors(const struct dnn_convolution_request *request, struct operation *operation)
@@ -92,7 +92,7 @@ static enum status make_convolution(const struct dnn_convolution_request *reques
         {CUDNN_ATTR_CONVOLUTION_FILTER_STRIDES, CUDNN_TYPE_INT64, 2, strides},
         {CUDNN_ATTR_CONVOLUTION_DILATIONS, CUDNN_TYPE_INT64, 2, dilations},
     };
-    return make(CUDNN_BACKEND_CONVOLUTION_DESCRIPTOR, attributes, COUNT(attributes), convolution);
+    return make(CUDNN_BACKEND_CONVOLUTION_DESCRIPTOR, attributes, countof(attributes), convolution);
 }
 
 /* cuDNN's attribute names for the forward, backward-data and backward-filter operations. */
@@ -130,7 +130,7 @@ static enum status make_node(enum dnn_direction direction, struct operation *ope
         {operation_names[direction].alpha, CUDNN_TYPE_FLOAT, 1, &one},
         {operation_names[direction].beta, CUDNN_TYPE_FLOAT, 1, &zero},
     };
-    return make(operation_names[direction].type, attributes, COUNT(attributes), &operation->node);
+    return make(operation_names[direction].type, attributes, countof(attributes), &operation->node);
 }
 
 static enum status make_graph(struct dnn *dnn, struct operation *operation)
@@ -236,7 +236,7 @@ static enum status finalise_plan(struct dnn *dnn, struct plan *plan)
             (struct attribute){CUDNN_ATTR_EXECUTION_PLAN_DEVICEPROP, CUDNN_TYPE_BACKEND_DESCRIPTOR, 1, &dnn->device};
 #endif
     int64_t workspace = 0, count = 0;
-    TRY(make(CUDNN_BACKEND_EXECUTION_PLAN_DESCRIPTOR, attributes, COUNT(attributes), &plan->execution));
+    TRY(make(CUDNN_BACKEND_EXECUTION_PLAN_DESCRIPTOR, attributes, countof(attributes), &plan->execution));
     DNN_TRY(cudnnBackendGetAttribute(plan->execution, CUDNN_ATTR_EXECUTION_PLAN_WORKSPACE_SIZE, CUDNN_TYPE_INT64, 1,
                                      &count, &workspace));
     plan->choice.workspace = workspace > 0 ? (size_t)workspace : 0;
@@ -274,7 +274,8 @@ static enum status make_heuristics(struct dnn *dnn, descriptor graph, cudnnBacke
         {CUDNN_ATTR_ENGINEHEUR_DEVICEPROP, CUDNN_TYPE_BACKEND_DESCRIPTOR, 1, &dnn->device},
 #endif
     };
-    return make(CUDNN_BACKEND_ENGINEHEUR_DESCRIPTOR, attributes, dnn->device != nullptr ? COUNT(attributes) : 2, made);
+    return make(CUDNN_BACKEND_ENGINEHEUR_DESCRIPTOR, attributes, dnn->device != nullptr ? countof(attributes) : 2,
+                made);
 }
 
 /* Turn cuDNN's suggested engines into plans, until `direction` has `wanted` plans. `asked` is the number of suggestions
@@ -336,7 +337,7 @@ enum status dnn_plan_candidates(struct dnn *dnn, struct shape *shape, enum dnn_d
     static const cudnnBackendHeurMode_t modes[] = {CUDNN_HEUR_MODE_A, CUDNN_HEUR_MODE_FALLBACK};
     TRY(prepare(dnn, shape, direction));
     status_clear();
-    for (size_t k = 0; k < COUNT(modes) && shape->direction[direction].plans == 0; k++) {
+    for (size_t k = 0; k < countof(modes) && shape->direction[direction].plans == 0; k++) {
         enum status status = ask(dnn, shape, direction, modes[k], wanted);
         if (status < 0 && status != STATUS_REFUSED)
             return status;
@@ -363,7 +364,7 @@ static enum status make_pack(struct pack *pack, const struct addresses *addresse
         {CUDNN_ATTR_VARIANT_PACK_DATA_POINTERS, CUDNN_TYPE_VOID_PTR, 3, pointers},
         {CUDNN_ATTR_VARIANT_PACK_WORKSPACE, CUDNN_TYPE_VOID_PTR, 1, &addresses->workspace},
     };
-    TRY(make(CUDNN_BACKEND_VARIANT_PACK_DESCRIPTOR, attributes, COUNT(attributes), &pack->variant));
+    TRY(make(CUDNN_BACKEND_VARIANT_PACK_DESCRIPTOR, attributes, countof(attributes), &pack->variant));
     pack->addresses = *addresses;
     return STATUS_OK;
 }

@@ -7,6 +7,7 @@
 #include <fcntl.h>
 #include <limits.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -322,7 +323,7 @@ enum split split_of(const char *name)
         size_t length = 0;
         while (isalpha((unsigned char)name[length]))
             length++;
-        for (size_t k = 0; k < sizeof words / sizeof words[0]; k++)
+        for (size_t k = 0; k < countof(words); k++)
             if (strlen(words[k].word) == length && strncasecmp(name, words[k].word, length) == 0)
                 split = words[k].split;
         name += length > 0 ? length : 1;

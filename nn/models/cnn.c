@@ -1,4 +1,5 @@
 /* cnn.c - a small network for first runs and tests. It has four convolutions and, with 10 classes, 61k parameters. */
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "nn/models/build.h"
@@ -7,7 +8,7 @@ void cnn_layers(struct build *build)
 {
     /* Channel counts are multiples of 16, so that the backend can use SIMD kernels on every CPU. */
     static const int channels[] = {16, 32, 64, 64};
-    enum { STAGES = sizeof channels / sizeof channels[0] };
+    enum { STAGES = countof(channels) };
     int x = BUILD_IMAGES;
     for (int stage = 0; stage < STAGES; stage++) {
         char name[16];

@@ -2,6 +2,7 @@
 #include "nn/models/model.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -27,7 +28,7 @@ static const struct family families[] = {
 #undef MODEL
 #undef RESNET
 };
-enum { FAMILIES = sizeof families / sizeof families[0] };
+enum { FAMILIES = countof(families) };
 
 const char model_names[] =
 #define MODEL(name, ...) "|" #name

@@ -2,6 +2,7 @@
  * Most of its 138 million parameters are in the first linear layer, so training is communication-heavy.
  *
  * The two dropout layers are omitted, so that a run depends only on seed and step. */
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "nn/models/build.h"
@@ -14,7 +15,7 @@ void vgg16_layers(struct build *build)
                                    POOL, 512, 512,  512, POOL, 512,  512, 512, POOL};
     char name[24];
     int x = BUILD_IMAGES, number = 0; /* torchvision's module numbers */
-    for (size_t k = 0; k < sizeof channels / sizeof channels[0]; k++) {
+    for (size_t k = 0; k < countof(channels); k++) {
         snprintf(name, sizeof name, "features.%d", number++);
         if (channels[k] == POOL) {
             x = build_max_pool_2x2(build, x, name);

@@ -2,6 +2,7 @@
 #include "nn/train/settings.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -334,7 +335,7 @@ static const struct setting table[] = {
     {.option.key = "inject", CUSTOM(describe_inject), .uses = WORKERS | SUMMARY},
     {.option.key = "allreduce: contents of its files", CUSTOM(describe_spec_files), .uses = COMPARED},
 };
-enum { ROWS = sizeof table / sizeof table[0] };
+enum { ROWS = countof(table) };
 
 const struct option *settings_options(void)
 {

@@ -2,6 +2,7 @@
 #include "sim/advice/estimate.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -32,7 +33,6 @@ static const char *const usual[] = {"ring", "hierarchical", "recursive-halving-d
 static const char *const two_levels[] = {"hierarchical:inter=recursive-halving-doubling",
                                          "hierarchical:inter=double-binary-tree",
                                          "hierarchical:inter=recursive-doubling", "hierarchical:inter=all-pairs"};
-#define COUNT(array) (sizeof(array) / sizeof *(array))
 
 /* The closed form of one exchange. */
 struct form {
@@ -104,7 +104,7 @@ static enum status time_on_links(const struct shape *shape, const struct cost_mo
         return STATUS_OK;
     const int sampled[] = {0, 1, 2, shape->workers / 3, shape->workers / 2, shape->workers - 1};
     const double s_per_byte = link->seconds_per_byte + link->reduce_s_per_byte / 2;
-    for (size_t k = 0; k < COUNT(sampled); k++) {
+    for (size_t k = 0; k < countof(sampled); k++) {
         size_t bytes = 0, messages = 0;
         TRY(shape_traffic(shape, sampled[k] % shape->workers, PROBE, sizeof(float), &bytes, &messages));
         *seconds = fmax(*seconds, shape->rounds * link->latency_s + (double)bytes * s_per_byte);
@@ -275,7 +275,7 @@ static size_t sizes_for(const struct advice_request *request, const struct candi
     }
     const bool is_forward = candidate->overlap == OVERLAP_FORWARD;
     *sizes = is_forward ? forward_bucket_sizes : bucket_sizes;
-    return is_forward ? COUNT(forward_bucket_sizes) : COUNT(bucket_sizes);
+    return is_forward ? countof(forward_bucket_sizes) : countof(bucket_sizes);
 }
 
 static enum status append(struct candidate made, struct candidates *list)
@@ -302,9 +302,9 @@ static enum status add_library(const struct advice_request *request, const char 
 {
     struct candidate made = {.wire = request->wire, .baseline = true, .ddp = true};
     (void)snprintf(made.spec, sizeof made.spec, "%s", name);
-    for (size_t k = 0; k < COUNT(bucket_sizes); k++)
+    for (size_t k = 0; k < countof(bucket_sizes); k++)
         TRY(add_library_bucket(request, with_bucket(request, &made, bucket_sizes[k]), list));
-    for (size_t k = 0; k < COUNT(library_bucket_sizes); k++)
+    for (size_t k = 0; k < countof(library_bucket_sizes); k++)
         TRY(add_library_bucket(request, with_bucket(request, &made, library_bucket_sizes[k]), list));
     return STATUS_OK;
 }
@@ -514,10 +514,10 @@ enum status candidates_list(const struct advice_request *request, struct candida
     }
     for (size_t i = 0; i < request->named_count; i++)
         TRY(add_named(request, &request->named[i], list));
-    for (size_t i = 0; i < COUNT(usual); i++)
+    for (size_t i = 0; i < countof(usual); i++)
         if (levels || !is_hierarchical(usual[i]))
             TRY(add_algorithm(request, usual[i], true, list));
-    for (size_t i = 0; levels && i < COUNT(two_levels); i++)
+    for (size_t i = 0; levels && i < countof(two_levels); i++)
         TRY(add_algorithm(request, two_levels[i], false, list));
     size_t count;
     const struct algorithm *const *all = catalogue_algorithms(&count);

@@ -1,4 +1,5 @@
 /* inexact.c - simulates the ways that change what is learnt: exact candidates in a wire format, and training methods. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -262,7 +263,7 @@ static enum status add_methods(const struct advice_request *request, struct advi
     double events_left = methods_budget(request);
     const struct candidates *rows = &advice->inexact;
     bool previous_is_cheap = false;
-    for (size_t k = 0; k < sizeof methods / sizeof *methods; k++) {
+    for (size_t k = 0; k < countof(methods); k++) {
         const size_t rows_before = rows->count;
         if (methods[k].bf16 && !previous_is_cheap)
             continue;

@@ -8,6 +8,7 @@
 #include "sim/advice/path.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/plan/spec_shape.h"
@@ -139,7 +140,7 @@ static enum status choose_stand_in(struct routed_training *routed)
     double best_s = INFINITY;
     TRY(spec_copy(routed->request.spec, &routed->stand_in));
     routed->request.spec = &routed->stand_in;
-    for (size_t i = 0; !only_ring && i < sizeof rivals / sizeof *rivals; i++) {
+    for (size_t i = 0; !only_ring && i < countof(rivals); i++) {
         struct sim_train_request trial = routed->request;
         struct sim_train_result result;
         trial.steps = 0;

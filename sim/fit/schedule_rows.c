@@ -4,6 +4,7 @@
  * are no others. Successive calls of these algorithms overlap, and so look too fast. An algorithm whose name ends in
  * that of an MPI library, as rabenseifner_ompi does, is assumed to have sent whole messages. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -106,7 +107,7 @@ static bool calls_overlap(const struct fit_row *row)
     const int sample[] = {0, 1, shape->workers / 2, shape->workers - 1};
     double fewest = INFINITY;
     double most = 0;
-    for (size_t i = 0; i < sizeof sample / sizeof *sample; i++) {
+    for (size_t i = 0; i < countof(sample); i++) {
         size_t bytes = 0;
         if (shape_traffic(shape, sample[i], shape->chunks, sizeof(float), &bytes, nullptr) < 0)
             return false;

@@ -7,6 +7,7 @@
 #include "sim/fit/schedules.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdint.h>
 
 #include "base/memory.h"
@@ -106,7 +107,7 @@ static enum status choose_sites(struct schedule_fit *fit)
     }
     int best_size = NO_SITES;
     double best_loss = INFINITY;
-    for (size_t i = 0; i < sizeof site_sizes / sizeof *site_sizes; i++) {
+    for (size_t i = 0; i < countof(site_sizes); i++) {
         struct solution solution;
         fit->platform.site_nodes = site_sizes[i];
         TRY(solve(fit, FIDELITY_COARSE, SITE_ITERATIONS, &solution));

@@ -2,6 +2,7 @@
 #include "sim/invent/borders.h"
 
 #include <math.h>
+#include <stdcountof.h>
 
 enum { NOBODY = 0 };
 
@@ -93,7 +94,7 @@ static void add_routes_of(struct borders *borders, int node, struct counted *cou
     }
     /* Among equal nodes, these peers have every kind of route: within the site, and beyond it. */
     const int peers[] = {0, (node + nodes - 1) % nodes, (node + 1) % nodes, nodes - 1};
-    for (size_t k = 0; k < sizeof peers / sizeof *peers; k++)
+    for (size_t k = 0; k < countof(peers); k++)
         add_route(borders, node, peers[k], counted);
 }
 

@@ -12,6 +12,7 @@
 #include "sim/invent/bound.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -192,7 +193,7 @@ static enum status bound_by_places(const struct sim_request *request, double byt
 {
     static const enum grouping groupings[] = {BY_SITE, BY_NODE};
     *between = (struct between_nodes){.rate = 0, .latency_s = INFINITY};
-    for (size_t k = 0; k < sizeof groupings / sizeof *groupings; k++) {
+    for (size_t k = 0; k < countof(groupings); k++) {
         struct borders leaving, entering;
         TRY(borders_measure(request, groupings[k], LEAVING, memory, &leaving));
         TRY(borders_measure(request, groupings[k], ENTERING, memory, &entering));

@@ -7,6 +7,7 @@
 #include "sim/invent/invent.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -107,7 +108,7 @@ static void list_specs(const struct layout *layout, struct text *specs)
     static const char *const intra[] = {"ring", "all-pairs", "rhd", "binomial"};
     static const char *const inter[] = {"ring", "all-pairs",  "pairwise",      "rhd",
                                         "rd",   "multi-ring", "[dbt:chunks=]", "[chain:chunks=]"};
-    const size_t intras = sizeof intra / sizeof *intra;
+    const size_t intras = countof(intra);
     size_t count;
     const struct algorithm *const *all = catalogue_algorithms(&count);
     text_add(specs, "ring\n"); /* It wins ties. */
@@ -118,7 +119,7 @@ static void list_specs(const struct layout *layout, struct text *specs)
                     "rhd:fold=split\nsra:radix=3\nsra:radix=8\nchain:chunks=\nbinary-tree:chunks=\ndbt:chunks=\n"
                     "binary-tree:numbering=post-order,chunks=\ndual-root:chunks=\n");
     text_add(specs, layout->sites > 0 ? "dbt:over=sites,chunks=\nmulti-ring:over=sites\n" : "");
-    for (size_t i = 0; i < intras * sizeof inter / sizeof *inter; i++) {
+    for (size_t i = 0; i < intras * countof(inter); i++) {
         if (layout->nodes > 1 && layout->nodes < layout->workers)
             text_addf(specs, "hierarchical:over=nodes,intra=%s,inter=%s\n", intra[i % intras], inter[i / intras]);
         if (layout->sites > 0 && layout->sites < layout->nodes)
@@ -195,7 +196,7 @@ static enum status tune_segments(const struct invent_request *request, struct tr
 {
     static const size_t kibibytes[] = {1024, 64, 1 << 20, 4096, 512, 128, 32, 16, 4};
     double left = EVENTS_TUNING / request->network.layout->workers;
-    for (size_t s = 0; s < sizeof kibibytes / sizeof *kibibytes; s++)
+    for (size_t s = 0; s < countof(kibibytes); s++)
         for (size_t i = 0; i < trials && isfinite(trial[i].time_s); i++) {
             size_t segment = kibibytes[s] << 10;
             while (segment > request->network.segment && segment / 2 >= request->count * sizeof(float))
@@ -381,7 +382,7 @@ static enum status move_slowest(const struct invent_request *request, struct inv
     own[0] = own[slowest];
     own[slowest] = request->network.platform->unequal.node[0];
     swapped.network.platform = &moved;
-    for (size_t i = 0; i < sizeof lines / sizeof *lines; i++) {
+    for (size_t i = 0; i < countof(lines); i++) {
         TRY(tune_chunks(&swapped, lines[i], best.time_s, &one));
         best = one.time_s < best.time_s ? one : best;
     }

@@ -1,6 +1,7 @@
 /* measurements.c - splits a log into words, and tries each reader. */
 #include <ctype.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -190,7 +191,7 @@ static const char *remedy_of(size_t skip)
 static enum status explain_nothing(const char *text, const struct measurements *list)
 {
     size_t most = 0;
-    for (size_t k = 0; k < sizeof foreign / sizeof *foreign; k++)
+    for (size_t k = 0; k < countof(foreign); k++)
         if (strstr(text, foreign[k].mark) != nullptr && list->skipped[SKIP_ALONE] == 0)
             return fail(STATUS_FORMAT, "%s", foreign[k].advice);
     for (size_t k = 0; k < SKIPS; k++)

@@ -2,6 +2,7 @@
  *
  * Source of the members' names: src/util.cu of github.com/NVIDIA/nccl-tests. */
 #include <math.h>
+#include <stdcountof.h>
 
 #include "base/formats/records.h"
 #include "sim/logs/readers.h"
@@ -22,7 +23,7 @@ static void add_half(const json_t *half, double bytes, struct text *log)
     const double time = record_number(half, "time"), algbw = record_number(half, "alg_bw");
     const double values[] = {isnan(time) ? bytes / algbw * 1e-3 : time, algbw, record_number(half, "bus_bw"),
                              record_number(half, "nwrong")};
-    for (size_t k = 0; json_is_object(half) && k < sizeof values / sizeof *values; k++) {
+    for (size_t k = 0; json_is_object(half) && k < countof(values); k++) {
         text_add(log, " ");
         text_add_real(log, values[k], 12);
     }

@@ -8,6 +8,7 @@
  *
  * Source: doc/PERFORMANCE.md of github.com/NVIDIA/nccl-tests. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -343,7 +344,7 @@ static enum status end_row(struct reader *reader)
 bool log_is_type(const char *word)
 {
     static const char *const types[] = {"float", "double", "half", "bfloat", "int", "uint", "char", "f8", "fp8"};
-    for (size_t i = 0; i < sizeof types / sizeof *types; i++)
+    for (size_t i = 0; i < countof(types); i++)
         if (name_begins(word, types[i]))
             return true;
     return false;

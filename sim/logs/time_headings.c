@@ -5,6 +5,7 @@
 #include "sim/logs/time_headings.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/formats/heading.h"
@@ -52,7 +53,7 @@ static const char *meaning_of(const char *text)
     for (enum time_quantity quantity = TIMES_SIZE; quantity <= TIMES_TIME; quantity++)
         if (names(text, quantity))
             return quantities[quantity].names[0];
-    for (size_t i = 0; i < sizeof lists / sizeof *lists; i++)
+    for (size_t i = 0; i < countof(lists); i++)
         if (record_is_called(text, lists[i]))
             return lists[i];
     return nullptr;

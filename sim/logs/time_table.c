@@ -2,6 +2,7 @@
  * chorale bench's, or from printed_tables.c. */
 #include <limits.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -28,7 +29,7 @@ static bool is_other_collective(const json_t *row)
         for (const char *at = json_string_value(cell); at != nullptr && *at != '\0' && length < sizeof plain - 1; at++)
             if (strchr("_- ", *at) == nullptr)
                 plain[length++] = name_lower(*at);
-        for (size_t k = 0; k < sizeof others / sizeof *others; k++)
+        for (size_t k = 0; k < countof(others); k++)
             if (strstr(plain, others[k]) != nullptr && strstr(plain, "allreduce") == nullptr &&
                 (record_is_called(key, "collective|coll|name|op|operation|test|benchmark|tool") ||
                  (strcmp(plain, others[k]) == 0 && !record_is_called(key, "allreduce|algorithm|transport"))))
@@ -84,7 +85,7 @@ static enum status propose_selection(const struct measurements *list, const char
 static enum status check_alike(const json_t *first, const json_t *row, const struct measurements *list)
 {
     static const char *const columns[] = {"cluster", "run", "inject"};
-    for (size_t k = 0; k < sizeof columns / sizeof *columns; k++) {
+    for (size_t k = 0; k < countof(columns); k++) {
         const json_t *of_first = record_member(first, columns[k]);
         const json_t *of_row = record_member(row, columns[k]);
         if (of_first == of_row || json_equal(of_first, of_row))
@@ -266,7 +267,7 @@ static enum status check_column_of_units(const json_t *row, struct time_cell cel
 static enum status check_filled(const json_t *first, const json_t *row)
 {
     static const char *const columns[] = {HEADINGS_ALGORITHM, HEADINGS_WORKERS, HEADINGS_NODES, HEADINGS_PER_NODE};
-    for (size_t k = 0; k < sizeof columns / sizeof *columns; k++)
+    for (size_t k = 0; k < countof(columns); k++)
         if (record_member(row, columns[k]) == nullptr && record_member(first, columns[k]) != nullptr)
             return fail(STATUS_FORMAT,
                         "the row names no %.*s, and does not inherit the cell above: fill all such cells",

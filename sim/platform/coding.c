@@ -2,6 +2,7 @@
 #include "sim/platform/coding.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -18,7 +19,7 @@ static const struct coding bundled[] = {
     {"random-k", {0.3 * NS, 0.08 * NS, 0.6 * NS}}, {"sign", {0.4 * NS, 0.25 * NS, 1.2 * NS}},
     {"mxfp4", {0.5 * NS, 0.18 * NS, 0.7 * NS}},    {"quantized", {0.36 * NS, 0.2 * NS, 0.6 * NS}},
 };
-static constexpr size_t BUNDLED = sizeof bundled / sizeof *bundled;
+static constexpr size_t BUNDLED = countof(bundled);
 
 static const struct coding *find(const struct coding *table, size_t count, const char *format)
 {

@@ -23,6 +23,7 @@
 #include "sim/platform/platform.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -218,7 +219,7 @@ static int count_required_lines(const struct reading *reading)
     const int lines[] = {reading->platform_line, reading->node_line, reading->intra_line, reading->inter_line,
                          reading->reduce_line};
     int count = 0;
-    for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++)
+    for (size_t i = 0; i < countof(lines); i++)
         if (lines[i] != 0)
             count++;
     return count;
@@ -254,7 +255,7 @@ static enum status read_line(struct reading *reading)
         return read_cost(reading, &reading->mix_line, "mix", &platform->mix_s_per_byte);
     if (name_same(word, "fanout"))
         return read_cost(reading, &reading->fanout_line, "fanout", &platform->fanout_s_per_byte);
-    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
+    for (size_t i = 0; i < countof(words); i++)
         if (name_same(word, words[i]))
             return readers[i](reading);
     status = measured_read(&reading->lines, &platform->measured);
@@ -306,7 +307,7 @@ static enum status check_required(const struct reading *reading)
     };
     struct text examples = {};
     size_t missing = 0;
-    for (size_t i = 0; i < sizeof required / sizeof required[0]; i++)
+    for (size_t i = 0; i < countof(required); i++)
         if (required[i].line == 0)
             text_addf(&examples, "%s\"%s\"", missing++ > 0 ? ", " : "", required[i].example);
     enum status status = STATUS_OK;

@@ -4,6 +4,8 @@
 #ifndef CHORALE_TESTS_ALGOS_SUPPORT_FINGERPRINT_H
 #define CHORALE_TESTS_ALGOS_SUPPORT_FINGERPRINT_H
 
+#include <stdcountof.h>
+
 #include "algos/spec.h"
 
 struct fingerprint {
@@ -20,7 +22,7 @@ static inline enum status fingerprint_op(struct sink *sink, const struct op *op)
 {
     const uint64_t numbers[] = {op->kind,      op->flags,      op->lane,      op->round,     (uint32_t)op->peer,
                                 op->src.chunk, op->src.chunks, op->dst.chunk, op->dst.chunks};
-    for (size_t i = 0; i < sizeof numbers / sizeof numbers[0]; i++)
+    for (size_t i = 0; i < countof(numbers); i++)
         fingerprint_add((struct fingerprint *)sink, numbers[i]);
     return STATUS_OK;
 }
@@ -40,7 +42,7 @@ static inline enum status fingerprint_of(const struct spec *spec, uint64_t *valu
 {
     static const char *const teams[] = {"1x1", "1x2", "2+1", "2x2", "1x6", "4+3", "2x4", "3x3", "3x4", "5+5+3", "4x4"};
     struct fingerprint print = {.value = 0};
-    for (size_t i = 0; i < sizeof teams / sizeof teams[0]; i++)
+    for (size_t i = 0; i < countof(teams); i++)
         for (size_t count = 1; count < 1 << 24; count *= 7) {
             struct layout layout;
             struct shape *shape = nullptr;

@@ -1,5 +1,6 @@
 /* test_algorithms.c - runs every schedule symbolically on small teams, and checks its traffic and cost. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -300,7 +301,7 @@ Test(hierarchical, composes_every_pair_on_equal_and_unequal_nodes)
     static const char *const nodes[] = {"1x1", "1x4", "2x1", "2x2", "4+2", "3+3+3+2", "2x3", "5+1", "1+1+3", "3x4"};
     for (size_t a = 0; a < 6; a++) {
         for (size_t b = 0; b < 6; b++) {
-            for (size_t n = 0; n < sizeof nodes / sizeof nodes[0]; n++) {
+            for (size_t n = 0; n < countof(nodes); n++) {
                 char text[100];
                 if (strcmp(inner[a], "rd") == 0)
                     continue;
@@ -324,7 +325,7 @@ Test(hierarchical, nests_on_either_side)
         "hierarchical:group=100",
         "hierarchical:group=3,intra=[hierarchical:group=2+1]",
     };
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         for (int p = 12; p <= 13; p++) {
             if (p == 13 && strstr(specs[i], "2+1") != nullptr)
                 continue;
@@ -375,7 +376,7 @@ Test(hierarchical, drops_inner_final_flags_when_there_are_several_nodes)
         uint32_t round;
         bool final;
     } cases[] = {{"1x3", 1, true}, {"2x3", 1, false}, {"2x3", 2, true}, {"3x1", 1, true}};
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct shape *shape = shape_of("hierarchical", cases[i].nodes);
         struct program program = {.count = 0};
         load(&program, shape, 0, cases[i].round, cases[i].round + 1);

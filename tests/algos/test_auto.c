@@ -1,5 +1,6 @@
 /* test_auto.c - auto picks the fastest algorithm and behaves like it. Files named in specs are read once. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -90,12 +91,12 @@ Test(automatic, picks_the_lowest_closed_form)
     static const size_t counts[] = {0, 1, 1000, 1000000, 100000000};
     static const int workers[] = {1, 2, 3, 5, 7, 8, 16, 33};
     const struct cost_model model = {.latency_s = 7e-6, .seconds_per_byte = 1e-10, .reduce_s_per_byte = 0};
-    for (size_t w = 0; w < sizeof workers / sizeof workers[0]; w++) {
+    for (size_t w = 0; w < countof(workers); w++) {
         char nodes[20];
         struct layout layout;
         (void)snprintf(nodes, sizeof nodes, "1x%d", workers[w]);
         EXPECT_OK(layout_parse(nodes, 0, &layout));
-        for (size_t c = 0; c < sizeof counts / sizeof counts[0]; c++) {
+        for (size_t c = 0; c < countof(counts); c++) {
             struct shape *shape =
                 shape_of("auto:latency=7,bandwidth=10,overhead=0,reduce=0", nodes, counts[c], no_files);
             const double found = shape->algorithm->cost(shape, &model, counts[c] * 4);
@@ -158,8 +159,8 @@ Test(automatic, behaves_like_the_chosen_algorithm)
 {
     static const char *const nodes[] = {"1x1", "1x2", "1x5", "1x8", "2x3", "4+2"};
     static const size_t counts[] = {1, 10000, 10000000};
-    for (size_t n = 0; n < sizeof nodes / sizeof nodes[0]; n++)
-        for (size_t c = 0; c < sizeof counts / sizeof counts[0]; c++) {
+    for (size_t n = 0; n < countof(nodes); n++)
+        for (size_t c = 0; c < countof(counts); c++) {
             struct text words = {};
             struct verify_result result;
             struct shape *shape = shape_of("auto", nodes[n], counts[c], no_files);
@@ -249,7 +250,7 @@ Test(automatic, explains_an_unusable_cost_table)
     };
     struct layout layout;
     EXPECT_OK(layout_flat(4, &layout));
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct spec spec;
         struct shape *shape;
         EXPECT_OK(parse_with(cases[i].spec, measured, &spec));

@@ -1,5 +1,6 @@
 /* test_costs.c - parsing, interpolation and extrapolation of measured times. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/algorithms/costs.h"
@@ -94,7 +95,7 @@ Test(costs, chooses_the_nearest_worker_count_by_ratio)
 {
     struct costs costs = parse("ring,16,shm,8,false,1,\nring,2,shm,8,false,1,\nring,4,shm,8,false,1,\n");
     static const int asked[][2] = {{1, 2}, {2, 2}, {3, 4}, {4, 4}, {7, 4}, {8, 4}, {9, 16}, {1000, 16}};
-    for (size_t i = 0; i < sizeof asked / sizeof asked[0]; i++)
+    for (size_t i = 0; i < countof(asked); i++)
         cr_expect_eq(costs_nearest_workers(&costs, asked[i][0]), asked[i][1], "%d: %d", asked[i][0],
                      costs_nearest_workers(&costs, asked[i][0]));
     costs_release(&costs);

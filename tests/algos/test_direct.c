@@ -1,5 +1,6 @@
 /* test_direct.c - properties of the all-to-all schedules. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include "tests/algos/support_schedule.h"
 
@@ -47,7 +48,7 @@ Test(all_pairs, accepts_its_aliases)
 Test(direct, adds_in_rank_order_on_every_worker)
 {
     static const char *const specs[] = {"one-shot", "all-pairs"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 1; p <= 9; p++)
             expect_proved(specs[i], p);
 }
@@ -68,7 +69,7 @@ static enum status note_first(struct sink *sink, const struct op *op)
 Test(direct, sends_first_to_distinct_peers)
 {
     static const char *const specs[] = {"one-shot", "all-pairs"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         struct shape *shape = schedule_of(specs[i], 7);
         for (uint32_t round = 0; round < shape->rounds; round++)
             for (int r = 0; r < 7; r++) {
@@ -86,7 +87,7 @@ Test(direct, works_inside_a_hierarchy)
     static const char *const specs[] = {"hierarchical:group=3,intra=all-pairs,inter=one-shot",
                                         "hierarchical:group=4,intra=k-nomial-sra,inter=allgather-reduce",
                                         "hierarchical:group=3,intra=bcube,inter=recursive-exchange"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 3; p <= 13; p += 5)
             expect_proved(specs[i], p);
     expect_schedule_refused("hierarchical:group=2,intra=one-shot", 4, "halves");

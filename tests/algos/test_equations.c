@@ -2,6 +2,7 @@
  * The equations use no acts. Elements of the toy model are independent, so the equations follow one at a time. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/explain/explain_method.h"
@@ -9,7 +10,6 @@
 #include "base/memory.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 #define ROUNDING 1e-10
 
 enum { MOST = 8 };
@@ -471,7 +471,7 @@ static void expect_equations(const char *spec, equations *solver, int workers)
     struct method_plan *plan;
     OK(try_plan(spec, workers, 0, &plan));
     for (int o = SGD; o <= (plan->method->needs_sgd ? NESTEROV : ADAMW); o++)
-        for (size_t k = 0; k < LENGTH(lengths); k++) {
+        for (size_t k = 0; k < countof(lengths); k++) {
             struct trial trial = {
                 .workers = workers, .steps = lengths[k], .settings = optimizers[o], .warms_up = k % 2 == 0};
             trial.settings.compresses = true;
@@ -527,7 +527,7 @@ Test(equations, hold_for_1_to_8_workers)
         {"noloco:period=3,gamma=0.4", noloco},
         {"sparta", sparta},
     };
-    for (size_t c = 0; c < LENGTH(cases); c++)
+    for (size_t c = 0; c < countof(cases); c++)
         for (int workers = 1; workers <= MOST; workers++)
             expect_equations(cases[c].spec, cases[c].solver, workers);
 }
@@ -606,7 +606,7 @@ Test(equations, of_d2_get_weights_that_sum_to_1_in_f32)
 {
     static const char *const specs[] = {"d2:graph=ring", "d2:graph=chain", "d2:graph=star", "d2:graph=complete"};
     cr_expect_gt(row_error_in_f32("gossip:graph=ring", 3, 0), 0);
-    for (size_t s = 0; s < LENGTH(specs); s++)
+    for (size_t s = 0; s < countof(specs); s++)
         for (int n = 1; n <= MOST; n++)
             for (int per_node = 1; per_node <= n; per_node++)
                 cr_expect_eq(row_error_in_f32(specs[s], n, per_node), 0, "%s, %d workers, %d per node", specs[s], n,
@@ -661,7 +661,7 @@ Test(identities, of_special_cases_hold)
         {.spec = "slowmo:momentum=0", .equals = "synchronous", .one_worker = true},
         {.spec = "local:late=3", .equals = "synchronous", .one_worker = true},
     };
-    for (size_t c = 0; c < LENGTH(cases); c++)
+    for (size_t c = 0; c < countof(cases); c++)
         expect_identity(&cases[c]);
 }
 
@@ -695,7 +695,7 @@ Test(identities, are_explained_with_their_limits)
         {"slowmo", "at a constant"},
         {"choco", "--wire=f32"},
     };
-    for (size_t c = 0; c < LENGTH(cases); c++) {
+    for (size_t c = 0; c < countof(cases); c++) {
         struct method_plan *plan;
         struct text text = {};
         OK(try_plan(cases[c][0], 3, 0, &plan));
@@ -722,7 +722,7 @@ Test(options, that_break_the_equations_are_refused)
         {"d2:graph=one-way-ring", "symmetric"},
         {"choco:graph=random-matching", "static"},
     };
-    for (size_t c = 0; c < LENGTH(cases); c++) {
+    for (size_t c = 0; c < countof(cases); c++) {
         struct method_plan *plan;
         cr_assert_lt(try_plan(cases[c][0], 5, 0, &plan), 0, "%s", cases[c][0]);
         cr_expect_not_null(strstr(status_message(), cases[c][1]), "%s", status_message());
@@ -741,7 +741,7 @@ Test(options, decide_how_many_vectors_get_memory)
                  {"sgp:order=overlapped", 3},
                  {"local", 0},
                  {"local:late=1,warmup=50", 2}};
-    for (size_t c = 0; c < LENGTH(cases); c++) {
+    for (size_t c = 0; c < countof(cases); c++) {
         struct method_plan *plan;
         OK(try_plan(cases[c].spec, 3, 0, &plan));
         cr_expect_eq(plan->vectors, OWN + cases[c].own, "%s", cases[c].spec);

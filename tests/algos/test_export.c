@@ -1,6 +1,7 @@
 /* test_export.c - reads exported files back with independent readers. MSCCL XML is imported and proved. The other
  * formats are executed with rendezvous messages, and their totals are compared with the schedule.
  */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -501,7 +502,7 @@ Test(export, round_trips_every_schedule)
     size_t algorithms = 0, done = 0, refused = 0;
     const struct algorithm *const *list = catalogue_algorithms(&algorithms);
     for (size_t a = 0; a < algorithms; a++)
-        for (size_t n = 0; algorithm_in_all(list[a]) && n < sizeof nodes / sizeof *nodes; n++) {
+        for (size_t n = 0; algorithm_in_all(list[a]) && n < countof(nodes); n++) {
             const int ok = expect_all(list[a]->name, nodes[n]);
             done += (size_t)ok;
             refused += (size_t)!ok;

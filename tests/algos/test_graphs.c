@@ -1,6 +1,7 @@
 /* test_graphs.c - gossip graphs: their matrices, convergence, specs and schedules, over workers and over nodes. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/plan/plan.h"
@@ -11,7 +12,6 @@
 
 #define MAX 33
 #define PI 3.14159265358979323846
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 /* Columns sum to 1 in both turns, but the rows of the first do not. */
 static const char push_sum[] = "# first\r\n1/3 0 0.5\r\n1/3, 0.5, 0 # comment\n1/3\t5e-1 0.5\n\n0 1 0\n1 0 0\n0 0 1";
@@ -316,9 +316,9 @@ Test(base_k, periods_equal_those_of_the_authors_code)
 {
     static const uint64_t one[] = {1, 3, 2, 5, 4, 5, 3, 7, 6, 7, 5, 7, 6, 7, 4, 9, 8, 9, 7};
     static const uint64_t two[] = {1, 1, 2, 3, 2, 4, 3, 2, 4, 5, 3};
-    for (size_t i = 0; i < LENGTH(one); i++)
+    for (size_t i = 0; i < countof(one); i++)
         cr_expect_eq(figures("base-k", (int)i + 2).period, one[i], "n=%zu", i + 2);
-    for (size_t i = 0; i < LENGTH(two); i++)
+    for (size_t i = 0; i < countof(two); i++)
         cr_expect_eq(figures("base-k:k=2", (int)i + 2).period, two[i], "n=%zu", i + 2);
 }
 
@@ -367,7 +367,7 @@ Test(matrix, reads_the_forms_of_other_programs)
     static const char *const files[] = {"[[0.25, 0.75], [0.75, 0.25]]",    "[[0.25\n  0.75]\n [0.75 0.25]]\n",
                                         "Weights\r0,25;0,75\r0,75;0,25",   "2,5e-01\t7,5e-01\n7,5e-01\t2,5e-01\n",
                                         "\"0.25\",\"0.75\"\n,\n0.75,0.25", "[0.25 0.75; 0.75 0.25]"};
-    for (size_t i = 0; i < LENGTH(files); i++)
+    for (size_t i = 0; i < countof(files); i++)
         cr_expect(equal(matrix(SETTING("matrix:file=W", .file = files[i], .workers = 2), 0),
                         (struct dense){{{.25, .75}, {.75, .25}}}),
                   "%s", files[i]);
@@ -389,7 +389,7 @@ Test(matrix, reads_what_numpy_torch_pandas_and_r_print)
         "Mixing matrix\n0 1 0\n0.25 0 0.75\n0.75 0 0.25\n",
         "alpha = 0.5 (ring)\n[[0 1 0] [0.25 0 0.75] [0.75 0 0.25]]\n",
         "Matrix (n = 3)\n[[0 1 0] [0.25 0 0.75] [0.75 0 0.25]]\n"};
-    for (size_t i = 0; i < LENGTH(files); i++)
+    for (size_t i = 0; i < countof(files); i++)
         cr_expect(equal(matrix(SETTING("matrix:file=W", .file = files[i], .workers = 3), 0),
                         (struct dense){{{0, 1, 0}, {.25, 0, .75}, {.75, 0, .25}}}),
                   "%s", files[i]);
@@ -425,7 +425,7 @@ Test(matrix, errors_name_the_line)
         {"1 1\n0 0\n", "W:2: this row is all zeros"},
         {"1 0\n0 1\n0.5 0.333\n0.5 0.666\n", "W:4: column 1 sums to 0.999"},
     };
-    for (size_t i = 0; i < LENGTH(cases); i++)
+    for (size_t i = 0; i < countof(cases); i++)
         expect_failure(SETTING("matrix:file=W", .file = cases[i][0], .workers = 2), STATUS_FORMAT, cases[i][1]);
 }
 
@@ -452,7 +452,7 @@ Test(graph_specs, are_canonical_and_include_the_hash_of_their_file)
     cr_expect_str_eq(texts[0].data, "gossip:graph=[torus:over=nodes,rows=2]");
     cr_expect_str_eq(texts[1].data, "gossip:graph=exponential");
     cr_expect_str_neq(texts[2].data, texts[3].data);
-    for (size_t i = 0; i < LENGTH(texts); i++)
+    for (size_t i = 0; i < countof(texts); i++)
         text_release(&texts[i]);
     EXPECT_FAIL(STATUS_USAGE, "graph=[torus:rows=2]", spec_parse("gossip:graph=torus:rows=2", &spec));
     EXPECT_FAIL(STATUS_USAGE, "twice", spec_parse("gossip:over=nodes,graph=[ring:over=sites]", &spec));
@@ -572,7 +572,7 @@ static void check_nodes(struct setting setting)
         nodes += size[setting.nodes[r] - '0']++ == 0;
         for (uint32_t round = 0; round < shape->rounds; round++) {
             struct op ops[3 * MAX];
-            for (size_t i = ops_of(shape, r, round, ops, LENGTH(ops)); i-- > 0;)
+            for (size_t i = ops_of(shape, r, round, ops, countof(ops)); i-- > 0;)
                 if (ops[i].kind == OP_SEND)
                     sent[setting.nodes[r] - '0'][setting.nodes[ops[i].peer] - '0'] +=
                         range_elements(&ops[i].src, COUNT, shape->chunks);
@@ -594,7 +594,7 @@ static void check_nodes(struct setting setting)
 Test(nodes, compose_an_exact_mean_with_the_graph_and_send_one_vector_per_edge)
 {
     static const char *const layouts[] = {"0011", "000011", "011", "012012012", "0000011122222223", "0011223344"};
-    for (size_t i = 0; i < LENGTH(layouts); i++)
+    for (size_t i = 0; i < countof(layouts); i++)
         for_all_graphs(SETTING(nullptr, .nodes = layouts[i]), check_nodes);
     check_nodes(SETTING("ring:over=nodes", .nodes = "00000"));
 }
@@ -615,7 +615,7 @@ Test(nodes, are_the_default_only_for_several_nodes_with_several_workers)
                                            {"ring", "012", "ring over 3 workers"},
                                            {"ring", "0011", "ring over 2 nodes, exact mean inside each"},
                                            {"ring:over=workers", "0011", "ring over 4 workers"}};
-    for (size_t i = 0; i < LENGTH(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct shape *shape = shape_of(SETTING(cases[i][0], .nodes = cases[i][1]), 0);
         struct text text = {};
         cr_assert(shape_describe(shape, &text));

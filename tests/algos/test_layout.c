@@ -1,5 +1,6 @@
 /* test_layout.c - parsing and printing of node layouts. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/layout.h"
@@ -70,7 +71,7 @@ Test(layout, refuses_malformed_text_with_an_example)
     static const char *const torn[] = {"",     "x",    "2x",   "x4",  "2x4x2",       "4+",          "+4",
                                        "4++2", "0x4",  "4x0",  "0",   "4+0",         "a",           "4 2",
                                        " 4",   "-2x4", "2x4 ", "2X4", "99999999999", "99999x99999", "4+2147483647"};
-    for (size_t i = 0; i < sizeof torn / sizeof torn[0]; i++)
+    for (size_t i = 0; i < countof(torn); i++)
         expect_error(torn[i], 0, "2x4");
 }
 

@@ -1,5 +1,6 @@
 /* test_logarithmic.c - properties of the schedules with a logarithmic number of rounds. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "tests/algos/support_schedule.h"
@@ -121,7 +122,7 @@ Test(groups, without_folding_every_worker_sends_the_least_bytes)
     static const char *const specs[] = {"k-nomial-sra", "k-nomial-sra:radix=3", "bcube", "bcube:base=3"};
     static const int workers[] = {2, 4, 6, 9, 12, 16, 27, 48};
     for (size_t i = 0; i < 4; i++)
-        for (size_t w = 0; w < sizeof workers / sizeof workers[0]; w++) {
+        for (size_t w = 0; w < countof(workers); w++) {
             const int p = workers[w];
             struct shape *shape = schedule_of(specs[i], p);
             size_t owned = 0;
@@ -235,7 +236,7 @@ Test(logarithmic, verifier_confirms_the_traits)
                                         "rhd:order=far",
                                         "binary-blocks:order=far",
                                         "k-nomial-sra:order=far"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 1; p <= 13; p++)
             expect_proved(specs[i], p);
 }

@@ -1,5 +1,6 @@
 /* test_methods.c - the schedules that methods exchange with. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/explain/explain.h"
@@ -26,7 +27,7 @@ Test(methods, exchange_with_their_inner_schedule)
                  {"double-buffered:inner=rhd", "recursive-halving-doubling"},
                  {"double-buffered:inner=[hierarchical:inter=rd]", "hierarchical"},
                  {"gossip", "mixing"}};
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct shape *shape = shape_of(cases[i].text, 6, 3);
         cr_assert_str_eq(shape->algorithm->name, cases[i].algorithm);
         shape_destroy(shape);

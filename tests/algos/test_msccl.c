@@ -1,4 +1,5 @@
 /* test_msccl.c - parsing of MSCCL XML, conversion to schedules, and errors with line numbers. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -148,7 +149,7 @@ Test(msccl, numbers_out_of_bounds_are_refused_by_line)
                                       "\" 1\"", "\"+1\"", "\"1.0\"", "\"99999999999999999999999999\"",
                                       "\"-2\"", "\"0x1\""};
     char new[64];
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         (void)snprintf(new, sizeof new, "ngpus=%s", bad[i]);
         expect_refused(2, "ngpus=\"2\"", new, "f.xml:2: ngpus=");
         (void)snprintf(new, sizeof new, "send=%s", bad[i]);

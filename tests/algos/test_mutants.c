@@ -4,6 +4,7 @@
  * or reduction, so they apply to any algorithm.
  */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -470,7 +471,7 @@ static void expect_mutants_found(const char *spec, const char *nodes, int worker
 {
     struct shape *good = good_shape(spec, nodes, workers);
     expect_fault(good, FAULT_NONE, spec);
-    for (size_t i = 0; i < sizeof mutations / sizeof mutations[0]; i++) {
+    for (size_t i = 0; i < countof(mutations); i++) {
         const unsigned needs = mutations[i].needs;
         struct algorithm algorithm;
         struct mutant mutant = {.good = good, .target = first_message(good), .mutate = mutations[i].mutate};

@@ -1,5 +1,6 @@
 /* test_network_aware.c - peers, traffic, hop counts and owners of Swing, Bine, Trivance and PAT. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -339,7 +340,7 @@ Test(pat, respects_the_aggregation_limit)
         {"pat:aggregation=2", 4, {4, 2, 1, 1}, {1, 2, 2, 2}},
         {"pat:aggregation=1", 7, {4, 2, 1, 1, 2, 1, 1}, {1, 1, 1, 1, 1, 1, 1}},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct shape *shape = schedule_of(cases[i].spec, 8);
         cr_assert_eq(shape->rounds, 2 * cases[i].rounds, "%s", cases[i].spec);
         for (uint32_t t = 0; t < cases[i].rounds; t++) {
@@ -357,7 +358,7 @@ Test(pat, respects_the_aggregation_limit)
 Test(pat, is_proved_with_any_aggregation)
 {
     static const char *const specs[] = {"pat:aggregation=1", "pat:aggregation=2", "pat:aggregation=8"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 1; p <= 20; p++) {
             struct shape *shape = schedule_of(specs[i], p);
             cr_expect(proved(shape).equal_bits || p == 1);
@@ -409,7 +410,7 @@ Test(trivance_latency, needs_fewest_rounds_when_no_worker_folds)
         int workers;
         uint32_t rounds;
     } cases[] = {{1, 0}, {2, 1}, {3, 1}, {4, 3}, {5, 3}, {6, 2}, {8, 4}, {9, 2}, {18, 3}, {26, 5}, {27, 3}, {54, 4}};
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct shape *shape = schedule_of("trivance-latency", cases[i].workers);
         cr_expect_eq(shape->rounds, cases[i].rounds, "%d workers: %u rounds", cases[i].workers, shape->rounds);
         shape_destroy(shape);

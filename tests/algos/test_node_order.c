@@ -1,6 +1,7 @@
 /* test_node_order.c - algorithms and graphs on ranks that a launcher has dealt to the nodes in turn or at random. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/mixing/mixing.h"
@@ -9,7 +10,6 @@
 #include "base/rng.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 enum { MOST = 16, COUNT = 100003, SEEDS = 4, TURNS = 3 };
 
@@ -55,7 +55,7 @@ static void release(struct jobs *jobs)
 
 static void for_each_deal(const char *spec, void (*check)(const char *spec, const struct jobs *jobs))
 {
-    for (size_t i = 0; i < LENGTH(layouts); i++)
+    for (size_t i = 0; i < countof(layouts); i++)
         for (uint64_t seed = 0; seed < SEEDS; seed++) {
             struct jobs jobs;
             deal(layouts[i], seed, &jobs);
@@ -150,7 +150,7 @@ Test(node_order, gives_methods_and_inner_algorithms_the_traffic_of_ranks_in_bloc
                                         "gossip:graph=[ring:over=sites]",
                                         "gossip:graph=[random-matching:over=workers]",
                                         "sgp:graph=[one-peer-exponential:over=workers]"};
-    for (size_t i = 0; i < LENGTH(specs); i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for_each_deal(specs[i], expect_traffic_of_blocks);
 }
 

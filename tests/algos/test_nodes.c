@@ -1,6 +1,7 @@
 /* test_nodes.c - the bytes that leave a node, against closed forms, and auto's regard for them. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -8,7 +9,6 @@
 #include "algos/verify/verify.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 enum { MOST_NODES = 32, LARGE = 1 << 24 };
 
@@ -130,7 +130,7 @@ static double closed_form(const char *name, int n, int g)
         {" trivance ", 4 * by_distance(n, g, 3, -1) / 3},
         {" trivance-latency ", 2 * by_distance(n, g, 3, 0)},
     };
-    for (size_t i = 0; i < LENGTH(forms); i++)
+    for (size_t i = 0; i < countof(forms); i++)
         if (is_among(name, forms[i].names))
             return forms[i].vectors;
     return (double)NAN;
@@ -167,7 +167,7 @@ Test(nodes, send_more_with_the_options_that_ignore_them)
                  {"two-dimensional", 6}};
     struct layout layout;
     OK(layout_parse("4x4", 0, &layout));
-    for (size_t i = 0; i < LENGTH(cases); i++)
+    for (size_t i = 0; i < countof(cases); i++)
         cr_expect_float_eq(vectors_leaving(cases[i].spec, &layout).total, cases[i].total, 1e-9, "%s", cases[i].spec);
     cr_expect_float_eq(vectors_leaving("binary-tree:numbering=post-order", &layout).total,
                        2 * post_order_edges(0, 16, 4), 1e-9);
@@ -203,7 +203,7 @@ static void expect_like_nccl(const struct layout *layout)
 Test(nodes, of_any_size_and_order_send_two_vectors_as_in_nccl)
 {
     static const char *const layouts[] = {"2x2", "3x5", "5x3", "2x7", "7x2", "1+2", "3+1+5+1+2", "1+1+1+4"};
-    for (size_t i = 0; i < LENGTH(layouts); i++) {
+    for (size_t i = 0; i < countof(layouts); i++) {
         struct layout layout;
         OK(layout_parse(layouts[i], 0, &layout));
         expect_like_nccl(&layout);
@@ -218,7 +218,7 @@ Test(nodes, change_no_proof_of_the_other_options)
 {
     static const char *const specs[] = {"dual-root:numbering=heap", "binary-tree:numbering=post-order,chunks=1",
                                         "dbt:over=nodes,chunks=1", "multi-ring:over=nodes,rings=3"};
-    for (size_t i = 0; i < LENGTH(specs); i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 1; p <= 11; p++) {
             struct layout layout;
             OK(layout_groups(p, 3, &layout));
@@ -232,7 +232,7 @@ Test(nodes, change_no_proof_of_the_other_options)
 Test(automatic, sends_a_large_vector_out_of_a_node_twice_at_most)
 {
     static const char *const layouts[] = {"2x4", "3x4", "5x3", "4x6", "7x8", "32x4", "4+4+2"};
-    for (size_t i = 0; i < LENGTH(layouts); i++) {
+    for (size_t i = 0; i < countof(layouts); i++) {
         struct layout layout;
         OK(layout_parse(layouts[i], 0, &layout));
         cr_expect_leq(vectors_leaving("auto", &layout).busiest, 2, "%s", layouts[i]);
@@ -249,7 +249,7 @@ Test(automatic, finds_hierarchical_where_workers_share_an_interface)
         const char *nodes;
         double count;
     } cases[] = {{"2x2", 2}, {"4x2", 4}, {"3x4", 3}, {"5x3", 5}, {"2x8", 2}};
-    for (size_t i = 0; i < LENGTH(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct layout layout;
         struct text now = {}, before = {};
         OK(layout_parse(cases[i].nodes, 0, &layout));

@@ -1,5 +1,6 @@
 /* test_rings.c - peers and traffic of the schedules on rings and grids. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -46,7 +47,7 @@ Test(multi_ring, equals_ring_with_one_ring)
 Test(multi_ring, is_proved_for_any_number_of_rings)
 {
     static const char *const specs[] = {"multi-ring", "multi-ring:rings=3", "multi-ring:rings=4", "multi-ring:rings=7"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 1; p <= 16; p++)
             expect_proved(specs[i], p);
 }

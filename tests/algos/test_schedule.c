@@ -1,5 +1,6 @@
 /* test_schedule.c - the partition, shapes and the helpers of emit functions. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/schedule.h"
@@ -10,7 +11,7 @@ Test(partition, covers_all_elements_in_order_with_sizes_that_differ_by_one_at_mo
 {
     static const size_t counts[] = {0, 1, 2, 3, 5, 7, 12, 100, 101, 1000003};
     for (uint32_t chunks = 1; chunks <= 40; chunks++) {
-        for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
+        for (size_t i = 0; i < countof(counts); i++) {
             const size_t count = counts[i];
             cr_assert_eq(partition_offset(count, chunks, 0), 0);
             cr_assert_eq(partition_offset(count, chunks, chunks), count);

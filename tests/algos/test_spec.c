@@ -1,5 +1,6 @@
 /* test_spec.c - parsing, canonical spelling and properties of specs. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -175,7 +176,7 @@ Test(spec, kinds_and_exactness_follow_from_the_parts)
         {"nccl", SPEC_EXTERNAL, true},
         {"pure-nccl", SPEC_EXTERNAL, true},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct spec spec;
         cr_assert_eq(spec_parse(cases[i].text, &spec), STATUS_OK);
         cr_assert_eq(spec.kind, cases[i].kind, "%s", cases[i].text);
@@ -456,7 +457,7 @@ Test(list, refuses_malformed_lists)
                                        "db:inner=[ring naive",
                                        "ring,inter=naive",
                                        "ring] naive"};
-    for (size_t i = 0; i < sizeof torn / sizeof torn[0]; i++) {
+    for (size_t i = 0; i < countof(torn); i++) {
         struct spec *specs;
         size_t count;
         cr_assert_eq(spec_list_parse(torn[i], &specs, &count), STATUS_USAGE, "\"%s\" was accepted", torn[i]);

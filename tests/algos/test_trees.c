@@ -1,5 +1,6 @@
 /* test_trees.c - structure, rounds and traffic of the tree schedules. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -153,7 +154,7 @@ Test(k_nomial, worker_0_of_a_full_tree_serves_all_its_children)
 Test(k_nomial, is_proved_for_any_radix)
 {
     static const char *const specs[] = {"k-nomial:radix=2", "k-nomial:radix=3", "k-nomial", "k-nomial:radix=8"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 1; p <= 30; p++)
             expect_proved(specs[i], p);
 }
@@ -165,8 +166,8 @@ static const int pieces[] = {1, 2, 17};
 Test(pipelined_trees, are_proved_for_any_number_of_pieces)
 {
     static const char *const names[] = {"chain", "binary-tree", "double-binary-tree", "dual-root"};
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
-        for (size_t k = 0; k < sizeof pieces / sizeof pieces[0]; k++)
+    for (size_t i = 0; i < countof(names); i++)
+        for (size_t k = 0; k < countof(pieces); k++)
             for (int p = 1; p <= 20; p++) {
                 char spec[64];
                 (void)snprintf(spec, sizeof spec, "%s:chunks=%d", names[i], pieces[k]);
@@ -177,7 +178,7 @@ Test(pipelined_trees, are_proved_for_any_number_of_pieces)
 Test(pipelined_trees, have_halves_where_pieces_do_not_overlap)
 {
     static const char *const names[] = {"chain", "binary-tree", "double-binary-tree"};
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         struct shape *one = shape_with(names[i], "chunks", 1, 6), *two = shape_with(names[i], "chunks", 2, 6);
         cr_expect(shape_has_halves(one));
         cr_expect_eq(one->split, one->rounds / 2);
@@ -196,7 +197,7 @@ Test(dual_root, has_no_halves)
 
 Test(chain, reduces_along_the_chain_and_broadcasts_back)
 {
-    for (size_t k = 0; k < sizeof pieces / sizeof pieces[0]; k++)
+    for (size_t k = 0; k < countof(pieces); k++)
         for (int p = 2; p <= 20; p++) {
             struct shape *shape = shape_with("chain", "chunks", pieces[k], p);
             const uint32_t last = (uint32_t)p - 1;
@@ -217,7 +218,7 @@ Test(chain, reduces_along_the_chain_and_broadcasts_back)
 
 Test(binary_tree, is_balanced_and_a_worker_sends_three_vectors_at_most)
 {
-    for (size_t k = 0; k < sizeof pieces / sizeof pieces[0]; k++)
+    for (size_t k = 0; k < countof(pieces); k++)
         for (int p = 2; p <= 40; p++) {
             struct shape *shape = shape_with("binary-tree", "chunks", pieces[k], p);
             const size_t n = 34, sent = (size_t)pieces[k];
@@ -257,7 +258,7 @@ Test(double_binary_tree, gives_each_worker_at_most_two_children)
 
 Test(double_binary_tree, takes_half_the_vector_through_each)
 {
-    for (size_t k = 0; k < sizeof pieces / sizeof pieces[0]; k++)
+    for (size_t k = 0; k < countof(pieces); k++)
         for (int p = 2; p <= 40; p++) {
             struct shape *shape = shape_with("double-binary-tree", "chunks", pieces[k], p);
             const size_t half = 34, sent = (size_t)pieces[k];
@@ -314,7 +315,7 @@ Test(binary_tree, in_post_order_keeps_subtrees_on_consecutive_ranks)
 
 Test(dual_root, is_two_trees_joined_at_their_roots)
 {
-    for (size_t k = 0; k < sizeof pieces / sizeof pieces[0]; k++)
+    for (size_t k = 0; k < countof(pieces); k++)
         for (int p = 2; p <= 40; p++) {
             struct shape *shape = shape_with("dual-root", "chunks", pieces[k], p);
             const int half = (p + 1) / 2;

@@ -1,12 +1,12 @@
 /* test_upgrade.c - a release's spec keeps its schedule. The expected numbers come from the releases' own code. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/spec_upgrade.h"
 #include "tests/algos/support_fingerprint.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 /* fingerprint_of() of each spec, compiled against e98d41f and against 81d4c50. */
 static const struct {
@@ -89,7 +89,7 @@ static void expect_fingerprint(enum spec_origin release, const char *stored, uin
 
 Test(upgrade, keeps_the_schedules_of_both_releases)
 {
-    for (size_t i = 0; i < LENGTH(released); i++) {
+    for (size_t i = 0; i < countof(released); i++) {
         expect_fingerprint(SPEC_OF_E98D41F, released[i].spec, released[i].of_e98d41f);
         expect_fingerprint(SPEC_OF_81D4C50, released[i].spec, released[i].of_81d4c50);
     }
@@ -119,7 +119,7 @@ Test(upgrade, can_be_undone_and_repeated)
          "synchronous:inner=[hierarchical:inter=[double-binary-tree:over=workers],intra=[multi-ring:over=workers,rings="
          "3]]"},
     };
-    for (size_t i = 0; i < LENGTH(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         expect_text(spec_upgrade, SPEC_OF_81D4C50, cases[i][0], cases[i][1]);
         expect_text(spec_upgrade, SPEC_OF_81D4C50, cases[i][1], cases[i][1]);
         expect_text(spec_downgrade, SPEC_OF_81D4C50, cases[i][1], cases[i][0]);
@@ -142,7 +142,7 @@ Test(upgrade, changes_only_auto_in_specs_of_0_5_0)
         {"auto:release=0.3.0", "auto:release=0.3.0"},
         {"gossip", "gossip"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         expect_text(spec_upgrade, SPEC_OF_0_5_0, cases[i][0], cases[i][1]);
         expect_text(spec_downgrade, SPEC_OF_0_5_0, cases[i][1], cases[i][0]);
     }
@@ -163,7 +163,7 @@ Test(upgrade, states_the_open_options_of_0_8_0)
         {"diloco", "diloco"},
         {"auto", "auto:release=0.8.0"},
     };
-    for (size_t i = 0; i < LENGTH(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         expect_text(spec_upgrade, SPEC_OF_0_8_0, cases[i][0], cases[i][1]);
         expect_text(spec_downgrade, SPEC_OF_0_8_0, cases[i][1], cases[i][0]);
     }
@@ -180,7 +180,7 @@ Test(upgrade, changes_only_auto_in_specs_of_0_3_0)
         {"auto:release=81d4c50", "auto:release=81d4c50"},
         {"recursive-halving-doubling", "recursive-halving-doubling"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         expect_text(spec_upgrade, SPEC_OF_0_3_0, cases[i][0], cases[i][1]);
         expect_text(spec_downgrade, SPEC_OF_0_3_0, cases[i][1], cases[i][0]);
     }
@@ -210,7 +210,7 @@ Test(upgrade, refuses_invalid_text_and_appends_nothing)
                                         "gossip:graph=rhd",
                                         "#0123456789abcdef"};
     struct text deep = {}, text = {};
-    for (size_t i = 0; i < LENGTH(cases); i++)
+    for (size_t i = 0; i < countof(cases); i++)
         cr_expect_eq(spec_upgrade(SPEC_OF_E98D41F, cases[i], &text), STATUS_USAGE, "%s", cases[i]);
     for (int i = 0; i < 200; i++)
         text_add(&deep, i < 100 ? "hier:inter=[" : i == 100 ? "rhd]" : "]");

@@ -1,5 +1,6 @@
 /* test_verify.c - the verifier accepts correct schedules and derives their traits. test_mutants.c has faulty ones. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -62,7 +63,7 @@ Test(verify, proves_the_catalogue_on_small_teams)
 Test(verify, proves_the_catalogue_at_bitset_word_boundaries)
 {
     const int sizes[] = {64, 65, 128, 129}; /* tests/run.sh verifies every count up to 130. */
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++)
+    for (size_t i = 0; i < countof(sizes); i++)
         expect_all_proved(sizes[i]);
 }
 
@@ -116,7 +117,7 @@ Test(verify, proves_hierarchies_in_hierarchies)
                                  "hierarchical:group=8,intra=[hierarchical:group=2,intra=ring,inter=rhd],inter=ring"};
     struct layout layout;
     cr_assert_eq(layout_flat(16, &layout), STATUS_OK);
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         struct shape *shape = shape_of(specs[i], &layout);
         cr_assert_not_null(shape, "%s", status_message());
         const struct verify_result result = result_of(shape);
@@ -147,7 +148,7 @@ Test(verify, proves_compositions_of_several_lanes)
         "hierarchical:group=6,intra=[hierarchical:group=2,intra=multi-ring,inter=all-pairs],inter=dbt",
         "hierarchical:group=2,inter=[hierarchical:group=3,intra=[dbt:chunks=1],inter=one-shot]",
     };
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         const struct verify_result result = flat_result(specs[i], 12);
         cr_expect(result.ok, "%s: %s", specs[i], result.reason);
     }
@@ -158,7 +159,7 @@ Test(verify, proves_compositions_of_several_lanes)
 Test(verify, reports_whether_the_result_depends_on_the_count)
 {
     const int sizes[] = {4, 6, 7, 8};
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         cr_expect(flat_result("rd", sizes[i]).equal_bits);
         cr_expect(flat_result("ring", sizes[i]).equal_bits);
         cr_expect_not(flat_result("ring", sizes[i]).same_order, "another order of additions in each chunk");
@@ -208,13 +209,13 @@ static void expect_traits_declared(const struct algorithm *algorithm)
             continue;
         const struct verify_result result = result_of(shape);
         cr_expect(result.ok, "%s, %d workers: %s", algorithm->name, p, result.reason);
-        for (size_t i = 0; i < sizeof signatures / sizeof signatures[0]; i++) {
+        for (size_t i = 0; i < countof(signatures); i++) {
             lacking |= has_trait(&result, signatures[i].trait) ? 0 : signatures[i].trait;
             undeclared |= shape->traits & signatures[i].trait ? 0 : signatures[i].trait;
         }
         shape_destroy(shape);
     }
-    for (size_t i = 0; i < sizeof signatures / sizeof signatures[0]; i++)
+    for (size_t i = 0; i < countof(signatures); i++)
         cr_expect(!(undeclared & signatures[i].trait) || (lacking & signatures[i].trait),
                   "%s has %s on all teams up to 16 but does not declare it", algorithm->name, signatures[i].name);
 }
@@ -330,7 +331,7 @@ static struct verify_result result_within(const char *text, int workers, size_t 
 Test(verify, proves_large_teams_by_sums)
 {
     const char *const specs[] = {"rd", "binomial", "naive", "rhd", "circulant"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = VERIFY_EXACT_WORKERS; p <= VERIFY_EXACT_WORKERS + 1; p++) {
             const struct verify_result result = result_within(specs[i], p, VERIFY_BYTES, STATUS_OK);
             cr_expect(result.ok, "%s, %d workers: %s", specs[i], p, result.reason);
@@ -365,7 +366,7 @@ Test(verify, detects_doubled_and_missing_contributions_by_sums)
         int workers;
         enum fault fault;
     } cases[] = {{VERIFY_EXACT_WORKERS, FAULT_DOUBLED}, {VERIFY_EXACT_WORKERS + 1, FAULT_MISSING}};
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         const struct shape shape = {
             .algorithm = &unfair, .workers = cases[i].workers, .chunks = 1, .rounds = 2, .lanes = 1};
         const struct verify_result result = result_of(&shape);
@@ -417,7 +418,7 @@ Test(verify, finds_one_wrong_weight_of_many)
     static const struct algorithm averages = {
         .name = "averages", .traits = TRAIT_INEXACT | TRAIT_MIXING, .emit = averages_emit};
     const int workers[] = {5, 2 * VERIFY_EXACT_WORKERS};
-    for (size_t i = 0; i < sizeof workers / sizeof workers[0]; i++) {
+    for (size_t i = 0; i < countof(workers); i++) {
         double taken = 0.5;
         const struct shape shape = {
             .algorithm = &averages, .workers = workers[i], .chunks = 1, .rounds = 1, .lanes = 1, .state = &taken};

@@ -1,5 +1,6 @@
 /* test_verify_method.c - every method in the catalogue passes the checks, and each check refuses a wrong method. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -73,7 +74,7 @@ Test(verify_method, variants_pass)
                                         "diloco:period=1",
                                         "double-buffered:inner=none",
                                         "double-buffered:predict=local"};
-    for (size_t i = 0; i < sizeof specs / sizeof *specs; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int workers = 1; workers <= 7; workers += 2)
             expect_passes(specs[i], workers);
 }
@@ -101,7 +102,7 @@ Test(verify_method, extreme_options_are_not_refused_at_the_start)
                                         "noloco:period=1,gamma=2",
                                         "noloco:period=3,gamma=0"};
     char text[100];
-    for (size_t i = 0; i < 9 * (sizeof specs / sizeof *specs); i++) {
+    for (size_t i = 0; i < 9 * countof(specs); i++) {
         (void)snprintf(text, sizeof text, "%s,rate=%s,momentum=%s", specs[i / 9], rates[i % 3], shares[i / 3 % 3]);
         plan_destroy(plan_of(text, 3));
     }
@@ -233,7 +234,7 @@ Test(verify_method, wrong_methods_are_refused_by_name)
     };
     static const int teams[] = {2, 3, 7, 16384};
     char expected[64];
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         defect = NO_DEFECT;
         OK(check(cases[i].step, 7, true));
         defect = cases[i].defect;
@@ -274,7 +275,7 @@ Test(explain_method, derives_acts_overlap_and_memory)
         {"diloco:period=12,fragments=2", "steps 6 to 10: like step 0\n"},
         {"relay-sum", "not the mean"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct method_plan *plan = plan_of(cases[i][0], 5);
         struct text text = {};
         OK(explain_method(plan, &text));

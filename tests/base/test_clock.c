@@ -1,5 +1,6 @@
 /* test_clock.c - monotonic time and deadlines. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "base/clock.h"
@@ -39,7 +40,7 @@ Test(deadline, passes)
 Test(deadline, never_passes_without_a_timeout)
 {
     const double never[] = {0, -1, (double)INFINITY, (double)NAN, 1e300};
-    for (size_t i = 0; i < sizeof never / sizeof never[0]; i++) {
+    for (size_t i = 0; i < countof(never); i++) {
         uint64_t deadline = deadline_after(never[i]);
         cr_expect_not(deadline_passed(deadline));
         cr_expect_eq(deadline_left_ns(deadline), UINT64_MAX);

@@ -1,5 +1,6 @@
 /* test_event_queue.c - events come out by time, then round, then in the order of their pushes. */
 #include <math.h>
+#include <stdcountof.h>
 
 #include "base/event_queue.h"
 #include "base/rng.h"
@@ -21,9 +22,9 @@ Test(event_queue, orders_by_time_then_round_then_push)
     } pushes[] = {{2, 0, 5}, {1, 7, 3}, {1, 2, 1}, {1, 7, 4}, {1, 2, 2}, {0.5, 9, 0}};
     struct event_queue queue = {};
     struct event event;
-    for (size_t i = 0; i < sizeof pushes / sizeof pushes[0]; i++)
+    for (size_t i = 0; i < countof(pushes); i++)
         EXPECT_OK(event_queue_push(&queue, pushes[i].time_s, pushes[i].round, 42, pushes[i].record));
-    for (uint32_t i = 0; i < sizeof pushes / sizeof pushes[0]; i++) {
+    for (uint32_t i = 0; i < countof(pushes); i++) {
         cr_assert(event_queue_pop(&queue, &event));
         cr_expect_eq(event.record, i);
         cr_expect_eq(event.kind, 42u);

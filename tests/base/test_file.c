@@ -3,6 +3,7 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -81,7 +82,7 @@ Test(file, a_byte_order_mark_at_the_start_is_dropped)
         const char *written, *read;
     } cases[] = {
         {"\xef\xbb\xbfkey", "key"}, {"\xef\xbb\xbf", ""}, {"\xef\xbb", "\xef\xbb"}, {"a\xef\xbb\xbf", "a\xef\xbb\xbf"}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         char *data = nullptr;
         size_t length = 0;
         EXPECT_OK(file_write_atomic("marked", cases[k].written, strlen(cases[k].written)));
@@ -96,7 +97,7 @@ Test(file, utf16_with_a_mark_becomes_utf8)
 {
     static const char orders[][10] = {{'\xff', '\xfe', 'a', 0, '\xac', 0x20, 0x3d, '\xd8', 0, '\xde'},
                                       {'\xfe', '\xff', 0, 'a', 0x20, '\xac', '\xd8', 0x3d, '\xde', 0}};
-    for (size_t k = 0; k < sizeof orders / sizeof orders[0]; k++) {
+    for (size_t k = 0; k < countof(orders); k++) {
         char *data = nullptr;
         size_t length = 0;
         EXPECT_OK(file_write_atomic("wide", orders[k], sizeof orders[k]));

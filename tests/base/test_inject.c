@@ -1,6 +1,7 @@
 /* test_inject.c - parsing and checking --inject, and its reproducible delays. */
 #include "base/inject.h"
 
+#include <stdcountof.h>
 #include <string.h>
 
 #include "tests/base/expect.h"
@@ -30,7 +31,7 @@ Test(inject, prints_a_canonical_form)
         {"die=1@2,die=0@5:stop", "die=1@2:kill,die=0@5:stop"},
         {"restart=500ms:10,join=3@40s,die=3@20s,die=1@30s", "die=3@20s,die=1@30s,join=3@40s,restart=0.5s:10"},
     };
-    for (size_t i = 0; i < sizeof same / sizeof *same; i++) {
+    for (size_t i = 0; i < countof(same); i++) {
         struct text text = {};
         struct inject inject = parsed(same[i][0]);
         inject_describe(&inject, &text);
@@ -79,7 +80,7 @@ Test(inject, rejects_invalid_entries)
         {"restart=3s:0", "TIME:STEPS"},
     };
     struct inject inject;
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+    for (size_t i = 0; i < countof(wrong); i++) {
         cr_expect_eq(inject_parse(wrong[i][0], &inject), STATUS_USAGE, "%s", wrong[i][0]);
         cr_expect(strstr(status_message(), wrong[i][1]) != nullptr, "%s: %s", wrong[i][0], status_message());
     }
@@ -101,7 +102,7 @@ Test(inject, refuses_too_many_entries)
 {
     static const char *const parts[][2] = {{"straggler=", ":2"}, {"die=", "@1"}, {"die=", "@1s"}, {"delay=", ""}};
     struct inject inject;
-    for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
+    for (size_t k = 0; k < countof(parts); k++) {
         struct text text = {};
         for (int i = 0; i <= INJECT_MOST; i++) {
             EXPECT_OK(inject_parse(text_string(&text), &inject));
@@ -120,7 +121,7 @@ Test(inject, refuses_entries_for_the_other_kind_of_run)
     } cases[] = {{"straggler=2:2,vary=1", true, true}, {"delay=1", true, false},  {"jitter=1", true, false},
                  {"bandwidth=1GB/s", true, false},     {"die=2@1", true, false},  {"die=2@1s,join=2@2s", false, true},
                  {"restart=1s:1", false, true},        {"die=3@1s", false, false}};
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         const struct inject inject = parsed(cases[i].text);
         cr_expect_eq(inject_check_real(&inject, 3) == STATUS_OK, cases[i].real, "%s", cases[i].text);
         cr_expect_eq(inject_check_simulated(&inject, 3) == STATUS_OK, cases[i].simulated, "%s", cases[i].text);

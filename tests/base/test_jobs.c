@@ -1,6 +1,7 @@
 /* test_jobs.c - forked jobs deliver their results in order and survive crashes. */
 #include <criterion/criterion.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -62,8 +63,8 @@ Test(jobs, come_in_order_from_any_number_of_processes)
 {
     const int processes[] = {1, 2, 3, 7};
     const size_t counts[] = {0, 1, 2, 5, MOST};
-    for (size_t i = 0; i < sizeof processes / sizeof processes[0]; i++)
-        for (size_t j = 0; j < sizeof counts / sizeof counts[0]; j++) {
+    for (size_t i = 0; i < countof(processes); i++)
+        for (size_t j = 0; j < countof(counts); j++) {
             struct outcome outcome = {.crash_every = 0};
             EXPECT_OK(run(&outcome, counts[j], processes[i]));
             cr_expect_eq(outcome.told, counts[j]);

@@ -1,6 +1,7 @@
 /* test_json.c - JSON output and its errors. */
 #include <locale.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -86,7 +87,7 @@ Test(json, a_name_may_have_any_bytes)
         const char *name, *wanted;
     } cases[] = {
         {"plain", "plain"}, {"w\303\266rt", "w\303\266rt"}, {"a\xff\n\303\266", "a\\xff\n\\xc3\\xb6"}, {"", ""}};
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         json_t *json = json_name(cases[i].name);
         cr_assert_not_null(json);
         cr_expect_str_eq(json_string_value(json), cases[i].wanted);

@@ -1,4 +1,5 @@
 /* test_memory.c - allocation, growth and arithmetic that cannot wrap. */
+#include <stdcountof.h>
 #include <stdint.h>
 #include <stdlib.h>
 
@@ -57,7 +58,7 @@ Test(memory, grow_leaves_everything_when_it_fails)
 Test(memory, pages_are_aligned_and_zero)
 {
     const size_t sizes[] = {0, 1, 4096, ((size_t)2 << 20) + 5};
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         void *pages = nullptr;
         EXPECT_OK(memory_pages(&pages, sizes[i]));
         cr_assert_not_null(pages);

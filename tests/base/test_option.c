@@ -1,6 +1,7 @@
 /* test_option.c - option parsing, error messages, help and canonical descriptions. */
 #include <math.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "base/option.h"
@@ -121,7 +122,7 @@ Test(option, errors_name_key_value_and_expected_type)
         {"check", "maybe", "check=maybe: it takes 0 or 1"},
         {"allreduce", "", "allreduce=: it takes an algorithm with its options"},
     };
-    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    for (size_t i = 0; i < countof(bad); i++) {
         EXPECT_FAIL(STATUS_USAGE, bad[i].says, option_set(&values, bad[i].key, bad[i].value));
         cr_expect_not(option_given(&values, bad[i].key));
     }

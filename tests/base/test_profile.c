@@ -1,6 +1,7 @@
 /* test_profile.c - parsing of profiles, and its error messages. */
 #include <float.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "base/formats/profile.h"
@@ -277,7 +278,7 @@ Test(profile, reports_a_missing_file)
 Test(profile, reads_the_shipped_files)
 {
     static const char *const names[] = {"p100-fp32.txt", "v100-fp32.txt"};
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         char path[512];
         struct profile profile;
         double forward_s;

@@ -1,5 +1,6 @@
 /* test_rng.c - Philox against its published values, and the distributions built on it. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "base/memory.h"
@@ -21,7 +22,7 @@ static const struct {
 
 Test(rng, philox_gives_the_published_answers)
 {
-    for (size_t i = 0; i < sizeof known_answers / sizeof known_answers[0]; i++) {
+    for (size_t i = 0; i < countof(known_answers); i++) {
         uint32_t out[4];
         rng_philox4x32(known_answers[i].counter, known_answers[i].key, out);
         for (int word = 0; word < 4; word++)
@@ -39,7 +40,7 @@ Test(rng, keys_differ_in_every_part)
     const uint64_t keys[] = {rng_key(1, "shuffle", 0, 0), rng_key(2, "shuffle", 0, 0), rng_key(1, "crop", 0, 0),
                              rng_key(1, "shuffle", 1, 0), rng_key(1, "shuffle", 0, 1), rng_key(1, "", 0, 0),
                              rng_key(0, "shuffle", 1, 0), rng_key(1, "shuffle", 1, 1)};
-    const size_t count = sizeof keys / sizeof keys[0];
+    const size_t count = countof(keys);
     for (size_t i = 0; i < count; i++)
         for (size_t j = 0; j < i; j++)
             cr_expect_neq(keys[i], keys[j], "%zu %zu", i, j);
@@ -86,7 +87,7 @@ Test(rng, filling_gives_the_bits_of_single_draws)
     enum { MOST = 1000003 };
     static float values[MOST + 1];
     const size_t counts[] = {0, 1, 63, 64, 65, MOST};
-    for (size_t k = 0; k < sizeof counts / sizeof counts[0]; k++) {
+    for (size_t k = 0; k < countof(counts); k++) {
         const uint64_t key = rng_key(k, "test", 0, 0);
         const double deviation = sqrt(2.0 / (double)(9 + k));
         size_t different = 0;
@@ -101,7 +102,7 @@ Test(rng, filling_gives_the_bits_of_single_draws)
 Test(rng, below_is_the_upper_half_of_a_product)
 {
     const uint64_t bounds[] = {1, 2, 3, 10, 1000003, UINT64_C(1) << 32, UINT64_C(1) << 63, UINT64_MAX};
-    for (size_t i = 0; i < sizeof bounds / sizeof bounds[0]; i++) {
+    for (size_t i = 0; i < countof(bounds); i++) {
         for (uint64_t counter = 0; counter < 2000; counter++) {
             uint64_t value = rng_below(5, counter, bounds[i]);
             long double fraction = (long double)rng_u64(5, counter) / 18446744073709551616.0L;

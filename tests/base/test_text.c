@@ -2,6 +2,7 @@
 #include <float.h>
 #include <locale.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -9,8 +10,6 @@
 #include "base/rng.h"
 #include "base/text.h"
 #include "tests/base/expect.h"
-
-#define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
 Test(text, zeroed_is_empty_and_valid)
 {
@@ -110,7 +109,7 @@ Test(text, seventeen_digits_come_back_bit_for_bit)
 static void use_comma_locale(void)
 {
     static const char *const names[] = {"de_DE.UTF-8", "de_DE.utf8", "de_DE", "fr_FR.UTF-8", "fr_FR.utf8"};
-    for (size_t i = 0; i < COUNT(names); i++)
+    for (size_t i = 0; i < countof(names); i++)
         if (setlocale(LC_ALL, names[i]) != nullptr && strcmp(localeconv()->decimal_point, ",") == 0)
             return;
     cr_skip_test("no locale with a decimal comma is installed");
@@ -142,7 +141,7 @@ Test(parse, real_takes_numbers)
         double value;
     } good[] = {{"0", 0},          {"-1.5", -1.5}, {"+2", 2}, {".5", 0.5}, {"1e-3", 1e-3}, {"inf", (double)INFINITY},
                 {"1e-320", 1e-320}};
-    for (size_t i = 0; i < COUNT(good); i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         double value = -99;
         EXPECT_OK(parse_real(good[i].string, &value));
         cr_expect(value == good[i].value, "%s", good[i].string);
@@ -154,7 +153,7 @@ Test(parse, real_refuses_the_rest)
     static const char *const bad[] = {"",    " 1",    "1 ",     "1x",  "0x10", "-0X1p3",
                                       "nan", "1e999", "-1e999", "1,5", "-",    "."};
     double value = -99;
-    for (size_t i = 0; i < COUNT(bad); i++)
+    for (size_t i = 0; i < countof(bad); i++)
         EXPECT_FAIL(STATUS_FORMAT, bad[i], parse_real(bad[i], &value));
     cr_expect_eq(value, -99);
 }
@@ -167,7 +166,7 @@ Test(parse, int_takes_whole_numbers_of_64_bits)
     EXPECT_OK(parse_int("+007", &value));
     cr_expect_eq(value, 7);
     static const char *const bad[] = {"", "-", "1.0", " 1", "1 ", "9223372036854775808", "0x1", "1e3"};
-    for (size_t i = 0; i < COUNT(bad); i++)
+    for (size_t i = 0; i < countof(bad); i++)
         EXPECT_FAIL(STATUS_FORMAT, bad[i], parse_int(bad[i], &value));
     cr_expect_eq(value, 7);
 }
@@ -186,7 +185,7 @@ Test(parse, size_takes_binary_suffixes)
                 {"1e3", 1000},
                 {"0.3K", 307},
                 {"18446744073709551615", SIZE_MAX}};
-    for (size_t i = 0; i < COUNT(good); i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         size_t value = 99;
         EXPECT_OK(parse_size(good[i].string, &value));
         cr_expect_eq(value, good[i].value, "%s", good[i].string);
@@ -195,7 +194,7 @@ Test(parse, size_takes_binary_suffixes)
         "",     "M",   "-1",  "1Mbit", "1 1M", "18446744073709551616", "17179869184G", "0.0003K",
         "1e30", "1.5", "1KK", "-.5K",  "0x10"};
     size_t value = 99;
-    for (size_t i = 0; i < COUNT(bad); i++)
+    for (size_t i = 0; i < countof(bad); i++)
         EXPECT_FAIL(STATUS_FORMAT, bad[i], parse_size(bad[i], &value));
     cr_expect_eq(value, 99);
 }
@@ -211,7 +210,7 @@ Test(parse, quantities_become_base_units)
                 {"0.1ns/B", "s/B", 0.1e-9}, {"4KiB", "B", 4096},
                 {"100MB", "B", 1e8},        {"350 images/s", "images/s", 350},
                 {"3.5", "", 3.5},           {"inf GB/s", "B/s", (double)INFINITY}};
-    for (size_t i = 0; i < COUNT(good); i++) {
+    for (size_t i = 0; i < countof(good); i++) {
         double value = -99;
         EXPECT_OK(parse_quantity(good[i].string, good[i].dimension, &value));
         cr_expect(value == good[i].value || fabs(value / good[i].value - 1) < 1e-15, "%s is %.17g", good[i].string,
@@ -230,24 +229,24 @@ Test(parse, quantities_become_base_units)
 Test(spelling, the_nearest_is_found)
 {
     static const char *const words[] = {"ring", "rhd", "binomial", "hierarchical", "double-buffered"};
-    cr_expect_str_eq(nearest_spelling("rnig", words, COUNT(words)), "ring");
-    cr_expect_str_eq(nearest_spelling("hierachical", words, COUNT(words)), "hierarchical");
-    cr_expect_str_eq(nearest_spelling("double_bufered", words, COUNT(words)), "double-buffered");
-    cr_expect_eq(nearest_spelling("ring", words, COUNT(words)), words[0]);
+    cr_expect_str_eq(nearest_spelling("rnig", words, countof(words)), "ring");
+    cr_expect_str_eq(nearest_spelling("hierachical", words, countof(words)), "hierarchical");
+    cr_expect_str_eq(nearest_spelling("double_bufered", words, countof(words)), "double-buffered");
+    cr_expect_eq(nearest_spelling("ring", words, countof(words)), words[0]);
 }
 
 Test(spelling, returns_null_when_no_word_is_near)
 {
     static const char *const words[] = {"ring", "rhd", "op"};
-    cr_expect_null(nearest_spelling("butterfly", words, COUNT(words)));
+    cr_expect_null(nearest_spelling("butterfly", words, countof(words)));
     cr_expect_null(nearest_spelling("all", (const char *[]){"avg"}, 1));
-    cr_expect_null(nearest_spelling("x", words, COUNT(words)));
-    cr_expect_null(nearest_spelling("", words, COUNT(words)));
+    cr_expect_null(nearest_spelling("x", words, countof(words)));
+    cr_expect_null(nearest_spelling("", words, countof(words)));
     cr_expect_null(nearest_spelling("ring", words, 0));
     char longest[200];
     memset(longest, 'r', sizeof longest - 1);
     longest[sizeof longest - 1] = '\0';
     const char *const long_word[] = {longest};
-    cr_expect_null(nearest_spelling(longest, words, COUNT(words)));
+    cr_expect_null(nearest_spelling(longest, words, countof(words)));
     cr_expect_null(nearest_spelling("ring", long_word, 1));
 }

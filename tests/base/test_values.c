@@ -1,6 +1,7 @@
 /* test_values.c - each spelling of a value reads as the plain one, and what is written reads back. */
 #include <ctype.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -14,8 +15,7 @@
 #include "base/units.h"
 #include "expect.h"
 
-#define COUNT(array) (sizeof(array) / sizeof(array)[0])
-#define PICK(array) (array)[below(COUNT(array))]
+#define PICK(array) (array)[below(countof(array))]
 enum { CASES = 2000 };
 
 static size_t below(size_t bound)
@@ -79,9 +79,9 @@ Test(units, times_and_rates_in_any_spelling)
                                         {"kbit", 125},   {"gigabyte/s", 1e9}, {"mibit/s", 131072}};
     static const struct unit letters[] = {{"Gbps", 125e6}, {"gbps", 125e6}, {"Gb/s", 125e6},    {"Mbps", 125e3},
                                           {"GB/s", 1e9},   {"GBps", 1e9},   {"MiB/s", 1048576}, {"B/s", 1}};
-    expect_units("s", times, COUNT(times), true);
-    expect_units("B/s", words, COUNT(words), true);
-    expect_units("B/s", letters, COUNT(letters), false);
+    expect_units("s", times, countof(times), true);
+    expect_units("B/s", words, countof(words), true);
+    expect_units("B/s", letters, countof(letters), false);
 }
 
 Test(units, sizes_in_any_spelling_and_back)
@@ -155,7 +155,7 @@ Test(names, options_store_the_plain_spelling)
     struct option_values values;
     cr_assert_eq(setenv("HOME", "/home/a", 1), 0); /* NOLINT(concurrency-mt-unsafe): one thread */
     EXPECT_OK(option_values_init(&values, table));
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         EXPECT_OK(option_set(&values, cases[i][0], cases[i][1]));
         cr_expect_str_eq(option_text(&values, cases[i][2]), cases[i][3]);
     }
@@ -168,11 +168,11 @@ Test(names, a_part_must_be_unique)
 {
     static const char *const names[] = {"a100-amp", "a100-tf32", "v100-fp32"};
     int index = 0;
-    EXPECT_OK(name_find_part("V100", names, COUNT(names), &index));
+    EXPECT_OK(name_find_part("V100", names, countof(names), &index));
     cr_expect_eq(index, 2);
-    EXPECT_OK(name_find_part("100", names, COUNT(names), &index));
+    EXPECT_OK(name_find_part("100", names, countof(names), &index));
     cr_expect_eq(index, -1);
-    EXPECT_FAIL(STATUS_USAGE, "a100-amp or a100-tf32", name_find_part("A100", names, COUNT(names), &index));
+    EXPECT_FAIL(STATUS_USAGE, "a100-amp or a100-tf32", name_find_part("A100", names, countof(names), &index));
 }
 
 Test(lists, counts_with_any_separators)
@@ -203,7 +203,7 @@ Test(lists, sizes_and_limits)
     size_t *sizes, count;
     int *counts;
     EXPECT_OK(list_sizes("1K 25 MB, 8..200:x4", &sizes, &count));
-    cr_expect(count == COUNT(wanted) && memcmp(sizes, wanted, sizeof wanted) == 0);
+    cr_expect(count == countof(wanted) && memcmp(sizes, wanted, sizeof wanted) == 0);
     free(sizes);
     EXPECT_FAIL(STATUS_USAGE, "limit of 65536", list_counts("1..2e9", INT32_MAX, &counts, &count));
     EXPECT_FAIL(STATUS_USAGE, "thousands marks", list_counts("1,024", 4096, &counts, &count));
@@ -273,7 +273,7 @@ Test(files, a_comma_without_evidence_is_ambiguous)
     const char *unit = nullptr;
     double value = 0;
     static const struct decimals tables[] = {{0}, {.separator = ','}, {.has_points = true, .has_commas = true}};
-    for (size_t i = 0; i < sizeof tables / sizeof *tables; i++)
+    for (size_t i = 0; i < countof(tables); i++)
         EXPECT_FAIL(STATUS_USAGE, "decimals or thousands",
                     cell_quantity(&tables[i], (struct magnitude){}, "1,500", &value, &unit));
 }

@@ -7,6 +7,7 @@
 #include <fcntl.h>
 #include <fnmatch.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
@@ -191,7 +192,7 @@ static int foreign_rank_of(long pid)
     program[length > 0 ? length : 0] = '\0';
     if (strcmp(program, CHORALE_PROGRAM) != 0)
         return -1;
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         const char *rank = variable_of(pid, names[i]);
         if (rank != nullptr)
             return (int)strtol(rank, nullptr, 10);
@@ -386,7 +387,7 @@ static void remove_outputs(void)
 void script_run_until(const char *script, const char *pattern, struct outcome *outcome)
 {
     static const char *const deadlines[] = {"3", "12", "48"};
-    enum { DEADLINES = sizeof deadlines / sizeof deadlines[0] };
+    enum { DEADLINES = countof(deadlines) };
     cr_assert_eq(system("ls >.inputs"), 0);
     for (int k = 0;; k++) {
         cr_assert_eq(setenv("DEADLINE", deadlines[k], 1), 0); /* NOLINT(concurrency-mt-unsafe): one thread */

@@ -1,6 +1,7 @@
 /* test_bench.c - results, traffic counts and output formats of `chorale bench` on real transports. */
 #include <criterion/hooks.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -136,7 +137,7 @@ static void expect_rows_of(const json_t *rows, const char *name, json_int_t work
             return;
         }
     }
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++)
+    for (size_t i = 0; i < countof(sizes); i++)
         expect_a_row(rows, name, workers, sizes[i]);
 }
 
@@ -166,7 +167,7 @@ static void expect_all_right(const char *transport)
         if (!is_exact_schedule(entry))
             continue;
         names++;
-        for (size_t i = 0; i < sizeof workers / sizeof workers[0]; i++)
+        for (size_t i = 0; i < countof(workers); i++)
             expect_rows_of(rows, string_of(entry, "name"), workers[i]);
     }
     cr_expect_gt(names, 0);
@@ -446,7 +447,7 @@ Test(bench, measures_the_requested_sizes)
         "bench -n 2 --sizes=8..100:x2 --iters=1 -w 0 --in-place=no --format=json",
         "bench -n2 --begin=8 --end 127 --iters 1 --warmup 0 --in-place no --format json",
     };
-    for (size_t w = 0; w < sizeof words / sizeof words[0]; w++) {
+    for (size_t w = 0; w < countof(words); w++) {
         json_t *rows = rows_of(words[w]);
         cr_expect_eq(json_array_size(rows), 4, "%s", words[w]);
         for (size_t i = 0; i < 4; i++)
@@ -680,8 +681,8 @@ Test(bench, csv_is_one_table_with_named_columns)
         size_t count = csv_fields(line, fields);
         if (width == 0) {
             width = count;
-            cr_assert_geq(count, sizeof columns / sizeof columns[0]);
-            for (size_t i = 0; i < sizeof columns / sizeof columns[0]; i++)
+            cr_assert_geq(count, countof(columns));
+            for (size_t i = 0; i < countof(columns); i++)
                 cr_expect_str_eq(fields[i], columns[i]);
             cr_expect_str_eq(fields[count - 3], "refused");
             continue;
@@ -856,7 +857,7 @@ Test(bench, handles_a_file_size_limit_on_shared_memory)
     /* The limits are in 512-byte blocks. One is too small for shm, the other only for the vectors. */
     static const char *const limits[][2] = {
         {"200", "(ulimit -f)"}, {"4000", "(ulimit -f)"}, {"48000", "transport shm"}};
-    for (size_t i = 0; i < sizeof limits / sizeof *limits; i++) {
+    for (size_t i = 0; i < countof(limits); i++) {
         char script[128];
         snprintf(script, sizeof script, "ulimit -f %s; exec \"$CHORALE\" bench -n 2 --sizes=32M --iters=2 --check",
                  limits[i][0]);

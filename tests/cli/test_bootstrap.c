@@ -1,6 +1,7 @@
 /* test_bootstrap.c - training gives bit-identical results under every installed launcher, and a worker's death ends the
  * job. Slurm is tested by tests/system/slurm.sh. */
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -42,7 +43,7 @@ static const struct launcher {
      "--master_port=$PORT -r 1 -t 1 --log_dir=logs --no_python \"$CHORALE\" \"$@\"; }",
      false},
 };
-enum { LAUNCHERS = sizeof launchers / sizeof *launchers };
+enum { LAUNCHERS = countof(launchers) };
 
 static const struct launcher *launcher_named(const char *name)
 {
@@ -84,7 +85,7 @@ static char *result_of(const char *folder)
     cr_assert(summary != nullptr, "%s: %s", path, error.text);
     json_t *kept = json_object();
     static const char *const keys[] = {"loss_first", "loss_last", "parameter_hash", "workers"};
-    for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
+    for (size_t i = 0; i < countof(keys); i++) {
         cr_assert(json_object_get(summary, keys[i]) != nullptr, "%s", keys[i]);
         json_object_set(kept, keys[i], json_object_get(summary, keys[i]));
     }
@@ -399,7 +400,7 @@ Test(bootstrap, rejects_incomplete_launcher_variables)
         {"RANK=0 WORLD_SIZE=2 MASTER_ADDR=localhost MASTER_PORT=1 CHORALE_PORT=65536", "CHORALE_PORT=65536"},
         {"RANK=2 WORLD_SIZE=2 MASTER_ADDR=localhost MASTER_PORT=4711", "RANK=2"},
     };
-    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
+    for (size_t i = 0; i < countof(invalid); i++) {
         refused(invalid[i][0], TRAIN "--steps=1", invalid[i][1]);
         refused(invalid[i][0], "bench -n 2 --allreduce=ring --sizes=8..8", invalid[i][1]);
     }
@@ -509,7 +510,7 @@ Test(bootstrap, names_an_option_that_differs_between_workers)
                   {"--segment=64K", "--segment is (default) on rank 0 but 65536 on rank 1"},
                   {"--window=2", "--window is (default) on rank 0 but 2 on rank 1"},
                   {"--nodes=1+2", "--nodes is (default) on rank 0 but 1+2 on rank 1"}};
-    for (size_t k = 0; k < sizeof unlike / sizeof *unlike; k++) {
+    for (size_t k = 0; k < countof(unlike); k++) {
         struct outcome outcome;
         char script[SCRIPT_BYTES];
         snprintf(script, sizeof script,

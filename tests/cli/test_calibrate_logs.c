@@ -1,6 +1,7 @@
 /* test_calibrate_logs.c - chorale calibrate keeps runs apart, refuses misfits, and marks what no log has measured. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -224,7 +225,7 @@ static void read_published(const char *part, struct published *published)
     cr_assert_not_null(file);
     published->count = 0;
     while (fgets(line, sizeof line, file) != nullptr) {
-        cr_assert_lt(published->count, sizeof published->row / sizeof published->row[0]);
+        cr_assert_lt(published->count, countof(published->row));
         const size_t k = published->count;
         const int fields =
             sscanf(line, "%31[^,],%*[^,],%d,%d,%lf,%lf,%lf", name, &published->row[k].nodes, &published->row[k].workers,

@@ -1,5 +1,6 @@
 /* test_catalogue.c - every entry of `chorale list` works with verify, sim and explain, and their JSON is complete. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -124,7 +125,7 @@ Test(catalogue, contains_the_standard_algorithms)
         {"gossip", "method", false},
     };
     json_t *list = catalogue();
-    for (size_t i = 0; i < sizeof expected / sizeof expected[0]; i++) {
+    for (size_t i = 0; i < countof(expected); i++) {
         const json_t *entry = entry_of(list, expected[i].name);
         cr_assert_not_null(entry, "%s", expected[i].name);
         cr_expect_str_eq(string_of(entry, "kind"), expected[i].kind);
@@ -183,7 +184,7 @@ Test(catalogue, prints_canonical_spellings)
         {"--canonical=double-buffered:inner=[hierarchical:intra=ring,inter=rhd]",
          "double-buffered:inner=[hierarchical:inter=recursive-halving-doubling]\n"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct outcome outcome;
         char words[200];
         (void)snprintf(words, sizeof words, "list %s", cases[i].words);
@@ -230,7 +231,7 @@ Test(catalogue, lists_presets_apart_from_algorithms)
     }
     cr_expect_not_null(entry_of(presets, "two-dimensional"));
     json_decref(document);
-    for (size_t i = 0; i < sizeof chainermn / sizeof chainermn[0]; i++) {
+    for (size_t i = 0; i < countof(chainermn); i++) {
         struct outcome outcome;
         char words[100];
         (void)snprintf(words, sizeof words, "list --canonical=chainermn_%s", chainermn[i]);
@@ -250,7 +251,7 @@ Test(catalogue, externals_are_refused_with_the_reason_and_not_in_all)
                                            "verify --allreduce=db:inner=nccl -n 3",
                                            "bench --allreduce=db:inner=mpi -n 2 -e 8",
                                            "sim train --allreduce=mpi --platform=" PLATFORM " --profile=" PROFILE};
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         struct outcome outcome;
         program_run(commands[i], &outcome);
         cr_expect_eq(outcome.exit_code, 2, "%s", commands[i]);
@@ -267,7 +268,7 @@ Test(catalogue, reads_and_hashes_files_named_in_specs)
         "sim train --allreduce=db:inner=[auto:costs=costs.csv] --platform=" PLATFORM " --profile=" PROFILE,
         "list --identity=auto:costs=costs.csv"};
     struct outcome outcome;
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         program_run(commands[i], &outcome);
         cr_expect_eq(outcome.exit_code, 1, "%s", commands[i]);
         cr_expect(contains(outcome.err, "costs: open costs.csv: No such file"), "%s: %s", commands[i], outcome.err);
@@ -277,7 +278,7 @@ Test(catalogue, reads_and_hashes_files_named_in_specs)
     cr_assert_not_null(file);
     cr_expect_gt(fputs("allreduce,workers,bytes,time_us\nnaive,4,8,1\n", file), 0);
     cr_expect_eq(fclose(file), 0);
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         program_run(commands[i], &outcome);
         cr_expect_eq(outcome.exit_code, 0, "%s: %s", commands[i], outcome.err);
         outcome_release(&outcome);
@@ -310,7 +311,7 @@ Test(catalogue, every_exact_schedule_is_proved_for_1_to_8_workers)
         cr_expect_eq(integer_of(result, "workers"), (json_int_t)(index % 8 + 1));
         cr_expect(ok != refused, "%s on %lld workers", name, integer_of(result, "workers"));
         cr_expect_eq(json_is_string(json_object_get(result, "reason")), refused, "%s", name);
-        for (size_t i = 0; i < sizeof signature / sizeof signature[0]; i++)
+        for (size_t i = 0; i < countof(signature); i++)
             cr_expect_eq(json_is_boolean(json_object_get(result, signature[i])), ok, "%s: %s", name, signature[i]);
         proved += ok;
     }

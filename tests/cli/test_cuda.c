@@ -1,5 +1,6 @@
 /* test_cuda.c - runs `chorale --device=cuda`. Tests its errors without a GPU, and whole runs on the fake device
  * (tests/nn/cuda/fake/fake.h). */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -167,7 +168,7 @@ Test(cuda, nccl_reduces_f16_and_bf16)
     skip_without_nccl();
     cr_assert_eq(setenv("CHORALE_FAKE", "gpus=3", 1), 0);
     static const char *const words[] = {"--dtype=f16", "--dtype=bf16 --op=avg", "--dtype=f16 --op=max"};
-    for (size_t k = 0; k < sizeof words / sizeof words[0]; k++) {
+    for (size_t k = 0; k < countof(words); k++) {
         struct text all = {};
         struct outcome outcome;
         text_addf(&all, "bench --device=cuda -n 3 --allreduce=nccl --sizes=64..64K:x1024 --iters=1 -w 0 --check %s",
@@ -189,7 +190,7 @@ Test(cuda, identifies_gpus_by_uuid)
                  {"first=1", ":0", "\"workers_per_card\":2"},
                  {"gpus=2", "", "\"workers_per_card\":1"}};
     use_modules("/fake");
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         struct text script = {};
         struct outcome outcome;
         text_addf(&script,
@@ -328,7 +329,7 @@ Test(cuda, the_deadline_ends_a_stuck_nccl_call)
                  {4, bench, "*nccl: finalisation not done within*"}};
     use_modules("/fake");
     skip_without_nccl();
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         struct text script = {};
         struct outcome outcome;
         text_addf(&script,

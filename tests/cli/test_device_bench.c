@@ -1,6 +1,7 @@
 /* test_device_bench.c - runs `chorale bench --device=cuda` without a GPU. The toy device (tests/nn/toy) has no IPC;
  * the fake device (tests/nn/cuda/fake) has. Tests of modules that were not built are skipped. */
 #include <jansson.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -84,7 +85,7 @@ Test(device_bench, runs_nccl_and_ring_together)
     static const char *const types[] = {"f32 --op=avg", "f64 --op=max", "i32 --op=min", "i64 --op=sum"};
     if (!use_nccl("gpus=3"))
         cr_skip_test("NCCL's module is not built");
-    for (size_t k = 0; k < sizeof types / sizeof types[0]; k++) {
+    for (size_t k = 0; k < countof(types); k++) {
         char words[256];
         json_t *row = nullptr;
         size_t i = 0;

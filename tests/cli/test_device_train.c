@@ -2,6 +2,7 @@
  * lazy, randomly interleaved queues. Results must therefore be bit-identical to --device=cpu. */
 #include <inttypes.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -61,7 +62,7 @@ static void expect_same(const json_t *host, const json_t *device, const char *wo
     static const char *const keys[] = {"parameter_hash",      "state_hash",      "loss_first",   "loss_last", "top1",
                                        "test_loss",           "top1_of_workers", "consensus",    "steps",     "epochs",
                                        "bytes_sent_per_step", "allreduce",       "test_loss_ema"};
-    for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++) {
+    for (size_t k = 0; k < countof(keys); k++) {
         const json_t *wanted = json_object_get(host, keys[k]), *found = json_object_get(device, keys[k]);
         char *text = json_dumps(found, JSON_ENCODE_ANY), *right = json_dumps(wanted, JSON_ENCODE_ANY);
         cr_expect(json_equal(wanted, found), "%s: %s is %s, on the host %s", words, keys[k], text, right);
@@ -212,7 +213,7 @@ Test(device, the_cuda_backend_updates_like_the_host)
         "--allreduce=ring -n 2 --steps=4 --optimizer=nesterov --norm-weight-decay=0.1 --bias-weight-decay=0.2"};
     if (!use("fake"))
         cr_skip_test("the fake device was not built: no CUDA toolkit");
-    for (size_t k = 0; k < sizeof words / sizeof words[0]; k++) {
+    for (size_t k = 0; k < countof(words); k++) {
         json_t *host = summary_of(words[k], ""), *card = summary_of(words[k], FAKE " --precision=f32");
         NEAR(card, host, "loss_first", 1e-5);
         NEAR(card, host, "loss_last", 1e-4);
@@ -260,7 +261,7 @@ Test(device, all_workers_skip_a_step_that_overflows_on_one)
     static const char *const methods[] = {"--allreduce=ring -n 3 --steps=2", "--allreduce=gossip -n 3 --steps=2",
                                           "--allreduce=double-buffered -n 3 --steps=2"};
     toy("limit=256");
-    for (size_t k = 0; k < sizeof methods / sizeof methods[0]; k++) {
+    for (size_t k = 0; k < countof(methods); k++) {
         json_t *still = summary_of(methods[k], " --lr=0 --bucket=tensor --eval=never");
         json_t *skipping = summary_of(methods[k], HALF " --weight-decay=0.1");
         cr_expect(same_field(still, skipping, "parameter_hash"), "%s", methods[k]);

@@ -1,4 +1,5 @@
 /* test_doctor.c - chorale doctor on healthy and broken hosts. */
+#include <stdcountof.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -97,7 +98,7 @@ Test(doctor, reports_every_check)
                                            {"network", "launcher"}, {"transport", "shm"},   {"transport", "verbs"}};
     json_t *document = doctor("exec \"$CHORALE\" doctor --json", 0);
     check_document(document);
-    for (size_t i = 0; i < sizeof lines / sizeof lines[0]; i++)
+    for (size_t i = 0; i < countof(lines); i++)
         (void)finding_of(document, lines[i][0], lines[i][1]);
     expect_finding(document, "transport", "tcp", "ok", "two workers exchanged vectors of 1 MiB");
     json_decref(document);

@@ -1,4 +1,5 @@
 /* test_export.c - `chorale export` and msccl:file= from the command line, and bitwise equality after a round trip. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -145,7 +146,7 @@ Test(export, simgrid_agrees_with_our_simulator)
     program_write("hosts", "n0\nn1\nn2\nn3\nn4\nn5\nn6\nn7\nn8\nn9\nn10\nn11\nn12\nn13\nn14\nn15\n");
     program_write("star.txt", "platform star\nnode workers=1\nlink intra latency=2us bandwidth=1GB/s\n"
                               "link inter latency=2us bandwidth=1GB/s\nreduce cost=0.25ns/B\n");
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+    for (size_t i = 0; i < countof(names); i++)
         for (int p = 2; p <= 16; p *= 2) {
             const double theirs = simgrid_seconds(names[i], p), ours = our_seconds(names[i], p);
             cr_expect_float_eq(theirs / ours, 1, 2e-4, "%s on %d workers: SimGrid %g s, we %g s", names[i], p, theirs,
@@ -277,7 +278,7 @@ Test(export, round_trip_preserves_all_bits)
     size_t algorithms = 0;
     const struct algorithm *const *list = catalogue_algorithms(&algorithms);
     for (size_t a = 0; a < algorithms; a++)
-        for (size_t s = 0; algorithm_in_all(list[a]) && s < sizeof sizes / sizeof *sizes; s++) {
+        for (size_t s = 0; algorithm_in_all(list[a]) && s < countof(sizes); s++) {
             expect_equal_bits(list[a]->name, sizes[s], 10007);
             expect_equal_bits(list[a]->name, sizes[s], (size_t)sizes[s] - 1);
         }

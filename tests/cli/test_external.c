@@ -1,4 +1,5 @@
 /* test_external.c - --allreduce=mpi under mpiexec, and the MPI_Allreduce interposer under mpi_program.c. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -154,7 +155,7 @@ static void interposer_matches_mpi(const char *mpi)
     if (!has_interposer(mpi))
         cr_skip_test("mpiexec.%s or its interposer is not installed", mpi);
     need_shared_memory(4);
-    for (size_t i = 0; i < sizeof runs / sizeof *runs; i++) {
+    for (size_t i = 0; i < countof(runs); i++) {
         if (!sampled_under(mpi, i))
             continue;
         struct outcome outcome;
@@ -210,7 +211,7 @@ static void interposer_rejects_bad_settings(const char *mpi)
         {"CHORALE_ALLREDUCE=ring CHORALE_TRANSPORT=pigeons", "CHORALE_TRANSPORT: unknown transport pigeons"}};
     if (!has_interposer(mpi))
         cr_skip_test("mpiexec.%s or its interposer is not installed", mpi);
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         if (!sampled_under(mpi, i))
             continue;
         struct outcome outcome;

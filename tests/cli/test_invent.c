@@ -1,5 +1,6 @@
 /* test_invent.c - `chorale invent`, and its files in the other commands. */
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/file.h"
@@ -164,7 +165,7 @@ Test(invent, refuses_damaged_files)
         {HEAD "0 1 0\n0 2 0\n0 0 1\n0 0 2\n0 1 2\n", "a:7: the sum of chunk 0 would be wrong"},
         {HEAD "0 1 3\n", "a:3: expected a chunk below 1"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         program_write("a", cases[i][0]);
         REFUSED("explain --allreduce=trees:file=a -n 3", 1, cases[i][1]);
     }

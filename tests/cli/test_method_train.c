@@ -1,4 +1,5 @@
 /* test_method_train.c - runs `chorale train` with every method: checkpoints, the toy device and replay. */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "nn/train/evaluate.h"
@@ -32,7 +33,7 @@ static json_t *train(const char *base, const char *more)
 static void expect_same(const json_t *wanted, json_t *found, const char *base, const char *what)
 {
     static const char *const keys[] = {"parameter_hash", "state_hash", "loss_last", "bytes_sent_per_step"};
-    for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)
+    for (size_t k = 0; k < countof(keys); k++)
         cr_expect(json_equal(json_object_get(wanted, keys[k]), json_object_get(found, keys[k])), "%s: %s changes %s",
                   base, what, keys[k]);
     json_decref(found);
@@ -62,8 +63,7 @@ static void check_variant(const struct variant *variant, size_t k)
     const int usual = strstr(variant->spec, "inner=") != nullptr && strstr(variant->spec, "gossip") == nullptr ? 2 : 3;
     char base[400];
     (void)snprintf(base, sizeof base, SMALL " --allreduce=%s -n %d --optimizer=%s", variant->spec,
-                   k < sizeof first / sizeof first[0] ? first[k] : usual,
-                   k % 2 == 1 && !variant->method->needs_sgd ? "adamw" : "sgd");
+                   k < countof(first) ? first[k] : usual, k % 2 == 1 && !variant->method->needs_sgd ? "adamw" : "sgd");
     json_t *whole = train(base, "--steps=10 --bucket=100K");
     if (sampled(k, 0, 2))
         expect_same(whole, train_with_interruptions(base, k), base, "resuming");
@@ -94,7 +94,7 @@ Test(methods, can_be_replayed)
     static const char *const specs[] = {"quasi-global", "local:period=2,momentum=mean", "sgp:order=overlapped"};
     program_write("profile",
                   "model tiny parameters=1000\ndevice emulated\nstep fixed=1us per_image=0ms backward=0.5\n");
-    for (size_t k = 0; k < sizeof specs / sizeof specs[0]; k++) {
+    for (size_t k = 0; k < countof(specs); k++) {
         char spec[100];
         (void)snprintf(spec, sizeof spec, "--allreduce=%s", specs[k]);
         json_t *summary = train("train -n 2 --steps=12 --device=replay:profile", spec);
@@ -161,7 +161,7 @@ Test(methods, report_no_distance_between_equal_models)
 Test(methods, report_a_run_that_is_shorter_than_a_round)
 {
     static const char *const cases[][2] = {{"diloco:period=3", "first round of 3 steps"}, {"diloco:period=2", nullptr}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         char words[256];
         struct outcome run;
         (void)snprintf(words, sizeof words, SMALL " -n 2 --steps=2 --allreduce=%s", cases[k][0]);

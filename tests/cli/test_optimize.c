@@ -1,5 +1,6 @@
 /* test_optimize.c - AdamW, gradient accumulation and the moving average, in whole training runs. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "nn/train/files/checkpoint.h"
@@ -147,7 +148,7 @@ Test(optimize, a_moving_average_without_memory_is_the_mean_of_the_workers)
 Test(optimize, resuming_changes_no_bit)
 {
     static const char *const methods[] = {"double-buffered", "gossip", "diloco:period=2"};
-    for (size_t k = 0; k < sizeof methods / sizeof *methods; k++) {
+    for (size_t k = 0; k < countof(methods); k++) {
         char words[128], saved[160];
         (void)snprintf(words, sizeof words, "--allreduce=%s" ALL_THREE, methods[k]);
         (void)snprintf(saved, sizeof saved, "%s --out=run%zu", words, k);

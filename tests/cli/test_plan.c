@@ -1,6 +1,7 @@
 /* test_plan.c - from a benchmark's times to a platform, predictions of NCCL, and chorale plan. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -136,7 +137,7 @@ Test(plan, the_winner_is_what_sim_train_confirms)
     json_object_foreach(again, key, row)
         cr_expect(strcmp(key, "wall_s") == 0 || json_equal(row, json_object_get(best, key)), "%s", key);
     json_decref(again);
-    for (size_t b = 0; b < sizeof buckets / sizeof *buckets; b++) {
+    for (size_t b = 0; b < countof(buckets); b++) {
         (void)snprintf(words, sizeof words, "sim train --allreduce=ring,rhd,dbt,hierarchical,rd --bucket=%s %s",
                        buckets[b], setting);
         again = program_json(words);
@@ -196,7 +197,7 @@ Test(plan, names_the_limit)
                                            {"--parameters=1M --step=2s", "nothing"}};
     program_write("mine.txt", "platform mine\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\n"
                               "link inter latency=30us bandwidth=1.18GB/s\nreduce cost=0.2ns/B\n");
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         char words[200];
         (void)snprintf(words, sizeof words, "plan -n 5 --platform=mine.txt --json %s", cases[i][0]);
         json_t *plan = program_json(words);

@@ -1,5 +1,6 @@
 /* test_recipe.c - black-box tests of `chorale train --recipe=FILE`. */
 #include <jansson.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -105,7 +106,7 @@ Test(recipe, may_come_from_a_pipe)
                                        "--recipe=/dev/fd/7 7< <(cat recipe)", "--recipe=<(cat recipe)"};
     static const char text[] = SMALL "steps=1\nlr=0.5\n";
     EXPECT_OK(file_write_atomic("recipe", text, strlen(text)));
-    for (size_t k = 0; k < 2 * sizeof ways / sizeof ways[0]; k++) {
+    for (size_t k = 0; k < 2 * countof(ways); k++) {
         char command[1024];
         (void)snprintf(command, sizeof command, "exec bash -c \"rm -rf run; '%s' train -n %d %s\" >out",
                        CHORALE_PROGRAM, (int)(k % 2) + 1, ways[k / 2]);

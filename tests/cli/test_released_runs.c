@@ -1,6 +1,7 @@
 /* test_released_runs.c - run folders that the releases wrote (tests/stored/RUNS.md), and files of a newer version. */
 #include <math.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -141,7 +142,7 @@ Test(released_runs, runs_of_e98d41f_continue_as_in_that_release)
                                                {"top-k", "one-shot", true},
                                                {"rhd", FAR, false}};
     unpack("e98d41f");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 1);
     /* Each step of this gossip sends one model, and the release's log has no running total. */
     json_t *summary = output_of(shell(0, "cat gossip-nodes/summary.json"));
@@ -155,7 +156,7 @@ Test(released_runs, runs_of_81d4c50_continue_as_in_that_release)
     static const struct released_run runs[] = {
         {"rhd", FAR, false}, {"diloco", "diloco:inner=[" FAR "],period=2", false}, {"sgp", "sgp", true}};
     unpack("81d4c50");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 2);
 }
 
@@ -166,7 +167,7 @@ Test(released_runs, runs_of_0_3_0_continue_as_in_that_release)
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
                                                {"auto", "auto:release=0.3.0", false}};
     unpack("0.3.0");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 3);
 }
 
@@ -178,7 +179,7 @@ Test(released_runs, runs_of_0_4_0_continue_as_in_that_release)
                                                {"auto", "auto:release=0.5.0", false},
                                                {"trees", "trees:file=slow.trees", false}};
     unpack("0.4.0");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 4);
     cr_assert_eq(setenv("CHORALE_PLATFORM", "platform-unequal.txt", 1), 0);
     expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
@@ -197,7 +198,7 @@ Test(released_runs, runs_of_0_5_0_continue_as_in_that_release)
                                                {"local-bf16", "local:period=2", false},
                                                {"gossip-f16", "gossip", false}};
     unpack("0.5.0");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 4);
     cr_assert_eq(setenv("CHORALE_PLATFORM", "platform-unequal.txt", 1), 0);
     expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
@@ -215,7 +216,7 @@ Test(released_runs, runs_of_0_6_0_continue_as_in_that_release)
                                                {"double-buffered", "double-buffered:predict=none", false}};
     unpack("0.6.0");
     drop(shell(0, "head -n 1 rhd/checkpoint-000000003 | grep -q '^chorale checkpoint 6,'"));
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 4);
     cr_assert_eq(setenv("CHORALE_PLATFORM", "platform-unequal.txt", 1), 0);
     expect_resumes(&(struct released_run){"sites", "hierarchical", false}, 4);
@@ -365,7 +366,7 @@ static void expect_headers_read_whole(const char *release)
 {
     static const char *const files[] = {"rhd/checkpoint-000000003", "sgp/checkpoint-000000003", "diloco/final-model"};
     unpack(release);
-    for (size_t k = 0; k < sizeof files / sizeof *files; k++)
+    for (size_t k = 0; k < countof(files); k++)
         expect_header_read_whole(files[k]);
 }
 
@@ -376,7 +377,7 @@ Test(released_runs, runs_of_0_7_0_are_read_whole_and_continue_as_in_that_release
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
                                                {"double-buffered", "double-buffered:predict=none", false}};
     expect_headers_read_whole("0.7.0");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 4);
 }
 
@@ -392,7 +393,7 @@ Test(released_runs, runs_of_0_8_0_are_read_whole_and_continue_as_in_that_release
     unpack("0.8.0");
     expect_header_read_whole("rhd/checkpoint-000000003");
     expect_header_read_whole("diloco/final-model");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 4);
 }
 
@@ -420,7 +421,7 @@ Test(released_runs, the_platforms_profile_schedule_and_weights_of_0_8_0_are_read
 {
     static const char *const names[] = {"allreduce", "train", "added", "invented", "unequal"};
     expect_weights_read_whole("0.8.0");
-    for (size_t k = 0; k < sizeof names / sizeof *names; k++)
+    for (size_t k = 0; k < countof(names); k++)
         expect_output_holds(shell(0, "\"$CHORALE\" $(cat %s.options)", names[k]), shell(0, "cat %s.json", names[k]),
                             names[k]);
 }
@@ -436,7 +437,7 @@ Test(released_runs, runs_of_0_9_0_are_read_whole_and_continue_as_in_that_release
     drop(shell(0, "head -n 1 rhd/checkpoint-000000003 | grep -q '^chorale checkpoint 7,'"));
     expect_header_read_whole("rhd/checkpoint-000000003");
     expect_header_read_whole("sgp/checkpoint-000000003");
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++)
+    for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 5);
     expect_resumes_after(&(struct released_run){"diloco", "diloco", false}, 5, 55);
 }
@@ -619,7 +620,7 @@ Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)
     static const char *const ways[] = {"--out=rhd --resume", "--resume=rhd/checkpoint-000000003",
                                        "--out=other --resume=rhd", "--out=rhd"};
     unpack("81d4c50");
-    for (size_t k = 0; k < sizeof ways / sizeof *ways; k++) {
+    for (size_t k = 0; k < countof(ways); k++) {
         char message[128];
         const char *file = files[k % 3];
         (void)snprintf(message, sizeof message, "rhd/%s: written by a newer chorale (version 10,", file);

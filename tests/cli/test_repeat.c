@@ -1,4 +1,5 @@
 /* test_repeat.c - `chorale train --meetings`: real workers must reach the results of the simulated run. */
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "algos/gathering.h"
@@ -56,7 +57,7 @@ static void expect_repeated(const json_t *simulated, const char *run, const char
     static const char *const keys[] = {"parameter_hash",    "state_hash", "top1_of_workers", "test_loss",
                                        "test_loss_average", "consensus",  "bytes_sent"};
     json_t *real = train(run, more);
-    for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)
+    for (size_t k = 0; k < countof(keys); k++)
         cr_expect(agree(simulated, real, keys[k]), "%s %s: %s differs", run, more, keys[k]);
     cr_expect_float_eq(number_of(real, "loss_last"), number_of(simulated, "loss_last"), 1e-9, "%s", run);
     cr_expect_eq(strlen(string_of(real, "meetings_hash")), 16);

@@ -1,6 +1,7 @@
 /* test_replicas.c - chorale train --platform. Real processes are the oracle of its bits, and closed forms of its times. */
 #include <math.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "tests/cli/support_program.h"
@@ -73,7 +74,7 @@ static void compare_logs(const char *options, bool exact)
     cr_assert(json_array_size(real) == 10 && json_array_size(one) == 10);
     for (size_t step = 0; step < 10; step++) {
         const json_t *a = json_array_get(real, step), *b = json_array_get(one, step);
-        for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)
+        for (size_t k = 0; k < countof(keys); k++)
             cr_expect(json_object_get(a, keys[k]) == nullptr ? json_object_get(b, keys[k]) == nullptr
                                                              : same(a, b, keys[k]),
                       "%s: %s in step %zu", options, keys[k], step);
@@ -98,7 +99,7 @@ static void compare(const char *options)
     json_t *real = run(SMALL "%s --threads=1 --eval=3 --out=real --checkpoint=never", options);
     json_t *one = run("%s%s --threads=1 --eval=3 --out=one --platform=ideal", command_for(options), options);
     json_t *two = run("%s%s --threads=2 --eval=end --out=two --platform=slow,ideal", command_for(options), options);
-    for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)
+    for (size_t k = 0; k < countof(keys); k++)
         cr_expect(same(real, one, keys[k]) && same(real, two, keys[k]), "%s: %s", options, keys[k]);
     compare_logs(options, json_is_true(json_object_get(real, "exact")));
     expect_output("rm -r real one two", "");
@@ -131,7 +132,7 @@ static int compare_formats(const char *prefix, const char *name, int workers)
 {
     static const char *const formats[] = {"f32 --bucket=20K", "f16 --bucket=all", "top-k --bucket=100K"};
     int compared = 0;
-    for (size_t f = 0; f < sizeof formats / sizeof formats[0]; f++) {
+    for (size_t f = 0; f < countof(formats); f++) {
         char options[400], words[1024];
         struct outcome outcome;
         (void)snprintf(options, sizeof options, "-n %d --nodes=1x%d --segment=64K --allreduce=%s%s --wire=%s", workers,
@@ -322,7 +323,7 @@ Test(replicas, refuse_what_cannot_work)
                                              {"--allreduce=ad-psgd", "once for each platform"},
                                              {"--allreduce=hierarchical", "--nodes=8x1"},
                                              {"--add-times=.", "finished run"}};
-    for (size_t k = 0; k < sizeof options / sizeof options[0]; k++) {
+    for (size_t k = 0; k < countof(options); k++) {
         char words[512];
         (void)snprintf(words, sizeof words, TIMED "-n 8 --platform=ideal,fdr-4gpu %s", options[k][0]);
         REFUSED(words, 2, options[k][1]);

@@ -3,6 +3,7 @@
 #include <math.h>
 #include <signal.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -135,7 +136,7 @@ static void expect_same_lines(const char *one, const char *two, int steps)
         cr_assert(row != nullptr && other != nullptr, "%s", line[1]);
         cr_expect_eq(integer_of(other, "step"), lines, "%s: line %d is of step %lld", two, lines,
                      (long long)integer_of(other, "step"));
-        for (size_t k = 0; k < sizeof keys / sizeof *keys; k++) {
+        for (size_t k = 0; k < countof(keys); k++) {
             json_t *a = json_object_get(row, keys[k]), *b = json_object_get(other, keys[k]);
             cr_expect(a == b || json_equal(a, b), "%s, step %d: %s", two, lines, keys[k]);
         }
@@ -155,7 +156,7 @@ static void expect_same(const char *one, const char *two, int steps, int workers
                                        "top5",           "top1_average", "test_loss",
                                        "consensus",      "steps",        "bytes_sent_per_step"};
     json_t *ours = summary_of(one), *theirs = summary_of(two);
-    for (size_t k = 0; k < sizeof keys / sizeof *keys; k++)
+    for (size_t k = 0; k < countof(keys); k++)
         cr_expect(json_equal(json_object_get(ours, keys[k]), json_object_get(theirs, keys[k])), "%s, %s: %s", one, two,
                   keys[k]);
     json_decref(ours);
@@ -214,7 +215,7 @@ static const struct {
 
 Test(resume, equals_an_uninterrupted_run)
 {
-    for (size_t r = 0; r < sizeof runs / sizeof *runs; r++) {
+    for (size_t r = 0; r < countof(runs); r++) {
         struct outcome killed;
         char *cut = words("cut-%zu", r), *whole = words("whole-%zu", r);
         char *first = words("%s/checkpoint-000000005", cut);
@@ -486,7 +487,7 @@ Test(resume, refuses_impossible_header_values)
                  {"sections.0.name", "\"momentum\"", ""},
                  {"sections.3.name", "\"nothing\"", ""}};
     train_silently(words("-n 2" SMALL " --steps=4 --eval=never --out=run"));
-    for (size_t k = 0; k < sizeof cases / sizeof *cases; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         alter("run/checkpoint-000000004", "altered", cases[k].path, cases[k].value);
         struct outcome outcome;
         char *line = words("train -n 2" SMALL " --steps=8 --eval=never --out=new --resume=altered %s", cases[k].more);
@@ -569,7 +570,7 @@ Test(resume, options_that_change_the_result_must_agree)
                  {"--image-size=10", "--image-size=10"},
                  {"--augment=crop-flip", "--augment=crop-flip"},
                  {"--lr-schedule=step --decay-epochs=1", "--lr-schedule=step"}};
-    for (size_t w = 0; w < sizeof wrong / sizeof *wrong; w++)
+    for (size_t w = 0; w < countof(wrong); w++)
         expect_wrong(
             words("--allreduce=ring -n 2" SMALL " --steps=8 --eval=never --out=run --resume %s", wrong[w].option), 2,
             wrong[w].fragment);
@@ -673,7 +674,7 @@ Test(resume, evaluation_has_the_same_bits_on_any_number_of_workers)
                          workers)));
         char *folder = words("of-%d", workers);
         json_t *summary = summary_of(folder);
-        for (size_t k = 0; k < sizeof keys / sizeof *keys; k++) {
+        for (size_t k = 0; k < countof(keys); k++) {
             json_t *ours = json_object_get(whole, keys[k]), *theirs = json_object_get(summary, keys[k]);
             if (json_is_array(ours))
                 ours = json_array_get(ours, 0), theirs = json_array_get(theirs, (size_t)workers - 1);

@@ -1,5 +1,6 @@
 /* test_traffic.c - train, explain and sim train report the same bytes for every method. Training fails if the executor
  * sends other bytes than it reports. */
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -95,7 +96,7 @@ Test(traffic, agrees_with_fragments_nodes_and_wire_formats)
         "--allreduce=choco -n 3 --steps=3",
         "--allreduce=sparta -n 3 --steps=3",
     };
-    for (size_t r = 0; r < sizeof runs / sizeof *runs; r++)
+    for (size_t r = 0; r < countof(runs); r++)
         cr_expect_gt(expect_agreement(runs[r], COMPUTED), 0);
 }
 

@@ -2,6 +2,7 @@
 #include <fcntl.h>
 #include <jansson.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -162,7 +163,7 @@ Test(train, writes_a_summary_with_every_key)
     json_t *written = json_load_file("run/summary.json", 0, &error);
     cr_assert_not_null(written, "%s", error.text);
     cr_expect(json_equal(printed, written));
-    for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++)
+    for (size_t i = 0; i < countof(keys); i++)
         cr_expect_not_null(json_object_get(written, keys[i]), "%s is missing", keys[i]);
     cr_expect_str_eq(json_string_value(json_object_get(written, "allreduce")), "ring");
     cr_expect_str_eq(json_string_value(json_object_get(written, "model")), "cnn");
@@ -199,7 +200,7 @@ Test(train, prints_the_learning_rate_schedule)
                  {"--steps=20 --warmup-steps=8", "\nthe learning rate decays at step 7 already, within the warm-up\n"},
                  {"--steps=1 --lr-schedule=constant",
                   "1 step, global batch 8, lr 0.1 for 256 images, scaled to 0.003125 for 8, constant"}};
-    for (size_t k = 0; k < sizeof cases / sizeof *cases; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         static struct outcome outcome;
         struct text words = {};
         text_addf(&words, "-n 1 --eval=never %s" CNN, cases[k].words);
@@ -222,7 +223,7 @@ Test(train, writes_one_line_for_each_step)
     while (fgets(line, sizeof line, file) != nullptr) {
         json_t *row = json_loads(line, 0, nullptr);
         cr_assert_not_null(row, "%s", line);
-        for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++)
+        for (size_t i = 0; i < countof(keys); i++)
             cr_expect(json_is_number(json_object_get(row, keys[i])), "%s", keys[i]);
         cr_expect_eq(number(row, "step"), lines);
         double wanted = 0.1 * 16 / 256 * (lines < 4 ? (lines + 1) / 4.0 : 1);
@@ -259,7 +260,7 @@ Test(train, exact_algorithms_leave_equal_bits_on_any_number_of_workers)
 {
     static const char *const specs[] = {"naive", "ring", "recursive-doubling", "synchronous:inner=binomial",
                                         "double-buffered"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         for (int workers = 1; workers <= 3; workers++) {
             if (!sampled(i, (size_t)workers, 3))
                 continue;
@@ -313,7 +314,7 @@ static void overlap_changes_no_bit(const char *words)
     cr_expect_str_eq(json_string_value(json_object_get(none, "overlap")), "none");
     cr_expect_str_eq(json_string_value(json_object_get(bucket, "overlap")), "bucket");
     static const char *const keys[] = {"parameter_hash", "state_hash", "loss_last"};
-    for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++)
+    for (size_t k = 0; k < countof(keys); k++)
         cr_expect(json_equal(json_object_get(none, keys[k]), json_object_get(bucket, keys[k])), "%s: %s", words,
                   keys[k]);
     cr_expect_eq(number(none, "bytes_sent_per_step"), number(bucket, "bytes_sent_per_step"));
@@ -461,8 +462,8 @@ Test(train, losses_match_the_reference_values)
                                     3.441253, 2.827229, 2.230805, 1.690371, 1.228622, 0.863074, 0.595747,
                                     0.427689, 0.326862, 0.266529, 0.231159, 0.211977, 0.202291};
     static const char *const runs[] = {"--batch=8 -n 1", "--batch=4 -n 2 --bn=sync", "--batch=8 -n 1 --loaders=2"};
-    enum { STEPS = sizeof wanted / sizeof *wanted };
-    for (size_t k = 0; k < sizeof runs / sizeof *runs; k++) {
+    enum { STEPS = countof(wanted) };
+    for (size_t k = 0; k < countof(runs); k++) {
         struct text words = {};
         double found[STEPS];
         text_addf(&words,
@@ -823,7 +824,7 @@ Test(train, quantiles_cover_all_steps_of_a_long_run)
     cr_expect_null(fgets(line, sizeof line, file));
     cr_assert_eq(fclose(file), 0);
     qsort(ms, STEPS, sizeof ms[0], by_value);
-    for (size_t i = 0; i < sizeof quantiles / sizeof *quantiles; i++) {
+    for (size_t i = 0; i < countof(quantiles); i++) {
         const double found = number(summary, quantiles[i].key);
         cr_expect_geq(found, ms[(int)((quantiles[i].q - quantiles[i].off) * STEPS)] * (1 - 1e-9));
         cr_expect_leq(found, ms[(int)((quantiles[i].q + quantiles[i].off) * STEPS)] * (1 + 1e-9));

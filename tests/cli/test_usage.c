@@ -1,5 +1,6 @@
 /* test_usage.c - invalid arguments and files yield exit code 2 or 1, one helpful error line, and no partial results. */
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -35,7 +36,7 @@ Test(usage, every_command_prints_help)
 {
     static const char *const commands[] = {"list",    "bench",  "train", "sim",       "verify",
                                            "explain", "export", "run",   "calibrate", "doctor"};
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         struct outcome outcome;
         char words[64], begin[64];
         (void)snprintf(words, sizeof words, "%s --help", commands[i]);
@@ -144,11 +145,11 @@ Test(usage, rejects_invalid_counts_and_sizes)
     static const char *const sizes[] = {"64..8",   "8:x2", "",    "8..64:2", "8..64:x1",
                                         "8..64:x", "..64", "8..", "a..b",    "8..9Q"};
     char words[100];
-    for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
+    for (size_t i = 0; i < countof(counts); i++) {
         (void)snprintf(words, sizeof words, "bench --workers=%s", counts[i]);
         REFUSED(words, 2, "2,3,5");
     }
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         (void)snprintf(words, sizeof words, "bench --sizes=%s", sizes[i]);
         REFUSED(words, 2, "--sizes=", "8..64M");
     }
@@ -166,7 +167,7 @@ Test(usage, rejects_invalid_specs)
     static const char *const commands[] = {"bench -n 2",  CNN " -n 2",
                                            "verify -n 2", "sim allreduce --platform=" IDEAL,
                                            "explain",     "list --canonical=ring"};
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         const char *key = i == 5 ? "canonical" : "allreduce";
         char words[300];
         (void)snprintf(words, sizeof words, "%s --%s=rong", commands[i], key);
@@ -330,7 +331,7 @@ Test(usage, fails_when_stdout_is_full)
         "bench -n 2 -b 8 -e 8 --iters=1 --json",
         "bench -n 2 -b 8 -e 8 --iters=1 --format=csv",
     };
-    for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         struct outcome outcome;
         char script[300];
         (void)snprintf(script, sizeof script, "exec \"$CHORALE\" %s >/dev/full", commands[i]);

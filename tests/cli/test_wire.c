@@ -1,5 +1,6 @@
 /* test_wire.c - the --wire option of bench, train and sim. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -91,7 +92,7 @@ Test(wire, training_ends_with_equal_models_and_a_falling_loss)
     json_decref(exact);
     json_decref(half);
     json_decref(top);
-    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++)
+    for (size_t i = 0; i < countof(runs); i++)
         json_decref(expect_trained(runs[i][0], runs[i][1]));
 }
 

@@ -4,6 +4,7 @@
  * any average they add up to the number of steps. */
 #include <math.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <string.h>
@@ -240,7 +241,7 @@ static void jobs_outlive_their_sites(void)
         {.method = "diloco:period=3,inner=quorum", .sites = 5},
         {.method = "ad-psgd", .sites = 3},
     };
-    for (unsigned k = 0; k < sizeof jobs / sizeof jobs[0]; k++) {
+    for (unsigned k = 0; k < countof(jobs); k++) {
         jobs[k].steps = LONG_STEPS;
         jobs[k].seed = k + 1;
         run_job(&jobs[k], nullptr);
@@ -386,7 +387,7 @@ static void wrong_options_are_refused(void)
     struct job job = {.sites = 3, .steps = 10};
     chorale_site *handle;
     struct site site;
-    for (size_t k = 0; k < sizeof methods / sizeof methods[0]; k++) {
+    for (size_t k = 0; k < countof(methods); k++) {
         job.method = methods[k];
         describe(&job, 0, &site);
         FAILS(chorale_site_open(&site.options, &handle), CHORALE_REFUSED, "cannot run between sites");

@@ -1,5 +1,6 @@
 /* test_copy.c - copies at every offset within a page, and the choice between ordinary and streaming stores. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "comm/kernels/copy.h"
@@ -12,7 +13,7 @@ Test(copy, copies_exactly_the_range_with_each_kind_of_store)
     static const size_t sizes[] = {0, 1, 63, 64, 65, 8191, 8192, 8219};
     for (size_t i = 0; i < ROOM; i++)
         source[i] = (unsigned char)(i % 251);
-    for (size_t k = 0; k < 2 * sizeof sizes / sizeof *sizes; k++)
+    for (size_t k = 0; k < 2 * countof(sizes); k++)
         for (size_t offset = 0; offset < 130; offset++) {
             const size_t bytes = sizes[k / 2];
             struct copy_costs costs = {.ns_per_byte = {k % 2 != 0 ? 9 : 1, 1}};

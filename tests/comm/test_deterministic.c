@@ -1,6 +1,7 @@
 /* test_deterministic.c - with deterministic=1, an element's result must not depend on its position or worker. Covers
  * every schedule that accepts the option, with shuffled delivery. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -121,7 +122,7 @@ Test(deterministic, holds_for_every_schedule_that_accepts_it)
     size_t count, kept = 0;
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     for (size_t a = 0; a < count; a++)
-        for (size_t n = 0; n < sizeof nodes / sizeof nodes[0]; n++) {
+        for (size_t n = 0; n < countof(nodes); n++) {
             char text[100];
             if ((algorithms[a]->traits & TRAIT_NEEDS_FILE) != 0)
                 continue;
@@ -134,7 +135,7 @@ Test(deterministic, holds_for_every_schedule_that_accepts_it)
 Test(deterministic, holds_for_hierarchies_of_deterministic_parts)
 {
     static const char *const nodes[] = {"2x2", "2x3", "4x2", "3+3+2", "4+1"};
-    for (size_t n = 0; n < sizeof nodes / sizeof nodes[0]; n++) {
+    for (size_t n = 0; n < countof(nodes); n++) {
         cr_expect(keeps_promise("hierarchical:intra=binomial,inter=rd,deterministic=1", nodes[n]));
         cr_expect(keeps_promise("hierarchical:intra=naive,inter=rhd,deterministic=1", nodes[n]));
         cr_expect_not(keeps_promise("hierarchical:intra=binomial,inter=ring,deterministic=1", nodes[n]));

@@ -2,6 +2,7 @@
  * Every schedule runs with several worker counts, and with random types, operators and sizes. */
 #include <criterion/criterion.h>
 #include <criterion/parameterized.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,7 +38,7 @@ static const struct way ways[] = {
     {.mode = LOOPBACK_HOSTS, .exports = true, .segment = 3000, .window = 2},
     {.mode = LOOPBACK_HOSTS, .segment = 16384, .window = 4},
 };
-#define WAYS (sizeof ways / sizeof *ways)
+#define WAYS countof(ways)
 #define WAYS_ALIKE 7 /* the first entries, which don't mix shared memory and network */
 
 struct cluster {
@@ -365,7 +366,7 @@ ParameterizedTestParameters(device, matches_the_host_for_every_schedule)
 static size_t drawn_count(uint64_t key, int workers)
 {
     const size_t p = (size_t)workers, counts[] = {0, 1, p - 1, p, p + 1, 127, 1000, 4099, 10007, LONGEST};
-    return counts[rng_below(key, 0, sizeof counts / sizeof *counts)];
+    return counts[rng_below(key, 0, countof(counts))];
 }
 
 ParameterizedTest(struct parameter *parameter, device, matches_the_host_for_every_schedule)
@@ -399,7 +400,7 @@ Test(device, matches_the_host_with_half_precision_on_the_wire)
     struct wire_format format[2];
     EXPECT_OK(wire_format_parse("f16", &format[0]));
     EXPECT_OK(wire_format_parse("bf16", &format[1]));
-    for (size_t s = 0; s < sizeof specs / sizeof *specs; s++)
+    for (size_t s = 0; s < countof(specs); s++)
         for (size_t w = 0; w < WAYS; w++) {
             const uint64_t seed = s * WAYS + w;
             const struct call call = {.spec = specs[s],
@@ -447,7 +448,7 @@ Test(device, matches_the_host_when_mixing)
                                            {"gossip:graph=base-k", "3+2+1"}};
     struct wire_format half;
     EXPECT_OK(wire_format_parse("f16", &half));
-    for (size_t g = 0; g < sizeof cases / sizeof *cases; g++)
+    for (size_t g = 0; g < countof(cases); g++)
         for (size_t w = 0; w < WAYS; w++) {
             const struct call call = {.spec = cases[g][0],
                                       .count = 5003,
@@ -468,7 +469,7 @@ Test(device, matches_the_host_when_mixing_keeps_rounding_errors)
     static const char *const cases[][2] = {{"gossip:graph=ring", "1x5"}, {"gossip", "2x3"}, {"gossip", "3+2+1"}};
     struct wire_format half;
     EXPECT_OK(wire_format_parse("bf16", &half));
-    for (size_t g = 0; g < sizeof cases / sizeof *cases; g++)
+    for (size_t g = 0; g < countof(cases); g++)
         for (size_t w = 0; w < WAYS; w++) {
             const struct call call = {.spec = cases[g][0],
                                       .count = 5003,
@@ -503,7 +504,7 @@ ParameterizedTestParameters(device, fails_when_a_dependency_is_dropped)
         {"reductions are not awaited", MOCK_WORK, -1},
         {"the start does not wait for the compute queue", MOCK_COMPUTE, -1},
     };
-    const size_t n = sizeof list / sizeof *list;
+    const size_t n = countof(list);
     struct planted *parameters = cr_malloc(n * sizeof *parameters);
     memcpy(parameters, list, sizeof list);
     return cr_make_param_array(struct planted, parameters, n);

@@ -1,6 +1,7 @@
 /* test_ensemble.c - turns, sharing, failures and lists of meetings. tests/nn/test_acts.c compares the ensemble's bits
  * with those of the trainer. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/plan/meetings.h"
@@ -142,7 +143,7 @@ Test(ensemble, equal_workers_share_vectors_and_updates)
                  {"double-buffered:predict=none", PARAMETERS, 1},
                  {"diloco:period=3", VELOCITY, 5},
                  {"gossip:warmup=3,final=mean", PARAMETERS, 5}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         struct run run = plan_run(cases[k].spec, 5, "f32");
         EXPECT_OK(train(&run, 3));
         cr_expect_eq(ensemble_vector(run.ensemble, 0, cases[k].shared),
@@ -163,7 +164,7 @@ Test(ensemble, names_the_value_that_is_not_finite)
     } cases[] = {{"gossip", "step 2: vector \"gradient\" of rank 1", NAN},
                  {"ring", "step 2: vector \"gradient\" of rank 0", 1e9F},
                  {"diloco:period=4", "step 3: vector \"velocity\" of rank 0", 1e9F}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         struct run run = plan_run(cases[k].spec, 3, "f16");
         run.poison = cases[k].poison;
         cr_expect_eq(train(&run, 0), STATUS_FORMAT);
@@ -178,7 +179,7 @@ Test(ensemble, refuses_before_the_first_step)
                                            {"diloco", "top-k", "partial sums"},
                                            {"gossip", "top-k", "too lossy"},
                                            {"ad-psgd", "f32", "list of events"}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         struct run run = plan_run(cases[k][0], 5, cases[k][1]);
         cr_expect(open_run(&run) < 0 && strstr(status_message(), cases[k][2]) != nullptr, "%s", status_message());
         close_run(&run);
@@ -316,7 +317,7 @@ static void check_random_list(const char *spec, int workers, bool churn)
 Test(ensemble, follows_random_lists_wherever_it_stops)
 {
     static const char *const specs[] = {"ad-psgd", "diloco:period=3,inner=newest", "diloco:period=3,inner=quorum"};
-    for (size_t k = 0; k < sizeof specs / sizeof specs[0]; k++) {
+    for (size_t k = 0; k < countof(specs); k++) {
         for (int workers = 1; workers <= MOST; workers++) {
             check_random_list(specs[k], workers, false);
             if (k < 2 || workers > 3)

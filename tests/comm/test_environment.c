@@ -1,5 +1,6 @@
 /* test_environment.c - launcher detection, and the PMI-1 client against a fake process manager. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -64,7 +65,7 @@ static const char *const all[] = {"CHORALE_CONTROL",
 static void set_only(const char *variables)
 {
     char text[1024], *rest = nullptr;
-    for (size_t i = 0; i < sizeof all / sizeof *all; i++)
+    for (size_t i = 0; i < countof(all); i++)
         cr_assert_eq(unsetenv(all[i]), 0);
     (void)snprintf(text, sizeof text, "%s", variables);
     for (char *word = strtok_r(text, " ", &rest); word != nullptr; word = strtok_r(nullptr, " ", &rest)) {
@@ -152,7 +153,7 @@ Test(environment, needs_master_addr_when_launcher_sets_only_rank_and_size)
                                                {"PALS_RANKID=1 PMI_RANK=1 PMI_SIZE=3 ", "PALS"}};
     char variables[256];
     struct environment env;
-    for (size_t i = 0; i < sizeof launchers / sizeof *launchers; i++) {
+    for (size_t i = 0; i < countof(launchers); i++) {
         (void)snprintf(variables, sizeof variables, "%sMASTER_ADDR=here MASTER_PORT=1000", launchers[i][0]);
         env = found(variables);
         cr_expect(env.kind == LAUNCHER_ADDRESS && env.rank == 1 && env.size == 3 && env.port == 1000, "%s", variables);
@@ -193,7 +194,7 @@ Test(environment, rejects_incomplete_launcher_variables)
         {"SLURM_NTASKS=4 SLURM_PROCID=2", "SLURM_PROCID is set, SLURM_STEP_ID is not"},
     };
     struct environment env;
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         set_only(cases[i][0]);
         cr_expect_eq(environment_read(&env), STATUS_USAGE, "%s", cases[i][0]);
         cr_expect_not_null(strstr(status_message(), cases[i][1]), "%s: %s", cases[i][0], status_message());
@@ -215,11 +216,11 @@ Test(environment, finds_first_host_of_slurm_list)
                                            {"rack1-n[10-12]", "rack1-n10"}};
     static const char *const invalid[] = {"", ",a", "n[", "n[]", "n[1", "n[a]", "n[1][2]", "a]", "n[1]]", "n[1x]"};
     char host[ADDRESS_HOST_BYTES], longest[600];
-    for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
+    for (size_t i = 0; i < countof(lists); i++) {
         cr_assert_eq(environment_first_host(lists[i][0], host), STATUS_OK, "%s", lists[i][0]);
         cr_expect_str_eq(host, lists[i][1]);
     }
-    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++)
+    for (size_t i = 0; i < countof(invalid); i++)
         cr_expect_eq(environment_first_host(invalid[i], host), STATUS_FORMAT, "%s", invalid[i]);
     memset(longest, 'a', sizeof longest - 1);
     longest[sizeof longest - 1] = '\0';
@@ -236,7 +237,7 @@ Test(environment, parses_and_formats_addresses)
     cr_expect_eq(port, 4711);
     cr_assert_eq(address_print("::1", 4711, address), STATUS_OK);
     cr_expect_str_eq(address, "[::1]:4711");
-    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++)
+    for (size_t i = 0; i < countof(invalid); i++)
         cr_expect_eq(address_split("A", invalid[i], host, &port), STATUS_USAGE, "%s", invalid[i]);
 }
 

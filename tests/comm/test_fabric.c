@@ -3,6 +3,7 @@
 #include <criterion/criterion.h>
 #include <dlfcn.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -352,7 +353,7 @@ Test(host, follows_the_interfaces_of_nccl)
         cr_skip_test("this host has a loopback interface only");
     cr_assert(host_address_interface(outward, interface));
     static const char *const allowing[] = {"", "=", "absent,", "^=absent"};
-    for (size_t i = 0; i < sizeof allowing / sizeof *allowing; i++) {
+    for (size_t i = 0; i < countof(allowing); i++) {
         cr_expect(address_under_nccl(allowing[i], interface, chosen), "%s", allowing[i]);
         cr_expect_str_eq(chosen, outward);
     }

@@ -1,5 +1,6 @@
 /* test_host.c - process information from /proc, and CPU sets. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include <signal.h>
 #include <stdlib.h>
@@ -76,7 +77,7 @@ Test(host, counts_and_formats_cpu_sets)
     struct host_cpus cpus = {{0}};
     struct text text = {};
     static const unsigned some[] = {0, 1, 2, 63, 64, 200, HOST_CPUS - 1};
-    for (size_t i = 0; i < sizeof some / sizeof some[0]; i++)
+    for (size_t i = 0; i < countof(some); i++)
         host_cpus_add(&cpus, some[i]);
     host_cpus_describe(&cpus, &text);
     cr_expect_str_eq(text_string(&text), "0-2,63-64,200,1023");

@@ -1,5 +1,6 @@
 /* test_job.c - single-worker jobs, invalid environments and /dev/shm cleanup. See test_launch.c for larger jobs. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include <fcntl.h>
 #include <signal.h>
@@ -21,7 +22,7 @@ static void environment_clear(void)
 {
     const char *const names[] = {"CHORALE_CONTROL", "CHORALE_TOKEN", "CHORALE_DEADLINE", "RANK",
                                  "WORLD_SIZE",      "LOCAL_RANK"};
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++)
+    for (size_t i = 0; i < countof(names); i++)
         cr_assert_eq(unsetenv(names[i]), 0);
 }
 

@@ -4,6 +4,7 @@
  * fastest must meet PROMISED.
  */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include <arpa/inet.h>
 #include <errno.h>
@@ -83,7 +84,7 @@ static enum status run_shell(const char *script, int workers, struct launch_resu
 Test(launch, jobs_of_1_3_7_and_32_workers_exchange_and_leave)
 {
     const int sizes[] = {1, 3, 7, 32};
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
+    for (size_t i = 0; i < countof(sizes); i++) {
         struct launch_result result;
         run_mode("happy", nullptr, sizes[i], &result);
         cr_expect_eq(result.exit_code, 0);
@@ -541,7 +542,7 @@ Test(launch, workers_end_with_a_killed_launcher_and_clean_up)
 {
     enum { WORKERS = 3 };
     const char *const names[] = {"gather", "compute", "wait"};
-    for (size_t k = 0; k < sizeof names / sizeof names[0]; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)names[k], folder, nullptr};
         const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
         struct background background = {.unwanted = 0};
@@ -622,7 +623,7 @@ Test(launch, ends_children_of_scripts_with_the_launcher)
     static const char *const commands[] = {"(trap \"\" TERM; sh -c '" NOTED "' $0); true",
                                            "timeout 100 sh -c '" NOTED "' $0; true",
                                            "setsid -w sh -c '" NOTED "' $0; true"};
-    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
+    for (size_t i = 0; i < countof(commands); i++) {
         end_script(SIGKILL, commands[i]);
         end_script(SIGTERM, commands[i]);
     }

@@ -5,6 +5,7 @@
 #include <malloc.h>
 #include <math.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -479,7 +480,7 @@ Test(library, parses_times_and_sizes)
         {"0", CHORALE_SECONDS, 0},        {"8gb", CHORALE_BYTES, 8589934592},
         {"1.5 k", CHORALE_BYTES, 1536},   {"2.5", CHORALE_BYTES, 2.5},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         double value = -1;
         cr_expect_eq(chorale_parse(cases[i].text, cases[i].unit, &value), CHORALE_OK, "%s", cases[i].text);
         cr_expect_eq(value, cases[i].value, "%s", cases[i].text);
@@ -500,7 +501,7 @@ Test(library, refuses_other_values_with_a_cause)
         {"-1k", CHORALE_BYTES, CHORALE_FORMAT, "range"},     {"1e308T", CHORALE_BYTES, CHORALE_FORMAT, "range"},
         {nullptr, CHORALE_BYTES, CHORALE_USAGE, "NULL"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         double value = 7;
         cr_expect_eq(chorale_parse(cases[i].text, cases[i].unit, &value), cases[i].status, "case %zu", i);
         cr_expect(strstr(chorale_error(), cases[i].cause) != nullptr, "%s", chorale_error());
@@ -513,7 +514,7 @@ Test(library, notes_the_assumptions_of_a_rate_only)
 {
     static const char *const platforms[] = {"1Gbit/s", "10GbE", nullptr};
     const size_t tensor = 8;
-    for (size_t i = 0; i < sizeof platforms / sizeof platforms[0]; i++) {
+    for (size_t i = 0; i < countof(platforms); i++) {
         const chorale_method_options options = {
             .size = sizeof options, .tensor_sizes = &tensor, .tensors = 1, .workers = 2, .platform = platforms[i]};
         chorale_method *method;

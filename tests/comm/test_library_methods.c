@@ -1,6 +1,7 @@
 /* test_library_methods.c - training methods through chorale.h, on simulated and on real workers. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -40,7 +41,7 @@ static const struct variant {
 /* The variants are followed by the whole catalogue. */
 static struct variant variant(size_t i)
 {
-    const size_t count = sizeof variants / sizeof variants[0];
+    const size_t count = countof(variants);
     return i < count ? variants[i] : (struct variant){chorale_method_name(i - count), nullptr};
 }
 
@@ -209,7 +210,7 @@ static void repeat_meetings(struct player *p)
                 {"diloco:period=2,inner=quorum", "straggler=2:2.5", nullptr}};
     static float ours[SHORT], theirs[SHORT];
     chorale_group *group = player_open(p);
-    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
+    for (size_t i = 0; i < countof(runs); i++) {
         chorale_method_options options = options_for(runs[i].method, p->size);
         options.steps = STEPS;
         options.wire = runs[i].wire;
@@ -248,7 +249,7 @@ static void change_the_model(struct player *p)
                 {"double-buffered:predict=local", 1}};
     float changed[SHORT];
     chorale_group *group = player_open(p);
-    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
+    for (size_t i = 0; i < countof(runs); i++) {
         const chorale_method_options options = options_for(runs[i].method, 0);
         struct run run = open_run(group, &options);
         for (int step = 0; step < 2; step++) {
@@ -285,7 +286,7 @@ static void run_ahead(struct player *p)
     static const char *const methods[] = {"double-buffered", "gossip:order=overlapped", "sgp:order=overlapped",
                                           "diloco:period=2,fragments=2,late=1"};
     chorale_group *group = player_open(p);
-    for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
+    for (size_t i = 0; i < countof(methods); i++) {
         const chorale_method_options options = options_for(methods[i], 0);
         start[8] += (float)p->rank;
         struct run run = open_run(group, &options);
@@ -427,7 +428,7 @@ Test(simulated, calls_take_the_time_of_the_equal_method)
         {"ring", nullptr, CHORALE_ALLREDUCE}, {"ring", "bf16", CHORALE_ALLREDUCE}, {"gossip", nullptr, CHORALE_MIX}};
     double seconds[2][STEPS + 1], bytes[2][STEPS + 1];
     chorale_call calls[STEPS];
-    for (size_t i = 0; i < sizeof runs / sizeof runs[0]; i++) {
+    for (size_t i = 0; i < countof(runs); i++) {
         for (uint64_t step = 0; step < STEPS; step++)
             calls[step] =
                 (chorale_call){step, 1, runs[i].collective, i < 2 ? "ring" : nullptr, CHORALE_F32, LONG, step, 1, 5, 1};
@@ -501,7 +502,7 @@ Test(simulated, invalid_events_are_refused)
                                      {.kind = CHORALE_EVENT_COMPUTE, .seconds = -1},
                                      {.kind = CHORALE_EVENT_COMPUTE, .seconds = NAN},
                                      {.kind = CHORALE_EVENT_COMPUTE, .call.step = STEPS + 1}};
-    for (size_t i = 0; i < sizeof invalid / sizeof invalid[0]; i++) {
+    for (size_t i = 0; i < countof(invalid); i++) {
         const chorale_event events[] = {allreduce_in(0, CHORALE_EVENT_CALL), invalid[i]};
         cr_assert_eq(seconds_with(events, 2), CHORALE_USAGE, "event %zu", i);
     }
@@ -558,7 +559,7 @@ Test(simulated, double_buffering_predicts_if_the_caller_can)
                  {"double-buffered", 1, "double-buffered:predict=local", true},
                  {"double-buffered:predict=none", 1, "double-buffered:predict=none", false},
                  {"double-buffered:predict=local", 0, "double-buffered:predict=local", true}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         chorale_method_options options = options_for(cases[k].typed, 3);
         options.can_predict = cases[k].can_predict;
         const struct run run = open_run(nullptr, &options);
@@ -784,7 +785,7 @@ static void resume_on(chorale_group *group, const char *platform, const char *re
 
 static void resume_every_state(chorale_group *group)
 {
-    for (size_t k = 0; k < sizeof states_with_defaults / sizeof *states_with_defaults; k++) {
+    for (size_t k = 0; k < countof(states_with_defaults); k++) {
         resume_after(group, nullptr, "0.8.0", &states_with_defaults[k], STATES_EARLIER);
         resume_after(group, nullptr, "0.9.0", &states_with_defaults[k], STATES_EARLIER);
     }
@@ -796,12 +797,12 @@ static void resume_every_state(chorale_group *group)
         resume_on(group, nullptr, "0.6.0", &released_states[k]);
         resume_on(group, nullptr, "0.9.0", &released_states[k]);
     }
-    for (size_t k = 0; k < sizeof states_in_16_bits / sizeof *states_in_16_bits; k++) {
+    for (size_t k = 0; k < countof(states_in_16_bits); k++) {
         resume_on(group, nullptr, "0.4.0", &states_in_16_bits[k]);
         resume_on(group, nullptr, "0.5.0", &states_in_16_bits[k]);
         resume_on(group, nullptr, "0.6.0", &states_in_16_bits[k]);
     }
-    for (size_t k = 0; k < sizeof states_in_8_bits / sizeof *states_in_8_bits; k++) {
+    for (size_t k = 0; k < countof(states_in_8_bits); k++) {
         resume_on(group, nullptr, "0.5.0", &states_in_8_bits[k]);
         resume_on(group, nullptr, "0.6.0", &states_in_8_bits[k]);
     }
@@ -826,7 +827,7 @@ Test(released, their_states_resume_on_sites)
     for (size_t k = 0; k < RELEASED_STATES; k++)
         if (strcmp(released_states[k].file, "auto") != 0) /* It follows the platform's nodes. */
             resume_on(nullptr, "aws-regions", "0.3.0", &released_states[k]);
-    for (size_t k = 0; k < sizeof states_on_sites / sizeof *states_on_sites; k++) {
+    for (size_t k = 0; k < countof(states_on_sites); k++) {
         resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.3.0/states/sites.txt", "0.3.0", &states_on_sites[k]);
         resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.4.0/states/sites.txt", "0.4.0", &states_on_sites[k]);
         resume_on(nullptr, CHORALE_SOURCE_DIR "/tests/stored/0.5.0/states/sites.txt", "0.5.0", &states_on_sites[k]);
@@ -849,7 +850,7 @@ static void write_as_0_5_0(char *state, size_t bytes)
 Test(released, an_inner_auto_keeps_its_choices_and_its_weights_in_16_bits)
 {
     static const char *const wires[] = {"bf16", "bf16:weights=rounded"};
-    for (size_t k = 0; k < sizeof wires / sizeof *wires; k++) {
+    for (size_t k = 0; k < countof(wires); k++) {
         chorale_method_options options = options_for("local:period=2,inner=auto", 3);
         options.wire = wires[k];
         struct run from = open_run(nullptr, &options);

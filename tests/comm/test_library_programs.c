@@ -1,6 +1,7 @@
 /* test_library_programs.c - methods and groups keep their programs. These must equal new ones, and cost no walk. */
 #include <criterion/criterion.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -121,7 +122,7 @@ static void compares_variants(struct player *p)
 {
     chorale_group *group = player_open(p);
     OK(chorale_place(group, 2));
-    for (size_t k = 0; k < sizeof variants / sizeof *variants; k++) {
+    for (size_t k = 0; k < countof(variants); k++) {
         const struct twins twins = open_twins(group, variants[k].method, variants[k].wire);
         (void)compare_steps(twins);
         for (int slice = 0; slice < 3; slice++) { /* Slice 0 keeps the offsets, and two slices have equal lengths. */
@@ -262,7 +263,7 @@ static void counts_walks(struct player *p)
                  {{"local:period=1,inner=ring", "bf16"}, 1},
                  {{"gossip:graph=random-matching", nullptr}, STEPS}};
     chorale_group *group = player_open(p);
-    for (size_t k = 0; k < sizeof cases / sizeof *cases; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         chorale_method *method = open_acts(group, cases[k].variant.method, cases[k].variant.wire);
         watch(&method->plan->carrier[0]);
         for (int step = 0; step < STEPS; step++) {
@@ -324,7 +325,7 @@ static const struct request {
     {"random-matching", 200, WIDE, CHORALE_MIX, CHORALE_F32, CHORALE_SUM, 0},
 };
 
-enum { REQUESTS = sizeof requests / sizeof *requests };
+enum { REQUESTS = countof(requests) };
 
 static struct program_cache *cache_of(chorale_group *group)
 {

@@ -1,6 +1,7 @@
 /* test_library_traffic.c - wire formats on 16-bit buffers, and what libchorale reports about its messages. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/half.h"
@@ -223,7 +224,7 @@ Test(library_traffic, a_format_is_refused_instead_of_ignored)
 static void lists_16_bit_programs(struct player *p)
 {
     static const char *const wires[] = {"f16", "bf16", "int8", "sign"};
-    for (size_t w = 0; w < sizeof wires / sizeof *wires; w++) {
+    for (size_t w = 0; w < countof(wires); w++) {
         chorale_group *group = open_with(p, wires[w]);
         chorale_program program;
         OK(chorale_program_create(group, CHORALE_ALLREDUCE, "one-shot", 0, 6, CHORALE_BF16, CHORALE_SUM, 99, &program));

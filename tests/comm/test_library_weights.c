@@ -1,6 +1,7 @@
 /* test_library_weights.c - a 16-bit wire format must not erase a method's small updates, or change the workers' mean.
  * Simulated workers minimise a quadratic loss whose minimum lies a few spacings of bf16 from the start. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -135,8 +136,8 @@ static const struct {
 
 Test(library_weights, small_updates_survive_and_the_mean_is_kept)
 {
-    for (size_t m = 0; m < sizeof methods / sizeof *methods; m++) {
-        for (size_t t = 0; t < sizeof teams / sizeof *teams; t++) {
+    for (size_t m = 0; m < countof(methods); m++) {
+        for (size_t t = 0; t < countof(teams); t++) {
             struct setting setting = {methods[m].method, "f32", teams[t].workers, teams[t].node_workers};
             const struct outcome exact = train(setting);
             for (int format = 0; format < 2; format++) {
@@ -155,7 +156,7 @@ Test(library_weights, small_updates_survive_and_the_mean_is_kept)
 Test(library_weights, the_former_rounding_erases_them)
 {
     static const char *const frozen[] = {"gossip", "local:period=4", "ad-psgd"};
-    for (size_t m = 0; m < sizeof frozen / sizeof *frozen; m++) {
+    for (size_t m = 0; m < countof(frozen); m++) {
         const struct outcome rounded = train((struct setting){frozen[m], "bf16:weights=rounded", 7, 1});
         cr_expect(rounded.gain < 0.1 && rounded.drift > 1e-4, "%s: gain %g", frozen[m], rounded.gain);
     }

@@ -1,6 +1,7 @@
 /* test_loopback.c - the loopback transport, polled from one thread: matching, ordering, rendezvous and closing. */
 #include "tests/comm/support_loopback.h"
 
+#include <stdcountof.h>
 #include <stdint.h>
 #include <string.h>
 
@@ -99,7 +100,7 @@ Test(loopback, describes_itself)
 static void check_contents(int mode, bool receive_first)
 {
     static const size_t sizes[] = {0, 1, SMALL, 512, 513, LARGE, 4097};
-    enum { SIZES = sizeof sizes / sizeof sizes[0] };
+    enum { SIZES = countof(sizes) };
     static unsigned char from[SIZES][4097], to[SIZES][4097];
     struct transfer sends[SIZES], receives[SIZES], *order[2 * SIZES];
     struct net net = net_open(2, mode, 5);

@@ -1,6 +1,7 @@
 /* test_mixing.c - runs a graph's gossip steps through the executor and checks the mean and the convergence. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 
 #include "algos/mixing/mixing.h"
 #include "comm/collective/comm.h"
@@ -166,7 +167,7 @@ Test(mixing, base_k_is_exact_for_odd_counts_of_workers_or_nodes)
     static const char *const layouts[] = {"1x5", "1x7", "5x3", "7x2"};
     static struct mix mix;
     static double from[MOST][COUNT];
-    for (size_t l = 0; l < sizeof layouts / sizeof *layouts; l++) {
+    for (size_t l = 0; l < countof(layouts); l++) {
         struct layout layout;
         EXPECT_OK(layout_parse(layouts[l], 0, &layout));
         mix_open(&mix, layout.workers);

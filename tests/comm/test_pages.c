@@ -2,6 +2,7 @@
  *
  * The test's own format changes decoded values when it encodes them again, so a second encoding shows in the bits. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/algorithms/message.h"
@@ -15,8 +16,6 @@
 #include "tests/base/sample.h"
 #include "tests/comm/support_device.h"
 #include "tests/comm/support_loopback.h"
-
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 enum { PAGE = 64, LEVELS = 100, MOST = 8 };
 
@@ -319,14 +318,14 @@ Test(pages, every_algorithm_has_equal_bits_on_hosts_on_devices_and_in_one_thread
     size_t count, checked = 0;
     const struct algorithm *const *algorithms = catalogue_algorithms(&count);
     for (size_t a = 0; a < count; a++)
-        for (size_t l = 0; l < LENGTH(layouts) && algorithm_in_all(algorithms[a]); l++) {
+        for (size_t l = 0; l < countof(layouts) && algorithm_in_all(algorithms[a]); l++) {
             const uint64_t key = rng_key(l, algorithms[a]->name, 0, 0);
             struct trial trial;
             if (!sampled(a, l, 2))
                 continue;
-            open_trial(&trial, algorithms[a]->name, layouts[l], counts[rng_below(key, 0, LENGTH(counts))]);
+            open_trial(&trial, algorithms[a]->name, layouts[l], counts[rng_below(key, 0, countof(counts))]);
             if (trial.shape != nullptr)
-                check_everywhere(&trial, &ways[(a + l) % LENGTH(ways)], rng_below(key, 1, 1000));
+                check_everywhere(&trial, &ways[(a + l) % countof(ways)], rng_below(key, 1, 1000));
             checked += trial.shape != nullptr;
             close_trial(&trial);
         }
@@ -370,7 +369,7 @@ Test(pages, a_copy_takes_the_received_bytes_along)
     EXPECT_OK(verify_pages(trial.shape, &trial.layout, &result));
     cr_assert(result.ok, "%s", result.reason);
     EXPECT_OK(paging_adapt(&trial.layout, PAGE, &trial.shape));
-    for (size_t w = 0; w < LENGTH(ways); w++)
+    for (size_t w = 0; w < countof(ways); w++)
         check_everywhere(&trial, &ways[w], w);
     close_trial(&trial);
 }

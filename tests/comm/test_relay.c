@@ -1,6 +1,7 @@
 /* test_relay.c - two workers of a node: the relay, the choice between copies and direct reads, and small exchanges.
  * One thread plays both workers. They are ranks 2 and 0 of three, so team ranks differ from global ones. */
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -268,7 +269,7 @@ Test(relay, small_exchanges_are_exact)
 {
     static const size_t counts[] = {1, 6, 7, 1000, 2048, 2049, 5001, 8192}; /* 2048 fill one message */
     pair_open("recursive-doubling", (const unsigned[]){4, 4});
-    for (size_t k = 0; k < sizeof counts / sizeof *counts; k++) {
+    for (size_t k = 0; k < countof(counts); k++) {
         struct collective *c[2] = {make(0, counts[k], DTYPE_F32, REDUCE_AVG),
                                    make(1, counts[k], DTYPE_F32, REDUCE_AVG)};
         for (int run = 0; run < 150; run++) {

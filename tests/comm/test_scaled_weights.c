@@ -1,6 +1,7 @@
 /* test_scaled_weights.c - a wire format whose elements share a scale must not round a method's weights.
  * The models have a few weights of 1, like a norm's scales, among many small ones. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,8 +11,6 @@
 #include "base/rng.h"
 #include "comm/in_process/ensemble.h"
 #include "tests/base/expect.h"
-
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 TestSuite(scaled_weights, .timeout = 300);
 
@@ -304,7 +303,7 @@ Test(scaled_weights, equal_models_rest_at_a_rate_of_zero, .init = write_graph, .
     size_t codecs, listed, accepted = 0;
     const struct codec *const *codec = codec_catalogue(&codecs);
     const struct method *const *method = catalogue_methods(&listed);
-    for (size_t m = 0; m < LENGTH(methods); m++) {
+    for (size_t m = 0; m < countof(methods); m++) {
         cr_expect(expect_rest((struct setting){methods[m], 5, codec_find("int8"), nullptr}));
         cr_expect(expect_rest((struct setting){methods[m], 5, codec_find("int8"), "decay=0.5"}));
         cr_expect(expect_rest((struct setting){methods[m], 5, &dithered, nullptr}));
@@ -357,7 +356,7 @@ static void expect_like_f32(struct setting setting, const struct problem *proble
 
 static void expect_all_like_f32(const struct problem *problem)
 {
-    for (size_t m = 0; m < LENGTH(methods); m++) {
+    for (size_t m = 0; m < countof(methods); m++) {
         expect_like_f32((struct setting){methods[m], 5, codec_find("int8"), nullptr}, problem, 64);
         expect_like_f32((struct setting){methods[m], 5, &dithered, nullptr}, problem, 31);
     }

@@ -1,5 +1,6 @@
 /* test_slices.c - slice sizes. test_executor.c checks the results of sliced collectives. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include "comm/collective/slices.h"
 #include "tests/base/expect.h"
@@ -10,7 +11,7 @@ Test(slices, keep_planes_within_the_bound)
     static const size_t counts[] = {1, 1000, 65537, 1000003, (size_t)3 << 30};
     const size_t bound = (size_t)64 << 20;
     for (uint32_t planes = 1; planes <= 64; planes *= 2)
-        for (size_t k = 0; k < sizeof counts / sizeof *counts; k++) {
+        for (size_t k = 0; k < countof(counts); k++) {
             const struct shape shape = {.scratch = planes};
             const size_t slice = slice_elements(&shape, counts[k], 4, bound);
             size_t bytes = 0;

@@ -3,6 +3,7 @@
 #include <rdma/fi_cm.h>
 #include <rdma/fi_errno.h>
 #include <rdma/fi_tagged.h>
+#include <stdcountof.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -147,7 +148,7 @@ static enum status check_sizes(struct worker *worker)
                                    (size_t)1 << 20,
                                    LARGEST};
     for (int repeat = 0; repeat < 3; repeat++)
-        for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++)
+        for (size_t i = 0; i < countof(sizes); i++)
             TRY(exchange(worker, sizes[i]));
     return STATUS_OK;
 }
@@ -457,7 +458,7 @@ static const struct {
 
 static enum status run_check(struct worker *worker, const char *name)
 {
-    for (size_t i = 0; i < sizeof checks / sizeof checks[0]; i++)
+    for (size_t i = 0; i < countof(checks); i++)
         if (strcmp(checks[i].name, name) == 0) {
             TRY(checks[i].run(worker));
             return job_barrier(worker->job); /* don't close while a peer is still waiting */

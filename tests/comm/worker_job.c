@@ -6,6 +6,7 @@
 #include <fcntl.h>
 #include <math.h>
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -150,7 +151,7 @@ static enum status mode_other_root(struct worker *worker)
 static enum status mode_happy(struct worker *worker)
 {
     const size_t sizes[] = {0, 1, 7, 4096, 65536};
-    for (size_t i = 0; i < sizeof sizes / sizeof sizes[0]; i++)
+    for (size_t i = 0; i < countof(sizes); i++)
         TRY(gather_once(worker->job, sizes[i], (unsigned)i));
     TRY(check_linear_collectives(worker->job));
     for (unsigned i = 0; i < 200; i++)
@@ -333,7 +334,7 @@ static enum status work(const char *mode, struct worker *worker)
     if (getenv("CHORALE_CONTROL") != nullptr || strcmp(mode, "wait") == 0)
         leave_file();
     note(worker, "", getpid());
-    for (size_t i = 0; i < sizeof modes / sizeof modes[0]; i++) {
+    for (size_t i = 0; i < countof(modes); i++) {
         if (strcmp(mode, modes[i].name) == 0)
             return modes[i].run(worker);
     }

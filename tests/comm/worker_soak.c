@@ -5,6 +5,7 @@
  * The seed determines algorithm, size, type, operator, buffers, team, concurrency and delays. Every element is
  * checked, and resident memory must not grow. With `storm`, a signal interrupts system calls every millisecond. */
 #include <signal.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -139,7 +140,7 @@ static enum status call_start(struct soak *soak, uint64_t iteration, int number,
     const int rank = job_rank(soak->job), workers = world ? job_size(soak->job) : soak->team_size;
     const uint64_t n = (uint64_t)number, choice = drawn(soak, "spec", iteration, n, 1 << 20);
     struct text name = {};
-    *call = (struct call){.count = sizes[drawn(soak, "size", iteration, n, sizeof sizes / sizeof *sizes)],
+    *call = (struct call){.count = sizes[drawn(soak, "size", iteration, n, countof(sizes))],
                           .dtype = (enum dtype)drawn(soak, "dtype", iteration, n, DTYPE_COUNT),
                           .op = (enum reduce_op)drawn(soak, "op", iteration, n, REDUCE_OP_COUNT),
                           .in_place = drawn(soak, "place", iteration, n, 2) == 0};
@@ -282,7 +283,7 @@ static enum status soak_open(struct soak *soak, const char *transport_name)
                                          .segment = 8192, /* small, so that vectors have several segments */
                                          .progress_thread = job_rank(soak->job) % 2 == 1};
     TRY(comm_open(&request, &soak->comm));
-    for (size_t i = 0; i < algorithms && soak->spec_count < sizeof soak->specs / sizeof *soak->specs; i++)
+    for (size_t i = 0; i < algorithms && soak->spec_count < countof(soak->specs); i++)
         if (algorithm_in_all(catalogue[i]))
             TRY(spec_parse(catalogue[i]->name, &soak->specs[soak->spec_count++]));
     for (int i = 0; i < AT_ONCE * 2; i++) {

@@ -1,6 +1,7 @@
 #include "support_golden.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -43,7 +44,7 @@ void golden_read(FILE *file, const char *name, struct golden *golden)
         strcmp(golden->name, name) != 0 || golden->step == 0)
         stop("the next tensor is not the expected one", name);
     size_t samples = (golden->count + golden->step - 1) / golden->step;
-    if (samples > sizeof golden->sample / sizeof golden->sample[0])
+    if (samples > countof(golden->sample))
         stop("too many samples", name);
     for (size_t k = 0; k < samples; k++) {
         if (fscanf(file, "%lf", &golden->sample[k]) != 1)

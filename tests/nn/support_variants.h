@@ -2,6 +2,7 @@
 #ifndef CHORALE_TESTS_NN_SUPPORT_VARIANTS_H
 #define CHORALE_TESTS_NN_SUPPORT_VARIANTS_H
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -26,7 +27,7 @@ static inline bool variant_at(size_t k, struct variant *variant)
     size_t count;
     char options[96];
     const struct method *const *methods = catalogue_methods(&count);
-    if (k >= count + sizeof more / sizeof more[0])
+    if (k >= count + countof(more))
         return false;
     const struct method *method = variant->method = k < count ? methods[k] : method_find(more[k - count][0]);
     const char *period = option_find(method->options, "period") != nullptr ? ",period=3" : "";

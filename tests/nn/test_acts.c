@@ -3,6 +3,7 @@
 #include <math.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdcountof.h>
 
 #include "algos/verify/toy.h"
 #include "comm/in_process/ensemble.h"
@@ -377,7 +378,7 @@ Test(acts, an_ensemble_has_the_same_bits)
             compressed += compare_with_ensemble(variant.spec, n, formats[n % 4]);
         }
         cr_expect_geq(compressed, 5);
-        for (size_t k = 0; k < sizeof more / sizeof more[0]; k++)
+        for (size_t k = 0; k < countof(more); k++)
             cr_expect(compare_with_ensemble(more[k], n, "f32"), "%s", status_message());
     }
 }
@@ -463,7 +464,7 @@ Test(acts, steps_after_the_last_round_can_be_unused)
                  {"diloco:period=5,late=3,keep=0.5", 8, 0},
                  {"diloco:period=6,fragments=3,late=1,keep=0", 61, 1},
                  {"diloco:period=5,late=3", 8, 0}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         struct method_plan *plan = plan_of(cases[k].spec, 3);
         struct plan_ending ending;
         EXPECT_OK(plan_ending(plan, cases[k].steps, &ending));

@@ -1,6 +1,7 @@
 /* test_checkpoint.c - checkpoint files: round trips, damage detection, names and pruning. */
 #include "nn/train/files/checkpoint.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -259,9 +260,9 @@ Test(checkpoint, pruning_keeps_two_and_removes_unfinished_files)
                                      "checkpoint-000000050.worker-1",
                                      "checkpoint-000000045.tmp",
                                      "checkpoint-000000040.worker-1.tmp"};
-    for (size_t i = 0; i < sizeof stay / sizeof *stay; i++)
+    for (size_t i = 0; i < countof(stay); i++)
         touch(stay[i]);
-    for (size_t i = 0; i < sizeof go / sizeof *go; i++)
+    for (size_t i = 0; i < countof(go); i++)
         touch(go[i]);
     EXPECT_OK(checkpoint_list(".", &steps, &count));
     cr_assert_eq(count, 5);
@@ -269,9 +270,9 @@ Test(checkpoint, pruning_keeps_two_and_removes_unfinished_files)
         cr_expect_eq(steps[i], 50 - 10 * i);
     free(steps);
     EXPECT_OK(checkpoint_prune(".", 40, 2));
-    for (size_t i = 0; i < sizeof stay / sizeof *stay; i++)
+    for (size_t i = 0; i < countof(stay); i++)
         cr_expect(file_exists(stay[i]), "%s", stay[i]);
-    for (size_t i = 0; i < sizeof go / sizeof *go; i++)
+    for (size_t i = 0; i < countof(go); i++)
         cr_expect_not(file_exists(go[i]), "%s", go[i]);
     EXPECT_OK(checkpoint_list("absent", &steps, &count));
     cr_expect_eq(count, 0);

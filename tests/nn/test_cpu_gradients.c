@@ -6,6 +6,7 @@
  * "kink"). Only a few may be skipped. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -270,7 +271,7 @@ static const struct gradient_case cases[] = {
     {"VGG, one image", vgg_block, 3, 7, 1, 8, 0, 0, .data = MAXIMA},
 };
 
-enum { CASES = sizeof cases / sizeof cases[0] };
+enum { CASES = countof(cases) };
 
 static enum conv_way way_here(const struct gradient_case *c)
 {

@@ -1,6 +1,7 @@
 /* test_cpu_pointwise.c - compares the 1x1 kernels with the definition. Small integer inputs give exact results. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -116,7 +117,7 @@ static void expect_equal(struct tensors *a, struct tensors *b, size_t shape)
 
 Test(cpu_pointwise, all_passes_equal_the_definition)
 {
-    for (size_t k = 0; k < sizeof shapes / sizeof *shapes; k++) {
+    for (size_t k = 0; k < countof(shapes); k++) {
         struct tensors ours = make(&shapes[k], 1), expected = make(&shapes[k], 1);
         run(&ours, 1);
         run_definition(&expected);
@@ -126,7 +127,7 @@ Test(cpu_pointwise, all_passes_equal_the_definition)
 
 Test(cpu_pointwise, rounding_does_not_depend_on_the_threads)
 {
-    for (size_t k = 0; k < sizeof shapes / sizeof *shapes; k++) {
+    for (size_t k = 0; k < countof(shapes); k++) {
         for (int threads = 2; threads <= 5; threads++) {
             struct tensors one = make(&shapes[k], 0.1F), several = make(&shapes[k], 0.1F);
             run(&one, 1);

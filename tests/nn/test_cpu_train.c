@@ -2,6 +2,7 @@
 #include <criterion/criterion.h>
 #include <math.h>
 #include <oneapi/dnnl/dnnl.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -320,7 +321,7 @@ Test(cpu_train, every_model_has_a_plan_at_every_size_that_it_accepts)
     enum { LARGEST = 1024 };
     static const char *const names[] = {"resnet18",  "resnet20", "resnet34", "resnet50", "resnet101",
                                         "resnet152", "vgg16",    "cnn",      "lenet"};
-    for (size_t k = 0; k < sizeof names / sizeof *names; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         int accepted = 0;
         for (int size = 1; size <= LARGEST; size++) {
             struct model *model = nullptr;
@@ -339,7 +340,7 @@ Test(cpu_train, every_model_has_a_plan_at_every_size_that_it_accepts)
 Test(cpu_train, the_small_models_train_at_every_size_up_to_32_pixels)
 {
     static const char *const names[] = {"resnet20", "cnn", "lenet"};
-    for (size_t k = 0; k < sizeof names / sizeof *names; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         for (int size = 8; size <= 32; size++) {
             struct trainee t = train_open(names[k], size, 3, 1);
             const double first = step(&t).loss;
@@ -561,11 +562,11 @@ Test(cpu_isa, every_size_of_image_and_batch_has_fast_kernels)
         {"cnn", {8, 28, 32, 45, 64}},         {"resnet20", {8, 14, 15, 32}},
     };
     static const int batches[] = {1, 2, 3, 4, 8, 16, 32};
-    for (size_t k = 0; k < sizeof networks / sizeof networks[0]; k++) {
+    for (size_t k = 0; k < countof(networks); k++) {
         for (const int *size = networks[k].size; *size; size++) {
             struct model *model = nullptr;
             OK(model_create(networks[k].name, 10, *size, &model));
-            for (size_t b = 0; b < sizeof batches / sizeof batches[0]; b++) {
+            for (size_t b = 0; b < countof(batches); b++) {
                 if (!sampled(k + (size_t)(size - networks[k].size), b, 5))
                     continue;
                 struct backend *backend = nullptr;
@@ -608,7 +609,7 @@ Test(cpu_isa, a_step_reorders_nothing_and_uses_no_reference_kernels)
     const int blocks_of_16 =
         ((unsigned)dnnl_get_effective_cpu_isa() & dnnl_cpu_isa_avx512_core) == (unsigned)dnnl_cpu_isa_avx512_core;
     const char *names[] = {"resnet18", "resnet50", "cnn"};
-    for (size_t k = 0; k < sizeof names / sizeof names[0]; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         struct trainee t = train_open(names[k], 64, 3, 1);
         FILE *log = log_of_step(&t);
         char line[1024], kind[64], implementation[128];

@@ -3,6 +3,7 @@
 
 #include <glob.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -49,12 +50,12 @@ static void expect_cover(size_t samples, int workers, int batch, enum data_shard
 }
 
 static const enum data_shard shards[] = {SHARD_GLOBAL, SHARD_FIXED, SHARD_LABEL};
-enum { SHARDS = sizeof shards / sizeof shards[0] };
+enum { SHARDS = countof(shards) };
 
 Test(order, workers_are_disjoint_and_cover_the_epoch)
 {
     static const int workers[] = {1, 2, 3, 5, 8, 13};
-    for (size_t w = 0; w < sizeof workers / sizeof workers[0]; w++) {
+    for (size_t w = 0; w < countof(workers); w++) {
         for (int s = 0; s < SHARDS; s++) {
             expect_cover(1000, workers[w], 1, shards[s]);
             expect_cover(1000, workers[w], 7, shards[s]);

@@ -2,6 +2,7 @@
  *
  * The shell and the system's tar build each layout from the images a, b and c. An image's width reveals its class, so
  * every label is checked against the pixels that it comes with. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -105,7 +106,7 @@ static void expect_layouts(const struct layout *layouts, size_t count)
         data_close(data);
     }
 }
-#define EXPECT_LAYOUTS(layouts) expect_layouts(layouts, sizeof(layouts) / sizeof(layouts)[0])
+#define EXPECT_LAYOUTS(layouts) expect_layouts(layouts, countof(layouts))
 
 Test(downloads, folders_and_tar_files_are_found)
 {
@@ -320,7 +321,7 @@ Test(downloads, png_and_webp_equal_pillow_and_truncation_is_noticed)
     struct decoder *decoder = nullptr;
     need_png_and_webp();
     EXPECT_OK(decoder_open(false, &decoder));
-    for (size_t k = 0; k < sizeof names / sizeof names[0]; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         size_t length = 0, pixels = 0;
         uint8_t *file = golden(names[k], "", &length), *wanted = golden(names[k], ".rgb", &pixels), rgb[6 * 6 * 3];
         int width = 0, height = 0;

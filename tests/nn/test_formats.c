@@ -2,6 +2,7 @@
  * images. */
 #include <fcntl.h>
 #include <stdarg.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -339,7 +340,7 @@ Test(tar, reports_the_reason_when_no_image_is_usable)
         {".1.jpg", ".1.cls", "1 hidden"},
         {"LICENSE", "README", "KEY.jpg and KEY.cls"},
     };
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         add_entry(&archive, '0', cases[k].image, "0", 1);
         add_entry(&archive, '0', cases[k].label, "0", 1);
         write_archive("set/train.tar", &archive);
@@ -378,7 +379,7 @@ Test(tar, assigns_shards_to_parts_by_name)
                  {"interval-0.tar", 0},
                  {"00000.tar", 0},
                  {"._train-0.tar", 0}};
-    for (size_t k = 0; k < sizeof cases / sizeof cases[0]; k++) {
+    for (size_t k = 0; k < countof(cases); k++) {
         char name[64];
         add_sample(&archive, "a", 1, 0);
         write_archive("set/train.tar", &archive);
@@ -605,7 +606,7 @@ Test(imagefolder, skips_and_notes_link_cycles)
     static const char *const targets[] = {".", "..", "deep/..", "../..", "../../..", "/"};
     write_folders();
     EXPECT_OK(folder_create("set/train/cat/deep"));
-    for (size_t k = 0; k < sizeof targets / sizeof targets[0]; k++) {
+    for (size_t k = 0; k < countof(targets); k++) {
         cr_assert_eq(symlink(targets[k], "set/train/cat/link"), 0);
         struct data *data = open_set("set", 8);
         cr_expect_eq(data_train_count(data), 4, "%s", targets[k]);
@@ -658,7 +659,7 @@ Test(imagefolder, reports_permission_denied)
     const bool root = geteuid() == 0;
     write_folders();
     cr_assert_eq(chmod(".", 0755), 0);
-    for (size_t k = 0; k < sizeof closed / sizeof closed[0]; k++) {
+    for (size_t k = 0; k < countof(closed); k++) {
         cr_assert_eq(chmod(closed[k], 0), 0);
         cr_assert(!root || seteuid(65534) == 0);
         expect_bad_set("set", STATUS_IO, "Permission denied");
@@ -1156,7 +1157,7 @@ Test(choosing, refuses_an_empty_path)
 {
     static const char *const words[] = {"", "folder:", "tar:", "idx:"};
     struct data *data = nullptr;
-    for (size_t i = 0; i < sizeof words / sizeof words[0]; i++)
+    for (size_t i = 0; i < countof(words); i++)
         EXPECT_FAIL(STATUS_USAGE, "a path is missing",
                     data_open(&(struct data_request){.path = words[i], .image_size = 8}, &data));
 }

@@ -1,6 +1,7 @@
 /* test_goyal.c - five pitfalls of data-parallel training from Goyal et al. 2017, section 3. Each of them silently
  * changes the result. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -155,7 +156,7 @@ Test(goyal, one_shuffle_of_the_whole_set_is_split_among_the_workers)
     enum { SAMPLES = 240 };
     static const int counts[] = {1, 2, 3, 4, 6, 12};
     const struct data_order alone = {.seed = 5, .samples = SAMPLES, .workers = 1, .batch = 12};
-    for (size_t k = 0; k < sizeof counts / sizeof counts[0]; k++) {
+    for (size_t k = 0; k < countof(counts); k++) {
         const int workers = counts[k], batch = 12 / workers;
         const struct data_order order = {.seed = 5, .samples = SAMPLES, .workers = workers, .batch = batch};
         for (uint64_t epoch = 0; epoch < 2; epoch++) {

@@ -1,5 +1,6 @@
 /* test_gpu_settings.c - the parts of training on a GPU that need no device: the loss scale and the loader threads. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 
 #include "nn/train/files/checkpoint_upgrade.h"
 #include "nn/train/settings.h"
@@ -33,7 +34,7 @@ Test(loss_scale, is_stored_whole_and_checked)
     cr_assert(loss_scale_parse(json, &read));
     cr_expect(read.scale == 64 && read.good == 1999 && read.recent == 0x80000001 && read.skipped == 7);
     cr_expect_not(loss_scale_parse(nullptr, &read));
-    for (size_t k = 0; k < sizeof bad / sizeof bad[0]; k++) {
+    for (size_t k = 0; k < countof(bad); k++) {
         json_t *changed = json_deep_copy(json);
         cr_assert_eq(json_object_set_new(changed, bad[k].key, json_integer(bad[k].value)), 0);
         cr_expect_not(loss_scale_parse(changed, &read), "%s", bad[k].key);

@@ -2,6 +2,7 @@
 #include "nn/train/step/learning_rate.h"
 
 #include <math.h>
+#include <stdcountof.h>
 
 #include "tests/base/expect.h"
 
@@ -81,7 +82,7 @@ Test(rate, refuses_malformed_milestones)
                                        "1,1",  "x",   "1 ,2", "-1",    "0",
                                        "1e99", "nan", "1;2",  "1,inf", "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17"};
     struct learning_rate rate = {.schedule = RATE_STEP, .rate = 1, .images = 256, .global_batch = 256, .factor = 0.1};
-    for (size_t i = 0; i < sizeof torn / sizeof torn[0]; i++)
+    for (size_t i = 0; i < countof(torn); i++)
         EXPECT_FAIL(STATUS_USAGE, "decay epochs", learning_rate_milestones(&rate, torn[i], 10));
 }
 
@@ -184,7 +185,7 @@ Test(rate, does_not_cap_values_above_the_base_rate)
 Test(rate, a_warm_up_longer_than_the_run_only_rises)
 {
     static const enum rate_schedule schedules[] = {RATE_CONSTANT, RATE_STEP, RATE_COSINE, RATE_POLYNOMIAL};
-    for (size_t k = 0; k < sizeof schedules / sizeof schedules[0]; k++) {
+    for (size_t k = 0; k < countof(schedules); k++) {
         struct learning_rate rate = {.schedule = schedules[k],
                                      .rate = 1,
                                      .images = 256,

@@ -3,6 +3,7 @@
 #include "nn/data/loader.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -228,7 +229,7 @@ static const struct batch *next(struct loader *loader)
 }
 
 static const int thread_counts[] = {0, 1, 2, 5};
-enum { THREAD_COUNTS = sizeof thread_counts / sizeof thread_counts[0] };
+enum { THREAD_COUNTS = countof(thread_counts) };
 
 Test(loader, gives_the_same_batches_in_order_with_any_number_of_threads)
 {

@@ -1,6 +1,7 @@
 /* test_model.c - parameter counts, names, offsets, shapes and initial values of the networks. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -77,7 +78,7 @@ Test(model, tensors_fill_the_arena_in_layer_order)
 {
     static const char *const names[] = {"resnet18",  "resnet20", "resnet34", "resnet50", "resnet101",
                                         "resnet152", "vgg16",    "cnn",      "lenet"};
-    for (size_t k = 0; k < sizeof names / sizeof names[0]; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         struct model *model = make(names[k], 10, 64);
         size_t offset = 0;
         int layer = 0;

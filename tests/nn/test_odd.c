@@ -1,5 +1,6 @@
 /* test_odd.c - tables of unusual files in real data sets, with the expected outcome of each. A file is loaded, counted
  * as a bad image, or ignored with a note. All workers must agree. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -72,7 +73,7 @@ static const struct odd {
     {"notes.txt", TEXT, IGNORED},
     {"picture.gif", TEXT, IGNORED},
 };
-enum { ODDS = sizeof odds / sizeof odds[0] };
+enum { ODDS = countof(odds) };
 
 /* ---- contents ---- */
 
@@ -185,7 +186,7 @@ static void write_odds(void)
     static const char *const folders[] = {"set",         "set/train", "set/val",  "set/train/a",
                                           "set/train/b", "set/val/a", "set/val/b"};
     char path[300];
-    for (size_t i = 0; i < sizeof folders / sizeof folders[0]; i++)
+    for (size_t i = 0; i < countof(folders); i++)
         cr_assert_eq(mkdir(folders[i], 0700), 0);
     for (int i = 0; i < 2 * ODDS; i++) {
         (void)snprintf(path, sizeof path, "set/%s/a/%s", i < ODDS ? "train" : "val", odds[i % ODDS].name);
@@ -273,7 +274,7 @@ Test(odd, substitutes_are_equal_for_any_number_of_workers)
     float *once = epoch(data, 1, GLOBAL, STEPS);
     const size_t skipped = facts_of(data).skipped;
     cr_expect_gt(skipped, 0);
-    for (size_t i = 1; i < sizeof counts / sizeof counts[0]; i++) {
+    for (size_t i = 1; i < countof(counts); i++) {
         const size_t before = facts_of(data).skipped;
         float *again = epoch(data, counts[i], GLOBAL, STEPS);
         cr_expect_arr_eq(once, again, sizeof(float) * VALUES * GLOBAL * STEPS, "%d workers", counts[i]);
@@ -343,7 +344,7 @@ static const struct member {
     {".hidden.jpg", ".hidden.cls", GREY, '0', 0, IGNORED, TAR_HIDDEN},
     {"._plain.jpg", nullptr, GREY, '0', 0, IGNORED, TAR_ODDS}, /* macOS metadata */
 };
-enum { MEMBERS = sizeof members / sizeof members[0] };
+enum { MEMBERS = countof(members) };
 
 static void write_members(void)
 {

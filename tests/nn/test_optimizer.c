@@ -2,6 +2,7 @@
 #include "nn/train/step/optimizer.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -202,7 +203,7 @@ static void expect_formula(const struct optimizer_settings *by)
 Test(rules, match_their_formulas)
 {
     static const enum update_rule rules[] = {UPDATE_SGD, UPDATE_NESTEROV, UPDATE_LARS};
-    for (size_t k = 0; k < sizeof rules / sizeof rules[0]; k++) {
+    for (size_t k = 0; k < countof(rules); k++) {
         struct optimizer_settings by = {.rule = rules[k], .momentum = 0.9, .weight_decay = 0.01};
         expect_formula(&by);
         by.bias_decay = 0.02;
@@ -302,7 +303,7 @@ Test(rules, the_number_of_threads_changes_no_bit)
     for (enum update_rule rule = UPDATE_SGD; rule <= UPDATE_ADAMW; rule++) {
         const struct optimizer_settings by = {.rule = rule, .beta2 = 0.99, .momentum = 0.9, .weight_decay = 0.01};
         step_by_threads(by, 0, true, uneven_weights[0]);
-        for (size_t k = 0; k < sizeof threads / sizeof threads[0]; k++) {
+        for (size_t k = 0; k < countof(threads); k++) {
             step_by_threads(by, threads[k], true, uneven_weights[1]);
             cr_expect_arr_eq(uneven_weights[1], uneven_weights[0], sizeof uneven_weights[0], "%d threads", threads[k]);
         }

@@ -1,5 +1,6 @@
 /* test_released_data.c - packs, tar indexes and data sets as the releases wrote and read them (stored/DATA.md). */
 #define _DEFAULT_SOURCE /* setreuid() */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -58,7 +59,7 @@ static void restamp(const char *tar, const char *kind, const char *first_field)
 
 static const char *const shards[] = {"shards/train-0.tar", "shards/train-1.tar", "shards/train-2.tar",
                                      "shards/val-0.tar"};
-enum { SHARDS = sizeof shards / sizeof shards[0] };
+enum { SHARDS = countof(shards) };
 
 /* Copy a release's files, so that each index is newer than its tar file. 0.3.0 uses the images of 81d4c50. */
 static void copy_release(int rules)

@@ -2,6 +2,7 @@
  * its batches and, per thread, the rows of one image. */
 #include <fcntl.h>
 #include <malloc.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,7 +47,7 @@ static void write_images(void)
                                            {.width = 1500, .height = 1000, .progressive = true},
                                            {.width = 8000, .height = 8000, .grey = true},
                                            {.width = 8000, .height = 700, .quality = 100}};
-    const int larges = sizeof large / sizeof large[0];
+    const int larges = countof(large);
     for (int i = 0; i < larges; i++)
         write_file(i, &large[i]);
     for (int i = larges; i < IMAGES; i++)

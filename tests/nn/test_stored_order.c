@@ -1,6 +1,8 @@
 /* test_stored_order.c - the order of the workers that a resumed run takes from its checkpoint's header. */
 #include "nn/train/files/stored_order.h"
 
+#include <stdcountof.h>
+
 #include "tests/base/expect.h"
 
 #define ORDER(by_rank, node_of)                                                                                        \
@@ -33,7 +35,7 @@ Test(stored_order, decides_over_the_present_nodes)
                  {ORDER("false", "[0,0,1]"), in_turn, in_blocks, false, true},
                  {ORDER("false", "[0,1,2]"), in_turn, in_turn, false, false},
                  {ORDER("false", "[0,1]"), in_turn, in_turn, false, false}};
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct layout layout;
         bool is_foreign;
         EXPECT_OK(restore(cases[i].header, cases[i].present, &layout, &is_foreign));
@@ -48,7 +50,7 @@ Test(stored_order, refuses_a_damaged_field)
 {
     static const char *const headers[] = {ORDER("0", "[0,1,0]"), ORDER("false", "[0,2,1]"), ORDER("false", "[0,-1,0]"),
                                           ORDER("false", "[0,null,0]")};
-    for (size_t i = 0; i < sizeof headers / sizeof *headers; i++) {
+    for (size_t i = 0; i < countof(headers); i++) {
         struct layout layout;
         EXPECT_FAIL(STATUS_FORMAT, "is invalid", restore(headers[i], in_turn, &layout, &(bool){false}));
         layout_release(&layout);

@@ -1,6 +1,7 @@
 /* test_torchvision.c - compares parameter counts, logits and training losses with torchvision's. Reference values come
  * from export_torchvision.py. If PyTorch and torchvision are installed, two tests also run them live. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -426,7 +427,7 @@ Test(torchvision, logits_match_with_torchvision_weights)
 {
     static const char *const names[] = {"resnet18", "resnet50", "vgg16"};
     skip_without_torchvision();
-    for (size_t k = 0; k < sizeof names / sizeof names[0]; k++)
+    for (size_t k = 0; k < countof(names); k++)
         check_own_weights(names[k]);
 }
 

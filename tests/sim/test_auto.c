@@ -1,11 +1,11 @@
 /* test_auto.c - the simulator times the choices of `auto` against a ring and against all other algorithms. */
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/plan/traffic.h"
 #include "base/rng.h"
 #include "tests/sim/support.h"
 
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 #define BUNDLED(name) CHORALE_SOURCE_DIR "/experiments/platforms/" name ".txt"
 
 enum { CASES = 300 };
@@ -50,7 +50,8 @@ static void open_random_trial(struct trial *trial, uint64_t key)
     (void)snprintf(nodes[2], sizeof nodes[2], "%dx%d", few, size);
     (void)snprintf(nodes[3], sizeof nodes[3], "%d+1+%d", size, few);
     const size_t bytes = (size_t)(4 * pow(4e6, rng_uniform(key, 3)));
-    open_trial(trial, platforms[rng_below(key, 4, LENGTH(platforms))], nodes[rng_below(key, 5, LENGTH(nodes))], bytes);
+    open_trial(trial, platforms[rng_below(key, 4, countof(platforms))], nodes[rng_below(key, 5, countof(nodes))],
+               bytes);
 }
 
 /* Return infinity if the algorithm refuses the layout, or gives the workers unequal bits. */
@@ -95,7 +96,7 @@ Test(automatic, keeps_up_with_a_ring_where_0_5_0_did_not)
         const char *platform, *nodes;
         size_t bytes;
     } cases[] = {{"20Mbit/s", "4x1", 2304}, {"20Mbit/s", "3x5", 800}, {BUNDLED("fdr-4gpu"), "16x8", 128 << 20}};
-    for (size_t i = 0; i < LENGTH(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         cr_expect_leq(over_ring("auto", cases[i].platform, cases[i].nodes, cases[i].bytes), 1.1, "case %zu", i);
         cr_expect_geq(over_ring("auto:release=0.5.0", cases[i].platform, cases[i].nodes, cases[i].bytes), 1.7,
                       "case %zu", i);

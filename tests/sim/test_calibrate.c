@@ -1,4 +1,6 @@
 /* test_calibrate.c - the fit recovers known parameters from synthetic times, or refuses. */
+#include <stdcountof.h>
+
 #include "base/rng.h"
 #include "sim/fit/calibrate.h"
 #include "tests/sim/support.h"
@@ -125,7 +127,7 @@ Test(calibrate, refuses_sizes_that_leave_latency_or_bandwidth_open)
         {{1 << 20, 16 << 20, 64 << 20}, {1e-3, 16e-3, 64e-3}, "smaller vectors"},        /* no latency visible */
         {{1 << 20, 16 << 20, 64 << 20}, {0.9e-3, 16e-3, 66e-3}, "smaller vectors"},      /* a latency below 0 */
     };
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct calibration_row rows[3];
         struct cost_model found;
         for (int k = 0; k < 3; k++)

@@ -1,6 +1,7 @@
 /* test_clock.c - the times of steps against closed forms and recurrences, with stragglers and deaths. */
 #include "sim/clock.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/plan/bucket.h"
@@ -124,7 +125,7 @@ Test(sim_clock, workers_wait_only_for_their_partners)
 Test(sim_clock, a_straggler_sets_the_pace_of_all_connected_workers)
 {
     static const char *const methods[] = {"none", "ring", "gossip", "gossip:graph=ring", "diloco:period=3"};
-    for (size_t m = 0; m < sizeof methods / sizeof *methods; m++) {
+    for (size_t m = 0; m < countof(methods); m++) {
         const struct sim_train_result result = means(job(methods[m], 16, 0, &ideal, "straggler=3:4"));
         expect_relative(0.25, result.slowest_steps_per_s, 1e-9, methods[m]);
         expect_relative(m == 0 ? 1 : 0.25, result.others_steps_per_s, 1e-9, methods[m]);
@@ -150,7 +151,7 @@ Test(sim_clock, a_death_costs_the_pause_and_the_repeated_steps)
         {"die=1@7.5s,join=1@8s,die=1@12.5s,restart=3s:5", 15.5 + 15, 2, 3},
         {"die=1@7.5s,restart=3s:5", 10.5 + 15, 1, 2},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         const struct sim_train_request request = job("ring", 3, 20, &ideal, cases[i].faults);
         expect_relative(cases[i].end_s, run(request), 1e-9, cases[i].faults);
         expect_relative(20 / cases[i].end_s, means(request).efficiency, 1e-9, cases[i].faults);
@@ -183,7 +184,7 @@ Test(sim_clock, a_long_run_reuses_its_exchanges)
 {
     static const char *const cases[][2] = {
         {"ring", ""}, {"ring", "straggler=3:4.1"}, {"ring", "vary=0.2"}, {"gossip", ""}, {"gossip", "straggler=3:4.1"}};
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct sim_train_request request = job(cases[i][0], 16, 40, &distant, cases[i][1]);
         request.bucket = BYTES / 25 + 20; /* the chunks are unequal */
         const uint64_t events = means(request).totals.events;
@@ -221,7 +222,7 @@ Test(sim_clock, no_method_outruns_a_straggler_in_a_long_run)
     for (int repeat = 0; repeat < 4; repeat++) {
         for (size_t m = 0; m < count; m++)
             expect_no_faster_than_the_straggler(methods[m]->name, ++seed);
-        for (size_t m = 0; m < sizeof late / sizeof *late; m++)
+        for (size_t m = 0; m < countof(late); m++)
             expect_no_faster_than_the_straggler(late[m], ++seed);
     }
 }

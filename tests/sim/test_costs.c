@@ -1,4 +1,6 @@
 /* test_costs.c - the optional costs of a platform, against times worked out by hand. */
+#include <stdcountof.h>
+
 #include "tests/sim/support.h"
 
 #define BASE                                                                                                           \
@@ -127,7 +129,7 @@ Test(costs, bad_lines_name_their_cure)
         {BASE "link far latency=1ms\n", "nodes"},
         {BASE "beyond reduce=1ns/B\n", "cache"},
         {BASE "messages long\n", "split or whole"}};
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct platform platform;
         cr_expect_eq(platform_parse(cases[i][0], "file", &platform), STATUS_FORMAT);
         cr_expect_not_null(strstr(status_message(), cases[i][1]), "%s", status_message());

@@ -1,4 +1,5 @@
 /* test_engine.c - the simulator against closed forms, and invariants of all schedules. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -15,7 +16,7 @@ static const struct platform machines[] = {
     {.node_workers = 1, .inter = {0, 1e-9}, .reduce_s_per_byte = 0},
     {.node_workers = 1, .inter = {1e-6, 1e-10}, .reduce_s_per_byte = 1e-9},
 };
-#define MACHINES (sizeof machines / sizeof machines[0])
+#define MACHINES countof(machines)
 
 static void expect_about_closed_form(const char *text, int workers, const struct platform *platform, bool overlap,
                                      double tolerance)
@@ -98,7 +99,7 @@ Test(engine, uneven_groups_take_about_their_closed_forms)
         double tolerance;
     } cases[] = {
         {"recursive-exchange", true, 0.04}, {"k-nomial-sra:order=far", true, 0.04}, {"binary-blocks", false, 0.11}};
-    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++)
+    for (size_t i = 0; i < countof(cases); i++)
         for (size_t m = 0; m < MACHINES; m++)
             for (int p = 2; p <= 64; p++)
                 if (sampled(i + m, (size_t)p, MACHINES))
@@ -130,7 +131,7 @@ Test(engine, direct_schedules_that_wait_match_their_closed_forms)
 {
     static const char *const specs[] = {"all-pairs", "k-nomial-sra"};
     expect_closed_forms("one-shot", false, false);
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         for (int p = 2; p <= 64; p *= 2)
             expect_closed_form(specs[i], p, &machines[2], false);
 }
@@ -145,7 +146,7 @@ Test(engine, k_nomial_matches_its_closed_form_for_powers_of_its_radix)
                 {"k-nomial:radix=3", 3},   {"k-nomial:radix=3", 9},    {"k-nomial:radix=3", 27},
                 {"k-nomial:radix=64", 17}, {"k-nomial:radix=8", 2 * 8}};
     for (size_t m = 0; m < MACHINES; m++)
-        for (size_t i = 0; i < sizeof full / sizeof full[0]; i++) {
+        for (size_t i = 0; i < countof(full); i++) {
             expect_closed_form(full[i].spec, full[i].workers, &machines[m], true);
             expect_closed_form(full[i].spec, full[i].workers, &machines[m], false);
         }
@@ -401,7 +402,7 @@ Test(engine, without_latency_twice_the_bandwidth_is_half_the_time)
     const struct sim_request slowly = {.platform = &slow, .overlap_reduction = true};
     const struct sim_request quickly = {.platform = &fast, .overlap_reduction = true};
     static const char *const specs[] = {"ring", "rd", "rhd", "binomial", "naive", "hierarchical"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++)
+    for (size_t i = 0; i < countof(specs); i++)
         expect_relative(time_of(&slowly, specs[i], 12, 120000) / 2, time_of(&quickly, specs[i], 12, 120000), 1e-12,
                         specs[i]);
 }
@@ -436,7 +437,7 @@ Test(engine, equal_input_gives_equal_bits)
 {
     const struct sim_request request = {.platform = &shared, .segment = 1000, .overlap_reduction = true};
     static const char *const specs[] = {"ring", "rhd", "naive", "hierarchical"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         const struct sim_result first = simulate(&request, specs[i], 13, 100003);
         const struct sim_result second = simulate(&request, specs[i], 13, 100003);
         cr_expect(same_bits(first.time_s, second.time_s), "%s", specs[i]);

@@ -1,4 +1,6 @@
 /* test_forward.c - simulated forward overlap against closed forms. */
+#include <stdcountof.h>
+
 #include "tests/sim/support.h"
 
 static struct sim_train_result run(struct sim_train_request request, const char *method)
@@ -40,7 +42,7 @@ Test(forward, a_layer_waits_only_for_its_own_bucket)
 {
     static const double cases[][2] = {{0.5, 0.5}, {1, 1}, {3, 3 + 2}, {5, 1 + 5 + 4}};
     for (int workers = 3; workers <= 7; workers += 2) {
-        for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        for (size_t i = 0; i < countof(cases); i++) {
             const struct platform platform = ring_taking(cases[i][0], workers);
             struct sim_train_request request = in_thirds(&platform, workers);
             expect_relative(9 + cases[i][1], run(request, "ring").step_s, 1e-9, "one batch");

@@ -1,4 +1,5 @@
 /* test_gatherings.c - meetings against timelines that were worked out by hand, their files, and their checks. */
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/plan/traffic.h"
@@ -113,7 +114,7 @@ Test(gatherings, a_join_takes_time_and_a_late_death_is_ignored)
 Test(gatherings, equal_workers_without_a_network_take_steps_times_pass)
 {
     static const char *const specs[] = {"ad-psgd", "diloco:inner=quorum,period=3", "async-diloco:period=3"};
-    for (size_t i = 0; i < sizeof specs / sizeof *specs; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         for (int workers = 1; workers <= 7; workers += 2) {
             struct sim_clock clock;
             OK(run((struct job){specs[i], .workers = workers, .steps = 10, .platform = &instant}, &clock, nullptr));
@@ -180,7 +181,7 @@ Test(gatherings, one_slow_worker_of_16_delays_only_fixed_partners)
         double least, most;
     } cases[] = {
         {"ring", 0.24, 0.4}, {"gossip", 0.24, 0.4}, {"ad-psgd", 0.98, 1.1}, {"diloco:inner=[quorum:count=12]", 0.9, 1}};
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct job job = {cases[i].spec, .workers = 16, .platform = &ethernet, .profile = &resnet};
         struct sim_train_result equal, slowed;
         OK(run(job, nullptr, &equal));
@@ -240,7 +241,7 @@ Test(gatherings, unsupported_combinations_are_refused)
     struct method_plan *plan = nullptr;
     struct wire_format wire;
     struct shape *shape;
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
+    for (size_t i = 0; i < countof(cases); i++)
         EXPECT_FAIL(STATUS_REFUSED, cases[i][1], plan_of(cases[i][0], 5, &plan));
     EXPECT_FAIL(STATUS_USAGE, "is a partner selection rule", plan_of("quorum", 5, &plan));
     EXPECT_FAIL(STATUS_USAGE, "is a partner selection rule", plan_of("hierarchical:inter=pair", 5, &plan));
@@ -330,7 +331,7 @@ Test(gatherings, impossible_files_are_refused)
     struct method_plan *plan = nullptr;
     struct meetings *list;
     OK(plan_of("ad-psgd", 2, &plan));
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
+    for (size_t i = 0; i < countof(cases); i++)
         EXPECT_FAIL(STATUS_USAGE, cases[i][1], meetings_parse(cases[i][0], "file", plan, 1, &list));
     plan_destroy(plan);
 }

@@ -1,12 +1,11 @@
 /* test_half_wire.c - a 16-bit wire format shortens the simulated step of every method on a slow network. */
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "algos/plan/bucket.h"
 #include "algos/plan/traffic.h"
 #include "base/rng.h"
 #include "tests/sim/support.h"
-
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 struct job {
     const char *method, *nodes;
@@ -109,8 +108,8 @@ static int compare_formats(const char *method)
     static const char *const layouts[] = {"7x1", "4x4", "3x8", "3x11", "5+3+1+2", "2x2/3+2/2x1"};
     enum { DRAWS = 3 };
     int compared = 0;
-    for (size_t i = 0; i < DRAWS * LENGTH(layouts); i++) {
-        const struct job job = random_job(method, layouts[i % LENGTH(layouts)], rng_key(1, method, i, 0));
+    for (size_t i = 0; i < DRAWS * countof(layouts); i++) {
+        const struct job job = random_job(method, layouts[i % countof(layouts)], rng_key(1, method, i, 0));
         const double full_s = step_s(&job, "f32"), half_s = step_s(&job, "f16");
         if (isnan(full_s) || isnan(half_s) || !is_limited(job, full_s))
             continue;
@@ -154,6 +153,6 @@ Test(half_wire, is_never_slower_with_other_options_where_the_network_limits_the_
                                           "local:period=2,inner=hierarchical",
                                           "streaming-diloco:period=8",
                                           "relay-sum-trees"};
-    for (size_t i = 0; i < LENGTH(methods); i++)
+    for (size_t i = 0; i < countof(methods); i++)
         cr_expect_geq(compare_formats(methods[i]), 2, "%s", methods[i]);
 }

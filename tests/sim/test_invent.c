@@ -1,5 +1,6 @@
 /* test_invent.c - the bound against closed forms and against every schedule, and the search against both. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -224,7 +225,7 @@ static void random_platform(struct text *text, struct text *nodes)
     text_add(text, "link inter");
     add_link(text, false);
     text_addf(text, "reduce cost=0.%02dns/B\n%s", below(30), below(5) > 0 ? "overhead send=1us receive=1us\n" : "");
-    for (size_t i = 0; i < sizeof extras / sizeof *extras; i++)
+    for (size_t i = 0; i < countof(extras); i++)
         text_add(text, below(6) == 0 ? extras[i] : "");
     if (below(3) > 0) {
         add_unequal(text, count);

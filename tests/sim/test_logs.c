@@ -1,4 +1,5 @@
 /* test_logs.c - the readers of benchmark logs, on logs that this file writes. */
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "base/rng.h"
@@ -10,7 +11,6 @@
 #define OSU "# OSU MPI Allreduce Latency Test v7\n"
 #define RCCL                                                                                                           \
     "numCycle, collective, ranks, rankspernode, gpusperrank, size, type, redop, inplace, time, algbw, busbw, #wrong\n"
-#define COUNT(array) (sizeof(array) / sizeof *(array))
 enum { SIZES = 9 };
 
 struct style {
@@ -97,7 +97,7 @@ Test(logs, nccl_tests_under_launchers)
         {.wrong = "N/A"},
         {.wrong = "2e-07"},
         {.milliseconds = true}};
-    for (size_t i = 0; i < COUNT(styles); i++) {
+    for (size_t i = 0; i < countof(styles); i++) {
         struct style style = styles[i];
         struct text text = {};
         style.nodes = 3;
@@ -231,7 +231,7 @@ Test(logs, mpi_benchmarks_and_tables)
          "{\"nodes\": \"3+2\"}}]}",
          "rhd", 2, 5},
     };
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct measurements list = {};
         EXPECT_OK(measurements_parse(cases[i].text, "log", &list));
         cr_assert_eq(list.count, 1, "case %zu: %zu rows", i, list.count);
@@ -298,7 +298,7 @@ Test(logs, nccl_algo_labels_the_runs_that_follow)
         {{"# export NCCL_ALGO=Ring\n", "NCCL_ALGO=Ring,Tree\n"}, {"nccl", "nccl"}},
         {{"export NCCL_ALGO=Ring\nsrun a\nexport NCCL_ALGO=Tree\nsrun a\n", ""}, {"nccl", "nccl"}},
     };
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct measurements list = {};
         struct text text = {};
         for (int run = 0; run < 2; run++) {
@@ -333,7 +333,7 @@ Test(logs, a_refusal_names_the_cause)
         {"[ 5] 0.00-1.00 sec 112 MBytes 940 Mbits/sec\n", "--platform=940Mbit/s"},
         {"#bytes #iterations BW peak[Gb/sec]\n8 1000 0.2\n", "ib_write_bw"},
     };
-    for (size_t i = 0; i < COUNT(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++) {
         struct measurements list = {};
         cr_expect_lt(measurements_parse(cases[i][0], "log", &list), 0, "case %zu", i);
         cr_expect_not_null(strstr(status_message(), cases[i][1]), "case %zu: %s", i, status_message());
@@ -391,7 +391,7 @@ static void add_other(struct text *text, uint64_t seed)
         {"Tue Mar  3 10:11:12 UTC 2026\n", "node1:7:8 [0] NCCL INFO 2 channels, size ", ""},
         {"\n", "170", " 0.50"},
     };
-    const char *const *other = others[rng_below(seed, 0, COUNT(others))];
+    const char *const *other = others[rng_below(seed, 0, countof(others))];
     text_add(text, other[0]);
     for (uint64_t k = 0, rows = rng_below(seed, 1, 5), shift = rng_below(seed, 2, 26); k < rows; k++)
         text_addf(text, "%s%zu%s\n", other[1], (size_t)4 << (shift + k), other[2]);

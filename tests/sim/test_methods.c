@@ -1,4 +1,6 @@
 /* test_methods.c - simulated training methods against closed forms, and the search for a bandwidth. */
+#include <stdcountof.h>
+
 #include "algos/plan/plan.h"
 #include "tests/sim/support.h"
 
@@ -201,7 +203,7 @@ Test(methods, every_method_lies_between_its_bounds)
 Test(bandwidth, matches_closed_forms)
 {
     static const double wanted[] = {0.01, 0.5, 0.8, 0.9, 0.99, 0.999};
-    for (size_t i = 0; i < sizeof wanted / sizeof wanted[0]; i++) {
+    for (size_t i = 0; i < countof(wanted); i++) {
         const double allowed_s = COMPUTE_S / wanted[i] - COMPUTE_S;
         double rate;
         EXPECT_OK(search(JOB("ring", 5), wanted[i], &rate));

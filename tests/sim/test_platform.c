@@ -1,5 +1,6 @@
 /* test_platform.c - parsing of platform files, and its error messages. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "sim/platform/platform.h"
@@ -126,7 +127,7 @@ Test(platform, reads_the_shipped_files)
 {
     static const char *const names[] = {"fdr-4gpu", "ethernet-1g", "ethernet-10g", "infiniband-hdr",
                                         "ideal",    "slow-node",   "aws-regions"};
-    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         char path[512];
         struct platform platform;
         (void)snprintf(path, sizeof path, CHORALE_SOURCE_DIR "/experiments/platforms/%s.txt", names[i]);

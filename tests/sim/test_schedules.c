@@ -1,6 +1,7 @@
 /* test_schedules.c - the fit of schedules beside a slow node, and the costs of single schedules. Times are made up. */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 #include "sim/fit/schedules.h"
@@ -172,7 +173,7 @@ Test(schedules, malformed_lines_are_refused)
                                         LINKS "schedule ring hash=1 extra=-0.1\n",
                                         LINKS "schedule ring hash=4294967296 extra=0\n"};
     struct text many = {};
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
+    for (size_t i = 0; i < countof(wrong); i++)
         cr_expect_eq(platform_parse(wrong[i], "wrong", &fitted), STATUS_FORMAT, "%s", wrong[i]);
     text_add(&many, LINKS);
     for (int i = 0; i <= TIMED_MOST; i++)

@@ -1,4 +1,6 @@
 /* test_sharing.c - the model of buckets in flight against the event engine, which follows all their messages together. */
+#include <stdcountof.h>
+
 #include "base/rng.h"
 #include "sim/engine.h"
 #include "sim/network.h"
@@ -162,7 +164,7 @@ Test(sharing, agrees_with_the_event_engine)
         {"hierarchical", 0.05}, {"double-binary-tree", 0.03},
         {"gossip", 0.03},       {"gossip:graph=[ring:over=workers]", 0.02},
     };
-    for (size_t i = 0; i < sizeof bounds / sizeof *bounds; i++) {
+    for (size_t i = 0; i < countof(bounds); i++) {
         const char *spec = bounds[i].spec;
         double mean = 0, mean_in_turn = 0;
         for (uint64_t seed = 1; seed <= TRIALS; seed++) {

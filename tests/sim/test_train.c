@@ -1,4 +1,6 @@
 /* test_train.c - simulated training, and how much communication each method hides. */
+#include <stdcountof.h>
+
 #include "tests/sim/support.h"
 
 /* A million parameters, 10 ms a step of batch 10. */
@@ -53,7 +55,7 @@ static size_t ring_bytes(void)
 Test(train, ideal_network_adds_no_time)
 {
     static const char *const specs[] = {"ring", "rd", "hierarchical", "double-buffered", "gossip:graph=ring"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         const struct sim_train_result result = train(&ideal, specs[i]);
         expect_relative(1, result.efficiency, 1e-9, specs[i]);
         cr_expect(result.bytes_sent_per_step > 0);
@@ -219,7 +221,7 @@ Test(train, step_time_does_not_depend_on_the_step_count)
 {
     struct sim_train_request request = {.network = {.platform = &slow, .overlap_reduction = true}};
     static const char *const specs[] = {"ring", "double-buffered", "gossip:graph=one-peer-exponential"};
-    for (size_t i = 0; i < sizeof specs / sizeof specs[0]; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         struct sim_train_result few = {};
         struct sim_train_result many = {};
         request.steps = 8;

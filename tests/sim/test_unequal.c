@@ -1,4 +1,6 @@
 /* test_unequal.c - single nodes, sites and pairs, against times worked out by hand. */
+#include <stdcountof.h>
+
 #include "sim/platform/nccl_mpi.h"
 #include "tests/sim/support.h"
 
@@ -79,7 +81,7 @@ Test(unequal, own_rates_that_equal_the_common_one_change_no_time)
 {
     static const char *const specs[] = {"ring", "rhd", "all-pairs", "double-binary-tree"};
     const struct sim_request request = {.platform = &platform, .segment = 512, .overlap_reduction = true};
-    for (size_t i = 0; i < sizeof specs / sizeof *specs; i++) {
+    for (size_t i = 0; i < countof(specs); i++) {
         load(BASE);
         const double equal_s = time_of(&request, specs[i], 7, 7000);
         load(BASE "link inter node=1,4 bandwidth=1GB/s\n");
@@ -132,7 +134,7 @@ Test(unequal, wrong_lines_are_named)
         {TWO_SITES "link pair a 1 latency=1ms\n", "one kind"},
         {TWO_SITES "link far nodes=2 latency=1ms\n", "contradicts"},
     };
-    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++)
+    for (size_t i = 0; i < countof(cases); i++)
         EXPECT_FAIL(STATUS_FORMAT, cases[i][1], platform_parse(cases[i][0], "file", &platform));
 }
 
@@ -156,7 +158,7 @@ Test(unequal, a_table_has_units_and_ways)
                 {"Source,Destination,Latency (ms),Mbit/s\na,b,30,2000\n", 1},
                 {"from,to,rtt_ms,mbps\na,a,1,9\nb,a,60,2000\n", 0},
                 {"Rate (MB/s);To;From;One-way delay [s]\r\n250;1;0;0,03\r\n", 0}};
-    for (size_t i = 0; i < sizeof same / sizeof *same; i++) {
+    for (size_t i = 0; i < countof(same); i++) {
         load(BASE);
         EXPECT_OK(add_table(same[i].text, same[i].ways));
         cr_assert_eq(platform.unequal.pairs, 2);
@@ -172,7 +174,7 @@ Test(unequal, a_table_has_units_and_ways)
                                            {"from,a,b\na,0,5\nb,5,0\n", "either delays or bandwidths"},
                                            {"from,to,rtt_ms\n1,2,5\n1,3,5\n2,3,5\n", "number them from 0"},
                                            {"from,to,gbit_s\n", "no pair"}};
-    for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
+    for (size_t i = 0; i < countof(wrong); i++) {
         load(BASE);
         EXPECT_FAIL(STATUS_FORMAT, wrong[i][1], add_table(wrong[i][0], 0));
     }

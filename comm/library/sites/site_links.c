@@ -3,6 +3,7 @@
  * The election probes only each site's first port. So a new generation sends a test message between all pairs of members.
  * Unlike a failed exchange, that shows which link is broken. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "base/clock.h"
@@ -72,7 +73,7 @@ static enum status send_to_all(struct link_test *test, struct transport *transpo
         for (enum direction direction = 0; direction < DIRECTIONS; direction++)
             for (int peer = 0; peer < transport->size; peer++)
                 post(test, transport, peer, direction);
-        TRY(transport->ops->progress(transport, done, sizeof done / sizeof done[0], &count));
+        TRY(transport->ops->progress(transport, done, countof(done), &count));
         for (size_t i = 0; i < count; i++)
             finish(test, done[i]->context, done[i]->status);
         idle = count > 0 ? 0 : idle + 1;

@@ -2,6 +2,7 @@
  *
  * A method with fixed partners becomes a quorum of all living sites, with one step per round.
  * Deviation: if the job's steps are no multiple of DiLoCo's period, the short last round gets an outer step too. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -53,7 +54,7 @@ static enum status check_options(const struct spec *spec, const struct supported
 
 static enum status find_supported(const struct spec *spec, const struct supported **found)
 {
-    for (*found = supported; *found < supported + sizeof supported / sizeof supported[0]; ++*found)
+    for (*found = supported; *found < supported + countof(supported); ++*found)
         if (spec->kind == SPEC_METHOD && strcmp(spec->method->name, (*found)->method) == 0)
             return check_options(spec, *found);
     return fail(STATUS_REFUSED, "%s cannot run between sites: " SUPPORTED, spec_name(spec));

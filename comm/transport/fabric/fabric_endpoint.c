@@ -3,6 +3,7 @@
 #define _GNU_SOURCE /* process_vm_readv */
 #include <netinet/in.h>
 #include <rdma/fi_cm.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -34,7 +35,7 @@ static const char *wanted_interface(const struct fabric_request *request, const 
 {
     const bool net = strcmp(provider, "net") == 0 || strcmp(provider, "tcp") == 0; /* its two names */
     const char *const names[] = {net ? "FI_NET_IFACE" : "FI_TCP_IFACE", "FI_TCP_IFACE"};
-    for (size_t i = 0; request->interface == nullptr && i < sizeof names / sizeof names[0]; i++) {
+    for (size_t i = 0; request->interface == nullptr && i < countof(names); i++) {
         const char *value = getenv(names[i]);
         *by = names[i];
         if (value != nullptr && value[0] != '\0')

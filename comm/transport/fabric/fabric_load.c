@@ -1,6 +1,7 @@
 /* fabric_load.c - loads libfabric on demand, and prepares the process: environment variables and limits. */
 #define _GNU_SOURCE /* dlvsym */
 #include <dlfcn.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -41,7 +42,7 @@ void fabric_set_environment(void)
 bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
 {
     unsigned char bytes[16] = {};
-    for (size_t i = 0; i < sizeof key_variables / sizeof key_variables[0]; i++) {
+    for (size_t i = 0; i < countof(key_variables); i++) {
         const char *value = getenv(key_variables[i]);
         if (value != nullptr && value[0] != '\0')
             return snprintf(key, FABRIC_KEY_BYTES, "%s", value) > 0;
@@ -54,7 +55,7 @@ bool fabric_propose_key(char key[FABRIC_KEY_BYTES])
 
 void fabric_set_key(const char *key)
 {
-    for (size_t i = 0; i < sizeof key_variables / sizeof key_variables[0]; i++)
+    for (size_t i = 0; i < countof(key_variables); i++)
         variable_set_default(key_variables[i], key);
 }
 

@@ -2,6 +2,7 @@
 #include <arpa/inet.h>
 #include <math.h>
 #include <netinet/in.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -61,15 +62,15 @@ static const struct fabric_choice choices[] = {
     {"opx", "opx", FAMILY_DEVICE, 0, 4096, 0, 0, 0, false},
     {"psm2", "psm2", FAMILY_DEVICE, 0, 4096, 0, 0, 0, false},
 };
-#define CHOICES (sizeof choices / sizeof choices[0])
+#define CHOICES countof(choices)
 
 /* An adapter's own provider comes before verbs, which many of them also offer. psm3 is left out, because it offers
  * itself on plain Ethernet too. */
 const char *fabric_candidate(size_t index)
 {
     static const char *const names[] = {"cxi", "efa", "opx", "psm2", "verbs", "tcp"};
-    static_assert(sizeof names / sizeof names[0] <= FABRIC_CANDIDATES, "a plan holds all candidates");
-    return index < sizeof names / sizeof names[0] ? names[index] : nullptr;
+    static_assert(countof(names) <= FABRIC_CANDIDATES, "a plan holds all candidates");
+    return index < countof(names) ? names[index] : nullptr;
 }
 
 const struct fabric_choice *fabric_named(const char *name)
@@ -97,7 +98,7 @@ struct fabric_choice fabric_raw(const char *provider)
         .family = FAMILY_DEVICE, .traits = named != nullptr ? named->traits : 0, .eager_limit = 4096};
     if (strncmp(provider, "shm", 3) == 0)
         choice.family = FAMILY_SHARED_MEMORY;
-    for (size_t i = 0; i < sizeof sockets / sizeof sockets[0]; i++)
+    for (size_t i = 0; i < countof(sockets); i++)
         if (strncmp(provider, sockets[i], strlen(sockets[i])) == 0)
             choice.family = FAMILY_IP;
     for (size_t i = 0; i < CHOICES; i++)

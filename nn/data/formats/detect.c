@@ -1,5 +1,6 @@
 /* detect.c - chooses the reader for a path, or says what the path holds instead of a data set. */
 #include <errno.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -44,7 +45,7 @@ static const char *describe_foreign(const char *name)
         {".tgz", "a compressed archive; unpack it"},
         {".tar", "a single tar file; pass the folder that contains it"},
     };
-    for (size_t k = 0; k < sizeof known / sizeof known[0]; k++)
+    for (size_t k = 0; k < countof(known); k++)
         if (ends_with(name, known[k].ending))
             return known[k].what;
     if (strstr(name, "-00000-of-") != nullptr)

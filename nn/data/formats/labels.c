@@ -6,6 +6,7 @@
  * other numbers (class_numbers.h), the labels must fit only one of the two readings. */
 #include "nn/data/formats/labels.h"
 
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -565,7 +566,7 @@ enum status labels_find(const char *root, const struct source *source, struct li
     if (list->count == 0)
         return STATUS_OK;
     enum status status = prepare(&search, root);
-    for (size_t f = 0; status >= 0 && f < sizeof files / sizeof files[0]; f++)
+    for (size_t f = 0; status >= 0 && f < countof(files); f++)
         status = try_places(&search, &files[f], found);
     if (status >= 0)
         status = try_xml_beside(&search, root, found);

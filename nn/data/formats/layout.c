@@ -1,6 +1,7 @@
 /* layout.c - the places where downloads keep their images. */
 #include "nn/data/formats/layout.h"
 
+#include <stdcountof.h>
 #include <string.h>
 #include <strings.h>
 
@@ -19,7 +20,7 @@ static enum status find_root(struct region *region, const char *path, const char
 {
     static const char *const below[] = {"ILSVRC/Data/CLS-LOC", "Data/CLS-LOC", "CLS-LOC"};
     *root = path;
-    for (size_t k = 0; k < sizeof below / sizeof below[0] && !path_has(path, "train/"); k++) {
+    for (size_t k = 0; k < countof(below) && !path_has(path, "train/"); k++) {
         char *inner = nullptr;
         TRY(format_in(region, &inner, "%s/%s", path, below[k]));
         if (path_has(inner, "train/"))
@@ -225,7 +226,7 @@ enum status layout_find(struct region *region, const char *path, struct layout *
     TRY(find_train(region, &folders, layout));
     if (layout->train.split == SPLIT_NONE)
         return STATUS_OK;
-    for (size_t k = 0; k < sizeof usual / sizeof usual[0]; k++) {
+    for (size_t k = 0; k < countof(usual); k++) {
         TRY(folder_source(region, layout->root, usual[k], &source));
         if (file_is_folder(source.path))
             TRY(add_test(region, layout, &source));

@@ -2,6 +2,7 @@
 #include "nn/data/formats/pack.h"
 
 #include <errno.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -41,9 +42,9 @@ static void encode(const struct header *header, uint8_t bytes[HEADER])
     const uint64_t wide[] = {header->names_bytes, header->count[PART_TRAIN], header->count[PART_TEST],
                              header->left_out,    header->labels_at,         header->images_at,
                              header->length,      header->hashes_at,         header->meta_hash};
-    for (size_t i = 0; i < sizeof narrow / sizeof narrow[0]; i++)
+    for (size_t i = 0; i < countof(narrow); i++)
         store_le(bytes + 8 + 4 * i, narrow[i], 4);
-    for (size_t i = 0; i < sizeof wide / sizeof wide[0]; i++)
+    for (size_t i = 0; i < countof(wide); i++)
         store_le(bytes + 32 + 8 * i, wide[i], 8);
     store_le(bytes + HASHED, hash_bytes(HASH_START, bytes, HASHED), 8);
 }

@@ -2,6 +2,7 @@
  * must contain the word train, val or test, as in imagenet1k-validation-00.tar, or the files must lie in subfolders with
  * such names. Samples are ordered by shard name, then by position. */
 #include <ctype.h>
+#include <stdcountof.h>
 #include <string.h>
 #include <strings.h>
 
@@ -39,7 +40,7 @@ static enum split split_of_shard(const char *name)
     } words[] = {{"train", SPLIT_TRAIN}, {"val", SPLIT_VALIDATION}, {"test", SPLIT_TEST}};
     enum split split = SPLIT_NONE;
     for (const char *at = name; *at != '\0'; at++)
-        for (size_t k = 0; k < sizeof words / sizeof words[0]; k++)
+        for (size_t k = 0; k < countof(words); k++)
             if ((at == name || !isalpha((unsigned char)at[-1])) &&
                 strncasecmp(at, words[k].word, strlen(words[k].word)) == 0)
                 split = words[k].split;

@@ -1,6 +1,7 @@
 /* tar_index.c - groups tar entries into samples, and reads and writes the index file. */
 #include "nn/data/formats/tar_index.h"
 
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -132,7 +133,7 @@ static enum status read_label(struct scan *scan, const struct tar_entry *entry)
 static bool is_other_image(const char *name)
 {
     static const char *const endings[] = {".png", ".webp", ".gif", ".bmp", ".tif", ".tiff", ".ppm", ".jp2", ".heic"};
-    for (size_t i = 0; i < sizeof endings / sizeof endings[0]; i++)
+    for (size_t i = 0; i < countof(endings); i++)
         if (ends_with(name, endings[i]))
             return true;
     return false;

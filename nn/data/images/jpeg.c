@@ -1,6 +1,8 @@
 /* jpeg.c - decodes a crop with libjpeg-turbo and passes its rows to the resampler.
  *
  * The library reports errors by longjmp(). State that must survive the jump is kept in struct jpeg. */
+#include <stdcountof.h>
+
 #include "nn/data/images/jpeg.h"
 
 #if defined(CHORALE_JPEG)
@@ -65,7 +67,7 @@ static void on_message(j_common_ptr library, int level)
     };
     if (level >= 0)
         return; /* debug messages */
-    for (size_t i = 0; i < sizeof losses / sizeof losses[0]; i++)
+    for (size_t i = 0; i < countof(losses); i++)
         if (library->err->msg_code == losses[i])
             on_error(library);
 }
@@ -184,7 +186,7 @@ static const char *other_format(const uint8_t *bytes, size_t length)
     static const struct {
         const char *magic, *name;
     } formats[] = {{"\x89PNG", "PNG"}, {"GIF8", "GIF"}, {"RIFF", "WebP"}, {"BM", "BMP"}, {"II*", "TIFF"}};
-    for (size_t i = 0; i < sizeof formats / sizeof formats[0]; i++)
+    for (size_t i = 0; i < countof(formats); i++)
         if (length >= strlen(formats[i].magic) && memcmp(bytes, formats[i].magic, strlen(formats[i].magic)) == 0)
             return formats[i].name;
     return nullptr;

@@ -2,6 +2,7 @@
 #include "nn/train/files/checkpoint_upgrade.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -9,8 +10,6 @@
 #include "algos/spec_upgrade.h"
 #include "base/memory.h"
 #include "nn/train/files/metrics.h"
-
-#define LENGTH(array) (sizeof(array) / sizeof(array)[0])
 
 enum { VERSION_OF_0_5_0 = 5 };
 
@@ -110,7 +109,7 @@ static enum status upgrade_options(const struct checkpoint *checkpoint, json_t *
     if (!json_is_object(options))
         return invalid(checkpoint, "options");
     TRY(upgrade_spec(checkpoint, options));
-    for (size_t k = 0; k < LENGTH(added); k++) {
+    for (size_t k = 0; k < countof(added); k++) {
         const char *former = checkpoint_former_default(checkpoint_version(checkpoint), options, added[k][0]);
         if (json_object_get(options, added[k][0]) == nullptr)
             TRY(set(options, added[k][0], json_string(former != nullptr ? former : added[k][1])));
@@ -226,7 +225,7 @@ static bool is_stored(const struct checkpoint *checkpoint, const struct member *
 static enum status name_members(const struct checkpoint *checkpoint, double *values, size_t *count, json_t *metrics)
 {
     size_t used = 0;
-    for (const struct member *member = members; member < members + LENGTH(members); member++) {
+    for (const struct member *member = members; member < members + countof(members); member++) {
         const bool stored = is_stored(checkpoint, member);
         if (stored && used + member->values > *count)
             return invalid(checkpoint, "metrics");

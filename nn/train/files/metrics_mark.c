@@ -1,5 +1,6 @@
 /* metrics_mark.c - a metrics mark as named JSON fields, for the header of a checkpoint. NAN is stored as null. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stddef.h>
 
 #include "nn/train/files/metrics.h"
@@ -54,7 +55,7 @@ static const struct field {
     ACCURACY(top1_ema),
     ACCURACY(top5_ema),
 };
-enum { FIELDS = sizeof fields / sizeof fields[0] };
+enum { FIELDS = countof(fields) };
 
 json_t *metrics_field_json(const double *values, size_t count)
 {

@@ -2,6 +2,7 @@
 #include "nn/train/step/learning_rate.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -105,7 +106,7 @@ enum status learning_rate_milestones(struct learning_rate *rate, const char *epo
 void learning_rate_usual_milestones(struct learning_rate *rate, uint64_t steps)
 {
     static const double epochs[] = {30, 60, 80};
-    rate->milestones = sizeof epochs / sizeof epochs[0];
+    rate->milestones = countof(epochs);
     for (int k = 0; k < rate->milestones; k++)
         rate->milestone[k] = data_order_steps(epochs[k] / 90, (double)steps);
 }

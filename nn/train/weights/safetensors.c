@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -29,7 +30,7 @@ enum { LENGTH_BYTES = 8 };
 static size_t type_bytes(const char *dtype)
 {
     static const char *const types[] = {"BOOL|U8|I8|F8_E4M3|F8_E5M2", "F16|BF16|I16|U16", "F32|I32|U32", "F64|I64|U64"};
-    for (size_t k = 0; dtype != nullptr && k < sizeof types / sizeof types[0]; k++)
+    for (size_t k = 0; dtype != nullptr && k < countof(types); k++)
         if (choice_index(types[k], dtype) >= 0)
             return (size_t)1 << k;
     return 0;

@@ -4,6 +4,7 @@
  * lists for red, green and blue). The model's input is (value / 255 - mean) / std.
  * A reader ignores the name parts that DDP, torch.compile and Lightning add, and a prefix that all names share. */
 #include <limits.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -92,7 +93,7 @@ static void plain_name(const char *name, struct text *plain)
         bool wraps = false;
         length = strcspn(name, ".");
         length += name[length] == '.';
-        for (size_t k = 0; k < sizeof wrappers / sizeof wrappers[0]; k++)
+        for (size_t k = 0; k < countof(wrappers); k++)
             wraps |= strlen(wrappers[k]) == length && memcmp(wrappers[k], name, length) == 0;
         text_add_bytes(plain, name, wraps ? 0 : length);
     }
@@ -227,7 +228,7 @@ static enum status read_config(const char *path, const char *model, json_t *abou
 static enum status read_metadata(struct reading *reading)
 {
     static const char *const keys[] = {"classes", "image_size", "mean", "std", "class_names", "training_set"};
-    for (size_t k = 0; k < sizeof keys / sizeof keys[0]; k++) {
+    for (size_t k = 0; k < countof(keys); k++) {
         const char *text = json_string_value(json_object_get(reading->file.metadata, keys[k]));
         if (text != nullptr &&
             json_object_set_new(reading->about, keys[k], json_loads(text, JSON_DECODE_ANY, nullptr)) != 0)

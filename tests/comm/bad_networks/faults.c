@@ -1,5 +1,6 @@
 /* faults.c - see scenario.h. Each seed uses only some kinds of fault, so that each kind also gets seeds to itself. */
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "tests/comm/bad_networks/properties.h"
@@ -264,7 +265,7 @@ static void strike_victim(void *context)
     }
     strike_process(context, KILL, scenario.plot == PLOT_KILL ? 1e5 : draw_between(0.01, 3));
     if (scenario.plot == PLOT_DEFECT)
-        give_defect(scenario.victim, defects[draw_below(sizeof defects / sizeof defects[0])]);
+        give_defect(scenario.victim, defects[draw_below(countof(defects))]);
 }
 
 /* Repair a site, and its links to `others`. */

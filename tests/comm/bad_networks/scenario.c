@@ -2,6 +2,7 @@
 #include "tests/comm/bad_networks/scenario.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 
 struct scenario scenario;
@@ -32,7 +33,7 @@ static void draw_method(void)
     static const int methods[] = {LOCAL,  LOCAL,  DILOCO, DILOCO,       DILOCO, DILOCO_KEEP,
                                   GOSSIP, QUORUM, QUORUM, SMALL_QUORUM, PAIRS};
     static const char *const options[] = {[DILOCO] = "", [DILOCO_KEEP] = ",keep=0.5", [QUORUM] = ",inner=quorum"};
-    const int method = methods[draw_below(sizeof methods / sizeof methods[0])];
+    const int method = methods[draw_below(countof(methods))];
     const int period = method == GOSSIP || method == PAIRS ? 1 : 1 + draw_below(3);
     char small_quorum[48];
     (void)snprintf(small_quorum, sizeof small_quorum, ",inner=[quorum:count=%d,grace=0]", scenario.sites / 2 + 1);
@@ -111,9 +112,9 @@ void scenario_draw(void)
     static const double deadlines[] = {3, 3, 6, 6, 6, 6, 6, 6, 10, 30};
     static const char *const plots[] = {"chaos", "no fault", "an explosion", "a kill", "a black hole", "a defect"};
     scenario.plot = draw_chance(0.88) ? PLOT_CHAOS : PLOT_NO_FAULT + (unsigned)draw_below(5);
-    scenario.sites = sizes[draw_below(sizeof sizes / sizeof sizes[0])];
+    scenario.sites = sizes[draw_below(countof(sizes))];
     scenario.primary = draw_below(scenario.sites);
-    scenario.deadline = deadlines[draw_below(sizeof deadlines / sizeof deadlines[0])];
+    scenario.deadline = deadlines[draw_below(countof(deadlines))];
     scenario.statistics = draw_chance(0.7) ? STATISTICS_MOST : 0;
     scenario.has_names = scenario.plot == PLOT_KILL || draw_chance(0.2);
     scenario.knows_all_peers = draw_chance(0.7);

@@ -1,4 +1,5 @@
 /* trainer.c - see scenario.h. */
+#include <stdcountof.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -67,7 +68,7 @@ static chorale_site *open_site(const struct trainer_request *request, const stru
 
 static void read_state(chorale_site *site, struct model *model)
 {
-    model->state_count = sizeof model->state / sizeof model->state[0];
+    model->state_count = countof(model->state);
     if (chorale_site_state(site, model->state, &model->state_count) != CHORALE_OK)
         violation("%s", chorale_error());
 }

@@ -4,6 +4,7 @@
 #include <criterion/criterion.h>
 #include <dlfcn.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -140,7 +141,7 @@ void rig_close(struct rig *rig)
 {
     float *const arenas[] = {rig->parameters, rig->gradients, rig->velocity, rig->squares, rig->state};
     rig->ops->close(rig->backend);
-    for (size_t k = 0; k < sizeof arenas / sizeof *arenas; k++) {
+    for (size_t k = 0; k < countof(arenas); k++) {
         if (rig->device != nullptr)
             rig->device->ops->free(rig->device, arenas[k]);
         else

@@ -3,6 +3,7 @@
 #define CHORALE_TESTS_NN_CUDA_SUPPORT_KERNELS_H
 
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -19,17 +20,16 @@ int kernels_finish(int launched);
         cr_assert_eq(launch_code, 0, "%s: CUDA error %d", #expression, launch_code);                                   \
     } while (0)
 #define REFUSED(expression) cr_assert_eq((expression), CUDA_BAD_ARGUMENT)
-#define COUNT_OF(array) (sizeof(array) / sizeof *(array))
 
 /* NOLINTBEGIN(bugprone-macro-parentheses): the arguments are names of variables */
 
 /* Each test body runs in these orders of threads and blocks. */
 extern const unsigned orders[4];
 #define EACH_ORDER(order)                                                                                              \
-    for (const unsigned *order = orders; order < orders + COUNT_OF(orders) && (shim_set_order(*order), true); order++)
+    for (const unsigned *order = orders; order < orders + countof(orders) && (shim_set_order(*order), true); order++)
 
 extern const enum dtype storages[3];
-#define EACH_STORAGE(type) for (const enum dtype *type = storages; type < storages + COUNT_OF(storages); type++)
+#define EACH_STORAGE(type) for (const enum dtype *type = storages; type < storages + countof(storages); type++)
 
 /* NOLINTEND(bugprone-macro-parentheses) */
 

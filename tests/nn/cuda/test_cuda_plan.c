@@ -1,5 +1,6 @@
 /* test_cuda_plan.c - checks that the memory plan never overlaps two live buffers. */
 #include <criterion/criterion.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "nn/cuda/plan.h"
@@ -86,7 +87,7 @@ Test(cuda_plan, live_buffers_never_overlap)
         const char *name;
         int size;
     } models[] = {{"cnn", 28}, {"resnet18", 64}, {"resnet50", 64}};
-    for (size_t k = 0; k < sizeof models / sizeof models[0]; k++) {
+    for (size_t k = 0; k < countof(models); k++) {
         struct model *model = nullptr;
         OK(model_create(models[k].name, 10, models[k].size, &model));
         for (int batch = 1; batch <= 7; batch += 3) {

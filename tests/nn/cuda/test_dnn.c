@@ -1,5 +1,6 @@
 /* Tests cuDNN planning from a device description, without a GPU, and its error messages. */
 #include <jansson.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/text.h"
@@ -236,7 +237,7 @@ Test(dnn, small_and_odd_shapes_have_plans)
         {1, 8, 5, 8, 3, 1}, {3, 8, 7, 16, 3, 2}, {2, 3, 9, 5, 1, 1}, {7, 24, 11, 40, 1, 2}, {4, 8, 32, 64, 7, 2}};
     static const enum dtype types[] = {DTYPE_BF16, DTYPE_F16, DTYPE_F32};
     struct dnn *dnn = open_planning();
-    for (size_t k = 0; k < sizeof shapes / sizeof *shapes; k++) {
+    for (size_t k = 0; k < countof(shapes); k++) {
         for (size_t t = 0; t < 3; t++) {
             struct dnn_convolution_request request = request_3x3();
             request.type = types[t];

@@ -1,6 +1,7 @@
 /* Plans every convolution of ResNet-50 and ResNet-18 for the GPU in h200.json, and compares the first choices with
  * h200.plans. CHORALE_WRITE_GOLDEN=1 rewrites that file. The comparison is skipped for other cuDNN versions. */
 #include <jansson.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,12 +23,11 @@ static const struct {
     {"bf16", DTYPE_BF16, false}, {"f16", DTYPE_F16, false}, {"tf32", DTYPE_F32, true}, {"f32", DTYPE_F32, false}};
 static const int batches[] = {64, 256};
 static const char *const models[] = {"resnet50", "resnet18"};
-#define COUNT(array) (sizeof(array) / sizeof *(array))
 
 /* ---- the distinct shapes of both models ---- */
 
 struct shapes {
-    struct model *model[COUNT(models)];
+    struct model *model[countof(models)];
     const struct layer *layer[SHAPES_MAX];
     size_t count, convolutions;
 };
@@ -52,7 +52,7 @@ static void add_shape(struct shapes *shapes, const struct layer *layer)
 static struct shapes shapes_create(void)
 {
     struct shapes shapes = {.count = 0};
-    for (size_t m = 0; m < COUNT(models); m++) {
+    for (size_t m = 0; m < countof(models); m++) {
         OK(model_create(models[m], 1000, 224, &shapes.model[m]));
         for (int k = 0; k < shapes.model[m]->layers; k++) {
             if (shapes.model[m]->layer[k].kind == LAYER_CONV)
@@ -64,7 +64,7 @@ static struct shapes shapes_create(void)
 
 static void shapes_destroy(struct shapes *shapes)
 {
-    for (size_t m = 0; m < COUNT(models); m++)
+    for (size_t m = 0; m < countof(models); m++)
         model_destroy(shapes->model[m]);
 }
 
@@ -131,8 +131,8 @@ static void plan_all(struct dnn *dnn, const struct shapes *shapes, struct text *
                    "# CHORALE_WRITE_GOLDEN=1 nn_test_dnn_golden\n");
     text_addf(text, "cuDNN %s", dnn->version);
     text_add(text, "\n");
-    for (size_t p = 0; p < COUNT(precisions); p++) {
-        for (size_t b = 0; b < COUNT(batches); b++) {
+    for (size_t p = 0; p < countof(precisions); p++) {
+        for (size_t b = 0; b < countof(batches); b++) {
             for (size_t k = 0; k < shapes->count; k++)
                 plan_layer(dnn, shapes->layer[k], batches[b], p, text);
         }
@@ -291,10 +291,10 @@ Test(dnn_golden, resnet50_has_plans_on_capabilities_8_6_to_12_0)
     static const enum dtype types[] = {DTYPE_BF16, DTYPE_F16, DTYPE_F32};
     const size_t cap = dnn_workspace_cap(12 * 1024 * MIB);
     struct text warning = {};
-    for (size_t g = 0; g < COUNT(other_gpus); g++) {
+    for (size_t g = 0; g < countof(other_gpus); g++) {
         json_t *gpu = describe(&other_gpus[g]);
-        for (size_t t = 0; t < COUNT(types); t++) {
-            if (!sampled(g, t, COUNT(types)))
+        for (size_t t = 0; t < countof(types); t++) {
+            if (!sampled(g, t, countof(types)))
                 continue;
             const int passes = without_tensor_cores(gpu, 64, types[t], cap, &warning);
             if (types[t] != DTYPE_F32)

@@ -6,6 +6,7 @@
  */
 #include <criterion/criterion.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -324,7 +325,7 @@ static void check_shapes(enum dtype type, bool tf32)
                   {3, 24, 5, 4, 40, 1, 1}, /* no powers of two   */
                   {2, 16, 7, 5, 8, 1, 2},  /* like a shortcut */
                   {2, 16, 5, 7, 24, 3, 2}};
-    for (size_t k = 0; k < sizeof shapes / sizeof *shapes; k++) {
+    for (size_t k = 0; k < countof(shapes); k++) {
         struct dnn_convolution_request request = request_3x3();
         request.type = type;
         request.tf32 = tf32;

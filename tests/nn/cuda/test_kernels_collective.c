@@ -1,5 +1,6 @@
 /* Checks that reductions are bit-identical to comm/kernels/kernels.c. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -76,7 +77,7 @@ static void check_reduce(enum dtype dtype, enum reduce_op op, int terms, size_t 
 
 static void check_reductions(enum dtype dtype, enum reduce_op op)
 {
-    for (size_t k = 0; k < COUNT_OF(counts); k++) {
+    for (size_t k = 0; k < countof(counts); k++) {
         check_reduce(dtype, op, 2, counts[k], 0, 0, 0);
         check_reduce(dtype, op, 2, counts[k], 3, 0, 1);
         check_reduce(dtype, op, 3, counts[k], 1, 2, -1);
@@ -135,8 +136,8 @@ Test(kernels_collective, products_have_the_bits_of_the_host)
 {
     static const enum dtype dtypes[] = {DTYPE_F32, DTYPE_F64, DTYPE_F16, DTYPE_BF16};
     EACH_ORDER(order)
-    for (size_t d = 0; d < COUNT_OF(dtypes); d++) {
-        for (size_t k = 0; k < COUNT_OF(counts); k++) {
+    for (size_t d = 0; d < countof(dtypes); d++) {
+        for (size_t k = 0; k < countof(counts); k++) {
             check_products(dtypes[d], counts[k], 0, 1.0 / 3);
             check_products(dtypes[d], counts[k], 1, -0.7);
         }

@@ -1,5 +1,6 @@
 /* Checks that conversions are bit-identical to base/half.c. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -44,7 +45,7 @@ static float odd_number(size_t i)
 {
     static const float odd[] = {INFINITY, -INFINITY, NAN,     65504, 65519, 65520,
                                 1e-8F,    -1e-30F,   3.4e38F, 0,     -0.0F, 1e-41F};
-    return i % 5 == 3 ? odd[i / 5 % COUNT_OF(odd)] : number(1, i) * ldexpf(1, (int)(i % 40) - 20);
+    return i % 5 == 3 ? odd[i / 5 % countof(odd)] : number(1, i) * ldexpf(1, (int)(i % 40) - 20);
 }
 
 /* The reference converts each element through f32. */
@@ -89,7 +90,7 @@ Test(kernels_convert, casts_at_any_alignment)
         {
             EACH_STORAGE(from)
             {
-                for (const size_t *count = counts; count < counts + COUNT_OF(counts); count++) {
+                for (const size_t *count = counts; count < counts + countof(counts); count++) {
                     check_cast(*to, *from, *count, 0, 0);
                     check_cast(*to, *from, *count, 3, 3);
                     check_cast(*to, *from, *count, 1, 6);
@@ -102,11 +103,11 @@ Test(kernels_convert, casts_at_any_alignment)
 Test(kernels_convert, casts_in_place)
 {
     float values[20];
-    for (size_t i = 0; i < COUNT_OF(values); i++)
+    for (size_t i = 0; i < countof(values); i++)
         values[i] = number(2, i);
-    uint16_t *x = device_storage(DTYPE_BF16, values, COUNT_OF(values));
-    DONE(cuda_cast(nullptr, DTYPE_F16, x, DTYPE_BF16, x, COUNT_OF(values)));
-    for (size_t i = 0; i < COUNT_OF(values); i++)
+    uint16_t *x = device_storage(DTYPE_BF16, values, countof(values));
+    DONE(cuda_cast(nullptr, DTYPE_F16, x, DTYPE_BF16, x, countof(values)));
+    for (size_t i = 0; i < countof(values); i++)
         cr_assert_eq(x[i], f16_from_f32(bf16_to_f32(bf16_from_f32(values[i]))));
     REFUSED(cuda_cast(nullptr, DTYPE_I32, x, DTYPE_BF16, x, 1));
     devices_release();

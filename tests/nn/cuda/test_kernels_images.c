@@ -1,5 +1,6 @@
 /* Compares the image kernels with nn/data/data.c (bit for bit), with linear ramps and with manual crops. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -90,7 +91,7 @@ static void remove_set(const char *folder)
 {
     static const char *const names[] = {"train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte",
                                         "t10k-labels-idx1-ubyte"};
-    for (size_t i = 0; i < COUNT_OF(names); i++) {
+    for (size_t i = 0; i < countof(names); i++) {
         char path[256];
         (void)snprintf(path, sizeof path, "%s/%s", folder, names[i]);
         cr_assert_eq(unlink(path), 0);
@@ -157,7 +158,7 @@ Test(kernels_images, resizes_like_the_host)
     EACH_ORDER(order)
     {
         static const int sizes[] = {1, 5, 9, 11, 16, 33};
-        for (size_t i = 0; i < COUNT_OF(sizes); i++) {
+        for (size_t i = 0; i < countof(sizes); i++) {
             check_against_data(folder, sizes[i], pieces[0], false);
             check_against_data(folder, sizes[i], pieces[0], true);
             check_against_data(folder, sizes[i], pieces[1], true);

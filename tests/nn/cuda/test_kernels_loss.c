@@ -1,5 +1,6 @@
 /* Bias and cross-entropy against plain C in double precision. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -143,7 +144,7 @@ Test(kernels_loss, computes_the_loss_without_a_gradient)
 {
     struct first_bits bits = {};
     float logits[70 * 10];
-    for (size_t i = 0; i < COUNT_OF(logits); i++)
+    for (size_t i = 0; i < countof(logits); i++)
         logits[i] = 9 * number(4, i);
     EACH_ORDER(order)
     {
@@ -152,7 +153,7 @@ Test(kernels_loss, computes_the_loss_without_a_gradient)
             labels[r] = r % 10;
         struct cuda_loss *loss = zeroed(sizeof *loss);
         const struct cuda_cross_entropy in = {.storage = DTYPE_F32,
-                                              .products = device_f32(logits, COUNT_OF(logits)),
+                                              .products = device_f32(logits, countof(logits)),
                                               .bias = zeroed(10 * sizeof(float)),
                                               .labels = labels,
                                               .rows = 70,

@@ -1,6 +1,7 @@
 /* Batch norm with additions, ReLU and max pooling, against plain C in double precision. */
 #include <float.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -335,8 +336,8 @@ static bool is_small(const struct cuda_shape *shape)
 Test(kernels_norm, matches_the_reference_on_small_shapes)
 {
     EACH_STORAGE(storage)
-    for (size_t v = 0; v < COUNT_OF(variants); v++) {
-        for (size_t s = 0; s < COUNT_OF(shapes); s++) {
+    for (size_t v = 0; v < countof(variants); v++) {
+        for (size_t s = 0; s < countof(shapes); s++) {
             if (is_small(&shapes[s]))
                 check_shape(&shapes[s], *storage, v);
         }
@@ -347,10 +348,10 @@ Test(kernels_norm, matches_the_reference_on_small_shapes)
 Test(kernels_norm, matches_the_reference_on_large_shapes)
 {
     size_t v = 0;
-    for (size_t s = 0; s < COUNT_OF(shapes); s++) {
+    for (size_t s = 0; s < countof(shapes); s++) {
         if (!is_small(&shapes[s]))
             EACH_STORAGE(storage)
-        check_shape(&shapes[s], *storage, v++ % COUNT_OF(variants));
+        check_shape(&shapes[s], *storage, v++ % countof(variants));
     }
 }
 
@@ -359,7 +360,7 @@ Test(kernels_norm, matches_the_reference_when_threads_have_many_rows)
 {
     static const unsigned fused[] = {ADDEND | RELU | MORE | IN_PLACE, PAIR | RELU | MORE | IN_PLACE,
                                      POOL | RELU | MORE};
-    for (size_t v = 0; v < COUNT_OF(fused); v++) {
+    for (size_t v = 0; v < countof(fused); v++) {
         struct test test;
         set_up(&test, &(struct cuda_shape){1, fused[v] & ADDEND ? 57 : 29, 37, 8 * 133}, DTYPE_BF16, fused[v], 0.5F);
         check_forward(&test, 1e-5);
@@ -372,7 +373,7 @@ Test(kernels_norm, matches_the_reference_when_threads_have_many_rows)
 Test(kernels_norm, stays_accurate_when_the_mean_is_large)
 {
     static const struct cuda_shape tall[] = {{3000, 1, 1, 8}, {700, 1, 1, 64}};
-    for (size_t s = 0; s < COUNT_OF(tall); s++) {
+    for (size_t s = 0; s < countof(tall); s++) {
         struct test test;
         set_up(&test, &tall[s], DTYPE_F32, 0, 600);
         check_forward(&test, 1e-4);
@@ -475,7 +476,7 @@ Test(kernels_norm, refuses_invalid_arguments)
     set_up(&test, &(struct cuda_shape){4, 1, 1, 8}, DTYPE_F32, PAIR | RELU, 0);
     set_up_backward(&test);
     struct cuda_norm bad[7];
-    for (size_t k = 0; k < COUNT_OF(bad); k++)
+    for (size_t k = 0; k < countof(bad); k++)
         bad[k] = test.norm;
     bad[0].storage = DTYPE_I32;
     bad[1].input[1].x = (const char *)bad[1].input[1].x + 4;
@@ -484,7 +485,7 @@ Test(kernels_norm, refuses_invalid_arguments)
     bad[4].inputs = 3;
     bad[5].pool = true;
     bad[6].saved = nullptr;
-    for (size_t k = 0; k < COUNT_OF(bad); k++) {
+    for (size_t k = 0; k < countof(bad); k++) {
         REFUSED(cuda_norm_forward(nullptr, &bad[k], &test.forward));
         REFUSED(cuda_norm_backward(nullptr, &bad[k], &test.backward));
     }

@@ -1,6 +1,7 @@
 /* Average pooling against plain loops. */
 #include <assert.h>
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 
 #include "support_kernels.h"
@@ -49,7 +50,7 @@ Test(kernels_pool, average_matches_the_reference)
 {
     EACH_ORDER(order)
     EACH_STORAGE(storage)
-    for (size_t s = 0; s < COUNT_OF(shapes); s++)
+    for (size_t s = 0; s < countof(shapes); s++)
         check_average(&shapes[s], *storage);
 }
 

@@ -1,5 +1,6 @@
 /* Compares SGD, AdamW and sums with nn/train/step/optimizer.c bit for bit, and LARS and working copies with plain C. */
 #include <math.h>
+#include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -130,7 +131,7 @@ Test(kernels_update, working_copies_are_rounded_to_nearest_even)
                                     65520,         0x1.ffp127F, INFINITY,      -0.0F,       NAN};
     EACH_STORAGE(storage)
     {
-        const size_t count = 2 * COUNT_OF(special);
+        const size_t count = 2 * countof(special);
         struct cuda_tensor *tensor = device(sizeof *tensor);
         float *values = device(count * sizeof *values);
         void *copy = device(count * dtype_size(*storage));
@@ -307,7 +308,7 @@ Test(kernels_update, sums_have_the_bits_of_the_optimizer)
     EACH_ORDER(order)
     {
         for (int terms = 1; terms <= COMBINATION_TERMS; terms++)
-            for (size_t k = 0; k < COUNT_OF(cases); k++)
+            for (size_t k = 0; k < countof(cases); k++)
                 expect_bits_of_a_sum(optimizer, terms, cases[k][0], cases[k][1], cases[k][2]);
     }
     REFUSED(cuda_combine(nullptr, &(struct combination){.terms = COMBINATION_TERMS + 1}, nullptr));
@@ -353,7 +354,7 @@ Test(kernels_update, flags_non_finite_gradients)
     pair_open(&pair);
     const size_t count = pair.model->parameters;
     const size_t indices[] = {0, count / 2, count - 1};
-    for (size_t k = 0; k < COUNT_OF(indices); k++) {
+    for (size_t k = 0; k < countof(indices); k++) {
         float *gradients = device_f32(pair.gradients, count);
         gradients[indices[k]] = k == 1 ? NAN : INFINITY;
         pair.update.gradients = gradients;
@@ -465,13 +466,13 @@ Test(kernels_update, unpacks_filter_gradients)
         for (size_t i = 0; i < COUNT; i++)
             want[i] = (float)i;
         float *gradients = device_f32(want, COUNT);
-        for (const struct cuda_tensor *tensor = tensors; tensor < tensors + COUNT_OF(tensors); tensor++) {
+        for (const struct cuda_tensor *tensor = tensors; tensor < tensors + countof(tensors); tensor++) {
             for (size_t i = 0; tensor->copy != CUDA_NO_COPY && i < tensor->count; i++)
                 want[tensor->offset + i] =
                     0.125F * packed[tensor->copy + i / tensor->channels * tensor->padded + i % tensor->channels];
         }
         const struct cuda_arena arena = {.tensor = memcpy(device(sizeof tensors), tensors, sizeof tensors),
-                                         .tensors = COUNT_OF(tensors),
+                                         .tensors = countof(tensors),
                                          .end = COUNT};
         const void *copy = device_storage(*type, packed, COPY);
         DONE(cuda_unpack(nullptr, &arena, *type, copy, 0.125F, gradients));

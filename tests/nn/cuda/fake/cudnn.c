@@ -9,6 +9,7 @@
 #include <cudnn.h>
 #include <dlfcn.h>
 #include <pthread.h>
+#include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -163,7 +164,7 @@ static void note_operand(struct operation *operation, cudnnBackendAttributeName_
         [FAKE_BACKWARD_DATA] = {DATA(CONV_DESC), DATA(DX), DATA(W), DATA(DY), DATA(ALPHA), DATA(BETA)},
         [FAKE_BACKWARD_FILTER] = {FILTER(CONV_DESC), FILTER(X), FILTER(DW), FILTER(DY), FILTER(ALPHA), FILTER(BETA)},
     };
-    for (size_t k = 0; k < sizeof names / sizeof *names; k++) {
+    for (size_t k = 0; k < countof(names); k++) {
         if (name == names[k].convolution) {
             operation->direction = (enum fake_direction)k;
             operation->padding = notes_in(values)->operation.padding;
