@@ -2,6 +2,7 @@
 #include "algos/schedule.h"
 
 #include <assert.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -288,7 +289,7 @@ enum status shape_traffic(const struct shape *shape, int rank, size_t count, siz
 {
     struct traffic traffic = {.sink = {.op = traffic_op}, .shape = shape, .count = count};
     TRY(shape_emit_all(shape, rank, &traffic.sink));
-    if (bytes_sent != nullptr && !checked_multiply(traffic.elements, size, bytes_sent))
+    if (bytes_sent != nullptr && ckd_mul(bytes_sent, traffic.elements, size))
         return fail(STATUS_USAGE, "%zu elements of %zu bytes are more than memory can hold", traffic.elements, size);
     if (messages != nullptr)
         *messages = traffic.messages;

@@ -6,6 +6,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdatomic.h>
+#include <stdckdint.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -55,7 +56,7 @@ static enum status run_create(struct run *run)
     TRY(NEW_IN(&run->region, run->child, processes));
     TRY(NEW_IN(&run->region, run->poll, processes));
     TRY(NEW_IN(&run->region, run->death, jobs->count));
-    if (!checked_multiply(jobs->count, jobs->result_bytes, &bytes) || !checked_add(bytes, results, &bytes))
+    if (ckd_mul(&bytes, jobs->count, jobs->result_bytes) || ckd_add(&bytes, bytes, results))
         return fail(STATUS_NO_MEMORY, "the results of %zu jobs do not fit in memory", jobs->count);
     void *memory = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, /* fd */ -1, 0);
     if (memory == MAP_FAILED)

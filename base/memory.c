@@ -3,6 +3,7 @@
 #include "base/memory.h"
 
 #include <errno.h>
+#include <stdckdint.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,22 +11,6 @@
 
 #define SMALLEST_CAPACITY 8
 #define HUGE_PAGE_BYTES ((size_t)2 << 20)
-
-bool checked_multiply(size_t a, size_t b, size_t *out)
-{
-    if (b != 0 && a > SIZE_MAX / b)
-        return false;
-    *out = a * b;
-    return true;
-}
-
-bool checked_add(size_t a, size_t b, size_t *out)
-{
-    if (a > SIZE_MAX - b)
-        return false;
-    *out = a + b;
-    return true;
-}
 
 /* The header of one allocation in a region. Blocks are allocated separately, so that sanitizers detect overruns. */
 union region_block {
@@ -37,8 +22,7 @@ union region_block {
 
 static enum status block_bytes(const struct region *region, size_t count, size_t size, size_t *bytes)
 {
-    if (!checked_multiply(count, size, bytes) ||
-        !checked_add(*bytes, region != nullptr ? sizeof(union region_block) : 0, bytes))
+    if (ckd_mul(bytes, count, size) || ckd_add(bytes, *bytes, region != nullptr ? sizeof(union region_block) : 0))
         return fail(STATUS_NO_MEMORY, "out of memory: %zu x %zu bytes exceed the address space", count, size);
     return STATUS_OK;
 }

@@ -41,7 +41,4 @@ void memory_pages_release(void *pointer, size_t bytes);
 /* Copy a string to the heap. If `string` is NULL, *out becomes NULL. */
 enum status memory_string(char **out, const char *string);
 
-bool checked_multiply(size_t a, size_t b, size_t *out); /* false on overflow */
-bool checked_add(size_t a, size_t b, size_t *out);
-
 #endif

@@ -6,6 +6,7 @@
 #include <locale.h>
 #include <math.h>
 #include <stdarg.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +18,7 @@ static bool text_reserve(struct text *text, size_t more)
 {
     size_t needed;
     if (!text->failed)
-        text->failed = !checked_add(text->length, more, &needed) || !checked_add(needed, 1, &needed) ||
+        text->failed = ckd_add(&needed, text->length, more) || ckd_add(&needed, needed, 1) ||
                        GROW(text->data, text->capacity, needed) < 0;
     return !text->failed;
 }

@@ -3,6 +3,7 @@
 
 #include <ctype.h>
 #include <math.h>
+#include <stdckdint.h>
 #include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -244,8 +245,8 @@ static enum status exact_size(const char *text, const char *digits, size_t unit,
     size_t value = 0;
     bool fits = true;
     for (; *digits != '\0'; digits++)
-        fits = fits && checked_multiply(value, 10, &value) && checked_add(value, (size_t)(*digits - '0'), &value);
-    if (!fits || !checked_multiply(value, unit, &value))
+        fits = fits && !ckd_mul(&value, value, 10) && !ckd_add(&value, value, (size_t)(*digits - '0'));
+    if (!fits || ckd_mul(&value, value, unit))
         return fail(STATUS_FORMAT, "\"%s\" is larger than the address space", text);
     *bytes = value;
     return STATUS_OK;

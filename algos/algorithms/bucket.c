@@ -16,6 +16,7 @@
  * Mikami et al. (2D torus), arXiv:1811.05233.
  */
 #include <math.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 
 #include "algos/algorithms/common.h"
@@ -102,7 +103,7 @@ static enum status make_grid(const char *dims, int p, struct grid *grid)
     TRY(parse_grid(dims, grid));
     size_t product = 1;
     for (int i = 0; i < grid->dims; i++)
-        if (!checked_multiply(product, (size_t)grid->size[i], &product))
+        if (ckd_mul(&product, product, (size_t)grid->size[i]))
             return refuse_grid(dims, grid, p);
     return product == (size_t)p ? STATUS_OK : refuse_grid(dims, grid, p);
 }

@@ -26,6 +26,7 @@
  */
 #include <assert.h>
 #include <math.h>
+#include <stdckdint.h>
 #include <string.h>
 
 #include "algos/algorithms/common.h"
@@ -336,7 +337,7 @@ static enum status make_teams(struct hierarchy *h)
 {
     const size_t nodes = (size_t)h->nodes.nodes, workers = (size_t)h->nodes.workers;
     const uint32_t pieces = h->pieces;
-    if (!checked_multiply(pieces, nodes, &(size_t){0}))
+    if (ckd_mul(&(size_t){0}, pieces, nodes))
         return fail(STATUS_NO_MEMORY, "hierarchical: the table of owners is too large (%u vector pieces x %zu nodes)",
                     pieces, nodes);
     TRY(NEW_IN(h->region, h->team, pieces * nodes));

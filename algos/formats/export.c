@@ -2,6 +2,7 @@
 #include "algos/formats/export.h"
 
 #include <limits.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -282,7 +283,7 @@ static enum status check_request(const struct export_request *request, enum expo
     size_t bytes = 0;
     if ((request->shape->traits & TRAIT_INEXACT) != 0)
         return fail(STATUS_REFUSED, "%s is not an allreduce: there is nothing to export", request->name);
-    if (!checked_multiply(request->count, request->element_bytes, &bytes) || bytes > INT64_MAX)
+    if (ckd_mul(&bytes, request->count, request->element_bytes) || bytes > INT64_MAX)
         return fail(STATUS_REFUSED, "%zu elements of %zu bytes are too large to export", request->count,
                     request->element_bytes);
     return format == EXPORT_MSCCL ? check_msccl(request) : STATUS_OK;

@@ -1,6 +1,7 @@
 /* traffic.c - see traffic.h. */
 #include "algos/plan/traffic.h"
 
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +11,7 @@
 static size_t bounded_slice(const struct shape *shape, size_t count, size_t size, size_t bound)
 {
     size_t planes = 0, all = 0;
-    const bool fits = checked_multiply(shape->scratch, size, &planes) && checked_multiply(planes, count, &all);
+    const bool fits = !ckd_mul(&planes, shape->scratch, size) && !ckd_mul(&all, planes, count);
     if (count == 0 || shape->scratch == 0 || (fits && all <= bound))
         return count;
     const size_t most = planes > 0 ? bound / 2 / planes : 0, least = (count - 1) / SLICES_MOST + 1;

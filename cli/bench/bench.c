@@ -2,6 +2,7 @@
 #include "cli/bench/bench.h"
 
 #include <math.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -465,8 +466,8 @@ enum status bench_memory(const struct bench_settings *settings, int workers, siz
     const uint64_t available = host_memory_available();
     const size_t vectors = settings->out_of_place ? 2 : 1;
     size_t each, needed;
-    if (!checked_multiply(vectors, settings->end, &each) || !checked_add(each, scratch, &each) ||
-        !checked_multiply(each, (size_t)workers, &needed))
+    if (ckd_mul(&each, vectors, settings->end) || ckd_add(&each, each, scratch) ||
+        ckd_mul(&needed, each, (size_t)workers))
         needed = SIZE_MAX;
     if (available == 0 || needed <= available)
         return STATUS_OK;

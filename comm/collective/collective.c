@@ -1,4 +1,5 @@
 /* collective.c - creating, starting, waiting for and destroying a collective. */
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -142,7 +143,7 @@ static enum status check_request(const struct collective_request *request)
     if (shape->algorithm->goal != GOAL_ALLREDUCE && request->wire != nullptr)
         return fail(STATUS_USAGE, "%s: only allreduce and gossip support wire formats: pass none", request->name);
     size_t bytes = 0;
-    if (!checked_multiply(request->count, dtype_size(request->dtype), &bytes) || bytes > SIZE_MAX / 2)
+    if (ckd_mul(&bytes, request->count, dtype_size(request->dtype)) || bytes > SIZE_MAX / 2)
         return fail(STATUS_USAGE, "%s: %zu elements of %s exceed the address space", request->name, request->count,
                     dtype_name(request->dtype));
     return STATUS_OK;

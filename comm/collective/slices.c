@@ -1,6 +1,7 @@
 /* slices.c - runs a collective on a long vector slice by slice, with two slices in flight (slices.h). */
 #include "comm/collective/slices.h"
 
+#include <stdckdint.h>
 #include <stdlib.h>
 
 #include "base/memory.h"
@@ -26,8 +27,8 @@ struct slices {
 enum status slices_scratch(const struct shape *shape, size_t count, size_t size, size_t slice, size_t *bytes)
 {
     size_t plane = 0;
-    if (!checked_multiply(slice, size, &plane) || !checked_multiply(plane, slice < count ? 2 : 1, &plane) ||
-        !checked_multiply(plane, shape->scratch, bytes))
+    if (ckd_mul(&plane, slice, size) || ckd_mul(&plane, plane, slice < count ? 2 : 1) ||
+        ckd_mul(bytes, plane, shape->scratch))
         return fail(STATUS_NO_MEMORY, "the total size of %u scratch buffers for %zu elements overflows size_t",
                     (unsigned)shape->scratch, count);
     return STATUS_OK;

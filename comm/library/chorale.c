@@ -3,6 +3,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdckdint.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -171,8 +172,7 @@ static enum status complete_call(const chorale_group *group, struct call *call, 
                     (int)call->dtype, (int)call->op);
     if (call->root < 0 || call->root >= workers)
         return fail(STATUS_USAGE, "%s: root %d is out of range: use 0 to %d", name, call->root, workers - 1);
-    if (!checked_multiply(count, call_element_bytes(call), &call->bytes) ||
-        call->bytes > SIZE_MAX / 4 / (size_t)workers)
+    if (ckd_mul(&call->bytes, count, call_element_bytes(call)) || call->bytes > SIZE_MAX / 4 / (size_t)workers)
         return fail(STATUS_USAGE, "%s: a length of %zu exceeds the address space: check the argument", name, count);
     if (call->spec == nullptr)
         call->spec = call_default_spec(call->kind);

@@ -1,5 +1,6 @@
 /* method_setup.c - from a method's options to its plan and its facts. */
 #include <math.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -46,7 +47,7 @@ static enum status copy_tensors(chorale_method *method, const chorale_method_opt
     size_t *count = &method->facts.count;
     TRY(NEW_IN(&method->memory, method->tensor, options->tensors));
     for (size_t t = 0; options->tensor_sizes != nullptr && t < options->tensors; t++) {
-        if (!checked_add(*count, options->tensor_sizes[t], count) || *count > SIZE_MAX / sizeof(float) / WORKERS_MOST)
+        if (ckd_add(count, *count, options->tensor_sizes[t]) || *count > SIZE_MAX / sizeof(float) / WORKERS_MOST)
             return fail(STATUS_USAGE, "method: the tensors exceed the address space: check their sizes");
         if (options->tensor_sizes[t] > 0)
             method->tensor[method->tensors++] = options->tensor_sizes[t];

@@ -2,6 +2,7 @@
 #define _GNU_SOURCE /* memfd_create, fallocate, seals */
 #include <errno.h>
 #include <fcntl.h>
+#include <stdckdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -95,7 +96,7 @@ enum status node_alloc(struct node *node, size_t bytes, enum arena_kind kind, vo
     size_t whole = 0;
     if (k == NODE_ARENAS)
         return STATUS_AGAIN;
-    if (!checked_add(bytes > 0 ? bytes : 1, PAGE - 1, &whole) || whole > SIZE_MAX / 4)
+    if (ckd_add(&whole, bytes > 0 ? bytes : 1, PAGE - 1) || whole > SIZE_MAX / 4)
         return fail(STATUS_NO_MEMORY, "out of memory: %zu bytes exceed the address space", bytes);
     whole = whole / PAGE * PAGE;
     if (!host_may_write(whole))

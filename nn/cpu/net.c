@@ -2,6 +2,7 @@
  * pointwise.h. Other convolutions and linear layers use oneDNN, and the remaining layers use our own kernels. */
 #include "nn/cpu/net.h"
 
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -132,8 +133,8 @@ static enum status set_windows(struct net *net, const struct node *node, struct 
     work->windows.columns.channels = (size_t)layer->in_channels * (size_t)(layer->kernel * layer->kernel);
     work->windows.columns.data = nullptr;
     size_t count = 0;
-    if (!checked_multiply(output_of(net, node)->images * value_pixels(output_of(net, node)),
-                          work->windows.columns.channels, &count))
+    if (ckd_mul(&count, output_of(net, node)->images * value_pixels(output_of(net, node)),
+                work->windows.columns.channels))
         return fail(STATUS_USAGE, "layer %s: the batch is too large", layer->name);
     net->columns_count = larger(net->columns_count, count);
     return STATUS_OK;
@@ -279,8 +280,8 @@ static void *carve(struct carver *carver, size_t count, size_t size)
 {
     enum { LINE = 64 };
     size_t bytes = 0, start = carver->used;
-    if (!checked_multiply(count, size, &bytes) || !checked_add(bytes, LINE - 1, &bytes) ||
-        !checked_add(carver->used, bytes / LINE * LINE, &carver->used))
+    if (ckd_mul(&bytes, count, size) || ckd_add(&bytes, bytes, LINE - 1) ||
+        ckd_add(&carver->used, carver->used, bytes / LINE * LINE))
         carver->overflow = true;
     return carver->base ? carver->base + start : nullptr;
 }

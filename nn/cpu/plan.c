@@ -1,6 +1,8 @@
 /* plan.c - chooses layouts and fuses layers. It then simulates the backward pass to find reusable gradient buffers. */
 #include "nn/cpu/plan.h"
 
+#include <stdckdint.h>
+
 #include "nn/fusion.h"
 
 static bool is_element_wise(const struct layer *layer)
@@ -66,8 +68,8 @@ static struct value output_of(const struct plan *plan, const struct layer *layer
 
 static enum status count_floats(struct value *value, const char *name)
 {
-    if (!checked_multiply(value->images, value->channels, &value->count) ||
-        !checked_multiply(value->count, value_pixels(value), &value->count))
+    if (ckd_mul(&value->count, value->images, value->channels) ||
+        ckd_mul(&value->count, value->count, value_pixels(value)))
         return fail(STATUS_USAGE, "layer %s: a batch of %zu images is too large", name, value->images);
     return STATUS_OK;
 }

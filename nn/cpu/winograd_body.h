@@ -1,5 +1,7 @@
 /* winograd_body.h - implements winograd.h for vectors of WIDTH floats. Included by winograd8.c and winograd16.c.
  * A "point" is one element of a tile after the Winograd transform. */
+#include <stdckdint.h>
+
 #include "base/memory.h"
 #include "nn/cpu/ahead.h"
 #include "nn/cpu/shuffle.h"
@@ -650,9 +652,9 @@ static enum status scratch_floats(const struct winograd *winograd, size_t *count
 {
     const enum scheme scheme = scheme_of(winograd);
     size_t workers = 0, weights = 0, sums = chunk_stride(winograd, chunk_of(winograd, true));
-    if (!checked_multiply(chunk_stride(winograd, chunk_of(winograd, false)), (size_t)winograd->threads, &workers) ||
-        !checked_multiply(weights_stride(winograd), weight_points_of(scheme), &weights) ||
-        !checked_multiply(larger(sums, workers), points_of(scheme), count) || !checked_add(*count, weights, count))
+    if (ckd_mul(&workers, chunk_stride(winograd, chunk_of(winograd, false)), (size_t)winograd->threads) ||
+        ckd_mul(&weights, weights_stride(winograd), weight_points_of(scheme)) ||
+        ckd_mul(count, larger(sums, workers), points_of(scheme)) || ckd_add(count, *count, weights))
         return fail(STATUS_USAGE, "a batch of %zu images is too large", winograd->source->images);
     if (panel_by_panel(winograd))
         *count = larger(*count, panel_by_panel_floats(winograd));

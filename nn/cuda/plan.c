@@ -1,6 +1,7 @@
 /* plan.c - fuses layers, finds the lifetime of each activation and gradient buffer, then assigns memory offsets. */
 #include "nn/cuda/plan.h"
 
+#include <stdckdint.h>
 #include <stdlib.h>
 
 #include "nn/cuda/kernels.h"
@@ -153,8 +154,8 @@ static enum status set_value(struct cuda_value *value, const char *name, int bat
 {
     const size_t pixels = (size_t)height * (size_t)width;
     *value = (struct cuda_value){.channels = (size_t)channels, .span = CUDA_NO_SPAN};
-    if (!checked_multiply((size_t)batch, pixels, &value->rows) || value->rows > INT32_MAX ||
-        !checked_multiply(value->rows, value->channels, &value->count) || value->count > SIZE_MAX / 64)
+    if (ckd_mul(&value->rows, (size_t)batch, pixels) || value->rows > INT32_MAX ||
+        ckd_mul(&value->count, value->rows, value->channels) || value->count > SIZE_MAX / 64)
         return fail(STATUS_USAGE, "layer %s: a batch of %d images is too large", name, batch);
     return STATUS_OK;
 }

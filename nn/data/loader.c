@@ -5,6 +5,7 @@
 #include <assert.h>
 #include <pthread.h>
 #include <sched.h>
+#include <stdckdint.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -221,7 +222,7 @@ static enum status allocate(const struct loader *loader, size_t count, size_t si
 {
     const struct loader_request *request = &loader->request;
     size_t bytes;
-    if (!checked_multiply(count, size, &bytes))
+    if (ckd_mul(&bytes, count, size))
         return fail(STATUS_NO_MEMORY, "loader: a batch of %d images does not fit in memory", request->batch);
     struct device *device = request->device;
     return device != nullptr ? device->ops->host_alloc(device, bytes, memory) : memory_pages(memory, bytes);

@@ -1,4 +1,5 @@
 /* test_memory.c - allocation, growth and arithmetic that cannot wrap. */
+#include <stdckdint.h>
 #include <stdcountof.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -88,14 +89,14 @@ Test(memory, string_copies)
 Test(memory, arithmetic_detects_overflow)
 {
     size_t out = 5;
-    cr_expect(checked_multiply(SIZE_MAX / 3, 3, &out));
+    cr_expect(!ckd_mul(&out, SIZE_MAX / 3, 3));
     cr_expect_eq(out, SIZE_MAX / 3 * 3);
-    cr_expect_not(checked_multiply(SIZE_MAX / 3 + 1, 3, &out));
-    cr_expect(checked_multiply(SIZE_MAX, 0, &out));
+    cr_expect_not(!ckd_mul(&out, SIZE_MAX / 3 + 1, 3));
+    cr_expect(!ckd_mul(&out, SIZE_MAX, 0));
     cr_expect_eq(out, 0);
-    cr_expect(checked_add(SIZE_MAX - 1, 1, &out));
+    cr_expect(!ckd_add(&out, SIZE_MAX - 1, 1));
     cr_expect_eq(out, SIZE_MAX);
-    cr_expect_not(checked_add(SIZE_MAX, 1, &out));
+    cr_expect_not(!ckd_add(&out, SIZE_MAX, 1));
 }
 
 Test(memory, region_keeps_contents_when_arrays_grow_in_turns)

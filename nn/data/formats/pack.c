@@ -2,6 +2,7 @@
 #include "nn/data/formats/pack.h"
 
 #include <errno.h>
+#include <stdckdint.h>
 #include <stdcountof.h>
 #include <string.h>
 #include <unistd.h>
@@ -78,10 +79,10 @@ static uint64_t image_bytes(const struct header *header)
 static bool lay_out(struct header *header)
 {
     size_t count, labels, hashes, images, names = (size_t)header->names_bytes;
-    if (!checked_add((size_t)header->count[PART_TRAIN], (size_t)header->count[PART_TEST], &count) ||
-        !checked_multiply(count, LABEL_BYTES, &labels) || !checked_multiply(count, HASH_BYTES, &hashes) ||
-        !checked_multiply(count, (size_t)image_bytes(header), &images) || names > SIZE_MAX / 8 ||
-        hashes > SIZE_MAX / 8 || images > SIZE_MAX / 4)
+    if (ckd_add(&count, (size_t)header->count[PART_TRAIN], (size_t)header->count[PART_TEST]) ||
+        ckd_mul(&labels, count, LABEL_BYTES) || ckd_mul(&hashes, count, HASH_BYTES) ||
+        ckd_mul(&images, count, (size_t)image_bytes(header)) || names > SIZE_MAX / 8 || hashes > SIZE_MAX / 8 ||
+        images > SIZE_MAX / 4)
         return false;
     header->labels_at = (HEADER + names + LABEL_BYTES - 1) / LABEL_BYTES * LABEL_BYTES;
     header->hashes_at = (header->labels_at + labels + HASH_BYTES - 1) / HASH_BYTES * HASH_BYTES;

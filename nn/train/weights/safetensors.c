@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdckdint.h>
 #include <stdcountof.h>
 #include <stdlib.h>
 #include <string.h>
@@ -47,7 +48,7 @@ static bool tensor_bytes(const char *dtype, const json_t *shape, size_t *bytes)
     bool valid = *bytes > 0 && json_is_array(shape);
     for (size_t k = 0; valid && k < json_array_size(shape); k++)
         valid = is_size(json_array_get(shape, k)) &&
-                checked_multiply(*bytes, (size_t)json_integer_value(json_array_get(shape, k)), bytes);
+                !ckd_mul(bytes, *bytes, (size_t)json_integer_value(json_array_get(shape, k)));
     return valid;
 }
 
