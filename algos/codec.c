@@ -218,9 +218,8 @@ enum status wire_format_check(const struct wire_format *format, enum dtype dtype
     return shape->traits & TRAIT_WHOLE_INPUTS ? STATUS_OK : refuse_sums(format, shape);
 }
 
-static enum status stop_at_joined_chunks(struct sink *sink, const struct op *op)
+static enum status stop_at_joined_chunks(struct sink *, const struct op *op)
 {
-    (void)sink;
     return op->kind == OP_SEND && op->src.chunks > 1 ? STATUS_REFUSED : STATUS_OK;
 }
 

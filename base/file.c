@@ -185,9 +185,8 @@ enum status file_read(const char *path, size_t limit, char **data, size_t *lengt
     return convert_utf16(path, data, length);
 }
 
-enum status file_read_for_spec(void *context, const char *path, char **data, size_t *length)
+enum status file_read_for_spec(void *, const char *path, char **data, size_t *length)
 {
-    (void)context;
     return file_read(path, (size_t)64 << 20, data, length);
 }
 

@@ -115,9 +115,8 @@ static enum status read_count(const char *text, const struct series *series, siz
     return STATUS_OK;
 }
 
-static enum status read_size(const char *text, const struct series *series, size_t *value)
+static enum status read_size(const char *text, const struct series *, size_t *value)
 {
-    (void)series;
     return parse_size(text, value);
 }
 

@@ -121,11 +121,9 @@ static bool has_deaths(const struct meetings *list)
     return false;
 }
 
-static enum status test_progress(const struct method_plan *plan, const struct meetings *list, const char **exception)
+static enum status test_progress(const struct method_plan *, const struct meetings *list, const char **)
 {
     bool served[VERIFY_TOY_WORKERS] = {false};
-    (void)plan;
-    (void)exception;
     for (const struct meetings_entry *entry = list->entry; entry < list->entry + list->finish_at; entry++) {
         const bool in_time = entry->kind == ENTRY_MEETING && entry->passes < list->passes;
         for (int i = 0; i < entry->members; i++)
@@ -138,10 +136,9 @@ static enum status test_progress(const struct method_plan *plan, const struct me
     return STATUS_OK;
 }
 
-static enum status test_still(const struct method_plan *plan, const struct meetings *list, const char **exception)
+static enum status test_still(const struct method_plan *plan, const struct meetings *list, const char **)
 {
     struct toy toy = toy_of(plan, list, false, 0);
-    (void)exception;
     TRY(follow(&toy));
     for (int rank = 0; rank < list->workers; rank++)
         if (list->worker[rank].alive && !(fabs(toy.value[rank][PARAMETERS] - toy_start(0)) <= TOLERANCE))
@@ -211,7 +208,7 @@ static enum status test_sequence(const struct method_plan *plan, const struct me
     return STATUS_OK;
 }
 
-static enum status test_replay(const struct method_plan *plan, const struct meetings *list, const char **exception)
+static enum status test_replay(const struct method_plan *plan, const struct meetings *list, const char **)
 {
     struct toy ordered = toy_of(plan, list, true, 0), shuffled = ordered;
     struct method_plan readers_plan = *plan;
@@ -219,7 +216,6 @@ static enum status test_replay(const struct method_plan *plan, const struct meet
     struct text text = {};
     size_t next[VERIFY_TOY_WORKERS] = {}, performed = 0;
     enum status status;
-    (void)exception;
     TRY(follow(&ordered));
     meetings_text(list, &text);
     TRY_TO(done, text_check(&text));

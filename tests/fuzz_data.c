@@ -361,12 +361,11 @@ static bool succeeded(enum status status, const char *where)
     return false;
 }
 
-static bool try_jpeg(struct draw *draw, bool repaired)
+static bool try_jpeg(struct draw *draw, bool)
 {
     static struct jpeg *jpeg;
     struct input input = jpegs[below(draw, JPEGS)];
     int width = 0, height = 0;
-    (void)repaired;
     if (jpeg == nullptr && jpeg_open(&jpeg) < 0)
         broken("no decoder");
     mutate(draw, &input);
@@ -517,10 +516,9 @@ static bool try_idx(struct draw *draw, bool compressed)
     return try_format("idx");
 }
 
-static bool try_cifar(struct draw *draw, bool repaired)
+static bool try_cifar(struct draw *draw, bool)
 {
     struct input input;
-    (void)repaired;
     make_cifar(&input);
     write_file("test.bin", &input);
     mutate(draw, &input);
@@ -826,7 +824,7 @@ static bool try_checkpoint(struct draw *draw, bool repaired)
     return fine;
 }
 
-static bool try_recipe(struct draw *draw, bool repaired)
+static bool try_recipe(struct draw *draw, bool)
 {
     static const struct option table[] = {
         {.key = "epochs", .type = OPTION_INT, .min = 1, .max = 1000000, .help = "x"},
@@ -843,7 +841,6 @@ static bool try_recipe(struct draw *draw, bool repaired)
     static const struct recipe_instead instead[] = {{"warmup-epochs", "warmup-steps"}};
     struct option_values values;
     struct input input;
-    (void)repaired;
     make_recipe(&input);
     mutate(draw, &input);
     write_file("recipe.txt", &input);

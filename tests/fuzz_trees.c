@@ -97,10 +97,9 @@ static void mutate(struct input *input)
         replace(input, some_line(input), 0, moved, strlen(moved));
 }
 
-static enum status copy_input(void *context, const char *path, char **text, size_t *length)
+static enum status copy_input(void *context, const char *, char **text, size_t *length)
 {
     const struct input *input = context;
-    (void)path;
     TRY(NEW(*text, input->length + 1));
     memcpy(*text, input->text, *length = input->length);
     return STATUS_OK;

@@ -188,10 +188,9 @@ static void try_costs(const char *text)
         costs_release(&costs);
 }
 
-static enum status read_string(void *context, const char *path, char **text, size_t *length)
+static enum status read_string(void *context, const char *, char **text, size_t *length)
 {
     const char *const *content = context;
-    (void)path;
     *length = strlen(*content);
     return memory_string(text, *content);
 }

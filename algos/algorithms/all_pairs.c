@@ -14,9 +14,8 @@
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/group.h"
 
-static enum status all_pairs_shape(const struct shape_request *request, struct shape *shape)
+static enum status all_pairs_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->chunks = (uint32_t)shape->workers;
     shape->split = shape->workers > 1;
     shape->rounds = 2 * shape->split;

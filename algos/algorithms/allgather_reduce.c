@@ -13,9 +13,8 @@
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/message.h"
 
-static enum status gather_shape(const struct shape_request *request, struct shape *shape)
+static enum status gather_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->scratch = (uint32_t)shape->workers - 1;
     shape->rounds = ceil_log2(shape->workers) + (shape->workers > 1);
     return STATUS_OK;

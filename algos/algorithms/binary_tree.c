@@ -40,9 +40,8 @@ static enum status binary_emit(const struct shape *shape, int rank, uint32_t rou
     return pipelined_tree_emit(&tree, &at, round, sink);
 }
 
-static int binary_owner(const struct shape *shape, uint32_t chunk)
+static int binary_owner(const struct shape *shape, uint32_t)
 {
-    (void)chunk;
     return numbering_root(shape, 0, shape->workers);
 }
 

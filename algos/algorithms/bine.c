@@ -21,9 +21,8 @@
 #include "algos/algorithms/fold.h"
 #include "algos/algorithms/negabinary.h"
 
-static enum status bine_shape(const struct shape_request *request, struct shape *shape)
+static enum status bine_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     const struct fold fold = fold_of(shape->workers);
     shape->chunks = (uint32_t)fold.core;
     shape->split = (uint32_t)fold.levels + (fold.extra > 0);

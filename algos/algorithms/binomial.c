@@ -10,9 +10,8 @@
  */
 #include "algos/algorithms/common.h"
 
-static enum status binomial_shape(const struct shape_request *request, struct shape *shape)
+static enum status binomial_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->split = ceil_log2(shape->workers);
     shape->rounds = 2 * shape->split;
     return STATUS_OK;

@@ -36,9 +36,8 @@ static enum status chain_emit(const struct shape *shape, int rank, uint32_t roun
     return pipelined_tree_emit(&chain, &at, round, sink);
 }
 
-static int chain_owner(const struct shape *shape, uint32_t chunk)
+static int chain_owner(const struct shape *shape, uint32_t)
 {
-    (void)chunk;
     return shape->workers - 1;
 }
 

@@ -17,9 +17,8 @@
 #include "algos/algorithms/common.h"
 #include "algos/algorithms/message.h"
 
-static enum status circulant_shape(const struct shape_request *request, struct shape *shape)
+static enum status circulant_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->chunks = (uint32_t)shape->workers;
     shape->split = ceil_log2(shape->workers);
     shape->rounds = 2 * shape->split;

@@ -38,15 +38,13 @@ static inline enum status emit_swap(struct sink *sink, int peer, uint32_t mine, 
     return reducing ? emit_recv_reduce(sink, peer, mine, n, complete) : emit_recv(sink, peer, theirs, n);
 }
 
-static inline int owner_by_index(const struct shape *shape, uint32_t chunk)
+static inline int owner_by_index(const struct shape *, uint32_t chunk)
 {
-    (void)shape;
     return (int)chunk;
 }
 
-static inline int owner_is_root(const struct shape *shape, uint32_t chunk)
+static inline int owner_is_root(const struct shape *, uint32_t)
 {
-    (void)shape, (void)chunk;
     return 0;
 }
 

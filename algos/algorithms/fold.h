@@ -48,9 +48,8 @@ static inline enum status fold_emit(const struct fold *fold, int rank, bool fold
 
 /* Butterfly algorithms, such as recursive doubling, exchange the whole vector with one peer per round. If p is not a
  * power of two, they need a fold round before and an unfold round after. */
-static inline enum status butterfly_shape(const struct shape_request *request, struct shape *shape)
+static inline enum status butterfly_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     const struct fold fold = fold_of(shape->workers);
     shape->rounds = (uint32_t)fold.levels + (fold.extra > 0 ? 2 : 0);
     return STATUS_OK;

@@ -9,9 +9,8 @@
  */
 #include "algos/algorithms/common.h"
 
-static enum status naive_shape(const struct shape_request *request, struct shape *shape)
+static enum status naive_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->split = (uint32_t)shape->workers - 1;
     shape->rounds = 2 * shape->split;
     return STATUS_OK;

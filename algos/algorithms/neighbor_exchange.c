@@ -15,9 +15,8 @@
  */
 #include "algos/algorithms/common.h"
 
-static enum status neighbor_shape(const struct shape_request *request, struct shape *shape)
+static enum status neighbor_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->chunks = (uint32_t)shape->workers;
     shape->split = shape->chunks / 2;
     shape->rounds = 2 * shape->split;

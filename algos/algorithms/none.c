@@ -1,21 +1,18 @@
 /* none.c - no communication; every worker keeps its own vector. It gives an upper bound for training speed. */
 #include "algos/schedule.h"
 
-static enum status none_shape(const struct shape_request *request, struct shape *shape)
+static enum status none_shape(const struct shape_request *, struct shape *)
 {
-    (void)request, (void)shape;
     return STATUS_OK;
 }
 
-static enum status none_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status none_emit(const struct shape *, int, uint32_t, struct sink *)
 {
-    (void)shape, (void)rank, (void)round, (void)sink;
     return STATUS_OK;
 }
 
-static double none_cost(const struct shape *shape, const struct cost_model *model, size_t bytes)
+static double none_cost(const struct shape *, const struct cost_model *, size_t)
 {
-    (void)shape, (void)model, (void)bytes;
     return 0;
 }
 

@@ -9,17 +9,15 @@
  */
 #include "algos/algorithms/group.h"
 
-static enum status one_shot_shape(const struct shape_request *request, struct shape *shape)
+static enum status one_shot_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->rounds = shape->workers > 1;
     shape->scratch = shape->workers > 2;
     return STATUS_OK;
 }
 
-static enum status one_shot_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status one_shot_emit(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
-    (void)round;
     const struct group all = group_of_all(shape, rank);
     return group_exchange(sink, shape, &all, 0, 1, true);
 }

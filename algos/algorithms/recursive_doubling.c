@@ -11,9 +11,8 @@
  */
 #include "algos/algorithms/fold.h"
 
-static int doubling_peer(const struct fold *fold, int core, int step)
+static int doubling_peer(const struct fold *, int core, int step)
 {
-    (void)fold;
     return core ^ (1 << step);
 }
 

@@ -49,9 +49,8 @@ static enum status make_sets(struct region *memory, int core, int steps, struct 
     return status;
 }
 
-static enum status swing_shape(const struct shape_request *request, struct shape *shape)
+static enum status swing_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     const int core = shape->workers - shape->workers % 2;
     struct block_sets *sets = nullptr;
     if (core == 0)

@@ -70,9 +70,8 @@ static enum status make_sets(struct region *memory, const struct shape *shape, u
     return status;
 }
 
-static enum status trivance_shape(const struct shape_request *request, struct shape *shape)
+static enum status trivance_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     const long long p = shape->workers;
     long long covered = 1;             /* workers reached before the last step */
     struct block_sets *sets = nullptr; /* In step s, block set 2s goes to the right peer and set 2s + 1 to the left. */

@@ -37,9 +37,8 @@ static int opposites(const struct fold *fold)
     return fold->core % 2 == 0 ? 1 : 0;
 }
 
-static enum status trivance_shape(const struct shape_request *request, struct shape *shape)
+static enum status trivance_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     const struct fold fold = core_of(shape->workers);
     shape->scratch = fold.levels > 0 ? 1 : 0;
     shape->rounds = (uint32_t)(fold.levels + opposites(&fold)) + (fold.extra > 0 ? 2 : 0);

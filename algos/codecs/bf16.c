@@ -4,26 +4,23 @@
 #include "algos/codec.h"
 #include "base/half.h"
 
-static size_t bf16_encode_segment(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t bf16_encode_segment(const struct option_values *, uint64_t, const float *values, size_t count,
                                   unsigned char *bytes)
 {
-    (void)o, (void)key;
     bf16_encode((uint16_t *)(void *)bytes, values, count);
     return count * sizeof(uint16_t);
 }
 
-static enum status bf16_decode_segment(const struct option_values *o, const unsigned char *bytes, size_t length,
-                                       float *values, size_t count)
+static enum status bf16_decode_segment(const struct option_values *, const unsigned char *bytes, size_t, float *values,
+                                       size_t count)
 {
-    (void)o, (void)length;
     bf16_decode(values, (const uint16_t *)(const void *)bytes, count);
     return STATUS_OK;
 }
 
 /* Rounding changes a normal number x by at most 2^-8 * |x|, and a denormal number by at most 2^-134. */
-static double bf16_error(const struct option_values *o, size_t count, double norm, double most)
+static double bf16_error(const struct option_values *, size_t count, double norm, double)
 {
-    (void)o, (void)most;
     return 0x1p-8 * norm + 0x1p-134 * sqrt((double)count);
 }
 

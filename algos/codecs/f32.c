@@ -3,25 +3,22 @@
 
 #include "algos/codec.h"
 
-static size_t f32_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t f32_encode(const struct option_values *, uint64_t, const float *values, size_t count,
                          unsigned char *bytes)
 {
-    (void)o, (void)key;
     memcpy(bytes, values, count * sizeof(float));
     return count * sizeof(float);
 }
 
-static enum status f32_decode(const struct option_values *o, const unsigned char *bytes, size_t length, float *values,
-                              size_t count)
+static enum status f32_decode(const struct option_values *, const unsigned char *bytes, size_t length, float *values,
+                              size_t)
 {
-    (void)o, (void)count;
     memcpy(values, bytes, length);
     return STATUS_OK;
 }
 
-static double f32_error(const struct option_values *o, size_t count, double norm, double most)
+static double f32_error(const struct option_values *, size_t, double, double)
 {
-    (void)o, (void)count, (void)norm, (void)most;
     return 0;
 }
 

@@ -16,9 +16,8 @@
 #define NOT_FINITE (-128)
 #define LEAST_EXPONENT (-126)
 
-static size_t int8_bound(const struct option_values *o, size_t count)
+static size_t int8_bound(const struct option_values *, size_t count)
 {
-    (void)o;
     return HEADER + count;
 }
 
@@ -45,10 +44,9 @@ static int exponent_for(float most)
     return e > LEAST_EXPONENT ? e : LEAST_EXPONENT;
 }
 
-static size_t int8_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t int8_encode(const struct option_values *, uint64_t, const float *values, size_t count,
                           unsigned char *bytes)
 {
-    (void)o, (void)key;
     const int16_t e = (int16_t)exponent_for(largest_finite(values, count));
     const float factor = ldexpf(1, -e), rounder = 0x1.8p23F; /* adding `rounder` rounds to an integer */
     int8_t *q = (int8_t *)(bytes + HEADER);
@@ -61,10 +59,9 @@ static size_t int8_encode(const struct option_values *o, uint64_t key, const flo
     return HEADER + count;
 }
 
-static enum status int8_decode(const struct option_values *o, const unsigned char *bytes, size_t length, float *values,
+static enum status int8_decode(const struct option_values *, const unsigned char *bytes, size_t length, float *values,
                                size_t count)
 {
-    (void)o;
     int16_t e = 0;
     if (length != HEADER + count)
         return fail(STATUS_FORMAT, "int8: wrong message length for %zu elements (%zu bytes received)", count, length);
@@ -79,9 +76,8 @@ static enum status int8_decode(const struct option_values *o, const unsigned cha
 }
 
 /* Each element is off by at most half the scale, and the scale is less than `2 * most / 127`. */
-static double int8_error(const struct option_values *o, size_t count, double norm, double most)
+static double int8_error(const struct option_values *, size_t count, double, double most)
 {
-    (void)o, (void)norm;
     return sqrt((double)count) * fmax(most / LARGEST, 0x1p-127);
 }
 

@@ -24,9 +24,8 @@ static const float elements[16] = {0, 0.5F, 1, 1.5F, 2, 3, 4, 6, -0.0F, -0.5F, -
 static const float not_finite_elements[16] = {
     [CODE_NAN] = NAN, [CODE_INFINITY] = INFINITY, [CODE_SIGN | CODE_INFINITY] = -INFINITY};
 
-static size_t mxfp4_bound(const struct option_values *o, size_t count)
+static size_t mxfp4_bound(const struct option_values *, size_t count)
 {
-    (void)o;
     return (count + PAGE - 1) / PAGE + (count + 1) / 2;
 }
 
@@ -108,10 +107,9 @@ HALF_AVX2 __attribute__((flatten)) static bool encode_pages_avx2(const float *va
 }
 #endif
 
-static size_t mxfp4_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t mxfp4_encode(const struct option_values *o, uint64_t, const float *values, size_t count,
                            unsigned char *bytes)
 {
-    (void)key;
     const size_t pages = count / PAGE, rest = count % PAGE;
     if (!AVX2_OR_ZERO(encode_pages_avx2(values, pages, bytes)))
         encode_pages(values, pages, bytes);
@@ -140,10 +138,9 @@ static inline void decode_page(const unsigned char *bytes, const float *addends,
         sums[i] = addends != nullptr ? addends[i] + page[i] * scale : page[i] * scale;
 }
 
-static enum status mxfp4_decode_add(const struct option_values *o, const unsigned char *bytes, size_t length,
+static enum status mxfp4_decode_add(const struct option_values *, const unsigned char *bytes, size_t,
                                     const float *addends, float *sums, size_t count)
 {
-    (void)o, (void)length;
     for (size_t at = 0; at < count; at += PAGE, bytes += PAGE_BYTES)
         decode_page(bytes, addends != nullptr ? addends + at : nullptr, sums + at,
                     count - at < PAGE ? count - at : PAGE);
@@ -158,9 +155,8 @@ static enum status mxfp4_decode(const struct option_values *o, const unsigned ch
 
 /* With the standard's scale, a value is off by at most a quarter of its page's largest value, or by 2^-124. The other
  * scale is used only if it is better. */
-static double mxfp4_error(const struct option_values *o, size_t count, double norm, double most)
+static double mxfp4_error(const struct option_values *, size_t count, double norm, double most)
 {
-    (void)o;
     return fmin(norm, sqrt((double)count) * fmax(most / 4, 0x1p-124));
 }
 

@@ -219,17 +219,15 @@ enum status quantized_decode_as(enum rice_version version, double bits, const un
     return STATUS_OK;
 }
 
-static size_t quantized_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t quantized_encode(const struct option_values *o, uint64_t, const float *values, size_t count,
                                unsigned char *bytes)
 {
-    (void)key;
     return quantized_encode_as(rice_best_version(), option_real(o, "bits"), values, count, bytes);
 }
 
-static enum status quantized_decode_add(const struct option_values *o, const unsigned char *bytes, size_t length,
+static enum status quantized_decode_add(const struct option_values *o, const unsigned char *bytes, size_t,
                                         const float *addends, float *sums, size_t count)
 {
-    (void)length;
     return quantized_decode_as(rice_best_version(), option_real(o, "bits"), bytes, addends, sums, count);
 }
 
@@ -241,9 +239,8 @@ static enum status quantized_decode(const struct option_values *o, const unsigne
 
 /* Found by experiment and not proved: tests/fuzz_pages.c checks it on hostile pages. The error of normally distributed
  * values is 1.4 * 2^-bits of their norm. */
-static double quantized_error(const struct option_values *o, size_t count, double norm, double most)
+static double quantized_error(const struct option_values *o, size_t count, double norm, double)
 {
-    (void)most;
     return 8 * exp2(-option_real(o, "bits")) * norm + 0x1p-149 * sqrt((double)count);
 }
 

@@ -13,16 +13,14 @@
 
 #define HEADER sizeof(float)
 
-static size_t sign_bound(const struct option_values *o, size_t count)
+static size_t sign_bound(const struct option_values *, size_t count)
 {
-    (void)o;
     return HEADER + (count + 7) / 8;
 }
 
-static size_t sign_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t sign_encode(const struct option_values *o, uint64_t, const float *values, size_t count,
                           unsigned char *bytes)
 {
-    (void)key;
     unsigned char *bits = bytes + HEADER;
     double sum[4] = {}; /* Independent sums hide the latency of the additions. */
     for (size_t i = 0; i < count; i++)

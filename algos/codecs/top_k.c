@@ -114,10 +114,9 @@ static float get_value(const unsigned char *from, bool coded, size_t n)
     return code & 2 ? -value : value;
 }
 
-static size_t top_k_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t top_k_encode(const struct option_values *o, uint64_t, const float *values, size_t count,
                            unsigned char *bytes)
 {
-    (void)key;
     const size_t nonzero = count_nonzero(values, count), most = codec_ratio_count(o, count), width = index_bytes(count);
     const uint32_t k = (uint32_t)(nonzero < most ? nonzero : most);
     unsigned char *indices = bytes + HEADER, *taken = indices + k * width;
@@ -166,9 +165,8 @@ static enum status top_k_decode(const struct option_values *o, const unsigned ch
     return STATUS_OK;
 }
 
-static double top_k_error(const struct option_values *o, size_t count, double norm, double most)
+static double top_k_error(const struct option_values *o, size_t, double norm, double)
 {
-    (void)count, (void)most;
     return has_codes(o) ? norm : sqrt(1 - option_real(o, "ratio")) * norm;
 }
 

@@ -21,9 +21,8 @@ static const struct option options[] = {
     {.key = nullptr},
 };
 
-static enum status broadcast_shape(const struct shape_request *request, struct shape *shape)
+static enum status broadcast_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->rounds = (uint32_t)floor_log2(shape->workers);
     return STATUS_OK;
 }

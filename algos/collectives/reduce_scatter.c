@@ -7,9 +7,8 @@
  */
 #include "algos/schedule.h"
 
-static enum status reduce_scatter_shape(const struct shape_request *request, struct shape *shape)
+static enum status reduce_scatter_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->chunks = (uint32_t)shape->workers;
     shape->rounds = shape->chunks - 1;
     return STATUS_OK;

@@ -19,9 +19,8 @@ enum { WINDOW = 200, GROWTH = 10, EDGES_MOST = 1 << 14, HALVINGS = 8 };
 
 /* ---- the method on a quadratic ---- */
 
-static double slope(int rank, uint64_t step, size_t element, double x)
+static double slope(int, uint64_t, size_t, double x)
 {
-    (void)rank, (void)step, (void)element;
     return x;
 }
 

@@ -317,10 +317,9 @@ static void on_start(void *context, const char *name, const char **attributes)
         stop_on_error(reader, read_element[reader->depth++](reader));
 }
 
-static void on_end(void *context, const char *name)
+static void on_end(void *context, const char *)
 {
     struct reader *reader = context;
-    (void)name;
     if (reader->status >= 0 && --reader->depth == LEVEL_GPU)
         stop_on_error(reader, check_dependencies(reader->msccl, reader->gpu));
 }
@@ -334,10 +333,9 @@ static void on_text(void *context, const char *text, int length)
 }
 
 /* Refuse DTDs for safety: they can define entities that expand exponentially or read other files. */
-static void on_doctype(void *context, const char *name, const char *system_id, const char *public_id, int has_subset)
+static void on_doctype(void *context, const char *, const char *, const char *, int)
 {
     struct reader *reader = context;
-    (void)name, (void)system_id, (void)public_id, (void)has_subset;
     stop_on_error(reader, MSCCL_FAIL(reader->msccl, current_line(reader), "<!DOCTYPE> is not allowed: remove it"));
 }
 

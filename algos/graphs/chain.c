@@ -6,10 +6,9 @@
  */
 #include "algos/graph.h"
 
-static void chain_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void chain_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
     const double weight = graph->vertices == 2 ? 0.5 : 1.0 / 3;
-    (void)turn;
     if (vertex > 0)
         row_add(row, vertex - 1, weight);
     if (vertex + 1 < graph->vertices)

@@ -6,9 +6,8 @@
  */
 #include "algos/graph.h"
 
-static void complete_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void complete_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
-    (void)turn;
     for (int peer = 0; peer < graph->vertices; peer++)
         if (peer != vertex)
             row_add(row, peer, 0);

@@ -11,9 +11,8 @@
 
 enum { TURNS_PER_TREE = 3 };
 
-static enum status double_tree_setup(const struct shape_request *request, struct graph_instance *graph)
+static enum status double_tree_setup(const struct shape_request *, struct graph_instance *graph)
 {
-    (void)request;
     graph->period = 2 * (uint64_t)TURNS_PER_TREE;
     return STATUS_OK;
 }

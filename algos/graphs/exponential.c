@@ -5,10 +5,9 @@
  */
 #include "algos/graph.h"
 
-static void exponential_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void exponential_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
     const long long n = graph->vertices;
-    (void)turn;
     for (long long distance = 1; distance < n; distance *= 2)
         row_add(row, (int)((vertex + n - distance) % n), 0);
     row_equalise(row);

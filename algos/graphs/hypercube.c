@@ -5,10 +5,9 @@
  */
 #include "algos/graph.h"
 
-static enum status hypercube_setup(const struct shape_request *request, struct graph_instance *graph)
+static enum status hypercube_setup(const struct shape_request *, struct graph_instance *graph)
 {
     long long above = 1;
-    (void)request;
     while (above < graph->vertices)
         above *= 2;
     if (above == graph->vertices)
@@ -17,9 +16,8 @@ static enum status hypercube_setup(const struct shape_request *request, struct g
                 graph->vertices, above / 2, above);
 }
 
-static void hypercube_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void hypercube_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
-    (void)turn;
     for (int bit = 1; bit < graph->vertices; bit *= 2)
         row_add(row, vertex ^ bit, 0);
     row_equalise(row);

@@ -7,9 +7,8 @@
  */
 #include "algos/graph.h"
 
-static enum status odd_even_setup(const struct shape_request *request, struct graph_instance *graph)
+static enum status odd_even_setup(const struct shape_request *, struct graph_instance *graph)
 {
-    (void)request;
     graph->period = 2;
     return STATUS_OK;
 }

@@ -8,9 +8,8 @@
  */
 #include "algos/graph.h"
 
-static enum status one_peer_exponential_setup(const struct shape_request *request, struct graph_instance *graph)
+static enum status one_peer_exponential_setup(const struct shape_request *, struct graph_instance *graph)
 {
-    (void)request;
     while ((1LL << graph->period) < graph->vertices)
         graph->period++;
     return STATUS_OK;

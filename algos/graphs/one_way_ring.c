@@ -5,9 +5,8 @@
  */
 #include "algos/graph.h"
 
-static void one_way_ring_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void one_way_ring_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
-    (void)turn;
     if (graph->vertices > 1)
         row_add(row, (vertex > 0 ? vertex : graph->vertices) - 1, 0.5);
 }

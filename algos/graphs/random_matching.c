@@ -7,9 +7,8 @@
 #include "algos/graph.h"
 #include "base/rng.h"
 
-static enum status random_matching_setup(const struct shape_request *request, struct graph_instance *graph)
+static enum status random_matching_setup(const struct shape_request *, struct graph_instance *graph)
 {
-    (void)request;
     graph->period = 0;
     return STATUS_OK;
 }

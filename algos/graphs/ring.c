@@ -26,10 +26,9 @@ static enum status ring_setup(const struct shape_request *request, struct graph_
     return STATUS_OK;
 }
 
-static void ring_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void ring_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
     const double *weight = graph->state;
-    (void)turn;
     row_add_ring(row, vertex, graph->vertices, 1);
     row_equalise(row);
     if (*weight == 0)

@@ -6,10 +6,9 @@
  */
 #include "algos/graph.h"
 
-static void star_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void star_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
     const double weight = 1.0 / graph->vertices;
-    (void)turn;
     if (vertex > 0)
         row_add(row, 0, weight);
     else

@@ -45,10 +45,9 @@ static enum status torus_setup(const struct shape_request *request, struct graph
     return STATUS_OK;
 }
 
-static void torus_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void torus_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
     const int columns = *(const int *)graph->state;
-    (void)turn;
     row_add_ring(row, vertex, columns, 1);
     row_add_ring(row, vertex, graph->vertices / columns, columns);
     row_equalise(row);

@@ -194,9 +194,8 @@ static enum status diloco_setup(const struct option_values *options, struct cycl
 }
 
 /* Momentum amplifies stale outer steps, and keep=0 would discard the local steps that overlap with an exchange. */
-static const char *diloco_choose(const struct option_values *options, const char *key, bool can_predict)
+static const char *diloco_choose(const struct option_values *options, const char *key, bool)
 {
-    (void)can_predict;
     const bool has_stale_steps = is_chosen(options, "inner", "newest") && is_chosen(options, "update", "immediate");
     if (strcmp(key, "momentum") == 0)
         return has_stale_steps ? "0" : nullptr;

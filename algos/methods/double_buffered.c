@@ -54,16 +54,14 @@ static void double_buffered_step(const struct moment *now, struct script *script
     emit_copy(script, MEAN, GRADIENT);
 }
 
-static enum status double_buffered_setup(const struct option_values *options, struct cycle *cycle)
+static enum status double_buffered_setup(const struct option_values *, struct cycle *cycle)
 {
-    (void)options;
     cycle->start = 1;
     return STATUS_OK;
 }
 
-static const char *double_buffered_choose(const struct option_values *options, const char *key, bool can_predict)
+static const char *double_buffered_choose(const struct option_values *, const char *key, bool can_predict)
 {
-    (void)options;
     if (strcmp(key, "predict") != 0)
         return nullptr;
     return can_predict ? "local" : "none";

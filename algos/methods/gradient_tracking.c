@@ -34,9 +34,8 @@ static void tracking_step(const struct moment *now, struct script *script)
     emit_exchange(script, PARAMETERS, "graph", now->step);
 }
 
-static const char *tracking_choose(const struct option_values *options, const char *key, bool can_predict)
+static const char *tracking_choose(const struct option_values *, const char *key, bool)
 {
-    (void)options, (void)can_predict;
     return strcmp(key, "graph") == 0 ? STABLE_GRAPH : nullptr;
 }
 

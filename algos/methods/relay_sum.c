@@ -113,9 +113,8 @@ static void relay_sum_step(const struct moment *now, struct script *script)
     }
 }
 
-static enum status relay_sum_setup(const struct option_values *options, struct cycle *cycle)
+static enum status relay_sum_setup(const struct option_values *options, struct cycle *)
 {
-    (void)cycle;
     if (is_chosen(options, "graph", TREES) && is_chosen(options, "missing", "skip"))
         return fail(STATUS_USAGE, "graph=[" TREES "]: two trees cannot share one count of models: add missing=initial");
     if (is_chosen(options, "graph", CHAIN) || is_chosen(options, "graph", TREES))

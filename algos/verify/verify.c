@@ -527,9 +527,8 @@ struct counter {
     size_t ops;
 };
 
-static enum status count_op(struct sink *sink, const struct op *op)
+static enum status count_op(struct sink *sink, const struct op *)
 {
-    (void)op;
     ((struct counter *)sink)->ops++;
     return STATUS_OK;
 }

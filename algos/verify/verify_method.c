@@ -18,15 +18,13 @@ static uint64_t steps_for(const struct method_plan *plan, uint64_t more)
     return plan->cycle.start + 2 * plan->cycle.period + more;
 }
 
-static double no_gradient(int rank, uint64_t step, size_t element, double x)
+static double no_gradient(int, uint64_t, size_t, double)
 {
-    (void)rank, (void)step, (void)element, (void)x;
     return 0;
 }
 
-static double steady_gradient(int rank, uint64_t step, size_t element, double x)
+static double steady_gradient(int rank, uint64_t, size_t element, double x)
 {
-    (void)step;
     return toy_gradient(rank, 0, element, x);
 }
 
@@ -81,9 +79,8 @@ static enum status stays_at_start(struct toy_run *run)
     return stay_near(run, start, TOLERANCE);
 }
 
-static enum status test_still(const struct method_plan *plan, const char **exception)
+static enum status test_still(const struct method_plan *plan, const char **)
 {
-    (void)exception;
     return with_toy(plan, no_gradient, stays_at_start);
 }
 

@@ -7,9 +7,8 @@
 
 #define REMEDY "use the output of chorale bench --json or --format=csv"
 
-static bool is_header(const struct table_row *row, const struct table_row *next)
+static bool is_header(const struct table_row *row, const struct table_row *)
 {
-    (void)next;
     return table_column(row, "allreduce") != NO_COLUMN;
 }
 

@@ -53,11 +53,10 @@ int program_refuse(enum status status)
     return status_exit_code(status);
 }
 
-void program_note(void *context, const char *line)
+void program_note(void *, const char *line)
 {
     char text[2048];
     struct pollfd output = {.fd = STDERR_FILENO, .events = POLLOUT};
-    (void)context;
     const int length = snprintf(text, sizeof text - 1, "chorale: %s", line);
     const size_t bytes = length < (int)sizeof text - 1 ? (size_t)length : sizeof text - 2;
     text[bytes] = '\n';

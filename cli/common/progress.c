@@ -138,9 +138,8 @@ void progress_estimate(double items, const char *unit, double items_per_s)
     text_release(&line);
 }
 
-static void on_done(void *context, double done)
+static void on_done(void *, double done)
 {
-    (void)context;
     (void)pthread_mutex_lock(&state.lock);
     if (done < state.done) /* A new simulation has started. */
         state.done_began_s = clock_seconds();
@@ -148,9 +147,8 @@ static void on_done(void *context, double done)
     (void)pthread_mutex_unlock(&state.lock);
 }
 
-static void on_exchange(void *context, double segments)
+static void on_exchange(void *, double segments)
 {
-    (void)context;
     progress_estimate(segments, "segments", SEGMENTS_PER_S);
 }
 

@@ -54,10 +54,9 @@ static bool word_with_argument(char *value, const char *words, struct text *plai
 }
 
 /* FORMAT:~/PATH. The option table has expanded a tilde at the start. */
-static bool prefixed_path(char *value, const char *words, struct text *plain)
+static bool prefixed_path(char *value, const char *, struct text *plain)
 {
     const char *tilde = strstr(value, ":~");
-    (void)words;
     if (tilde == nullptr || file_exists(value))
         return false;
     text_add_bytes(plain, value, (size_t)(tilde + 1 - value));
@@ -65,10 +64,9 @@ static bool prefixed_path(char *value, const char *words, struct text *plain)
     return true;
 }
 
-static bool path_list(char *value, const char *words, struct text *plain)
+static bool path_list(char *value, const char *, struct text *plain)
 {
     struct text_list list;
-    (void)words;
     if (file_exists(value) || list_split(value, &list) < 0)
         return false;
     for (size_t i = 0; i < list.count; i++) {
@@ -80,11 +78,10 @@ static bool path_list(char *value, const char *words, struct text *plain)
 }
 
 /* A plain number keeps its digits, because --resume compares --decay-epochs as text. */
-static bool number_list(char *value, const char *words, struct text *plain)
+static bool number_list(char *value, const char *, struct text *plain)
 {
     struct text_list list;
     double number;
-    (void)words;
     if (list_split_numbers(value, &list) < 0)
         return false;
     for (size_t i = 0; i < list.count; i++) {
@@ -100,9 +97,8 @@ static bool number_list(char *value, const char *words, struct text *plain)
 }
 
 /* "2 X 4" and "4 + 2". Blanks between two digits stay, and are an error later. */
-static bool node_layout(char *value, const char *words, struct text *plain)
+static bool node_layout(char *value, const char *, struct text *plain)
 {
-    (void)words;
     for (char *at = name_unquote(value); *at != '\0';) {
         const size_t length = strncmp(at, "\xc3\x97", 2) == 0 ? 2 : strchr("xX*+", *at) != nullptr;
         const char *next = at + name_blanks(at);

@@ -179,9 +179,8 @@ void doctor_adapters(const struct check *check, struct report *report)
         report_add_no_adapter(report, check->name);
 }
 
-void doctor_other_adapters(const struct check *check, struct report *report)
+void doctor_other_adapters(const struct check *, struct report *report)
 {
-    (void)check;
     for (size_t i = 0; fabric_candidate(i) != nullptr && has_libfabric(); i++)
         if (!has_own_check(fabric_candidate(i)))
             check_provider(report, fabric_candidate(i));

@@ -196,10 +196,9 @@ static void print_rate(const struct train_settings *settings, const struct train
 
 #define SHORT_RUN "warning: the run is shorter than the method's first round of %llu steps; lower its period"
 
-void train_note_start(void *context, const struct train_start *start)
+void train_note_start(void *, const struct train_start *start)
 {
     char warning[sizeof SHORT_RUN + 20];
-    (void)context;
     if (start->steps >= start->period)
         return;
     (void)snprintf(warning, sizeof warning, SHORT_RUN, (unsigned long long)start->period);

@@ -90,9 +90,8 @@ static void on_other_signal(int number, const siginfo_t *info)
         tell_terminal();
 }
 
-static void on_signal(int number, siginfo_t *info, void *context)
+static void on_signal(int number, siginfo_t *info, void *)
 {
-    (void)context;
     if (launch_is_warning(number))
         record_request(number);
     else if (is_from_launcher(info))

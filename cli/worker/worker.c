@@ -186,9 +186,8 @@ int worker_launch_catching(const struct option_values *options, int workers, boo
 
 /* Exit because another process of the job has failed. A background thread calls this while the main thread still runs.
  * This function must therefore not take locks or run exit handlers. */
-static void job_failed(void *context, enum status status, const char *message, bool print)
+static void job_failed(void *, enum status status, const char *message, bool print)
 {
-    (void)context;
     if (print)
         program_note(nullptr, message);
     job_remove_leftovers((long)getpid());

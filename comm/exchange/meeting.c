@@ -2,17 +2,15 @@
 #include "comm/exchange/meeting.h"
 
 /* The source sends every copy, because replicas count its bytes that way. The catalogue's broadcast is a tree. */
-static enum status broadcast_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status broadcast_emit(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
-    (void)round;
     for (int peer = 1; rank == 0 && peer < shape->workers; peer++)
         TRY(emit_send(sink, peer, 0, 1));
     return rank == 0 ? STATUS_OK : emit_recv(sink, 0, 0, 1);
 }
 
-static enum status broadcast_rounds(const struct shape_request *request, struct shape *shape)
+static enum status broadcast_rounds(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->rounds = 1;
     return STATUS_OK;
 }

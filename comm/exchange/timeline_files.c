@@ -28,10 +28,8 @@ done:
     return status;
 }
 
-static enum status check_file(const char *folder, int number, const char *path)
+static enum status check_file(const char *, int, const char *path)
 {
-    (void)folder;
-    (void)number;
     return output_check_own("--trace", path, TIMELINE_SIMULATED);
 }
 
@@ -40,10 +38,8 @@ enum status timeline_files_check(const char *folder, int rank, int size)
     return for_each_file(folder, rank, size, check_file);
 }
 
-static enum status remove_file(const char *folder, int number, const char *path)
+static enum status remove_file(const char *, int, const char *path)
 {
-    (void)folder;
-    (void)number;
     return remove(path) == 0 ? STATUS_OK : fail(STATUS_IO, "--trace: remove %s: %s", path, strerror(errno));
 }
 

@@ -354,9 +354,8 @@ static enum status real_next(chorale_method *method)
 
 /* ---- state ---- */
 
-static const float *real_vector(const chorale_method *method, int rank, int vector)
+static const float *real_vector(const chorale_method *method, int, int vector)
 {
-    (void)rank;
     return vector_of(method->workers, vector);
 }
 
@@ -407,11 +406,9 @@ static enum status create_agenda(const chorale_method *method, struct real *real
 }
 
 /* In a new agenda, no two vectors share an arena. */
-static enum status real_restart(chorale_method *method, int rank, uint64_t step)
+static enum status real_restart(chorale_method *method, int, uint64_t)
 {
     struct real *real = method->workers;
-    (void)rank;
-    (void)step;
     TRY(real_settle(method));
     TRY(end_early(real));
     real->loaded = true;
@@ -450,23 +447,20 @@ static enum status real_replan(chorale_method *method)
     return copy_plan(method, &real->queue_plan);
 }
 
-static enum status real_set_vector(chorale_method *method, int rank, int vector, const void *data)
+static enum status real_set_vector(chorale_method *method, int, int vector, const void *data)
 {
-    (void)rank;
     memcpy(vector_of(method->workers, vector), data, method->facts.count * sizeof(float));
     return STATUS_OK;
 }
 
-static struct counters real_counters(chorale_method *method, int rank)
+static struct counters real_counters(chorale_method *method, int)
 {
     struct agenda_state *state = agenda_state(((struct real *)method->workers)->agenda);
-    (void)rank;
     return (struct counters){&state->updates, state->weights};
 }
 
-static struct route_state real_route(chorale_method *method, int rank, size_t route)
+static struct route_state real_route(chorale_method *method, int, size_t route)
 {
-    (void)rank;
     return ((struct real *)method->workers)->route[route];
 }
 

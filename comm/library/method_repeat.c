@@ -71,10 +71,8 @@ static enum status join(chorale_method *method, struct repeat *repeat)
     return STATUS_OK;
 }
 
-static enum status repeat_exchange(chorale_method *method, int index, float *vector, float *sent, chorale_work **work)
+static enum status repeat_exchange(chorale_method *method, int index, float *vector, float *, chorale_work **)
 {
-    (void)sent;
-    (void)work;
     return meet(method, method->workers, method->script.act[index].latest, vector, method->facts.count);
 }
 
@@ -175,9 +173,8 @@ static enum status repeat_next(chorale_method *method)
 
 /* ---- state ---- */
 
-static const float *repeat_vector(const chorale_method *method, int rank, int vector)
+static const float *repeat_vector(const chorale_method *method, int, int vector)
 {
-    (void)rank;
     return ((const struct repeat *)method->workers)->vector[vector];
 }
 
@@ -208,9 +205,8 @@ static enum status repeat_assign(chorale_method *method, const float *parameters
     return STATUS_OK;
 }
 
-static struct counters repeat_counters(chorale_method *method, int rank)
+static struct counters repeat_counters(chorale_method *method, int)
 {
-    (void)rank;
     return (struct counters){&((struct repeat *)method->workers)->counts.updates, nullptr};
 }
 

@@ -110,11 +110,10 @@ static enum status orders_publish(struct sender *sender)
     return is_due ? log_entries(orders) : STATUS_OK;
 }
 
-static void orders_report(struct sender *sender, int rank, const struct matchmaker_report *report, double now_s)
+static void orders_report(struct sender *sender, int rank, const struct matchmaker_report *report, double)
 {
     struct orders *orders = orders_of(sender);
     struct client *client = &orders->client[rank];
-    (void)now_s;
     if (report->kind == ENTRY_MEETING) {
         orders->list->entry[client->meeting - orders->logged].bytes += report->bytes;
         client->meeting = NO_MEETING;
@@ -133,10 +132,9 @@ static void orders_finish(struct sender *sender)
     meetings_text_finish(&orders_of(sender)->lines);
 }
 
-static enum status orders_pause(struct sender *sender, struct matchmaker_pause pause, double step_end_s, double now_s)
+static enum status orders_pause(struct sender *sender, struct matchmaker_pause pause, double step_end_s, double)
 {
     struct orders *orders = orders_of(sender);
-    (void)now_s;
     matchmaker_rows_pause(sender->rows, step_end_s);
     TRY(log_entries(orders));
     if (orders->list->finishing) {

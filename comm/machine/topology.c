@@ -111,9 +111,8 @@ const char *topology_library(void)
     return nullptr;
 }
 
-void topology_distances(const struct host_cpus *cpus, const struct topology_pci *devices, int count, uint8_t *distance)
+void topology_distances(const struct host_cpus *, const struct topology_pci *, int count, uint8_t *distance)
 {
-    (void)cpus, (void)devices;
     memset(distance, TOPOLOGY_NEAR, (size_t)count);
 }
 

@@ -145,9 +145,8 @@ static enum status check_spec(void)
     return STATUS_OK;
 }
 
-static enum status gather(void *context, const void *mine, size_t bytes, void *all)
+static enum status gather(void *, const void *mine, size_t bytes, void *all)
 {
-    (void)context;
     if (bytes == 0)
         return check(PMPI_Barrier(ours.world), "MPI_Barrier");
     return check(PMPI_Allgather(mine, (int)bytes, MPI_BYTE, all, (int)bytes, MPI_BYTE, ours.world), "MPI_Allgather");
@@ -257,10 +256,9 @@ static enum status check_presence(void)
     return send_presence_to_all();
 }
 
-static enum status drive_mpi(void *context)
+static enum status drive_mpi(void *)
 {
     int flag = 0;
-    (void)context;
     return check(PMPI_Iprobe(MPI_ANY_SOURCE, MPI_ANY_TAG, ours.world, &flag, MPI_STATUS_IGNORE), "MPI_Iprobe");
 }
 
@@ -293,11 +291,8 @@ static void group_destroy(struct group *group)
 
 /* MPI calls this when a communicator is freed. No barrier is needed: finished collectives leave no messages in flight,
  * and chorale never reuses a communicator id that a member still holds. */
-static int forget(MPI_Comm comm, int keyval, void *value, void *state)
+static int forget(MPI_Comm, int, void *value, void *)
 {
-    (void)comm;
-    (void)keyval;
-    (void)state;
     if (ours.open) /* after MPI_Finalize, the group is already freed */
         group_destroy(value);
     return MPI_SUCCESS;

@@ -41,11 +41,10 @@ struct found {
     unsigned count;
 };
 
-static int look_at(struct dl_phdr_info *object, size_t size, void *context)
+static int look_at(struct dl_phdr_info *object, size_t, void *context)
 {
     struct found *found = context;
     const char *slash = strrchr(object->dlpi_name, '/'), *name = slash != nullptr ? slash + 1 : object->dlpi_name;
-    (void)size;
     if (strncmp(name, "libmpi.so", strlen("libmpi.so")) != 0 &&
         strncmp(name, "libmpich.so", strlen("libmpich.so")) != 0)
         return 0;

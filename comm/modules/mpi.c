@@ -28,23 +28,20 @@ static enum status duplicate(MPI_Comm *comm)
     return check(MPI_Comm_set_errhandler(*comm, MPI_ERRORS_RETURN), "MPI_Comm_set_errhandler");
 }
 
-static enum status allgather(void *context, const void *mine, size_t bytes, void *all)
+static enum status allgather(void *, const void *mine, size_t bytes, void *all)
 {
-    (void)context;
     if (bytes == 0)
         return check(MPI_Barrier(bootstrap), "MPI_Barrier");
     return check(MPI_Allgather(mine, (int)bytes, MPI_BYTE, all, (int)bytes, MPI_BYTE, bootstrap), "MPI_Allgather");
 }
 
-static enum status gather(void *context, const void *mine, size_t bytes, void *all)
+static enum status gather(void *, const void *mine, size_t bytes, void *all)
 {
-    (void)context;
     return check(MPI_Gather(mine, (int)bytes, MPI_BYTE, all, (int)bytes, MPI_BYTE, 0, bootstrap), "MPI_Gather");
 }
 
-static enum status broadcast(void *context, void *data, size_t bytes)
+static enum status broadcast(void *, void *data, size_t bytes)
 {
-    (void)context;
     return check(MPI_Bcast(data, (int)bytes, MPI_BYTE, 0, bootstrap), "MPI_Bcast");
 }
 
@@ -89,9 +86,8 @@ static void divide(void *data, size_t count, enum dtype dtype)
 }
 
 static enum status mpi_allreduce(const void *input, void *output, size_t count, enum dtype dtype, enum reduce_op op,
-                                 void *queue)
+                                 void *)
 {
-    (void)queue;
     const MPI_Datatype types[DTYPE_COUNT] = {
         [DTYPE_F32] = MPI_FLOAT, [DTYPE_F64] = MPI_DOUBLE, [DTYPE_I32] = MPI_INT32_T, [DTYPE_I64] = MPI_INT64_T};
     if (dtype == DTYPE_F16 || dtype == DTYPE_BF16)

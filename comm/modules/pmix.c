@@ -61,9 +61,8 @@ static enum status pmix_put(const char *key, const char *value)
     return check(PMIx_Commit(), "PMIx_Commit");
 }
 
-static void on_fence(pmix_status_t status, void *context)
+static void on_fence(pmix_status_t status, void *)
 {
-    (void)context;
     fence_status = status;
     atomic_store(&fence_done, true);
 }

@@ -59,12 +59,11 @@ static void visit_descriptors(const struct sockets *sockets, visit_fn *visit, vo
 }
 
 /* Each new connection can cause a scan, so a socket of an earlier scan must cost only one system call. */
-static void keep_alive(const struct sockets *sockets, int fd, void *context)
+static void keep_alive(const struct sockets *sockets, int fd, void *)
 {
     struct tcp_info info;
     int is_on;
     socklen_t bytes = sizeof is_on;
-    (void)context;
     if (getsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &is_on, &bytes) == 0 && !is_on && read_connection(sockets, fd, &info))
         address_keep_alive(fd, PROBE_SECONDS);
 }

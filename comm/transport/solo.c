@@ -16,38 +16,31 @@ static void solo_close(struct transport *transport)
     free(transport);
 }
 
-static enum status solo_send(struct transport *transport, int peer, uint64_t tag, const void *data, size_t bytes,
-                             struct transfer *transfer)
+static enum status solo_send(struct transport *transport, int peer, uint64_t, const void *, size_t, struct transfer *)
 {
-    (void)tag, (void)data, (void)bytes, (void)transfer;
     return fail(STATUS_USAGE, "%s: there is no network for a message to rank %d", transport->name, peer);
 }
 
-static enum status solo_receive(struct transport *transport, int peer, uint64_t tag, uint64_t ignore, void *data,
-                                size_t bytes, struct transfer *transfer)
+static enum status solo_receive(struct transport *, int, uint64_t, uint64_t, void *, size_t, struct transfer *)
 {
-    (void)transport, (void)peer, (void)tag, (void)ignore, (void)data, (void)bytes, (void)transfer;
     return STATUS_OK;
 }
 
-static enum status solo_progress(struct transport *transport, struct transfer **done, size_t limit, size_t *count)
+static enum status solo_progress(struct transport *, struct transfer **, size_t, size_t *count)
 {
-    (void)transport, (void)done, (void)limit;
     *count = 0;
     return STATUS_OK;
 }
 
 /* A single worker has no messages to wait for. This is called only while a collective waits for the GPU. */
-static void solo_wait(struct transport *transport, uint64_t ns, unsigned idle)
+static void solo_wait(struct transport *, uint64_t ns, unsigned idle)
 {
-    (void)transport;
     if (idle_pause(&(struct idle_limits){.yields = YIELDS}, idle) > 0)
         clock_sleep_ns(ns);
 }
 
-static void solo_cancel(struct transport *transport, struct transfer *transfer)
+static void solo_cancel(struct transport *, struct transfer *)
 {
-    (void)transport, (void)transfer;
 }
 
 static void solo_describe(const struct transport *transport, struct text *text)

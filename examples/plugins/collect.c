@@ -7,9 +7,8 @@
  * Copy this file into algos/algorithms/, and add the line ALGORITHM(collect) to algos/catalogue.def. */
 #include "algos/algorithms/message.h"
 
-static enum status collect_shape(const struct shape_request *request, struct shape *shape)
+static enum status collect_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->rounds = (uint32_t)shape->workers - 1;
     shape->scratch = (uint32_t)shape->workers;
     return STATUS_OK;

@@ -198,9 +198,8 @@ static enum status cpu_evaluate(struct backend *backend, const float *parameters
     return cross_entropy(&loss, &sum->loss_sum, &sum->top1, &sum->top5, nullptr);
 }
 
-static void cpu_describe(struct backend *backend, struct text *text)
+static void cpu_describe(struct backend *, struct text *text)
 {
-    (void)backend;
     onednn_describe(text);
 }
 

@@ -379,27 +379,21 @@ void pointwise_backward_weights(const struct pointwise *pointwise, const float *
 
 #else /* pointwise_supported() is false, so the passes are never called */
 
-bool pointwise_supported(const struct value *source, const struct value *result)
+bool pointwise_supported(const struct value *, const struct value *)
 {
-    (void)source, (void)result;
     return false;
 }
 
-void pointwise_forward(const struct pointwise *pointwise, const float *source, const float *weights, float *result)
+void pointwise_forward(const struct pointwise *, const float *, const float *, float *)
 {
-    (void)pointwise, (void)source, (void)weights, (void)result;
 }
 
-void pointwise_backward_join(const struct pointwise *pointwise, const float *result_gradient, const float *weights,
-                             const float *source, float *source_gradient, float *scratch)
+void pointwise_backward_join(const struct pointwise *, const float *, const float *, const float *, float *, float *)
 {
-    (void)pointwise, (void)result_gradient, (void)weights, (void)source, (void)source_gradient, (void)scratch;
 }
 
-void pointwise_backward_weights(const struct pointwise *pointwise, const float *source, const float *result_gradient,
-                                float *weights_gradient)
+void pointwise_backward_weights(const struct pointwise *, const float *, const float *, float *)
 {
-    (void)pointwise, (void)source, (void)result_gradient, (void)weights_gradient;
 }
 
 #endif

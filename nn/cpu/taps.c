@@ -146,16 +146,13 @@ void taps_backward_weights(const struct taps *taps, const float *source, const f
 
 #else /* taps_supported() is false, so the kernel is never called */
 
-bool taps_supported(const struct taps *taps)
+bool taps_supported(const struct taps *)
 {
-    (void)taps;
     return false;
 }
 
-void taps_backward_weights(const struct taps *taps, const float *source, const float *result_gradient,
-                           float *weights_gradient)
+void taps_backward_weights(const struct taps *, const float *, const float *, float *)
 {
-    (void)taps, (void)source, (void)result_gradient, (void)weights_gradient;
 }
 
 #endif

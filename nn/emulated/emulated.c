@@ -167,10 +167,9 @@ static enum status sleep_backward(const struct backend *backend, uint64_t start_
     return watch != nullptr ? watch->ready(watch->context, 0) : STATUS_OK;
 }
 
-static enum status emulated_step(struct backend *backend, const float *parameters, float *state,
-                                 const struct batch *batch, float *gradients, const struct gradient_watch *watch)
+static enum status emulated_step(struct backend *backend, const float *, float *, const struct batch *,
+                                 float *gradients, const struct gradient_watch *watch)
 {
-    (void)parameters, (void)state, (void)batch;
     const bool overlaps_forward = watch != nullptr && watch->need != nullptr;
     uint64_t waited_ns = 0;
     if (!is_filled(backend, gradients)) {

@@ -227,14 +227,13 @@ static void inject_up_to(struct live *live, uint64_t steps)
 }
 
 static enum status compute_batch(void *context, uint64_t step, const float *parameters, float *gradient,
-                                 const struct gradient_watch *watch)
+                                 const struct gradient_watch *)
 {
     struct live *live = context;
     struct trainer *trainer = live->trainer;
     const struct train_settings *settings = trainer->settings;
     const struct batch *batch;
     struct batch_result result;
-    (void)watch;
     follower_watch(live->follower, false);
     TRY(steps_load(trainer, step, &batch));
     follower_watch(live->follower, true);

@@ -26,9 +26,8 @@
 enum { SPECS_MOST = 128, KNOWN_SPEC_BYTES = 96, COMMON_SEGMENTS = 3, USUAL_CHUNKS = 64, MEASURED_CHUNKS_MOST = 256 };
 enum { CHUNKS_PER_WORKER = 256, CHUNK_BYTES = 4096, MESSAGES_MOST = 1 << 17 };
 
-static enum status copy_file(void *file, const char *path, char **text, size_t *length)
+static enum status copy_file(void *file, const char *, char **text, size_t *length)
 {
-    (void)path;
     *length = ((const struct text *)file)->length;
     return memory_string(text, text_string(file));
 }

@@ -134,9 +134,8 @@ static bool has_column(const struct table_row *row, enum time_quantity quantity)
     return false;
 }
 
-static bool is_header(const struct table_row *row, const struct table_row *next)
+static bool is_header(const struct table_row *row, const struct table_row *)
 {
-    (void)next;
     return has_column(row, TIMES_SIZE) && (has_column(row, TIMES_TIME) || has_column(row, TIMES_ALGBW));
 }
 

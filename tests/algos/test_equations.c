@@ -44,10 +44,9 @@ static double rate_of(const struct trial *trial, int step)
 }
 
 /* Every file is this matrix for three workers. Its columns sum to 1, but its rows do not. */
-static enum status read_matrix(void *context, const char *path, char **text, size_t *length)
+static enum status read_matrix(void *, const char *, char **text, size_t *length)
 {
     static const char matrix[] = "0.5 0 0.25\n0.25 0.5 0\n0.25 0.5 0.75\n";
-    (void)context, (void)path;
     *length = strlen(matrix);
     return memory_string(text, matrix);
 }
@@ -540,9 +539,8 @@ Test(equations, of_push_sum_hold_when_rows_do_not_sum_to_1)
 }
 
 /* The mean of these gradients is 0 at x = 0 for six workers. */
-static double unequal_gradient(int rank, uint64_t step, size_t element, double x)
+static double unequal_gradient(int rank, uint64_t, size_t element, double x)
 {
-    (void)step;
     return x - ((double)(((size_t)rank + element) % 6) - 2.5);
 }
 

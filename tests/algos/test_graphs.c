@@ -25,10 +25,9 @@ struct setting {
 };
 #define SETTING(...) ((struct setting){.graph = __VA_ARGS__})
 
-static enum status read_string(void *context, const char *path, char **text, size_t *length)
+static enum status read_string(void *context, const char *, char **text, size_t *length)
 {
     const char *const *content = context;
-    (void)path;
     *length = strlen(*content);
     return memory_string(text, *content);
 }
@@ -493,11 +492,10 @@ Test(refusals, name_the_missing_trait_and_graphs_that_have_it)
 enum defect { ONE_WAY, NO_MEAN, LOST_SHARE, NO_PEER, OWN_PEER, REPEATED, NEGATIVE, DEFECTS };
 
 /* The seed selects the defect. */
-static void wrong_row(const struct graph_instance *graph, int vertex, uint64_t turn, struct graph_row *row)
+static void wrong_row(const struct graph_instance *graph, int vertex, uint64_t, struct graph_row *row)
 {
     const uint64_t defect = graph->seed;
     const int peer = defect == NO_PEER ? vertex + 1 : (vertex + (defect != OWN_PEER)) % graph->vertices;
-    (void)turn;
     for (int i = 0; i < (defect == REPEATED ? 9 : 1); i++)
         row_add(row, peer, defect == LOST_SHARE && vertex == 2 ? 0.25 : 0.5);
     if (defect == NO_MEAN || defect == NEGATIVE)
@@ -536,9 +534,8 @@ Test(mixing, sends_then_scales_then_receives_in_rank_order)
     shape_destroy(shape);
 }
 
-static enum status emit_backwards(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status emit_backwards(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
-    (void)round;
     TRY(emit_send(sink, (rank + shape->workers - 1) % shape->workers, 0, 1));
     TRY(emit_scale(sink, 0, 1, 0.5));
     return emit_recv_mix(sink, (rank + 1) % shape->workers, 0, 1, 1, 0.5);

@@ -232,10 +232,9 @@ struct content {
     size_t length;
 };
 
-static enum status read_text(void *context, const char *path, char **text, size_t *length)
+static enum status read_text(void *context, const char *, char **text, size_t *length)
 {
     const struct content *content = context;
-    (void)path;
     void *memory = malloc(content->length + 1);
     cr_assert_not_null(memory);
     memcpy(memory, content->text, content->length);

@@ -1035,15 +1035,13 @@ Test(mutants, are_detected_in_scratch_planes)
 TOY(spread_by_another, TOY_SEND(0, 0, 0, 1, 0, 1), TOY_FINAL(0, 0, 0, 1, 0, 1), TOY_SEND(1, 0, 0, 0, 0, 1),
     TOY_FINAL(1, 0, 0, 0, 0, 1), TOY_SEND(1, 1, 0, 0, 0, 1), TOY_RECV(0, 1, 0, 1, 0, 1));
 
-static int owner_zero(const struct shape *shape, uint32_t chunk)
+static int owner_zero(const struct shape *, uint32_t)
 {
-    (void)shape, (void)chunk;
     return 0;
 }
 
-static int owner_nobody(const struct shape *shape, uint32_t chunk)
+static int owner_nobody(const struct shape *shape, uint32_t)
 {
-    (void)chunk;
     return shape->workers;
 }
 

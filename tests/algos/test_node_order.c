@@ -208,9 +208,8 @@ Test(node_order, keeps_roots_and_chunks_with_their_ranks)
     for_each_deal("reduce-scatter", expect_collective_proved);
 }
 
-static enum status chain_shape(const struct shape_request *request, struct shape *shape)
+static enum status chain_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->chunks = (uint32_t)shape->workers;
     shape->rounds = 2 * shape->chunks;
     return STATUS_OK;
@@ -243,16 +242,14 @@ Test(node_order, cuts_an_allgathers_message_of_several_chunks)
     for_each_deal("chain-allgather", expect_chain_proved);
 }
 
-static enum status pairs_shape(const struct shape_request *request, struct shape *shape)
+static enum status pairs_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->rounds = 1;
     return STATUS_OK;
 }
 
-static enum status pairs_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status pairs_emit(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
-    (void)round;
     if ((rank ^ 1) == shape->workers)
         return STATUS_OK;
     TRY(emit_send(sink, rank ^ 1, 0, 1));
@@ -285,9 +282,8 @@ Test(node_order, translates_the_matrix_of_a_plug_in)
 
 /* ---- files name ranks ---- */
 
-static enum status supply_text(void *context, const char *path, char **text, size_t *length)
+static enum status supply_text(void *context, const char *, char **text, size_t *length)
 {
-    (void)path;
     *length = strlen(context);
     return memory_string(text, context);
 }

@@ -60,22 +60,19 @@ static enum status option_shape(const struct shape_request *request, struct shap
     return STATUS_OK;
 }
 
-static enum status malformed_shape(const struct shape_request *request, struct shape *shape)
+static enum status malformed_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->lanes = 300;
     return STATUS_OK;
 }
 
-static enum status refusing_shape(const struct shape_request *request, struct shape *shape)
+static enum status refusing_shape(const struct shape_request *, struct shape *)
 {
-    (void)request, (void)shape;
     return fail(STATUS_REFUSED, "not today");
 }
 
-static void count_release(struct shape *shape)
+static void count_release(struct shape *)
 {
-    (void)shape;
     released++;
 }
 
@@ -85,9 +82,8 @@ static const struct option chunk_options[] = {
 };
 
 /* Send the vector as two joined ops, then emit two ops that move no data. */
-static enum status joined_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status joined_emit(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
-    (void)round;
     const struct op op = {
         .kind = OP_SEND, .flags = OP_MORE, .peer = 1 - rank, .src = {0, 1, BUFFER_VECTOR}, .weight = 1};
     TRY(sink->op(sink, &op));
@@ -209,9 +205,8 @@ Test(traffic, joined_sends_are_one_message)
 }
 
 static struct op last;
-static enum status keep(struct sink *sink, const struct op *op)
+static enum status keep(struct sink *, const struct op *op)
 {
-    (void)sink;
     last = *op;
     return STATUS_OK;
 }

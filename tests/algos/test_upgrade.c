@@ -65,10 +65,9 @@ static const struct {
     {"double-buffered", 2080031793U, 2080031793U},
 };
 
-static enum status read_costs(void *context, const char *path, char **text, size_t *length)
+static enum status read_costs(void *, const char *, char **text, size_t *length)
 {
     static const char costs[] = "allreduce,workers,bytes,time_us\nrhd,4,8,1\nrhd,4,4000,90\ndbt,4,8,9\ndbt,4,4000,9\n";
-    (void)context, (void)path;
     *length = strlen(costs);
     return memory_string(text, costs);
 }

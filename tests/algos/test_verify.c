@@ -402,12 +402,11 @@ Test(verify, refuses_to_sample_when_chunks_move)
 }
 
 /* Each worker averages with its predecessor, so rows sum to one. Worker 1 uses the weight in shape->state. */
-static enum status averages_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status averages_emit(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
     const int p = shape->workers;
     const double taken = *(const double *)shape->state;
     const double weight = rank == 1 ? taken : 0.5;
-    (void)round;
     TRY(emit_send(sink, (rank + 1) % p, 0, 1));
     TRY(emit_scale(sink, 0, 1, 1 - weight));
     return emit_recv_mix(sink, (rank + p - 1) % p, 0, 1, 1, weight);

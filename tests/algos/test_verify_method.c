@@ -177,16 +177,14 @@ static void push_step(const struct moment *now, struct script *script)
     (defect == MISSING_WEIGHT ? emit_copy : emit_debias)(script, PARAMETERS, X);
 }
 
-static void push_finish(const struct moment *now, struct script *script)
+static void push_finish(const struct moment *, struct script *script)
 {
-    (void)now;
     emit_combine(script, X, {1, X}, {1, Y});
     emit_debias(script, PARAMETERS, X);
 }
 
-static enum status outer_setup(const struct option_values *options, struct cycle *cycle)
+static enum status outer_setup(const struct option_values *, struct cycle *cycle)
 {
-    (void)options;
     *cycle = (struct cycle){.start = WARMUP, .period = PERIOD};
     return STATUS_OK;
 }

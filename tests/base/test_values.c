@@ -229,9 +229,8 @@ Test(files, inject_and_profiles_in_other_spellings)
     EXPECT_FAIL(STATUS_FORMAT, "ambiguous", profile_parse("step fixed=1,500ms", "p", &profile));
 }
 
-static bool has_name(const struct table_row *row, const struct table_row *next)
+static bool has_name(const struct table_row *row, const struct table_row *)
 {
-    (void)next;
     return table_column(row, "name") != NO_COLUMN;
 }
 

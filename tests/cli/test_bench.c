@@ -621,10 +621,9 @@ static size_t csv_fields(char *line, char **fields)
     return count;
 }
 
-static void expect_osu_row(char *line, const void *context)
+static void expect_osu_row(char *line, const void *)
 {
     char *tokens[TOKENS_MOST];
-    (void)context;
     cr_assert_eq(tokens_of(line, tokens), 3);
     cr_expect(is_number(tokens[0]) && is_number(tokens[1]));
     cr_expect_str_eq(tokens[2], "Pass");
@@ -642,10 +641,9 @@ Test(bench, osu_columns_are_size_latency_and_validation)
 }
 
 /* The columns are size, mean, fastest and slowest worker, iterations, p50 and p99. */
-static void expect_osu_full_row(char *line, const void *context)
+static void expect_osu_full_row(char *line, const void *)
 {
     char *tokens[TOKENS_MOST];
-    (void)context;
     cr_assert_eq(tokens_of(line, tokens), 7);
     cr_expect_str_eq(tokens[0], "1024");
     cr_expect_str_eq(tokens[4], "3");

@@ -207,10 +207,9 @@ static struct shape *shape_of(const char *text, int workers)
     return shape;
 }
 
-static enum status read_text(void *context, const char *path, char **text, size_t *length)
+static enum status read_text(void *context, const char *, char **text, size_t *length)
 {
     const struct text *content = context;
-    (void)path;
     *text = strdup(text_string(content));
     *length = content->length;
     return *text != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "no memory");

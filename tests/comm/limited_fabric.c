@@ -379,9 +379,8 @@ static int limited_domain(struct fid_fabric *fabric, struct fi_info *info, struc
 
 /* ---- the list of providers ---- */
 
-static int nic_close(struct fid *fid)
+static int nic_close(struct fid *)
 {
-    (void)fid;
     return 0;
 }
 

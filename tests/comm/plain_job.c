@@ -13,12 +13,8 @@
 
 enum { WORKERS = 4, ROUNDS = 9, ALARM_SECONDS = 120 };
 
-static void job_failed(void *context, enum status status, const char *message, bool report)
+static void job_failed(void *, enum status, const char *, bool)
 {
-    (void)context;
-    (void)status;
-    (void)message;
-    (void)report;
     _exit(1);
 }
 

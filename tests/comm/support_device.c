@@ -79,9 +79,8 @@ struct mock_gpu {
 
 static pthread_mutex_t lock = PTHREAD_RECURSIVE_MUTEX_INITIALIZER_NP;
 
-static void unlock(const int *locked)
+static void unlock(const int *)
 {
-    (void)locked;
     (void)pthread_mutex_unlock(&lock);
 }
 
@@ -237,16 +236,14 @@ static enum status mock_export(struct device *device, void *memory, struct devic
     return STATUS_OK;
 }
 
-static enum status mock_import(struct device *device, const struct device_export *exported, void **memory)
+static enum status mock_import(struct device *device, const struct device_export *, void **)
 {
-    (void)exported, (void)memory;
     (void)fault(gpu_of(device), "imported in its own process");
     return fail(STATUS_UNAVAILABLE, "mock: no imports");
 }
 
-static void mock_import_release(struct device *device, void *memory)
+static void mock_import_release(struct device *device, void *)
 {
-    (void)memory;
     (void)fault(gpu_of(device), "released an import that can't exist");
 }
 

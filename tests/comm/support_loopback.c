@@ -347,9 +347,8 @@ static enum status loopback_progress(struct transport *transport, struct transfe
     return STATUS_OK;
 }
 
-static void loopback_wait(struct transport *transport, uint64_t ns, unsigned idle)
+static void loopback_wait(struct transport *, uint64_t ns, unsigned idle)
 {
-    (void)transport;
     if (idle < YIELD_ROUNDS)
         (void)sched_yield();
     else

@@ -554,9 +554,8 @@ ParameterizedTest(struct planted *planted, device, fails_when_a_dependency_is_dr
  * ordering between receives and local copies. */
 enum { TURNS = 5 };
 
-static enum status turns_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status turns_emit(const struct shape *, int rank, uint32_t round, struct sink *sink)
 {
-    (void)shape;
     if (rank == 1)
         return emit_send(sink, 0, round + 1, 1);
     const struct op copy = {.kind = OP_COPY,

@@ -187,9 +187,8 @@ static struct player *reader;
 static alignas(4096) char trap[4 * 4096]; /* one segment, but too long for an eager message */
 
 /* The first write to `trap` stalls the reader until the root has failed and changed its buffer. */
-static void stall(int number)
+static void stall(int)
 {
-    (void)number;
     players_meet(reader);
     players_meet(reader);
     MUST(mprotect(trap, sizeof trap, PROT_READ | PROT_WRITE) == 0);

@@ -9,10 +9,8 @@ static bool is_full = true;
 static uint64_t sent[PAYLOADS];
 static size_t sends;
 
-static enum status note_send(struct transport *transport, int peer, uint64_t tag, const void *data, size_t bytes,
-                             struct transfer *transfer)
+static enum status note_send(struct transport *, int, uint64_t tag, const void *, size_t, struct transfer *)
 {
-    (void)transport, (void)peer, (void)data, (void)bytes, (void)transfer;
     if (is_full)
         return STATUS_AGAIN;
     cr_assert_lt(sends, PAYLOADS);

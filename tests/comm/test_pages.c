@@ -25,16 +25,14 @@ TestSuite(pages, .timeout = 300);
 
 static size_t encoded_values, decoded_values;
 
-static size_t toy_bound(const struct option_values *o, size_t count)
+static size_t toy_bound(const struct option_values *, size_t count)
 {
-    (void)o;
     return count + (count + PAGE - 1) / PAGE * sizeof(float);
 }
 
-static size_t toy_encode(const struct option_values *o, uint64_t key, const float *values, size_t count,
+static size_t toy_encode(const struct option_values *o, uint64_t, const float *values, size_t count,
                          unsigned char *bytes)
 {
-    (void)key;
     for (size_t first = 0; first < count; first += PAGE) {
         const size_t end = first + PAGE < count ? first + PAGE : count;
         float step = 1e-30F;
@@ -58,19 +56,17 @@ static float toy_value(const unsigned char *bytes, size_t i)
     return step * (float)(page[sizeof step + i % PAGE] - LEVELS);
 }
 
-static enum status toy_decode(const struct option_values *o, const unsigned char *bytes, size_t length, float *values,
+static enum status toy_decode(const struct option_values *, const unsigned char *bytes, size_t, float *values,
                               size_t count)
 {
-    (void)o, (void)length;
     for (size_t i = 0; i < count; i++)
         values[i] = toy_value(bytes, i);
     return STATUS_OK;
 }
 
-static enum status toy_decode_add(const struct option_values *o, const unsigned char *bytes, size_t length,
+static enum status toy_decode_add(const struct option_values *, const unsigned char *bytes, size_t,
                                   const float *addends, float *sums, size_t count)
 {
-    (void)o, (void)length;
     for (size_t i = 0; i < count; i++)
         sums[i] = addends[i] + toy_value(bytes, i);
     return STATUS_OK;
@@ -349,9 +345,8 @@ static enum status detour_emit(const struct shape *shape, int rank, uint32_t rou
     return emit_op(sink, (struct op){.kind = OP_COPY, .peer = -1, .src = scratch, .dst = vector});
 }
 
-static enum status detour_shape(const struct shape_request *request, struct shape *shape)
+static enum status detour_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->scratch = 2;
     shape->rounds = 2 * (uint32_t)(shape->workers - 1);
     return STATUS_OK;
@@ -487,15 +482,13 @@ Test(pages, refuses_extremes_gossip_and_tiny_segments)
     close_trial(&trial);
 }
 
-static enum status lonely_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status lonely_emit(const struct shape *, int rank, uint32_t round, struct sink *sink)
 {
-    (void)shape;
     return rank == 0 && round == 0 ? emit_send(sink, 1, 0, 1) : STATUS_OK;
 }
 
-static enum status circular_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status circular_emit(const struct shape *, int rank, uint32_t, struct sink *sink)
 {
-    (void)shape, (void)round;
     TRY(emit_recv_reduce(sink, 1 - rank, 0, 1, false));
     return emit_send(sink, 1 - rank, 0, 1);
 }

@@ -19,9 +19,8 @@ enum { COUNT = 96, MOST = 7 };
 /* ---- a user's format, which knows nothing of the option `weights` ---- */
 
 /* It has 6 bits, and rounds at random. So it is neither idempotent nor independent of the key. */
-static size_t dithered_bound(const struct option_values *o, size_t count)
+static size_t dithered_bound(const struct option_values *, size_t count)
 {
-    (void)o;
     return sizeof(float) + count;
 }
 
@@ -37,11 +36,10 @@ static size_t dithered_encode(const struct option_values *o, uint64_t key, const
     return dithered_bound(o, count);
 }
 
-static enum status dithered_decode(const struct option_values *o, const unsigned char *bytes, size_t length,
-                                   float *values, size_t count)
+static enum status dithered_decode(const struct option_values *, const unsigned char *bytes, size_t, float *values,
+                                   size_t count)
 {
     float spacing;
-    (void)o, (void)length;
     memcpy(&spacing, bytes, sizeof spacing);
     for (size_t i = 0; i < count; i++)
         values[i] = (float)(bytes[sizeof spacing + i] - 32) * spacing;

@@ -129,11 +129,10 @@ static enum status board_put(const void *rank, const char *key, const char *valu
     return STATUS_OK;
 }
 
-static enum status board_get(const void *context, int rank, const char *key, double seconds, char *value, size_t bytes)
+static enum status board_get(const void *, int rank, const char *key, double, char *value, size_t bytes)
 {
     char wanted[64];
     int index = 0;
-    (void)context, (void)seconds;
     (void)snprintf(wanted, sizeof wanted, "%s-%d", key, rank);
     pthread_mutex_lock(&board.lock);
     for (;; index++) {

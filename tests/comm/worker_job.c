@@ -38,9 +38,8 @@ static void job_failed(void *context, enum status status, const char *message, b
     _exit(1);
 }
 
-static void print_note(void *context, const char *line)
+static void print_note(void *, const char *line)
 {
-    (void)context;
     if (getenv("TEST_SLOW_NOTE") != nullptr)
         clock_sleep_ns(100000000);
     (void)fprintf(stderr, "note: %s\n", line);

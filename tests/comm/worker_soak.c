@@ -326,9 +326,8 @@ static void soak_close(struct soak *soak)
         free(soak->own[i / 2][i % 2]);
 }
 
-static void ignore(int number)
+static void ignore(int)
 {
-    (void)number;
 }
 
 /* No SA_RESTART: calls fail with EINTR. */

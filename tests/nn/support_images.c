@@ -57,9 +57,8 @@ uint8_t *picture_jpeg(const struct picture *picture, size_t *length)
 
 #else
 
-uint8_t *picture_jpeg(const struct picture *picture, size_t *length)
+uint8_t *picture_jpeg(const struct picture *, size_t *length)
 {
-    (void)picture;
     *length = 0;
     return nullptr;
 }

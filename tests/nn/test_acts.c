@@ -65,10 +65,8 @@ static void setup(void)
 
 TestSuite(acts, .init = setup, .timeout = 300);
 
-static enum status lazy_update(struct backend *backend, const struct optimizer_settings *settings,
-                               const struct update *update)
+static enum status lazy_update(struct backend *backend, const struct optimizer_settings *, const struct update *update)
 {
-    (void)settings;
     return optimizer_update(backend->host, update, &backend->ignored);
 }
 
@@ -108,10 +106,9 @@ static enum status pass(void *context, uint64_t step, const float *parameters, f
 }
 
 /* The rows of this matrix do not sum to 1, so the push-sum weights differ from 1. */
-static enum status read_matrix(void *context, const char *path, char **text, size_t *length)
+static enum status read_matrix(void *, const char *, char **text, size_t *length)
 {
     static const char matrix[] = "1/3 0 0.5\n1/3 0.5 0\n1/3 0.5 0.5\n";
-    (void)context, (void)path;
     *length = sizeof matrix - 1;
     return memory_string(text, matrix);
 }

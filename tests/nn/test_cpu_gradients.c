@@ -80,36 +80,31 @@ static void linear_relu(struct build *build, const struct gradient_case *c)
     build_relu(build, build_linear(build, pool, "linear", c->out), "relu");
 }
 
-static void norm(struct build *build, const struct gradient_case *c)
+static void norm(struct build *build, const struct gradient_case *)
 {
-    (void)c;
     build_batch_norm(build, BUILD_IMAGES, "norm", false);
 }
 
-static void norm_relu(struct build *build, const struct gradient_case *c)
+static void norm_relu(struct build *build, const struct gradient_case *)
 {
-    (void)c;
     build_relu(build, build_batch_norm(build, BUILD_IMAGES, "norm", false), "relu");
 }
 
 /* The residual input is a second batch norm. */
-static void norm_add_relu(struct build *build, const struct gradient_case *c)
+static void norm_add_relu(struct build *build, const struct gradient_case *)
 {
-    (void)c;
     int first = build_batch_norm(build, BUILD_IMAGES, "norm1", false);
     int second = build_batch_norm(build, BUILD_IMAGES, "norm2", false);
     build_add_relu(build, first, second, "add");
 }
 
-static void max_pool(struct build *build, const struct gradient_case *c)
+static void max_pool(struct build *build, const struct gradient_case *)
 {
-    (void)c;
     build_max_pool(build, BUILD_IMAGES, "pool");
 }
 
-static void max_pool_2x2(struct build *build, const struct gradient_case *c)
+static void max_pool_2x2(struct build *build, const struct gradient_case *)
 {
-    (void)c;
     build_max_pool_2x2(build, BUILD_IMAGES, "pool");
 }
 
@@ -380,9 +375,8 @@ static void fill_images(enum data data, float *images, size_t count)
         images[i] = (float)(i * stride % count) - (float)middle;
 }
 
-static enum status add_of_one_worker(void *context, double *values, size_t count)
+static enum status add_of_one_worker(void *, double *, size_t)
 {
-    (void)context, (void)values, (void)count;
     return STATUS_OK;
 }
 

@@ -209,9 +209,8 @@ Test(norms, uneven_parts_are_weighted)
     parts_make_a_whole("plain", 16, 5, (const int[]){3, 3, 2, 2, 2});
 }
 
-static enum status add_nothing(void *context, double *values, size_t count)
+static enum status add_nothing(void *, double *, size_t)
 {
-    (void)context, (void)values, (void)count;
     return fail(STATUS_TIMEOUT, "planted timeout");
 }
 

@@ -116,9 +116,8 @@ static enum status on_ready(void *context, size_t offset)
     return STATUS_OK;
 }
 
-static enum status fail_on_ready(void *context, size_t offset)
+static enum status fail_on_ready(void *, size_t)
 {
-    (void)context, (void)offset;
     return fail(STATUS_TIMEOUT, "planted timeout");
 }
 
@@ -166,9 +165,8 @@ static enum status on_need(void *context, size_t end)
     return STATUS_OK;
 }
 
-static enum status ignore_ready(void *context, size_t offset)
+static enum status ignore_ready(void *, size_t)
 {
-    (void)context, (void)offset;
     return STATUS_OK;
 }
 

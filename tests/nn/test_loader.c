@@ -56,17 +56,15 @@ static void close_data(struct data *data)
 
 static int pinned;
 
-static enum status host_alloc(struct device *device, size_t bytes, void **memory)
+static enum status host_alloc(struct device *, size_t bytes, void **memory)
 {
-    (void)device;
     *memory = calloc(1, bytes);
     pinned++;
     return STATUS_OK;
 }
 
-static void host_free(struct device *device, void *memory)
+static void host_free(struct device *, void *memory)
 {
-    (void)device;
     pinned -= memory != nullptr;
     free(memory);
 }

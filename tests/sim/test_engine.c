@@ -560,15 +560,13 @@ Test(engine, nothing_to_do_takes_no_time)
 /* ---- faults ---- */
 
 /* Both workers receive and neither sends. */
-static enum status stuck_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status stuck_emit(const struct shape *, int rank, uint32_t, struct sink *sink)
 {
-    (void)shape, (void)round;
     return emit_recv(sink, 1 - rank, 0, 1);
 }
 
-static enum status stuck_shape(const struct shape_request *request, struct shape *shape)
+static enum status stuck_shape(const struct shape_request *, struct shape *shape)
 {
-    (void)request;
     shape->rounds = 1;
     return STATUS_OK;
 }

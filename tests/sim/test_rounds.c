@@ -138,9 +138,8 @@ static enum status emit_own(const struct shape *shape, int place, int next, int 
 }
 
 /* Each worker sends to the rank below it. */
-static enum status emit_backwards(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status emit_backwards(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
-    (void)round;
     return emit_own(shape, rank, (rank + shape->workers - 1) % shape->workers, (rank + 1) % shape->workers, sink);
 }
 
@@ -150,10 +149,9 @@ static int swapped(int rank)
 }
 
 /* The same ring with workers 2 and 3 swapped is correct, but does not rotate. */
-static enum status emit_swapped(const struct shape *shape, int rank, uint32_t round, struct sink *sink)
+static enum status emit_swapped(const struct shape *shape, int rank, uint32_t, struct sink *sink)
 {
     const int p = shape->workers, place = swapped(rank);
-    (void)round;
     return emit_own(shape, place, swapped((place + p - 1) % p), swapped((place + 1) % p), sink);
 }
 

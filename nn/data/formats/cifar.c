@@ -145,9 +145,8 @@ static enum status cifar_pixels(const struct data_set *set, enum part part, size
     return STATUS_OK;
 }
 
-static void cifar_name(const struct data_set *set, enum part part, size_t index, struct text *text)
+static void cifar_name(const struct data_set *, enum part part, size_t index, struct text *text)
 {
-    (void)set;
     text_addf(text, "%s record %zu", part_name(part), index);
 }
 

@@ -160,9 +160,8 @@ static enum status idx_pixels(const struct data_set *set, enum part part, size_t
     return STATUS_OK;
 }
 
-static void idx_name(const struct data_set *set, enum part part, size_t index, struct text *text)
+static void idx_name(const struct data_set *, enum part part, size_t index, struct text *text)
 {
-    (void)set;
     text_addf(text, "image %zu of %s-images-idx3-ubyte", index, prefix_of[part]);
 }
 

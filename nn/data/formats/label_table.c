@@ -92,9 +92,8 @@ static size_t column_of(const struct table_row *header, const char *const *names
     return column;
 }
 
-static bool is_header(const struct table_row *row, const struct table_row *next)
+static bool is_header(const struct table_row *row, const struct table_row *)
 {
-    (void)next;
     return column_of(row, label_headings) != NO_COLUMN && column_of(row, image_headings) != NO_COLUMN;
 }
 
@@ -166,21 +165,19 @@ struct annotation {
     struct text name;
 };
 
-static void on_start(void *context, const char *element, const char **attributes)
+static void on_start(void *context, const char *element, const char **)
 {
     static const char *const path[] = {"annotation", "object", "name"};
     struct annotation *annotation = context;
-    (void)attributes;
     if (annotation->depth == annotation->matched && annotation->depth < 3 &&
         strcmp(element, path[annotation->depth]) == 0)
         annotation->matched++;
     annotation->depth++;
 }
 
-static void on_end(void *context, const char *element)
+static void on_end(void *context, const char *)
 {
     struct annotation *annotation = context;
-    (void)element;
     annotation->done = annotation->done || annotation->matched == 3;
     if (annotation->matched == annotation->depth--)
         annotation->matched--;

@@ -224,9 +224,8 @@ static enum status pack_pixels(const struct data_set *set, enum part part, size_
                 pack->file.path, part_name(part), index);
 }
 
-static void pack_name(const struct data_set *set, enum part part, size_t index, struct text *text)
+static void pack_name(const struct data_set *, enum part part, size_t index, struct text *text)
 {
-    (void)set;
     text_addf(text, "%s image %zu", part_name(part), index);
 }
 

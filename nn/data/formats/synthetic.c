@@ -12,9 +12,8 @@ static size_t image_bytes(const struct data_set *set)
     return (size_t)set->height * (size_t)set->width * COLOURS;
 }
 
-static enum status synthetic_open(const char *path, struct data_set *set)
+static enum status synthetic_open(const char *, struct data_set *set)
 {
-    (void)path;
     set->height = set->width = set->size;
     set->channels = COLOURS;
     set->classes = CLASSES;
@@ -35,17 +34,14 @@ static enum status synthetic_open(const char *path, struct data_set *set)
     return STATUS_OK;
 }
 
-static enum status synthetic_pixels(const struct data_set *set, enum part part, size_t index, uint8_t *to)
+static enum status synthetic_pixels(const struct data_set *set, enum part, size_t index, uint8_t *to)
 {
-    (void)part;
     memcpy(to, (const uint8_t *)set->state + index % POOL * image_bytes(set), image_bytes(set));
     return STATUS_OK;
 }
 
-static void synthetic_name(const struct data_set *set, enum part part, size_t index, struct text *text)
+static void synthetic_name(const struct data_set *, enum part, size_t index, struct text *text)
 {
-    (void)set;
-    (void)part;
     text_addf(text, "synthetic image %zu", index);
 }
 

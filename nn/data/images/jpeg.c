@@ -297,25 +297,17 @@ enum status jpeg_open(struct jpeg **jpeg)
                 "JPEG files: built without libjpeg-turbo; install libjpeg-dev, rerun cmake, rebuild");
 }
 
-void jpeg_close(struct jpeg *jpeg)
+void jpeg_close(struct jpeg *)
 {
-    (void)jpeg;
 }
 
-enum status jpeg_begin(struct jpeg *jpeg, const uint8_t *bytes, size_t length, int *width, int *height)
+enum status jpeg_begin(struct jpeg *jpeg, const uint8_t *, size_t, int *, int *)
 {
-    (void)bytes;
-    (void)length;
-    (void)width;
-    (void)height;
     return jpeg_open(&jpeg);
 }
 
-enum status jpeg_view(struct jpeg *jpeg, const struct view *view, bool reduced, uint8_t *rgb)
+enum status jpeg_view(struct jpeg *jpeg, const struct view *, bool, uint8_t *)
 {
-    (void)view;
-    (void)reduced;
-    (void)rgb;
     return jpeg_open(&jpeg);
 }
 

@@ -30,10 +30,8 @@ static void on_error(png_structp library, png_const_charp message)
     png_longjmp(library, 1);
 }
 
-static void on_warning(png_structp library, png_const_charp message)
+static void on_warning(png_structp, png_const_charp)
 {
-    (void)library;
-    (void)message;
 }
 
 static int has_end(const struct raster *raster)
@@ -110,10 +108,8 @@ enum status raster_png(struct raster *raster, uint8_t *rgbx)
 
 #else
 
-enum status raster_png(struct raster *raster, uint8_t *rgbx)
+enum status raster_png(struct raster *, uint8_t *)
 {
-    (void)raster;
-    (void)rgbx;
     return fail(STATUS_FORMAT, "PNG: built without libpng; install libpng-dev, rerun cmake, rebuild");
 }
 

@@ -47,10 +47,8 @@ enum status raster_webp(struct raster *raster, uint8_t *rgbx)
 
 #else
 
-enum status raster_webp(struct raster *raster, uint8_t *rgbx)
+enum status raster_webp(struct raster *, uint8_t *)
 {
-    (void)raster;
-    (void)rgbx;
     return fail(STATUS_FORMAT, "WebP: built without libwebp; install libwebp-dev, rerun cmake, rebuild");
 }
 

@@ -282,10 +282,9 @@ static void heal(struct site_runner *site, site_set others)
 }
 
 /* The stale sites return just when most of the up-to-date ones fail. */
-static void turn_the_tables(void *context)
+static void turn_the_tables(void *)
 {
     const site_set all = set_of_all(scenario.sites);
-    (void)context;
     if (faults.is_calm)
         return;
     note("all sites and links are repaired");
@@ -316,10 +315,9 @@ void faults_note_round(uint64_t step, site_set training)
 /* ---- the calm ---- */
 
 /* If no healthy site has kept a model, the job needs all sites. */
-static void become_calm(void *context)
+static void become_calm(void *)
 {
     bool has_model = false;
-    (void)context;
     for (const struct site_runner *site = faults.site; site < faults.site + scenario.sites; site++) {
         const bool stays = runs(site) && set_has(scenario.healthy, site->number) && !site->request->must_close;
         has_model = has_model || (stays && properties_has_trained(site->process));

@@ -698,9 +698,8 @@ static enum status on_need(void *context, size_t end)
                              (end - begin) * sizeof(float));
 }
 
-static enum status ignore_ready(void *context, size_t offset)
+static enum status ignore_ready(void *, size_t)
 {
-    (void)context, (void)offset;
     return STATUS_OK;
 }
 

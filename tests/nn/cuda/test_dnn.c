@@ -154,9 +154,8 @@ static void for_candidates(const struct dnn_convolution *convolution,
     }
 }
 
-static void within_cap(const struct dnn_convolution *convolution, enum dnn_direction direction, const struct plan *plan)
+static void within_cap(const struct dnn_convolution *convolution, enum dnn_direction, const struct plan *plan)
 {
-    (void)direction;
     cr_expect_leq(plan->choice.workspace, convolution->shape->request.workspace_cap);
     cr_expect_leq(plan->choice.workspace, dnn_convolution_workspace(convolution));
 }
@@ -177,10 +176,8 @@ Test(dnn, workspace_stays_within_its_cap)
     dnn_close(dnn);
 }
 
-static void is_deterministic(const struct dnn_convolution *convolution, enum dnn_direction direction,
-                             const struct plan *plan)
+static void is_deterministic(const struct dnn_convolution *, enum dnn_direction direction, const struct plan *plan)
 {
-    (void)convolution;
     cr_expect(plan->choice.deterministic, "%s: engine %s", dnn_direction_name(direction), plan->choice.engine);
 }
 
@@ -204,10 +201,8 @@ Test(dnn, skips_nondeterministic_engines_on_request)
     dnn_close(dnn);
 }
 
-static void has_no_tensor_cores(const struct dnn_convolution *convolution, enum dnn_direction direction,
-                                const struct plan *plan)
+static void has_no_tensor_cores(const struct dnn_convolution *, enum dnn_direction direction, const struct plan *plan)
 {
-    (void)convolution;
     cr_expect_not(plan->choice.tensor_core, "%s: engine %s", dnn_direction_name(direction), plan->choice.engine);
 }
 
@@ -299,14 +294,12 @@ static void expect_dimensions(const json_t *graph, const json_t *node, const cha
         cr_expect_eq(json_integer_value(json_array_get(dimensions, k)), expected[k]);
 }
 
-static void can_be_read_back(const struct dnn_convolution *convolution, enum dnn_direction direction,
-                             const struct plan *plan)
+static void can_be_read_back(const struct dnn_convolution *, enum dnn_direction direction, const struct plan *plan)
 {
     static const char *const roles[DNN_DIRECTIONS][3] = {{"X", "W", "Y"}, {"dX", "W", "dY"}, {"X", "dW", "dY"}};
     static const int x[4] = {3, 8, 7, 9}, w[4] = {16, 8, 3, 3}, y[4] = {3, 16, 4, 5};
     char text[1 << 13] = ""; /* cuDNN does not write a terminating NUL */
     int64_t length = 0;
-    (void)convolution;
     cr_assert_eq(cudnnBackendGetAttribute(plan->execution, CUDNN_ATTR_EXECUTION_PLAN_JSON_REPRESENTATION,
                                           CUDNN_TYPE_CHAR, sizeof text, &length, text),
                  CUDNN_STATUS_SUCCESS);

@@ -79,9 +79,8 @@ cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream)
     return cudaSuccess;
 }
 
-cudaError_t cudaEventSynchronize(cudaEvent_t event)
+cudaError_t cudaEventSynchronize(cudaEvent_t)
 {
-    (void)event;
     return mock.synchronise;
 }
 
@@ -418,9 +417,8 @@ static enum status take_no_time(void *argument)
     return STATUS_OK;
 }
 
-static enum status fails(void *argument)
+static enum status fails(void *)
 {
-    (void)argument;
     return fail(STATUS_IO, "injected failure");
 }
 

@@ -341,9 +341,8 @@ static void describe(struct backend *backend, struct text *text)
     backend_cpu.describe(backend->cpu, text);
 }
 
-static size_t memory(struct backend *backend)
+static size_t memory(struct backend *)
 {
-    (void)backend;
     return 1000;
 }
 

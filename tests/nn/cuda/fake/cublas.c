@@ -40,10 +40,8 @@ cublasStatus_t cublasSetWorkspace(cublasHandle_t handle, void *workspace, size_t
     return CUBLAS_STATUS_SUCCESS;
 }
 
-cublasStatus_t cublasSetMathMode(cublasHandle_t handle, cublasMath_t mode)
+cublasStatus_t cublasSetMathMode(cublasHandle_t, cublasMath_t)
 {
-    (void)handle;
-    (void)mode;
     return CUBLAS_STATUS_SUCCESS;
 }
 
@@ -121,9 +119,8 @@ static bool good(const struct matrix *matrix, int rows, int columns)
 cublasStatus_t cublasGemmEx(cublasHandle_t handle, cublasOperation_t of_a, cublasOperation_t of_b, int m, int n, int k,
                             const void *alpha, const void *a, cudaDataType a_type, int a_leading, const void *b,
                             cudaDataType b_type, int b_leading, const void *beta, void *c, cudaDataType c_type,
-                            int c_leading, cublasComputeType_t compute, cublasGemmAlgo_t algorithm)
+                            int c_leading, cublasComputeType_t compute, cublasGemmAlgo_t)
 {
-    (void)algorithm;
     struct product product = {.m = m,
                               .n = n,
                               .k = k,

@@ -821,9 +821,8 @@ cudaError_t cudaMalloc(void **memory, size_t bytes)
     return allocate(DEVICE, bytes, memory);
 }
 
-cudaError_t cudaHostAlloc(void **memory, size_t bytes, unsigned flags)
+cudaError_t cudaHostAlloc(void **memory, size_t bytes, unsigned)
 {
-    (void)flags;
     return allocate(PINNED, bytes, memory);
 }
 
@@ -857,9 +856,8 @@ cudaError_t cudaFreeHost(void *memory)
     return free_block(memory, PINNED);
 }
 
-cudaError_t cudaHostRegister(void *memory, size_t bytes, unsigned flags)
+cudaError_t cudaHostRegister(void *memory, size_t bytes, unsigned)
 {
-    (void)flags;
     struct block *block = calloc(1, sizeof *block);
     if (block == nullptr)
         return set_error(cudaErrorMemoryAllocation);
@@ -1145,9 +1143,8 @@ cudaError_t cudaStreamSynchronize(cudaStream_t stream)
     return set_error(code);
 }
 
-cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned flags)
+cudaError_t cudaStreamWaitEvent(cudaStream_t stream, cudaEvent_t event, unsigned)
 {
-    (void)flags;
     cudaError_t code = cudaSuccess;
     struct event *of = event_of(event);
     const bool captured =
@@ -1371,9 +1368,8 @@ static cudaError_t copy_tasks(struct tasks *to, const struct tasks *from)
     return code;
 }
 
-cudaError_t cudaGraphInstantiate(cudaGraphExec_t *executable, cudaGraph_t graph, unsigned long long flags)
+cudaError_t cudaGraphInstantiate(cudaGraphExec_t *executable, cudaGraph_t graph, unsigned long long)
 {
-    (void)flags;
     struct graph *made = calloc(1, sizeof *made);
     if (made == nullptr)
         return set_error(cudaErrorMemoryAllocation);

@@ -49,9 +49,8 @@ cudaError_t cudaSetDevice(int device)
     return cudaSuccess;
 }
 
-const char *cudaGetErrorString(cudaError_t code)
+const char *cudaGetErrorString(cudaError_t)
 {
-    (void)code;
     return "fake";
 }
 
@@ -381,9 +380,8 @@ ncclResult_t ncclAllReduce(const void *input, void *output, size_t count, ncclDa
 
 /* ---- the rest ---- */
 
-ncclResult_t ncclCommGetAsyncError(ncclComm_t comm, ncclResult_t *error)
+ncclResult_t ncclCommGetAsyncError(ncclComm_t, ncclResult_t *error)
 {
-    (void)comm;
     *error = ncclSuccess;
     return ncclSuccess;
 }
@@ -412,8 +410,7 @@ const char *ncclGetErrorString(ncclResult_t result)
     return result == ncclInvalidUsage ? "Duplicate GPU detected" : "fake NCCL: no such call";
 }
 
-const char *ncclGetLastError(ncclComm_t comm)
+const char *ncclGetLastError(ncclComm_t)
 {
-    (void)comm;
     return "";
 }
