@@ -60,7 +60,7 @@ struct codec {
     double encode_bytes_per_s, decode_bytes_per_s;
 };
 
-#define CODEC_PAGE_MOST 4096
+constexpr int CODEC_PAGE_MOST = 4096;
 
 /* Every format with error feedback has the option `decay`. */
 #define CODEC_DECAY_OPTION                                                                                             \

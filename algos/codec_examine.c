@@ -6,7 +6,7 @@
 #include "algos/codec.h"
 #include "base/half_avx2.h"
 
-#define INFINITE UINT32_C(0x7f800000)
+constexpr uint32_t INFINITE = 0x7f800000;
 
 struct findings {
     uint64_t infinite, nan, flushed;

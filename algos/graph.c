@@ -3,7 +3,7 @@
 
 #include "algos/groups.h"
 
-enum { SAMPLED_TURNS = 16 };
+constexpr int SAMPLED_TURNS = 16;
 
 const struct option graph_common[] = {
     {.key = "over",

@@ -19,7 +19,7 @@ enum graph_trait {
     GRAPH_STATIC = 8, /* Every turn has the same matrix. */
     GRAPH_DOUBLY_STOCHASTIC = GRAPH_ROW_STOCHASTIC | GRAPH_COLUMN_STOCHASTIC
 };
-#define GRAPH_TOLERANCE 1e-10 /* allowed error in a sum of weights */
+constexpr double GRAPH_TOLERANCE = 1e-10; /* allowed error in a sum of weights */
 
 /* A graph set up for a number of vertices. */
 struct graph_instance {

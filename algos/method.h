@@ -148,7 +148,7 @@ struct identity {
     bool constant_rate; /* holds only at a constant learning rate */
 };
 
-enum { MAX_IDENTITIES = 4 };
+constexpr int MAX_IDENTITIES = 4;
 
 struct method {
     const char *name;    /* "gradient-tracking" */

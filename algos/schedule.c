@@ -8,7 +8,7 @@
 
 #include "algos/ranked_shape.h"
 
-#define MAX_LANES 256
+constexpr int MAX_LANES = 256;
 
 static enum status check_shape(const struct shape *shape)
 {

@@ -12,7 +12,7 @@
 #include "base/hash.h"
 #include "base/names.h"
 
-#define MAX_NESTING 16
+constexpr int MAX_NESTING = 16;
 #define BLANKS " \t\r\n"
 
 const struct option spec_common[] = {

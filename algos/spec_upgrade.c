@@ -8,9 +8,9 @@
 #include "algos/method.h"
 #include "algos/spec.h"
 
-#define MAX_OPTIONS 32
-#define MAX_DEPTH 16
-#define HASH_DIGITS 16
+constexpr int MAX_OPTIONS = 32;
+constexpr int MAX_DEPTH = 16;
+constexpr int HASH_DIGITS = 16;
 
 /* Up to the release `last`, the entry `name` behaved as it does with key=value. The first row for a key wins. */
 static const struct {

@@ -11,7 +11,7 @@
 
 #include "base/suspension.h"
 
-#define NS_PER_SECOND 1000000000U
+constexpr unsigned NS_PER_SECOND = 1000000000U;
 
 uint64_t clock_system_ns(void)
 {

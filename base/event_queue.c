@@ -7,8 +7,8 @@
 
 #include "base/memory.h"
 
-#define ARITY 4
-#define PUSH_BITS 40 /* low bits of event.order that count pushes; the other 24 bits hold the round */
+constexpr int ARITY = 4;
+constexpr int PUSH_BITS = 40; /* low bits of event.order that count pushes; the other 24 bits hold the round */
 #define ROUND_MAX ((UINT32_C(1) << (64 - PUSH_BITS)) - 1)
 
 /* Unused slots hold this event, so that every parent has four children. */

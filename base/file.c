@@ -17,8 +17,8 @@
 #include "base/memory.h"
 #include "base/names.h"
 
-#define FIRST_BLOCK 65536
-#define LONGEST_READ ((size_t)1 << 30) /* limit per read, because gzread() returns the byte count as an int */
+constexpr int FIRST_BLOCK = 65536;
+constexpr size_t LONGEST_READ = (size_t)1 << 30; /* limit per read, because gzread() returns the byte count as an int */
 
 /* An input stream. Either `fd` or `gzip` is in use. */
 struct source {

@@ -11,10 +11,11 @@ static uint32_t round_off(uint32_t magnitude, unsigned shift)
     return (magnitude + below_half + odd) >> shift;
 }
 
-#define F32_INFINITY UINT32_C(0x7f800000)
-#define F32_OF_65536 UINT32_C(0x47800000)
-#define F32_OF_2_TO_M14 UINT32_C(0x38800000)         /* the smallest normal f16                        */
-#define EXPONENTS_APART ((uint32_t)(127 - 15) << 10) /* difference between the exponent biases of f32 and f16 */
+constexpr uint32_t F32_INFINITY = 0x7f800000;
+constexpr uint32_t F32_OF_65536 = 0x47800000;
+constexpr uint32_t F32_OF_2_TO_M14 = 0x38800000; /* the smallest normal f16                        */
+constexpr uint32_t EXPONENTS_APART = (uint32_t)(127 - 15)
+                                     << 10; /* difference between the exponent biases of f32 and f16 */
 
 uint16_t f16_from_f32(float value)
 {

@@ -21,8 +21,8 @@ void f16_decode(float *to, const uint16_t *from, size_t count);
 void bf16_encode(uint16_t *to, const float *from, size_t count);
 void bf16_decode(float *to, const uint16_t *from, size_t count);
 
-#define F16_LARGEST 65504.0F /* 65520 and above round to infinity */
-#define F16_INFINITY ((uint16_t)0x7c00)
-#define BF16_INFINITY ((uint16_t)0x7f80)
+constexpr float F16_LARGEST = 65504.0F; /* 65520 and above round to infinity */
+constexpr uint16_t F16_INFINITY = 0x7c00;
+constexpr uint16_t BF16_INFINITY = 0x7f80;
 
 #endif

@@ -3,7 +3,7 @@
 
 #include "base/hash.h"
 
-#define PRIME UINT64_C(0x100000001b3)
+constexpr uint64_t PRIME = 0x100000001b3;
 
 uint64_t hash_bytes(uint64_t hash, const void *data, size_t bytes)
 {

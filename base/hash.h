@@ -5,7 +5,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define HASH_START UINT64_C(0xcbf29ce484222325)
+constexpr uint64_t HASH_START = 0xcbf29ce484222325;
 
 /* Extend the 64-bit FNV-1a `hash` by `bytes` bytes of `data`. Start with HASH_START. */
 uint64_t hash_bytes(uint64_t hash, const void *data, size_t bytes);

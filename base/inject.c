@@ -10,15 +10,15 @@
 #include "base/rng.h"
 #include "base/units.h"
 
-#define NOMINAL_DELAY 10e-6   /* seconds; a straggler's base latency if no delay is configured */
-#define NOMINAL_BANDWIDTH 1e9 /* bytes per second */
-#define LONGEST_S 3600.0
-#define LATEST_S 1e9
-#define LARGEST_FACTOR 1000.0
-#define RANK_MOST 65535
+constexpr double NOMINAL_DELAY = 10e-6;   /* seconds; a straggler's base latency if no delay is configured */
+constexpr double NOMINAL_BANDWIDTH = 1e9; /* bytes per second */
+constexpr double LONGEST_S = 3600.0;
+constexpr double LATEST_S = 1e9;
+constexpr double LARGEST_FACTOR = 1000.0;
+constexpr int RANK_MOST = 65535;
 #define STEP_MOST (1LL << 53)
 #define KEYS "delay, jitter, bandwidth, node-bandwidth, straggler, vary, die, join, restart, report"
-#define USUAL_REPORT_S 200e-6 /* about the time in which a message wakes a thread, there and back */
+constexpr double USUAL_REPORT_S = 200e-6; /* about the time in which a message wakes a thread, there and back */
 
 /* ---- parsing and printing ---- */
 

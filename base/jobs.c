@@ -18,7 +18,7 @@
 #include "base/memory.h"
 
 #define IDLE SIZE_MAX
-#define DEATH_BYTES 96
+constexpr int DEATH_BYTES = 96;
 #define ENDED "its process was ended"
 
 struct child {

@@ -12,7 +12,7 @@
 #include "base/text.h"
 #include "base/units.h"
 
-#define FIELD_KEYS 16
+constexpr int FIELD_KEYS = 16;
 
 void lines_mend_ends(char *text)
 {

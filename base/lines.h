@@ -6,8 +6,8 @@
 
 #include "base/status.h"
 
-#define LINE_BYTES 512
-#define LINE_WORDS 16
+constexpr int LINE_BYTES = 512;
+constexpr int LINE_WORDS = 16;
 
 /* A line reader. Initialise it as {.name = file_name, .next = text}. Both strings must outlive the reader. */
 struct lines {

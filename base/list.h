@@ -8,7 +8,7 @@
 
 #include "base/status.h"
 
-enum { LIST_MOST = 1 << 16 }; /* entries in a list, with its ranges expanded */
+constexpr int LIST_MOST = 1 << 16; /* entries in a list, with its ranges expanded */
 
 struct text_list {
     char **item;

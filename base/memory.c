@@ -9,8 +9,8 @@
 #include <string.h>
 #include <sys/mman.h>
 
-#define SMALLEST_CAPACITY 8
-#define HUGE_PAGE_BYTES ((size_t)2 << 20)
+constexpr int SMALLEST_CAPACITY = 8;
+constexpr size_t HUGE_PAGE_BYTES = (size_t)2 << 20;
 
 /* The header of one allocation in a region. Blocks are allocated separately, so that sanitizers detect overruns. */
 union region_block {

@@ -14,7 +14,8 @@
 
 enum { KEY_BYTES = 64, SHORT_KEY_LETTERS = 7 };
 enum { HELP_COLUMN = 28, HELP_WIDTH = 100 };
-#define HELP_RANGE_MAX 100 /* --help omits upper bounds above this value, because they are only sanity limits. */
+constexpr int HELP_RANGE_MAX =
+    100; /* --help omits upper bounds above this value, because they are only sanity limits. */
 
 static const struct {
     const char *name, *placeholder, *description;

@@ -14,7 +14,7 @@
 
 #include "base/status.h"
 
-enum { OUTPUT_MARK_WINDOW = 1024 };
+constexpr int OUTPUT_MARK_WINDOW = 1024;
 
 bool output_holds_data(const char *path);               /* false for all that is always accepted */
 bool output_is_own(const char *path, const char *mark); /* a file with the `mark` of output_check_own() */

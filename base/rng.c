@@ -7,9 +7,9 @@
 
 #include "base/hash.h"
 
-#define PHILOX_ROUNDS 10
-#define BLOCK 64         /* values that rng_fill_normal() computes together */
-#define FEISTEL_ROUNDS 8 /* With only 4 rounds, rng_permute() would shuffle small ranges poorly. */
+constexpr int PHILOX_ROUNDS = 10;
+constexpr int BLOCK = 64;         /* values that rng_fill_normal() computes together */
+constexpr int FEISTEL_ROUNDS = 8; /* With only 4 rounds, rng_permute() would shuffle small ranges poorly. */
 
 static const double two_pi = 6.283185307179586;
 static const double two_to_minus_53 = 1.0 / 9007199254740992.0;
@@ -78,7 +78,7 @@ double rng_normal(uint64_t key, uint64_t counter)
 /* A model needs tens of millions of normal values, and libm's log() and cos() take one at a time. The functions below
  * approximate rng_normal() in loops that the compiler vectorises. */
 #define VECTORISED __attribute__((target("avx2"), flatten))
-#define SERIES_TERMS 10
+constexpr int SERIES_TERMS = 10;
 
 static const double approximation_error = 1e-12; /* An absolute bound, over 100 times the real error. */
 

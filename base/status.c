@@ -5,7 +5,7 @@
 #include <stdcountof.h>
 #include <stdio.h>
 
-#define MESSAGE_SIZE 1024
+constexpr int MESSAGE_SIZE = 1024;
 
 static char *own_buffer(void)
 {

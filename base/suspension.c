@@ -12,9 +12,9 @@
 
 #include "base/clock.h"
 
-#define SLEEP_NS UINT64_C(50000000)
-#define SHORTEST_NS UINT64_C(250000000) /* of a suspension */
-#define RECENT_NS UINT64_C(1000000)     /* A reading this soon after `running_ns` takes no lock. */
+constexpr uint64_t SLEEP_NS = 50000000;
+constexpr uint64_t SHORTEST_NS = 250000000; /* of a suspension */
+constexpr uint64_t RECENT_NS = 1000000;     /* A reading this soon after `running_ns` takes no lock. */
 
 static struct {
     pthread_mutex_t lock; /* held to change the fields */

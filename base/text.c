@@ -193,7 +193,7 @@ enum status parse_int(const char *string, long long *value)
     return STATUS_OK;
 }
 
-#define SPELLING_LIMIT 64 /* longer words get no spelling hint */
+constexpr int SPELLING_LIMIT = 64; /* longer words get no spelling hint */
 
 /* Levenshtein distance, computed one table row at a time. */
 static size_t edit_distance(const char *a, size_t a_length, const char *b, size_t b_length)

@@ -13,7 +13,7 @@
 #include "base/names.h"
 
 #define DIGITS "0123456789"
-#define EXACT_LIMIT 9007199254740992.0 /* 2^53: a double holds every whole number up to here */
+constexpr double EXACT_LIMIT = 9007199254740992.0; /* 2^53: a double holds every whole number up to here */
 
 enum { VALUE_BYTES = 512, UNIT_BYTES = 32, EXPONENT_MOST = 99999 };
 

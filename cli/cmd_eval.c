@@ -14,7 +14,7 @@ static const char head[] = "usage: chorale eval --init=FILE --data=DIR [-n N] [o
                            "--model and --image-size default to those of the weights.\n";
 
 #define SHARED "model|data|batch|json|image-size|holdout|check-data|eval-images|loaders|device|threads|precision"
-enum { SHARED_MOST = 16 };
+constexpr int SHARED_MOST = 16;
 
 static const struct option *shared_options(void)
 {

@@ -20,9 +20,9 @@ static const char head[] =
     "the rounds. For a training method, it first prints the memory use, the operations of each step, and\n"
     "the computation that overlaps each exchange.\n";
 
-#define OPS_PER_S 2e7              /* the order of magnitude at which one core counts messages */
-#define SIMULATED_SEGMENTS 2e5     /* A schedule with more takes the simulator too long for this command. */
-enum { ESTIMATED_WORKERS = 1024 }; /* smaller teams are quick */
+constexpr double OPS_PER_S = 2e7;          /* the order of magnitude at which one core counts messages */
+constexpr double SIMULATED_SEGMENTS = 2e5; /* A schedule with more takes the simulator too long for this command. */
+constexpr int ESTIMATED_WORKERS = 1024;    /* smaller teams are quick */
 
 static const struct option options_table[] = {
     {.key = "allreduce",

@@ -231,7 +231,7 @@ static json_t *catalogue_json(void)
                      wire_formats_json(), "collectives", schedules_json(catalogue_collectives, "collective"));
 }
 
-enum { SUMMARY_COLUMN = 32 };
+constexpr int SUMMARY_COLUMN = 32;
 
 static const struct section {
     const char *word, *key, *kind, *title;

@@ -164,7 +164,7 @@ static const struct option options_table[] = {
     {.key = nullptr},
 };
 
-enum { TARGETS_MOST = 32 };
+constexpr int TARGETS_MOST = 32;
 
 struct run {
     const struct option_values *options;

@@ -60,9 +60,9 @@ enum { REMEMBERED_MOST = 32, SAMPLED_SIZE_FACTOR = 8 };
 enum { VERIFY_MOST = 16384, CHECKS = METHOD_CHECKS + GATHERING_CHECKS };
 
 /* A broken algorithm usually fails for every worker count, so text output shows only the first failures. */
-#define PRINTED_FAILURES 5
-#define REASON_BYTES 512
-#define EXCEPTION_BYTES 80
+constexpr int PRINTED_FAILURES = 5;
+constexpr int REASON_BYTES = 512;
+constexpr int EXCEPTION_BYTES = 80;
 
 /* The result for one algorithm and worker count. It is copied between processes, so it must not hold pointers. */
 struct row {

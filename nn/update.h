@@ -27,8 +27,8 @@
 
 enum update_rule { UPDATE_SGD, UPDATE_NESTEROV, UPDATE_LARS, UPDATE_ADAMW };
 
-#define LARS_TRUST 0.001
-#define ADAMW_EPSILON 1e-8F
+constexpr double LARS_TRUST = 0.001;
+constexpr float ADAMW_EPSILON = 1e-8F;
 
 struct optimizer_settings {
     enum update_rule rule;
@@ -57,7 +57,7 @@ struct update {
     float *predicted;
 };
 
-enum { COMBINATION_TERMS = 4 };
+constexpr int COMBINATION_TERMS = 4;
 
 /* to = factor[0] * from[0] + factor[1] * from[1] + ..., added from left to right, on any range of elements.
  * The pointers are the starts of arenas, and `to` may be among `from`. One term with factor 1 copies the bits. */

@@ -15,7 +15,7 @@
 #include "algos/plan/matching.h"
 #include "sim/meeting_time.h"
 
-enum { MOST_PASSES = 1 << 23 }; /* A pass needs about 300 bytes in the list. */
+constexpr int MOST_PASSES = 1 << 23; /* A pass needs about 300 bytes in the list. */
 
 struct latest_pass {
     double duration_s, end_s;

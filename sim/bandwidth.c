@@ -6,7 +6,7 @@
 
 #include "sim/sim.h"
 
-#define PRECISION 1e-3
+constexpr double PRECISION = 1e-3;
 enum { MOST_PROBES = 64, WIDENING = 4 };
 
 struct search {

@@ -20,8 +20,8 @@
 #include "sim/flows.h"
 
 #define NONE UINT32_MAX
-#define DESCRIBED_OPS 4
-#define PROGRESS_EVENTS 65536 /* events between two progress reports */
+constexpr int DESCRIBED_OPS = 4;
+constexpr int PROGRESS_EVENTS = 65536; /* events between two progress reports */
 
 enum event_kind { EVENT_START, EVENT_COMPLETE, EVENT_LEAVE, EVENT_HEAD, EVENT_DELIVERED };
 

@@ -5,7 +5,7 @@
 
 #include "sim/route.h"
 
-#define SMALL_BYTES 65536 /* the eager limit of the TCP transport */
+constexpr int SMALL_BYTES = 65536; /* the eager limit of the TCP transport */
 
 struct flow_ends {
     double sending_s, receiving_s; /* the adapter's two directions */

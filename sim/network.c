@@ -7,8 +7,8 @@
 #include "algos/plan/plan_routes.h"
 #include "sim/route.h"
 
-enum { TURNS_MOST = 16 }; /* of an exchange; one turn stands for several rounds of a longer schedule */
-#define ROUNDING 1e-13    /* Differences below this share of the simulated time are rounding errors. */
+constexpr int TURNS_MOST = 16;     /* of an exchange; one turn stands for several rounds of a longer schedule */
+constexpr double ROUNDING = 1e-13; /* Differences below this share of the simulated time are rounding errors. */
 
 struct flight {
     const struct outcome *aligned; /* if all workers started together */

@@ -11,13 +11,13 @@
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
-#define TIME_GRAIN_S 1e-12  /* times closer than this count as equal */
-#define TIME_ROUNDING 2e-15 /* the grain grows by this share of the simulated time, as rounding errors do */
+constexpr double TIME_GRAIN_S = 1e-12;  /* times closer than this count as equal */
+constexpr double TIME_ROUNDING = 2e-15; /* the grain grows by this share of the simulated time, as rounding errors do */
 /* The grain also grows by this share of the exchange's duration. Chunks that differ by one element shift workers by
  * nanoseconds. In a ring, such shifts would add up and hardly ever repeat. */
-#define DURATION_GRAIN 1e-3
+constexpr double DURATION_GRAIN = 1e-3;
 /* From this many workers on, a ring's chunks all count as long as the longest, so that the fast engine can fold it. */
-enum { EVEN_FROM = 512 };
+constexpr int EVEN_FROM = 512;
 
 void outcomes_init(struct outcomes *outcomes, const struct sim_request *request, const struct method_plan *plan,
                    struct region *region)

@@ -20,7 +20,7 @@ enum {
     PROGRESS_SEGMENTS = 65536,
     OVERHEAD_FROM = 64, /* workers; see rounds.h */
 };
-#define NEVER (-1.0) /* before all times */
+constexpr double NEVER = -1.0; /* before all times */
 #define CERTIFY(condition)                                                                                             \
     do {                                                                                                               \
         if (!(condition))                                                                                              \

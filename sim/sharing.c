@@ -3,8 +3,9 @@
 
 #include "sim/route.h"
 
-#define LONGEST_TURN 1.4321 /* A stage's last turn may be so much longer. It is no round number, so ties are rare. */
-#define UNUSED 1e-9         /* Smaller shares are rounding errors. */
+constexpr double LONGEST_TURN =
+    1.4321; /* A stage's last turn may be so much longer. It is no round number, so ties are rare. */
+constexpr double UNUSED = 1e-9; /* Smaller shares are rounding errors. */
 
 void sharer_place(struct sharer *sharer, double left_s)
 {

@@ -10,7 +10,7 @@
 #include "sim/usage.h"
 #include "sim/work.h"
 
-#define DEFAULT_WINDOW 4
+constexpr int DEFAULT_WINDOW = 4;
 
 size_t sim_ports(const struct layout *layout)
 {

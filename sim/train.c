@@ -23,7 +23,7 @@ enum {
     GATHERED_STEPS = 256, /* the same with a gathering, */
     GATHERED_CYCLES = 8,  /* and its least number of cycles */
 };
-#define ROUNDING_S 1e-9
+constexpr double ROUNDING_S = 1e-9;
 
 /* The steps that are measured. */
 struct sample {

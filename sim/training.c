@@ -19,7 +19,7 @@
 #include "sim/platform/nccl_mpi.h"
 #include "sim/work.h"
 
-enum { PROGRESS_EXCHANGES = 64 }; /* the engine reports progress only within long exchanges */
+constexpr int PROGRESS_EXCHANGES = 64; /* the engine reports progress only within long exchanges */
 
 /* The exchanges that must end before a bucket of an arena can be read, or overwritten. */
 struct dependency {

@@ -8,10 +8,12 @@
 
 #include "base/memory.h"
 
-enum { BINS = 64 };
-#define SHORTEST_S 1e-18   /* Shorter times count as 0. */
-#define SIMILAR_USE 0.1234 /* Shares that differ less form one stage. It is no round number, so that ties are rare. */
-#define EQUALLY_BUSY 1e-3  /* Among resources whose busy times differ by less than this share, the first counts. */
+constexpr int BINS = 64;
+constexpr double SHORTEST_S = 1e-18; /* Shorter times count as 0. */
+constexpr double SIMILAR_USE =
+    0.1234; /* Shares that differ less form one stage. It is no round number, so that ties are rare. */
+constexpr double EQUALLY_BUSY =
+    1e-3; /* Among resources whose busy times differ by less than this share, the first counts. */
 
 struct histogram {
     double bins_per_s; /* a power of two */

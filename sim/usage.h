@@ -7,8 +7,8 @@
 
 #include "sim/sim.h"
 
-enum { USAGE_PEERS = 4 }; /* Only the connections to so many of a worker's first peers are logged. */
-enum { USAGE_STAGES_MOST = 12 };
+constexpr int USAGE_PEERS = 4; /* Only the connections to so many of a worker's first peers are logged. */
+constexpr int USAGE_STAGES_MOST = 12;
 
 enum usage_kind {
     /* These are in the order of the resources of route.h. */

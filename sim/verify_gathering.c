@@ -10,7 +10,7 @@
 #include "sim/clock.h"
 
 enum { TIMELINES = 4, ROUNDS = 6, LONGEST_PERIOD = 1000, TIMED_FLOATS = 1024 };
-#define TOLERANCE 1e-9
+constexpr double TOLERANCE = 1e-9;
 
 static const struct toy_settings sgd = {.optimizer = TOY_SGD, .momentum = 0.5};
 

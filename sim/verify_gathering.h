@@ -12,7 +12,7 @@ struct gathering_check {
     /* Sets *exception if the check does not apply to the plan. */
     enum status (*test)(const struct method_plan *plan, const struct meetings *list, const char **exception);
 };
-enum { GATHERING_CHECKS = 6 };
+constexpr int GATHERING_CHECKS = 6;
 extern const struct gathering_check gathering_checks[GATHERING_CHECKS];
 
 /* Run all checks. The results are like those of verify_method(). */

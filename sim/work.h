@@ -4,12 +4,12 @@
 
 #include "sim/sim.h"
 
-enum { SIM_APART_EVENTS_MOST = 1000000 }; /* of sim_train(); see struct network */
-#define SIM_WORKERS_MOST 16384
-#define SIM_BYTES_MOST ((size_t)64 << 40) /* in one vector */
-#define SIM_SEGMENTS_MOST 4294967296.0    /* in one exchange, by all workers; this takes hours */
-#define SIM_PAIRS_MOST 67108864.0         /* of a sender and a receiver; each needs about 100 bytes */
-#define SIM_BUCKET_TIMES_MOST 1073741824. /* buckets times workers; each needs 8 bytes */
+constexpr int SIM_APART_EVENTS_MOST = 1000000; /* of sim_train(); see struct network */
+constexpr int SIM_WORKERS_MOST = 16384;
+constexpr size_t SIM_BYTES_MOST = (size_t)64 << 40;   /* in one vector */
+constexpr double SIM_SEGMENTS_MOST = 4294967296.0;    /* in one exchange, by all workers; this takes hours */
+constexpr double SIM_PAIRS_MOST = 67108864.0;         /* of a sender and a receiver; each needs about 100 bytes */
+constexpr double SIM_BUCKET_TIMES_MOST = 1073741824.; /* buckets times workers; each needs 8 bytes */
 
 /* Totals over all workers. */
 struct sim_work {

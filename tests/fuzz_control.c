@@ -22,7 +22,7 @@
 #include "comm/bootstrap/launcher.h"
 #include "comm/bootstrap/store.h"
 
-enum { MOST_BYTES = 4096 };
+constexpr int MOST_BYTES = 4096;
 
 static const unsigned char token[AUTH_TOKEN_BYTES] = "the job's token";
 static const unsigned char nonce[AUTH_NONCE_BYTES] = "the server's nonce";

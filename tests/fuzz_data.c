@@ -32,7 +32,7 @@
 #include "tests/nn/support_tar.h"
 
 #if defined(__SANITIZE_ADDRESS__)
-enum { COUNT = 1000 };
+constexpr int COUNT = 1000;
 /* Files have at most 64 KiB, and JPEG expands at most 1024-fold. A larger allocation has trusted a forged header. */
 const char *__asan_default_options(void);
 const char *__asan_default_options(void)
@@ -40,7 +40,7 @@ const char *__asan_default_options(void)
     return "max_allocation_size_mb=100";
 }
 #else
-enum { COUNT = 200 };
+constexpr int COUNT = 200;
 #endif
 
 enum { MOST = 1 << 16, SIZE = 20, MOST_STEPS = 40 };
@@ -61,7 +61,7 @@ struct input {
 };
 
 /* JPEG files of tests/nn/golden/images.txt: "file NAME HEX". */
-enum { JPEGS = 8 };
+constexpr int JPEGS = 8;
 static struct input jpegs[JPEGS];
 static int jpeg_count;
 

@@ -19,7 +19,7 @@
 #include "base/rng.h"
 
 /* Schedules with more workers * chunks than this are not verified, to save time. */
-#define PROVED_CELLS 400
+constexpr int PROVED_CELLS = 400;
 
 /* ---- one input ---- */
 
@@ -96,7 +96,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t length)
 
 /* ---- mutations ---- */
 
-#define MOST_BYTES 65536
+constexpr int MOST_BYTES = 65536;
 
 static const char *const names[] = {"exchange2.xml", "ring3.xml", "pairs3.xml", "oneshot3.xml", "tree3.xml"};
 enum { SEEDS = countof(names) };

@@ -18,7 +18,7 @@
 #include "base/float_bits.h"
 #include "base/rng.h"
 
-enum { POOL = 1 << 16 };
+constexpr int POOL = 1 << 16;
 
 static const char *const texts[] = {"quantized",          "quantized:bits=2",    "quantized:bits=2.5",
                                     "quantized:bits=3",   "quantized:bits=3.99", "quantized:bits=5",

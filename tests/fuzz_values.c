@@ -26,7 +26,7 @@
 #include "cli/train/recipe.h"
 #include "sim/platform/nccl_mpi.h"
 
-enum { MOST_BYTES = 2048 };
+constexpr int MOST_BYTES = 2048;
 
 static const struct option table[] = {
     {.key = "steps", .type = OPTION_INT},        {.key = "lr", .type = OPTION_REAL},

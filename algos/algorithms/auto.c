@@ -45,12 +45,12 @@
 #include "algos/spec.h"
 #include "algos/spec_upgrade.h"
 
-#define HIERARCHY_SHARE 0.9  /* `hierarchical` competes with this share of its estimated time. */
-#define RING_SHARE 0.99      /* So does `ring`, between nodes of one worker. */
-#define SLOW_SHARE_MOST 1.25 /* A candidate may take this multiple of a ring's time on the slow network, */
+constexpr double HIERARCHY_SHARE = 0.9;  /* `hierarchical` competes with this share of its estimated time. */
+constexpr double RING_SHARE = 0.99;      /* So does `ring`, between nodes of one worker. */
+constexpr double SLOW_SHARE_MOST = 1.25; /* A candidate may take this multiple of a ring's time on the slow network, */
 #define FAST_SHARE_MOST                                                                                                \
     1.6 /* and this on the fast one. With less, a ring would win on few nodes, where it sends more. */
-#define PAIR_RING_BYTES ((size_t)16 << 10) /* where comm/collective/relay.h begins */
+constexpr size_t PAIR_RING_BYTES = (size_t)16 << 10; /* where comm/collective/relay.h begins */
 
 /* A parameter of the cost model. */
 #define FIGURE(name, standard, dimension, least, text)                                                                 \

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define NETWORK_LATENCY_US 25.0 /* Without options, the network is at best 25 Gbit/s Ethernet. */
-#define NETWORK_GB_PER_S 3.0
-#define SLOW_GB_PER_S 0.00125
+constexpr double NETWORK_LATENCY_US = 25.0; /* Without options, the network is at best 25 Gbit/s Ethernet. */
+constexpr double NETWORK_GB_PER_S = 3.0;
+constexpr double SLOW_GB_PER_S = 0.00125;
 #define SITE_FACTOR                                                                                                    \
     10 /* Even on the slow network, the links within a site are so much faster than those between sites. */
 

@@ -21,7 +21,7 @@
 
 #include "algos/algorithms/common.h"
 
-#define MAX_DIMS 31 /* enough for 2^31 workers */
+constexpr int MAX_DIMS = 31; /* enough for 2^31 workers */
 
 static const struct option bucket_options[] = {
     {.key = "dims",

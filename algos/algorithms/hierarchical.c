@@ -33,7 +33,7 @@
 #include "algos/groups.h"
 #include "algos/spec.h"
 
-#define MAX_PIECES 256 /* maximum number of pieces that the vector is cut into when nodes differ in size */
+constexpr int MAX_PIECES = 256; /* maximum number of pieces that the vector is cut into when nodes differ in size */
 
 static const struct option hierarchical_options[] = {
     {.key = "intra",

@@ -8,7 +8,7 @@
 #include "algos/formats/msccl_plan.h"
 #include "algos/verify/verify.h"
 
-#define PROVED 16
+constexpr int PROVED = 16;
 #define FOUND_TRAITS ((uint64_t)(TRAIT_EQUAL_BITS | TRAIT_SAME_ORDER | TRAIT_WHOLE_INPUTS))
 
 struct state {

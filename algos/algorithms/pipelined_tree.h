@@ -17,7 +17,7 @@
 
 #include "algos/algorithms/common.h"
 
-#define TREE_NONE (-1)
+constexpr int TREE_NONE = -1;
 
 #define TREE_CHUNKS_OPTION                                                                                             \
     {                                                                                                                  \

@@ -14,7 +14,7 @@
 
 #include "algos/schedule.h"
 
-#define RADIX_DIGITS 31
+constexpr int RADIX_DIGITS = 31;
 
 /* The factorisation of the worker count, stored in shape->state. */
 struct radices {

@@ -12,9 +12,9 @@
 #include "algos/codec.h"
 
 #define HEADER sizeof(int16_t)
-#define LARGEST 127
-#define NOT_FINITE (-128)
-#define LEAST_EXPONENT (-126)
+constexpr int LARGEST = 127;
+constexpr int NOT_FINITE = -128;
+constexpr int LEAST_EXPONENT = -126;
 
 static size_t int8_bound(const struct option_values *, size_t count)
 {

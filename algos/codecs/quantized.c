@@ -29,7 +29,7 @@
 #include "base/float_bits.h"
 
 enum { PREFIX = 2, GROUP = RICE_PAGE / 8, MAP_BITS = 2, SHIFT_UNIT = 4 };
-enum { SHORT_PAGE_EXTRA = 7 }; /* bytes for the header, which a few values cannot pay for */
+constexpr int SHORT_PAGE_EXTRA = 7; /* bytes for the header, which a few values cannot pay for */
 enum special { FINITE, NOT_A_NUMBER, PLUS_INFINITY, MINUS_INFINITY };
 
 static size_t smaller(size_t a, size_t b)

@@ -6,7 +6,7 @@
 /* Steps between these levels give only normal numbers. The encoder's steps stay between them. */
 enum { LEAST_STEP = RICE_LEVEL_OF_ONE - 94 * RICE_OCTAVE, MOST_STEP = RICE_LEVEL_OF_ONE + 94 * RICE_OCTAVE };
 enum { MOST_OFFSET = 125 * RICE_OCTAVE };
-enum { MOST_DIGITS = 8 }; /* of a change of rank, after the leading one */
+constexpr int MOST_DIGITS = 8; /* of a change of rank, after the leading one */
 enum { LONGEST_HEADERS = (RICE_HEADER_BITS + RICE_BLOCKS * (2 + 2 * MOST_DIGITS + 1)) / 8 + RICE_SLACK };
 
 struct page {

@@ -118,7 +118,7 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
  * before it up to RANK_REACH from there, because a change of rank costs bits too. */
 enum { RANK_ZERO = -86, RANK_REACH = 86, COST_AT_ONE = 342 };
 
-enum { TRIALS = 16 };
+constexpr int TRIALS = 16;
 /* The steps whose cost is predicted, in levels below the step at which all blocks have the least rank. */
 static const int16_t trials[TRIALS] = {0, 32, 64, 96, 128, 160, 208, 256, 320, 400, 512, 640, 832, 1088, 1472, 2048};
 
@@ -233,7 +233,7 @@ RICE_INLINE int adjust_block(struct page *page, size_t b, int change)
 /* Makes the steps of the first blocks finer while `unused` bits remain. */
 RICE_INLINE void use_up(struct page *page, int unused)
 {
-    enum { USUAL_COST = 7 };
+    constexpr int USUAL_COST = 7;
     size_t b = 0;
     for (; can_adjust(page, b) && unused >= USUAL_COST; b++) {
         unused += adjust_block(page, b, -RICE_ADJUSTMENT);
@@ -304,7 +304,7 @@ struct writer {
     unsigned used;    /* how many they are, at most 7 */
 };
 
-enum { MOST_PUT = 56 };
+constexpr int MOST_PUT = 56;
 
 /* Appends at most MOST_PUT bits, and overwrites up to 8 bytes after them with zeros. */
 RICE_INLINE void put(struct writer *writer, uint64_t bits, unsigned count)
@@ -368,7 +368,7 @@ RICE_INLINE void write_long_column(const rice_bits symbols[RICE_ROWS], int colum
 /* Builds the code of each column in its lane, and then usually writes two columns at a time. */
 RICE_INLINE void write_unary(const rice_bits symbols[RICE_ROWS], int k, struct writer *writer)
 {
-    enum { LANE_BITS = 32 }; /* The code of a longer column is wrong, and is not used. */
+    constexpr int LANE_BITS = 32; /* The code of a longer column is wrong, and is not used. */
     rice_bits lengths = {}, codes = {};
     for (int r = RICE_ROWS - 1; r >= 0; r--) {
         const rice_bits zeros = symbols[r] >> k;
@@ -412,7 +412,7 @@ RICE_INLINE void write_symbols(const struct page *restrict page, unsigned char *
  * The prediction assumes short headers, so the ranks are lowered if long ones leave too little room. */
 RICE_INLINE int begin_page(struct page *page, int top_level, unsigned char *bytes, size_t length, size_t *headers)
 {
-    enum { LEAST_ROOM = 12 }; /* bits for each block */
+    constexpr int LEAST_ROOM = 12; /* bits for each block */
     const struct rice_plan *plan = &page->plan;
     const int coarsest = top_level - plan->least_rank * RICE_OCTAVE - RANK_ZERO;
     for (page->step = predict_step(page, coarsest, length);; page->step += RICE_OCTAVE / 2) {

@@ -43,12 +43,12 @@ typedef int32_t rice_ints __attribute__((vector_size(4 * RICE_LANES)));
 typedef uint32_t rice_bits __attribute__((vector_size(4 * RICE_LANES)));
 typedef uint64_t rice_words __attribute__((vector_size(4 * RICE_LANES))); /* each is two neighbouring lanes */
 typedef uint8_t rice_bytes __attribute__((vector_size(4 * RICE_LANES)));
-#define RICE_SIGN 0x80000000U
+constexpr unsigned RICE_SIGN = 0x80000000U;
 
 enum { RICE_BLOCKS = RICE_PAGE / RICE_BLOCK, RICE_MOST_K = 8 };
 enum { RICE_STEP_BITS = 15, RICE_ADJUSTED_BITS = 6, RICE_SEED_BITS = 16 };
 enum { RICE_SEED_AT = 1 + RICE_STEP_BITS + RICE_ADJUSTED_BITS, RICE_HEADER_BITS = RICE_SEED_AT + RICE_SEED_BITS + 1 };
-enum { RICE_SLACK = 64 }; /* bytes after a buffer's end, so that whole words can be read and written */
+constexpr int RICE_SLACK = 64; /* bytes after a buffer's end, so that whole words can be read and written */
 
 enum rice_kind {
     RICE_DENSE = 0,
@@ -132,7 +132,7 @@ struct rice_noise {
     rice_bits row;  /* the noise of the next row */
     rice_bits next; /* what each row adds */
 };
-#define RICE_NOISE_UNIT 0x1p-32F /* in steps */
+constexpr float RICE_NOISE_UNIT = 0x1p-32F; /* in steps */
 
 RICE_INLINE struct rice_noise rice_noise_of(uint32_t seed)
 {

@@ -41,7 +41,7 @@ static uint32_t magnitude(float value)
     return bits & 0x7fffffff;
 }
 
-#define DIGIT_BITS 11
+constexpr int DIGIT_BITS = 11;
 #define DIGITS (1U << DIGIT_BITS)
 
 /* Find the k-th largest magnitude by radix selection. *equal is how many of the top k have exactly that magnitude. */

@@ -23,9 +23,9 @@ enum status explain_totals(const struct shape *shape, size_t count, size_t size,
                            struct explain_totals *totals);
 
 /* Append the totals and, for small teams, a table of the ops with a legend. The limits below bound the table. */
-#define EXPLAIN_PICTURE_WORKERS 8
-#define EXPLAIN_PICTURE_ROUNDS 32
-#define EXPLAIN_PICTURE_COLUMNS 160
+constexpr int EXPLAIN_PICTURE_WORKERS = 8;
+constexpr int EXPLAIN_PICTURE_ROUNDS = 32;
+constexpr int EXPLAIN_PICTURE_COLUMNS = 160;
 enum status explain_shape(const struct shape *shape, size_t count, size_t size, const struct cost_model *model,
                           struct text *text);
 

@@ -9,7 +9,7 @@
 #include "algos/plan/plan.h"
 #include "base/rng.h"
 
-enum { SAMPLED_PAGES = 16 };
+constexpr int SAMPLED_PAGES = 16;
 
 /* Measure the relative squared error of rounding once. */
 static enum status error_of_format(const struct wire_format *wire, double *error)

@@ -7,7 +7,7 @@
 #include "algos/plan/agenda.h"
 
 enum { VALUE_COLUMN = 13, SHOWN_GROUPS = 16 };
-#define RATE 0.1
+constexpr double RATE = 0.1;
 
 /* ---- overlap ---- */
 

@@ -11,11 +11,11 @@
 /* A setting is unstable if the models get GROWTH times larger from one window of steps to the next. */
 enum { WINDOW = 200, GROWTH = 10, EDGES_MOST = 1 << 14, HALVINGS = 8 };
 /* The loss is CURVATURE x^2 / 2. With this value, the warnings begin about where lenet begins to diverge. */
-#define CURVATURE 2
+constexpr int CURVATURE = 2;
 /* A network that trains at a high rate has less curvature. So no test goes beyond this share of plain SGD's limit. */
-#define SHARE_OF_LIMIT 0.1
+constexpr double SHARE_OF_LIMIT = 0.1;
 /* Above this rate synchronous training diverges too, so a warning would blame the wrong cause. */
-#define RATE_MOST 50
+constexpr int RATE_MOST = 50;
 
 /* ---- the method on a quadratic ---- */
 
@@ -214,7 +214,7 @@ enum { LOCAL_STEPS = 8, ALONE_STEPS = 30 };
 /* The workers that the learning rate may count in these two cases. lenet diverges at about four times as many. */
 enum { LOCAL_WORKERS = 8, ALONE_WORKERS = 4 };
 /* The noise of SGD grows with rate / (1 - momentum) / batch. lenet diverges at 0.06, and trains at 0.03. */
-#define NOISE_MOST 0.05
+constexpr double NOISE_MOST = 0.05;
 
 /* A subset that the method's own format selects is no model, unless a graph carries it: such a method sends the rest
  * later. */

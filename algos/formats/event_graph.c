@@ -7,8 +7,8 @@
 #include "algos/interpreter/routes.h"
 
 #define NONE UINT32_MAX
-#define LOOKAHEAD 16
-#define JOINED_WINDOW 64
+constexpr int LOOKAHEAD = 16;
+constexpr int JOINED_WINDOW = 64;
 
 /* A posted send or receive. `action` lists the data ranges that make up the message. */
 struct message {

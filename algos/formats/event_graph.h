@@ -12,7 +12,7 @@
 
 #include "algos/schedule.h"
 
-#define EVENT_GRAPH_MAX_EVENTS ((size_t)8 << 20) /* limit for all workers together */
+constexpr size_t EVENT_GRAPH_MAX_EVENTS = (size_t)8 << 20; /* limit for all workers together */
 
 enum event_kind { EVENT_SEND, EVENT_RECV, EVENT_REDUCE };
 

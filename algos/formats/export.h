@@ -20,7 +20,7 @@
 #include "algos/formats/event_graph.h"
 #include "base/text.h"
 
-#define EXPORT_MSCCL_WORKERS 64
+constexpr int EXPORT_MSCCL_WORKERS = 64;
 /* The most steps per thread block: MSCCL_MAX_NUM_STEPS in the headers of the two runtimes. */
 enum { EXPORT_MSCCL_STEPS = 256, EXPORT_RCCL_STEPS = 64 };
 

@@ -6,8 +6,8 @@
 
 #include "base/text.h"
 
-#define MOST_BLOCKS 1024   /* per GPU */
-#define MOST_STEPS 1048576 /* per file */
+constexpr int MOST_BLOCKS = 1024;   /* per GPU */
+constexpr int MOST_STEPS = 1048576; /* per file */
 
 enum level { LEVEL_ALGO, LEVEL_GPU, LEVEL_BLOCK, LEVEL_STEP, LEVELS };
 

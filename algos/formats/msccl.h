@@ -33,10 +33,10 @@
 #include "base/memory.h"
 #include "base/status.h"
 
-#define MSCCL_MOST_BYTES ((size_t)64 << 20) /* per file */
-#define MSCCL_MOST_WORKERS 1024
-#define MSCCL_MOST_CHUNKS 32767 /* per buffer: RCCL stores offsets in 16 bits */
-#define MSCCL_MOST_CHANNELS 256 /* limited by the number of concurrent op streams (lanes) in a schedule */
+constexpr size_t MSCCL_MOST_BYTES = (size_t)64 << 20; /* per file */
+constexpr int MSCCL_MOST_WORKERS = 1024;
+constexpr int MSCCL_MOST_CHUNKS = 32767; /* per buffer: RCCL stores offsets in 16 bits */
+constexpr int MSCCL_MOST_CHANNELS = 256; /* limited by the number of concurrent op streams (lanes) in a schedule */
 
 enum msccl_type {
     MSCCL_S,

@@ -14,8 +14,8 @@
 #include <string.h>
 
 #define NONE UINT32_MAX
-#define MOST_PLANES 32767
-#define MOST_LOCATIONS ((size_t)1 << 25) /* limit for all GPUs together */
+constexpr int MOST_PLANES = 32767;
+constexpr size_t MOST_LOCATIONS = (size_t)1 << 25; /* limit for all GPUs together */
 
 enum part_kind {
     PART_COPY,   /* a `cpy` step, or the copy that precedes a reducing receive */

@@ -10,8 +10,8 @@
 #include <string.h>
 
 #define NONE UINT32_MAX
-#define MOST_CELL_BYTES ((size_t)256 << 20)
-#define MOST_TOUCHES ((size_t)1 << 24)
+constexpr size_t MOST_CELL_BYTES = (size_t)256 << 20;
+constexpr size_t MOST_TOUCHES = (size_t)1 << 24;
 
 /* The step that accessed a cell. */
 struct access {

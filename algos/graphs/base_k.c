@@ -23,7 +23,7 @@ static const struct option base_k_options[] = {
     {.key = nullptr},
 };
 
-enum { MAX_DIGITS = 31 };
+constexpr int MAX_DIGITS = 31;
 
 struct cube {
     int size, dimensions;

@@ -9,7 +9,7 @@
  */
 #include "algos/graph.h"
 
-enum { TURNS_PER_TREE = 3 };
+constexpr int TURNS_PER_TREE = 3;
 
 static enum status double_tree_setup(const struct shape_request *, struct graph_instance *graph)
 {

@@ -19,9 +19,9 @@
 #include "base/names.h"
 
 #define DIGITS "0123456789"
-#define ROUNDED 1.0001e-5 /* Sums this close to 1 come from float32 or from six digits, and are rescaled. */
-#define BALANCED 1e-13    /* Rescaling ends at this error, */
-#define BALANCE_WORK 2e7  /* or after it has scaled this many weights. */
+constexpr double ROUNDED = 1.0001e-5; /* Sums this close to 1 come from float32 or from six digits, and are rescaled. */
+constexpr double BALANCED = 1e-13;    /* Rescaling ends at this error, */
+constexpr double BALANCE_WORK = 2e7;  /* or after it has scaled this many weights. */
 
 static const struct option matrix_options[] = {
     {.key = "file", .type = OPTION_FILE, .help = "one or more n x n matrices, one row per line; columns must sum to 1"},

@@ -16,7 +16,7 @@
 #include "algos/schedule.h"
 
 /* Shorter vectors travel as f32. They gain nothing from compression, and are often losses or counts. */
-#define PAGING_COUNT_LEAST 1024
+constexpr int PAGING_COUNT_LEAST = 1024;
 
 /* True if a format with `page` values per page encodes an allreduce of `count` elements. `page` may be 0. */
 static inline bool paging_applies(size_t page, const struct layout *layout, size_t count)

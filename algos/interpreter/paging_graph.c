@@ -9,7 +9,7 @@
 
 #define NONE UINT32_MAX
 
-enum { WORD_BITS = 64 };
+constexpr int WORD_BITS = 64;
 
 /* A chunk of a step. */
 struct place {

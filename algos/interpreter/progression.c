@@ -18,9 +18,10 @@
 #include "base/rng.h"
 
 #define NONE UINT32_MAX
-#define INDEX_FROM 24   /* With up to this many pending ops, a linear search is faster than using struct index. */
-#define INDEX_MOST 4096 /* maximum number of index bins */
-#define FREE_SERIAL 0   /* marks a free slot */
+constexpr int INDEX_FROM =
+    24; /* With up to this many pending ops, a linear search is faster than using struct index. */
+constexpr int INDEX_MOST = 4096; /* maximum number of index bins */
+constexpr int FREE_SERIAL = 0;   /* marks a free slot */
 
 /* A range of elements. Offsets count as if scratch memory directly followed the vector. */
 struct interval {

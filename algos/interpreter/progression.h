@@ -23,8 +23,8 @@ struct progression;
 
 /* The lookahead of real and simulated workers. It must be the same for both, because it changes the times of schedules
  * whose workers have many peers. */
-#define PROGRESSION_LOOKAHEAD 64
-#define PROGRESSION_WINDOW_MOST 1024
+constexpr int PROGRESSION_LOOKAHEAD = 64;
+constexpr int PROGRESSION_WINDOW_MOST = 1024;
 
 struct progression_params {
     size_t count;       /* elements of the vector */
@@ -92,7 +92,7 @@ void progression_complete(struct progression *progression, const struct action *
 bool progression_finished(const struct progression *progression);
 
 /* The maximum number of segments that one op can have in flight. A larger window raises this for receives. */
-#define PROGRESSION_OUTSTANDING 64
+constexpr int PROGRESSION_OUTSTANDING = 64;
 
 /* Append a description of up to `limit` incomplete ops, for timeout messages. */
 void progression_describe(const struct progression *progression, size_t limit, struct text *text);

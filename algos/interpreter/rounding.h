@@ -17,7 +17,7 @@ enum rounding {
     ROUNDING_SEGMENTS
 };
 
-#define ROUNDING_ALL_RANKS (-1)
+constexpr int ROUNDING_ALL_RANKS = -1;
 
 /* Create *rounded, a version of the schedule `shape` with rounding ops for `rank` (or ROUNDING_ALL_RANKS). *rounded
  * can't run reduce-scatter and allgather separately. Free *rounded with shape_destroy() before freeing `shape`.

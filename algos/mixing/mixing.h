@@ -55,7 +55,7 @@ bool mixing_spares_weights(const struct shape *shape);
 /* Create a schedule of that kind for the mean of all `workers`. Their results differ by their rounding errors. */
 enum status mixing_spared_mean(int workers, struct shape **shape);
 
-#define MIXING_GAP_WORKERS 128
+constexpr int MIXING_GAP_WORKERS = 128;
 
 struct mixing_figures {
     int degree;      /* largest number of peers that a worker (or node) sends to or receives from in one turn */
@@ -73,6 +73,6 @@ enum status mixing_analyse(const struct mixing *mixing, struct mixing_figures *f
 
 /* Above MIXING_GAP_WORKERS workers, the contraction is known for circulant graphs, and for static symmetric graphs of
  * up to this many workers. */
-#define MIXING_SYMMETRIC_WORKERS 1024
+constexpr int MIXING_SYMMETRIC_WORKERS = 1024;
 
 #endif

@@ -7,7 +7,8 @@
 #include "base/divisor.h"
 #include "base/rng.h"
 
-#define VANISHED 1e-10 /* If one multiplication shrinks a norm by this factor, only rounding errors remain. */
+constexpr double VANISHED =
+    1e-10; /* If one multiplication shrinks a norm by this factor, only rounding errors remain. */
 enum { SQUARINGS = 40, ESTIMATE_TURNS = 1024, ESTIMATE_TURNS_LARGE = 64 };
 
 static void randomise(double *x, size_t n, uint64_t key)

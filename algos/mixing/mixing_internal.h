@@ -8,7 +8,7 @@
 /* Apply `row` to the group means of `from`, and store the result in `to` for each member of `group`. */
 void groups_mix(const struct groups *groups, int group, const struct graph_row *row, const double *from, double *to);
 
-enum { DESCRIPTION_BYTES = 160 };
+constexpr int DESCRIPTION_BYTES = 160;
 
 struct mixing {
     const struct graph *graph;

@@ -24,7 +24,7 @@
 
 /* An owner keeps the error of its allgather once for each receiver. That would disturb its weights in a larger group.
  * There it sends the error in a second message, and keeps only the error of that one. */
-enum { LARGEST_GROUP_OF_ONE_MESSAGE = 8 };
+constexpr int LARGEST_GROUP_OF_ONE_MESSAGE = 8;
 
 /* With more bits, a weight lies so near a fraction like 1/3 that the rounding of its products is biased. */
 double mixing_round_weight(double weight)

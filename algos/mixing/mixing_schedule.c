@@ -5,7 +5,7 @@
 #include "algos/mixing/mixing_internal.h"
 #include "algos/mixing/mixing_ops.h"
 
-#define MAX_EDGES ((size_t)1 << 24)
+constexpr size_t MAX_EDGES = (size_t)1 << 24;
 
 /* ---- the algorithm ---- */
 

@@ -6,8 +6,8 @@
 #include "algos/mixing/mixing_internal.h"
 #include "base/rng.h"
 
-#define EXHAUSTED 1e-10 /* A Lanczos vector of this norm holds only rounding errors. */
-enum { BISECTIONS = 52 };
+constexpr double EXHAUSTED = 1e-10; /* A Lanczos vector of this norm holds only rounding errors. */
+constexpr int BISECTIONS = 52;
 
 /* ---- circulant graphs ---- */
 

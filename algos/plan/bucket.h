@@ -13,17 +13,17 @@
 #include "base/status.h"
 #include "base/text.h"
 
-#define BUCKET_WHOLE ((size_t)0)         /* one bucket for each fragment, normally the whole vector */
-#define BUCKET_TENSOR ((size_t)SIZE_MAX) /* one bucket for each tensor */
-#define BUCKET_FIRST ((size_t)1 << 20)   /* maximum bytes in the first bucket */
-#define BUCKETS_MOST ((size_t)1 << 23)   /* limit of buckets_cut_anywhere(); STATUS_USAGE beyond it */
+constexpr size_t BUCKET_WHOLE = 0;               /* one bucket for each fragment, normally the whole vector */
+#define BUCKET_TENSOR ((size_t)SIZE_MAX)         /* one bucket for each tensor */
+constexpr size_t BUCKET_FIRST = (size_t)1 << 20; /* maximum bytes in the first bucket */
+constexpr size_t BUCKETS_MOST = (size_t)1 << 23; /* limit of buckets_cut_anywhere(); STATUS_USAGE beyond it */
 /* The default bytes when exchanges overlap the backward pass. A GPU's step is short, and each message costs its host
  * several CUDA calls, so a GPU gets DistributedDataParallel's size. */
-#define BUCKET_CPU ((size_t)4 << 20)
-#define BUCKET_GPU ((size_t)25 << 20)
+constexpr size_t BUCKET_CPU = (size_t)4 << 20;
+constexpr size_t BUCKET_GPU = (size_t)25 << 20;
 /* With OVERLAP_FORWARD, the first layers' bucket stays exposed, and only whole buckets can be postponed. */
-#define BUCKET_GPU_FORWARD ((size_t)8 << 20)
-#define BUCKET_TINY_SHARE 64 /* A bucket is tiny if it holds less than the limit divided by this. */
+constexpr size_t BUCKET_GPU_FORWARD = (size_t)8 << 20;
+constexpr int BUCKET_TINY_SHARE = 64; /* A bucket is tiny if it holds less than the limit divided by this. */
 #define BUCKET_DEFAULT_TEXT "(default: 25M for a GPU, or 8M with --overlap=forward; 4M for a CPU; all without overlap)"
 #define BUCKET_TINY_TEXT                                                                                               \
     "what happens to a bucket smaller than 1/64 of --bucket: keep = it is exchanged by itself; join = it is merged "   \

@@ -6,7 +6,7 @@
 #include "base/names.h"
 #include "base/text.h"
 
-#define LIMITED 0.8 /* A smaller difference between two rates can be noise. */
+constexpr double LIMITED = 0.8; /* A smaller difference between two rates can be noise. */
 
 enum status connections_parse(const char *name, const char *text, unsigned *connections)
 {

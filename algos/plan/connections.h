@@ -4,8 +4,8 @@
 
 #include "base/status.h"
 
-#define CONNECTIONS_MOST 16
-#define CONNECTIONS_AUTO 0
+constexpr int CONNECTIONS_MOST = 16;
+constexpr int CONNECTIONS_AUTO = 0;
 
 /* Read a number or "auto". Anything else gives STATUS_USAGE, with `name` as the option or variable to blame. */
 enum status connections_parse(const char *name, const char *text, unsigned *connections);

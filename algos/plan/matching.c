@@ -12,7 +12,7 @@
 #include "base/rng.h"
 
 #define BIT(vector) (UINT32_C(1) << (vector))
-enum { NAMED_WORKERS = 16 };
+constexpr int NAMED_WORKERS = 16;
 
 /* Events of one moment run in this order. The gathering is asked after them, so that visits cannot keep a worker from
  * its acts. */

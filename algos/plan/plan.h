@@ -7,7 +7,7 @@
 #include "algos/mixing/mixing.h"
 #include "algos/spec.h"
 
-enum { MAX_CARRIERS = 4 };
+constexpr int MAX_CARRIERS = 4;
 
 /* A carrier is the allreduce algorithm, external library, graph or gathering that performs an exchange. */
 struct carrier {

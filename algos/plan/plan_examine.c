@@ -13,9 +13,9 @@ enum {
     COMPARED_STEPS = 256, /* After so many steps of the warm-up or the cycle, only the ends of periods are compared. */
     CYCLE_STEPS = 1024    /* An undeclared period is found if it is shorter than this. */
 };
-#define TOLERANCE 1e-9
-#define RATE 0.125
-#define SGD_MOMENTUM 0.5
+constexpr double TOLERANCE = 1e-9;
+constexpr double RATE = 0.125;
+constexpr double SGD_MOMENTUM = 0.5;
 
 /* One element of each vector, in two runs. */
 struct element {

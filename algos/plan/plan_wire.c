@@ -19,7 +19,7 @@
 
 /* f16 has no numbers between 0 and 6e-8, and a mean first divides by the worker count. With this factor on the
  * differences, 128 workers resolve 3e-8, and a difference of 255 still fits. */
-#define MAGNIFICATION 256.0
+constexpr double MAGNIFICATION = 256.0;
 
 /* A method with `uses_reference` forms its differences itself. */
 bool plan_centres(const struct method_plan *plan, const struct act *exchange)

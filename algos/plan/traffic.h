@@ -14,14 +14,14 @@ struct act;
 struct method_plan;
 struct spec;
 
-#define DEFAULT_SEGMENT 262144 /* bytes; real and simulated workers need equal segments for equal bits */
+constexpr int DEFAULT_SEGMENT = 262144; /* bytes; real and simulated workers need equal segments for equal bits */
 #define DEFAULT_SEGMENT_TEXT "256K"
 /* The default on a GPU, where each segment costs a kernel launch and an event. It changes no bit of the formats that a
  * GPU accepts. */
-#define DEVICE_SEGMENT 2097152
+constexpr int DEVICE_SEGMENT = 2097152;
 #define DEVICE_SEGMENT_TEXT "2M"
-#define SLICES_SCRATCH ((size_t)64 << 20) /* the default limit on the scratch memory of a collective */
-#define SLICES_MOST 1024                  /* message tags have 10 bits for the slice number */
+constexpr size_t SLICES_SCRATCH = (size_t)64 << 20; /* the default limit on the scratch memory of a collective */
+constexpr int SLICES_MOST = 1024;                   /* message tags have 10 bits for the slice number */
 
 /* Return a slice length, in elements, that keeps the scratch memory within `bound` bytes. If that would need more than
  * SLICES_MOST slices, the slices are made longer and the bound is exceeded. A slice consists of whole pages, if the

@@ -1,7 +1,7 @@
 /* similar.c - see similar.h. */
 #include "algos/verify/similar.h"
 
-enum { NODES_LEAST = 8 }; /* Up to here, there is a count of each kind. */
+constexpr int NODES_LEAST = 8; /* Up to here, there is a count of each kind. */
 
 static bool is_power_of_two(int count)
 {

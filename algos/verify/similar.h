@@ -7,7 +7,7 @@
 #include "algos/spec.h"
 #include "algos/verify/verify.h"
 
-enum { VERIFY_QUICK_WORKERS = 128 };
+constexpr int VERIFY_QUICK_WORKERS = 128;
 
 /* Make a layout of at most VERIFY_QUICK_WORKERS from some workers of `layout`, or from all if they are so few. It has
  * the first and the last node, and others in between. Its numbers of nodes and of workers per node stay odd, even or

@@ -18,8 +18,8 @@ enum { TOY_TENSOR = 2, TOY_ELEMENTS = 12, TOY_MAX_ELEMENTS = TOY_TENSOR * MAX_FR
  *   AdamW     u = m u + (1 - m) g,  v = b v + (1 - b) g g,  where b is TOY_BETA2
  *             x -= rate (u / (1 - m^t) / (sqrt(v / (1 - b^t)) + TOY_EPSILON) + d x) */
 enum toy_optimizer { TOY_SGD, TOY_NESTEROV, TOY_ADAMW };
-#define TOY_BETA2 0.99
-#define TOY_EPSILON 1e-8
+constexpr double TOY_BETA2 = 0.99;
+constexpr double TOY_EPSILON = 1e-8;
 
 /* Return one element of a worker's gradient, where that element of its parameters is `x`. */
 typedef double toy_gradient_fn(int rank, uint64_t step, size_t element, double x);

@@ -23,11 +23,11 @@
 #include "base/rng.h"
 
 #define NONE UINT32_MAX
-#define SMALL 32           /* Above this worker count, the verifier runs fewer trials to save time. */
-#define OP_BYTES 700       /* estimated bytes that the interpreter needs per unfinished op */
-#define WORKER_BYTES 16384 /* estimated bytes per worker's interpreter, not counting its ops */
-#define FEW_WORKERS 16
-#define EMITS_MOST (1 << 22) /* maximum emit() calls spent on estimating memory or diagnosing a fault */
+constexpr int SMALL = 32;           /* Above this worker count, the verifier runs fewer trials to save time. */
+constexpr int OP_BYTES = 700;       /* estimated bytes that the interpreter needs per unfinished op */
+constexpr int WORKER_BYTES = 16384; /* estimated bytes per worker's interpreter, not counting its ops */
+constexpr int FEW_WORKERS = 16;
+constexpr int EMITS_MOST = 1 << 22; /* maximum emit() calls spent on estimating memory or diagnosing a fault */
 
 static const struct trial trials[] = {
     {.when = WITHOUT_HALVES, .aliased = true, .segment = 1, .lookahead = SMALL, .order = OLDEST_FIRST},

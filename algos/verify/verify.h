@@ -22,10 +22,10 @@
 
 #include "algos/schedule.h"
 
-#define VERIFY_EXACT_WORKERS 512
-#define VERIFY_MEBIBYTES 1024
+constexpr int VERIFY_EXACT_WORKERS = 512;
+constexpr int VERIFY_MEBIBYTES = 1024;
 #define VERIFY_BYTES ((size_t)VERIFY_MEBIBYTES << 20)
-#define VERIFY_SAMPLE 64
+constexpr int VERIFY_SAMPLE = 64;
 
 enum fault {
     FAULT_NONE,

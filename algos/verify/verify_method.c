@@ -7,8 +7,8 @@
 #include "algos/verify/toy_shuffle.h"
 #include "base/rng.h"
 
-#define RATE 0.1
-#define TOLERANCE 1e-9
+constexpr double RATE = 0.1;
+constexpr double TOLERANCE = 1e-9;
 #define NEEDS_EQUAL_STARTS "the method declares that it needs equal initial models"
 #define DIGITS(number) #number
 #define TEXT(number) DIGITS(number)
@@ -148,7 +148,7 @@ static enum status test_mean(const struct method_plan *plan, const char **except
 
 /* ---- downhill ---- */
 
-#define NEAR (1.0 / 3) /* a share of the initial distance; each worker's own minimum is nearer */
+constexpr double NEAR = 1.0 / 3; /* a share of the initial distance; each worker's own minimum is nearer */
 enum { NEAR_ROUNDS = 4, MOST_ROUNDS = 100, ROUND_STEPS = 30, RATES = 3 };
 
 /* The mean gradient is linear in each element, so two values determine its root. */

@@ -16,7 +16,7 @@ struct method_check {
     /* NULL for the checks that plan_create() makes. Sets *exception if the check does not apply. */
     enum status (*test)(const struct method_plan *plan, const char **exception);
 };
-enum { METHOD_CHECKS = 14 };
+constexpr int METHOD_CHECKS = 14;
 extern const struct method_check method_checks[METHOD_CHECKS];
 
 /* Run all checks. exceptions[i] becomes NULL if check i has passed, or a string literal that explains why it was

@@ -6,8 +6,8 @@
 #include "algos/verify/verify_world.h"
 #include "base/rng.h"
 
-#define WEIGHT_TOLERANCE 1e-12
-#define PRIME ((UINT64_C(1) << 61) - 1) /* a Mersenne prime: sums are taken modulo it */
+constexpr double WEIGHT_TOLERANCE = 1e-12;
+constexpr uint64_t PRIME = (UINT64_C(1) << 61) - 1; /* a Mersenne prime: sums are taken modulo it */
 
 /* Allocate `cells` values in `region`. If `region` is NULL, the caller must call values_release(), even on failure. */
 static enum status store_create(struct region *region, const struct scope *scope, size_t cells, struct store *store)

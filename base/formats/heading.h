@@ -6,7 +6,7 @@
 
 #include "base/formats/cell.h"
 
-enum { HEADING_BYTES = 256 }; /* A longer heading has neither words nor units. */
+constexpr int HEADING_BYTES = 256; /* A longer heading has neither words nor units. */
 
 struct heading {
     char words[2 * HEADING_BYTES + 2]; /* in lower case and between blanks, as in " avg rtt ms "; a slash is a word */

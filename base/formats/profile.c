@@ -19,11 +19,11 @@
 #include "base/memory.h"
 #include "base/names.h"
 
-#define PROFILE_FILE_LIMIT ((size_t)16 << 20)
-#define LARGEST_COUNT 1e15 /* parameter counts up to this are exact in a double */
-#define LONGEST_TIME 1e6   /* seconds */
-#define LARGEST_WORK 1e30
-#define HIGHEST_RATE 1e15 /* bytes per second */
+constexpr size_t PROFILE_FILE_LIMIT = (size_t)16 << 20;
+constexpr double LARGEST_COUNT = 1e15; /* parameter counts up to this are exact in a double */
+constexpr double LONGEST_TIME = 1e6;   /* seconds */
+constexpr double LARGEST_WORK = 1e30;
+constexpr double HIGHEST_RATE = 1e15; /* bytes per second */
 
 /* Parser state. Each *_line is the line where that keyword appeared, or 0. */
 struct reading {

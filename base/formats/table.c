@@ -10,7 +10,7 @@
 #include "base/lines.h"
 #include "base/names.h"
 
-enum { TITLE_LINES = 100 };
+constexpr int TITLE_LINES = 100;
 
 /* A position in the text. The rows that it reads live in the table's memory. */
 struct cursor {

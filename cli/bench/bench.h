@@ -13,7 +13,7 @@
 
 enum bench_format { BENCH_NCCL, BENCH_OSU, BENCH_CSV, BENCH_JSON };
 
-#define BENCH_REPEATS_MOST 20
+constexpr int BENCH_REPEATS_MOST = 20;
 
 struct bench_settings {
     size_t *sizes, size_count; /* the vectors to measure, in bytes */
@@ -37,7 +37,7 @@ struct bench_settings {
     const struct platform *platform; /* the simulated cluster used to predict times, or NULL */
 };
 
-enum { BENCH_VOLUME_CALLS = 100 };
+constexpr int BENCH_VOLUME_CALLS = 100;
 /* Return the timed calls for a vector. Small ones get up to BENCH_VOLUME_CALLS, so that they reduce `volume` bytes. */
 int bench_iterations(const struct bench_settings *settings, size_t bytes);
 

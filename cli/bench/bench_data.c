@@ -6,7 +6,7 @@
 #include "base/half.h"
 #include "base/rng.h"
 
-#define TABLE 1021 /* the test data repeats after this prime number of elements */
+constexpr int TABLE = 1021; /* the test data repeats after this prime number of elements */
 
 /* Return a limit up to which `dtype` represents every integer exactly. */
 static long exact_limit(enum dtype dtype)
@@ -152,7 +152,7 @@ static void measure(const double table[TABLE], size_t count, double *norm, doubl
     *norm = sqrt(sum);
 }
 
-#define F32_SLACK 1e-5 /* allowed relative error of f32 additions */
+constexpr double F32_SLACK = 1e-5; /* allowed relative error of f32 additions */
 
 /* Each input is rounded at most once, and so is the result of each addition. The sum of the inputs' norms bounds that
  * of any partial sum. */

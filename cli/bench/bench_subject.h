@@ -6,7 +6,7 @@
 #include "cli/bench/bench_data.h"
 #include "cli/worker/library.h"
 
-enum { PERIOD_MOST = 64 }; /* maximum number of communication patterns in one cycle of a gossip algorithm */
+constexpr int PERIOD_MOST = 64; /* maximum number of communication patterns in one cycle of a gossip algorithm */
 
 /* The algorithm being measured. Some algorithms, such as gossip, cycle through `period` communication patterns. Each
  * pattern has one entry in `shape` and one in `collective`. A plain allreduce has period 1. */

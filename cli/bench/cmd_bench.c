@@ -147,7 +147,7 @@ static const struct option options_table[] = {
     {.key = nullptr},
 };
 
-enum { WORKERS_PER_CORE = 8 }; /* bench warns if -n asks for more workers per core than this */
+constexpr int WORKERS_PER_CORE = 8; /* bench warns if -n asks for more workers per core than this */
 
 struct plan {
     const struct option_values *options;

@@ -29,7 +29,7 @@ struct lap {
     double mean_s, least_s;
 };
 
-enum { SAMPLES_MOST = 7 };
+constexpr int SAMPLES_MOST = 7;
 
 struct samples {
     double seconds[SAMPLES_MOST]; /* rising */

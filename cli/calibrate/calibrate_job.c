@@ -15,15 +15,15 @@
 #include "comm/bootstrap/together.h"
 #include "sim/fit/schedules.h"
 
-#define LARGEST ((size_t)32 << 20) /* bytes; beyond the cache */
-#define STREAM ((size_t)256 << 10) /* bytes; such a vector outlasts the burst that a rate limiter lets pass */
-#define FORMAT_BYTES ((size_t)16 << 20)
-#define ROW_S 0.015     /* for each row in each pass */
-#define LONG_S 0.03     /* No larger vector follows a call whose bytes take this long. */
-#define PAIR_S 0.02     /* A pair's vector takes the job's ring this long. */
-#define RACE_S 0.15     /* The race's vector takes the job's ring this long. */
-#define STABLE 0.05     /* A pass may change the predicted times by this fraction on average. */
-#define DEADLINE_S 20.0 /* No pass after the first PASSES_LEAST starts later than this. */
+constexpr size_t LARGEST = (size_t)32 << 20; /* bytes; beyond the cache */
+constexpr size_t STREAM = (size_t)256 << 10; /* bytes; such a vector outlasts the burst that a rate limiter lets pass */
+constexpr size_t FORMAT_BYTES = (size_t)16 << 20;
+constexpr double ROW_S = 0.015;     /* for each row in each pass */
+constexpr double LONG_S = 0.03;     /* No larger vector follows a call whose bytes take this long. */
+constexpr double PAIR_S = 0.02;     /* A pair's vector takes the job's ring this long. */
+constexpr double RACE_S = 0.15;     /* The race's vector takes the job's ring this long. */
+constexpr double STABLE = 0.05;     /* A pass may change the predicted times by this fraction on average. */
+constexpr double DEADLINE_S = 20.0; /* No pass after the first PASSES_LEAST starts later than this. */
 enum { SIZES_MOST = 24, PASSES_LEAST = 3 };
 
 /* ring separates latency and bandwidth, rd adds reductions, and circulant sends to several nodes. A slow network hides

@@ -92,14 +92,14 @@ static const struct option options_table[] = {
 
 /* A fit of schedules is refused if its relative errors on its own rows exceed these, in the median or in the 95th
  * percentile. Such rows are disturbed or of different runs, so the platform would predict nothing. */
-#define MEDIAN_MOST 0.2
-#define P95_MOST 0.75
+constexpr double MEDIAN_MOST = 0.2;
+constexpr double P95_MOST = 0.75;
 /* A job under a launcher may miss by this many times as much. Its rows cannot be misread, but rate limiters and shared
  * cores distort its small calls. */
-#define OWN_JOB 2
+constexpr int OWN_JOB = 2;
 /* --bench may miss by this many times as much, because it fits only three parameters. */
-#define COARSE 3
-enum { FILE_MOST = 1 << 28 }; /* bytes */
+constexpr int COARSE = 3;
+constexpr int FILE_MOST = 1 << 28; /* bytes */
 
 struct rows {
     struct calibration_row *row;

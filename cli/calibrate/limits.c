@@ -5,7 +5,7 @@
 #include "cli/calibrate/calibrate.h"
 #include "comm/transport/rates.h"
 
-#define BURST_S 0.25
+constexpr double BURST_S = 0.25;
 
 static enum status measure_on(struct rates_request request, struct flow_rates *rates)
 {

@@ -21,12 +21,13 @@
 
 #include "cli/calibrate/calibrate.h"
 
-#define SMALL_S 0.01  /* A pair's latency is timed for this many seconds. */
-#define LARGE_S 0.06  /* Its bandwidth is timed for this many seconds. */
-#define SLOW 0.75     /* Less of the usual bandwidth is slow. doctor's limit is lower, because it measures only once. */
-#define MARGIN_S 1e-3 /* A worker that shares its core can answer this late. */
-enum { PASSES = 3 };
-enum { FEW_NODES = 4 }; /* So few may have only one healthy pair. If that is disturbed, no node seems slow. */
+constexpr double SMALL_S = 0.01; /* A pair's latency is timed for this many seconds. */
+constexpr double LARGE_S = 0.06; /* Its bandwidth is timed for this many seconds. */
+constexpr double SLOW =
+    0.75; /* Less of the usual bandwidth is slow. doctor's limit is lower, because it measures only once. */
+constexpr double MARGIN_S = 1e-3; /* A worker that shares its core can answer this late. */
+constexpr int PASSES = 3;
+constexpr int FEW_NODES = 4; /* So few may have only one healthy pair. If that is disturbed, no node seems slow. */
 
 /* A link keeps the best of its measurements, in the table of rank 0. `all` has room for each worker's times. */
 static enum status measure_round(const struct stopwatch *watch, size_t bytes, int round, struct pair_times *all,

@@ -13,12 +13,13 @@
 #include "sim/advice/estimate.h"
 #include "sim/fit/schedules.h"
 
-#define HOPELESS 2.0      /* A schedule is not simulated if its closed form exceeds this multiple of the best one. */
-#define SEGMENTS_MOST 1e6 /* Nor is it if that takes long. */
-#define CLOSE 1.25        /* A schedule runs if its simulated time is within this multiple of the best one. */
-#define BEHIND 1.08       /* It drops out if even its best time exceeds this multiple of the best median. */
-#define SHORTEST_S 0.01   /* In a shorter call, the workers' unequal starts would decide. */
-enum { ROUNDS_LEAST = 3 };
+constexpr double HOPELESS =
+    2.0; /* A schedule is not simulated if its closed form exceeds this multiple of the best one. */
+constexpr double SEGMENTS_MOST = 1e6; /* Nor is it if that takes long. */
+constexpr double CLOSE = 1.25;      /* A schedule runs if its simulated time is within this multiple of the best one. */
+constexpr double BEHIND = 1.08;     /* It drops out if even its best time exceeds this multiple of the best median. */
+constexpr double SHORTEST_S = 0.01; /* In a shorter call, the workers' unequal starts would decide. */
+constexpr int ROUNDS_LEAST = 3;
 
 struct race {
     struct timed_schedule runner[TIMED_MOST];

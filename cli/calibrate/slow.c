@@ -3,7 +3,7 @@
 
 #include "cli/calibrate/calibrate.h"
 
-enum { NAMED_MOST = 16 };
+constexpr int NAMED_MOST = 16;
 
 void slow_add_times(struct host_link *link, size_t bytes, struct pair_times times)
 {

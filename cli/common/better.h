@@ -4,7 +4,7 @@
 
 #include "sim/advice/advice.h"
 
-#define BETTER_CLEAR_GAIN 1.03 /* A hint is worth a line if it shortens a step by this factor. */
+constexpr double BETTER_CLEAR_GAIN = 1.03; /* A hint is worth a line if it shortens a step by this factor. */
 
 /* Find the fastest form of request->train.spec. Its allreduce may change if the spec is a method that leaves `inner`
  * open, and the bucket unless request->keeps says otherwise. Release *spec after a success. */

@@ -7,7 +7,7 @@
 #include "sim/advice/trust.h"
 #include "sim/sim.h"
 
-enum { LONGEST_USUAL_STEP_S = 20 }; /* A larger number without a unit may be meant as milliseconds. */
+constexpr int LONGEST_USUAL_STEP_S = 20; /* A larger number without a unit may be meant as milliseconds. */
 
 extern const struct option prediction_options[]; /* of chorale sim, plan and explain */
 extern const struct option simulator_options[];  /* of chorale sim and plan */

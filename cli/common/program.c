@@ -19,8 +19,8 @@
 #include "comm/bootstrap/job.h"
 #include "sim/platform/platform.h"
 
-#define REFUSAL_SECONDS 3.0
-#define NOTE_MS 100 /* how long a warning waits for stderr to become writable */
+constexpr double REFUSAL_SECONDS = 3.0;
+constexpr int NOTE_MS = 100; /* how long a warning waits for stderr to become writable */
 
 static const char *first_fault = "";
 

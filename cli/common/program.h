@@ -107,7 +107,7 @@ enum status program_platforms(const char *text, struct platform **platforms, siz
 
 /* Parse algorithm specs (the values of --allreduce), and read any files that their parameters name. Release the result
  * with spec_release() or spec_list_release(). */
-#define PROGRAM_FILE_MOST ((size_t)64 << 20)
+constexpr size_t PROGRAM_FILE_MOST = (size_t)64 << 20;
 enum status program_spec(const char *text, struct spec *spec);
 enum status program_specs(const char *text, struct spec **specs, size_t *count);
 /* Make these two reject a spec that names the command's output file. `path` is not copied, and may be NULL. */

@@ -11,11 +11,12 @@
 #include "base/clock.h"
 #include "cli/common/program.h"
 
-#define FIRST_S 3.0
-#define LONGEST_PAUSE_S 60.0
-#define BUSY_S 2.0      /* Short work on a crowded machine stays silent until it has used this much processor time. */
-#define ESTIMATE_S 10.0 /* shorter exchanges get no estimate */
-#define SEGMENTS_PER_S 1e6 /* the order of magnitude that the simulator reaches on one core */
+constexpr double FIRST_S = 3.0;
+constexpr double LONGEST_PAUSE_S = 60.0;
+constexpr double BUSY_S =
+    2.0; /* Short work on a crowded machine stays silent until it has used this much processor time. */
+constexpr double ESTIMATE_S = 10.0;    /* shorter exchanges get no estimate */
+constexpr double SEGMENTS_PER_S = 1e6; /* the order of magnitude that the simulator reaches on one core */
 
 static struct {
     pthread_mutex_t lock; /* guards the fields up to `done_began_s` */

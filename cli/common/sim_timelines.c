@@ -6,7 +6,7 @@
 #include "base/memory.h"
 #include "comm/exchange/timeline.h"
 
-enum { INTERVALS_MOST = 1 << 22 }; /* of all workers; each takes about 100 bytes in a file */
+constexpr int INTERVALS_MOST = 1 << 22; /* of all workers; each takes about 100 bytes in a file */
 
 struct intervals {
     struct region region;

@@ -4,7 +4,7 @@
 
 #include "sim/sim.h"
 
-enum { SIM_TIMELINES_MOST = 128 }; /* Higher ranks get no file. */
+constexpr int SIM_TIMELINES_MOST = 128; /* Higher ranks get no file. */
 
 /* Like sim_train(), but also writes FOLDER/trace.RANK.json. The folder's older timelines are removed, unless the
  * simulation fails. */

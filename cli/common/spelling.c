@@ -11,7 +11,7 @@
 #include "base/names.h"
 #include "base/units.h"
 
-enum { LEAST_UNITLESS_BUCKET = 1024 };
+constexpr int LEAST_UNITLESS_BUCKET = 1024;
 
 /* Each rule appends the plain spelling and returns true, or returns false to keep the value. It may modify `value`. */
 

@@ -8,8 +8,8 @@
 #include "cli/common/program.h"
 #include "nn/models/model.h"
 
-#define STATE_BYTES 16.0 /* per parameter: the weight, the gradient and AdamW's two moments, as f32 */
-#define USUAL_GPU_GB 80.0
+constexpr double STATE_BYTES = 16.0; /* per parameter: the weight, the gradient and AdamW's two moments, as f32 */
+constexpr double USUAL_GPU_GB = 80.0;
 
 static void keep_one_shard(struct profile *profile, int shards)
 {

@@ -19,7 +19,7 @@
 #include "comm/machine/topology.h"
 #include "comm/transport/transport.h"
 
-#define MIB 1048576.0
+constexpr double MIB = 1048576.0;
 
 /* ---- build and GPUs ---- */
 

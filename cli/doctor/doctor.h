@@ -10,7 +10,7 @@ enum verdict {
     DOCTOR_BAD   /* no job can run; under a launcher, this job cannot */
 };
 
-enum { DOCTOR_FINDINGS = 256 };
+constexpr int DOCTOR_FINDINGS = 256;
 
 typedef char host_name[80];
 

@@ -18,7 +18,7 @@
 #include "comm/transport/transport.h"
 
 enum { DIFFERENCES = 6, COUNT = (1 << 20) / sizeof(int32_t) };
-#define PRINT_NS UINT64_C(1000000000) /* launchers end rank 0 when another worker fails, so give it time to print */
+constexpr uint64_t PRINT_NS = 1000000000; /* launchers end rank 0 when another worker fails, so give it time to print */
 
 struct checkup {
     const struct doctor_request *request;

@@ -5,9 +5,9 @@
 #include "base/sort.h"
 #include "cli/doctor/links.h"
 
-#define SLOW_BANDWIDTH 0.6 /* an adapter at half of its rate or of its PCIe lanes must count as slow */
-#define SLOW_LATENCY 3.0
-#define LATENCY_MARGIN 20e-6 /* more switches on the way cost less than this */
+constexpr double SLOW_BANDWIDTH = 0.6; /* an adapter at half of its rate or of its PCIe lanes must count as slow */
+constexpr double SLOW_LATENCY = 3.0;
+constexpr double LATENCY_MARGIN = 20e-6; /* more switches on the way cost less than this */
 
 enum status links_create(int hosts, struct links *links)
 {

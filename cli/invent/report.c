@@ -19,7 +19,7 @@
 #include "cli/common/program.h"
 #include "cli/common/shell.h"
 
-#define TIE 0.999 /* A time must be below this multiple of another to beat it. */
+constexpr double TIE = 0.999; /* A time must be below this multiple of another to beat it. */
 
 struct report {
     const struct option_values *options;

@@ -4,7 +4,7 @@
 
 #include "cli/plan/planning.h"
 
-enum { EXACT_SHOWN = 3 };
+constexpr int EXACT_SHOWN = 3;
 
 struct table {
     const struct candidates *list;

@@ -8,7 +8,7 @@
 #include "cli/plan/planning.h"
 #include "sim/work.h"
 
-#define ROUNDING 1e-9
+constexpr double ROUNDING = 1e-9;
 
 static const char head[] =
     "usage: chorale plan --platform=FILE --profile=FILE -n WORKERS [options]\n"

@@ -3,7 +3,8 @@
 
 #include "cli/plan/planning.h"
 
-#define RIVAL_LEAVES 0.5 /* Another algorithm is named if it leaves at most this share of the unexplained time. */
+constexpr double RIVAL_LEAVES =
+    0.5; /* Another algorithm is named if it leaves at most this share of the unexplained time. */
 
 /* Return the rival that comes closest to the measured step, if it explains most of the rest, or else NULL. A rival that
  * is clearly slower than the measured step cannot have run. On one node, the simulated ring and tree say

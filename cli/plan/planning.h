@@ -10,7 +10,7 @@
 #include "cli/common/workload.h"
 #include "sim/advice/advice.h"
 
-#define PLANNING_CLEAR_SHARE 0.05 /* A smaller part of a step needs no explanation. */
+constexpr double PLANNING_CLEAR_SHARE = 0.05; /* A smaller part of a step needs no explanation. */
 
 /* The costs that a row pays. */
 struct charged_path {

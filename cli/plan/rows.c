@@ -46,7 +46,7 @@ static void add_exchange(const struct planning *planning, const struct candidate
 /* Return the row's bucket in mebibytes, rounded up to a quarter. */
 static double bucket_cap_mb(const struct planning *planning, const struct candidate *row)
 {
-    enum { QUARTER_MEBIBYTE = 1 << 18 };
+    constexpr int QUARTER_MEBIBYTE = 1 << 18;
     const size_t bytes = row->bucket != BUCKET_WHOLE ? row->bucket : planning->model.parameters * sizeof(float);
     return ceil((double)bytes / QUARTER_MEBIBYTE) / 4;
 }

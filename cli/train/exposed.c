@@ -9,9 +9,9 @@
 #include "comm/machine/device.h"
 #include "nn/layer_work.h"
 
-#define NOTED_SHARE 0.1
-#define ROUNDING_GAIN 1.1      /* A wire format is named only if it gains this factor over the other settings. */
-enum { FIT_EVENTS = 3000000 }; /* of each simulation that looks for the bandwidth */
+constexpr double NOTED_SHARE = 0.1;
+constexpr double ROUNDING_GAIN = 1.1; /* A wire format is named only if it gains this factor over the other settings. */
+constexpr int FIT_EVENTS = 3000000;   /* of each simulation that looks for the bandwidth */
 
 /* The run, as the simulator sees it. */
 struct twin {

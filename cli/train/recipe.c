@@ -12,7 +12,7 @@
 #include "base/memory.h"
 #include "base/names.h"
 
-#define RECIPE_MOST ((size_t)1 << 20)
+constexpr size_t RECIPE_MOST = (size_t)1 << 20;
 
 struct recipe {
     const char *path;

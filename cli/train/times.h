@@ -9,7 +9,7 @@
 #include "cli/common/tensors.h"
 #include "sim/advice/path.h"
 
-enum { TIMES_PLATFORMS = 32 };
+constexpr int TIMES_PLATFORMS = 32;
 #define TIMES_NO_RESTART "--inject: restart= has no effect on an asynchronous method: its survivors continue"
 
 struct time_column {

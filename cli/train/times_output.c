@@ -38,7 +38,7 @@ void times_print_models(const struct times *times, const char *learnt, size_t pa
 
 static int width_of(const struct time_column *column)
 {
-    enum { LEAST = 12 };
+    constexpr int LEAST = 12;
     return column->key.length > LEAST ? (int)column->key.length : LEAST;
 }
 

@@ -11,7 +11,7 @@
 #include "cli/train/init.h"
 #include "comm/exchange/exchange.h"
 
-#define PRINT_EVERY_NS 1000000000U
+constexpr unsigned PRINT_EVERY_NS = 1000000000U;
 
 static void print_device(const struct train_settings *settings, const struct train_start *start)
 {
@@ -327,7 +327,7 @@ static void print_warnings(const json_t *summary)
 
 static void print_passes(const json_t *summary)
 {
-    enum { LISTED_MOST = 16 };
+    constexpr int LISTED_MOST = 16;
     const json_t *passes = json_object_get(summary, "passes_of_workers");
     const size_t workers = json_array_size(passes);
     size_t slowest = 0, fastest = 0;

@@ -19,7 +19,7 @@
 #include "nn/train/files/metrics.h"
 #include "nn/train/replicas/replicas.h"
 
-#define ROW_EVERY_NS UINT64_C(10000000000) /* between evaluations, rows show that the run is alive */
+constexpr uint64_t ROW_EVERY_NS = 10000000000; /* between evaluations, rows show that the run is alive */
 
 /* ---- options ---- */
 

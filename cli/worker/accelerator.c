@@ -8,7 +8,7 @@
 
 static const char replay[] = "replay:";
 
-enum { HIGHEST_NUMBER = 255 };
+constexpr int HIGHEST_NUMBER = 255;
 
 enum status accelerator_parse(const char *text, struct accelerator *accelerator)
 {

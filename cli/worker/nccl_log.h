@@ -9,7 +9,7 @@
 #ifndef CHORALE_CLI_WORKER_NCCL_LOG_H
 #define CHORALE_CLI_WORKER_NCCL_LOG_H
 
-enum { NCCL_LOG_NAME_BYTES = 48 };
+constexpr int NCCL_LOG_NAME_BYTES = 48;
 
 /* Enclose the creation of each communicator in these calls, in one thread. The first nccl_log_begin() must precede the
  * process's first call of NCCL. Between them, stdout leads to stderr, where older versions of NCCL then print their

@@ -7,7 +7,7 @@
 #include "cli/common/program.h"
 #include "comm/bootstrap/together.h"
 
-enum { ATTEMPTS_MOST = 3 };
+constexpr int ATTEMPTS_MOST = 3;
 
 void retake_begin(struct retake *retake)
 {

@@ -17,9 +17,9 @@
 #include "comm/transport/transport.h"
 #include "sim/platform/platform.h"
 
-#define STAGGER_NS UINT64_C(200000000) /* under MPI, rank r waits r times this long before it prints an error */
-#define DRAIN_NS UINT64_C(100000000)   /* pause before aborting, or MPICH's mpiexec loses our output */
-#define GPU_TIMER_SLACK_NS 1000UL      /* Linux's default of 50 us would triple the sleeps between polls of a GPU */
+constexpr uint64_t STAGGER_NS = 200000000; /* under MPI, rank r waits r times this long before it prints an error */
+constexpr uint64_t DRAIN_NS = 100000000;   /* pause before aborting, or MPICH's mpiexec loses our output */
+#define GPU_TIMER_SLACK_NS 1000UL          /* Linux's default of 50 us would triple the sleeps between polls of a GPU */
 
 const struct option worker_count_option[] = {
     {.key = "workers",

@@ -23,7 +23,7 @@
 #include "comm/collective/external.h"
 #include "comm/transport/inject.h"
 
-enum { WORKERS_MOST = 1024 }; /* the launcher's limit */
+constexpr int WORKERS_MOST = 1024; /* the launcher's limit */
 
 /* Options of commands that start workers. -n is separate, because `chorale bench` defines its own -n. */
 extern const struct option worker_count_option[]; /* -n */

@@ -8,7 +8,7 @@
 
 #include "comm/bootstrap/job.h"
 
-enum { ACTIVITY_PHASES = 8 };
+constexpr int ACTIVITY_PHASES = 8;
 static_assert((int)JOB_COMPUTES_ALONE < ACTIVITY_PHASES, "a phase needs another bit");
 
 static inline enum job_phase activity_phase(uint32_t activity)

@@ -20,11 +20,11 @@
 #include "comm/control/process.h"
 #include "comm/machine/host.h"
 
-#define CHANNEL_GRACE 3.0   /* seconds added to a worker's timeout, so that the server times out first */
-#define WAIT_PARTS 8        /* number of checks per timeout period that the server is still alive */
-#define ABORT_SECONDS 3.0   /* timeout for rank 0 to acknowledge ABORT */
-#define PRINT_NS 200000000u /* time for rank 0 to print why joining failed; it closes its server first */
-#define BEAT_MS_MOST 60000000
+constexpr double CHANNEL_GRACE = 3.0; /* seconds added to a worker's timeout, so that the server times out first */
+constexpr int WAIT_PARTS = 8;         /* number of checks per timeout period that the server is still alive */
+constexpr double ABORT_SECONDS = 3.0; /* timeout for rank 0 to acknowledge ABORT */
+#define PRINT_NS 200000000u           /* time for rank 0 to print why joining failed; it closes its server first */
+constexpr int BEAT_MS_MOST = 60000000;
 #define RETRY_FIRST_NS 1000000u
 #define RETRY_LAST_NS 200000000u
 

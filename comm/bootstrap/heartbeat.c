@@ -14,10 +14,10 @@
 #include "comm/bootstrap/launcher.h"
 #include "comm/machine/host.h"
 
-#define ANSWER_SECONDS 0.4 /* time for workers to report their pending operations */
-#define BEATS 8            /* heartbeats sent within one --deadline period */
-#define BEAT_SHORTEST 0.01 /* seconds */
-#define RANKS_NAMED 16
+constexpr double ANSWER_SECONDS = 0.4; /* time for workers to report their pending operations */
+constexpr int BEATS = 8;               /* heartbeats sent within one --deadline period */
+constexpr double BEAT_SHORTEST = 0.01; /* seconds */
+constexpr int RANKS_NAMED = 16;
 
 /* ---- requests and replies ---- */
 

@@ -23,7 +23,7 @@
 #include "comm/control/control.h"
 #include "comm/machine/host.h"
 
-#define LOSS_SECONDS 1.0 /* a transport can report a dead peer this much earlier than the control server */
+constexpr double LOSS_SECONDS = 1.0; /* a transport can report a dead peer this much earlier than the control server */
 
 static const struct job_options no_options = {.deadline = 0};
 

@@ -45,7 +45,7 @@ struct job_store {
     const void *context;
 };
 
-enum { JOB_SITES_MOST = 64 };
+constexpr int JOB_SITES_MOST = 64;
 /* A site listens on consecutive ports, so that a firewall can let them through. */
 enum job_port { JOB_ELECTION_PORT, JOB_CONTROL_PORT, JOB_STAR_PORT, JOB_DATA_PORT, JOB_PORT_COUNT };
 

@@ -12,9 +12,9 @@
 #include "comm/bootstrap/store.h"
 #include "comm/machine/host.h"
 
-#define RETRY_NS UINT64_C(100000000) /* pause between attempts to resolve a name */
-#define PROBE_SECONDS 2.0            /* timeout for probing a process that occupies rank 0's port */
-#define STORE_GRACE 3.0              /* additional seconds to wait for rank 0's record */
+constexpr uint64_t RETRY_NS = 100000000; /* pause between attempts to resolve a name */
+constexpr double PROBE_SECONDS = 2.0;    /* timeout for probing a process that occupies rank 0's port */
+constexpr double STORE_GRACE = 3.0;      /* additional seconds to wait for rank 0's record */
 
 struct endpoint {
     char address[ADDRESS_BYTES];
@@ -467,7 +467,7 @@ static enum status join_stored(const struct joining *joining, const struct envir
 
 /* ---- finding the launcher's process ---- */
 
-enum { ANCESTORS = 16 };
+constexpr int ANCESTORS = 16;
 
 /* Returns 0 if the process does not exist. */
 static pid_t parent_of(pid_t pid)

@@ -6,9 +6,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#define LONGEST_LINE 65536u /* longer lines are split */
-#define SINK_FULL 1048576u  /* bytes buffered for a slow reader before the workers block */
-#define READS_A_TURN 16     /* keeps one verbose worker from starving the others */
+#define LONGEST_LINE 65536u      /* longer lines are split */
+#define SINK_FULL 1048576u       /* bytes buffered for a slow reader before the workers block */
+constexpr int READS_A_TURN = 16; /* keeps one verbose worker from starving the others */
 
 bool label_source_wanted(const struct label_source *source)
 {

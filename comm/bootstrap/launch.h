@@ -12,7 +12,7 @@
 
 /* A SIGTERM this soon after the first one is the same request. For example, timeout(1) signals a process and then its
  * group, and Slurm signals both the workers and an mpirun that forwards the signal. */
-#define LAUNCH_REPEAT_NS UINT64_C(1000000000)
+constexpr uint64_t LAUNCH_REPEAT_NS = 1000000000;
 
 /* Schedulers send these some time before a limit: Slurm, Grid Engine and LSF on request or by default, and the kernel
  * for the soft limit of CPU time. They can repeat, and SIGTERM can follow, so they never count as a second signal. */

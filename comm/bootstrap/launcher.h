@@ -22,7 +22,7 @@
 #define NEVER UINT64_MAX
 
 /* The limit on unauthenticated connections is this number plus the number of workers that have not joined yet. */
-enum { EXTRA_CLIENTS = 16 };
+constexpr int EXTRA_CLIENTS = 16;
 
 enum membership {
     MEMBER_STARTED, /* has not sent HELLO; arbitrary programs under `chorale run` never send it */

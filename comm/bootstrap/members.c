@@ -12,16 +12,17 @@
 #include "base/text.h"
 #include "comm/bootstrap/launcher.h"
 
-#define LOST_GRACE 0.3         /* seconds to wait for a worker's exit status after its connection closes */
-#define RANKS_NAMED 16         /* maximum number of ranks listed in a message */
-#define HANDSHAKE_SECONDS 10.0 /* upper limit of the handshake timeout */
+constexpr double LOST_GRACE = 0.3;         /* seconds to wait for a worker's exit status after its connection closes */
+constexpr int RANKS_NAMED = 16;            /* maximum number of ranks listed in a message */
+constexpr double HANDSHAKE_SECONDS = 10.0; /* upper limit of the handshake timeout */
 #define CLOSED "it closed before the handshake"
 #define OTHER_PORT "give all workers of this job another MASTER_PORT or CHORALE_PORT"
-#define REJECTIONS_LOGGED 8 /* warn about at most this many rejected connections, so port scans cannot flood the log */
-#define POLL_MS 500         /* poll() timeout, in case another thread receives the SIGCHLD that should wake us */
+constexpr int REJECTIONS_LOGGED =
+    8;                       /* warn about at most this many rejected connections, so port scans cannot flood the log */
+constexpr int POLL_MS = 500; /* poll() timeout, in case another thread receives the SIGCHLD that should wake us */
 
 /* If two deadline checks are further apart than this, assume that the process was suspended. */
-#define SUSPENDED_NS UINT64_C(1000000000)
+constexpr uint64_t SUSPENDED_NS = 1000000000;
 
 /* --- setup and cleanup --- */
 

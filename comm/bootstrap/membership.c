@@ -15,10 +15,10 @@
 #include "base/memory.h"
 #include "comm/machine/host.h"
 
-#define CONNECT_SECONDS 0.5
-#define SHORTEST_PAUSE 0.004 /* seconds between two rounds of notices */
-#define LONGEST_PAUSE 0.25
-#define LOOK_SECONDS 0.05 /* shortest time between two searches for joiners */
+constexpr double CONNECT_SECONDS = 0.5;
+constexpr double SHORTEST_PAUSE = 0.004; /* seconds between two rounds of notices */
+constexpr double LONGEST_PAUSE = 0.25;
+constexpr double LOOK_SECONDS = 0.05; /* shortest time between two searches for joiners */
 enum { ATTEMPTS = 8, NOTICES_AT_ONCE = 8192 };
 
 /* Identifies one process. Like the records of all-gathers, it assumes that all hosts have the same byte order. */
@@ -376,7 +376,7 @@ static enum status await_invitation(struct membership *membership)
 
 static void name_missing(const struct membership *membership, struct text *text)
 {
-    enum { NAMED = 8 };
+    constexpr int NAMED = 8;
     int named = 0;
     for (int w = 0; w < membership->env.size && named <= NAMED; w++) {
         const char *host = membership->state[w].member.host;

@@ -14,7 +14,7 @@
 #include "comm/bootstrap/environment.h"
 #include "comm/control/control.h"
 
-enum { GIVEN_LEAST = 16 };                /* characters */
+constexpr int GIVEN_LEAST = 16;           /* characters */
 enum { DIGITS = CONTROL_TOKEN_TEXT - 1 }; /* in the file */
 
 static enum status file_failed(const char *path)

@@ -14,7 +14,7 @@
 
 #define OTHERS_NS 300000000u /* longest wait for STOP to reach the other workers before rank 0 exits */
 #define SETTLE_NS 1000000000u
-#define OTHER_FILES 256 /* descriptors reserved for rank 0's transports and data */
+constexpr int OTHER_FILES = 256; /* descriptors reserved for rank 0's transports and data */
 
 struct server {
     struct launcher state;

@@ -13,7 +13,7 @@
 
 #include "comm/bootstrap/job.h"
 
-#define YOUNG 0.25 /* seconds */
+constexpr double YOUNG = 0.25; /* seconds */
 
 /* Returns the pid in a file name "PID:UID:...", or 0 for other names and other users. */
 static long creator_of(const char *name)

@@ -25,9 +25,10 @@
 #include "comm/control/process.h"
 #include "comm/machine/host.h"
 
-#define TENTATIVE_GRACE 0.1  /* seconds to wait for the lost worker's exit status after a "peer lost" error */
-#define DYING_NS 1000000000u /* additional wait while /proc shows that a worker is exiting */
-#define LAST_GRACE 3.0       /* seconds for the last workers of a tolerant job to exit by themselves */
+constexpr double TENTATIVE_GRACE =
+    0.1;                           /* seconds to wait for the lost worker's exit status after a "peer lost" error */
+#define DYING_NS 1000000000u       /* additional wait while /proc shows that a worker is exiting */
+constexpr double LAST_GRACE = 3.0; /* seconds for the last workers of a tolerant job to exit by themselves */
 #define TERM_NS 1000000000u
 #define KILL_NS 1500000000u
 #define GIVE_UP_NS 10000000000u /* stop waiting for processes that are stuck in the kernel */

@@ -12,7 +12,7 @@
 
 #define STORE_VERSION 2u
 #define STORE_SYMBOL "chorale_store"
-#define STORE_VALUE_BYTES 1000 /* including the NUL; PMI-1 allows 1023 characters and no spaces */
+constexpr int STORE_VALUE_BYTES = 1000; /* including the NUL; PMI-1 allows 1023 characters and no spaces */
 
 struct store_module {
     unsigned version; /* STORE_VERSION */

@@ -7,7 +7,7 @@
 
 #include "base/clock.h"
 
-#define MISMATCH_NS UINT64_C(2000000000) /* how long to wait for the reply to a mismatch report */
+constexpr uint64_t MISMATCH_NS = 2000000000; /* how long to wait for the reply to a mismatch report */
 
 static void early_append(struct early **list, struct early *early)
 {

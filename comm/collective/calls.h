@@ -11,7 +11,8 @@
 #include "comm/collective/wire_state.h"
 #include "comm/kernels/copy.h"
 
-#define EARLY_LISTS 64 /* hash buckets per team for early messages, keyed by the collective's sequence number */
+constexpr int EARLY_LISTS =
+    64; /* hash buckets per team for early messages, keyed by the collective's sequence number */
 
 /* A small message that arrived before its team or collective existed here. */
 struct early {

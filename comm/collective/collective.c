@@ -13,12 +13,12 @@
 #include "comm/kernels/kernels.h"
 
 /* Two workers on one node swap a vector up to this size in small messages. It fills half of their ring of payloads. */
-#define NEAR_EXCHANGE_BYTES_MOST ((size_t)32 << 10)
+constexpr size_t NEAR_EXCHANGE_BYTES_MOST = (size_t)32 << 10;
 
-#define FIRST_TABLE_SIZE 16 /* initial size of the task table */
+constexpr int FIRST_TABLE_SIZE = 16; /* initial size of the task table */
 
 /* A collective opens at most this many connections, or one per peer. A worker with many peers fills its link anyway. */
-#define CONNECTIONS_IN_ALL 128
+constexpr int CONNECTIONS_IN_ALL = 128;
 
 /* ---- scanning the schedule ---- */
 

@@ -15,25 +15,25 @@
 #include "comm/machine/idle.h"
 #include "comm/transport/sockets.h"
 
-#define DEFAULT_WINDOW 4
-#define UNSCALED_WINDOW 32
-#define DEFAULT_DEADLINE 30.0
-#define NAMED_OPS 4     /* a timeout message lists at most this many pending ops per collective */
-#define REPORTED_OPS 64 /* the timeout report file lists at most this many pending ops per collective */
-#define LONGEST_WAIT_NS 1000000
-#define POLLED_WAIT_NS 50000 /* longest sleep while a device or another library needs polling */
-#define DRIVE_ROUNDS 64      /* number of idle polls before a waiting thread calls request.drive() */
-#define SHORTEST_SLEEP_NS 20000
+constexpr int DEFAULT_WINDOW = 4;
+constexpr int UNSCALED_WINDOW = 32;
+constexpr double DEFAULT_DEADLINE = 30.0;
+constexpr int NAMED_OPS = 4;     /* a timeout message lists at most this many pending ops per collective */
+constexpr int REPORTED_OPS = 64; /* the timeout report file lists at most this many pending ops per collective */
+constexpr int LONGEST_WAIT_NS = 1000000;
+constexpr int POLLED_WAIT_NS = 50000; /* longest sleep while a device or another library needs polling */
+constexpr int DRIVE_ROUNDS = 64;      /* number of idle polls before a waiting thread calls request.drive() */
+constexpr int SHORTEST_SLEEP_NS = 20000;
 /* If two deadline checks are further apart than this, assume that the process was suspended. */
-#define STANDSTILL_NS UINT64_C(250000000)
-#define MIXED_WAIT_NS 200000 /* longest sleep between polls if both shared memory and a network are in use */
-#define MIXED_YIELDS 100     /* idle polls before sleeping, with both shared memory and a network */
-#define THREAD_YIELDS 50     /* idle polls before the progress thread sleeps */
-#define BATCH 32             /* completions or messages handled per poll */
+constexpr uint64_t STANDSTILL_NS = 250000000;
+constexpr int MIXED_WAIT_NS = 200000; /* longest sleep between polls if both shared memory and a network are in use */
+constexpr int MIXED_YIELDS = 100;     /* idle polls before sleeping, with both shared memory and a network */
+constexpr int THREAD_YIELDS = 50;     /* idle polls before the progress thread sleeps */
+constexpr int BATCH = 32;             /* completions or messages handled per poll */
 
 /* A sender must wait while a pending reduction still needs the sender's memory. After this many idle polls, or
  * before it sleeps, the receiver copies the data, so that the sender can continue. */
-#define QUIET_ROUNDS 16
+constexpr int QUIET_ROUNDS = 16;
 
 /* ---- progress ---- */
 

@@ -3,10 +3,10 @@
 
 #include <stdlib.h>
 
-#define FIRST_SLAB 8 /* a pool first allocates this many buffers, then twice as many each time it grows */
+constexpr int FIRST_SLAB = 8; /* a pool first allocates this many buffers, then twice as many each time it grows */
 
 /* At most this many operations share an event. Those of OUT share none, because the network waits for each of them. */
-#define OPERATIONS_PER_EVENT 4
+constexpr int OPERATIONS_PER_EVENT = 4;
 
 /* One allocation, cut into buffers. */
 struct device_slab {

@@ -53,7 +53,7 @@ struct device_shelf {
     size_t bytes, slab;                /* size of one buffer; number of buffers to allocate when the list is empty */
 };
 
-enum { DEVICE_REASON_BYTES = 256 };
+constexpr int DEVICE_REASON_BYTES = 256;
 
 struct device_link {
     const struct comm_request *request;

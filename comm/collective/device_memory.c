@@ -12,8 +12,8 @@
 
 /* Round exported allocations up to this size, so that each has its own CUDA memory block. CUDA exports whole blocks,
  * and importing one block twice can fail (CUDA C++ Programming Guide, Interprocess Communication). */
-#define EXPORT_UNIT ((size_t)2 << 20)
-#define IMPORTS_NS UINT64_C(2000000000) /* how long closing waits for neighbours to release their imports */
+constexpr size_t EXPORT_UNIT = (size_t)2 << 20;
+constexpr uint64_t IMPORTS_NS = 2000000000; /* how long closing waits for neighbours to release their imports */
 
 struct device_memory {
     void *memory;

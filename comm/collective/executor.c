@@ -28,9 +28,9 @@
 #include "comm/collective/relay.h"
 #include "comm/kernels/kernels.h"
 
-#define CHAIN_BYTES ((size_t)8192) /* fused reductions work on blocks of this size, which fit in the cache */
+constexpr size_t CHAIN_BYTES = 8192; /* fused reductions work on blocks of this size, which fit in the cache */
 
-#define COPIED_MOST ((size_t)8 << 20) /* bytes; longer vectors are read directly until a trial decides */
+constexpr size_t COPIED_MOST = (size_t)8 << 20; /* bytes; longer vectors are read directly until a trial decides */
 
 /* ---- the task table ---- */
 

@@ -31,7 +31,7 @@
 
 /* No new operation starts while this many tasks wait for the device. This bounds the use of pinned memory when segments
  * arrive faster than the device consumes them. */
-#define WAITING_MOST 32
+constexpr int WAITING_MOST = 32;
 
 /* The step that a task performs after its device event has completed. */
 enum device_step {

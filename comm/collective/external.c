@@ -14,10 +14,10 @@
 #include "comm/bootstrap/environment.h"
 #include "comm/control/control.h"
 
-#define SPIN_NS 2000000U /* external_wait() polls this long before it starts to sleep */
-#define PAUSE_NS 20000U
-#define WATCH_NS 50000000U /* the watchdog checks the deadline at this interval */
-#define START_DEADLINE_S 300.0
+constexpr unsigned SPIN_NS = 2000000U; /* external_wait() polls this long before it starts to sleep */
+constexpr unsigned PAUSE_NS = 20000U;
+constexpr unsigned WATCH_NS = 50000000U; /* the watchdog checks the deadline at this interval */
+constexpr double START_DEADLINE_S = 300.0;
 
 struct external_library {
     const struct external_module *module;

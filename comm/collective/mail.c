@@ -3,16 +3,17 @@
 
 #include <string.h>
 
-#define SLAB_BYTES ((size_t)2 << 20) /* shared memory for bounce buffers is allocated in blocks of this size */
-#define ALIGNMENT 64
-#define POOL_BUFFERS 64 /* pre-posted receives for small messages */
-#define POOL_OF_PAIR 8  /* the same for two workers; buffers are used in turn, and so few stay in the cache */
-#define SMALL_LEAST 512 /* smallest allowed value of `mail.network_bytes` */
+constexpr size_t SLAB_BYTES =
+    (size_t)2 << 20; /* shared memory for bounce buffers is allocated in blocks of this size */
+constexpr int ALIGNMENT = 64;
+constexpr int POOL_BUFFERS = 64; /* pre-posted receives for small messages */
+constexpr int POOL_OF_PAIR = 8;  /* the same for two workers; buffers are used in turn, and so few stay in the cache */
+constexpr int SMALL_LEAST = 512; /* smallest allowed value of `mail.network_bytes` */
 /* These limits apply if the transport sets none. The shm provider allows 1024 posted receives. DEFAULT_RECEIVES is much
  * lower, because small messages and the oldest collective post additional ones. */
-#define DEFAULT_RECEIVES 512
-#define DEFAULT_SENDS 512
-#define DEFAULT_AHEAD 4
+constexpr int DEFAULT_RECEIVES = 512;
+constexpr int DEFAULT_SENDS = 512;
+constexpr int DEFAULT_AHEAD = 4;
 #define LAST_TAG ((UINT64_C(1) << TRANSPORT_TAG_BITS) - 1)
 
 /* Outgoing messages for one peer. Each peer has its own queues, so that a blocked peer can't delay the others. Small

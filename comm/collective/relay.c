@@ -9,9 +9,10 @@
 enum { LANE_PIECE, LANE_SUMS };
 enum { SEND_PART, REDUCE_PART, SEND_SUMS, RECEIVE_SUMS, RING_OPS };
 
-#define SEGMENT_LEAST ((size_t)128 << 10) /* with shorter segments, the messages would cost more than the copies */
-#define PIECE_LEAST ((size_t)8 << 10)     /* a short vector uses fewer slots instead of shorter pieces */
-#define BLOCK_BYTES ((size_t)512)         /* a piece is summed and written back in blocks of this size */
+constexpr size_t SEGMENT_LEAST = (size_t)128
+                                 << 10; /* with shorter segments, the messages would cost more than the copies */
+constexpr size_t PIECE_LEAST = (size_t)8 << 10; /* a short vector uses fewer slots instead of shorter pieces */
+constexpr size_t BLOCK_BYTES = 512;             /* a piece is summed and written back in blocks of this size */
 
 /* ---- recognising the schedule ---- */
 

@@ -6,7 +6,8 @@
 
 #include "base/memory.h"
 
-#define SECOND ((uint32_t)1 << 31) /* set in action.slot if the operation belongs to run[1] rather than run[0] */
+constexpr uint32_t SECOND =
+    (uint32_t)1 << 31; /* set in action.slot if the operation belongs to run[1] rather than run[0] */
 
 /* One of the two slices in progress. */
 struct run {

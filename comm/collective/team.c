@@ -5,7 +5,7 @@
 #include "base/hash.h"
 #include "comm/collective/comm_internal.h"
 
-#define TEAM_IDS 256
+constexpr int TEAM_IDS = 256;
 #define TEAM_ID_BYTES (TEAM_IDS / 8)
 
 int team_rank(const struct team *team)

@@ -150,7 +150,8 @@ void address_tune(int fd, double deadline_s)
 
 double address_round_trip(int fd)
 {
-    enum { MIN_RTT = 37 }; /* the place of tcpi_min_rtt, which Linux has since 4.6 and glibc's struct tcp_info lacks */
+    constexpr int MIN_RTT =
+        37; /* the place of tcpi_min_rtt, which Linux has since 4.6 and glibc's struct tcp_info lacks */
     uint32_t info[MIN_RTT + 1];
     socklen_t bytes = sizeof info;
     const bool known = getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, &bytes) == 0 && bytes == sizeof info;

@@ -18,7 +18,7 @@ enum status blob_create(struct blob **blob, enum control_type type, size_t paylo
 unsigned char *blob_payload(struct blob *blob);
 void blob_release(struct blob *blob); /* drops one reference; accepts NULL */
 
-enum { CONNECTION_QUEUE = 8 }; /* queue capacity; the protocol needs at most four frames per worker */
+constexpr int CONNECTION_QUEUE = 8; /* queue capacity; the protocol needs at most four frames per worker */
 
 struct connection {
     int fd; /* -1: none */

@@ -44,7 +44,7 @@ double control_deadline(double seconds)
 
 int control_missed_beats_most(uint32_t beat_ms)
 {
-    enum { SILENCES = 8 };
+    constexpr int SILENCES = 8;
     return beat_ms * SILENCES >= CONTROL_STALL_MS || beat_ms == 0 ? SILENCES : (int)(CONTROL_STALL_MS / beat_ms) + 1;
 }
 

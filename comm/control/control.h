@@ -59,9 +59,9 @@ enum {
 };
 
 /* Deadlines in seconds. */
-#define CONTROL_DEFAULT_DEADLINE 30.0
-#define CONTROL_SHORTEST_DEADLINE 1e-3
-#define CONTROL_LONGEST_DEADLINE 86400.0
+constexpr double CONTROL_DEFAULT_DEADLINE = 30.0;
+constexpr double CONTROL_SHORTEST_DEADLINE = 1e-3;
+constexpr double CONTROL_LONGEST_DEADLINE = 86400.0;
 
 /* The text of a STOP, with STATUS_REFUSED, after which a worker that has not joined yet connects again.
  * These bytes are part of the protocol. */
@@ -120,7 +120,7 @@ bool control_is_loss(enum status status);
 
 /* Clamp a deadline to the valid range. Values <= 0 select the default. */
 double control_deadline(double seconds);
-enum { CONTROL_STALL_MS = 6000 }; /* the shortest heartbeat timeout; a busy machine can stall this long */
+constexpr int CONTROL_STALL_MS = 6000; /* the shortest heartbeat timeout; a busy machine can stall this long */
 /* Returns the number of consecutive missed heartbeats after which a peer counts as hung. */
 int control_missed_beats_most(uint32_t beat_ms);
 void control_host_name(char name[CONTROL_HOST_BYTES + 1]); /* "localhost" if gethostname() fails */

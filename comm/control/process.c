@@ -20,7 +20,7 @@
 #define SYS_close_range 436
 #endif
 
-#define MOST_DESCRIPTORS (1 << 20) /* the kernel's default for fs.nr_open */
+constexpr int MOST_DESCRIPTORS = 1 << 20; /* the kernel's default for fs.nr_open */
 
 int process_open(pid_t pid)
 {

@@ -20,7 +20,7 @@
 #include "comm/bootstrap/job.h"
 #include "comm/election/site_set.h"
 
-enum { ELECTION_SETTINGS = 5 };
+constexpr int ELECTION_SETTINGS = 5;
 
 /* All sites of a job must have the same value. */
 struct election_setting {

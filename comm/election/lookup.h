@@ -5,7 +5,7 @@
 
 #include "comm/control/address.h"
 
-enum { LOOKUP_ADDRESSES = 4 }; /* Further addresses of a name are ignored. */
+constexpr int LOOKUP_ADDRESSES = 4; /* Further addresses of a name are ignored. */
 
 struct lookup_result {
     int count; /* 0 if the name does not resolve */

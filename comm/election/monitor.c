@@ -17,9 +17,10 @@
 #include "comm/election/lookup.h"
 #include "comm/election/state.h"
 
-#define TICK_S 0.25          /* the longest sleep */
-#define LOOKUP_TICK_S 0.005  /* the shortest one while a name is being resolved */
-#define GAP_PER_SITE_S 0.001 /* between two probes of one address, which limits a site to 1000 probes per second */
+constexpr double TICK_S = 0.25;         /* the longest sleep */
+constexpr double LOOKUP_TICK_S = 0.005; /* the shortest one while a name is being resolved */
+constexpr double GAP_PER_SITE_S =
+    0.001; /* between two probes of one address, which limits a site to 1000 probes per second */
 enum { TARGETS_MOST = (LOOKUP_ADDRESSES + 2) * JOB_SITES_MOST, CALLERS_MOST = 2 * JOB_SITES_MOST };
 
 /* A numeric address that this site probes. */

@@ -10,16 +10,17 @@
 #include "comm/election/clique.h"
 #include "comm/election/message.h"
 
-#define SILENCE_LEAST_S 3.0     /* election_silence_s() is at least this, */
-#define SILENCES_PER_DEADLINE 3 /* and otherwise a third of the deadline */
-#define PROBES_PER_SILENCE 3    /* A site also probes all others whenever its status changes. */
-#define UNREACHED_PROBE_S 1.0   /* A voting site tries an address that does not answer, or a name, this often. */
-#define PARDON_S 3.0            /* A site that finds no quorum for this long drops its suspicions. */
-#define LEADER_GRACE_S 3.0      /* Members learn within this time that their leader has given up. */
-enum { OUTAGES_SUSPECT = 2 };   /* A site that is lost this often between two meetings is suspected. */
-enum { FAILURES_SUSPECT = 2 };  /* After so many failed exchanges without a known cause, a site guesses one. */
-enum { LATE_DEADLINES = 2 };    /* A site that has not left a broken generation after these is suspected. */
-enum { BACK_OFF_MOST = 8 };     /* deadlines between two admissions of a site that keeps failing */
+constexpr double SILENCE_LEAST_S = 3.0;  /* election_silence_s() is at least this, */
+constexpr int SILENCES_PER_DEADLINE = 3; /* and otherwise a third of the deadline */
+constexpr int PROBES_PER_SILENCE = 3;    /* A site also probes all others whenever its status changes. */
+constexpr double UNREACHED_PROBE_S =
+    1.0;                               /* A voting site tries an address that does not answer, or a name, this often. */
+constexpr double PARDON_S = 3.0;       /* A site that finds no quorum for this long drops its suspicions. */
+constexpr double LEADER_GRACE_S = 3.0; /* Members learn within this time that their leader has given up. */
+constexpr int OUTAGES_SUSPECT = 2;     /* A site that is lost this often between two meetings is suspected. */
+constexpr int FAILURES_SUSPECT = 2;    /* After so many failed exchanges without a known cause, a site guesses one. */
+constexpr int LATE_DEADLINES = 2;      /* A site that has not left a broken generation after these is suspected. */
+constexpr int BACK_OFF_MOST = 8;       /* deadlines between two admissions of a site that keeps failing */
 
 /* Why two sites cannot be in one generation. */
 struct broken_link {

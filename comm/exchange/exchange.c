@@ -9,7 +9,7 @@
 
 /* ---- GPU timing ---- */
 
-#define POLL_EVERY_NS 20000U
+constexpr unsigned POLL_EVERY_NS = 20000U;
 
 static enum status record_event(struct device *device, struct timed_event *timed)
 {

@@ -7,7 +7,7 @@
 #include "algos/plan/plan_routes.h"
 #include "comm/collective/comm.h"
 
-enum { MAX_CACHED_PERIOD = 64 }; /* graphs with a longer period get new collectives in each turn */
+constexpr int MAX_CACHED_PERIOD = 64; /* graphs with a longer period get new collectives in each turn */
 
 /* A prepared collective for one bucket. */
 struct exchange_call {

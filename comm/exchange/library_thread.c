@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "base/memory.h"
 
-#define PAUSE_NS 50000000U /* a wait checks its deadline at this interval */
+constexpr unsigned PAUSE_NS = 50000000U; /* a wait checks its deadline at this interval */
 
 struct slot {
     struct library_mean mean;

@@ -15,7 +15,7 @@
 #include "comm/kernels/kernels.h"
 
 enum { WINDOW = 4, LOOKAHEAD = 4 }; /* These affect only the order of independent operations. */
-enum { SMALL_PART = 4 };            /* Less than this part of a full segment is cheaper to copy than to wait for. */
+constexpr int SMALL_PART = 4;       /* Less than this part of a full segment is cheaper to copy than to wait for. */
 
 /* A sent segment, as its receivers decode it, or its bytes if it is encoded in pages. Sends of the same data share it,
  * so a broadcast needs only one copy. */

@@ -6,7 +6,7 @@
 
 #include "algos/method.h"
 
-enum { COPY = 0 }; /* a term count for combine_all(); multiplying by 1 could change the bits of a NaN */
+constexpr int COPY = 0; /* a term count for combine_all(); multiplying by 1 could change the bits of a NaN */
 
 struct terms {
     float factor[MAX_TERMS];

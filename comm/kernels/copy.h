@@ -5,7 +5,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#define COPY_LINE 64 /* bytes per cache line */
+constexpr int COPY_LINE = 64; /* bytes per cache line */
 
 /* Prefetch ahead of a loop over a buffer that another core wrote last, and that the loop reads and then writes. A plain
  * load would fetch the line as shared, and the store would need a second request. */

@@ -6,7 +6,7 @@
 
 #include "base/dtype.h"
 
-#define REAL_DTYPES 2 /* axpy supports only DTYPE_F32 and DTYPE_F64, the first two values of enum dtype */
+constexpr int REAL_DTYPES = 2; /* axpy supports only DTYPE_F32 and DTYPE_F64, the first two values of enum dtype */
 
 typedef void combine_kernel(void *out, const void *a, const void *b, size_t count);
 typedef void average_kernel(void *out, const void *a, const void *b, size_t count, double divisor);

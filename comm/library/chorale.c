@@ -16,8 +16,8 @@
 #include "comm/library/method.h"
 #include "comm/transport/transport.h"
 
-#define MESSAGE_BYTES 1024
-#define KEY_BYTES 64
+constexpr int MESSAGE_BYTES = 1024;
+constexpr int KEY_BYTES = 64;
 
 #define SAME(a, b) ((int)(a) == (int)(b))
 static_assert(SAME(CHORALE_TIMEOUT, STATUS_TIMEOUT) && SAME(CHORALE_INTERRUPTED, STATUS_INTERRUPTED) &&

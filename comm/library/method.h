@@ -8,8 +8,8 @@
 #include "comm/library/program_cache.h"
 #include "sim/clock.h"
 
-enum { AVERAGE_SLICE = 64 << 10 }; /* elements; models are averaged in slices, which saves a copy of each */
-enum { STATE_VERSION = 5 };
+constexpr int AVERAGE_SLICE = 64 << 10; /* elements; models are averaged in slices, which saves a copy of each */
+constexpr int STATE_VERSION = 5;
 
 /* The header of a saved state. method_state.c defines its bytes. */
 struct state_header {

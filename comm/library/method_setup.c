@@ -11,7 +11,7 @@
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 
-enum { WORKERS_MOST = 1024 };
+constexpr int WORKERS_MOST = 1024;
 
 const char *chorale_method_name(size_t index)
 {

@@ -10,7 +10,8 @@
 #include "comm/library/group.h"
 #include "comm/library/method.h"
 
-#define COUNTER_MOST (UINT64_C(1) << 48) /* Methods add to steps and multiply them, which must not overflow. */
+constexpr uint64_t COUNTER_MOST = UINT64_C(1)
+                                  << 48; /* Methods add to steps and multiply them, which must not overflow. */
 
 enum offset {
     AT_CHECKSUM = 0,  /* u64; covers all later bytes */
@@ -162,7 +163,7 @@ static enum status damaged(void)
 
 static enum status read_header(const char *state, size_t bytes, struct state_header *header)
 {
-    enum { VERSION_MOST = 1000 }; /* a larger number is damage */
+    constexpr int VERSION_MOST = 1000; /* a larger number is damage */
     if (bytes < HEADER_BYTES)
         return damaged();
     *header = (struct state_header){.version = get_word(state, AT_VERSION),

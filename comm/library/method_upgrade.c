@@ -17,8 +17,8 @@
 #include "algos/spec_upgrade.h"
 #include "comm/library/method.h"
 
-enum { FIRST_WITH_SITES = 3 }; /* It is also the first version in which the weights can be exact. */
-enum { FIRST_IN_NODE_ORDER = 5 };
+constexpr int FIRST_WITH_SITES = 3; /* It is also the first version in which the weights can be exact. */
+constexpr int FIRST_IN_NODE_ORDER = 5;
 
 static enum spec_origin release_of(uint64_t version)
 {

@@ -14,7 +14,7 @@
 #include "comm/machine/idle.h"
 
 /* A running callback delays the next one by up to this many seconds. Otherwise each slow one would cost a thread. */
-#define CALLBACK_SECONDS 0.05
+constexpr double CALLBACK_SECONDS = 0.05;
 #define NEVER UINT64_MAX
 
 struct chorale_work {

@@ -11,7 +11,7 @@
 #include "comm/library/runner.h"
 
 /* A caller may reduce a long vector and parts of it in turn, so the limit grows with the longest vector. */
-#define STALE_BYTES ((size_t)256 << 20)
+constexpr size_t STALE_BYTES = (size_t)256 << 20;
 enum { STALE_VECTORS = 4, STALE_COUNT = 1024 };
 
 struct residual {

@@ -13,8 +13,8 @@
 #include "algos/plan/spec_shape.h"
 #include "base/file.h"
 
-#define ENTRIES_MOST 128
-#define SCRATCH_MOST ((size_t)512 << 20)
+constexpr int ENTRIES_MOST = 128;
+constexpr size_t SCRATCH_MOST = (size_t)512 << 20;
 
 struct cached {
     TAILQ_ENTRY(cached) link;

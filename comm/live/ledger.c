@@ -9,10 +9,10 @@
 #include "base/hash.h"
 #include "comm/live/ledger_internal.h"
 
-#define LOG_EVERY_S 0.1
-enum { PIECE_BYTES = 1 << 16 };
-enum { MARK_BYTES_PER_WORKER = 4096 }; /* about 25 steps */
-enum { REFERENCE_STEPS = 10 };         /* fewer undisturbed steps are no reference for the throughput */
+constexpr double LOG_EVERY_S = 0.1;
+constexpr int PIECE_BYTES = 1 << 16;
+constexpr int MARK_BYTES_PER_WORKER = 4096; /* about 25 steps */
+constexpr int REFERENCE_STEPS = 10;         /* fewer undisturbed steps are no reference for the throughput */
 
 /* ---- this worker's orders ---- */
 

@@ -111,7 +111,7 @@ struct ledger_change {
     int living; /* after the change */
     bool joins;
 };
-enum { LEDGER_CHANGES = 256 };
+constexpr int LEDGER_CHANGES = 256;
 /* Any thread may call these. The changes are numbered from 0, and only the last LEDGER_CHANGES are known. */
 uint64_t ledger_changes(struct ledger *ledger);
 struct ledger_change ledger_change(struct ledger *ledger, uint64_t number);

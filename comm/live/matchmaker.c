@@ -13,9 +13,9 @@
 #include "base/clock.h"
 #include "comm/live/sender.h"
 
-#define TICK_S 0.1      /* the longest sleep */
-#define BLOCKED_S 0.002 /* the same while a worker's socket is full */
-enum { REPORTS_AT_ONCE = 64 };
+constexpr double TICK_S = 0.1;      /* the longest sleep */
+constexpr double BLOCKED_S = 0.002; /* the same while a worker's socket is full */
+constexpr int REPORTS_AT_ONCE = 64;
 
 struct matchmaker {
     struct matchmaker_request request;

@@ -25,7 +25,7 @@ struct matchmaker_order {
     double pace_s;
 };
 
-enum { MATCHMAKER_NOTE_BYTES = 48 };
+constexpr int MATCHMAKER_NOTE_BYTES = 48;
 
 struct matchmaker_report {
     enum entry_kind kind; /* ENTRY_PASS, or ENTRY_MEETING for both meetings and joins */

@@ -10,7 +10,7 @@
 #include "base/file.h"
 #include "base/hash.h"
 
-enum { PIECE_BYTES = 1 << 16 };
+constexpr int PIECE_BYTES = 1 << 16;
 
 struct meetings_log {
     char *path;

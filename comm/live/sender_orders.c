@@ -5,9 +5,9 @@
 #include "comm/live/sender.h"
 #include "comm/live/star.h"
 
-#define LOG_EVERY_S 0.1
+constexpr double LOG_EVERY_S = 0.1;
 #define NO_MEETING UINT64_MAX
-enum { LOGGED_AT_ONCE = 1024 };
+constexpr int LOGGED_AT_ONCE = 1024;
 
 struct client {
     struct text outbox;

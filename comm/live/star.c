@@ -13,8 +13,8 @@
 #include "comm/control/address.h"
 #include "comm/control/control.h"
 
-enum { STRANGERS = 16 }; /* connections without a hello that may be open, besides those of the workers */
-enum { POLL_MS = 100 };
+constexpr int STRANGERS = 16; /* connections without a hello that may be open, besides those of the workers */
+constexpr int POLL_MS = 100;
 
 /* Both HMACs cover the label and the rank. The label keeps them from being valid on the control channel. */
 #define LABEL "star"

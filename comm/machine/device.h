@@ -24,7 +24,7 @@ struct device_export {
     unsigned char bytes[64];
 };
 
-enum { DEVICE_IDENTITY_BYTES = 16 };
+constexpr int DEVICE_IDENTITY_BYTES = 16;
 
 /* Whether one GPU can read another's memory. It is unknown if the process does not see the other GPU. */
 enum peer_access { PEER_ACCESS_UNKNOWN, PEER_ACCESS_PRESENT, PEER_ACCESS_MISSING };
@@ -37,7 +37,7 @@ struct device_term {
 };
 
 /* The maximum number of terms in one call. */
-#define DEVICE_TERMS 16
+constexpr int DEVICE_TERMS = 16;
 
 struct device_ops {
     const char *name; /* "cuda" */

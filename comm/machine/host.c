@@ -27,7 +27,7 @@
 
 #define SHARED_MEMORY "/dev/shm"
 #define BOOT_ID "/proc/sys/kernel/random/boot_id"
-#define ENVIRONMENT_BYTES (1 << 21) /* the usual ARG_MAX */
+constexpr int ENVIRONMENT_BYTES = 1 << 21; /* the usual ARG_MAX */
 
 static uint64_t mix_link(uint64_t hash, const char *path)
 {

@@ -27,7 +27,7 @@ bool host_process(long pid, struct host_process *process);
 bool host_process_has(long pid, const char *variable);
 
 /* A set of CPUs (hardware threads), indexed as in the kernel. */
-#define HOST_CPUS 1024
+constexpr int HOST_CPUS = 1024;
 struct host_cpus {
     uint64_t word[HOST_CPUS / 64];
 };
@@ -51,13 +51,13 @@ uint64_t host_shared_memory(void); /* free bytes in /dev/shm; 0 if it is missing
 /* Bytes that can be allocated without swapping, within the limits of the container (cgroup v1 and v2); 0: unknown. */
 uint64_t host_memory_available(void);
 
-#define HOST_ADDRESS_BYTES 64 /* enough for any numeric address */
+constexpr int HOST_ADDRESS_BYTES = 64; /* enough for any numeric address */
 
 /* Get an interface's address, preferring IPv4. On STATUS_USAGE the message lists the available interfaces. */
 enum status host_interface_address(const char *interface, char address[HOST_ADDRESS_BYTES]);
 
 /* Find the interface that has this address. Returns false and an empty name if no interface has it. */
-#define HOST_INTERFACE_BYTES 32
+constexpr int HOST_INTERFACE_BYTES = 32;
 bool host_address_interface(const char *address, char interface[HOST_INTERFACE_BYTES]);
 
 /* Get the first active non-loopback interface's address, preferring IPv4. Returns STATUS_UNAVAILABLE if none exists. */

@@ -6,18 +6,18 @@
 
 #include "base/clock.h"
 
-#define US UINT64_C(1000)
-#define MS UINT64_C(1000000)
+constexpr uint64_t US = 1000;
+constexpr uint64_t MS = 1000000;
 
 /* Linux's shortest time slice is 0.7 ms. One slow yield may be an accident, but two within SUSPICION yields show a
  * rival. */
 #define SLOW_YIELD (600 * US)
-#define SUSPICION 16
+constexpr int SUSPICION = 16;
 
 /* Among crowded workers a yield passes through several peers, and each works about as long as this thread does. The
  * thread's own processor time therefore excuses PEERS times as much delay. It saves up at most EXCUSED_MOST. */
 #define SLOW_YIELD_CROWDED (2 * MS)
-#define PEERS 8
+constexpr int PEERS = 8;
 #define EXCUSED_MOST (32 * MS)
 
 /* Each ban is twice as long as the one before, because each new try costs a time slice. */

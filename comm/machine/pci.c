@@ -7,7 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
-enum { PATH_BYTES = 1024 };
+constexpr int PATH_BYTES = 1024;
 
 struct place {
     char link[PATH_BYTES]; /* such as "../../../devices/pci0000:00/0000:00:01.1/0000:01:00.0" */

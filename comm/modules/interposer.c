@@ -31,12 +31,12 @@
 #include "comm/transport/transport.h"
 
 #define HOOK __attribute__((visibility("default")))
-#define STAGGER_NS UINT64_C(200000000) /* rank r waits r times this long before it prints a fatal error */
-#define FORWARD_NS UINT64_C(100000000) /* time for mpiexec to forward the error before MPI_Abort */
-#define PRESENCE_YIELDS 1000
-#define PRESENCE_SLEEP_NS 50000
-#define PRESENCE_NS UINT64_C(10000000000) /* timeout of check_presence() */
-#define PRESENCE_TAG 32767                /* the largest tag that every MPI supports */
+constexpr uint64_t STAGGER_NS = 200000000; /* rank r waits r times this long before it prints a fatal error */
+constexpr uint64_t FORWARD_NS = 100000000; /* time for mpiexec to forward the error before MPI_Abort */
+constexpr int PRESENCE_YIELDS = 1000;
+constexpr int PRESENCE_SLEEP_NS = 50000;
+constexpr uint64_t PRESENCE_NS = 10000000000; /* timeout of check_presence() */
+constexpr int PRESENCE_TAG = 32767;           /* the largest tag that every MPI supports */
 
 enum {
     CALLS_MOST = 64, /* collectives cached per communicator; the oldest is evicted */

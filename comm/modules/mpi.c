@@ -6,7 +6,7 @@
 
 #include "comm/collective/external.h"
 
-#define PIECE ((size_t)1 << 30) /* maximum elements per call, because MPI counts are ints */
+constexpr size_t PIECE = (size_t)1 << 30; /* maximum elements per call, because MPI counts are ints */
 
 static MPI_Comm all_workers = MPI_COMM_NULL;
 static MPI_Comm bootstrap = MPI_COMM_NULL;

@@ -27,7 +27,7 @@ struct setup {
     char error[256]; /* empty on success */
 };
 
-enum { WORKERS_MOST = 512 };
+constexpr int WORKERS_MOST = 512;
 
 static enum status nccl_join(const struct job_manager *job, int gpu)
 {

@@ -13,7 +13,7 @@
 #include "comm/machine/host.h"
 #include "comm/transport/node_internal.h"
 
-#define RESERVED 16 /* table slots reserved for chorale's internal buffers, which must be shared */
+constexpr int RESERVED = 16; /* table slots reserved for chorale's internal buffers, which must be shared */
 
 /* ---- our own arenas ---- */
 

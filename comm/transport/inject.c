@@ -13,7 +13,7 @@
 #include "comm/transport/node_links.h"
 #include "comm/transport/transport.h"
 
-#define SHORT_WAIT_NS 1000
+constexpr int SHORT_WAIT_NS = 1000;
 
 /* Replace a worker's number with its rank. Returns false if the worker is missing. */
 static bool to_rank(const struct job *job, int *worker)

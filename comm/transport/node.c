@@ -18,19 +18,19 @@
 
 /* With up to FEW workers on a node, a receiver polls every sender's ring. With more workers, it polls only the senders
  * that have set their doorbell bit. */
-#define FEW 16
-#define PAYLOAD_OF_FEW ((size_t)64 << 10) /* bytes per payload ring, a power of two */
-#define PAYLOAD_OF_MANY ((size_t)32 << 10)
+constexpr int FEW = 16;
+constexpr size_t PAYLOAD_OF_FEW = (size_t)64 << 10; /* bytes per payload ring, a power of two */
+constexpr size_t PAYLOAD_OF_MANY = (size_t)32 << 10;
 
-#define LINES_AHEAD 4 /* cache lines of payload to prefetch while polling for a message */
+constexpr int LINES_AHEAD = 4; /* cache lines of payload to prefetch while polling for a message */
 
 /* An idle worker first spins, then yields, then sleeps (idle.h). Workers that outnumber cores (CROWDED) do not spin.
  * Crowded workers in different Unix sessions (APART), as under MPICH's mpiexec, also yield less often. The reason is
  * that sched_yield() does not pass the CPU to another session. */
-#define SPINS 40
-#define YIELDS 1000
-#define YIELDS_CROWDED 300
-#define YIELDS_APART 3
+constexpr int SPINS = 40;
+constexpr int YIELDS = 1000;
+constexpr int YIELDS_CROWDED = 300;
+constexpr int YIELDS_APART = 3;
 
 static_assert(sizeof(struct cell) == LINE, "a cell is one cache line");
 static_assert(PAYLOAD_OF_MANY >= 2 * (size_t)NODE_PAYLOAD_BYTES_MOST, "the longest payload always finds room");

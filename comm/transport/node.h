@@ -24,8 +24,8 @@ struct device_export;
 struct idle_limits;
 struct node;
 
-#define NODE_HEADER_BYTES 32
-#define NODE_PAYLOAD_BYTES_MOST 8192
+constexpr int NODE_HEADER_BYTES = 32;
+constexpr int NODE_PAYLOAD_BYTES_MOST = 8192;
 
 /* Identifies a worker's shared-memory block. Workers must exchange these between node_create() and node_attach(). */
 struct node_address {

@@ -9,11 +9,11 @@
 #include "comm/machine/idle.h"
 #include "comm/transport/node.h"
 
-#define PAGE ((size_t)4096)
-#define LINE 64
-#define NODE_CELLS 128  /* cells per ring */
-#define NODE_ARENAS 256 /* arenas per worker */
-#define NODE_WORDS 16   /* 64-bit doorbell words, enough for 1024 neighbours */
+constexpr size_t PAGE = 4096;
+constexpr int LINE = 64;
+constexpr int NODE_CELLS = 128;  /* cells per ring */
+constexpr int NODE_ARENAS = 256; /* arenas per worker */
+constexpr int NODE_WORDS = 16;   /* 64-bit doorbell words, enough for 1024 neighbours */
 
 /* A cell holds one message in one cache line. The sender writes `lap` last, to mark the message as ready. `lap` is 1 on
  * the first pass through the ring, 2 on the second, and so on. */
@@ -95,7 +95,7 @@ struct neighbour {
     struct foreign_arena *arena; /* NODE_ARENAS entries, allocated on first use */
 };
 
-#define NOT_HERE (-1)
+constexpr int NOT_HERE = -1;
 
 struct node {
     struct region region;

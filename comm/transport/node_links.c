@@ -15,8 +15,8 @@
 #include "comm/bootstrap/job.h"
 #include "comm/machine/host.h"
 
-#define BURST_BYTES (256.0 * 1024)
-#define MOST_CREDIT_NS 4e6
+constexpr double BURST_BYTES = 256.0 * 1024;
+constexpr double MOST_CREDIT_NS = 4e6;
 
 struct node_links {
     struct link_clocks *clocks; /* one per node */

@@ -7,12 +7,12 @@
 #include "comm/bootstrap/job.h"
 
 #define TAG ((UINT64_C(1) << TRANSPORT_TAG_BITS) - 3) /* The probe has the two above it. */
-#define FIRST_BURST ((size_t)16 << 10)
-#define MESSAGE_MOST ((size_t)128 << 10)
-#define LONG_ROUND_TRIPS 4
-#define MARGIN 1.25   /* A burst is sized to last this multiple of the least time. */
-#define GROWTH_MOST 4 /* The time of a short burst says little about a long one. */
-#define WAIT_NS 1000000
+constexpr size_t FIRST_BURST = (size_t)16 << 10;
+constexpr size_t MESSAGE_MOST = (size_t)128 << 10;
+constexpr int LONG_ROUND_TRIPS = 4;
+constexpr double MARGIN = 1.25; /* A burst is sized to last this multiple of the least time. */
+constexpr int GROWTH_MOST = 4;  /* The time of a short burst says little about a long one. */
+constexpr int WAIT_NS = 1000000;
 enum { SLOTS = 64, LONG_BURSTS_LEAST = 2, LONG_BURSTS = 3 };
 
 /* One worker's part in a measurement. */

@@ -10,7 +10,7 @@
 
 #include "comm/control/address.h"
 
-#define PROBE_SECONDS 20 /* Some NAT routers forget a connection after a minute. */
+constexpr int PROBE_SECONDS = 20; /* Some NAT routers forget a connection after a minute. */
 
 static bool is_among(const union socket_address *address, const union socket_address *list, int count)
 {

@@ -7,7 +7,7 @@
 #include "comm/transport/node.h"
 #include "comm/transport/transport.h"
 
-#define YIELDS 64 /* idle polls before wait() sleeps */
+constexpr int YIELDS = 64; /* idle polls before wait() sleeps */
 
 static void solo_close(struct transport *transport)
 {

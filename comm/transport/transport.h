@@ -20,11 +20,11 @@
 #include "base/text.h"
 #include "comm/control/rank_names.h"
 
-#define TRANSPORT_ANY (-1)    /* receive from any peer */
-#define TRANSPORT_TAG_BITS 48 /* the width of tags and masks; Slingshot's provider has no more */
-#define TRANSPORT_CURE_MOST 160
+constexpr int TRANSPORT_ANY = -1;      /* receive from any peer */
+constexpr int TRANSPORT_TAG_BITS = 48; /* the width of tags and masks; Slingshot's provider has no more */
+constexpr int TRANSPORT_CURE_MOST = 160;
 /* The space in /dev/shm that the shm provider needs per worker, with a margin. */
-#define TRANSPORT_SHM_BYTES ((uint64_t)18 << 20)
+constexpr uint64_t TRANSPORT_SHM_BYTES = (uint64_t)18 << 20;
 
 /* A pending send or receive. The caller owns this struct and must not move it until progress() returns it as done. */
 struct transfer {

@@ -48,7 +48,7 @@ enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_he
     return STATUS_OK;
 }
 
-enum { TAG_BYTES = 6 };
+constexpr int TAG_BYTES = 6;
 
 void wire_encode_grant(struct wire_grant grant, unsigned char bytes[WIRE_GRANT_BYTES])
 {

@@ -32,23 +32,23 @@ struct wire_header {
     uint64_t sequence; /* segment number, counted separately per peer, direction and `lane` (parallel channel) */
     uint64_t hash;     /* hash of the call's arguments, to detect mismatches */
 };
-#define WIRE_HEADER_BYTES 32
+constexpr int WIRE_HEADER_BYTES = 32;
 
 void wire_encode(const struct wire_header *header, unsigned char bytes[WIRE_HEADER_BYTES]);
 /* Decode the first message in `total` bytes. Returns STATUS_FORMAT if it is truncated or its class is unknown. */
 enum status wire_decode(const unsigned char *bytes, size_t total, struct wire_header *header);
 
-#define WIRE_EPOCHS 4096             /* the most collectives of one team that run at once */
-#define WIRE_TAG_SMALL ((uint64_t)0) /* the tag of all small messages */
+constexpr int WIRE_EPOCHS = 4096;      /* the most collectives of one team that run at once */
+constexpr uint64_t WIRE_TAG_SMALL = 0; /* the tag of all small messages */
 /* Long vectors are processed in slices (slices.h). `sequence >> WIRE_SLICE_SHIFT` is the slice number. */
-#define WIRE_SLICE_SHIFT 40
+constexpr int WIRE_SLICE_SHIFT = 40;
 
 /* The payload of a WIRE_GRANT. Decoding returns STATUS_FORMAT for another length. */
 struct wire_grant {
     uint64_t tag;         /* of 48 bits */
     unsigned connections; /* the sender may choose among this many */
 };
-#define WIRE_GRANT_BYTES 8
+constexpr int WIRE_GRANT_BYTES = 8;
 void wire_encode_grant(struct wire_grant grant, unsigned char bytes[WIRE_GRANT_BYTES]);
 enum status wire_decode_grant(const void *payload, size_t bytes, struct wire_grant *grant);
 

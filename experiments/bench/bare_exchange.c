@@ -29,7 +29,7 @@
 #include <unistd.h>
 
 enum { LINE = 64, SHM_MOST = 8192, CELLS = 8, SIZES_MOST = 64, SPINS = 1 << 14, DEADLINE_S = 30 };
-#define TCP_PIECE ((size_t)1 << 20)
+constexpr size_t TCP_PIECE = (size_t)1 << 20;
 
 /* A short vector shares its cache line with the flag. */
 struct cell {

@@ -15,7 +15,7 @@
 #include "algos/plan/spec_shape.h"
 #include "comm/in_process/joint.h"
 
-enum { PIECE = 1024 };
+constexpr int PIECE = 1024;
 
 static void check(enum status status)
 {

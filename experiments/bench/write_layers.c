@@ -12,7 +12,7 @@
 #include "base/formats/profile.h"
 #include "nn/layer_work.h"
 
-#define FILE_MOST ((size_t)1 << 20)
+constexpr size_t FILE_MOST = (size_t)1 << 20;
 
 /* `text` is the profile without its layers. */
 static enum status add_layers(const char *path, struct text *text)

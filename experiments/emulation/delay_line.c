@@ -20,8 +20,8 @@
 
 #include "base/clock.h"
 
-#define NS_PER_S 1000000000
-#define HELD_BYTES_MOST ((size_t)1 << 30) /* Further frames are dropped. */
+constexpr int NS_PER_S = 1000000000;
+constexpr size_t HELD_BYTES_MOST = (size_t)1 << 30; /* Further frames are dropped. */
 enum { FRAME_BYTES_MOST = 65536 + 256, BATCH = 32 };
 
 struct frame {

@@ -9,8 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { LINE = 16 };       /* floats per cache line */
-enum { AHEAD_ROUND = 8 }; /* calls of ahead_fetch() per call of ahead_turn() */
+constexpr int LINE = 16;       /* floats per cache line */
+constexpr int AHEAD_ROUND = 8; /* calls of ahead_fetch() per call of ahead_turn() */
 
 /* `runs` sequences of `lines` cache lines each, `stride` floats apart. */
 struct lines {

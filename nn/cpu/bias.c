@@ -47,7 +47,7 @@ static void add_sums(const float *restrict gradient, size_t pixels, size_t block
 
 void bias_backward(const struct bias *of, const float *result, float *gradient, float *bias_gradient)
 {
-    enum { BLOCK_MOST = 16 };
+    constexpr int BLOCK_MOST = 16;
     const struct value *value = of->value;
     const size_t pixels = value_pixels(value), block = value->block, blocks = value->channels / block;
 #pragma omp parallel for schedule(static) num_threads(of->threads)

@@ -58,7 +58,7 @@ static void cpu_close(struct backend *backend)
 
 static enum status check_request(const struct backend_request *request)
 {
-    enum { MOST_THREADS = 4096 };
+    constexpr int MOST_THREADS = 4096;
     const struct model *model = request->model;
     if (request->precision != PRECISION_F32)
         return fail(STATUS_REFUSED, "precision %s: the CPU supports only f32", precision_name(request->precision));

@@ -9,11 +9,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { TRANSPOSED = 8 }; /* transpose() works on blocks of this many rows and columns */
+constexpr int TRANSPOSED = 8; /* transpose() works on blocks of this many rows and columns */
 
 /* Each loop iteration processes LANES floats. A per-channel operand, such as the mean, must be an array of LANES floats
  * that repeats the values of its 8 or 16 channels. */
-enum { LANES = 32 };
+constexpr int LANES = 32;
 
 /* The memory ranges that hold one block of 8 or 16 channels for the whole batch. There are `count` ranges that start
  * `stride` floats apart. Each range holds `length` floats, a multiple of 8. */

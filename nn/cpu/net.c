@@ -196,7 +196,7 @@ static enum status make_winograd(struct net *net, const struct node *node, struc
 /* With stride 2 and many channels, Winograd saves less than the transform of its weights costs (measured on Skylake). */
 static bool uses_pointwise(const struct net *net, const struct node *node)
 {
-    enum { MANY = 512 };
+    constexpr int MANY = 512;
     const struct layer *layer = layer_of(net, node);
     const bool wide = layer->kernel == 3 && layer->stride == 2 && layer->in_channels >= MANY;
     return !net->onednn_pointwise && (wide || (layer->kernel == 1 && layer->padding == 0)) &&
@@ -278,7 +278,7 @@ struct carver {
 
 static void *carve(struct carver *carver, size_t count, size_t size)
 {
-    enum { LINE = 64 };
+    constexpr int LINE = 64;
     size_t bytes = 0, start = carver->used;
     if (ckd_mul(&bytes, count, size) || ckd_add(&bytes, bytes, LINE - 1) ||
         ckd_add(&carver->used, carver->used, bytes / LINE * LINE))

@@ -16,7 +16,7 @@ struct onednn {
     char slow[128];                   /* the first layer that got a reference kernel, or "" */
 };
 
-enum { MOST_ARGUMENTS = 4 };
+constexpr int MOST_ARGUMENTS = 4;
 
 /* A oneDNN primitive and its arguments. action_run() binds the arguments to buffers. */
 struct action {

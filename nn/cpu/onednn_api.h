@@ -14,7 +14,7 @@ typedef const dnnl_memory_desc_t *onednn_layout;
 typedef const_dnnl_memory_desc_t onednn_layout;
 #endif
 
-enum { MOST_LAYOUTS = 6 };
+constexpr int MOST_LAYOUTS = 6;
 
 /* Owns memory descriptors. It starts zeroed and must not move. */
 struct onednn_layouts {

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-enum { STRIDE = 2 };
+constexpr int STRIDE = 2;
 
 /* List the input pixels that output pixel (oy, ox) reads, and return their count. Each entry is an offset in floats; -1
  * marks padding. */

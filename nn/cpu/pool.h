@@ -7,7 +7,7 @@
 #include "nn/cpu/kernels.h"
 #include "nn/cpu/value.h"
 
-enum { POOL_TAPS = 9 };
+constexpr int POOL_TAPS = 9;
 
 struct pool {
     const struct kernels *kernels;

@@ -5,7 +5,7 @@
 
 #include "nn/cpu/ahead.h"
 
-enum { PIECE = 8 }; /* divides every block; compilers inline copies and sums of a constant length */
+constexpr int PIECE = 8; /* divides every block; compilers inline copies and sums of a constant length */
 
 /* The range [first, end) of output pixels for which one filter position reads real pixels rather than padding. */
 struct span {

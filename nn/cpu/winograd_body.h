@@ -618,7 +618,7 @@ static size_t panel_inputs(enum scheme scheme)
 }
 
 /* Input channels per iteration of backward-weights, chosen so that their partial sums fit into L2. */
-enum { PART_INPUTS = 64 };
+constexpr int PART_INPUTS = 64;
 
 static size_t part_stride(void)
 {

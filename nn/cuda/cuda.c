@@ -31,7 +31,7 @@
 extern const struct backend_ops backend_cuda;
 
 enum { FORWARD, BACKWARD };                        /* values of cuda_graph_key.number */
-enum { PARTS = 12 };                               /* the most graphs per backward pass, without forward overlap */
+constexpr int PARTS = 12;                          /* the most graphs per backward pass, without forward overlap */
 enum { PROFILE_STEPS = LAYER_TIMES_WARM_UP + 20 }; /* a profile uses the median times of 20 steps */
 
 /* A step's result, in pinned memory. */

@@ -11,11 +11,11 @@
 #include "nn/cuda/dnn_internal.h"
 #include "nn/cuda/runtime.h"
 
-#define DETAIL_BYTES 400    /* maximum length of cuDNN's error detail */
-#define WARM_UPS 3          /* untimed runs before a measurement */
-#define SAMPLES 5           /* samples per measurement; their median is used */
-#define SAMPLE_US 500.0     /* target duration of a sample, in microseconds */
-#define SAMPLE_RUNS_MAX 20U /* maximum number of runs per sample */
+constexpr int DETAIL_BYTES = 400;         /* maximum length of cuDNN's error detail */
+constexpr int WARM_UPS = 3;               /* untimed runs before a measurement */
+constexpr int SAMPLES = 5;                /* samples per measurement; their median is used */
+constexpr double SAMPLE_US = 500.0;       /* target duration of a sample, in microseconds */
+constexpr unsigned SAMPLE_RUNS_MAX = 20U; /* maximum number of runs per sample */
 
 static enum status status_of(cudnnStatus_t code)
 {

@@ -5,8 +5,8 @@
 #include "base/memory.h"
 #include "nn/cuda/dnn_internal.h"
 
-#define CANDIDATES_DEFAULT 8
-#define MIB ((size_t)1 << 20)
+constexpr int CANDIDATES_DEFAULT = 8;
+constexpr size_t MIB = (size_t)1 << 20;
 
 const char *dnn_direction_name(enum dnn_direction direction)
 {

@@ -11,7 +11,7 @@
 
 #include "nn/cuda/dnn_internal.h"
 
-#define ASKED_MAX 64 /* maximum number of configurations requested from the heuristics */
+constexpr int ASKED_MAX = 64; /* maximum number of configurations requested from the heuristics */
 #define NOTES_MAX CUDNN_NUMERICAL_NOTE_TYPE_COUNT
 
 typedef cudnnBackendDescriptor_t descriptor;

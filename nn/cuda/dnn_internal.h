@@ -32,7 +32,7 @@ void dnn_load_compiler(const struct dnn *dnn, const char *name);
 /* Fail with STATUS_UNAVAILABLE if `dnn` was opened without a GPU (dnn_request.planning). */
 enum status dnn_need_device(const struct dnn *dnn, const char *what);
 
-#define PLANS_MAX 16 /* maximum number of candidate engines for one pass of a convolution */
+constexpr int PLANS_MAX = 16; /* maximum number of candidate engines for one pass of a convolution */
 
 /* A candidate engine with its cuDNN execution plan. */
 struct plan {

@@ -34,7 +34,7 @@ ELEMENT float element_float(uint32_t bits)
 
 /* ---- f16 and bf16 conversions, bit-identical to base/half.h ---- */
 
-#define ELEMENT_INFINITY 0x7f800000U
+constexpr unsigned ELEMENT_INFINITY = 0x7f800000U;
 
 ELEMENT uint16_t element_to_bf16(float value)
 {

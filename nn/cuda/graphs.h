@@ -15,7 +15,7 @@
 
 struct cuda_graphs;
 
-enum { CUDA_PARTS_MOST = 36 }; /* the most graphs into which a forward or a backward pass is cut */
+constexpr int CUDA_PARTS_MOST = 36; /* the most graphs into which a forward or a backward pass is cut */
 
 /* The cache key of a graph. `number` selects forward or backward, and [begin, end) is the range of fused layers. */
 struct cuda_graph_key {

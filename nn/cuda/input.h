@@ -11,7 +11,7 @@
 
 struct cuda_input;
 
-enum { CUDA_SLOTS = 2 };                    /* maximum number of steps in flight */
+constexpr int CUDA_SLOTS = 2;               /* maximum number of steps in flight */
 enum { CUDA_INPUT_SLOTS = CUDA_SLOTS + 1 }; /* their batches, and that of the next step */
 
 /* Allocate the input buffers in `region`. Even after a failure, call cuda_input_destroy() before releasing `region`. */

@@ -35,7 +35,7 @@ extern "C" {
 
 typedef struct CUstream_st *cuda_stream; /* cudaStream_t, without the toolkit's headers */
 
-enum { CUDA_BAD_ARGUMENT = 1 };
+constexpr int CUDA_BAD_ARGUMENT = 1;
 
 /* ---- conversions ---- */
 
@@ -255,7 +255,7 @@ size_t cuda_lars_workspace(int tensors);
 
 /* ---- collectives ---- */
 
-enum { CUDA_TERMS_MOST = 16 };
+constexpr int CUDA_TERMS_MOST = 16;
 
 /* dst = ((term[0] op term[1]) op term[2]) ..., element by element. REDUCE_AVG divides the result by `divisor`.
  * Bit-identical to pairwise kernel_reduce() calls (comm/kernels/kernels.h) for every type and operator. The host array `term`

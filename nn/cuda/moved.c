@@ -87,7 +87,7 @@ static void add_node_bytes(const struct cuda_plan *plan, const struct cuda_node 
 
 void cuda_plan_moved(const struct cuda_plan *plan, struct moved *moved)
 {
-    enum { UPDATE_TOUCHES = 5 }; /* gradient, parameter and momentum are read, the last two are written */
+    constexpr int UPDATE_TOUCHES = 5; /* gradient, parameter and momentum are read, the last two are written */
     *moved = (struct moved){.bytes = {[MOVED_UPDATE] = UPDATE_TOUCHES * FLOAT * (uint64_t)plan->model->parameters}};
     for (int k = 0; k < plan->nodes; k++)
         add_node_bytes(plan, &plan->node[k], moved->bytes);

@@ -10,7 +10,7 @@
 static const float epsilon = 1e-5F, momentum = 0.1F; /* batch norm constants, see nn/backend.h and nn/models/model.h */
 
 /* Filter gradients are converted to f32 whenever this many elements have gathered, while they are in the L2 cache. */
-enum { UNPACKED_TOGETHER = 4 << 20 };
+constexpr int UNPACKED_TOGETHER = 4 << 20;
 
 /* The run-time state of a convolution or batch-norm layer. */
 struct work {
@@ -276,7 +276,7 @@ static enum status choose_convolutions(struct cuda_net *net, uint64_t until)
 
 enum status cuda_net_create(const struct cuda_net_request *request, struct cuda_net **net)
 {
-    enum { PIXEL_BYTES = 16 };
+    constexpr int PIXEL_BYTES = 16;
     const uint64_t until = clock_ns() + (uint64_t)(request->patience * 1e9);
     const int unit = PIXEL_BYTES / (int)dtype_size(request->storage);
     const struct cuda_plan_request plan = {.model = request->model,

@@ -22,7 +22,7 @@ enum cuda_node_kind { CUDA_CONV, CUDA_NORM, CUDA_AVERAGE_POOL, CUDA_LINEAR };
 enum { CUDA_SPAN_ALIGNMENT = 256, CUDA_NO_SPAN = -1 };
 
 /* The filter gradient of node k may run beside the backward pass of this many further nodes. Its operands live as long. */
-enum { CUDA_FILTER_LAG = 6 };
+constexpr int CUDA_FILTER_LAG = 6;
 
 struct cuda_span {
     size_t bytes, offset; /* multiples of CUDA_SPAN_ALIGNMENT */

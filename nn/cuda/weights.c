@@ -6,8 +6,8 @@
 #include "nn/cuda/device.h"
 #include "nn/cuda/runtime.h"
 
-enum { VECTOR_BYTES = 16 }; /* alignment that vector loads need */
-enum { COPY_UNIT = 128 };   /* alignment of each tensor's converted copy, in elements */
+constexpr int VECTOR_BYTES = 16; /* alignment that vector loads need */
+constexpr int COPY_UNIT = 128;   /* alignment of each tensor's converted copy, in elements */
 
 struct cuda_weights {
     const struct model *model;

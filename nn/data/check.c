@@ -14,7 +14,7 @@ enum {
     LEAST_SAMPLE = 100,  /* of images that are so large that SAMPLE_PIXELS ends the sample early */
     CONVINCING_BAD = 100 /* so many bad images give their share to within about a tenth */
 };
-#define SAMPLE_PIXELS 256e6
+constexpr double SAMPLE_PIXELS = 256e6;
 
 struct check {
     const struct data *data;

@@ -7,7 +7,7 @@
 
 #include "nn/data/reader.h"
 
-enum { NO_CLASS_NUMBER = -1 };
+constexpr int NO_CLASS_NUMBER = -1;
 
 /* Store the number in each class's name, such as 7 for class7, in `number`, which has one element per class. One class,
  * such as "background", may have NO_CLASS_NUMBER. Returns false unless the numbers tell the classes apart. */

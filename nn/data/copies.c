@@ -14,7 +14,7 @@ enum {
     OF_CLASS = 1024, /* the most images of one class and part */
     CONVINCING_COPIES = 10
 };
-#define TOLERATED_SHARE 0.1
+constexpr double TOLERATED_SHARE = 0.1;
 
 struct hashed {
     uint64_t hash;

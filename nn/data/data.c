@@ -20,7 +20,7 @@
 
 enum { CHANNELS = 3, SUBSTITUTES = 64 };
 /* data_check() sees only a sample. A training that it has admitted stops only for far more undecodable images. */
-enum { RUNNING_LENIENCE = 5 };
+constexpr int RUNNING_LENIENCE = 5;
 
 /* The images of one part that could not be decoded. */
 struct undecodable {
@@ -319,7 +319,7 @@ static uint64_t hash_sample(uint64_t hash, const struct data_set *set, enum part
 
 static enum status hash_part(const struct data_set *set, enum part part, uint64_t *hash)
 {
-    enum { SAMPLES = 64 };
+    constexpr int SAMPLES = 64;
     const size_t count = set->count[part];
     const uint64_t key = rng_key(0, "contents", 0, 0);
     struct bytes bytes = {.data = nullptr};

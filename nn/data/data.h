@@ -30,8 +30,8 @@
 /* The ends of the messages that reject a data set. */
 #define DATA_ACCEPT " (--check-data=no accepts this)"
 #define DATA_REPAIR "replace or remove the files that chorale data inspect --decode lists" DATA_ACCEPT
-#define DATA_MEAN 0.2860F
-#define DATA_DEVIATION 0.3530F
+constexpr float DATA_MEAN = 0.2860F;
+constexpr float DATA_DEVIATION = 0.3530F;
 
 /* Each channel becomes (value / 255 - mean) / deviation, or with 16 bits (value / 65535 - mean) / deviation. */
 struct normalisation {

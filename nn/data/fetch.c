@@ -17,7 +17,7 @@
 
 extern char **environ;
 
-#define LARGEST_FILE ((size_t)64 << 20)
+constexpr size_t LARGEST_FILE = (size_t)64 << 20;
 
 /* The hashes cover the decompressed contents, because mirrors and Debian compress the files anew. */
 static const struct {

@@ -10,7 +10,7 @@
 #define FETCH_URLS                                                                                                     \
     "https://github.com/zalandoresearch/fashion-mnist/raw/master/data/fashion "                                        \
     "http://fashion-mnist.s3-website.eu-central-1.amazonaws.com"
-enum { FETCH_FILES = 4 };
+constexpr int FETCH_FILES = 4;
 
 /* Append $XDG_CACHE_HOME/chorale/fashion-mnist, or the same below $HOME/.cache. STATUS_USAGE: neither is set. */
 enum status fetch_folder(struct text *folder);

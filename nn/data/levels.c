@@ -13,7 +13,7 @@ enum {
     DETAILED_VALUES = 32,  /* An image with so many distinct values shows something. */
     WIDE = DEEP_VALUES / 4 /* The high byte leaves such a range 64 levels. */
 };
-#define MOST_PIXELS 64e6 /* Large images end the sample early. */
+constexpr double MOST_PIXELS = 64e6; /* Large images end the sample early. */
 
 /* The values of one image. */
 struct extent {

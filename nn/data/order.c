@@ -166,7 +166,7 @@ enum status data_sort_by_label(const int32_t *labels, size_t count, int classes,
 /* Each worker has a Polya urn: it draws a class with the weight alpha + (its samples of that class so far). That equals
  * drawing from proportions that follow a Dirichlet distribution. It needs only integers, so all machines agree.
  * Source: Blackwell, MacQueen 1973 (urn); Hsu et al. 2019, Acar et al. 2021 (shares of equal size). */
-#define SAMPLE_WEIGHT ((uint64_t)1 << 20)
+constexpr uint64_t SAMPLE_WEIGHT = (uint64_t)1 << 20;
 
 struct urns {
     size_t workers, classes;

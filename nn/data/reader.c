@@ -18,7 +18,7 @@
 #include "base/file.h"
 #include "nn/data/data.h"
 
-#define LARGEST_NAMES ((size_t)16 << 20)
+constexpr size_t LARGEST_NAMES = (size_t)16 << 20;
 
 const struct reader *const readers[] = {&reader_idx,  &reader_cifar,     &reader_folder, &reader_tar,
                                         &reader_pack, &reader_synthetic, nullptr};
@@ -134,7 +134,7 @@ static enum status check_range(const struct data_set *set, const char *path, enu
 /* Set *empty to the number of classes with no image in `part`. Add a warning that names the first few such classes. */
 static enum status note_empty(struct data_set *set, enum part part, int *empty)
 {
-    enum { NAMED = 3 };
+    constexpr int NAMED = 3;
     bool *used = nullptr;
     struct text which = {};
     *empty = 0;

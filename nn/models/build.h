@@ -26,7 +26,7 @@ struct build {
     enum status status;
 };
 
-#define BUILD_IMAGES (-1) /* the `input` of a layer that reads the images */
+constexpr int BUILD_IMAGES = -1; /* the `input` of a layer that reads the images */
 
 /* Start an empty model. `channels` is the number of image channels, which is 3 except in tests. */
 void build_begin(struct build *build, const char *name, int classes, int image_size, int channels);
@@ -46,7 +46,7 @@ int build_average_pool_to(struct build *build, int input, const char *name, int 
 int build_linear(struct build *build, int input, const char *name, int outputs);
 int build_linear_normal(struct build *build, int input, const char *name, int outputs, double deviation);
 
-enum { RESNET_STAGES = 4 };
+constexpr int RESNET_STAGES = 4;
 struct resnet {
     int blocks[RESNET_STAGES];
     bool bottleneck; /* a block has 1x1, 3x3 and 1x1 convolutions instead of two 3x3 convolutions */

@@ -4,8 +4,8 @@
 #include <string.h>
 
 /* The run pauses just for the comparison if the copies would exceed either limit. */
-#define BYTES_MOST ((uint64_t)512 << 20)
-enum { STEPS_PER_PAUSE = 1000 }; /* One pause in so many steps hardly changes their mean time. */
+constexpr uint64_t BYTES_MOST = (uint64_t)512 << 20;
+constexpr int STEPS_PER_PAUSE = 1000; /* One pause in so many steps hardly changes their mean time. */
 
 struct epoch_copies {
     float *values; /* the copies, one after another */

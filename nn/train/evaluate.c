@@ -77,7 +77,7 @@ static enum status average_arena(const struct trainer *trainer, const char *name
  * batches are split among workers. */
 static double on_grid(double loss)
 {
-    enum { DIGITS = 24 };
+    constexpr int DIGITS = 24;
     return ldexp(nearbyint(ldexp(loss, DIGITS)), -DIGITS);
 }
 

@@ -11,7 +11,7 @@
 #include "comm/control/address.h"
 #include "nn/train/repeat.h"
 
-#define TICK_NS 100000000 /* the longest wait between two calls of check_on() */
+constexpr int TICK_NS = 100000000; /* the longest wait between two calls of check_on() */
 
 struct follower {
     const struct trainer *trainer;

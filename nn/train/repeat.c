@@ -7,8 +7,8 @@
 #include "base/file.h"
 #include "base/hash.h"
 
-#define MOST_LIST_BYTES ((size_t)2000 << 20) /* the simulator's longest list takes about half of this */
-enum { MAX_LAG = 3 };                        /* passes for which a worker may wait inside a meeting */
+constexpr size_t MOST_LIST_BYTES = (size_t)2000 << 20; /* the simulator's longest list takes about half of this */
+constexpr int MAX_LAG = 3;                             /* passes for which a worker may wait inside a meeting */
 
 struct repeat {
     size_t next;     /* index of the first entry that has not been performed */

@@ -14,10 +14,10 @@
 #include "nn/train/weights/weights.h"
 #include "nn/train/worker_state.h"
 
-#define MAX_COUNT ((uint64_t)1 << 60)
+constexpr uint64_t MAX_COUNT = (uint64_t)1 << 60;
 
 /* Earlier checkpoints hold the residuals in the backend's element order. */
-enum { FIRST_WITH_PORTABLE_RESIDUALS = 7 };
+constexpr int FIRST_WITH_PORTABLE_RESIDUALS = 7;
 
 struct resumed {
     struct region memory;

@@ -39,7 +39,7 @@ const char *resume_folder(const struct resumed *resumed);
 enum status resume_bad_header(const struct resumed *resumed, const char *key);
 void resume_close(struct resumed *resumed); /* accepts NULL */
 
-enum { CHECKPOINTS_KEPT = 2 };
+constexpr int CHECKPOINTS_KEPT = 2;
 
 /* Collective. Write a checkpoint after `steps` finished steps, and remove all but the newest CHECKPOINTS_KEPT. A model
  * with NaN or infinity is not written, and ends the run. A write error leaves older checkpoints intact. */

@@ -83,7 +83,7 @@ static enum status write_arena(const struct trainer *trainer, struct saving *sav
     return checkpoint_put(writer, saving->buffer);
 }
 
-enum { MAIN_FILE = -1 };
+constexpr int MAIN_FILE = -1;
 
 /* Write the file of worker `rank`, or MAIN_FILE. Takes ownership of the header. */
 static enum status write_file(const struct trainer *trainer, struct saving *saving, int rank, json_t *header,

@@ -500,7 +500,7 @@ enum status settings_use_device(struct train_settings *settings, const struct de
 
 int settings_loaders(const struct host_cpus *cpus, const struct layout *hosts, int rank, double quota)
 {
-    enum { FEEDING_THREADS = 2 }; /* one enqueues the steps, and one drives the exchanges */
+    constexpr int FEEDING_THREADS = 2; /* one enqueues the steps, and one drives the exchanges */
     int neighbours = 1, sharers = 1;
     for (int r = 0; r < hosts->workers; r++) {
         const bool near = r != rank && hosts->node_of[r] == hosts->node_of[rank];

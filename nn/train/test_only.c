@@ -69,7 +69,7 @@ static void note_missing_test_set(const struct trainer *trainer)
 
 static enum status check_weights(const struct weights *weights)
 {
-    enum { IMAGENET_CLASSES = 1000 };
+    constexpr int IMAGENET_CLASSES = 1000;
     const char *path = text_string(&weights->path);
     if (weights->model->classes == 1)
         return fail(STATUS_REFUSED,

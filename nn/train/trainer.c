@@ -23,7 +23,7 @@
 #include "nn/train/weights/classes.h"
 #include "nn/train/weights/run_model.h"
 
-enum { EMULATED_SAMPLES = 60000 };
+constexpr int EMULATED_SAMPLES = 60000;
 
 static void note(const struct trainer *trainer, const char *line)
 {

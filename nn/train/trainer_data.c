@@ -104,7 +104,7 @@ enum status trainer_open_data(struct trainer *trainer, bool only_tests)
 
 enum status trainer_count_usable(const struct trainer *trainer, bool test, size_t *usable)
 {
-    enum { BLOCK = 256 };
+    constexpr int BLOCK = 256;
     const struct data *data = trainer->data;
     const size_t count = test ? data_test_count(data) : data_train_count(data);
     *usable = count;

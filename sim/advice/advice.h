@@ -30,8 +30,8 @@
 #include "sim/advice/faults.h"
 #include "sim/invent/bound.h"
 
-#define ADVICE_NEAR_IDEAL 0.95 /* from this efficiency on, nothing limits training */
-#define ADVICE_LEAST_GAIN 0.01 /* step times that differ by less than this fraction always tie */
+constexpr double ADVICE_NEAR_IDEAL = 0.95; /* from this efficiency on, nothing limits training */
+constexpr double ADVICE_LEAST_GAIN = 0.01; /* step times that differ by less than this fraction always tie */
 
 enum flow_limit { LIMIT_CONNECTION, LIMIT_ADAPTER, FLOW_LIMITS };
 

@@ -8,7 +8,7 @@
 #include "base/memory.h"
 #include "sim/advice/budgets.h"
 
-#define ROUNDING 1e-9 /* Estimates that differ by less than this fraction are equal. */
+constexpr double ROUNDING = 1e-9; /* Estimates that differ by less than this fraction are equal. */
 
 bool advice_shards_span_nodes(const struct advice_request *request)
 {

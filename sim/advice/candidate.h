@@ -8,10 +8,10 @@
 #include "sim/advice/trust.h"
 #include "sim/sim.h"
 
-#define ADVICE_DDP_BUCKET ((size_t)25 << 20) /* PyTorch's default */
-#define ADVICE_PAGED_WIRE "quantized"        /* stands for the formats with pages */
-#define ADVICE_FOR_PAGES "auto"              /* It knows which schedule rounds least often between nodes. */
-enum { ADVICE_NAME = 1024 };
+constexpr size_t ADVICE_DDP_BUCKET = (size_t)25 << 20; /* PyTorch's default */
+#define ADVICE_PAGED_WIRE "quantized"                  /* stands for the formats with pages */
+#define ADVICE_FOR_PAGES "auto"                        /* It knows which schedule rounds least often between nodes. */
+constexpr int ADVICE_NAME = 1024;
 
 /* The parts of a training that a search must not change. */
 enum keeps { KEEPS_SCHEDULE = 1, KEEPS_BUCKET = 2, KEEPS_OVERLAP = 4 };

@@ -13,9 +13,9 @@
 
 #include "sim/platform/nccl_mpi.h"
 
-#define GPU_S_PER_BYTE 1e-11 /* two reads and a write at 300 GB/s, which is slow for a GPU's memory */
-#define PCIE_3_RATE 12e9     /* bytes per second over 16 lanes */
-#define ROUNDING 1e-9
+constexpr double GPU_S_PER_BYTE = 1e-11; /* two reads and a write at 300 GB/s, which is slow for a GPU's memory */
+constexpr double PCIE_3_RATE = 12e9;     /* bytes per second over 16 lanes */
+constexpr double ROUNDING = 1e-9;
 
 const char *const cost_names[] = {"bandwidth", "latency", "reduction", "intra", "lateness", "nothing"};
 

@@ -29,7 +29,7 @@ enum staging {
 };
 #define STAGING_NAMES "none|vector|segments"
 const char *staging_name(enum staging staging);
-#define GPU_MESSAGE_S 7e-6 /* the host's estimated time for one send or receive of a GPU (docs/gpu.md) */
+constexpr double GPU_MESSAGE_S = 7e-6; /* the host's estimated time for one send or receive of a GPU (docs/gpu.md) */
 
 struct host_costs {
     double message_s; /* for one send or receive */

@@ -15,13 +15,14 @@
 #include "sim/training.h"
 #include "sim/work.h"
 
-enum { BUCKETS_TRIED = 1200 }; /* A bucket size is left out if it cuts the model into more buckets. */
+constexpr int BUCKETS_TRIED = 1200; /* A bucket size is left out if it cuts the model into more buckets. */
 /* Each bucket costs a GPU launches and copies, which are not simulated. With smaller buckets they outweigh the gain:
  * buckets of 1 MiB lose 4 % in PyTorch's own benchmark of DDP. */
-enum { GPU_BUCKET_LEAST = 4 << 20 };
-enum { PROBE = 1 << 20 };      /* Closed forms are linear in the size, so they are taken for this many floats. */
-enum { ROUTED_WORKERS = 128 }; /* Only the messages of so many workers are followed along their routes. */
-#define ROUNDS_WORK 0.25 /* A segment costs the fast engine this share of the work that it costs the event engine. */
+constexpr int GPU_BUCKET_LEAST = 4 << 20;
+constexpr int PROBE = 1 << 20;      /* Closed forms are linear in the size, so they are taken for this many floats. */
+constexpr int ROUTED_WORKERS = 128; /* Only the messages of so many workers are followed along their routes. */
+constexpr double ROUNDS_WORK =
+    0.25; /* A segment costs the fast engine this share of the work that it costs the event engine. */
 static const size_t bucket_sizes[] = {4 << 20,   25 << 20,  10 << 20,  1 << 20,
                                       100 << 20, 400 << 20, 256 << 10, BUCKET_WHOLE};
 /* With forward overlap, the first layers' bucket stays exposed, so large ones lose. */

@@ -5,7 +5,7 @@
 #include "sim/advice/faults.h"
 #include "sim/platform/nccl_mpi.h"
 
-#define MEBIBYTE 0x1p20
+constexpr double MEBIBYTE = 0x1p20;
 
 static void add_rate(double bytes_per_s, struct text *text)
 {

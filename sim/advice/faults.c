@@ -8,10 +8,10 @@
 
 /* Below this share of the nominal rate, a bandwidth falls short. Of the logs in docs/results/simulator.md that go up to
  * 1 GiB, the slowest reaches 64 %. */
-#define HEALTHY_SHARE 0.6
+constexpr double HEALTHY_SHARE = 0.6;
 /* Without GPUDirect RDMA, a bandwidth already falls short below this share of what a healthy network reaches. */
-#define STAGED_SHARE 0.9
-#define SIZE_MATTERS 0x1p18 /* bytes; a fall at smaller sizes is noise, or too short to slow a training */
+constexpr double STAGED_SHARE = 0.9;
+constexpr double SIZE_MATTERS = 0x1p18; /* bytes; a fall at smaller sizes is noise, or too short to slow a training */
 
 const char *const fault_names[] = {
     [FAULT_SHORTFALL] = "shortfall", [FAULT_FALL] = "fall", [FAULT_SLOW_HOSTS] = "slow-hosts"};

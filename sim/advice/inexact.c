@@ -9,7 +9,7 @@
 #include "sim/advice/stages.h"
 #include "sim/platform/nccl_mpi.h"
 
-enum { MEBIBYTE = 1 << 20 };
+constexpr int MEBIBYTE = 1 << 20;
 
 struct method_choice {
     const char *spec; /* with `has_inner`, the text that precedes the option inner= */

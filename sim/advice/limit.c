@@ -7,7 +7,7 @@
 #include "sim/advice/stages.h"
 #include "sim/invent/invent.h"
 
-#define INVENTED 1.1 /* An invented schedule takes about this multiple of the bound. */
+constexpr double INVENTED = 1.1; /* An invented schedule takes about this multiple of the bound. */
 
 static double backward_s_of(const struct advice_request *request)
 {

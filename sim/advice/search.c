@@ -13,7 +13,7 @@
 #include "sim/platform/nccl_mpi.h"
 #include "sim/work.h"
 
-#define CLEAR_LEAD 0.95 /* An estimate below this multiple of the best step time is clearly ahead. */
+constexpr double CLEAR_LEAD = 0.95; /* An estimate below this multiple of the best step time is clearly ahead. */
 
 enum pass { PASS_ALGORITHMS, PASS_BUCKETS };
 

@@ -6,7 +6,7 @@
 
 #include "sim/advice/advice.h"
 
-#define MODEL_ERROR 0.07 /* The ratio of two schedules' times on the same links has this relative error. */
+constexpr double MODEL_ERROR = 0.07; /* The ratio of two schedules' times on the same links has this relative error. */
 
 /* ---- search.c ---- */
 

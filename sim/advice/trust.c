@@ -6,15 +6,15 @@
 
 #include "sim/platform/nccl_mpi.h"
 
-#define ERROR_WITHIN 0.1
-#define ERROR_BEYOND 0.2
-#define ERROR_FAR_BEYOND 0.3 /* on more than FAR times the measured nodes */
-#define ERROR_UNFITTED 0.5
-#define ERROR_MPI 0.4    /* on other numbers of nodes; from fewer than 4, it is ERROR_UNFITTED */
-#define TAIL 5           /* the usual ratio of the 95th percentile to the median */
-#define SIZE_FLAT 0x1p16 /* bytes; up to here, a library's time is mostly latency */
-enum { FAR = 16 };
-enum { GAP = 16 }; /* the largest factor between two sizes that covers those between them */
+constexpr double ERROR_WITHIN = 0.1;
+constexpr double ERROR_BEYOND = 0.2;
+constexpr double ERROR_FAR_BEYOND = 0.3; /* on more than FAR times the measured nodes */
+constexpr double ERROR_UNFITTED = 0.5;
+constexpr double ERROR_MPI = 0.4;    /* on other numbers of nodes; from fewer than 4, it is ERROR_UNFITTED */
+constexpr int TAIL = 5;              /* the usual ratio of the 95th percentile to the median */
+constexpr double SIZE_FLAT = 0x1p16; /* bytes; up to here, a library's time is mostly latency */
+constexpr int FAR = 16;
+constexpr int GAP = 16; /* the largest factor between two sizes that covers those between them */
 
 const char *const trust_basis_names[] = {
     [TRUST_FITTED] = "fitted", [TRUST_DERIVED] = "derived", [TRUST_DATA_SHEET] = "data sheet"};

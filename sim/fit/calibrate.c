@@ -8,11 +8,11 @@
 #include "base/memory.h"
 #include "sim/fit/equations.h"
 
-#define PARAMETERS 3 /* alpha, beta, gamma */
-#define LINEAR_TOLERANCE 1e-9
-#define LEAST_SPREAD 16 /* the largest measured vector must be at least this many times the smallest */
+constexpr int PARAMETERS = 3; /* alpha, beta, gamma */
+constexpr double LINEAR_TOLERANCE = 1e-9;
+constexpr int LEAST_SPREAD = 16; /* the largest measured vector must be at least this many times the smallest */
 /* For a reliable fit, latency and per-byte cost must each explain this fraction of at least one measured time. */
-#define LEAST_PART 0.25
+constexpr double LEAST_PART = 0.25;
 
 struct system {
     struct figures *shares; /* one equation for each usable row */

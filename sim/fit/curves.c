@@ -8,7 +8,7 @@
 
 #include "sim/platform/nccl_mpi.h"
 
-#define ROUNDING 1e-9 /* A smaller relative error counts as none. */
+constexpr double ROUNDING = 1e-9; /* A smaller relative error counts as none. */
 
 /* ---- the order of the rows ---- */
 

@@ -5,7 +5,7 @@
 
 #include "sim/platform/nccl_mpi.h"
 
-#define LEAST_BANDWIDTH 1.0 /* bytes per second; a platform file cannot hold a lower one */
+constexpr double LEAST_BANDWIDTH = 1.0; /* bytes per second; a platform file cannot hold a lower one */
 
 /* ---- the curves to derive from ---- */
 

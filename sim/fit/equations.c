@@ -4,13 +4,13 @@
 #include <math.h>
 
 enum { REWEIGHTINGS = 40, DESCENTS = 300, UNGUIDED_REWEIGHTINGS = 60, UNGUIDED_DESCENTS = 100000 };
-#define LEAST_ERROR 1e-2 /* This floor keeps the weight of an exact row finite. */
-#define LEAST_RATIO 1e-3
-#define ALIKE 0.05      /* This weight pulls neighbouring slopes together. */
-#define STAYS 1e-3      /* This weight pulls a figure towards its guess. */
-#define SMALL 0.05      /* In relative differences, a figure counts as at least this fraction of its guess. */
-#define CONVERGED 1e-14 /* The descent ends when it changes the fitted times by less than this fraction. */
-#define NOISE 1e-9      /* A figure that explains less than this fraction of the times is a rounding error. */
+constexpr double LEAST_ERROR = 1e-2; /* This floor keeps the weight of an exact row finite. */
+constexpr double LEAST_RATIO = 1e-3;
+constexpr double ALIKE = 0.05; /* This weight pulls neighbouring slopes together. */
+constexpr double STAYS = 1e-3; /* This weight pulls a figure towards its guess. */
+constexpr double SMALL = 0.05; /* In relative differences, a figure counts as at least this fraction of its guess. */
+constexpr double CONVERGED = 1e-14; /* The descent ends when it changes the fitted times by less than this fraction. */
+constexpr double NOISE = 1e-9; /* A figure that explains less than this fraction of the times is a rounding error. */
 
 /* The normal equations a x = b. */
 struct normal {

@@ -8,7 +8,7 @@
 
 #include <stddef.h>
 
-enum { SLOPES = 7 }; /* A link has a time per byte, or slope, for each of its pieces and for all further bytes. */
+constexpr int SLOPES = 7; /* A link has a time per byte, or slope, for each of its pieces and for all further bytes. */
 /* A link's latency is followed by its slopes. FIGURE_FAR is the latency that a far message adds. */
 enum figure {
     FIGURE_INTRA = 0,

@@ -9,7 +9,8 @@
 #include "sim/fit/refusals.h"
 #include "sim/platform/nccl_mpi.h"
 
-#define SLOW_SHARE 0.8 /* Hosts are slow below this share of the best bandwidth, as with one of four ports down. */
+constexpr double SLOW_SHARE =
+    0.8; /* Hosts are slow below this share of the best bandwidth, as with one of four ports down. */
 enum {
     RATE_SIZES = 3, /* They must be slow at so many of the largest sizes, as far as these show the rate. */
     SETS_SHOWN = 5,

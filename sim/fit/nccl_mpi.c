@@ -13,7 +13,8 @@
 #include "sim/fit/refusals.h"
 #include "sim/platform/nccl_mpi.h"
 
-#define POOR_ERROR 0.5 /* With a higher median error, logs of different node counts predict each other badly. */
+constexpr double POOR_ERROR =
+    0.5; /* With a higher median error, logs of different node counts predict each other badly. */
 
 /* All rows in this file are in the order of curves_sort_rows(). */
 struct rows {

@@ -3,8 +3,8 @@
 
 #include <math.h>
 
-#define FAR_APART 10.0  /* The public logs in docs/results/simulator.md have spikes of up to 7 times. */
-#define IMPOSSIBLE 1e13 /* These 10 TB/s are several times the rate of any link between GPUs. */
+constexpr double FAR_APART = 10.0;  /* The public logs in docs/results/simulator.md have spikes of up to 7 times. */
+constexpr double IMPOSSIBLE = 1e13; /* These 10 TB/s are several times the rate of any link between GPUs. */
 #define MISREAD "check the unit, whether a point marks thousands, and whether runs are mixed; or pass --force"
 
 static double time_ratio(const struct measurement *row, const struct measurement *other)

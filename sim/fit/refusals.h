@@ -8,8 +8,8 @@
 
 #include "sim/logs/measurements.h"
 
-#define TIMES_APART 1.5   /* Two times that differ by more than this factor disagree. */
-enum { SIZES_APART = 3 }; /* Fewer sizes that disagree can be spikes. */
+constexpr double TIMES_APART = 1.5; /* Two times that differ by more than this factor disagree. */
+constexpr int SIZES_APART = 3;      /* Fewer sizes that disagree can be spikes. */
 
 /* How the rows of equal sizes differ. */
 struct repeats {

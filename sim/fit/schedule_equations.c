@@ -7,9 +7,9 @@
 
 #include "sim/fit/schedule_fit.h"
 
-#define STEP_FLOOR 0.05 /* A parameter below this share of its guess is raised as if it had that size. */
+constexpr double STEP_FLOOR = 0.05; /* A parameter below this share of its guess is raised as if it had that size. */
 
-enum { EXTRA_THREADS_MOST = 15 }; /* These work beside the calling thread. */
+constexpr int EXTRA_THREADS_MOST = 15; /* These work beside the calling thread. */
 
 enum action { SIMULATE, LINEARISE };
 

@@ -6,10 +6,13 @@
 
 #include "sim/fit/schedule_fit.h"
 
-#define CACHE_BYTES 24e6 /* This cache size was chosen on Leonardo's times, which jump between 8 and 32 MiB. */
-#define SENT_PER_BYTE 2  /* In an allreduce, a worker sends about twice its vector. */
-#define INTRA_GUESS 0.25 /* If no row of one node is faster, the link within nodes starts at this share of the costs. */
-#define MINOR_GUESS 0.125 /* The costs per byte of reducing, staging and fanning out start at this share of a slope. */
+constexpr double CACHE_BYTES =
+    24e6;                        /* This cache size was chosen on Leonardo's times, which jump between 8 and 32 MiB. */
+constexpr int SENT_PER_BYTE = 2; /* In an allreduce, a worker sends about twice its vector. */
+constexpr double INTRA_GUESS =
+    0.25; /* If no row of one node is faster, the link within nodes starts at this share of the costs. */
+constexpr double MINOR_GUESS =
+    0.125; /* The costs per byte of reducing, staging and fanning out start at this share of a slope. */
 
 /* These are the places of a link's parameters, counted from FIGURE_INTRA or FIGURE_INTER. */
 enum { LINK_LATENCY = 0, LINK_FIRST_SLOPE = 1 };

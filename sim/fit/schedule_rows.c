@@ -12,13 +12,15 @@
 #include "sim/fit/schedule_fit.h"
 #include "sim/work.h"
 
-#define BALANCED 1.1          /* In a balanced schedule, no worker sends more than this multiple of another's bytes. */
-#define COARSE_TOLERANCE 1e-3 /* This is the tolerance of a fit that is so costly that it needs coarse segments. */
+constexpr double BALANCED =
+    1.1; /* In a balanced schedule, no worker sends more than this multiple of another's bytes. */
+constexpr double COARSE_TOLERANCE =
+    1e-3; /* This is the tolerance of a fit that is so costly that it needs coarse segments. */
 
 /* Critical paths are found with longer segments, until a row has at most so many, in all or for each message. */
 enum { COARSE_SEGMENTS = 512, COARSE_SEGMENTS_PER_MESSAGE = 4 };
 /* The simulator's limits are checked for this multiple of the vector, which leaves room to pad it to equal chunks. */
-enum { HEADROOM = 2 };
+constexpr int HEADROOM = 2;
 
 static int workers_per_node(int workers, int nodes)
 {

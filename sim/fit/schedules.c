@@ -14,9 +14,11 @@
 #include "sim/fit/schedule_fit.h"
 #include "sim/platform/nccl_mpi.h"
 
-#define FIRST_STEP 0.05 /* A parameter is first raised by this fraction, to find how much it adds to a time. */
-#define BETTER 0.98     /* A fit counts as better only if its loss is below this multiple of the best loss so far. */
-#define EXACT 1e-3      /* The fit ends when its mean error falls below this value. */
+constexpr double FIRST_STEP =
+    0.05; /* A parameter is first raised by this fraction, to find how much it adds to a time. */
+constexpr double BETTER =
+    0.98; /* A fit counts as better only if its loss is below this multiple of the best loss so far. */
+constexpr double EXACT = 1e-3; /* The fit ends when its mean error falls below this value. */
 
 enum {
     ITERATIONS_MOST = 6,

@@ -24,7 +24,7 @@ enum status schedules_predict(const struct sim_request *network, const char *spe
 
 /* Schedules are timed as a training runs them, with so many equal buckets in flight. The time of a single allreduce does
  * not show how much of its delay other buckets can fill. */
-enum { TIMED_BUCKETS = 8 };
+constexpr int TIMED_BUCKETS = 8;
 static inline size_t schedules_bucket_count(size_t bytes)
 {
     return bytes / sizeof(float) / TIMED_BUCKETS;

@@ -4,7 +4,7 @@
 #include <math.h>
 #include <stdcountof.h>
 
-enum { NOBODY = 0 };
+constexpr int NOBODY = 0;
 
 /* For each resource and cut: the last group that has counted it, plus 1, or NOBODY. */
 struct counted {

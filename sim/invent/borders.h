@@ -7,7 +7,7 @@
 #include "base/memory.h"
 #include "sim/route.h"
 
-enum { DISTANCES_MOST = 128 }; /* groups */
+constexpr int DISTANCES_MOST = 128; /* groups */
 
 enum grouping { BY_SITE, BY_NODE };
 enum direction { LEAVING, ENTERING };

@@ -19,8 +19,8 @@
 #include "sim/invent/borders.h"
 #include "sim/invent/partition.h"
 
-#define ROUNDING (1 - 1e-9)     /* A schedule that meets the bound must not seem to beat it. */
-enum { SHORT_SEGMENT = 65536 }; /* elements; a longer segment has no fewer bytes per element than an endless one */
+constexpr double ROUNDING = 1 - 1e-9; /* A schedule that meets the bound must not seem to beat it. */
+constexpr int SHORT_SEGMENT = 65536; /* elements; a longer segment has no fewer bytes per element than an endless one */
 
 static const char *const links_of_one[CUTS] = {"the interface", "the far link", "the pair links"};
 static const char *const links_of_all[CUTS] = {"the interfaces", "the far links", "the pair links"};

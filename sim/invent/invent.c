@@ -16,13 +16,14 @@
 #include "sim/invent/pack.h"
 #include "sim/route.h"
 
-#define MESSAGE_S 1e-6    /* A gain must survive this cost of each send and each receive. */
-#define HOPELESS 1.25     /* A schedule is not simulated if one link is busy for this multiple of the best time. */
-#define EVENTS_TUNING 1e8 /* the budget for other segment sizes, divided by the workers */
-#define EVENTS_CHEAP 5e4  /* Up to this cost, every spec is tried with every segment size. */
-#define PRICE_SCALE 0.03  /* of the time that seems within reach */
-#define RESCALING 0.5     /* Trees are packed again if their own time lowers the scale by this factor. */
-#define NOISE 1.02        /* Times rise and fall by this factor from one chunk count to the next. */
+constexpr double MESSAGE_S = 1e-6; /* A gain must survive this cost of each send and each receive. */
+constexpr double HOPELESS =
+    1.25; /* A schedule is not simulated if one link is busy for this multiple of the best time. */
+constexpr double EVENTS_TUNING = 1e8; /* the budget for other segment sizes, divided by the workers */
+constexpr double EVENTS_CHEAP = 5e4;  /* Up to this cost, every spec is tried with every segment size. */
+constexpr double PRICE_SCALE = 0.03;  /* of the time that seems within reach */
+constexpr double RESCALING = 0.5;     /* Trees are packed again if their own time lowers the scale by this factor. */
+constexpr double NOISE = 1.02;        /* Times rise and fall by this factor from one chunk count to the next. */
 enum { SPECS_MOST = 128, KNOWN_SPEC_BYTES = 96, COMMON_SEGMENTS = 3, USUAL_CHUNKS = 64, MEASURED_CHUNKS_MOST = 256 };
 enum { CHUNKS_PER_WORKER = 256, CHUNK_BYTES = 4096, MESSAGES_MOST = 1 << 17 };
 

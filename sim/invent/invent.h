@@ -6,10 +6,10 @@
 
 #include "sim/invent/bound.h"
 
-#define INVENT_WORKERS_MOST 128
-#define INVENT_BYTES_MOST ((size_t)64 << 30) /* the vectors of all workers together */
-#define INVENT_ERROR 0.07                    /* the relative error in the ratio of two schedules' times */
-enum { INVENT_CHUNKS_MOST = 4096 };
+constexpr int INVENT_WORKERS_MOST = 128;
+constexpr size_t INVENT_BYTES_MOST = (size_t)64 << 30; /* the vectors of all workers together */
+constexpr double INVENT_ERROR = 0.07;                  /* the relative error in the ratio of two schedules' times */
+constexpr int INVENT_CHUNKS_MOST = 4096;
 enum { INVENT_KNOWN = 3, INVENT_SHAPES = 4, INVENT_SPEC_BYTES = 4608 };
 
 struct invent_request {

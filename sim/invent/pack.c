@@ -9,10 +9,10 @@
 #include "base/event_queue.h"
 #include "sim/route.h"
 
-#define TICK_S 1e-12     /* Times are whole ticks, so that equal sums are equal in any order. */
-#define EXPONENT_MOST 30 /* keeps prices finite */
-#define LEAD 2.0         /* so many chunks per worker enter early */
-#define BACKOFF 4        /* so many waiting messages try again whenever a link becomes free; the others try later */
+constexpr double TICK_S = 1e-12;  /* Times are whole ticks, so that equal sums are equal in any order. */
+constexpr int EXPONENT_MOST = 30; /* keeps prices finite */
+constexpr double LEAD = 2.0;      /* so many chunks per worker enter early */
+constexpr int BACKOFF = 4; /* so many waiting messages try again whenever a link becomes free; the others try later */
 enum { ROOT = -1, OUTSIDE = -2 };
 
 /* The cost of one chunk from one worker to another. Its uses are the route's hops, and then the two processors. */

@@ -4,8 +4,8 @@
 #include <math.h>
 
 /* Trying all moves of one place takes places^4 steps, and each of the groupings does that several times. */
-enum { MOVED_PLACES_MOST = 16 };
-#define LEAST_RISE (1 + 1e-9) /* A smaller one is rounding. */
+constexpr int MOVED_PLACES_MOST = 16;
+constexpr double LEAST_RISE = 1 + 1e-9; /* A smaller one is rounding. */
 
 /* The messages that cross between groups are counted once each: at the sender's port, or else at the receiver's port,
  * or else on their pair's link. Any such choice gives a rate that they cannot exceed together. */

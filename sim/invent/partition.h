@@ -8,7 +8,7 @@
 #ifndef CHORALE_SIM_INVENT_PARTITION_H
 #define CHORALE_SIM_INVENT_PARTITION_H
 
-enum { PLACES_MOST = 128 };
+constexpr int PLACES_MOST = 128;
 
 /* Sites or nodes. Rates are bytes per second, and may be infinite. */
 struct places {

@@ -11,9 +11,9 @@
 #include "sim/logs/readers.h"
 #include "sim/logs/time_headings.h"
 
-#define BYTES_MOST 0x1p46
-#define SECONDS_LEAST 1e-9
-#define SECONDS_MOST 1e6
+constexpr double BYTES_MOST = 0x1p46;
+constexpr double SECONDS_LEAST = 1e-9;
+constexpr double SECONDS_MOST = 1e6;
 
 const char *const measured_libraries[MEASURED_LIBRARIES] = {"nccl",
                                                             "mpi",

@@ -7,7 +7,7 @@
 #define VARIABLE "NCCL_ALGO"
 #define DEFAULT_LIBRARY "nccl"
 
-enum { VALUE_SIZE = 24 }; /* This holds the longest value that we know, "allreduce:collnetdirect". */
+constexpr int VALUE_SIZE = 24; /* This holds the longest value that we know, "allreduce:collnetdirect". */
 
 struct nccl_algo nccl_algo_default(void)
 {

@@ -18,15 +18,16 @@
 #include "sim/logs/nccl_ranks.h"
 #include "sim/logs/readers.h"
 
-#define ROUNDING 0.0051       /* This is the rounding error of a bandwidth with two decimals, in GB/s. */
-#define COARSE_ROUNDING 0.051 /* This is the error with one decimal. */
-#define COARSE_FROM 500       /* From this algbw on, a bandwidth can be printed with one decimal only. */
-#define ALGBW_TOLERANCE 0.02  /* A time is rounded too, so size / time may miss algbw by this fraction. */
-#define RATIO_LIMIT 2         /* busbw / algbw approaches this value as the workers grow. */
-#define WORKERS_SLACK 1e-9    /* This keeps an error of floating point from excluding a whole number of workers. */
-#define MS_TO_US 1000
-#define US_TO_S 1e-6
-#define BYTES_PER_US_TO_GB_S 1e-3
+constexpr double ROUNDING = 0.0051;       /* This is the rounding error of a bandwidth with two decimals, in GB/s. */
+constexpr double COARSE_ROUNDING = 0.051; /* This is the error with one decimal. */
+constexpr int COARSE_FROM = 500;          /* From this algbw on, a bandwidth can be printed with one decimal only. */
+constexpr double ALGBW_TOLERANCE = 0.02;  /* A time is rounded too, so size / time may miss algbw by this fraction. */
+constexpr int RATIO_LIMIT = 2;            /* busbw / algbw approaches this value as the workers grow. */
+constexpr double WORKERS_SLACK =
+    1e-9; /* This keeps an error of floating point from excluding a whole number of workers. */
+constexpr int MS_TO_US = 1000;
+constexpr double US_TO_S = 1e-6;
+constexpr double BYTES_PER_US_TO_GB_S = 1e-3;
 
 /* These are the columns of a row's first part. A column for the root may follow them. */
 enum { COLUMN_SIZE, COLUMN_COUNT, COLUMN_TYPE, COLUMN_OP, LEADING_COLUMNS };

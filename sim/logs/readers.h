@@ -5,7 +5,7 @@
 #include "base/formats/json.h"
 #include "sim/logs/measurements.h"
 
-enum { LOG_WORDS = 48 };
+constexpr int LOG_WORDS = 48;
 
 /* One line of a log, without the labels that launchers add. Start with {.next = text}, and release `storage`. */
 struct log_line {
@@ -33,7 +33,7 @@ enum status measurements_add(struct measurements *list, const char *allreduce, d
 enum status measurements_skip(struct measurements *list, enum skip reason, size_t rows); /* always STATUS_OK */
 enum status measurements_failed(struct measurements *list); /* reports a failed check at list->at */
 
-#define ALGBW_LEAST 0.1 /* GB/s; with two decimals, a smaller bandwidth is too coarse to give the time */
+constexpr double ALGBW_LEAST = 0.1; /* GB/s; with two decimals, a smaller bandwidth is too coarse to give the time */
 
 void nccl_json_as_log(const char *text, struct text *log);
 enum status read_nccl_tests(struct log_line *line, struct measurements *list);

@@ -12,7 +12,7 @@
 #include "sim/logs/readers.h"
 #include "sim/logs/time_headings.h"
 
-#define SURELY_BYTES 0x1p24 /* As KiB, this size would be 16 GiB. */
+constexpr double SURELY_BYTES = 0x1p24; /* As KiB, this size would be 16 GiB. */
 
 /* Some columns may name a benchmark, as in "osu_allgather". In the others, only the name of a collective counts. */
 static bool is_other_collective(const json_t *row)

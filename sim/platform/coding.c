@@ -8,8 +8,8 @@
 
 #include "base/names.h"
 
-static constexpr double SLOWEST = 1.0; /* seconds per byte */
-static constexpr double NS = 1e-9;
+constexpr double SLOWEST = 1.0; /* seconds per byte */
+constexpr double NS = 1e-9;
 
 /* Measured by chorale calibrate, with each format's default options, on an AMD EPYC (Zen 3) with AVX2. Each value is the
  * median of the rows in experiments/recorded/coding-costs.csv. */
@@ -19,7 +19,7 @@ static const struct coding bundled[] = {
     {"random-k", {0.3 * NS, 0.08 * NS, 0.6 * NS}}, {"sign", {0.4 * NS, 0.25 * NS, 1.2 * NS}},
     {"mxfp4", {0.5 * NS, 0.18 * NS, 0.7 * NS}},    {"quantized", {0.36 * NS, 0.2 * NS, 0.6 * NS}},
 };
-static constexpr size_t BUNDLED = countof(bundled);
+constexpr size_t BUNDLED = countof(bundled);
 
 static const struct coding *find(const struct coding *table, size_t count, const char *format)
 {

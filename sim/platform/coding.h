@@ -15,7 +15,7 @@ struct coding_costs {
     double round_s_per_byte;
 };
 
-enum { CODINGS_MOST = 16 };
+constexpr int CODINGS_MOST = 16;
 
 struct coding {
     char format[32];

@@ -15,7 +15,7 @@
     {                                                                                                                  \
         .key = (name), .dimension = "", .min = 1, .max = 1 << 20, .whole = true                                        \
     }
-enum { POINTS_PER_LINE = 7 };
+constexpr int POINTS_PER_LINE = 7;
 
 static enum status read_library(const struct lines *lines, struct measured *measured)
 {

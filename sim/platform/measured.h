@@ -11,8 +11,8 @@
 
 enum { CURVE_POINTS = 48, CURVES_MOST = 16 };
 
-enum { SLOW_NAMES_BYTES = 256 };
-#define SLOW_SHARE_LEAST 1e-6 /* A platform holds no lower share. */
+constexpr int SLOW_NAMES_BYTES = 256;
+constexpr double SLOW_SHARE_LEAST = 1e-6; /* A platform holds no lower share. */
 
 /* The hosts whose runs of one layout were much slower than the fastest run. */
 struct slow_hosts {
@@ -46,7 +46,7 @@ struct timed_schedule {
     uint32_t hash; /* the low bits of sim_work_hash() */
     double extra;
 };
-enum { TIMED_MOST = 12 };
+constexpr int TIMED_MOST = 12;
 
 struct measured {
     struct library_curve curve[CURVES_MOST];

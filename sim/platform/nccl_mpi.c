@@ -4,10 +4,12 @@
 #include <math.h>
 #include <string.h>
 
-#define PAYLOAD 0.93       /* the share of the nominal rate that an allreduce can reach */
-#define LEVELS_IN_NODE 0.7 /* the launch and the path within a node cost as much as this many levels of a tree */
-#define KNEE 8388608.0     /* bytes; larger vectors are pipelined, so their overhead stops growing with the nodes */
-#define GPU_RATE 12.5e9    /* bytes per second that one GPU reaches, if its node does */
+constexpr double PAYLOAD = 0.93; /* the share of the nominal rate that an allreduce can reach */
+constexpr double LEVELS_IN_NODE =
+    0.7; /* the launch and the path within a node cost as much as this many levels of a tree */
+constexpr double KNEE =
+    8388608.0; /* bytes; larger vectors are pipelined, so their overhead stops growing with the nodes */
+constexpr double GPU_RATE = 12.5e9; /* bytes per second that one GPU reaches, if its node does */
 
 /* The bytes that cross a link of a ring, per byte of the vector. */
 static double share(int workers)

@@ -22,11 +22,12 @@
 #include "sim/logs/measurements.h"
 #include "sim/platform/platform.h"
 
-#define NCCL_MPI_SIZE_LEAST 0x1p20  /* bytes; a curve that ends earlier shows no bandwidth */
-#define NCCL_MPI_SIZE_RATE 0x1p24   /* bytes; smaller vectors cannot show that a rate is too low */
-#define NCCL_MPI_SIZE_ENOUGH 0x1p26 /* bytes; from here on, a library reaches most of its bandwidth */
-#define NCCL_MPI_FALL (2.0 / 3)     /* A bandwidth has fallen if it is below this share of that of a smaller size. */
-enum { NCCL_MPI_NODES_ENOUGH = 4 }; /* fewer flatter the network */
+constexpr double NCCL_MPI_SIZE_LEAST = 0x1p20;  /* bytes; a curve that ends earlier shows no bandwidth */
+constexpr double NCCL_MPI_SIZE_RATE = 0x1p24;   /* bytes; smaller vectors cannot show that a rate is too low */
+constexpr double NCCL_MPI_SIZE_ENOUGH = 0x1p26; /* bytes; from here on, a library reaches most of its bandwidth */
+constexpr double NCCL_MPI_FALL =
+    2.0 / 3; /* A bandwidth has fallen if it is below this share of that of a smaller size. */
+constexpr int NCCL_MPI_NODES_ENOUGH = 4; /* fewer flatter the network */
 
 /* The two parts of a predicted time, and the curves behind it. */
 struct nccl_mpi_time {

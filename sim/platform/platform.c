@@ -34,8 +34,8 @@
 #include "base/names.h"
 #include "sim/platform/platform_assumed.h"
 
-#define PLATFORM_FILE_LIMIT ((size_t)1 << 20)
-#define SLOWEST_REDUCE 1.0 /* seconds per byte */
+constexpr size_t PLATFORM_FILE_LIMIT = (size_t)1 << 20;
+constexpr double SLOWEST_REDUCE = 1.0; /* seconds per byte */
 #define NO_TABLE_EITHER                                                                                                \
     "; a table of pairs needs a header such as from,to,rtt_ms,gbit_s, or, as a matrix, the same names in its header "  \
     "and its first column"

@@ -15,14 +15,14 @@
 #include "sim/platform/measured.h"
 #include "sim/unequal/table.h"
 
-enum { PIECES_MOST = 12 };
+constexpr int PIECES_MOST = 12;
 
 /* A platform that is only a bandwidth, or only pairs, assumes these values, and so do the bundled Ethernets. */
-#define ASSUMED_INTRA_LATENCY_S 2e-6
-#define ASSUMED_INTRA_RATE 5e9 /* bytes per second, as through shared memory */
-#define ASSUMED_INTER_LATENCY_S 25e-6
-#define ASSUMED_REDUCE_S_PER_BYTE 0.25e-9 /* on one core */
-#define ASSUMED_INTERFACE_RATE 1.25e9     /* bytes per second, for a table of pairs without any bandwidth */
+constexpr double ASSUMED_INTRA_LATENCY_S = 2e-6;
+constexpr double ASSUMED_INTRA_RATE = 5e9; /* bytes per second, as through shared memory */
+constexpr double ASSUMED_INTER_LATENCY_S = 25e-6;
+constexpr double ASSUMED_REDUCE_S_PER_BYTE = 0.25e-9; /* on one core */
+constexpr double ASSUMED_INTERFACE_RATE = 1.25e9;     /* bytes per second, for a table of pairs without any bandwidth */
 
 /* The first bytes of a message can cost more or less than the link's bandwidth says. */
 struct pieces {

@@ -6,7 +6,7 @@
 #ifndef CHORALE_SIM_UNEQUAL_SITE_NAME_H
 #define CHORALE_SIM_UNEQUAL_SITE_NAME_H
 
-enum { SITE_KEY_BYTES = 256 };
+constexpr int SITE_KEY_BYTES = 256;
 
 /* Write a text that is equal for all spellings of a name. A key that does not fit is cut. */
 void site_key(const char *name, char key[static SITE_KEY_BYTES]);

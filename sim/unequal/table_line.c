@@ -6,7 +6,7 @@
 #include "base/names.h"
 #include "sim/unequal/columns.h"
 
-#define TABLE_FILE_LIMIT ((size_t)1 << 20)
+constexpr size_t TABLE_FILE_LIMIT = (size_t)1 << 20;
 
 /* The first keys are those of enum role. */
 enum { KEY_DELAY_UNIT = ROLES, KEY_RATE_UNIT, KEY_DELAYS, KEY_DECIMAL, KEYS };

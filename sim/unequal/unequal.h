@@ -9,9 +9,9 @@
 #include "base/text.h"
 
 enum { OWN_NODES_MOST = 1024, SITES_MOST = 256, PAIRS_MOST = 4096, SITE_NAME_BYTES = 48 };
-#define LARGEST_NODE 1e6    /* workers of a node, or nodes of a site */
-#define LONGEST_LATENCY 1e3 /* seconds */
-#define FASTEST_RATE 1e18   /* bytes per second */
+constexpr double LARGEST_NODE = 1e6;    /* workers of a node, or nodes of a site */
+constexpr double LONGEST_LATENCY = 1e3; /* seconds */
+constexpr double FASTEST_RATE = 1e18;   /* bytes per second */
 
 struct link {
     double latency_s, seconds_per_byte;

@@ -8,7 +8,7 @@
  * uplinks limit the pair. */
 #include "sim/unequal/unequal.h"
 
-enum { NAMED_MOST = 6 }; /* pairs in one sentence */
+constexpr int NAMED_MOST = 6; /* pairs in one sentence */
 
 /* Return the number of sites, or of nodes up to the last one with a pair. */
 static int count_ends(const struct unequal *unequal)

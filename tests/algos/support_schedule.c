@@ -63,7 +63,7 @@ static bool same_op(const struct op *a, const struct op *b)
 
 void expect_same_ops(const char *spec, const char *other, int workers)
 {
-    enum { MOST = 64 };
+    constexpr int MOST = 64;
     struct op ops[MOST], others[MOST];
     struct shape *shape = schedule_of(spec, workers), *second = schedule_of(other, workers);
     cr_assert_eq(shape->rounds, second->rounds);

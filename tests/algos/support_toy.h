@@ -70,7 +70,7 @@ struct toy {
     }
 
 /* Chunk 0 of a scratch plane or of TOY_VECTOR, for shapes with a single chunk. */
-#define TOY_VECTOR (-1)
+constexpr int TOY_VECTOR = -1;
 #define TOY_LEAF_OF(plane)                                                                                             \
     {                                                                                                                  \
         .chunk = (plane) < 0 ? 0 : (plane), .chunks = 1, .buffer = (plane) < 0 ? BUFFER_VECTOR : BUFFER_SCRATCH        \

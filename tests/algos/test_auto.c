@@ -126,7 +126,7 @@ Test(automatic, penalises_many_messages_per_worker)
 
 Test(automatic, gives_two_workers_on_a_node_the_ring_where_its_fast_path_begins)
 {
-    enum { FLOATS_OF_16K = 4096 };
+    constexpr int FLOATS_OF_16K = 4096;
     expect_taken("auto", "1x2", FLOATS_OF_16K - 1, no_files, "recursive-doubling,");
     for (size_t count = FLOATS_OF_16K; count <= (size_t)4 * FLOATS_OF_16K; count *= 2) {
         expect_taken("auto", "1x2", count, no_files, "ring,");
@@ -141,7 +141,7 @@ Test(automatic, gives_two_workers_on_a_node_the_ring_where_its_fast_path_begins)
 
 Test(automatic, gives_the_ring_a_close_race_between_nodes)
 {
-    enum { FLOATS_OF_4M = 1 << 20 };
+    constexpr int FLOATS_OF_4M = 1 << 20;
     expect_taken("auto", "5x1", FLOATS_OF_4M, no_files, "ring,");
     expect_taken("auto", "5x1", FLOATS_OF_4M / 64, no_files, "all-pairs,");
     expect_taken("auto", "1x5", FLOATS_OF_4M, no_files, "all-pairs,");

@@ -13,9 +13,9 @@
 #include "base/rng.h"
 #include "tests/base/expect.h"
 
-#define LONGEST 70000 /* needs 32-bit indices in top-k */
-#define GUARD 0xa5
-#define KEY UINT64_C(77)
+constexpr int LONGEST = 70000; /* needs 32-bit indices in top-k */
+constexpr int GUARD = 0xa5;
+constexpr uint64_t KEY = 77;
 
 static float values[LONGEST], decoded[LONGEST], again[LONGEST];
 static unsigned char bytes[16 + 8 * LONGEST + 16];

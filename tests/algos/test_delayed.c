@@ -5,9 +5,9 @@
 #include "algos/plan/meetings.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
-#define RATE 0.1
-#define OUTER_RATE 0.7
-#define MOMENTUM_FACTOR 0.9
+constexpr double RATE = 0.1;
+constexpr double OUTER_RATE = 0.7;
+constexpr double MOMENTUM_FACTOR = 0.9;
 
 enum { WORKERS = 3, STEPS = 4 };
 

@@ -10,9 +10,9 @@
 #include "base/memory.h"
 
 #define OK(call) cr_assert_eq(call, STATUS_OK, "%s", status_message())
-#define ROUNDING 1e-10
+constexpr double ROUNDING = 1e-10;
 
-enum { MOST = 8 };
+constexpr int MOST = 8;
 
 /* ---- training with acts ---- */
 

@@ -162,7 +162,7 @@ Test(picture, prints_the_number_of_omitted_rounds)
 
 Test(picture, truncates_long_lines_between_ops)
 {
-    enum { OPS = 40 };
+    constexpr int OPS = 40;
     struct toy_op ops[OPS];
     struct toy toy = {.ops = ops, .count = OPS};
     for (uint32_t i = 0; i < OPS; i++)

@@ -11,7 +11,7 @@
 #include "algos/verify/verify.h"
 #include "tests/base/expect.h"
 
-#define MOST_WORKERS 64
+constexpr int MOST_WORKERS = 64;
 
 static struct shape *shape_of(const char *text, const struct layout *layout)
 {

@@ -10,8 +10,8 @@
 #include "tests/algos/support_schedule.h"
 #include "tests/base/expect.h"
 
-#define MAX 33
-#define PI 3.14159265358979323846
+constexpr int MAX = 33;
+constexpr double PI = 3.14159265358979323846;
 
 /* Columns sum to 1 in both turns, but the rows of the first do not. */
 static const char push_sum[] = "# first\r\n1/3 0 0.5\r\n1/3, 0.5, 0 # comment\n1/3\t5e-1 0.5\n\n0 1 0\n1 0 0\n0 0 1";
@@ -560,7 +560,7 @@ Test(mixing, verifier_rejects_another_doubly_stochastic_matrix)
 /* Check the formula in mixing.h, and that each edge carries exactly one vector between its nodes. */
 static void check_nodes(struct setting setting)
 {
-    enum { COUNT = 1009 };
+    constexpr int COUNT = 1009;
     const int n = (int)strlen(setting.nodes);
     int size[MAX] = {}, nodes = 0, smallest = n;
     size_t sent[MAX][MAX] = {{0}};

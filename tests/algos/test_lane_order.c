@@ -79,8 +79,8 @@ Test(lane_order, fence_joins_lanes_transitively)
 
 /* ---- against an oracle ---- */
 
-#define MOST_OPS 60
-#define LANES 4
+constexpr int MOST_OPS = 60;
+constexpr int LANES = 4;
 
 struct node {
     struct op op;

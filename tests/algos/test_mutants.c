@@ -563,7 +563,7 @@ Test(mutants, are_detected_when_halves_are_declared_wrongly)
 
 /* ---- random mutations of every algorithm ---- */
 
-#define OPS_MOST 4096 /* per worker and round */
+constexpr int OPS_MOST = 4096; /* per worker and round */
 
 /* An edit of one op, or of two consecutive ops. */
 enum edit_kind { EDIT_DROP, EDIT_TWICE, EDIT_SWAP, EDIT_REPLACE };

@@ -11,7 +11,7 @@
 
 /* ---- sends per round ---- */
 
-#define MAX_SENT 8
+constexpr int MAX_SENT = 8;
 
 struct sent {
     struct sink sink; /* must be first */
@@ -60,7 +60,7 @@ static void expect_peers(const char *text, int workers, int rank, const int *pee
 
 /* ---- bytes times hops on a ring ---- */
 
-#define VECTOR 64 /* vector size; must be a multiple of the chunk count */
+constexpr int VECTOR = 64; /* vector size; must be a multiple of the chunk count */
 
 static size_t hops_of(const char *text, int workers)
 {

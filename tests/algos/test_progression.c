@@ -5,7 +5,7 @@
 #include "algos/interpreter/progression.h"
 #include "tests/algos/support_toy.h"
 
-#define MOST 512
+constexpr int MOST = 512;
 
 /* A progression and its outstanding actions. */
 struct driver {

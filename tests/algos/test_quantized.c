@@ -112,7 +112,7 @@ Test(quantized, error_is_near_the_limit_of_scalar_quantization)
     }
 }
 
-enum { NODES = 32 };
+constexpr int NODES = 32;
 
 /* Returns the error of a sum by recursive halving, of gradients whose rows of 256 values have different scales. */
 static double error_of_halving(void)

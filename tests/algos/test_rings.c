@@ -6,7 +6,7 @@
 
 #include "tests/algos/support_schedule.h"
 
-#define MOST_OPS 64
+constexpr int MOST_OPS = 64;
 
 static void expect_decided(const char *spec, int workers, const char *phrase)
 {
@@ -64,7 +64,7 @@ Test(multi_ring, goes_both_ways_with_strides_that_reach_everyone)
 /* With as many rings as other workers, each directed link of a full mesh belongs to one ring. */
 Test(multi_ring, shares_no_link_while_strides_last)
 {
-    enum { P = 7 };
+    constexpr int P = 7;
     struct shape *shape = schedule_of("multi-ring:rings=6", P);
     struct op ops[MOST_OPS];
     for (int r = 0; r < P; r++) {

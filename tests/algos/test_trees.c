@@ -6,8 +6,8 @@
 
 #include "tests/algos/support_schedule.h"
 
-#define MOST_WORKERS 70
-#define MOST_OPS 32
+constexpr int MOST_WORKERS = 70;
+constexpr int MOST_OPS = 32;
 
 static uint32_t ceil_log2(int n)
 {

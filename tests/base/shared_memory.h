@@ -6,7 +6,7 @@
 #include <sys/statvfs.h>
 
 /* libfabric takes 18 MiB for each worker; other suites run beside this one. */
-#define SHARED_MEMORY_MIB 24
+constexpr int SHARED_MEMORY_MIB = 24;
 
 /* Skips the test where /dev/shm has no room for so many workers. */
 static inline void need_shared_memory(int workers)

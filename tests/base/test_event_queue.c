@@ -53,7 +53,7 @@ Test(event_queue, accepts_times_from_zero_to_infinity)
 /* With random pushes and pops, time must never decrease and no event may be lost. */
 Test(event_queue, keeps_order_under_random_use)
 {
-    enum { TURNS = 200000 };
+    constexpr int TURNS = 200000;
     struct event_queue queue = {};
     struct event event;
     const uint64_t key = rng_key(1, "events", 0, 0);

@@ -17,7 +17,7 @@
 #include "tests/base/expect.h"
 #include "tests/base/folder.h"
 
-#define BIG ((size_t)3 << 20)
+constexpr size_t BIG = (size_t)3 << 20;
 
 static size_t entries(void)
 {

@@ -8,7 +8,7 @@
 
 #include "tests/base/expect.h"
 
-#define PATTERNS 65536
+constexpr int PATTERNS = 65536;
 
 /* The parameters of a floating-point format. */
 struct format {
@@ -24,7 +24,7 @@ static const struct format formats[] = {
     {"f16", 11, -14, 15, f16_from_f32, f16_to_f32, f16_encode, f16_decode},
     {"bf16", 8, -126, 127, bf16_from_f32, bf16_to_f32, bf16_encode, bf16_decode},
 };
-#define FORMATS 2
+constexpr int FORMATS = 2;
 
 static uint32_t bits_of(float value)
 {
@@ -132,7 +132,7 @@ Test(half, handles_the_range_limits)
     cr_expect_eq(bf16_from_f32(float_of(0xff800001)), 0xffc0);
 }
 
-#define LONGEST 70
+constexpr int LONGEST = 70;
 
 /* f32 of every kind, denormal numbers and NaNs of both sorts among them. */
 static float sample(uint32_t index)

@@ -10,7 +10,7 @@
 #include "base/jobs.h"
 #include "tests/base/expect.h"
 
-#define MOST 500
+constexpr int MOST = 500;
 
 struct outcome {
     size_t crash_every; /* every n-th job crashes; 0 = never */

@@ -52,7 +52,7 @@ static void teardown(void)
 
 TestSuite(option, .init = setup, .fini = teardown);
 
-#define WORD_LIMIT 16
+constexpr int WORD_LIMIT = 16;
 
 /* Parse `words` as the arguments of a program. */
 static enum status parse(const char *const *words, size_t count, char **rest)

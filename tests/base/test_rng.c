@@ -68,7 +68,7 @@ Test(rng, uniform_fills_its_interval_evenly)
 
 Test(rng, normal_has_its_moments)
 {
-    enum { DRAWS = 200000 };
+    constexpr int DRAWS = 200000;
     double sum = 0, squares = 0, fourth = 0;
     for (uint64_t i = 0; i < DRAWS; i++) {
         double value = rng_normal(4, i);
@@ -84,7 +84,7 @@ Test(rng, normal_has_its_moments)
 
 Test(rng, filling_gives_the_bits_of_single_draws)
 {
-    enum { MOST = 1000003 };
+    constexpr int MOST = 1000003;
     static float values[MOST + 1];
     const size_t counts[] = {0, 1, 63, 64, 65, MOST};
     for (size_t k = 0; k < countof(counts); k++) {

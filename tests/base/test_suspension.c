@@ -7,8 +7,8 @@
 #include "base/clock.h"
 #include "base/suspension.h"
 
-#define PAUSE_NS UINT64_C(600000000)
-#define SLACK_NS UINT64_C(2000000)
+constexpr uint64_t PAUSE_NS = 600000000;
+constexpr uint64_t SLACK_NS = 2000000;
 
 struct reading {
     uint64_t own_ns, system_ns, suspended_ns;

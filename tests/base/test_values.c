@@ -16,7 +16,7 @@
 #include "expect.h"
 
 #define PICK(array) (array)[below(countof(array))]
-enum { CASES = 2000 };
+constexpr int CASES = 2000;
 
 static size_t below(size_t bound)
 {

@@ -18,7 +18,7 @@
 #include "base/file.h"
 #include "base/text.h"
 
-#define LIMIT 280.0 /* timeout in seconds, only meant to end hangs */
+constexpr double LIMIT = 280.0; /* timeout in seconds, only meant to end hangs */
 
 /* ---- the folder ---- */
 
@@ -50,7 +50,7 @@ void program_write(const char *name, const char *text)
 
 /* ---- looking at processes ---- */
 
-enum { PROCESSES_MOST = 8192 };
+constexpr int PROCESSES_MOST = 8192;
 
 static bool read_start(const char *path, char *text, size_t size, size_t *length)
 {

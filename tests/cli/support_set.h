@@ -11,7 +11,7 @@ void put_images(const char *name, unsigned char count, int shift);
 void put_labels(const char *name, unsigned char count, int shift);
 
 /* Write the first images of the default data set, uncompressed, as training and test files. */
-enum { SET_PHOTOGRAPHS = 1000 };
+constexpr int SET_PHOTOGRAPHS = 1000;
 void put_photographs(void);
 
 #endif

@@ -342,7 +342,7 @@ Test(bench, refuses_sizes_that_exceed_memory)
 
 Test(bench, counted_traffic_matches_the_formulas)
 {
-    enum { BYTES = 1920 }; /* a multiple of 4 bytes x 2, 3 and 5 workers */
+    constexpr int BYTES = 1920; /* a multiple of 4 bytes x 2, 3 and 5 workers */
     size_t index = 0;
     json_t *row = nullptr;
     json_t *rows = rows_of("bench --allreduce=ring --allreduce=naive -n " WORKERS
@@ -458,7 +458,7 @@ Test(bench, measures_the_requested_sizes)
 
 /* ---- formats ---- */
 
-enum { TOKENS_MOST = 64 };
+constexpr int TOKENS_MOST = 64;
 
 /* Split the line into words. */
 static size_t tokens_of(char *line, char **tokens)

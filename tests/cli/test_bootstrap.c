@@ -15,8 +15,8 @@
 
 TestSuite(bootstrap, .init = program_setup, .fini = program_teardown, .timeout = 600);
 
-#define LIMIT 50.0 /* seconds for all workers to exit after a death; below the deadline */
-#define SCRIPT_BYTES 4096
+constexpr double LIMIT = 50.0; /* seconds for all workers to exit after a death; below the deadline */
+constexpr int SCRIPT_BYTES = 4096;
 
 #define TRAIN "train --allreduce=ring --model=cnn --image-size=28 --batch=8 --threads=1 --eval=never --deadline=100 "
 

@@ -16,13 +16,13 @@
 #include "support_program.h"
 #include "tests/base/shared_memory.h"
 
-#define LIMIT 20.0
-#define PROMISED 2.0
-#define PATIENCE 250.0 /* seconds after which a wait counts as a hang */
+constexpr double LIMIT = 20.0;
+constexpr double PROMISED = 2.0;
+constexpr double PATIENCE = 250.0; /* seconds after which a wait counts as a hang */
 #define CNN "--model=cnn --image-size=28 --batch=8 --threads=1 --steps=1000000 --out=run"
 #define BENCH "bench --sizes=8..16M --iters=3000 -w 0"
 
-enum { WORKERS_MOST = 8 };
+constexpr int WORKERS_MOST = 8;
 
 TestSuite(death, .init = program_setup, .fini = program_teardown, .timeout = 300);
 
@@ -166,7 +166,7 @@ Test(death, a_killed_worker_ends_a_long_computation)
 /* ---- one worker stops or exits early ---- */
 
 /* On a loaded machine a short deadline may expire too early and name the wrong rank. Retry with a longer one. */
-enum { DEADLINE_MOST = 60 };
+constexpr int DEADLINE_MOST = 60;
 #define NEXT_DEADLINE(deadline) ((deadline)*4)
 
 static void stop_rank_1(const char *words, const char *begun, struct outcome *outcome)

@@ -15,7 +15,7 @@
 
 #define DATA CHORALE_SOURCE_DIR "/tests/algos/data/"
 #define FDR CHORALE_SOURCE_DIR "/experiments/platforms/fdr-4gpu.txt"
-#define MOST_WORKERS 8
+constexpr int MOST_WORKERS = 8;
 
 TestSuite(export, .init = program_setup, .fini = program_teardown, .timeout = 300);
 

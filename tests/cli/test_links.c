@@ -13,7 +13,7 @@ TestSuite(links, .timeout = 120);
 
 Test(links, each_pair_meets_once)
 {
-    enum { MOST = 34 };
+    constexpr int MOST = 34;
     for (int hosts = 1; hosts <= MOST; hosts++) {
         int met[MOST][MOST] = {{0}};
         for (int round = 0; round < links_rounds(hosts); round++)
@@ -54,7 +54,7 @@ static struct host_link working(double latency, double bandwidth)
     return (struct host_link){.state = LINK_WORKS, .speed = {.latency = latency, .bandwidth = bandwidth}};
 }
 
-enum { VECTOR_BYTES = 250000 };
+constexpr int VECTOR_BYTES = 250000;
 
 /* A link as calibrate measures it without disturbance. */
 static struct host_link timed(double latency, double bandwidth)

@@ -9,10 +9,10 @@
 #include "base/file.h"
 #include "support_program.h"
 
-#define DEADLINE 3.0
+constexpr double DEADLINE = 3.0;
 #define OPTIONS " -n 2 --deadline=3"
 #define CNN "train" OPTIONS " --model=cnn --image-size=16 --batch=4 --threads=1 --eval=never"
-#define PATIENCE 250.0 /* seconds after which a wait counts as a hang */
+constexpr double PATIENCE = 250.0; /* seconds after which a wait counts as a hang */
 #define HOLD(rank) "touch hold && export LD_PRELOAD=" CHORALE_WORKERS "/hold.so HOLD_RANK=" rank "; "
 #define SET                                                                                                            \
     "mkdir set && printf '\\0\\1' | tee set/train.bin >set/test.bin && "                                               \

@@ -24,7 +24,7 @@
                     "export MASTER_PORT=$PORT WORLD_SIZE=" workers "\n"                                                \
                     "start() { RANK=$1 " RUN "--allreduce=gossip --out=a --checkpoint=never " options                  \
                     " 2>>log & eval p$1=$!; }\n"
-enum { MAX_STEPS = 400 };
+constexpr int MAX_STEPS = 400;
 
 static void setup(void)
 {

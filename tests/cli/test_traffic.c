@@ -9,7 +9,7 @@
 #include "tests/base/sample.h"
 #include "tests/cli/support_program.h"
 
-enum { MODEL_BYTES = 4 * 61338 };
+constexpr int MODEL_BYTES = 4 * 61338;
 
 static void set_up(void)
 {

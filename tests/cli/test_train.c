@@ -354,7 +354,7 @@ Test(train, overlaps_by_default_when_supported)
 
 Test(train, trace_shows_exchanges_during_backward)
 {
-    enum { STEPS = 3 };
+    constexpr int STEPS = 3;
     json_error_t error;
     cr_assert_eq(mkdir("traces", 0755), 0);
     cr_assert_eq(system("touch traces/trace.0.json traces/trace.1.json traces/trace.2.json traces/trace.3.json"),
@@ -404,7 +404,7 @@ Test(train, trace_shows_exchanges_during_backward)
 
 /* ---- batch norm ---- */
 
-enum { LOSSES = 5 };
+constexpr int LOSSES = 5;
 
 /* Run a training and read the losses of its first `count` steps. */
 static void losses_of(const char *words, double *losses, int count)
@@ -557,7 +557,7 @@ Test(train, gossip_keeps_workers_near_each_other)
 
 Test(train, sends_the_bytes_of_the_schedule)
 {
-    enum { PARAMETERS = 61338 };
+    constexpr int PARAMETERS = 61338;
     json_t *ring = summary_of("--allreduce=ring -n 3 --steps=3 --eval=never --out=ring" SMALL);
     json_t *doubling = summary_of("--allreduce=recursive-doubling -n 4 --steps=3 --eval=never --out=rd" SMALL);
     cr_expect_eq(number(ring, "parameters"), PARAMETERS);
@@ -801,7 +801,7 @@ static int by_value(const void *a, const void *b)
 
 Test(train, quantiles_cover_all_steps_of_a_long_run)
 {
-    enum { STEPS = 12000 };
+    constexpr int STEPS = 12000;
     static const struct {
         const char *key;
         double q, off;

@@ -38,12 +38,12 @@
 #include <time.h>
 #include <unistd.h>
 
-#define ADAPTERS 8
+constexpr int ADAPTERS = 8;
 #define AV_MAP ((enum fi_av_type)1) /* libfabric 2 warns about the name FI_AV_MAP */
-#define LATE_BYTES 8192
-#define LATE_SECONDS 0.003
-#define REGISTERED_BYTES (128 << 10)
-#define PENDING 4096
+constexpr int LATE_BYTES = 8192;
+constexpr double LATE_SECONDS = 0.003;
+constexpr int REGISTERED_BYTES = 128 << 10;
+constexpr int PENDING = 4096;
 
 static struct {
     typeof(fi_getinfo) *getinfo;

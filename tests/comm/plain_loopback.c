@@ -7,9 +7,9 @@
 #include "base/clock.h"
 #include "tests/comm/support_loopback.h"
 
-#define WORKERS 4
-#define ROUNDS 40
-#define LARGEST 1500
+constexpr int WORKERS = 4;
+constexpr int ROUNDS = 40;
+constexpr int LARGEST = 1500;
 
 struct worker {
     struct transport *transport;

@@ -13,7 +13,7 @@
 #include "base/rng.h"
 #include "comm/kernels/kernels.h"
 
-#define PAGE ((size_t)4096)
+constexpr size_t PAGE = 4096;
 
 enum kind { COPY, REDUCE, MIX, SCALE, CONVERT, RECORD, ORDER, KERNEL };
 

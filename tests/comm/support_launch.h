@@ -7,10 +7,10 @@
 
 #include "comm/bootstrap/launch.h"
 
-enum { FOLDER_BYTES = 64 };
+constexpr int FOLDER_BYTES = 64;
 
 /* On a loaded machine a short deadline may expire too early. Tests detect that and retry with a longer one. */
-enum { DEADLINE_TURNS = 4 };
+constexpr int DEADLINE_TURNS = 4;
 #define DEADLINE_OF(turn, first) ((first) * (1 << (2 * (turn))))
 
 /* Create a folder under /tmp. folder_remove() also removes its files. */

@@ -19,12 +19,12 @@
 #include "base/rng.h"
 #include "comm/transport/node.h"
 
-#define EAGER_LIMIT 512
-#define LONGEST_DELAY 12  /* in polls of the receiver */
-#define REFUSE_ONE_IN 8   /* one post in this many gets STATUS_AGAIN */
-#define DELIVER_STOP_IN 4 /* one delivery in this many ends the poll */
-#define YIELD_ROUNDS 64   /* empty rounds before wait() sleeps */
-#define SLEEP_NS 50000
+constexpr int EAGER_LIMIT = 512;
+constexpr int LONGEST_DELAY = 12;  /* in polls of the receiver */
+constexpr int REFUSE_ONE_IN = 8;   /* one post in this many gets STATUS_AGAIN */
+constexpr int DELIVER_STOP_IN = 4; /* one delivery in this many ends the poll */
+constexpr int YIELD_ROUNDS = 64;   /* empty rounds before wait() sleeps */
+constexpr int SLEEP_NS = 50000;
 
 struct message {
     struct message *next;

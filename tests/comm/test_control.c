@@ -216,7 +216,7 @@ Test(control, round_trips_tokens_through_hex)
 /* Each record has a port of its own, a text that all share, and an empty message. */
 Test(control, an_all_gather_costs_about_what_differs_between_the_workers)
 {
-    enum { RECORD = 1500 };
+    constexpr int RECORD = 1500;
     static unsigned char all[CONTROL_WORKERS][RECORD], again[CONTROL_WORKERS][RECORD];
     unsigned char *compressed = nullptr;
     size_t length = 0;

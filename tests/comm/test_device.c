@@ -17,8 +17,8 @@
 #include "tests/comm/support_device.h"
 #include "tests/comm/support_loopback.h"
 
-#define MOST 8
-#define LONGEST 20011 /* elements */
+constexpr int MOST = 8;
+constexpr int LONGEST = 20011; /* elements */
 
 /* A transport configuration. */
 struct way {
@@ -39,7 +39,7 @@ static const struct way ways[] = {
     {.mode = LOOPBACK_HOSTS, .segment = 16384, .window = 4},
 };
 #define WAYS countof(ways)
-#define WAYS_ALIKE 7 /* the first entries, which don't mix shared memory and network */
+constexpr int WAYS_ALIKE = 7; /* the first entries, which don't mix shared memory and network */
 
 struct cluster {
     int workers;
@@ -552,7 +552,7 @@ ParameterizedTest(struct planted *planted, device, fails_when_a_dependency_is_dr
 
 /* This schedule receives into one chunk repeatedly and copies it away each time. No catalogue schedule exercises the
  * ordering between receives and local copies. */
-enum { TURNS = 5 };
+constexpr int TURNS = 5;
 
 static enum status turns_emit(const struct shape *, int rank, uint32_t round, struct sink *sink)
 {
@@ -604,7 +604,7 @@ Test(device, orders_receives_and_local_copies)
 /* A collective whose input is still being computed must not delay earlier collectives. */
 Test(device, runs_older_collectives_while_an_input_is_late)
 {
-    enum { P = 3 };
+    constexpr int P = 3;
     struct cluster cluster;
     struct vectors v[2][P];
     struct collective *c[2][P];

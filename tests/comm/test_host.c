@@ -46,7 +46,7 @@ static bool is_seen_dying(void)
     const pid_t child = fork();
     cr_assert_geq(child, 0);
     if (child == 0) {
-        enum { BYTES = 64 << 20 };
+        constexpr int BYTES = 64 << 20;
         volatile char *memory = malloc(BYTES);
         for (size_t i = 0; memory != nullptr && i < BYTES; i += 4096)
             memory[i] = 1;

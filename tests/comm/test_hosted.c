@@ -25,8 +25,8 @@
 #include "support_launch.h"
 
 #define WORKER CHORALE_WORKERS "/comm_worker_job"
-#define LIMIT 20.0   /* seconds for the others to exit after a death; below the 30 s deadline */
-#define PROMISED 2.0 /* seconds; the fastest of several trials must meet this */
+constexpr double LIMIT = 20.0;   /* seconds for the others to exit after a death; below the 30 s deadline */
+constexpr double PROMISED = 2.0; /* seconds; the fastest of several trials must meet this */
 enum { MOST = 8, TEXT_BYTES = 4096 };
 
 extern char **environ;

@@ -7,8 +7,8 @@
 #include "base/clock.h"
 #include "comm/transport/transport.h"
 
-#define US UINT64_C(1000)
-#define MS UINT64_C(1000000)
+constexpr uint64_t US = 1000;
+constexpr uint64_t MS = 1000000;
 #define SLICE (4 * MS)
 #define POLL US
 

@@ -8,10 +8,10 @@
 #include "comm/kernels/combine.h"
 #include "comm/kernels/kernels.h"
 
-#define LARGEST 1000
-#define SHIFTS 3 /* offsets of 0, 1 and 2 elements from an aligned address */
-#define GUARD 0xA5
-#define GUARD_BYTES 64
+constexpr int LARGEST = 1000;
+constexpr int SHIFTS = 3; /* offsets of 0, 1 and 2 elements from an aligned address */
+constexpr int GUARD = 0xA5;
+constexpr int GUARD_BYTES = 64;
 #define ROOM (LARGEST * sizeof(double) + 2 * GUARD_BYTES + SHIFTS * sizeof(double))
 
 union value {
@@ -389,7 +389,7 @@ Test(kernels, the_mean_of_halves_does_not_overflow_on_the_way)
 
 Test(kernels, all_finite_finds_a_bad_value_at_every_position)
 {
-    enum { LENGTH = 71 };
+    constexpr int LENGTH = 71;
     const float bad[] = {NAN, INFINITY, -INFINITY};
     size_t wrong = 0;
     for (size_t count = 0; count < LENGTH; count++) {

@@ -27,8 +27,8 @@
 #include "support_launch.h"
 
 #define WORKER CHORALE_WORKERS "/comm_worker_job"
-#define LIMIT 20.0
-#define PROMISED 2.0
+constexpr double LIMIT = 20.0;
+constexpr double PROMISED = 2.0;
 #define SHELL "/bin/sh"
 
 static char folder[FOLDER_BYTES];
@@ -190,7 +190,7 @@ Test(launch, a_closed_output_can_not_be_written)
 /* Returns the seconds until all workers had exited. */
 static double kill_one(const char *mode, uint64_t key, uint64_t round)
 {
-    enum { WORKERS = 4 };
+    constexpr int WORKERS = 4;
     char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
     struct background background = {.unwanted = 0};
@@ -394,7 +394,7 @@ Test(launch, broken_control_channel_is_noticed)
 
 Test(launch, workers_that_ignore_everything_are_killed)
 {
-    enum { WORKERS = 3 };
+    constexpr int WORKERS = 3;
     char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t) "stubborn", folder, nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = argv, .must_join = true};
     struct background background = {.unwanted = 0};
@@ -468,7 +468,7 @@ static bool is_pending(pid_t pid, int number)
 /* Returns the seconds until the launcher returned. */
 static double signal_launcher(const char *mode, int number, int times, const char *name)
 {
-    enum { WORKERS = 3 };
+    constexpr int WORKERS = 3;
     char *worker[] = {(char *)(size_t)WORKER, (char *)(size_t)mode, folder, nullptr};
     const struct launch_request request = {.workers = WORKERS, .argv = worker, .must_join = true};
     struct background background = {.unwanted = 0};
@@ -540,7 +540,7 @@ Test(launch, foreign_commands_get_the_signal_itself)
 
 Test(launch, workers_end_with_a_killed_launcher_and_clean_up)
 {
-    enum { WORKERS = 3 };
+    constexpr int WORKERS = 3;
     const char *const names[] = {"gather", "compute", "wait"};
     for (size_t k = 0; k < countof(names); k++) {
         char *argv[] = {(char *)(size_t)WORKER, (char *)(size_t)names[k], folder, nullptr};

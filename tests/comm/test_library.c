@@ -15,7 +15,7 @@
 #include "base/clock.h"
 #include "tests/comm/support_library.h"
 
-enum { LONG = 70001 }; /* more than one segment */
+constexpr int LONG = 70001; /* more than one segment */
 static alignas(8) unsigned char input[8 * 8 * LONG], output[8 * 8 * LONG];
 static const size_t width[] = {4, 8, 4, 8};
 

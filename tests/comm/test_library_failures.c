@@ -12,7 +12,7 @@
 #include "tests/comm/support_library.h"
 
 enum fault { KILLED, EXITS, FORKS, ABORTS, CLOSES, DIFFERS, HANGS, STOPS };
-enum { COUNT = 100003 };
+constexpr int COUNT = 100003;
 
 static struct {
     enum fault fault;

@@ -114,7 +114,7 @@ Test(library_traffic, the_residual_follows_a_16_bit_buffer)
 
 static void stays_plain(struct player *p)
 {
-    enum { COUNT = 3000 };
+    constexpr int COUNT = 3000;
     static const char *const wires[] = {nullptr, "f32", "bf16"};
     uint16_t data[3][COUNT];
     for (size_t k = 0; k < 3; k++) {
@@ -133,7 +133,7 @@ Test(library_traffic, f32_and_the_own_type_change_nothing)
 
 static void sends_partial_sums_plainly(struct player *p)
 {
-    enum { COUNT = 3000 };
+    constexpr int COUNT = 3000;
     static const char *const wires[] = {nullptr, "sign", "int8", "top-k", "random-k"};
     char schedule[NAME_BYTES], wire[NAME_BYTES];
     uint16_t data[5][COUNT];

@@ -13,8 +13,8 @@
 TestSuite(library_weights, .timeout = 300);
 
 enum { COUNT = 150, STEPS = 240, MOST = 13 };
-#define RATE 0.004     /* Each update is below a thirtieth of bf16's spacing, and below a quarter of f16's. */
-#define DISTANCE 0.002 /* from the start to the minimum */
+constexpr double RATE = 0.004; /* Each update is below a thirtieth of bf16's spacing, and below a quarter of f16's. */
+constexpr double DISTANCE = 0.002; /* from the start to the minimum */
 /* The sums of an exchange are in f32, so each step may err by a few of that type's spacings. */
 #define MOST_DRIFT (STEPS * 4 * 0x1p-27)
 

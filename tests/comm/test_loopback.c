@@ -7,10 +7,10 @@
 
 #include "tests/base/expect.h"
 
-#define MODES 3
-#define MOST 128
-#define SMALL 64  /* eager */
-#define LARGE 600 /* rendezvous */
+constexpr int MODES = 3;
+constexpr int MOST = 128;
+constexpr int SMALL = 64;  /* eager */
+constexpr int LARGE = 600; /* rendezvous */
 
 struct net {
     struct transport *transports[4];

@@ -39,7 +39,7 @@ static void close_memberships(struct membership **memberships, int size)
 /* Return the seconds until worker `hung` leads, if all lower workers are silent. */
 static int seconds_to_give_up(int hung)
 {
-    enum { ROUND = 3 };
+    constexpr int ROUND = 3;
     struct membership *memberships[MOST];
     int seconds = 0;
     open_memberships(memberships, hung + 1);

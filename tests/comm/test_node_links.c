@@ -4,9 +4,9 @@
 #include <criterion/criterion.h>
 
 /* At 8 ns per byte, or 1 Gbit/s, a message of 1 MB takes 8 ms, and an idle link has saved 262,144 * 8 ns. */
-#define NOW UINT64_C(1000000000)
-#define MESSAGE UINT64_C(8000000)
-#define CREDIT UINT64_C(2097152)
+constexpr uint64_t NOW = 1000000000;
+constexpr uint64_t MESSAGE = 8000000;
+constexpr uint64_t CREDIT = 2097152;
 
 static uint64_t book(struct link_clocks *node, int from, int to, uint64_t now)
 {

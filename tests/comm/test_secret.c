@@ -53,7 +53,7 @@ static void *read_secret(void *secret)
 
 Test(secret, workers_that_start_together_create_one_private_file)
 {
-    enum { WORKERS = 7 };
+    constexpr int WORKERS = 7;
     struct secret secrets[WORKERS];
     pthread_t threads[WORKERS];
     struct stat facts;
@@ -110,7 +110,7 @@ Test(secret, the_launchers_variables_do_not_determine_the_token)
 
 /* ---- a store that others can read ---- */
 
-enum { KEYS = 8 };
+constexpr int KEYS = 8;
 static struct {
     pthread_mutex_t lock;
     pthread_cond_t changed;

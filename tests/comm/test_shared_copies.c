@@ -73,7 +73,7 @@ static void allow_files(bool allowed)
     cr_assert_eq(setrlimit(RLIMIT_FSIZE, &limit), 0);
 }
 
-enum { LONG_COUNT = (8 << 18) + 13 }; /* Own memory of more than 8 MiB is read without a copy. */
+constexpr int LONG_COUNT = (8 << 18) + 13; /* Own memory of more than 8 MiB is read without a copy. */
 static int32_t ordinary[2][LONG_COUNT];
 
 Test(shared_copies, sums_when_one_worker_has_own_memory_and_the_other_ordinary)

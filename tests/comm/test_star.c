@@ -9,8 +9,8 @@
 #include "tests/base/expect.h"
 
 #define HOST "127.0.0.1"
-#define PATIENCE 100.0
-enum { WORKERS = 3 };
+constexpr double PATIENCE = 100.0;
+constexpr int WORKERS = 3;
 
 static const struct star_key ours = {.token = "the job's token", .deadline = PATIENCE};
 static const struct star_key theirs = {.token = "another token", .deadline = PATIENCE};
@@ -87,7 +87,7 @@ Test(star, refuses_another_token_a_taken_rank_and_an_unknown_rank)
 
 Test(star, admits_the_workers_beside_silent_and_garbled_connections)
 {
-    enum { STRANGERS = 50 };
+    constexpr int STRANGERS = 50;
     static const char noise[200] = "GET / HTTP/1.1";
     struct hub hub;
     int stranger[STRANGERS], own[WORKERS];

@@ -385,7 +385,7 @@ Test(wire, error_feedback_converges_to_the_exact_mean)
 /* With ratio=1, indices or keys make the encoded segment larger than the original. */
 Test(wire, works_when_encoding_enlarges_a_segment)
 {
-    enum { P = 3 };
+    constexpr int P = 3;
     static const enum loopback_mode modes[] = {LOOPBACK_SHUFFLED, LOOPBACK_NODE};
     static const char *const texts[] = {"top-k:ratio=1", "random-k:ratio=1"};
     for (int i = 0; i < 4; i++) {
@@ -481,7 +481,7 @@ Test(wire, decay_follows_the_equations_of_sparseloco)
 
 /* ---- compressed collectives ---- */
 
-enum { SOME = 1103 };
+constexpr int SOME = 1103;
 
 static void run_compressed(const char *spec, const struct wire_format *format, int workers, uint64_t key)
 {

@@ -15,10 +15,10 @@
 #include "comm/transport/fabric/fabric_internal.h"
 #include "comm/transport/transport.h"
 
-#define PATIENCE 60.0 /* seconds */
-#define BATCH 16
-#define LARGEST (((size_t)1 << 20) + 1)
-#define MANY 200
+constexpr double PATIENCE = 60.0; /* seconds */
+constexpr int BATCH = 16;
+constexpr size_t LARGEST = ((size_t)1 << 20) + 1;
+constexpr int MANY = 200;
 
 struct worker {
     struct job *job;

@@ -16,7 +16,7 @@
 #include "base/clock.h"
 #include "comm/bootstrap/together.h"
 
-enum { MOST_WORKERS = 32 };
+constexpr int MOST_WORKERS = 32;
 
 struct worker {
     struct job *job;

@@ -4,7 +4,7 @@
 
 #include <stddef.h>
 
-enum { TAR_BLOCK = 512 };
+constexpr int TAR_BLOCK = 512;
 
 /* Write a POSIX ustar header with its checksum. Type '0' is a file, '5' a folder. Names are cut at 100 bytes. */
 void tar_header(unsigned char header[TAR_BLOCK], char type, const char *name, size_t length);

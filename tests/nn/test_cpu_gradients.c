@@ -19,7 +19,7 @@
 
 #define OK(expression) cr_assert_geq((expression), 0, "%s", status_message())
 
-enum { ELEMENTS_MOST = 100 }; /* elements checked per tensor */
+constexpr int ELEMENTS_MOST = 100; /* elements checked per tensor */
 
 enum data {
     WHOLE,    /* small integers, biases offset by 0.5: sums are exact and ReLUs avoid their kink */
@@ -606,7 +606,7 @@ Test(cpu_gradients, are_the_slopes_of_the_loss)
 /* cross_entropy() returns the sum of the losses, but the gradient of their mean. */
 static void try_loss(size_t count, size_t classes, double smoothing)
 {
-    enum { VALUES_MOST = 64 };
+    constexpr int VALUES_MOST = 64;
     const float step = 1.0F / 64;
     float logits[VALUES_MOST], gradient[VALUES_MOST];
     int32_t labels[VALUES_MOST];

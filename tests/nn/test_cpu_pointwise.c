@@ -13,7 +13,7 @@
 
 #define OK(expression) cr_assert_geq((expression), 0, "%s", status_message())
 
-enum { BLOCK = 16 };
+constexpr int BLOCK = 16;
 
 struct shape {
     size_t images, in, out, height, width;

@@ -316,7 +316,7 @@ static void expect_plans(const struct model *model)
 
 Test(cpu_train, every_model_has_a_plan_at_every_size_that_it_accepts)
 {
-    enum { LARGEST = 1024 };
+    constexpr int LARGEST = 1024;
     static const char *const names[] = {"resnet18",  "resnet20", "resnet34", "resnet50", "resnet101",
                                         "resnet152", "vgg16",    "cnn",      "lenet"};
     for (size_t k = 0; k < countof(names); k++) {

@@ -160,7 +160,7 @@ Test(tar, content_hash_ignores_times_but_not_pixels)
 /* One image of 100 grows by a byte. It need not be among the 64 whose bytes are hashed. */
 Test(tar, content_hash_covers_every_image_size)
 {
-    enum { SAMPLES = 100 };
+    constexpr int SAMPLES = 100;
     uint64_t hash = 0;
     for (int longer = -1; longer < 5; longer++) {
         for (int i = 0; i < SAMPLES; i++) {
@@ -1023,7 +1023,7 @@ Test(pack, every_altered_byte_is_noticed)
 /* Only the step that reads the damaged image fails. */
 Test(pack, training_fails_at_a_corrupted_image)
 {
-    enum { IMAGES = 4 };
+    constexpr int IMAGES = 4;
     struct pack_written written;
     size_t length = 0;
     char *bytes = nullptr;
@@ -1099,7 +1099,7 @@ static void expect_changed(const char *set, const char *file)
 
 Test(cut, fails_when_a_pack_or_cifar_file_is_truncated)
 {
-    enum { RECORD = 3074 };
+    constexpr int RECORD = 3074;
     struct pack_written written;
     for (int k = 0; k < 2; k++) {
         write_records("set/train.bin", 4, 2, 1);

@@ -153,7 +153,7 @@ Test(goyal, momentum_needs_no_correction_when_the_rate_changes)
 
 Test(goyal, one_shuffle_of_the_whole_set_is_split_among_the_workers)
 {
-    enum { SAMPLES = 240 };
+    constexpr int SAMPLES = 240;
     static const int counts[] = {1, 2, 3, 4, 6, 12};
     const struct data_order alone = {.seed = 5, .samples = SAMPLES, .workers = 1, .batch = 12};
     for (size_t k = 0; k < countof(counts); k++) {

@@ -14,7 +14,7 @@
 
 /* ---- Pillow's values ---- */
 
-enum { LONGEST = 70000 };
+constexpr int LONGEST = 70000;
 
 static size_t read_hex(const char *at, uint8_t *bytes, size_t room)
 {
@@ -297,7 +297,7 @@ Test(view, random_crops_fit_and_have_valid_sizes)
 {
     double area = 0;
     int flips = 0;
-    enum { TRIALS = 4000 };
+    constexpr int TRIALS = 4000;
     for (uint64_t sample = 0; sample < TRIALS; sample++) {
         struct view view = view_random(500, 375, 224, 9, 3, sample);
         cr_assert(view.left >= 0 && view.top >= 0 && view.width >= 1 && view.height >= 1);

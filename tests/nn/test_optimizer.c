@@ -126,7 +126,7 @@ Test(update, large_gradients_are_finite)
 
 /* ---- rules, decays and clipping, each step against its formula in double precision ---- */
 
-enum { STEPS = 6 };
+constexpr int STEPS = 6;
 
 struct oracle {
     double w[ALL], u[ALL];

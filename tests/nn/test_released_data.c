@@ -18,7 +18,7 @@
 
 TestSuite(released_data, .init = enter_folder, .fini = leave_folder);
 
-enum { RULES_OF_0_3_0 = 3 };
+constexpr int RULES_OF_0_3_0 = 3;
 static const char *const releases[] = {
     [DATA_RULES_FLAT] = "e98d41f", [DATA_RULES_JPEG] = "81d4c50", [RULES_OF_0_3_0] = "0.3.0"};
 

@@ -19,7 +19,7 @@ void omp_set_num_threads(int threads); /* declared here to avoid omp.h */
 
 enum { CLASSES = 10, SEED_MEAN = 10000, SEED_VARIANCE = 20000, NUMBERS_MOST = 64 };
 
-#define RECIPE_TOLERANCE 1e-4
+constexpr double RECIPE_TOLERANCE = 1e-4;
 
 #define PYTHON "\"$('" CHORALE_SOURCE_DIR "/experiments/python.sh' torchvision)\""
 #define SCRIPT                                                                                                         \

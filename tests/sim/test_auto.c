@@ -8,7 +8,7 @@
 
 #define BUNDLED(name) CHORALE_SOURCE_DIR "/experiments/platforms/" name ".txt"
 
-enum { CASES = 300 };
+constexpr int CASES = 300;
 
 struct trial {
     struct platform platform;

@@ -5,7 +5,7 @@
 #include "sim/fit/calibrate.h"
 #include "tests/sim/support.h"
 
-#define ROWS 64
+constexpr int ROWS = 64;
 
 static const struct cost_model truth = {.latency_s = 12e-6, .seconds_per_byte = 4e-10, .reduce_s_per_byte = 1.5e-10};
 

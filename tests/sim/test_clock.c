@@ -9,7 +9,7 @@
 #include "tests/sim/support.h"
 
 /* The model has four buckets, and a pass takes one second. */
-#define BYTES 3360000
+constexpr int BYTES = 3360000;
 enum { SEED = 5, WORKERS_MOST = 16 };
 static const struct profile profile = {.parameters = BYTES / 4, .affine = true, .fixed_s = 1, .backward_share = 0.6};
 static const struct platform ideal = {.node_workers = 1};

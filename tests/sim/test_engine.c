@@ -244,7 +244,7 @@ Test(engine, overheads_are_processor_time)
 
 /* ---- joined messages ---- */
 
-#define PIECES 6
+constexpr int PIECES = 6;
 
 /* Worker 1 sends every second chunk to worker 0. shape->state selects whether they form one message. */
 static enum status pieces_emit(const struct shape *shape, int rank, uint32_t round, struct sink *sink)

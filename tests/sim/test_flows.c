@@ -3,7 +3,7 @@
 #include "algos/plan/connections.h"
 #include "tests/sim/support.h"
 
-#define SEGMENT ((size_t)128 << 10)
+constexpr size_t SEGMENT = (size_t)128 << 10;
 #define FLOATS (SEGMENT * 144) /* Twelve workers get chunks of 48 segments. */
 #define LINK_S (FLOATS * 4e-9) /* the whole vector at the link's rate */
 

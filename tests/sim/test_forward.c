@@ -17,7 +17,7 @@ static struct sim_train_result run(struct sim_train_request request, const char 
 
 /* ---- three equal buckets, each with 1 s forward and 2 s backward ---- */
 
-enum { BUCKET_BYTES = 420 };
+constexpr int BUCKET_BYTES = 420;
 static const struct profile thirds = {
     .parameters = 3 * BUCKET_BYTES / 4, .affine = true, .fixed_s = 9, .backward_share = 2.0 / 3};
 

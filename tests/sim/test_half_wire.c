@@ -106,7 +106,7 @@ static bool is_limited(struct job job, double full_s)
 static int compare_formats(const char *method)
 {
     static const char *const layouts[] = {"7x1", "4x4", "3x8", "3x11", "5+3+1+2", "2x2/3+2/2x1"};
-    enum { DRAWS = 3 };
+    constexpr int DRAWS = 3;
     int compared = 0;
     for (size_t i = 0; i < DRAWS * countof(layouts); i++) {
         const struct job job = random_job(method, layouts[i % countof(layouts)], rng_key(1, method, i, 0));

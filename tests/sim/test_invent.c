@@ -9,7 +9,7 @@
 #include "sim/invent/invent.h"
 #include "support.h"
 
-#define MIB ((size_t)1 << 20)
+constexpr size_t MIB = (size_t)1 << 20;
 #define BUNDLED CHORALE_SOURCE_DIR "/experiments/platforms/"
 #define HEAD "platform p\nnode workers=1\nlink intra latency=1us bandwidth=4GB/s\nreduce cost=0ns/B\n"
 #define INTER HEAD "link inter latency=10us bandwidth=1GB/s\n"

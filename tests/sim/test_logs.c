@@ -11,7 +11,7 @@
 #define OSU "# OSU MPI Allreduce Latency Test v7\n"
 #define RCCL                                                                                                           \
     "numCycle, collective, ranks, rankspernode, gpusperrank, size, type, redop, inplace, time, algbw, busbw, #wrong\n"
-enum { SIZES = 9 };
+constexpr int SIZES = 9;
 
 struct style {
     const char *start, *between; /* printed before each line, and between the parts of a row */
@@ -399,7 +399,7 @@ static void add_other(struct text *text, uint64_t seed)
 
 Test(logs, other_output_around_the_tables_changes_nothing)
 {
-    enum { TRIALS = 3000 };
+    constexpr int TRIALS = 3000;
     int refused = 0;
     for (uint64_t trial = 0; trial < TRIALS; trial++) {
         const enum format format = (enum format)(trial % FORMATS);

@@ -5,9 +5,9 @@
 #include "tests/sim/support.h"
 
 /* The model has four buckets, which backward completes 2 ms apart. */
-#define BYTES 3360000.0
-#define COMPUTE_S 12e-3
-#define HIDDEN_S 6e-3 /* from the first bucket to the end of the pass */
+constexpr double BYTES = 3360000.0;
+constexpr double COMPUTE_S = 12e-3;
+constexpr double HIDDEN_S = 6e-3; /* from the first bucket to the end of the pass */
 static const struct profile profile = {
     .parameters = 840000, .affine = true, .fixed_s = COMPUTE_S, .backward_share = 2.0 / 3};
 

@@ -56,7 +56,7 @@ Test(schedules, a_slow_node_stays_apart_from_the_others)
     layout_release(&healthy);
 }
 
-enum { RUNNERS = 3 };
+constexpr int RUNNERS = 3;
 
 static double predict_buckets(const struct platform *platform, const struct layout *layout, const char *spec,
                               size_t bytes)

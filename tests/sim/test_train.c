@@ -6,9 +6,9 @@
 /* A million parameters, 10 ms a step of batch 10. */
 static const struct profile profile = {
     .parameters = 1000000, .affine = true, .fixed_s = 2e-3, .per_image_s = 8e-4, .backward_share = 0.667};
-#define BATCH 10
-#define COMPUTE_S 1e-2
-#define WORKERS 8
+constexpr int BATCH = 10;
+constexpr double COMPUTE_S = 1e-2;
+constexpr int WORKERS = 8;
 
 static const struct platform ideal = {.node_workers = 1};
 static const struct platform slow = {.node_workers = 1, .inter = {1e-5, 1e-8}};

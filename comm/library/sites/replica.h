@@ -13,7 +13,7 @@
 
 #include "comm/library/sites/site.h"
 
-#define SITE_TICK_S 0.05 /* The site's thread notices `stops` and a waiting site within this time. */
+constexpr double SITE_TICK_S = 0.05; /* The site's thread notices `stops` and a waiting site within this time. */
 
 /* The metadata of the log, which its founder sets. */
 struct log_origin {

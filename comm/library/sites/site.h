@@ -20,7 +20,7 @@
 #include "comm/live/ledger.h"
 #include "comm/transport/sockets.h"
 
-enum { SITE_MESSAGE_BYTES = 1024 };
+constexpr int SITE_MESSAGE_BYTES = 1024;
 
 /* The site's lock guards this, and the mailbox. */
 struct site_round {

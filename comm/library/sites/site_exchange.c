@@ -36,7 +36,7 @@ static uint64_t mix_into(uint64_t hash, uint64_t word)
 
 uint64_t site_digest(const float *values, size_t count)
 {
-    enum { LANES = 8 };
+    constexpr int LANES = 8;
     uint64_t lane[LANES] = {1, 2, 3, 4, 5, 6, 7, 8}, hash = 0;
     uint32_t any = 0;
     for (size_t i = 0; i < count; i++) {

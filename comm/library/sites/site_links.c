@@ -10,11 +10,12 @@
 #include "comm/library/sites/replica.h"
 
 #define TEST_TAG ((UINT64_C(1) << TRANSPORT_TAG_BITS) - 1)
-#define TEST_SHARE 0.75     /* of the deadline, at most: the other members wait in a collective meanwhile */
-#define LONGEST_POLL_S 0.25 /* If one poll takes longer, the process was paused. That time does not count. */
-#define WATCH_EVERY_S 0.1
-enum { TEST_BYTES = 10000 }; /* longer than a jumbo frame */
-enum { WAIT_NS = 1000000 };
+constexpr double TEST_SHARE = 0.75; /* of the deadline, at most: the other members wait in a collective meanwhile */
+constexpr double LONGEST_POLL_S =
+    0.25; /* If one poll takes longer, the process was paused. That time does not count. */
+constexpr double WATCH_EVERY_S = 0.1;
+constexpr int TEST_BYTES = 10000; /* longer than a jumbo frame */
+constexpr int WAIT_NS = 1000000;
 
 /* ---- the test ---- */
 

@@ -167,7 +167,7 @@ void site_method_fill_mailbox(struct site_method *method)
 /* Separate sums let the compiler use vector instructions. */
 static double sum_of_squares(const float *values, size_t count)
 {
-    enum { LANES = 8 };
+    constexpr int LANES = 8;
     double lane[LANES] = {}, sum = 0;
     size_t i = 0;
     for (; i + LANES <= count; i += LANES)
@@ -183,7 +183,7 @@ static double sum_of_squares(const float *values, size_t count)
 /* A meeting can change PARAMETERS during the round, so the mailbox gets the difference. */
 double site_method_hand_in(struct site_method *method, const float *model)
 {
-    enum { BLOCK = 4096 }; /* floats, which are still in the cache when they are squared */
+    constexpr int BLOCK = 4096; /* floats, which are still in the cache when they are squared */
     float *mailbox = method->vector[GRADIENT];
     const float *const terms[] = {model, mailbox};
     double squares = 0;

@@ -6,8 +6,8 @@
 #include "comm/control/control.h"
 #include "comm/library/sites/site.h"
 
-#define DEFAULT_PATIENCE 600.0
-#define DEFAULT_UPDATE_LIMIT 30.0
+constexpr double DEFAULT_PATIENCE = 600.0;
+constexpr double DEFAULT_UPDATE_LIMIT = 30.0;
 #define BLANKS " \t\r\n"
 enum { DEFAULT_PORT = 29600, SECRET_LEAST = 16 };
 

@@ -13,7 +13,7 @@
 
 #include "comm/library/sites/replica.h"
 
-enum { JOB_UNUSED_BITS = 11 }; /* The number of a job fits a double, so it survives JSON. */
+constexpr int JOB_UNUSED_BITS = 11; /* The number of a job fits a double, so it survives JSON. */
 
 /* What each member tells the others. */
 struct claim {

@@ -11,11 +11,11 @@
 #include "base/clock.h"
 #include "comm/library/sites/replica.h"
 
-#define EXPLAIN_EVERY_S 0.1
-#define RETRY_S 0.1
-enum { STALLS_FREE = 3 };     /* Each further failure in a row lengthens the pause before the election by RETRY_S. */
-enum { STALLS_LEAST = 8 };    /* A site gives up only after so many failures in a row. */
-enum { FINAL_DEADLINES = 2 }; /* The others can need one deadline to notice a failure. */
+constexpr double EXPLAIN_EVERY_S = 0.1;
+constexpr double RETRY_S = 0.1;
+constexpr int STALLS_FREE = 3;  /* Each further failure in a row lengthens the pause before the election by RETRY_S. */
+constexpr int STALLS_LEAST = 8; /* A site gives up only after so many failures in a row. */
+constexpr int FINAL_DEADLINES = 2; /* The others can need one deadline to notice a failure. */
 
 /* ---- the election ---- */
 

@@ -14,16 +14,16 @@
 #include "comm/machine/idle.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define SHORTEST_SLEEP_NS 50000
-#define LONGEST_SLEEP_NS 1000000
-#define QUEUE_SLEEP_MS 1
-#define CANCEL_SECONDS 1.0
+constexpr int SHORTEST_SLEEP_NS = 50000;
+constexpr int LONGEST_SLEEP_NS = 1000000;
+constexpr int QUEUE_SLEEP_MS = 1;
+constexpr double CANCEL_SECONDS = 1.0;
 
 /* Number of idle polls for which fabric_wait() yields the CPU before it starts to sleep. The last two values are for
  * the shm provider. They are higher, because an shm message can't wake a sleeping process. */
-#define YIELDS_BEFORE_QUEUE 100
-#define YIELDS_BEFORE_SLEEP 1000
-#define YIELDS_CROWDED 300
+constexpr int YIELDS_BEFORE_QUEUE = 100;
+constexpr int YIELDS_BEFORE_SLEEP = 1000;
+constexpr int YIELDS_CROWDED = 300;
 
 static_assert(sizeof(struct fi_context2) <= sizeof((struct transfer *)0)->provider,
               "a transfer holds libfabric's context");

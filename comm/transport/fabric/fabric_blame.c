@@ -8,7 +8,7 @@
 #include "comm/bootstrap/together.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define NEAR_WORST 0.75 /* Adapters are dropped from this fraction of the worst share of failures on. */
+constexpr double NEAR_WORST = 0.75; /* Adapters are dropped from this fraction of the worst share of failures on. */
 
 void fabric_record_outcome(struct fabric_trial *trial, int rank, bool failed)
 {

@@ -9,7 +9,7 @@
 #include "comm/bootstrap/job.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define SHM_WORKERS 256 /* the provider's limit (SMR_MAX_PEERS) */
+constexpr int SHM_WORKERS = 256; /* the provider's limit (SMR_MAX_PEERS) */
 
 /* Facts about one worker's host that are known before libfabric's first query. */
 struct host_facts {

@@ -10,10 +10,10 @@
 #include "comm/transport/fabric/fabric_internal.h"
 #include "comm/transport/rates.h"
 
-#define WINDOW_PER_CONNECTION 4 /* segments */
-#define BURST_S 0.1             /* Every job between hosts waits for the measurement. */
-#define OTHER_FILES 1024        /* the usual soft limit, which is left for the rest of the process */
-#define FILES_PER_ENDPOINT 4    /* besides its connections; depends on the provider */
+constexpr int WINDOW_PER_CONNECTION = 4; /* segments */
+constexpr double BURST_S = 0.1;          /* Every job between hosts waits for the measurement. */
+constexpr int OTHER_FILES = 1024;        /* the usual soft limit, which is left for the rest of the process */
+constexpr int FILES_PER_ENDPOINT = 4;    /* besides its connections; depends on the provider */
 
 enum status fabric_parse_connections(const char *option, unsigned *connections)
 {

@@ -14,8 +14,8 @@
 #include "comm/bootstrap/job.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define ADDRESS_BYTES 256
-#define ADAPTERS_TEXT_MOST 200
+constexpr int NAME_BYTES = 256;
+constexpr int ADAPTERS_TEXT_MOST = 200;
 
 /* The record that each worker publishes once its endpoint is open. */
 struct address_record {
@@ -24,7 +24,7 @@ struct address_record {
     uint64_t length;
     struct fabric_tag_offer tags;
     struct fabric_end end;
-    char name[ADDRESS_BYTES];
+    char name[NAME_BYTES];
 };
 
 /* ---- sockets ---- */

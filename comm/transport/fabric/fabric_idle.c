@@ -9,7 +9,7 @@
 #include "comm/bootstrap/job.h"
 #include "comm/transport/fabric/fabric_inventory.h"
 
-#define NOTES_SHOWN 4 /* different notes of hosts; a large job could have one per host */
+constexpr int NOTES_SHOWN = 4; /* different notes of hosts; a large job could have one per host */
 
 const char *fabric_cure(enum fabric_loss loss)
 {

@@ -27,15 +27,15 @@
 #include "comm/transport/sockets.h"
 #include "comm/transport/transport.h"
 
-#define FABRIC_NAME_BYTES 64
-#define FABRIC_REASON_BYTES 400
-#define FABRIC_CANDIDATES 8
-#define FABRIC_ADAPTERS 32      /* the most adapters of one host that workers spread over */
-#define FABRIC_TAG_BITS_MOST 62 /* Some providers use a high bit themselves, although they report 64. */
+constexpr int FABRIC_NAME_BYTES = 64;
+constexpr int FABRIC_REASON_BYTES = 400;
+constexpr int FABRIC_CANDIDATES = 8;
+constexpr int FABRIC_ADAPTERS = 32;      /* the most adapters of one host that workers spread over */
+constexpr int FABRIC_TAG_BITS_MOST = 62; /* Some providers use a high bit themselves, although they report 64. */
 #define FABRIC_SINKS (FABRIC_TAG_BITS_MOST - TRANSPORT_TAG_BITS + 1) /* per endpoint */
 /* ofi_rxm takes in up to 32 messages in one poll. A flood of foreign ones piles up unless a poll can drop more. */
-#define FABRIC_SPARE_SINKS 64
-#define FABRIC_BATCH 128
+constexpr int FABRIC_SPARE_SINKS = 64;
+constexpr int FABRIC_BATCH = 128;
 #define FABRIC_WITH_NODE "shm+"
 
 /* The exported functions that we need. All other fi_*() calls are inline functions of libfabric's headers. */
@@ -49,7 +49,7 @@ struct libfabric {
 };
 
 /* The table of the module that a self-contained wheel has in place of the host's libfabric. */
-#define FABRIC_MODULE_VERSION 1
+constexpr int FABRIC_MODULE_VERSION = 1;
 struct fabric_module {
     unsigned version;
     struct libfabric fi;
@@ -252,7 +252,7 @@ static inline uint64_t fabric_wire_tag(const struct fabric *fabric, int sender, 
 /* Load libfabric, or return STATUS_UNAVAILABLE. `job` sizes the providers' queues, and may be NULL. */
 enum status fabric_load(const struct job *job, struct libfabric *fi);
 /* Omni-Path's providers keep jobs apart by a key. All workers must set the same one before their first query. */
-#define FABRIC_KEY_BYTES 40
+constexpr int FABRIC_KEY_BYTES = 40;
 bool fabric_propose_key(char key[FABRIC_KEY_BYTES]); /* true if this process has the key already */
 void fabric_set_key(const char *key);
 /* Adapters pin their buffers. Raise the soft limit on locked memory to the hard one. */

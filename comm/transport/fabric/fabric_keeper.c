@@ -15,11 +15,11 @@
 #include "base/memory.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define BATCH 16
-#define EXIT_SECONDS 0.2
-#define SHORT_PAUSE_NS UINT64_C(4000000)
-#define LONG_PAUSE_NS UINT64_C(50000000)
-#define SHORT_PAUSES 250 /* The long pause starts after this many without activity. */
+constexpr int BATCH = 16;
+constexpr double EXIT_SECONDS = 0.2;
+constexpr uint64_t SHORT_PAUSE_NS = 4000000;
+constexpr uint64_t LONG_PAUSE_NS = 50000000;
+constexpr int SHORT_PAUSES = 250; /* The long pause starts after this many without activity. */
 
 struct keeper {
     struct transport transport; /* must be first */

@@ -16,8 +16,8 @@
 
 #define LIBRARY "libfabric.so.1"
 #define OLDEST FI_VERSION(1, 11)
-#define DEFAULT_UNIVERSE 256 /* libfabric's default for FI_UNIVERSE_SIZE is at least this */
-#define SMALLEST_UNIVERSE 16
+constexpr int DEFAULT_UNIVERSE = 256; /* libfabric's default for FI_UNIVERSE_SIZE is at least this */
+constexpr int SMALLEST_UNIVERSE = 16;
 
 static const char *const key_variables[] = {"FI_OPX_UUID", "FI_PSM2_UUID", "FI_PSM3_UUID"};
 

@@ -6,8 +6,8 @@
 #include "comm/bootstrap/job.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define PROBE_SECONDS_MOST 20.0 /* The limit applies only if another attempt can follow. */
-#define DROPPINGS_MOST 3        /* Each can cost the time limit of a probe. */
+constexpr double PROBE_SECONDS_MOST = 20.0; /* The limit applies only if another attempt can follow. */
+constexpr int DROPPINGS_MOST = 3;           /* Each can cost the time limit of a probe. */
 
 /* The providers, addresses and adapters that earlier attempts gave up. */
 struct passed_over {

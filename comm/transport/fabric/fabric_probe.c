@@ -23,13 +23,14 @@
 #include "comm/bootstrap/server.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define SHORT_BYTES ((size_t)64)
-#define SOCKET_BYTES ((size_t)16 << 10)   /* longer than a jumbo frame */
-#define ADAPTER_BYTES ((size_t)260 << 10) /* ofi_rxm registers and reads messages above 256 KiB at the latest */
-#define ROUND_SECONDS 0.1                 /* Workers compare their states this often, so a failure ends all waits. */
+constexpr size_t SHORT_BYTES = 64;
+constexpr size_t SOCKET_BYTES = (size_t)16 << 10; /* longer than a jumbo frame */
+constexpr size_t ADAPTER_BYTES = (size_t)260
+                                 << 10; /* ofi_rxm registers and reads messages above 256 KiB at the latest */
+constexpr double ROUND_SECONDS = 0.1;   /* Workers compare their states this often, so a failure ends all waits. */
 #define TAG_LONG ((UINT64_C(1) << TRANSPORT_TAG_BITS) - 1)
 #define TAG_SHORT (TAG_LONG - 1)
-#define BATCH 16
+constexpr int BATCH = 16;
 
 enum stage { STAGE_NEW, STAGE_POSTED, STAGE_DONE };
 

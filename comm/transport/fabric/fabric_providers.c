@@ -21,26 +21,27 @@
  * For --transport=tcp we prefer the `net` provider (libfabric 1.15 and later). It is twice as fast as tcp;ofi_rxm,
  * which adds copies and a rendezvous. However, `net` needs receives to be posted promptly: a message without a
  * matching receive blocks all later messages from that peer. */
-#define IP_SEGMENT ((size_t)1 << 20)
-#define IP_WINDOW 8
+constexpr size_t IP_SEGMENT = (size_t)1 << 20;
+constexpr int IP_WINDOW = 8;
 
 /* Between hosts, use short segments, so that the pipeline drains quickly. At 1 Gbit/s, a receiver would wait 8 ms for a
  * final segment of 1 MiB. */
-#define LINK_SEGMENT ((size_t)128 << 10)
-#define LINK_WINDOW 32
-#define LINK_AHEAD 2 /* sends in flight per connection; control messages would queue behind more */
+constexpr size_t LINK_SEGMENT = (size_t)128 << 10;
+constexpr int LINK_WINDOW = 32;
+constexpr int LINK_AHEAD = 2; /* sends in flight per connection; control messages would queue behind more */
 
 /* Data beyond what a round trip needs only waits in queues, where it delays the acknowledgements of the other direction.
  * This window of 1 MiB lasts for this round trip at 80 Gbit/s, which is more than one TCP connection carries. */
-#define NEAR_WINDOW 8
-#define NEAR_SECONDS 100e-6
+constexpr int NEAR_WINDOW = 8;
+constexpr double NEAR_SECONDS = 100e-6;
 
 /* A long path gets a window for this rate. Two workers can be twice as far from each other as from the control server. */
-#define FAR_BYTES_PER_S (2 * 1.25e9)
-#define FAR_SEGMENTS 8192 /* Each posted segment can need a buffer, so the windows for all peers share 1 GiB. */
+constexpr double FAR_BYTES_PER_S = 2 * 1.25e9;
+constexpr int FAR_SEGMENTS =
+    8192; /* Each posted segment can need a buffer, so the windows for all peers share 1 GiB. */
 
 /* All collectives share these receives, or one window if that is more. Further ones would only delay the oldest. */
-#define TCP_RECEIVES 128
+constexpr int TCP_RECEIVES = 128;
 
 /* Up to this size an eager copy is cheaper than a rendezvous, which costs a round trip and wakes both ends. */
 #define NET_EAGER (((size_t)64 << 10) + WIRE_HEADER_BYTES)

@@ -11,7 +11,7 @@
 #include "comm/bootstrap/job.h"
 #include "comm/transport/fabric/fabric_internal.h"
 
-#define ADDRESSES 16
+constexpr int ADDRESSES = 16;
 
 /* What each worker publishes. */
 struct reach {

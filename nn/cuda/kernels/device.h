@@ -41,7 +41,7 @@ static int launch(void (*kernel)(P...), dim3 grid, dim3 block, size_t shared, cu
     } while (0)
 
 enum { THREADS = 256, PACK = 8, FULL_WARP = 32 };
-#define WHOLE_WARP 0xffffffffU
+constexpr unsigned WHOLE_WARP = 0xffffffffU;
 
 template <typename N> static inline N ceil_div(N a, N b)
 {
@@ -322,7 +322,7 @@ template <typename F> __global__ void __launch_bounds__(THREADS, 1) each_pack_ke
     }
 }
 
-enum { PASS_BLOCKS = 4096 };
+constexpr int PASS_BLOCKS = 4096;
 
 template <typename F> static int each_pack(cuda_stream stream, size_t count, F f)
 {

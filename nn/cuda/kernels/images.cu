@@ -4,7 +4,7 @@
 namespace
 {
 
-enum { IMAGE_BLOCKS = 65535 }; /* CUDA's limit for gridDim.y */
+constexpr int IMAGE_BLOCKS = 65535; /* CUDA's limit for gridDim.y */
 
 /* Store value(c) for each channel c of a pixel, 8 channels at a time. */
 template <typename T, typename F> __device__ void store_pixel(T *to, int padded, F value)

@@ -199,7 +199,7 @@ __global__ void __launch_bounds__(THREADS, sizeof(T) * INPUTS <= 4 ? RESIDENT_BL
 
 /* ---- the gradient of a pooled input ---- */
 
-enum { CORNERS = 4 };
+constexpr int CORNERS = 4;
 
 /* The 2x2 input pixels from (2 y, 2 x) on lie only in the windows of the 2x2 output pixels from (y, x) on. Corners count
  * row by row. A missing output pixel has a gradient of 0. */

@@ -186,7 +186,7 @@ template <enum update_rule RULE> struct update_step {
 
 /* ---- LARS ---- */
 
-enum { NORM_PARTS = 64 };
+constexpr int NORM_PARTS = 64;
 
 /* The workspace has one of these for each tensor. */
 struct squares {

@@ -10,7 +10,7 @@
 #include "nn/data/fetch.h"
 #include "nn/data/reader.h"
 
-enum { MOST_WRAPPERS = 3 };
+constexpr int MOST_WRAPPERS = 3;
 
 static const struct reader *by_name(const char *name, size_t length)
 {

@@ -12,8 +12,8 @@
 #include "nn/data/formats/tar_walk.h"
 #include "nn/data/reader.h"
 
-#define LARGEST_MAT ((size_t)32 << 20) /* bytes, also after decompression */
-#define LARGEST_ARCHIVE ((size_t)64 << 20)
+constexpr size_t LARGEST_MAT = (size_t)32 << 20; /* bytes, also after decompression */
+constexpr size_t LARGEST_ARCHIVE = (size_t)64 << 20;
 
 enum { MAT_HEADER = 128, LONGEST_WNID = 31 };
 enum type {

@@ -87,7 +87,7 @@ static enum status find_split_among_classes(struct data_set *set, const struct l
 /* Links can make the test images the training images. Compare evenly spaced ones with their namesakes. */
 static enum status find_linked_images(struct data_set *set, const struct listing *train, const struct listing *test)
 {
-    enum { COMPARED = 16 };
+    constexpr int COMPARED = 16;
     for (size_t i = 0; i < test->count; i += test->count / COMPARED + 1) {
         const struct listed *image = &test->image[i];
         char *tested = nullptr, *trained = nullptr;

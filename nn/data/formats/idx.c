@@ -9,7 +9,7 @@
 #include "nn/data/reader.h"
 
 enum { LARGEST_SIDE = 1024, IMAGES_HEADER = 16, LABELS_HEADER = 8 };
-#define LARGEST_FILE ((size_t)4 << 30)
+constexpr size_t LARGEST_FILE = (size_t)4 << 30;
 
 struct idx {
     struct inflated images[PARTS]; /* whole files, with their headers */

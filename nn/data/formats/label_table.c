@@ -9,8 +9,8 @@
 #include "base/formats/table.h"
 #include "nn/data/reader.h"
 
-#define LARGEST_TABLE ((size_t)256 << 20)
-#define LARGEST_XML ((size_t)1 << 20)
+constexpr size_t LARGEST_TABLE = (size_t)256 << 20;
+constexpr size_t LARGEST_XML = (size_t)1 << 20;
 
 static char *trimmed(char *field)
 {

@@ -8,7 +8,7 @@
 
 #include "base/memory.h"
 
-enum { DEVKIT_CLASSES = 1000 };
+constexpr int DEVKIT_CLASSES = 1000;
 
 struct label_row {
     const char *first;

@@ -262,7 +262,7 @@ static enum status add_foreign_entry(void *context, const struct tar_image *imag
 /* Finding the foreign images takes a scan on every run, which a few stray files in a huge archive are not worth. */
 static bool may_have_foreign_images(const struct tar_list *found)
 {
-    enum { IMAGES_PER_STRAY_FILE = 10000 };
+    constexpr int IMAGES_PER_STRAY_FILE = 10000;
     return found->others > found->images / IMAGES_PER_STRAY_FILE;
 }
 

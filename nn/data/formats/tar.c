@@ -13,7 +13,7 @@
 #include "nn/data/formats/tar_list.h"
 #include "nn/data/reader.h"
 
-#define LARGEST_IMAGE ((uint64_t)1 << 30)
+constexpr uint64_t LARGEST_IMAGE = (uint64_t)1 << 30;
 
 struct shard {
     struct data_file file;

@@ -10,7 +10,7 @@
 #include "base/hash.h"
 #include "base/output.h"
 
-#define LARGEST_CACHE ((size_t)4 << 30)
+constexpr size_t LARGEST_CACHE = (size_t)4 << 30;
 enum { STAMP = 160, MOST_VERSIONS = 99 };
 
 bool tar_cache_number(const char **at, char after, unsigned long long *value)

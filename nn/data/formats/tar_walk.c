@@ -13,7 +13,7 @@
 #include "nn/data/reader.h"
 
 enum { BLOCK = TAR_HEADER };
-#define LARGEST_EXTENSION ((uint64_t)1 << 20) /* size limit of a tar extended header, in bytes */
+constexpr uint64_t LARGEST_EXTENSION = (uint64_t)1 << 20; /* size limit of a tar extended header, in bytes */
 
 struct walk {
     const struct tar_source *source;

@@ -9,7 +9,7 @@
 #include "nn/data/images/raster.h"
 #include "nn/data/images/resample.h"
 
-enum { LANES = 4 };
+constexpr int LANES = 4;
 
 struct decoder {
     bool only_jpeg;

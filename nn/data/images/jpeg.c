@@ -25,10 +25,10 @@ enum {
     MOST_SCANS = 100, /* limits the decoding time; a normal progressive JPEG has about ten scans */
     EOI = 0xd9
 };
-#define MOST_PIXELS ((uint64_t)1 << 28)
+constexpr uint64_t MOST_PIXELS = (uint64_t)1 << 28;
 /* The maximum number of pixels per byte of a valid JPEG file. Huffman coding needs at least one bit per 8x8 block. */
-#define MOST_PIXELS_OF_BYTE 512
-#define MOST_COEFFICIENT_BYTES ((uint64_t)1 << 30)
+constexpr int MOST_PIXELS_OF_BYTE = 512;
+constexpr uint64_t MOST_COEFFICIENT_BYTES = (uint64_t)1 << 30;
 
 struct jpeg {
     struct jpeg_decompress_struct library;

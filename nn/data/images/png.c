@@ -6,9 +6,9 @@
 #include <png.h>
 #include <string.h>
 
-#define MOST_PIXELS ((uint64_t)1 << 28)
-enum { LANES = 4 };
-enum { MOST_EXPANSION = 1032 }; /* of deflate */
+constexpr uint64_t MOST_PIXELS = (uint64_t)1 << 28;
+constexpr int LANES = 4;
+constexpr int MOST_EXPANSION = 1032; /* of deflate */
 
 struct input {
     const struct raster *raster;

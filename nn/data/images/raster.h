@@ -8,7 +8,7 @@
 
 #include "base/status.h"
 
-enum { DEEP_VALUES = 1 << 16 };
+constexpr int DEEP_VALUES = 1 << 16;
 
 /* The 16-bit values that become 0 and 255. Values beyond them are clipped. */
 struct levels {

@@ -5,7 +5,7 @@
 
 #include "base/rng.h"
 
-enum { ATTEMPTS = 10 };
+constexpr int ATTEMPTS = 10;
 
 /* Draw a crop of random area and aspect ratio. Returns false if it does not fit. */
 static bool try_crop(int width, int height, uint64_t key, int attempt, struct view *view)

@@ -6,7 +6,7 @@
 #include <errno.h>
 #include <webp/decode.h>
 
-#define MOST_PIXELS ((uint64_t)1 << 28)
+constexpr uint64_t MOST_PIXELS = (uint64_t)1 << 28;
 
 static enum status failure(VP8StatusCode code)
 {

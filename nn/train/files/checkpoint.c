@@ -19,7 +19,7 @@
 #define MAGIC "chorale checkpoint "
 #define FIRST_LINE MAGIC "%d, header %010zu bytes, crc32 %08x\n"
 enum { LINE_BYTES = 62, HEADER_MOST = 1 << 26, SECTIONS_MOST = 64, NAME_BYTES = 32, PIECE = 1 << 20 };
-enum { VERSION_IN_HEADER = 4 }; /* the first version whose header repeats its number */
+constexpr int VERSION_IN_HEADER = 4; /* the first version whose header repeats its number */
 
 static const char *byte_order(void)
 {

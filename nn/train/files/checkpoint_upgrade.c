@@ -11,7 +11,7 @@
 #include "base/memory.h"
 #include "nn/train/files/metrics.h"
 
-enum { VERSION_OF_0_5_0 = 5 };
+constexpr int VERSION_OF_0_5_0 = 5;
 
 static enum status invalid(const struct checkpoint *checkpoint, const char *part)
 {
@@ -120,7 +120,7 @@ static enum status upgrade_options(const struct checkpoint *checkpoint, json_t *
 /* Return true if this wire format changes the method's exchanges today. Without a plan, assume that it does. */
 static bool spares_weights(const char *method, const struct wire_format *wire)
 {
-    enum { ANY_TEAM = 2 };
+    constexpr int ANY_TEAM = 2;
     struct spec spec = {};
     struct layout layout = {};
     struct method_plan *plan = nullptr;
@@ -169,7 +169,7 @@ static enum status upgrade_exchange_options(int version, json_t *options)
 
 /* ---- the section "metrics": a C struct of doubles, followed by the step times ---- */
 
-enum { LOSSES = 20 };
+constexpr int LOSSES = 20;
 
 /* The members in their stored order. `since` is the first version that has the member. */
 static const struct member {

@@ -12,7 +12,7 @@
 #include "nn/train/files/checkpoint.h"
 #include "nn/train/files/metrics.h"
 
-enum { MAX_FOLDERS = 10000 };
+constexpr int MAX_FOLDERS = 10000;
 
 const char *run_folder_file(const char *folder, const char *name, struct text *path)
 {

@@ -3,7 +3,7 @@
 
 #include <stdlib.h>
 
-#define MOST_COUNT ((uint64_t)1 << 52) /* the counts of all workers can be added */
+constexpr uint64_t MOST_COUNT = (uint64_t)1 << 52; /* the counts of all workers can be added */
 
 static json_t *worker_json(const struct meetings_worker *worker)
 {

@@ -18,12 +18,12 @@
 #include "nn/train/files/later_results.h"
 
 enum { MAX_PENDING = 64, MIN_GOSSIP_PENDING = 16 };
-#define GATHER_EVERY_S 1.0
+constexpr double GATHER_EVERY_S = 1.0;
 
 /* ---- rows ---- */
 
 /* Blanks before the closing brace of a step's line, with room for both fields of the consensus distance. */
-enum { GAP_BYTES = 72 };
+constexpr int GAP_BYTES = 72;
 struct gap {
     uint64_t step, offset;
 };
@@ -53,7 +53,7 @@ struct metrics {
  * saved checksum. If `to` is negative, only verify the checksum. */
 static enum status copy_log(int from, int to, const struct metrics *metrics, bool *same)
 {
-    enum { PIECE = 1 << 16 };
+    constexpr int PIECE = 1 << 16;
     char piece[PIECE];
     uint32_t crc = 0;
     *same = false;

@@ -65,7 +65,7 @@ struct metrics_request {
     const char *saved_folder; /* folder of the earlier metrics.jsonl */
 };
 
-enum { METRICS_LOSSES = 20 };
+constexpr int METRICS_LOSSES = 20;
 
 /* Totals over all workers. Checkpoints store the fields that metrics_mark.c lists. */
 struct metrics_totals {

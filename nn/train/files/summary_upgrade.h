@@ -12,7 +12,7 @@
 
 #include "base/formats/json.h"
 
-enum { SUMMARY_VERSION = 6 };
+constexpr int SUMMARY_VERSION = 6;
 
 /* Return a copy of `stored` whose settings have today's spelling of their former meaning. The caller releases it with
  * json_decref(), even after a failure. Returns STATUS_REFUSED for a newer version, and STATUS_FORMAT if it is invalid. */

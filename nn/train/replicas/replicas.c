@@ -13,7 +13,7 @@
 #include "nn/train/resume.h"
 #include "nn/train/worker_state.h"
 
-#define MEASURE_S 1.0 /* replicas_measure() stops early after this time */
+constexpr double MEASURE_S = 1.0; /* replicas_measure() stops early after this time */
 
 /* ---- threads ---- */
 

@@ -8,7 +8,7 @@
 #include "base/text.h"
 #include "nn/data/order.h"
 
-#define PI 3.14159265358979323846
+constexpr double PI = 3.14159265358979323846;
 
 double learning_rate_unlimited(const struct learning_rate *rate)
 {

@@ -22,7 +22,7 @@
 
 #include "base/status.h"
 
-enum { MILESTONES_MOST = 16 };
+constexpr int MILESTONES_MOST = 16;
 
 enum rate_schedule { RATE_CONSTANT, RATE_STEP, RATE_COSINE, RATE_POLYNOMIAL };
 

@@ -241,7 +241,7 @@ static bool update_slice(const void *work, size_t begin, size_t end)
 
 static double squares(const float *values, size_t count)
 {
-    enum { LANES = 8 };
+    constexpr int LANES = 8;
     double sum[LANES] = {}, all = 0;
     size_t whole = count - count % LANES;
     for (size_t i = 0; i < whole; i += LANES)

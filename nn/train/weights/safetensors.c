@@ -16,7 +16,7 @@
 #include "base/option.h"
 #include "nn/data/reader.h"
 
-enum { LENGTH_BYTES = 8 };
+constexpr int LENGTH_BYTES = 8;
 #define METADATA "__metadata__"
 #define CURE ": copy or download the file again"
 #define FROM_PYTORCH                                                                                                   \

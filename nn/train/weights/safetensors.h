@@ -15,7 +15,7 @@
 #include "base/formats/json.h"
 #include "base/status.h"
 
-enum { SAFETENSORS_HEADER_MOST = 4 << 20 };
+constexpr int SAFETENSORS_HEADER_MOST = 4 << 20;
 
 struct safetensors {
     int fd;

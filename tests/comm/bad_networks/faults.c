@@ -232,7 +232,7 @@ static void pause_at_clock(struct process *process)
  * of the clock. */
 void faults_note_phase(double probability, int places)
 {
-    enum { PLACES_PER_CLOCK = 8 };
+    constexpr int PLACES_PER_CLOCK = 8;
     if (!draw_chance(faults.zeal * probability / scenario.sites))
         return;
     if ((faults.kinds >> PAUSE & 1) != 0 && draw_chance(0.5)) {

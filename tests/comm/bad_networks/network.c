@@ -6,12 +6,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LOOPBACK_S 2e-5
-#define FIRST_RETRY_S 0.2
-#define FIRST_SYN_RETRY_S 1.0
-#define LONGEST_RETRY_S 120.0
-#define KEEPALIVE_S 2.0
-#define GIVE_UP_S 900.0
+constexpr double LOOPBACK_S = 2e-5;
+constexpr double FIRST_RETRY_S = 0.2;
+constexpr double FIRST_SYN_RETRY_S = 1.0;
+constexpr double LONGEST_RETRY_S = 120.0;
+constexpr double KEEPALIVE_S = 2.0;
+constexpr double GIVE_UP_S = 900.0;
 enum { PACKET_BYTES = 1460, SLOW_PACKET_BYTES = 16, NARROW_BYTES = 1300 };
 
 enum packet_kind { SYN, SYN_ACK, ACK, DATA, KEEPALIVE, FIN, RESET };

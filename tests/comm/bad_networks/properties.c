@@ -6,8 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define CHECK_EVERY_S 0.25
-#define LONGEST_SEED_S 2e4
+constexpr double CHECK_EVERY_S = 0.25;
+constexpr double LONGEST_SEED_S = 2e4;
 enum { BACK_OFF_DEADLINES = 8, DEADLINES_AFTER_END = 4 };
 
 struct outcome *outcome;

@@ -15,9 +15,9 @@
 /* A model repeats a few values, its lanes, so a half-finished exchange leaves them unequal. Site k trains lane k.
  * The last lane and the last statistic never change, so any true average keeps them. */
 enum { LANES = SITES_MOST + 1, PARAMETERS_COUNT = 32 * LANES, STATISTICS_MOST = 2 };
-#define CONSTANT 8.0F
-#define OUTER_RATE 0.7
-#define OUTER_MOMENTUM 0.5
+constexpr float CONSTANT = 8.0F;
+constexpr double OUTER_RATE = 0.7;
+constexpr double OUTER_MOMENTUM = 0.5;
 
 struct model {
     uint64_t step, job, rounds;

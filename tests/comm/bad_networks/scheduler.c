@@ -17,7 +17,7 @@
 #include "base/event_queue.h"
 #include "base/memory.h"
 
-#define CLOCK_READ_S 1e-7 /* so that a loop which only reads the clock ends */
+constexpr double CLOCK_READ_S = 1e-7; /* so that a loop which only reads the clock ends */
 enum { THREADS_MOST = 512, STACK_BYTES = 1 << 20, MESSAGE_BYTES = 1024, PREEMPT_ONE_IN = 64 };
 enum { SEAM_CLOCK = 1, SEAM_SLEEP, SEAM_CREATE, SEAM_JOIN, SEAM_LOCK, SEAM_UNLOCK, SEAM_WAIT, SEAM_BROADCAST };
 

@@ -32,9 +32,9 @@ enum {
     SEAM_POLL,
     SEAM_EVENT
 };
-enum { FIRST_FD = 64 }; /* A real descriptor is lower, so its use here is a violation. */
+constexpr int FIRST_FD = 64; /* A real descriptor is lower, so its use here is a violation. */
 enum { FIRST_EPHEMERAL = 40000, EPHEMERAL_PORTS = 20000, NAT_OFFSET = 100 };
-#define SUBNET UINT32_C(0x7f000200) /* that of HOST_ADDRESS */
+constexpr uint32_t SUBNET = 0x7f000200; /* that of HOST_ADDRESS */
 
 static int failure(int error)
 {

@@ -6,8 +6,8 @@
 #include "base/text.h"
 #include "tests/comm/bad_networks/properties.h"
 
-#define WAIT_S 1.0
-#define FOR_EVER_S 1e6
+constexpr double WAIT_S = 1.0;
+constexpr double FOR_EVER_S = 1e6;
 
 static void list_peers(int self, struct text *peers)
 {

@@ -14,8 +14,8 @@
 int accept4(int fd, struct sockaddr *address, socklen_t *bytes, int flags);
 
 enum { INBOUND_MOST = 4 * SITES_MOST, TRANSFERS_MOST = 256, EAGER_BYTES = 256, SEGMENT_BYTES = 512 };
-enum { MODEL_BYTES_LEAST = 100 }; /* Shorter messages only control the exchange. */
-enum { WAITS_AT_ONCE = 32 };      /* This many short waits become one, which saves time. */
+constexpr int MODEL_BYTES_LEAST = 100; /* Shorter messages only control the exchange. */
+constexpr int WAITS_AT_ONCE = 32;      /* This many short waits become one, which saves time. */
 
 struct frame {
     uint64_t generation, tag, bytes;

@@ -17,7 +17,7 @@
     } while (0)
 #define EXPECT_MESSAGE(part) cr_expect_not_null(strstr(status_message(), (part)), "%s", status_message())
 
-#define MIB ((size_t)1 << 20)
+constexpr size_t MIB = (size_t)1 << 20;
 
 /* Return the text of h200.json. Release it with free(). */
 char *h200_description(void);

@@ -23,7 +23,7 @@ struct guarded {
     struct guarded *next;
 };
 
-enum { MARK = 0x5a };
+constexpr int MARK = 0x5a;
 static struct guarded *in_use, *spare; /* spare mappings are reused for arrays with the same page count */
 
 static struct guarded *map_pages(size_t page, size_t inside)

@@ -40,7 +40,7 @@ static bool has_bf16(void)
 
 /* ---- against the cpu ---- */
 
-#define GPU_TOLERANCE 1e-3
+constexpr double GPU_TOLERANCE = 1e-3;
 
 /* Return the tolerance: `measured` on the fake device, at least GPU_TOLERANCE on a GPU. */
 static double tolerated(double measured)
@@ -373,7 +373,7 @@ Test(cuda, result_changes_when_a_wait_is_dropped)
 /* The second step is not yet a graph, so the fake device sees each launch. A convolution counts as one kernel. */
 Test(cuda, a_step_of_resnet50_has_at_most_380_kernels)
 {
-    enum { BATCH = 2 };
+    constexpr int BATCH = 2;
     struct model *model = nullptr;
     fake_control()->configure("idle");
     OK(model_create("resnet50", 1000, 224, &model));
@@ -598,7 +598,7 @@ Test(cuda, a_batch_may_be_written_over_once_it_is_collected)
 
 /* ---- the gradient watch ---- */
 
-enum { CUTS_MOST = 64 };
+constexpr int CUTS_MOST = 64;
 
 struct watcher {
     struct rig *rig;

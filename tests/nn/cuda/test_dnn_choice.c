@@ -11,7 +11,7 @@
 
 /* ---- the mock device ---- */
 
-#define COSTS_MAX 64
+constexpr int COSTS_MAX = 64;
 
 /* These addresses are never dereferenced. */
 static char stream_memory, handle_memory, memory[16];

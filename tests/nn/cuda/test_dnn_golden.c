@@ -13,7 +13,7 @@
 #include "tests/base/sample.h"
 
 #define GOLDEN CHORALE_SOURCE_DIR "/tests/nn/cuda/h200.plans"
-#define SHAPES_MAX 64
+constexpr int SHAPES_MAX = 64;
 
 static const struct {
     const char *name;

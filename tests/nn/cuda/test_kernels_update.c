@@ -280,7 +280,7 @@ Test(kernels_update, a_prediction_has_the_bits_of_an_update_and_changes_no_input
 /* The sum overwrites its last term. Element `bad` of its first term is infinite. */
 static void expect_bits_of_a_sum(struct optimizer *optimizer, int terms, size_t offset, size_t count, size_t bad)
 {
-    enum { LENGTH = 2100 };
+    constexpr int LENGTH = 2100;
     static float vector[COMBINATION_TERMS][LENGTH];
     struct combination host = {
         .offset = offset, .count = count, .terms = terms, .factor = {offset == 0 ? 1 : 0.3F, -1, 1e-3F, 7.7F}};
@@ -368,7 +368,7 @@ Test(kernels_update, flags_non_finite_gradients)
 /* Elements outside all table entries must stay unchanged. Entries need no alignment. */
 Test(kernels_update, skips_gaps_in_the_table)
 {
-    enum { COUNT = 41 };
+    constexpr int COUNT = 41;
     struct cuda_tensor *tensor = device(3 * sizeof *tensor);
     tensor[0] = (struct cuda_tensor){.offset = 3, .count = 2, .copy = 0, .channels = 1, .padded = 1};
     tensor[1] = (struct cuda_tensor){.offset = 7, .count = 20, .copy = 5, .channels = 1, .padded = 1, .decays = 1};

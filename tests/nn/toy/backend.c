@@ -9,7 +9,7 @@
 #include "nn/cuda/element.h"
 #include "tests/nn/toy/toy.h"
 
-enum { SLOTS = 2 };
+constexpr int SLOTS = 2;
 
 struct backend {
     const struct model *model;

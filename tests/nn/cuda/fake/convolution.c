@@ -6,7 +6,7 @@
 #include "base/half.h"
 #include "tests/nn/cuda/fake/fake.h"
 
-enum { ALIGNMENT = 16 };
+constexpr int ALIGNMENT = 16;
 
 static size_t size_of(const struct fake_convolution *of)
 {

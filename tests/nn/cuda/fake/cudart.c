@@ -437,7 +437,7 @@ static void run_first(struct stream *stream)
  * each stream sometimes runs far ahead. */
 static bool run_any(void)
 {
-    enum { STAYS = 5 };
+    constexpr int STAYS = 5;
     static const struct stream *preferred; /* may dangle; only compared, never dereferenced */
     struct stream *able[64], *chosen = nullptr;
     uint64_t count = 0;

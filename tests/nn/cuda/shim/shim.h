@@ -17,7 +17,7 @@
 extern "C" {
 #endif
 
-enum { SHIM_BAD_CONFIGURATION = 9 };
+constexpr int SHIM_BAD_CONFIGURATION = 9;
 
 /* Set the order of blocks and threads for this host thread: 0 ascending (default), 1 descending, 2 odd indices
  * first. Any other value seeds a random order that changes after each barrier. */
