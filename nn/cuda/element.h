@@ -54,15 +54,13 @@ ELEMENT uint16_t element_to_f16(float value)
     const uint32_t bits = element_bits(value), sign = bits >> 16 & 0x8000, magnitude = bits & 0x7fffffff;
     if (magnitude > ELEMENT_INFINITY) /* Convert NaNs by hand, because the GPU's conversion drops their payload. */
         return (uint16_t)(sign | 0x7e00 | (magnitude >> 13 & 0x3ff));
-#ifdef __CUDA_ARCH__
+#ifdef __CUDACC__
     return __half_as_ushort(__float2half_rn(value));
 #else
-    if (magnitude >= 0x47800000) /* 65536 */
-        return (uint16_t)(sign | 0x7c00);
-    /* Below 2^-14, f16 values are multiples of 2^-24. So are floats just above 0.5, so adding 0.5 does the rounding. */
-    if (magnitude < 0x38800000)
-        return (uint16_t)(sign | (element_bits(element_float(magnitude) + 0.5F) - 0x3f000000));
-    return (uint16_t)(sign | (((magnitude + 0xfff + (magnitude >> 13 & 1)) >> 13) - (112U << 10)));
+    const _Float16 half = (_Float16)value;
+    uint16_t result;
+    memcpy(&result, &half, sizeof result);
+    return result;
 #endif
 }
 
@@ -71,14 +69,12 @@ ELEMENT float element_from_f16(uint16_t half)
     const uint32_t sign = (uint32_t)(half & 0x8000) << 16, magnitude = half & 0x7fff;
     if (magnitude > 0x7c00)
         return element_float(sign | ELEMENT_INFINITY | 0x400000U | magnitude << 13);
-#ifdef __CUDA_ARCH__
+#ifdef __CUDACC__
     return __half2float(__ushort_as_half(half));
 #else
-    if (magnitude == 0x7c00)
-        return element_float(sign | ELEMENT_INFINITY);
-    if (magnitude < 0x400)
-        return element_float(sign | element_bits((float)magnitude * 0x1p-24F));
-    return element_float(sign | (magnitude + (112U << 10)) << 13);
+    _Float16 value;
+    memcpy(&value, &half, sizeof value);
+    return value;
 #endif
 }
 
