@@ -46,7 +46,7 @@
 
 /* ---- ops ---- */
 
-enum buffer {
+enum buffer : uint8_t {
     BUFFER_VECTOR, /* the vector that is reduced */
     BUFFER_SCRATCH /* temporary buffers, called planes; each plane is sized and chunked like the vector */
 };
@@ -55,7 +55,7 @@ enum buffer {
  * A range must not cross from one plane into the next. */
 struct range {
     uint32_t chunk, chunks;
-    uint8_t buffer; /* enum buffer */
+    enum buffer buffer;
 };
 
 /* Below, + is the reduction operator. An op's src and dst have equal size, and are identical or disjoint. */

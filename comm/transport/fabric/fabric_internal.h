@@ -103,11 +103,11 @@ struct fabric_verdict {
 enum fabric_addressing { FABRIC_IPV4, FABRIC_IPV6, FABRIC_NATIVE, FABRIC_ADDRESSINGS };
 
 /* Why an adapter stays idle although the job would be faster with it. */
-enum fabric_loss { LOSS_NONE, LOSS_NO_ADDRESS, LOSS_NOT_OFFERED, LOSS_FILTERED, LOSS_NO_CXI };
+enum fabric_loss : int32_t { LOSS_NONE, LOSS_NO_ADDRESS, LOSS_NOT_OFFERED, LOSS_FILTERED, LOSS_NO_CXI };
 
 /* A host's idle adapters. */
 struct fabric_idle {
-    int32_t loss;                   /* enum fabric_loss */
+    enum fabric_loss loss;
     char note[FABRIC_REASON_BYTES]; /* all adapters that no worker uses, with the reasons */
 };
 
