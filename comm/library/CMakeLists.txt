@@ -14,14 +14,10 @@ set_target_properties(chorale_library PROPERTIES OUTPUT_NAME chorale EXPORT_NAME
 
 # The bundled platforms are compiled in, so that their names work wherever the library is copied.
 file(GLOB platforms CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/experiments/platforms/*.txt)
-set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${platforms})
 set(rows "")
 foreach(path ${platforms})
-    get_filename_component(name ${path} NAME_WLE)
-    file(READ ${path} text)
-    string(REGEX REPLACE "#[^\n]*" "" text "${text}")
-    string(REPLACE "\n" "\\n" text "${text}")
-    string(APPEND rows "{\"${name}\", \"${text}\"},\n")
+    cmake_path(GET path STEM LAST_ONLY name)
+    string(APPEND rows "{\"${name}\", (const char[]){\n#embed \"${path}\" suffix(, 0)\n}},\n")
 endforeach()
 file(CONFIGURE OUTPUT platforms.def CONTENT "@rows@" @ONLY)
 target_include_directories(chorale_library PRIVATE ${CMAKE_CURRENT_BINARY_DIR})
