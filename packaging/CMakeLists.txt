@@ -96,7 +96,7 @@ install(FILES ${generated}/chorale.bash DESTINATION share/bash-completion/comple
 # ---- the library ----
 
 install(TARGETS chorale_library EXPORT chorale LIBRARY DESTINATION lib COMPONENT library NAMELINK_COMPONENT development
-        INCLUDES DESTINATION include)
+        FILE_SET HEADERS DESTINATION include COMPONENT development INCLUDES DESTINATION include)
 if(TARGET chorale_bootstrap_pmix)
     install(TARGETS chorale_bootstrap_pmix DESTINATION lib/chorale COMPONENT library)
 endif()
@@ -105,7 +105,6 @@ set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME development)
 include(CMakePackageConfigHelpers)
 write_basic_package_version_file(${generated}/choraleConfigVersion.cmake COMPATIBILITY SameMajorVersion)
 configure_file(chorale.pc.in ${generated}/chorale.pc @ONLY)
-install(FILES ${CMAKE_SOURCE_DIR}/comm/library/chorale.h DESTINATION include)
 install(EXPORT chorale FILE choraleConfig.cmake NAMESPACE chorale:: DESTINATION lib/cmake/chorale)
 install(FILES ${generated}/choraleConfigVersion.cmake DESTINATION lib/cmake/chorale)
 install(FILES ${generated}/chorale.pc DESTINATION lib/pkgconfig)

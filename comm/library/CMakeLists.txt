@@ -7,7 +7,7 @@ add_library(chorale_library SHARED chorale.c queue.c residuals.c runner.c messag
             sites/site_links.c sites/site_method.c sites/site_options.c sites/site_outliers.c sites/site_plan.c
             sites/site_recovery.c sites/site_round.c sites/site_thread.c)
 target_link_libraries(chorale_library PRIVATE chorale_flags chorale_comm chorale_sim)
-target_include_directories(chorale_library INTERFACE $<BUILD_INTERFACE:${CMAKE_CURRENT_SOURCE_DIR}>)
+target_sources(chorale_library PUBLIC FILE_SET HEADERS FILES chorale.h)
 target_link_options(chorale_library PRIVATE LINKER:--version-script=${map},--no-undefined-version,--as-needed)
 set_target_properties(chorale_library PROPERTIES OUTPUT_NAME chorale EXPORT_NAME chorale VERSION ${PROJECT_VERSION}
                       SOVERSION 0 LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR} LINK_DEPENDS ${map})
