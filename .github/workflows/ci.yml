@@ -43,9 +43,9 @@ jobs:
           apt-get update
           apt-get install -y --no-install-recommends ca-certificates git python3
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       # The tests newest and verbs take oneDNN 3 and libfabric 2 from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -65,7 +65,7 @@ jobs:
           ln -s /opt/cmake/bin/cmake /opt/cmake/bin/ctest /opt/cmake/bin/cpack /usr/local/bin
           echo /opt/gcc/lib >/etc/ld.so.conf.d/00-gcc.conf && ldconfig
       - run: .ci/run ${{ matrix.checks }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with:
           name: logs of ${{ matrix.kind }}
