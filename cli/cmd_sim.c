@@ -502,39 +502,90 @@ static struct advice_request search_of(const struct run *run, const struct route
     return request;
 }
 
+/* A spec and a bucket size, and the step that they give. */
+struct form {
+    struct spec spec;
+    size_t bucket;
+    double step_s;
+};
+
 /* NCCL chooses its own algorithm, so a method that it sends keeps its spec. */
-static enum status choose_form(struct run *run, const struct routed_training *routed, const struct spec *given,
-                               struct spec *chosen)
+static enum status search_form(const struct run *run, const struct path_request *path,
+                               const struct sim_train_request *given, struct form *form)
 {
     const bool keeps_bucket = strcmp(option_text(run->options, "choose"), "bucket") != 0;
-    struct advice_request request = search_of(run, routed);
+    struct routed_training routed;
+    enum status status;
+    TRY_TO(done, path_route(path, given, &routed));
+    struct advice_request request = search_of(run, &routed);
     request.keeps = KEEPS_OVERLAP | (keeps_bucket ? KEEPS_BUCKET : 0);
-    TRY(better_form(&request, chosen, &run->bucket));
-    if (!routed->path.by_backend)
+    TRY_TO(done, better_form(&request, &form->spec, &form->bucket));
+    if (routed.path.by_backend) {
+        spec_release(&form->spec);
+        status = spec_copy(given->spec, &form->spec);
+    }
+done:
+    path_release(&routed);
+    return status;
+}
+
+static enum status time_form(const struct run *run, struct sim_train_request training, struct form *form)
+{
+    struct routed_training routed;
+    struct sim_train_result result = {.step_s = INFINITY};
+    training.spec = &form->spec;
+    training.bucket = form->bucket;
+    enum status status = path_route(&run->path, &training, &routed);
+    if (status >= 0)
+        status = sim_train(&routed.request, &result);
+    form->step_s = status >= 0 ? result.step_s : INFINITY;
+    path_release(&routed);
+    return status == STATUS_REFUSED ? STATUS_OK : status;
+}
+
+/* A script's method leaves NCCL only for a schedule that is clearly faster, although it passes through the host. The
+ * caller releases the spec even after a failure. */
+static enum status choose_form(const struct run *run, const struct sim_train_request *given, struct form *best)
+{
+    struct path_request on_host = run->path;
+    struct form own = {};
+    enum status status;
+    TRY(search_form(run, &run->path, given, best));
+    if (!path_of_training(&run->path, given).by_backend)
         return STATUS_OK;
-    spec_release(chosen);
-    return spec_copy(given, chosen);
+    on_host.has_staging = true;
+    on_host.staging = STAGING_VECTOR;
+    TRY_TO(done, search_form(run, &on_host, given, &own));
+    TRY_TO(done, time_form(run, *given, best));
+    TRY_TO(done, time_form(run, *given, &own));
+    if (own.step_s * (1 + ADVICE_LEAST_GAIN) < best->step_s) {
+        const struct form slower = *best;
+        *best = own;
+        own = slower;
+    }
+done:
+    spec_release(&own.spec);
+    return status;
 }
 
 static enum status sim_fastest_form(struct run *run, const struct spec *spec, const struct layout *layout)
 {
     const size_t given_bucket = run->bucket;
-    struct routed_training routed;
+    const struct sim_train_request given = training_of(run, spec, layout);
     struct text name = {};
-    struct spec chosen;
-    enum status status = route(run, spec, layout, &routed);
-    if (status >= 0)
-        status = choose_form(run, &routed, spec, &chosen);
-    path_release(&routed);
-    TRY(status);
-    spec_canonical(&chosen, &name);
+    struct form chosen = {};
+    enum status status;
+    TRY_TO(done, choose_form(run, &given, &chosen));
+    run->bucket = chosen.bucket;
+    spec_canonical(&chosen.spec, &name);
     if (run->bucket != given_bucket && !run->json)
         printf("# %s on %d workers uses --bucket=%zu\n", text_string(&name), layout->workers, run->bucket);
-    status = sim_training(run, &chosen, text_string(&name), layout);
+    status = sim_training(run, &chosen.spec, text_string(&name), layout);
     run->bucket = given_bucket;
     run->hinted_spec = nullptr; /* It may point to `chosen`, and --choose gets no hint. */
+done:
     text_release(&name);
-    spec_release(&chosen);
+    spec_release(&chosen.spec);
     return status;
 }
 

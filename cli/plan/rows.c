@@ -153,11 +153,16 @@ double planning_gain(const struct planning *planning, const struct candidate *ro
     return planning->advice.today.result.step_s / row->result.step_s - 1;
 }
 
+static const struct path *path_of_row(const struct planning *planning, const struct candidate *row)
+{
+    return candidate_is_own(row) ? &planning->own.path : &planning->backend.path;
+}
+
 static void add_simulation(const struct planning *planning, const struct candidate *row, struct text *text)
 {
     static const char *const kept[] = {"platform", "workers", "nodes",      "profile",     "parameters", "step",
                                        "shards",   "batch",   "intra-rate", "connections", nullptr};
-    const struct path *path = candidate_is_own(row) ? &planning->own.path : &planning->backend.path;
+    const struct path *path = path_of_row(planning, row);
     text_add(text, "chorale sim train");
     shell_add_given(planning->options, kept, text);
     add_exchange(planning, row, text);
@@ -194,6 +199,7 @@ static json_t *row_json(const struct planning *planning, const struct candidate 
         JSON_EXTEND(training_json(&request, row->spec, &row->result), {"inject", json_null()},
                     {"bandwidth", json_array()}, {"tie", json_boolean(row->tie)}, {"extra_steps", extra_steps},
                     {"gain", gain}, {"command", json_name(command.data)}, {"sim", json_name(simulation.data)});
+    made = path_json(made, path_of_row(planning, row));
     text_release(&command);
     text_release(&simulation);
     wire_format_release(&wire);

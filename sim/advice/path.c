@@ -65,7 +65,7 @@ struct path path_of_schedules(const struct path_request *request, const struct p
 struct path path_of_backend(const struct path_request *request, const struct platform *platform)
 {
     struct path path = staged(request, platform, STAGING_NONE);
-    path.by_backend = true;
+    path.is_script = path.by_backend = true;
     return path;
 }
 

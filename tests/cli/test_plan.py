@@ -265,7 +265,7 @@ class Models(Case):
             self.write("model.txt", profile_text([(4 * MIB, 1e-6, 1e-6)] * 7, extra))
             row = self.json(
                 "sim train --platform=slow.txt --profile=model.txt -n 2 --allreduce=rd "
-                "--bucket=25M --segment=0 --host-overhead=0.5s"
+                "--bucket=25M --segment=0 --host-overhead=0.5s --staging=none"
             )
             self.assertAlmostEqual(row["step_ms"] / 1e3, buckets, delta=0.01)
 
@@ -285,7 +285,7 @@ class Models(Case):
             node_ms = 96 / shards * min(shards, 4) * 2 * (replicas - 1) / replicas
             for way in "p.txt --allreduce=ring", "nccl.txt --allreduce=nccl":
                 row = self.json(
-                    "sim train -n 24 --parameters=24M --step=1s --overlap=none "
+                    "sim train -n 24 --parameters=24M --step=1s --overlap=none --staging=none "
                     f"--shards={shards} --platform={way}"
                 )
                 self.assertAlmostEqual(

@@ -123,8 +123,10 @@ class Sentences(Folder):
     def test_an_option_gets_the_credit_if_all_the_best_algorithms_have_it(self):
         forward = {"entry_options": "overlap=forward"}
         rows = [simulated("a", 200, **forward), simulated("b", 201, **forward), simulated("a", 300)]
-        credit = "--overlap=forward with a or b (50 %), up to 1.50 times as fast as plain a."
-        self.assertEqual(said(*rows), [f"Fastest exact: {credit}"])
+        lead = "(50 %), up to 1.50 times as fast as plain a."
+        self.assertEqual(said(*rows), [f"Fastest exact: both rows with --overlap=forward {lead}"])
+        with_slow_one = said(*rows, simulated("c", 400, **forward))
+        self.assertEqual(with_slow_one, [f"Fastest exact: --overlap=forward with a or b {lead}"])
         self.assertIn("b --overlap=forward and c tie", *said(*rows, simulated("c", 202)))
         self.assertNotIn("plain", *said(*rows, simulated("c", 250, **forward)))
 

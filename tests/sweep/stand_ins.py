@@ -91,6 +91,8 @@ def made_up_result(words):
         "intra_rate": 5e9,
         "inter_rate": 1e9,
         "trainable": True,
+        "trained_by": "chorale train",
+        "obstacle": None,
         "workers_per_card": 1,
         "versions": {"transport": ""},
         "data": {"format": "synthetic", "wait_ms": 0},

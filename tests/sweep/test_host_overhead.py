@@ -13,7 +13,7 @@ FAKE = pathlib.Path(PROGRAM).parent / "fake"
 class Simulated(SweepCase):
     def test_a_long_ring_pays_for_its_messages(self):
         model = "--platform=ideal --parameters=1M --pass=10ms --bucket=all --overlap=none"
-        self.chorale(f"sweep ring --modes=simulated {model} --gpus=1001")
+        self.chorale(f"sweep ring --modes=simulated {model} --staging=segments --gpus=1001")
         (row,) = self.rows()
         sends = 2 * (1001 - 1)
         wanted_ms = 2 * sends * 7e-3

@@ -54,7 +54,7 @@ class Output(SweepCase):
         self.assertEqual(len(infiniband["best"]), 5)
         forward = ["hierarchical --overlap=forward", "recursive-halving-doubling --overlap=forward"]
         self.assertEqual(ethernet["best"], forward)
-        self.assertIn("--overlap=forward with hierarchical or recursive-halving-doubling (", tables)
+        self.assertIn("both rows with --overlap=forward (", " ".join(tables.split()))
 
     def test_a_lossy_row_has_its_algorithm_and_error_and_no_tie_with_a_far_smaller_one(self):
         """A ring rounds sums of 1 to 16 terms. Halving rounds half the terms 4 times, then all."""

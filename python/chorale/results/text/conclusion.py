@@ -69,7 +69,10 @@ def _about_finding(title: str, finding: Finding) -> list[str]:
     sentence = f"{title}: {names_of(finding.best)}{tie} ({_figures(finding.best)})"
     if options := finding.deciding_options:
         algorithms = joined([cell.row["allreduce"] for cell in finding.best], "or")
-        sentence = f"{title}: {options} with {algorithms} ({_figures(finding.best)})"
+        has_further_rows = any(cell.spec.endswith(options) for cell in finding.beaten)
+        names_both = len(finding.best) == 2 and not has_further_rows
+        winners = f"both rows with {options}" if names_both else f"{options} with {algorithms}"
+        sentence = f"{title}: {winners} ({_figures(finding.best)})"
     if finding.beaten:
         rival = finding.beaten[0]
         factor = f"{'up to ' if tie else ''}{rival.step / leader.step:.2f}"
