@@ -3,6 +3,7 @@
 
 #include "algos/interpreter/paging.h"
 #include "algos/interpreter/rounding.h"
+#include "algos/sum_error.h"
 #include "base/clock.h"
 #include "sim/engine.h"
 #include "sim/platform/nccl_mpi.h"
@@ -139,11 +140,11 @@ static enum status choose_encoding(struct exchange *exchange, struct shape **pag
     exchange->coding = codings_find(&exchange->platform->codings, exchange->wire);
     exchange->network_s_per_byte = codings_network_s_per_byte(&exchange->platform->codings, exchange->wire);
     if (!needs_adapting)
-        return STATUS_OK;
+        return sum_error_check(exchange->wire, exchange->shape);
     TRY(wire_format_check(exchange->wire, DTYPE_F32, REDUCE_SUM, exchange->shape));
     TRY(paging_create(exchange->shape, exchange->layout, page, paged));
     exchange->shape = *paged;
-    return STATUS_OK;
+    return sum_error_check(exchange->wire, exchange->shape);
 }
 
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
