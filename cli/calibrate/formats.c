@@ -100,8 +100,8 @@ static enum status add_format(struct trial trial, const struct codec *codec, str
     TRY_TO(done, wire_format_open(codec, nullptr, &format));
     TRY_TO(done, layout_groups(2, 1, &layout));
     TRY_TO(done, spec_parse("all-pairs", &spec));
-    TRY_TO(done, spec_shape_paged(&spec, &(struct shape_request){.layout = &layout, .count = trial.count}, codec->page,
-                                  &shape));
+    TRY_TO(done, spec_shape_paged(&spec, &(struct shape_request){.layout = &layout, .count = trial.count},
+                                  page_rules_of(&format), &shape));
     const struct collective_request request = {
         .shape = shape, .count = trial.count, .dtype = DTYPE_F32, .op = REDUCE_SUM, .wire = &format};
     TRY_TO(done, time_format(trial, &request, &costs));
