@@ -193,7 +193,7 @@ class WrappedTraining(Training):
                 other.close()  # Its next step opens an engine that exchanges.
         if self.reads.after_load and self.engine is not None and not self.is_averaged():
             # DDP has just given all workers rank 0's model, but a resumed worker has its own.
-            self.reads.after_load()
+            self.reads.after_load(False)
 
     # ---- checkpoints ----
 

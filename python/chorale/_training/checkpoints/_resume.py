@@ -297,6 +297,7 @@ class _LateWeights:
         self._saved_checksums = _saved_checksums(training, entry)
         self._own_checksums = entry.get("weights", [])
         self._has_restored = False
+        self._has_passed = False
 
     def _fits(self) -> bool:
         pairs = zip(self._training.replica.values, self._saved_checksums)
@@ -319,14 +320,16 @@ class _LateWeights:
         if common:
             training.reads.common.resume_from(common)
 
-    def after_model_load(self) -> None:
+    def after_model_load(self, precedes_pass: bool) -> None:
         """This must not communicate, because one worker may load a module alone.
 
         Until the next step, it follows each load_state_dict() of the model, and precedes the pass,
         but only if the workers' models can differ. Otherwise the loaded weights are right for all.
         """
-        if self._fits():
+        # A further pass must find the statistics that the first has left.
+        if not (precedes_pass and self._has_passed) and self._fits():
             self.restore()
+        self._has_passed |= precedes_pass
 
     def check_before_step(self) -> None:
         """This is collective. It restores nothing, because the pass has used the weights."""

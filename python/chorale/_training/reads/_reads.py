@@ -104,7 +104,8 @@ class Reads:
         self._differentiated_at = ""  # the line of an evaluation's pass that backward has reached
         self._has_undone_load = False
         self.scored: str | None = None  # the kind of model that an evaluation has got
-        self.after_load: Callable[[], None] | None = None  # It follows each load until a step.
+        # Until a step, it follows each load and precedes each pass. It gets True for a pass.
+        self.after_load: Callable[[bool], None] | None = None
 
     def models_can_differ(self) -> bool:
         engine = self._training.engine
@@ -266,7 +267,7 @@ class Reads:
         elif kind.first == COPY:
             self._lend_for_block(module)
         elif is_training:
-            self.give_back()
+            self._use_own_model()
         else:
             self._on_evaluation_without_gradients(module)
         return None
@@ -280,10 +281,13 @@ class Reads:
         if self._evaluation is _Evaluation.BEFORE_PASSES:
             self._evaluation = _Evaluation.WITHOUT_GRADIENTS
 
-    def _begin_own_pass(self) -> Callable[[], object]:
+    def _use_own_model(self) -> None:
         self.give_back()
         if self.after_load is not None and not self.common.has_loaded:
-            self.after_load()  # The script may have copied the weights in by hand.
+            self.after_load(True)  # The script may have copied the weights in by hand.
+
+    def _begin_own_pass(self) -> Callable[[], object]:
+        self._use_own_model()
         return self.passes.await_backward()
 
     def _on_eval_pass_with_gradients(self, kind: Kind) -> Callable[[], object]:
@@ -429,7 +433,7 @@ class Reads:
             for tensor, own, _ in undone:
                 tensor.data.copy_(own)
             if self.after_load is not None:
-                self.after_load()
+                self.after_load(False)
 
     def begin_resume(self) -> None:
         """The optimizer has loaded a checkpoint, so a load of the model was no mere backup."""
