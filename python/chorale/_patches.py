@@ -105,6 +105,12 @@ PATCHES = (
         _ANY_METHOD,
     ),
     Patch(
+        f"{_DCP}.state_dict",
+        ("_init_optim_state",),
+        "leave out of the training the `step()` that only creates an optimizer's state",
+        _ANY_METHOD,
+    ),
+    Patch(
         "torch.distributed",
         ("destroy_process_group",),
         "complete pending communication first, and find the simulated worker that failed first",

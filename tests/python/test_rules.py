@@ -335,6 +335,31 @@ class RightResults(unittest.TestCase):
         for route in "sites", "method":
             self.assertEqual(OwnSeeds(Masters).run(route)[0], OwnSeeds(PLAIN).run(route)[0], route)
 
+    def test_the_slow_weights_of_a_wrapper_follow_the_first_model_of_the_sites(self):
+        class Lookahead(torch.optim.Optimizer):
+            def __init__(self, parameters):
+                self.inner = PLAIN(parameters)
+                self.slow = [parameter.detach().clone() for parameter in parameters]
+
+            @torch.no_grad()
+            def advance(self):
+                self.inner.step()
+
+        def work(place):
+            init("gloo")
+            model = DDP(network(seed=place.site))
+            optimizer = Lookahead(list(model.parameters()))
+            for step in range(STEPS):
+                model.zero_grad()
+                loss_of(model, step, place.site).backward()
+                optimizer.advance()
+            return torch.cat([each.flatten() for each in optimizer.slow]).tolist()
+
+        with Sites(2, work, LOCAL, STEPS) as job:
+            (first,), (second,) = job.run()
+        self.assertEqual(first, second)
+        self.assertIn(first, [values(network(seed=site)) for site in range(2)])
+
     def test_a_site_may_have_an_additive_mask(self):
         class Masked(Script):
             def model(self):

@@ -101,6 +101,7 @@ class Method(torch.optim.Optimizer):
         session = _session.join_or_start()
         if session.context.settings.sites:
             raise Error("--sites: the script creates a chorale.torch.Method: use plain DDP instead")
+        _dcp.install_initialiser()
         context = session.context
         world = context.group()
         self.optimizer = optimizer
@@ -159,7 +160,7 @@ class Method(torch.optim.Optimizer):
         The optimizer skips a parameter whose gradient is None. If the method averages gradients and
         only some workers lack one, their gradients count as zeros.
         """
-        if _dcp.only_initialises(self.optimizer):
+        if _dcp.only_initialises.get():
             return self.optimizer.step()
         has_other_parameters = self._take_in_new_parameters()
         if closure is not None and _accepts_closure(self.optimizer):

@@ -16,8 +16,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import sys
-import traceback
 from typing import Any, Iterator, NamedTuple
 
 import torch
@@ -28,9 +26,10 @@ import chorale
 
 from ..context import _host
 from ..context._context import Context
+from ..model._objects import instances_of
 from ..model._replica import Replica, digest, flatten, optimized
 from ..model._sharded import local
-from ..model._tensors import SAMPLE_SIZE, leaves, sample
+from ..model._tensors import SAMPLE_SIZE, has_memory, leaves, sample
 
 _EXAMINED_UPDATES = 16  # Some forms of Lookahead create their copy after 5 to 10 updates.
 _SHARING_STEPS = 4  # In these first steps, the workers tell each other their master's name.
@@ -77,33 +76,15 @@ def _resembles(copies: list[Tensor], values: list[Tensor]) -> bool:
     return bool((copy - value).norm() < _RESEMBLING_DISTANCE * value.norm())
 
 
-def _is_third_party(optimizer: Any) -> bool:
-    """Only these can have copies. The updates of torch.optim start from the model's weights."""
-    kind = type(optimizer)
-    # A wrapper need not be an Optimizer.
-    acts_as_optimizer = issubclass(kind, Optimizer) or hasattr(kind, "param_groups")
-    return acts_as_optimizer and not kind.__module__.startswith(("torch.optim", "chorale."))
+def _is_third_party(optimizer: Optimizer) -> bool:
+    """The updates of torch.optim start from the model's weights, so they need no examination."""
+    return type(optimizer) not in vars(torch.optim).values()
 
 
-def _stepping_objects() -> list:
-    """Return the `self` of each method on the stack that has "step" in its name.
-
-    An optimizer has no link to its wrappers, so they show only as its callers.
-    """
-    objects = []
-    for frame, _ in traceback.walk_stack(sys._getframe()):
-        if "step" in frame.f_code.co_name:
-            objects.append(frame.f_locals.get("self"))
-    return objects
-
-
-def _possible_owners(optimizer: Optimizer) -> set[Optimizer]:
-    """Return the optimizers that may hold a copy. Call this within an update."""
-    third_party = [each for each in (optimizer, *_stepping_objects()) if _is_third_party(each)]
-    if not third_party:
-        return set()
-    # A wrapper may keep its copy in the state of the wrapped optimizer.
-    return {each for each in (optimizer, *third_party) if isinstance(each, Optimizer)}
+def _with_wrappers(optimizer: Optimizer) -> set[Optimizer]:
+    """Add the optimizers that hold this one, as Lookahead does. It has no link to them."""
+    others = instances_of(Optimizer)
+    return {optimizer, *(each for each in others if id(optimizer) in map(id, vars(each).values()))}
 
 
 def _per_parameter(owner: Optimizer, parameters: list[Tensor]) -> Iterator[tuple[str, Tensor, Any]]:
@@ -124,6 +105,7 @@ def _per_parameter(owner: Optimizer, parameters: list[Tensor]) -> Iterator[tuple
 def _could_be_copy(value: Any, parameter: Tensor) -> bool:
     return (
         isinstance(value, Tensor)
+        and has_memory(local(value))
         and local(value).shape == local(parameter).shape
         and local(value).data_ptr() != local(parameter).data_ptr()
     )
@@ -163,8 +145,8 @@ class Copies:
 
         Yield a sample of the weights as long as the optimizer is examined, and then an empty list.
         """
-        if update == 1:
-            self._owners = _possible_owners(self._replica.optimizer)
+        if update == 1 and _is_third_party(self._replica.optimizer):
+            self._owners = {self._replica.optimizer}
         self.move_masters()
         examines = bool(self._owners) and update <= _EXAMINED_UPDATES
         before = sample(self._replica.values) if examines else []
@@ -178,7 +160,7 @@ class Copies:
     @contextlib.contextmanager
     def replaced_weights(self) -> Iterator[None]:
         """Surround a change of the weights before the first update. Their copies get it too."""
-        self._owners = _possible_owners(self._replica.optimizer)
+        self._owners = _with_wrappers(self._replica.optimizer)
         values = self._replica.values
         for name, copies in self._find().items():
             weights = sample([values[copy.position] for copy in copies])

@@ -11,7 +11,6 @@ An orphan learns if it has had a gradient and its value has changed.
 from __future__ import annotations
 
 import dataclasses
-import gc
 import weakref
 from typing import Callable, Sequence
 
@@ -23,6 +22,7 @@ from torch.optim import Optimizer
 
 from ..context._context import Context
 from ..context._findings import Rule, is_personal
+from ..model._objects import instances_of
 from ..model._replica import checksum, digest, optimized
 from ..model._sharded import local
 from ..model._tensors import OwnModuleList, can_hash, checksum_on_device
@@ -32,10 +32,8 @@ from ._rules import is_audit_due
 def _names_in_all_modules() -> dict[int, str]:
     """Return the longest name of each parameter, by id(). No parameter refers to its module."""
     names: dict[int, str] = {}
-    for each in gc.get_objects():
-        # isinstance() would run the code of proxy objects.
-        is_module = issubclass(type(each), Module) and "_modules" in vars(each)
-        if is_module and not issubclass(type(each), (DDP, OwnModuleList)):
+    for each in instances_of(Module):
+        if "_modules" in vars(each) and not isinstance(each, (DDP, OwnModuleList)):
             for name, parameter in Module.named_parameters(each):
                 names[id(parameter)] = max(name, names.get(id(parameter), ""), key=len)
     return names

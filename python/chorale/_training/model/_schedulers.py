@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 from typing import Any
 
 from torch.optim import Optimizer, lr_scheduler
+
+from ._objects import instances_of
 
 
 def _groups_of(scheduler: Any) -> Any:
@@ -18,9 +19,7 @@ def schedulers_of(optimizer: Optimizer) -> list[Any]:
     An optimizer does not refer to its schedulers. A scheduler's own optimizer can be a wrapper with
     the same parameter groups, as under Accelerate.
     """
-    kinds = (lr_scheduler.StepLR.__base__, lr_scheduler.ReduceLROnPlateau)
-    # isinstance() would run the code of proxy objects.
-    found = [each for each in gc.get_objects() if issubclass(type(each), kinds)]
+    found = instances_of(lr_scheduler.StepLR.__base__, lr_scheduler.ReduceLROnPlateau)
     schedulers = [each for each in found if _groups_of(each) is optimizer.param_groups]
     parts = {id(part) for each in schedulers for part in getattr(each, "_schedulers", ())}
     return [each for each in schedulers if id(each) not in parts]

@@ -7,22 +7,21 @@ lowest rank that has it, which belongs to the first replica.
 
 from __future__ import annotations
 
+import contextvars
 import dataclasses
 import functools
 import importlib
 import re
-import sys
-import traceback
 from typing import Any, Callable
-
-from torch.optim import Optimizer
 
 from ... import _patches
 from .. import _session
 from ..checkpoints._checkpoint import METHOD, RESIDUALS
 from ..exchanging import _feedback
 
-_INITIALISER = "_init_optim_state"  # This private function creates the state of an optimizer.
+# True while torch calls step() at the rate 0 to create an optimizer's state, which is no step of
+# the training.
+only_initialises = contextvars.ContextVar("only_initialises", default=False)
 
 # In a flattened state, the key of a method's entry follows its group's path.
 _FLAT_ENTRY_KEY = re.compile(
@@ -38,16 +37,18 @@ def module(name: str) -> Any:
         return None
 
 
-def only_initialises(optimizer: Optimizer) -> bool:
-    """Return whether the current call of step() is no step of the training.
+def _initialise(original: Callable, optim: Any) -> None:
+    token = only_initialises.set(True)
+    try:
+        original(optim)
+    finally:
+        only_initialises.reset(token)
 
-    torch.distributed.checkpoint calls step() at the rate 0 to create the optimizer's state. A
-    warm-up can have that rate too, so only the caller's name tells the two apart.
-    """
-    if any(group.get("lr") for group in optimizer.param_groups):
-        return False
-    stack = traceback.walk_stack(sys._getframe())
-    return any(frame.f_code.co_name == _INITIALISER for frame, _ in stack)
+
+@functools.lru_cache(maxsize=None)
+def install_initialiser() -> None:
+    """Any training needs this patch, even without a method. Further calls do nothing."""
+    _patches.around_if_present("state_dict._init_optim_state", _initialise)
 
 
 # ---- one replica ----
@@ -191,7 +192,3 @@ def install() -> None:
     """Install the patches. Further calls do nothing."""
     for label, function in _FUNCTIONS.items():
         _patches.around_if_present(label, functools.partial(_if_needed, function))
-    is_newest = _patches.torch_version() >= _patches.NEWEST_TESTED
-    if is_newest and _session.has_started() and not hasattr(module("state_dict"), _INITIALISER):
-        lack = _patches.lack(f"state_dict.{_INITIALISER}")
-        _session.current().context.warn(f"a resume may count as a step: {lack}")

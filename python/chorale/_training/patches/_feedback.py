@@ -13,7 +13,6 @@ for the entries of checkpoints/_checkpoint.py, its value is a tuple of one dicti
 from __future__ import annotations
 
 import functools
-import gc
 from typing import Any, Callable
 
 import torch
@@ -27,6 +26,7 @@ from ..._backend._calls import after_reducer
 from ..checkpoints import _checkpoint
 from ..exchanging import _feedback
 from ..exchanging._feedback import LossScale, Residual
+from ..model._objects import instances_of
 from ..model._replica import optimized
 from ..model._tensors import leaves
 from . import _dcp, _scalers
@@ -102,9 +102,8 @@ def _load_state_dict(rank: int, original: Callable, optimizer: Optimizer, state_
 
 def _find_earlier_loads(rank: int) -> None:
     """An optimizer that has loaded a checkpoint before the patches has the entry in its groups."""
-    for each in gc.get_objects():
-        # isinstance() would run the code of proxy objects. A wrapper has no groups of its own.
-        if issubclass(type(each), Optimizer) and "param_groups" in vars(each):
+    for each in instances_of(Optimizer):
+        if "param_groups" in vars(each):  # A wrapper has no groups of its own.
             entry = _checkpoint.extract(each.param_groups, rank, _checkpoint.RESIDUALS)
             if entry:
                 _offer(rank, each, entry)

@@ -107,6 +107,7 @@ def for_launcher(session: Session, spec: str) -> None:
     """Patch torch before the script starts, because it may import a function by its name."""
     for_method(session, spec)
     _backend.register()
+    _dcp.install_initialiser()
     _optimizer_steps.install()
     _processes.install_spawn_refusal()
     if session.context.settings.sites:

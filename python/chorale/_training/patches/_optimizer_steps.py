@@ -39,7 +39,7 @@ def _step(original: Callable, optimizer: Optimizer, *arguments: Any, **named: An
     is_step_of_script = not (
         nesting.is_inside_update()
         or takeover.is_wrapped_by_method(optimizer)
-        or _dcp.only_initialises(optimizer)
+        or _dcp.only_initialises.get()
     )
     if not is_step_of_script:
         return nesting.run_update(lambda: original(optimizer, *arguments, **named))
