@@ -217,14 +217,15 @@ class Prediction(unittest.TestCase):
         self.check(job, job.results[0])
         self.assertIn("goes on as with predict=none", job.output)
 
-    def test_a_cuda_graph_of_the_passes_gets_no_prediction(self):
+    def test_a_cuda_graph_of_the_passes_needs_predict_none(self):
         for capture_at in 0, 1:
             work = functools.partial(replays, capture_at=capture_at)
-            job = launched(WORKERS, work, "double-buffered")
+            for spec in "double-buffered", SPEC:
+                refused = launched(WORKERS, work, spec, code=1)
+                self.assertRegex(refused.output, "CUDA graph.* pass predict=none")
+                self.assertNotIn("warning", refused.output)
+            job = launched(WORKERS, work, "double-buffered:predict=none")
             self.check(job, oracle(MOMENTUM, predicts=False)[:-1])
-            self.assertIn("goes on as with predict=none", job.output)
-            refused = launched(WORKERS, work, SPEC, code=1)
-            self.assertRegex(refused.output, "CUDA graph.* pass predict=none")
 
     def test_a_state_without_the_prediction_keeps_its_rule(self):
         def work(rank, size):

@@ -1,9 +1,10 @@
 """Gives the script's passes the weights that its worker predicts, as for predict=local.
 
 The model holds the prediction from the first forward pass in training mode until step(). The common
-weights are meanwhile in the prediction's vector, until checks/_outputs.py needs them for saves and
-evaluations. A gradient that was computed at any other time is an error, and so is a change of the
-predicted weights. If the user has not asked for the prediction, the run instead goes on without it.
+weights are meanwhile in the prediction's vector, until reads/ needs them for saves and evaluations.
+A gradient that was computed at any other time is an error, and so is a change of the predicted
+weights. If the user has not asked for the prediction, the run instead goes on without it. A CUDA
+graph of the passes is always an error.
 
 The library predicts by a trial update (algos/prediction.h). A script would notice that second call
 of its optimizer, through hooks and counters, so the formula of SGD replaces those acts here.
@@ -31,6 +32,7 @@ from ._vectors import Vectors
 _COPIES_BEFORE_TRIAL = 2  # of the weights and of the momentum; one more copy follows the trial
 _TRIAL_PASSES = 2  # The first pass may precede the engine.
 _CLIP_EPSILON = 1e-6  # as in clip_grad_norm_()
+_IN_GRAPH = "a CUDA graph of the passes cannot use the predicted weights: pass predict=none"
 _HAS_LIST_COPY = hasattr(torch, "_foreach_copy_")  # from torch 2.1 on, like a tensor as a factor
 
 
@@ -138,9 +140,7 @@ class Prediction:
         if not self._is_trained[module]:
             return
         if is_capturing():  # Each replay would repeat the swap, without this object's knowledge.
-            cause = "a CUDA graph of the passes cannot use the predicted weights"
-            self._give_up(self._is_default, cause, "pass predict=none")
-            return
+            raise Error(f"{self._name}: {_IN_GRAPH}")
         self._is_in_pass = True
         self._has_missed_gradient = False  # That was an evaluation's.
         self.resume()
@@ -186,10 +186,13 @@ class Prediction:
         self._overwritten = []
         self._edits.found = None
 
-    def end_pass(self) -> None:
+    def end_pass(self, has_graph: bool) -> None:
+        """The script `has_graph` if it has captured a pass, perhaps before this object existed."""
         self.suspend()
         # The replay of a CUDA graph calls no hook. Nor does a pass that precedes the engine.
         if not self._is_in_pass and self._passes > 0:
+            if has_graph:
+                raise Error(f"{self._name}: {_IN_GRAPH}")
             for parameter in self._replica.trained:
                 if parameter.grad is not None:
                     self._on_gradient(parameter.grad)
@@ -209,16 +212,13 @@ class Prediction:
             self._edits.found = None
 
     def _judge(self, may_give_up: bool, cause: str, has_happened: bool) -> None:
-        if has_happened and not self._has_given_up:
-            cure = (
-                "call model(inputs) after model.train() and outside a CUDA graph, and leave the "
+        if not has_happened or self._has_given_up:
+            return
+        if not may_give_up:
+            raise Error(
+                f"{self._name}: {cause}: call model(inputs) after model.train(), and leave the "
                 "weights alone until step(), or pass predict=none"
             )
-            self._give_up(may_give_up, cause, cure)
-
-    def _give_up(self, is_allowed: bool, cause: str, cure: str) -> None:
-        if not is_allowed:
-            raise Error(f"{self._name}: {cause}: {cure}")
         self._has_given_up = True
         self._context.warn(f"{self._name}: {cause}, so the run goes on as with predict=none")
 

@@ -47,6 +47,7 @@ class Watch:
         self._stepper = os.getpid(), threading.get_ident()  # Only its reads belong to a step.
         self.own_modules: list[Module] = []  # The script is within own_model() of these.
         self.eval_may_precede_own = False  # The script has entered such a block in eval mode.
+        self.has_seen_capture = False  # A CUDA graph has recorded a pass with gradients.
         self._has_called_eval = False  # since the latest step
         self._is_in_block = False  # The script has turned gradients off.
         self._outermost: Module | None = None  # of the running pass
@@ -148,6 +149,7 @@ class Watch:
         if is_sharded(first) or not first.requires_grad:
             self.note_use(module)
         has_gradients = torch.is_grad_enabled()
+        self.has_seen_capture |= has_gradients and is_capturing()
         # Outside a block, it is autograd that has turned gradients off, as for checkpoint().
         if not (has_gradients or self._is_in_block) or is_capturing() or torch.jit.is_tracing():
             return

@@ -491,7 +491,7 @@ class Training:
 
     def _pass_ended(self, engine: Engine) -> None:
         if engine.prediction:
-            engine.prediction.end_pass()
+            engine.prediction.end_pass(self._trainings.watch.has_seen_capture)
         _run_and_clear(self.callbacks.after_next_pass)
         self.rules.idle.note_gradients()
         self.context.record.begin_step(
