@@ -342,6 +342,34 @@ class Traffic(unittest.TestCase):
             self.assertEqual(list(extra["simulated_s"] > 1e-6), list(charged))
             self.assertEqual(averages_in(job.output), 3)
 
+    def test_an_asynchronous_simulation_charges_the_averages_that_were_read(self):
+        def asynchronous(launcher, *options, **choices):
+            work = functools.partial(passes, **choices)
+            return launcher(3, work, "ad-psgd", f"--steps={STEPS}", *options)
+
+        plain = asynchronous(simulated, at=())
+        self.assertEqual(averages_in(plain.output), 0)
+        for choices in dict(ranks=[2], mode="eval"), dict(block=chorale.torch.common_model):
+            job = asynchronous(simulated, at=(3, 17), **choices)
+            extra = {
+                name: numpy.diff([job.column(name)[n] - v for n, v in plain.column(name).items()])
+                for name in ("bytes_per_worker", "simulated_s")
+            }
+            charged = extra["simulated_s"] > 1e-6
+            assert_close(extra["bytes_per_worker"], ring_bytes(len(unread()[0][0])) * charged, 1)
+            self.assertEqual(job.meetings, plain.meetings)
+            self.assertEqual(charged.sum(), averages_in(job.output))
+            # Workers that are a little apart read the averages of neighbouring steps.
+            steps = set(numpy.flatnonzero(charged) + 1)
+            self.assertTrue(steps & {2, 3, 4} and steps & {16, 17, 18}, steps)
+            self.assertLessEqual(steps, {2, 3, 4, 16, 17, 18})
+
+        with tempfile.NamedTemporaryFile("w") as file:
+            file.write(plain.meetings)
+            file.flush()
+            replay = asynchronous(launched, f"--meetings={file.name}", at=())
+        self.assertGreaterEqual(averages_in(replay.output), STEPS - 1)
+
     def test_the_summary_counts_the_bytes_of_all_reads(self):
         def work(rank, size):
             model = torch.nn.Sequential(torch.nn.Linear(4, 500), torch.nn.Linear(500, 1))

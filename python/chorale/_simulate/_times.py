@@ -80,8 +80,7 @@ def totals(run: Run, platform: str, timing: Timing) -> List[Total]:
     The last step of a complete run includes the final acts.
     """
     if run.first.meetings:
-        with open_part(run.first, platform, timing) as loop:
-            progress = _simulate(loop)
+        progress = _simulate_meetings(run, platform, timing)
     else:
         progress = _simulate_fixed_partners(run, platform, timing)
     complete = [*progress.after_steps[:-1], progress.after_final_acts]
@@ -98,6 +97,21 @@ def _main_part(run: Run) -> Optional[Part]:
 
 def _shards(run: Run, part: Part) -> int:
     return run.workers // part.replicas
+
+
+def _simulate_meetings(run: Run, platform: str, timing: Timing) -> _Progress:
+    """All workers pause for a call, such as a read's average, so the meetings stay the same."""
+    with open_part(run.first, platform, timing) as loop:
+        progress = _simulate(loop)
+    calls = dataclasses.replace(
+        run.first, clock=NO_EXCHANGES, meetings=None, steps=list(range(1, run.steps + 1))
+    )
+    events = library_events(run, calls, timing.ready, timing.script_allreduce)
+    if not events:
+        return progress
+    with open_part(calls, platform, timing, steps=run.steps, inject=None) as loop:
+        alone = _simulate(loop, events, _shards(run, calls))
+    return _with_exchanges(progress, calls, alone, timing.pass_seconds or 0)
 
 
 def _simulate_fixed_partners(run: Run, platform: str, timing: Timing) -> _Progress:

@@ -103,10 +103,10 @@ def _shared_model(training: Training) -> list[torch.Tensor]:
 def _average_model(training: Training) -> list[torch.Tensor]:
     engine = training.open()
     if training.reads.common.needs_averages():
-        return training.reads.common.average
+        return training.reads.common.read_average()
     if engine.traits.asynchronous or training.context.settings.sites:
         raise Error(
             "common_model: sites and asynchronous workers are at different steps: "
             "pass shared=True, or use the model after the last step"
         )
-    return training.average.of_this_moment(engine)
+    return training.average.of_this_moment(engine, training.steps)

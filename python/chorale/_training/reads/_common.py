@@ -82,6 +82,7 @@ class CommonModel:
         self._spare: Snapshot | None = None  # during a step, that of the step before
         # An asynchronous training without a shared model sets this after each step of all workers.
         self.average: list[Tensor] = []
+        self.was_average_read = False
         self._begin_interval(None)
 
     def _begin_interval(self, snapshot: Snapshot | None) -> None:
@@ -106,6 +107,10 @@ class CommonModel:
         """Return whether the training must set `average`."""
         engine = self._training.engine
         return engine is not None and engine.traits.asynchronous and self.kind() == AVERAGE
+
+    def read_average(self) -> list[Tensor]:
+        self.was_average_read = True
+        return self.average
 
     def is_apart(self) -> bool:
         """Return whether the latest step has left this worker other weights than reads get."""
@@ -233,7 +238,7 @@ class CommonModel:
         """The means of the statistics and of the followers may be missing."""
         if not snapshot.means and self._snapshots is None:
             assert self._training.engine
-            return self._training.engine.shared() or self.average
+            return self._training.engine.shared() or self.read_average()
         if not snapshot.means and self._snapshots is not None:
             self._snapshots.average()
         has_followers = len(snapshot.means) > 1 and bool(snapshot.means[1])

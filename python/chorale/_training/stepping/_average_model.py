@@ -22,6 +22,7 @@ from ..context._record import IN_METHOD
 from ..engines._engines import Engine
 from ..exchanging import _means
 from ..model._replica import Replica, clones, flatten, unflatten
+from ..reads._common import CommonModel
 from ..reads._watch import Watch
 
 
@@ -51,6 +52,7 @@ class AverageModel:
         self._trains_alone = trains_alone
         self._first_statistics: list[Tensor] | None = None
         self._final: list[Tensor] | None = None
+        self._kept: tuple[int, _means.Mean] | None = None  # a step and its average, until counted
 
     def plan_evaluations(self, every: int) -> None:
         """Call this with the same value on all workers, once the model has its initial values."""
@@ -72,25 +74,49 @@ class AverageModel:
     def evaluate_if_due(self, engine: Engine, steps: int) -> None:
         if self.every and steps % self.every == 0:
             with self._context.record.waiting():
-                self._evaluate(steps, self.of_this_moment(engine))
+                self._evaluate(steps, self.of_this_moment(engine, steps))
 
-    def of_this_moment(self, engine: Engine) -> list[Tensor]:
+    def of_this_moment(self, engine: Engine, steps: int) -> list[Tensor]:
         """Return the average, which counts as a read. This changes no worker's model."""
-        context = self._context
-        with context.record.waiting(IN_METHOD):
-            if engine.traits.exact or engine.traits.asynchronous:
+        record = self._context.record
+        if engine.traits.exact:
+            with record.waiting(IN_METHOD):
                 return self._compute(engine)
-            # These are the bits that a save gets.
-            group = context.group(self._ranks)
-            tensors = self._replica.values + self._replica.statistics()
-            shapes = [tensor.shape for tensor in tensors]
-            with context.tally.left_out(group):
-                flat = flatten(tensors, torch.float32)
-                mean = _means.mean_of(group, flat, shapes, engine.is_alive())
+        mean = self._mean(engine)
+        self._count(steps if engine.traits.asynchronous else record.steps, mean)
+        return mean.tensors
+
+    def keep_for_reads(self, engine: Engine, steps: int, common: CommonModel) -> None:
+        """Asynchronous workers cannot meet for a read, so they average after each common step."""
+        self.count_kept(common)
+        self._kept = steps, self._mean(engine)
+        common.average = self._kept[1].tensors
+
+    def count_kept(self, common: CommonModel) -> None:
+        """A simulation charges only an average that some worker has read. This is collective."""
+        was_read, common.was_average_read = common.was_average_read, False
+        kept, self._kept = self._kept, None
+        if kept is None:
+            return
+        record = self._context.record
+        group = self._context.group(self._ranks)
+        with record.waiting(IN_METHOD):
+            if not record.simulates or any(_host.gather_one(group, was_read)):
+                self._count(*kept)
+
+    def _count(self, step: int, mean: _means.Mean) -> None:
+        _means.count(self._context, self._ranks, step, [mean])
+
+    def _mean(self, engine: Engine) -> _means.Mean:
+        """These are the bits that a save gets."""
+        group = self._context.group(self._ranks)
+        tensors = self._replica.values + self._replica.statistics()
+        shapes = [tensor.shape for tensor in tensors]
+        with self._context.record.waiting(IN_METHOD), self._context.tally.left_out(group):
+            mean = _means.mean_of(group, flatten(tensors, torch.float32), shapes, engine.is_alive())
         if mean is None:
             raise Mismatch(_means.OTHER_SHAPES, "mismatch")
-        _means.count(context, self._ranks, context.record.steps, [mean])
-        return mean.tensors
+        return mean
 
     def become_final(self, engine: Engine, steps: int) -> None:
         """Evaluate the last average, and put it into the model.

@@ -420,6 +420,7 @@ class Training:
         compares = not self.phase.has_final_average
         self.phase.has_final_average = True
         if compares:
+            self.average.count_kept(self.reads.common)
             tally.replicas.note_comparison(self._weights_differ())
         self.average.become_final(engine, self.steps)
         if compares:
@@ -508,7 +509,7 @@ class Training:
         # Only in a simulation can each step afford to wait for all workers.
         engine.compare_models(is_due=self.context.record.simulates or is_audit_due(steps))
         if self.reads.common.needs_averages():
-            self.reads.common.average = self.average.of_this_moment(engine)
+            self.average.keep_for_reads(engine, steps, self.reads.common)
         self.average.evaluate_if_due(engine, steps)
         self._report_new_routes(engine, steps)
         self.context.record.end_step(steps if engine.traits.asynchronous else None)
