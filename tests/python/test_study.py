@@ -169,6 +169,7 @@ class Script(unittest.TestCase):
             (folder / "importers").mkdir()
             command = "chorale study --entry=sparseloco:period={h} --tune=h=4,20 -n3 --pass=1ms"
             command += " --platform=2Mbit/s --budget=0.2s --seeds=1 --no-controls --out=o"
+            command += " --own-model"  # The script's evaluations then cost nothing.
             run_command(
                 [*command.split(), "--", "s.py", "{steps}", "{seed}"],
                 cwd=folder,
