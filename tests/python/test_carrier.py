@@ -21,7 +21,7 @@ import chorale
 from chorale._bindings import _turns
 from chorale._training import _session
 from chorale._training.context import _host
-from chorale._training.context._settings import Settings
+from chorale._training.context._settings import Settings, Simulation
 from chorale.torch import Method
 from tests.python import oracle
 from tests.python.launchers import launched, simulated
@@ -111,7 +111,7 @@ def by_acts(spec, *carriers):
 
 def compare(rank, size, cases, node_workers=0):
     init("gloo")
-    _session.start(Settings(node_workers=node_workers)).context.group()
+    _session.start(Settings(simulation=Simulation(node_workers=node_workers))).context.group()
     for spec, wire in cases:
         os.environ["CHORALE_WIRE"] = wire
         right, case = by_turns(spec, wire), f"{spec} {wire}"

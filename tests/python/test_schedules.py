@@ -20,7 +20,7 @@ from chorale._training.context import _host
 from chorale._training.context._ranks import ranks_of
 from chorale._training.context._readings import Readings
 from chorale._training.context._record import ALLREDUCE
-from chorale._training.context._settings import Settings
+from chorale._training.context._settings import Settings, Simulation
 from chorale._training.exchanging import _batches
 from chorale._training.exchanging._rounding import Rounding
 from tests.python.launchers import launched
@@ -61,7 +61,8 @@ def invent(folder, workers):
 def compare(rank, size, specs, wire):
     """Return the number of schedules that suit these workers."""
     init("gloo")
-    group = _session.start(Settings(wire=wire, node_workers=2)).context.group()
+    settings = Settings(wire=wire, simulation=Simulation(node_workers=2))
+    group = _session.start(settings).context.group()
     runner = _batches.Runner(dist.group.WORLD, tuple(range(size)), torch.device("cpu"))
     torch.manual_seed(rank)
     # The second call must cut its messages, and the last one has empty chunks.

@@ -19,7 +19,7 @@ import torch
 from .. import Error
 from .._common.text import duration
 from .._training.context._context import allreduce_of
-from .._training.context._settings import Settings, absolute, python_file
+from .._training.context._settings import Settings, Simulation, absolute, python_file
 from .._training.engines import _plugin
 from . import _memory, _units, _worker
 from ._options import Options
@@ -92,10 +92,12 @@ class _Comparison:
             own_model=options.own_model,
             carrier=options.carrier,
             offload=options.offload,
-            node_workers=platform_facts(platform).node_workers,
-            platform=platform,
-            length=self._loop_length,
-            clock=clock,
+            simulation=Simulation(
+                node_workers=platform_facts(platform).node_workers,
+                platform=platform,
+                length=self._loop_length,
+                clock=clock,
+            ),
         )
 
     def _new_job(self, name: str, task: Task, purpose: Purpose) -> Job:

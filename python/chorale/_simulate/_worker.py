@@ -155,7 +155,8 @@ def main(options: Options, settings: Settings, purpose: Purpose, context: Worker
     )
     groups = _watch.Groups(record)
     try:
-        session = _launcher.start(dataclasses.replace(settings, folder=str(context.folder)), record)
+        simulation = settings.simulation._replace(folder=str(context.folder))
+        session = _launcher.start(dataclasses.replace(settings, simulation=simulation), record)
         _watch.Losses(record).install()
         groups.install()
         _seed(context.rank)

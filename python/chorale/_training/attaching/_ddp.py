@@ -16,7 +16,7 @@ from torch.distributed.algorithms.ddp_comm_hooks.default_hooks import allreduce_
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Error, _patches
-from ..context._claims import Claim, CommHook, parameters_of
+from ..context._claims import Claim, CommHook
 from ..context._context import Context
 from ..context._ranks import ranks_of
 from ..context._record import BY_TORCH, Route
@@ -37,14 +37,7 @@ def take_over(context: Context, model: DDP, spec: str, carrier: str | None = Non
         return
     is_synchronous = context.is_synchronous(spec)
     _check_uses_reducer(model, spec)
-    claim = Claim(
-        spec=spec,
-        module=model.module,
-        parameters=parameters_of(model),
-        ranks=ranks_of(model.process_group),
-        syncs_gradients=is_synchronous,
-        frozen=parameters_of(model, frozen=True),
-    )
+    claim = Claim.on(model, spec, ranks_of(model.process_group), syncs_gradients=is_synchronous)
     has_own_hook = _reducer.has_scripts_hook(model)
     if has_own_hook and not context.settings.allows_own_exchange(spec):
         raise own_hook_error(spec)

@@ -116,7 +116,7 @@ class WrappedTraining(Training):
         if entry and entry["steps"] > 0:
             _resume.resume(self, entry, strict=False)
         else:
-            with self._update.replaced_weights(), self.context.tally.left_out(self.group):
+            with self._update.copies.replaced_weights(), self.context.tally.left_out(self.group):
                 self._broadcast_model(in_training)
             if _has_history(self.replica.optimizer):
                 _resume.expect_loss(self)

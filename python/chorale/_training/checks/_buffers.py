@@ -9,6 +9,8 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
+import chorale
+
 from ... import _patches
 from ..._bindings import _library
 from ..context import _host, _record
@@ -35,7 +37,7 @@ class EqualBuffers:
         sent_bytes = 0
         with self._context.record.waiting():
             if compares:
-                self._compare(engine, buffers)
+                self._compare(engine.group, buffers)
             for position in self._differing:
                 buffer = buffers[position]
                 _host.broadcast(engine.group, buffer)
@@ -56,12 +58,7 @@ class EqualBuffers:
         modules = self._replica.model.modules()
         return saved_buffers(each for each in modules if not isinstance(each, norm_layer))
 
-    def _compare(self, engine: Engine, buffers: list[Tensor]) -> None:
-        assert engine.group
-        own_checksums = [checksum(buffer) for buffer in buffers]
-        checksums = _host.gather(engine.group, *own_checksums) if buffers else []
-        self._differing = [
-            position
-            for position, values in enumerate(checksums)
-            if position in self._differing or _host.differ(values)
-        ]
+    def _compare(self, group: chorale.Group, buffers: list[Tensor]) -> None:
+        checksums = _host.gather(group, *map(checksum, buffers)) if buffers else []
+        differing = (position for position, values in enumerate(checksums) if _host.differ(values))
+        self._differing = sorted({*self._differing, *differing})

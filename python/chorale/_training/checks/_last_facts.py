@@ -21,13 +21,6 @@ from ..model._replica import checksum, digest
 from ..model._tensors import can_hash
 
 
-def _differences(
-    context: Context, group: chorale.Group, layout: int, numbers: array.array
-) -> list[bool] | None:
-    with context.record.waiting(), context.tally.left_out(group):
-        return _host.differences(group, layout, numbers)
-
-
 def _buffers_of(model: Module) -> dict[str, Tensor]:
     """Return the buffers by name. The statistics of norm layers come last."""
     norm_layer = _patches.private(torch.nn.modules.batchnorm, "_NormBase")
@@ -39,8 +32,8 @@ def _buffers_of(model: Module) -> dict[str, Tensor]:
 def compare_buffers(context: Context, group: chorale.Group, model: Module) -> None:
     buffers = _buffers_of(model)
     checksums = array.array("q", (checksum(b) if can_hash(b) else 0 for b in buffers.values()))
-    layout = digest(list(buffers))
-    differences = _differences(context, group, layout, checksums)
+    with context.record.waiting(), context.tally.left_out(group):
+        differences = _host.differences(group, digest(list(buffers)), checksums)
     if differences is not None:
         context.tally.replicas.note_buffers(
             [name for name, differs in zip(buffers, differences) if differs]
@@ -49,6 +42,7 @@ def compare_buffers(context: Context, group: chorale.Group, model: Module) -> No
 
 def compare_passes(context: Context, group: chorale.Group) -> None:
     tally = context.tally
-    differences = _differences(context, group, 0, tally.passes_before_steps)
+    with context.record.waiting(), tally.left_out(group):
+        differences = _host.differences(group, 0, tally.passes_before_steps)
     if differences is not None and (tally.passes > 0 or any(differences)):
         tally.replicas.uneven_steps = sum(differences)

@@ -28,14 +28,18 @@ class Claim:
     spec: str
     module: torch.nn.Module
     parameters: dict[int, Tensor]  # those that DDP would average, by id()
+    frozen: dict[int, Tensor]  # those that it never would, because they were frozen at its creation
     ranks: Ranks  # The method runs between these workers.
     syncs_gradients: bool  # DDP still averages: among all workers, or within a replica.
     hook: CommHook | None = None  # If set, chorale's hook only passes each bucket on to this one.
     is_left_to_ddp: bool = False  # DDP averages by its own backend, without chorale's hook.
     wire: str | None = None  # the wire format of chorale's hook
     routes: list[Route] = dataclasses.field(default_factory=list)  # how the buckets travel
-    # These were frozen when DDP was created, so DDP would never average them.
-    frozen: dict[int, Tensor] = dataclasses.field(default_factory=dict)
+
+    @classmethod
+    def on(cls, model: DDP, spec: str, ranks: Ranks, syncs_gradients: bool) -> Claim:
+        frozen = parameters_of(model, frozen=True)
+        return cls(spec, model.module, parameters_of(model), frozen, ranks, syncs_gradients)
 
 
 def parameters_of(model: DDP, frozen: bool = False) -> dict[int, Tensor]:

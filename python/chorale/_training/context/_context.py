@@ -121,7 +121,8 @@ class Context:
             return 1
         if self.is_synchronous(settings.chosen_method() or "synchronous"):
             return 1
-        node_workers = str(settings.node_workers or os.environ.get("LOCAL_WORLD_SIZE", ""))
+        simulated = settings.simulation.node_workers
+        node_workers = str(simulated or os.environ.get("LOCAL_WORLD_SIZE", ""))
         if settings.replica == "node" and not node_workers.isdecimal():
             raise Error(
                 "--replica=node: LOCAL_WORLD_SIZE is not set: "

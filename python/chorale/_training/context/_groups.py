@@ -195,8 +195,8 @@ class Groups:
             name += f"-{ranks[0]}-{zlib.crc32(str(ranks).encode())}"
             own_rank = ranks.index(self.rank())
             size = len(ranks)
-        if self._settings.folder:
-            return chorale._Folder(f"{self._settings.folder}/{name}."), own_rank, size
+        if self._settings.simulation.folder:
+            return chorale._Folder(f"{self._settings.simulation.folder}/{name}."), own_rank, size
         if dist.is_initialized():
             default_store = _patches.private(dist.distributed_c10d, "_get_default_store")()
             torch_store = dist.PrefixStore(name, default_store)
@@ -214,8 +214,8 @@ class Groups:
     def _meet(self, ranks: Ranks | None) -> chorale.Group:
         settings = self._settings
         rendezvous = self._rendezvous(ranks)
-        if settings.platform:
-            os.environ.update(CHORALE_PLATFORM=settings.platform, CHORALE_SITE="")
+        if settings.simulation.platform:
+            os.environ.update(CHORALE_PLATFORM=settings.simulation.platform, CHORALE_SITE="")
         options = Options()
         opened = chorale.open(
             *rendezvous,
@@ -225,8 +225,8 @@ class Groups:
             deadline=deadline_s(),
             job_ranks=ranks if rendezvous else None,
         )
-        if settings.node_workers:
+        if settings.simulation.node_workers:
             stride = 1 if ranks is None else spacing(ranks)
-            _turns.place(opened, max(1, settings.node_workers // stride))
+            _turns.place(opened, max(1, settings.simulation.node_workers // stride))
         self._opened().append(_Opened(ranks, settings.chosen_wire(), opened))
         return opened

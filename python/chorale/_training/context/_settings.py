@@ -36,6 +36,16 @@ class Sites:
     update_limit: float
 
 
+class Simulation(NamedTuple):
+    """What a simulated worker must know. A real worker has the defaults."""
+
+    folder: str | None = None  # The workers meet here.
+    node_workers: int = 0  # the workers per node of the platform
+    platform: str | None = None  # It gives the workers their sites.
+    length: int | None = None  # the steps that an earlier training made
+    clock: dict[str, Any] | None = None  # the library's options that time an asynchronous run
+
+
 @dataclasses.dataclass(frozen=True)
 class Settings:
     """The options of chorale.launch or chorale.simulate. Without a launcher, all are defaults.
@@ -57,14 +67,7 @@ class Settings:
     # because its default stands for DDP's own ring.
     default_allreduce: str | None = None
     sites: Sites | None = None  # The method runs between this job and others, on real workers only.
-
-    # The rest is for simulated workers.
-    folder: str | None = None  # The workers meet here.
-    node_workers: int = 0  # the workers per node of the platform; 0 on real workers
-    platform: str | None = None  # It gives the workers their sites.
-    length: int | None = None  # the steps that an earlier training made
-    # These options of the library time an asynchronous run. Any other run has none.
-    clock: dict[str, Any] = dataclasses.field(default_factory=dict)
+    simulation: Simulation = Simulation()
 
     def chosen_method(self, default: str | None = None) -> str | None:
         return self.method or os.environ.get("CHORALE_METHOD") or default
@@ -94,8 +97,7 @@ class Settings:
     def stored_meetings(self) -> str | None:
         """Return the list of meetings that a real run repeats. A simulation makes its own."""
         path = self.meetings or os.environ.get("CHORALE_MEETINGS")
-        is_simulated = bool(self.folder)
-        if not path or is_simulated:
+        if not path or self.simulation.folder:
             return None
         try:
             return Path(path).read_text(errors="replace")

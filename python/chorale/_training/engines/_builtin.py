@@ -36,6 +36,7 @@ from ..context._settings import Settings
 from ..exchanging import _usage
 from ..exchanging._peers import Peers
 from ..model._replica import Replica, checksum, flatten
+from ..model._tensors import equal
 from . import _builtin_state
 from ._acts import Performer, lasting_vectors, reads_gradient
 from ._engines import MOVED_BY_MOMENTUM, Engine, Handover, Traits
@@ -52,7 +53,7 @@ def describe(settings: Settings, replica: Replica, group: chorale.Group, spec: s
     if facts.needs_sgd and not isinstance(replica.optimizer, torch.optim.SGD):
         optimizer_name = type(replica.optimizer).__name__
         raise Error(f"{facts.method}: {optimizer_name} has no SGD momentum: use torch.optim.SGD")
-    if facts.asynchronous and not settings.clock and not settings.stored_meetings():
+    if facts.asynchronous and not settings.simulation.clock and not settings.stored_meetings():
         raise Error(
             f"{facts.method}: the method is asynchronous, and the ranks of one job can only replay "
             "it: run it between jobs with chorale.launch --sites, or pass the list of exchanges "
@@ -63,15 +64,6 @@ def describe(settings: Settings, replica: Replica, group: chorale.Group, spec: s
 
 def _method_options(settings: Settings, spec: str) -> dict[str, Any]:
     return {"method": spec, "wire": settings.chosen_wire(), "seed": settings.seed}
-
-
-def _simulate_meetings(
-    settings: Settings, spec: str, sizes: list[int], workers: int, length: int | None
-) -> str:
-    """Return the meetings of an asynchronous run. They depend on times only, not on values."""
-    options = {**settings.clock, **_method_options(settings, spec)}
-    with _turns.Loop(None, sizes, workers=workers, steps=length, **options) as run:
-        return run.facts.meetings
 
 
 class Setup(NamedTuple):
@@ -112,10 +104,11 @@ class Builtin(Engine):
         self._setup = setup
         asynchronous = bool(describe(settings, replica, group, setup.spec).asynchronous)
         meetings = None
-        if asynchronous and settings.clock:
-            meetings = _simulate_meetings(
-                settings, setup.spec, replica.sizes, group.size, setup.length
-            )
+        clock = settings.simulation.clock
+        if asynchronous and clock:  # The meetings depend on times only, not on values.
+            options = {**clock, **_method_options(settings, setup.spec), "steps": setup.length}
+            with _turns.Loop(None, replica.sizes, workers=group.size, **options) as run:
+                meetings = run.facts.meetings
         self.traits = Traits(asynchronous=asynchronous, meetings=meetings)
         self._open(predicts=can_predict(replica))
 
@@ -370,11 +363,8 @@ class Builtin(Engine):
         return self._loop.is_alive(self.group.rank)
 
     def shared(self) -> list[Tensor] | None:
-        return (
-            self._acts.vectors.read(self._loop.facts.shared_vector)
-            if self.traits.has_shared_model
-            else None
-        )
+        vector = self._loop.facts.shared_vector
+        return self._acts.vectors.read(vector) if self.traits.has_shared_model else None
 
     def average(self) -> Tensor:
         flat = self._acts.vectors.copy_to_host(PARAMETERS)
@@ -405,20 +395,14 @@ class Builtin(Engine):
                 live[vector] = self._acts.vectors.copy_to_host(vector)
             elif vector >= OWN and not is_still_zero:
                 live[vector] = own_on_host(vector)
-        if self._holds_shared_model():
+        shared = self.shared()
+        if shared and all(map(equal, self.replica.values, shared)):
             live[PARAMETERS] = live[facts.shared_vector]  # torch.save() stores the two only once.
         else:
             live[PARAMETERS] = self._acts.vectors.copy_to_host(PARAMETERS)
         fields = _builtin_state.save(self._loop, self.group.rank, live, self._acts.equal)
         fields["withheld"] = {key: part.cpu() for key, part in self._acts.vectors.withheld.items()}
         return fields
-
-    def _holds_shared_model(self) -> bool:
-        shared = self.shared()
-        if not shared:
-            return False
-        pairs = zip(self.replica.values, shared)
-        return all(torch.equal(value, part.to(value)) for value, part in pairs)
 
     def _settle(self) -> None:
         """End all exchanges but the early one, and make the checks that an exchange would make."""

@@ -25,7 +25,7 @@ from ..._bindings._turns import ACT_UPDATE, GRADIENT, MOMENTUM, Act
 from ..._patches import private
 from ..context._context import Context
 from ..model._inputs import is_capturing, may_be_compiling
-from ..model._probe import Probe
+from ..model._probe import Changes, Probe
 from ..model._replica import Replica, assign
 from ._vectors import Vectors
 
@@ -71,33 +71,13 @@ def _sgd_updates(
     return updates
 
 
-class _Edits:
-    """A write to a parameter's `data` changes no version, so this compares a sample."""
-
-    def __init__(self, replica: Replica) -> None:
-        self.found: Tensor | None = None  # a truth value on the device
-        self._probe = Probe(replica.trained)
-        self._sample: Tensor | None = None
-
-    def _bits(self) -> Tensor:
-        """As an integer, a NaN equals itself."""
-        return self._probe.read().view(torch.int32)
-
-    def remember(self) -> None:
-        self._sample = self._bits()
-
-    def compare(self) -> None:
-        has_changed = (self._bits() != self._sample).any()
-        self.found = has_changed if self.found is None else has_changed | self.found
-
-
 class Prediction:
     """The predicted weights of one replica. It watches all forward passes until close()."""
 
     def __init__(
         self, context: Context, replica: Replica, vectors: Vectors, facts: Any, is_default: bool
     ) -> None:
-        self._name = facts.method
+        self._facts = facts
         if replica.has_shards:
             raise Error(f"{self._name}: FSDP's weights cannot be predicted: remove predict=")
         self._replica = replica
@@ -106,11 +86,10 @@ class Prediction:
         self._is_default = is_default
         self._passes = 0
         self._has_given_up = False
-        self._vector = facts.pass_vector
         self._is_in_pass = False  # A forward pass has begun since the last step.
         self.is_in_model = False
         self._versions: list[int] = []  # of the parameters, when they got the prediction
-        self._edits = _Edits(replica)
+        self._edits = Changes(Probe(replica.trained).read)  # A write to `data` has no version.
         self._has_missed_gradient = False
         # The parameters that the script has written in this pass, with their common weights.
         self._overwritten: list[tuple[Tensor, Tensor]] = []
@@ -121,6 +100,14 @@ class Prediction:
         for parameter in replica.trained:
             if parameter.requires_grad:
                 self._hooks.append(parameter.register_hook(self._on_gradient))
+
+    @property
+    def _name(self) -> str:
+        return str(self._facts.method)
+
+    @property
+    def _vector(self) -> int:
+        return int(self._facts.pass_vector)
 
     def close(self) -> None:
         self.suspend()

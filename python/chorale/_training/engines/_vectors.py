@@ -132,9 +132,6 @@ class Vectors:
         self._facts = facts
         self.offloads = offloads
         self._scratch_vectors = members(facts.scratch_vectors)
-        self._saved_moments = [each for each in _MOMENTS if each in members(facts.saved_vectors)]
-        if facts.pass_vector != PARAMETERS:  # _prediction.py needs no momentum.
-            self._saved_moments = []
         self.own: dict[int, Tensor] = {}  # the flat tensors that exist
         self._pool: list[Tensor] = []
         self._parked: dict[int, Tensor] = {}
@@ -500,9 +497,10 @@ class Vectors:
 
     def _check_optimizer_has_moments(self) -> None:
         is_skipped_step = all(parameter.grad is None for parameter in self._replica.trained)
-        if is_skipped_step:  # Without gradients, the optimizer creates no state.
+        # Without gradients, the optimizer creates no state. A prediction needs no momentum.
+        if is_skipped_step or self._facts.pass_vector != PARAMETERS:
             return
-        for vector in self._saved_moments:
+        for vector in sorted(_MOMENTS.keys() & members(self._facts.saved_vectors)):
             tensors = (self._optimizer_tensor(vector, p) for p in self._replica.trained)
             if all(tensor is None for tensor in tensors):
                 moment = _MOMENTS[vector]

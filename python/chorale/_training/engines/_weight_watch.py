@@ -11,11 +11,10 @@ gets a warning.
 from __future__ import annotations
 
 import torch
-from torch import Tensor
 
 from ... import Error
 from ..context._context import Context
-from ..model._probe import Probe
+from ..model._probe import Changes, Probe
 from ..model._replica import Replica, flatten
 
 
@@ -26,42 +25,38 @@ class WeightWatch:
         self, context: Context, replica: Replica, name: str, is_push_sum: bool = False
     ) -> None:
         self._context = context
-        self._replica = replica
         self._name = name
         self._is_push_sum = is_push_sum
         self._is_active = True
         self._has_compared = False
-        self._snapshot: Tensor | None = None
-        self._changed: Tensor | None = None  # a truth value on the device
-        self._probe = Probe(replica.trained)
+        if is_push_sum:
+            self._changes = Changes(lambda: flatten(replica.values, torch.float32, replica.device))
+        else:
+            self._changes = Changes(Probe(replica.trained).read)
 
     def remember(self) -> None:
         """Take the snapshot that compare() uses."""
-        self._snapshot = self._current_bits() if self._is_active else None
+        if self._is_active:
+            self._changes.remember()
 
     def forget(self) -> None:
         """Drop the snapshot, because chorale itself changes the weights."""
-        self._snapshot = None
+        self._changes.remembered = None
 
     def has_new_weights(self) -> bool:
         """Return whether the script has just replaced most weights, and changed none before."""
-        if self._snapshot is None or not self._has_compared or self._changed:
+        if self._changes.remembered is None or not self._has_compared or self._changes.found:
             return False
-        return bool((self._current_bits() != self._snapshot).float().mean() > 0.5)
+        return bool(self._changes.differing().float().mean() > 0.5)
 
     def compare(self) -> None:
-        if self._snapshot is None:
-            return
-        changed = (self._current_bits() != self._snapshot).any()
-        if self._changed is not None:
-            changed = self._changed | changed
-        self._changed = changed
-        self._has_compared = True
+        if self._changes.remembered is not None:
+            self._changes.compare()
+            self._has_compared = True
 
     def report(self) -> None:
         """Raise or warn if a comparison has found a change. On a GPU, a later step does that."""
-        changed = self._changed
-        self._changed = None
+        changed, self._changes.found = self._changes.found, None
         if changed is not None:
             self._context.readings.read(changed, self._judge)
 
@@ -81,10 +76,3 @@ class WeightWatch:
             "training: its own state can undo a large change, or carry it further"
         )
         self._context.warn(text)
-
-    def _current_bits(self) -> Tensor:
-        """Return the watched elements as integers, so that a NaN equals itself."""
-        replica = self._replica
-        if self._is_push_sum:
-            return flatten(replica.values, torch.float32, replica.device).view(torch.int32)
-        return self._probe.read().view(torch.int32)

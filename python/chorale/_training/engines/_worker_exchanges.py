@@ -87,7 +87,6 @@ class WorkerExchanges:
         context.tally.add_group(self._group)
         self._means = 0  # the calls of mean() since restart_count()
         self._all_means = 0  # those of the whole run, which seed the compression
-        self.has_residuals = self._wire != "f32" and _traffic.has_error_feedback(self._group)
         self._residuals: dict[tuple[int, int], Tensor] = {}  # by _means and the length
         self.has_met_all = False  # Since restart_count(), a call has involved all workers.
         self._mean_routes: dict[tuple[str, str, int], Route] = {}  # by carrier, schedule, length
@@ -230,6 +229,10 @@ class WorkerExchanges:
         return backend.start(job, sliced, by_all=not program.mixes)
 
     # ---- error feedback ----
+
+    @property
+    def has_residuals(self) -> bool:
+        return self._wire != "f32" and _traffic.has_error_feedback(self._group)
 
     def _feedback_for(self, length: int) -> tuple:
         """Return the residual and the seed of the present mean, or nothing if it needs none."""

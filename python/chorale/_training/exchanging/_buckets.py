@@ -67,13 +67,12 @@ class BucketHook:
         self._schedule = schedule
         self._by_torch = by_torch
         self._process_group = model.process_group
-        self._wire = context.settings.chosen_wire()
         self._group = context.groups.with_chosen_wire(claim.ranks)
         self._report = None
         if schedule is not None:
-            claim.wire = self._wire
+            claim.wire = context.settings.chosen_wire()
             context.tally.add_group(self._group)
-            self._report = context.groups.wire_report(self._group, self._wire)
+            self._report = context.groups.wire_report(self._group, claim.wire)
         self._advised: set[str] = set()  # the fixes that a warning has named
         self._running = RunningBuckets(model)
         self._runners: dict[torch.device, _batches.Runner] = {}
@@ -137,7 +136,7 @@ class BucketHook:
         obstacle = f"{type_name(dtype)} gradients"
         if dtype == torch.float64:
             self._note_route(route, obstacle, _USE_COMMON_TYPES)
-        elif _traffic.has_pages(self._group, self._wire or "f32"):
+        elif _traffic.has_pages(self._group, self._claim.wire or "f32"):
             self._add_route(route)  # Such a format leaves short buckets as they are, by design.
         else:  # For a 16-bit type, only the schedule can stand in the way of a format.
             obstacle += f" under {resolved.schedule}, which sends partial sums"
@@ -166,12 +165,12 @@ class BucketHook:
         if route in self._claim.routes:
             return
         self._add_route(route)
-        chosen = specs.parse(self._wire or "f32")[0]
+        chosen = specs.parse(self._claim.wire or "f32")[0]
         used = specs.parse(route.wire or "")[0]
         if chosen not in ("f32", used) and self._group.size > 1 and fix not in self._advised:
             self._advised.add(fix)
             self._context.warn(
-                f"wire={self._wire} does not apply to {obstacle}, so they are "
+                f"wire={self._claim.wire} does not apply to {obstacle}, so they are "
                 f"sent without compression: {fix}"
             )
 

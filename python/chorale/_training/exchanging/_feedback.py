@@ -85,6 +85,7 @@ class _Pass:
     """What a backward pass has sent so far."""
 
     def __init__(self) -> None:
+        self.last_bucket: int | None = None
         self.versions: dict[int, int] = {}  # of the gradients, when they were sent
         self.regroups = False  # It sends the buckets of a checkpoint instead of DDP's.
         self.unsent: dict[int, Tensor] = {}  # the gradients that wait for that
@@ -110,7 +111,6 @@ class Feedback:
         self._has_overflowed = False
         self._discarded: set[int] = set()
 
-        self._last_bucket: int | None = None
         self._pass = _Pass()
         of_model[model] = self
 
@@ -221,9 +221,10 @@ class Feedback:
 
     def start(self, bucket: dist.GradBucket, gradients: Tensor, send: Send) -> End:
         """Begin to sum a bucket's `gradients` over all workers. This is collective."""
-        if self._last_bucket is None or bucket.index() <= self._last_bucket:
-            self._begin_pass(is_first=self._last_bucket is None)
-        self._last_bucket = bucket.index()
+        last = self._pass.last_bucket
+        if last is None or bucket.index() <= last:
+            self._begin_pass(is_first=last is None)
+        self._pass.last_bucket = bucket.index()
         keys = [id(parameter) for parameter in bucket.parameters()]
         if self._may_skip_copies:
             with_gradient = [p for p in bucket.parameters() if p.grad is not None]

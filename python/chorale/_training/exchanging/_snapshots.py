@@ -35,7 +35,7 @@ from ..context._context import Context
 from ..context._groups import deadline_s
 from ..context._ranks import Ranks
 from ..context._record import IN_METHOD
-from ..model._replica import flatten
+from ..model._replica import assign, flatten
 from . import _means
 
 _SHARE_OF_MEMORY = 0.25
@@ -87,8 +87,7 @@ class Snapshot:
             self.models = [[torch.empty_like(t, device=device) for t in model] for model in models]
         for copies, model in zip(self.models, models):
             if on_host or not model or not hasattr(torch, "_foreach_copy_"):
-                for copy, tensor in zip(copies, model):
-                    copy.copy_(tensor.data)
+                assign(copies, [tensor.data for tensor in model])
             else:  # This is a single launch.
                 torch._foreach_copy_(copies, [tensor.data for tensor in model])
         device = self.models[0][0].device
@@ -132,7 +131,6 @@ class Snapshots:
         self._on_host = on_host
         with self._record.waiting(IN_METHOD), context.tally.left_out(context.group(ranks)):
             self._group = context.groups.separate(ranks)
-        self._deadline_s = deadline_s()
         self._changed = threading.Condition()  # It guards all that follows.
         self._own = _Progress(taken=0, needed=1, wanted=_NEVER, last=_NEVER)
         self._least = self._own  # in the latest round
@@ -190,24 +188,24 @@ class Snapshots:
 
     def close(self) -> None:
         """Call this only when all workers have called end()."""
-        self._thread.join(self._deadline_s)
+        self._thread.join(deadline_s())
         self._spares.clear()
         _exit.closer().close(self._group, cause=None, seconds=0)
 
     def _wait_until(self, is_done: Callable[[], bool], wanted: int = _NEVER) -> None:
+        seconds = deadline_s()
         with self._record.waiting(IN_METHOD), self._changed:
             self._own = self._own._replace(wanted=wanted)
             self._is_waiting = True
             self._changed.notify_all()
             try:
-                self._changed.wait_for(lambda: is_done() or self._failure, self._deadline_s)
+                self._changed.wait_for(lambda: is_done() or self._failure, seconds)
             finally:
                 self._own = self._own._replace(wanted=_NEVER)
                 self._is_waiting = False
             if not is_done():
                 raise self._failure or Timeout(
-                    f"a worker has not reached this one's step within {self._deadline_s:g} s",
-                    "timeout",
+                    f"a worker has not reached this one's step within {seconds:g} s", "timeout"
                 )
 
     # ---- in the thread ----

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import Sequence
+from typing import Callable, Sequence
 
 import torch
 from torch import Tensor
@@ -55,6 +55,25 @@ class Probe:
             if element < 0:
                 return parameter
         raise IndexError(element)
+
+
+class Changes:
+    """Notices changes of the float32 values that `read` returns. It never waits for a GPU."""
+
+    def __init__(self, read: Callable[[], Tensor]) -> None:
+        self._read = read
+        self.remembered: Tensor | None = None
+        self.found: Tensor | None = None  # a truth value on the device
+
+    def remember(self) -> None:
+        self.remembered = self._read().view(torch.int32)  # As an integer, a NaN equals itself.
+
+    def differing(self) -> Tensor:
+        return self._read().view(torch.int32) != self.remembered
+
+    def compare(self) -> None:
+        has_changed = self.differing().any()
+        self.found = has_changed if self.found is None else has_changed | self.found
 
 
 def fingerprint(parameters: Sequence[Tensor]) -> Tensor:

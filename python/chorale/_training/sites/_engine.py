@@ -39,7 +39,7 @@ class SiteEngine(Engine):
         site.after_exchange[self._ids] = self._follow_exchange
 
     def _follow_exchange(self) -> None:
-        self._update.move_masters()
+        self._update.copies.move_masters()
         self.weight_watch.forget()
         before = self._shared
         self._note_shared_model()

@@ -15,6 +15,7 @@ from ... import Error
 from ..context._collectives import uncounted
 from ..model._inputs import dense_tensors, may_be_compiling
 from ..model._replica import Replica, assign, checksum, digest, flatten, unflatten
+from ..model._tensors import equal
 
 _BROADCAST_ELEMENTS = 1 << 24  # A broadcast takes device memory for about so many floats.
 _ROUNDING_OF_WIRE = {"f16": 2.0**-11, "bf16": 2.0**-8}  # the largest relative error
@@ -107,7 +108,7 @@ class Model:
         parts = unflatten(flat[: self.count], self._replica.shapes)
         pairs = zip(self._replica.values, parts)
         if wire not in _ROUNDING_OF_WIRE:
-            return all(torch.equal(value, part.to(value)) for value, part in pairs)
+            return all(equal(value, part) for value, part in pairs)
         distances = torch.stack([torch.dist(value.to(part), part) for value, part in pairs])
         return bool(distances.norm() <= _ROUNDING_OF_WIRE[wire] * flat[: self.count].norm())
 

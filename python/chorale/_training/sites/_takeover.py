@@ -17,7 +17,7 @@ from ... import Error
 from ..attaching._taken import TakenTraining
 from ..attaching._takeover import ParameterIds, Takeover
 from ..checkpoints._checkpoint import Entry, LoadedEntries
-from ..context._claims import Claim, parameters_of
+from ..context._claims import Claim
 from ..context._context import Context
 from ..context._findings import Rule, listed
 from ..context._ranks import Ranks
@@ -63,15 +63,9 @@ class SiteTakeover(Takeover):
     # ---- what the script does ----
 
     def add_model(self, model: DDP) -> None:
-        self._context.claims.by_model[model] = Claim(
-            spec=self.spec,
-            module=model.module,
-            parameters=parameters_of(model),
-            ranks=(self._context.rank(),),
-            syncs_gradients=True,
-            is_left_to_ddp=True,
-            frozen=parameters_of(model, frozen=True),
-        )
+        claim = Claim.on(model, self.spec, (self._context.rank(),), syncs_gradients=True)
+        claim.is_left_to_ddp = True
+        self._context.claims.by_model[model] = claim
 
     def note_load(self, optimizer: Optimizer, entry: Entry | None) -> None:
         if self._site is None:

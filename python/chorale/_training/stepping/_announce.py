@@ -29,18 +29,12 @@ def _joined(names: Iterable[str | None]) -> str:
     return " and ".join(sorted({name for name in names if name}))
 
 
-def _wire_field(routes: list[Route]) -> str:
+def _fields(routes: list[Route]) -> tuple[str, str, str]:
+    """Return the texts for the wire format, the schedule and the carrier. Each can be empty."""
     wires = _joined(route.wire for route in routes)
-    return f"wire={wires}" if wires else ""
-
-
-def _schedule_field(routes: list[Route]) -> str:
-    return _joined(route.schedule for route in routes)
-
-
-def _carrier_field(routes: list[Route]) -> str:
+    schedules = _joined(route.schedule for route in routes)
     carriers = _joined(route.carrier for route in routes)
-    return f"carrier={carriers}" if carriers else ""
+    return wires and f"wire={wires}", schedules, carriers and f"carrier={carriers}"
 
 
 class Announcer:
@@ -60,17 +54,17 @@ class Announcer:
     def print_banner(self, engine: Engine, name: str, replicas: int) -> None:
         context = self._context
         self.report_new_routes(engine, step=0)
-        routes = self._reported
+        wire, schedule, carrier = _fields(self._reported)
         if context.rank() != 0 or context.record.simulates:
             return
         workers = f"workers={replicas}"
         if context.replica_size() > 1:
             workers += f" replicas of {context.replica_size()}"
-        fields = [f"method={name}", _wire_field(routes), workers, _schedule_field(routes)]
+        fields = [f"method={name}", wire, workers, schedule]
         if engine.group is not None:
             fields.append("transport=" + _INTERNAL_SETTINGS.sub("", engine.group.description))
         if context.world_size() > 1:
-            fields.append(_carrier_field(routes))
+            fields.append(carrier)
         say(", ".join(filter(None, fields)))
         self._has_printed_banner = True
 
@@ -85,9 +79,7 @@ class Announcer:
             self._context.tally.has_unseen_exchanges = True
         self._context.record.routed(self._number, new)
         if self._has_printed_banner:
-            fields = [_wire_field(new), _schedule_field(new), _carrier_field(new)]
-            line = ", ".join(filter(None, fields))
-            say(f"step {step}: an exchange uses {line}")
+            say(f"step {step}: an exchange uses {', '.join(filter(None, _fields(new)))}")
 
     def _routes(self, engine: Engine) -> list[Route]:
         if not engine.is_plain:

@@ -51,7 +51,6 @@ from ..model._sharded import is_sharded
 from ..reads._reads import Reads
 from ._announce import Announcer
 from ._average_model import AverageModel
-from ._pace import Pace
 from ._trainings import Trainings
 from ._update import Closure, Update
 
@@ -125,7 +124,6 @@ class Training:
 
         self.steps = 0  # including those before a resume
         self.phase = Phase()
-        self.pace = Pace()
         self.callbacks = Callbacks()
         number = trainings.add(self, replica.optimizer)
         self.lane = Lane(training=number, number=number)
@@ -158,6 +156,10 @@ class Training:
     @property
     def offloads(self) -> bool:
         return self.choices.offloads or self.context.settings.offload
+
+    @property
+    def _length(self) -> int | None:
+        return self.choices.length or self.context.settings.simulation.length
 
     def is_averaged(self) -> bool:
         """Return whether the gradients need no exchange, as when DDP or FSDP averages them."""
@@ -196,8 +198,7 @@ class Training:
         self._peers = Peers(context, self.replica, self.ranks, carrier)
         if python_file(self.spec):
             return Plugin(context, self.replica, self._update, self._peers, self.spec)
-        length = self.choices.length or context.settings.length
-        setup = Setup(self.spec, self._peers, length, self._step_ended, self.offloads)
+        setup = Setup(self.spec, self._peers, self._length, self._step_ended, self.offloads)
         return Builtin(context, self.replica, self._update, setup)
 
     def follow(self, earlier: Training) -> None:
@@ -395,7 +396,8 @@ class Training:
                     self._step_ended(self.steps + 1)
                 elif engine.over:  # A slow or dead worker's remaining steps change nothing.
                     self._take_final_average(engine)
-                    self._note_idle_step(engine)
+                    if self._length and self.spec:
+                        self._trainings.idle_steps.note_step(self.spec, engine.passes, self._length)
                 self._trainings.watch.end_step(self.reads)
         _run_and_clear(self.callbacks.after_this_step)
         self._count_step()
@@ -427,11 +429,6 @@ class Training:
             tally.replicas.note_last_comparison(self._weights_differ())
             self._compare_buffers()
             tally.effects["--steps"] += 1
-
-    def _note_idle_step(self, engine: Engine) -> None:
-        length = self.choices.length or self.context.settings.length
-        if length and self.spec:
-            self._trainings.idle_steps.note_step(self.spec, engine.passes, length)
 
     def _check_not_captured(self) -> None:
         if is_capturing() and not self.is_averaged():

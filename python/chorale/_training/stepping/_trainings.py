@@ -25,7 +25,6 @@ class _Training(Protocol):
 
     engine: Engine | None
     steps: int
-    pace: Pace
 
     def is_averaged(self) -> bool: ...
 
@@ -52,6 +51,7 @@ class Trainings(Generic[Member]):
         self._context = context
         self._length = context.settings.steps
         self._numbers = itertools.count()
+        self._paces: weakref.WeakKeyDictionary[Member, Pace] = weakref.WeakKeyDictionary()
         self._by_number: weakref.WeakValueDictionary[int, Member] = weakref.WeakValueDictionary()
         # The key is the id() of the optimizer with which a training was created.
         self._by_optimizer: weakref.WeakValueDictionary[int, Member] = weakref.WeakValueDictionary()
@@ -60,6 +60,7 @@ class Trainings(Generic[Member]):
         """Register a new training, and return its number."""
         number = next(self._numbers)
         self._by_number[number] = training
+        self._paces.setdefault(training, Pace())
         self._by_optimizer[id(optimizer)] = training
         return number
 
@@ -88,12 +89,12 @@ class Trainings(Generic[Member]):
 
     def note_step(self, training: Member) -> None:
         others_steps = [other.steps for other in self.unfinished if other is not training]
-        training.pace.note(max(others_steps, default=0))
+        self._paces[training].note(max(others_steps, default=0))
 
     def finish_those_due(self, training: Member) -> None:
         """After a step of this training, finish those that have made their last step."""
         has_reached_length = training.steps == self._length
-        if has_reached_length or training.pace.is_last_step:
+        if has_reached_length or self._paces[training].is_last_step:
             training.finish(extensible=True)
         if not has_reached_length:
             return
@@ -103,8 +104,9 @@ class Trainings(Generic[Member]):
             reaches_length_next = other.steps == training.steps - 1
             if reaches_length_next or other.is_averaged():
                 continue
-            other.pace.is_last_step = other.pace.expects_step_after(training.steps)
-            if not other.pace.is_last_step:
+            pace = self._paces[other]
+            pace.is_last_step = pace.expects_step_after(training.steps)
+            if not pace.is_last_step:
                 other.finish_with_another()
 
     def shut_down(self) -> None:

@@ -70,17 +70,14 @@ class Update:
         self._record = context.record
         self._training = training
         self._replica = training.replica
-        self._copies = Copies(context, training.replica)
+        self.copies = Copies(context, training.replica)
         self._call: Callable[[], Any] | None = None  # the script's call in the current step
         self._loss: Any = None  # the closure's first result in that step
         self._updates = 0  # those of the latest new optimizer
         self._optimizers: weakref.WeakSet[Any] = weakref.WeakSet()  # all that have made a step
-        self._has_warned = False
         self._has_replayed = False
         self._passes = 0  # the closure's calls in the current step
         self._collective_in_pass: str | None = None  # one among all replicas, in those calls
-        self.replaced_weights = self._copies.replaced_weights
-        self.move_masters = self._copies.move_masters
         self.passes_inside = False  # The current step's gradient is still to be computed.
 
     def prepare(
@@ -116,7 +113,7 @@ class Update:
         if optimizer not in self._optimizers:
             self._optimizers.add(optimizer)
             self._updates = 0
-            self._copies.begin_with_new_optimizer()
+            self.copies.begin_with_new_optimizer()
 
     def __call__(self) -> Any:
         """Make one update, and return the optimizer's result."""
@@ -127,29 +124,28 @@ class Update:
     def _call_optimizer(self) -> Any:
         # Method.step() without a closure stores no call, and neither do the final acts.
         call = self._call or self._training.plain_update
-        if (
-            self._training.open().traits.replicated
-        ):  # The optimizer gets the mean gradient, as under DDP.
+        engine = self._training.open()
+        if engine.traits.replicated:  # The optimizer gets the mean gradient, as under DDP.
             return call()
         self._updates += 1
         collectives = self._context.collectives
         undoing = self._training.rules.undoing
-        with self._copies.followed(self._updates) as before, collectives.listed() as calls:
-            if self._updates == 1 and self._copies.may_exist():
+        with self.copies.followed(self._updates) as before, collectives.listed() as calls:
+            if self._updates == 1 and self.copies.may_exist():
                 undoing.start()
             with undoing.watched(self._training.steps + 1):
                 result = call()
-        self._training.rules.after_update(self._training.open(), self._training.steps + 1)
+        self._training.rules.after_update(engine, self._training.steps + 1)
         if self.passes_inside:
             self._agree_on_pass(wants_another=False)
         if self._passes > 1:
             undoing.stop()
-        while self._copies.lagging_names:
+        while self.copies.lagging_names:
             # A trial must not communicate, and would not move any masters.
-            can_try = not calls and not self._copies.has_masters()
+            can_try = not calls and not self.copies.has_masters()
             with self._record.waiting():
                 forgets = can_try and forgets_changes(self._replica.optimizer)
-            undoing.note_copy(self._copies.lagging_names.pop(0), forgets)
+            undoing.note_copy(self.copies.lagging_names.pop(0), forgets)
         if calls:
             self._check_collectives(calls, before)
         return result
@@ -164,7 +160,7 @@ class Update:
         # Asynchronous workers cannot call together, and replicated ones examine no copies.
         shares_findings = not engine.traits.asynchronous and not engine.traits.replicated
         with self._record.waiting():
-            self._copies.end_step(engine.group if shares_findings else None)
+            self.copies.end_step(engine.group if shares_findings else None)
         return loss if result is None else result
 
     @property
@@ -249,13 +245,12 @@ class Update:
         # The probe is collective. All replicas run the same optimizer, so they decide alike.
         if may_spread_weights and can_probe:
             self._refuse_common_update(before)
-        if not self._has_warned:
-            self._has_warned = True
-            self._context.warn(
-                f"{self._optimizer_name}.step() calls {between_replicas[0].name} between the "
-                "replicas: they wait for each other there, and the optimizer may rely on DDP's "
-                "mean gradient: use its form for a single device"
-            )
+        self._context.findings.warn_once(
+            f"collective in {self._optimizer_name}",
+            f"{self._optimizer_name}.step() calls {between_replicas[0].name} between the "
+            "replicas: they wait for each other there, and the optimizer may rely on DDP's "
+            "mean gradient: use its form for a single device",
+        )
 
     def _got_common_update(self, parameter: Tensor, has_moved: bool) -> bool:
         """Return whether different gradients gave all replicas equal weights. It is collective."""
