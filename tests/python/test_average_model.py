@@ -179,7 +179,12 @@ class Asynchronous(unittest.TestCase):
         own = self.run_with("straggler=0:3", "--own-model")
         average = self.run_with("straggler=0:3")
         self.assertEqual((average.results, average.meetings), (own.results, own.meetings))
-        self.assertEqual(average.column("simulated_s"), own.column("simulated_s"))
+        # Only the steps whose average the script has read take longer.
+        free, paid = own.column("simulated_s"), average.column("simulated_s")
+        delays = {n: (paid[n] - paid[n - 1]) - (free[n] - free[n - 1]) for n in free if n > 0}
+        delayed = {number for number, seconds in delays.items() if abs(seconds) > 1e-9}
+        self.assertGreater(len(delayed), 5)
+        self.assertLessEqual(delayed, set(average.column("log_weight")))
 
         def is_mean(steps, weight):
             """Each worker may have one finished pass that it has not applied yet."""

@@ -1,8 +1,10 @@
 """Trainings with several kinds of passes run as under --own-model, and only their reads average."""
 
+import collections
 import copy
 import functools
 import itertools
+import math
 import re
 import unittest
 
@@ -21,10 +23,13 @@ from tests.python.test_reads import floats
 
 STEPS = 36
 SAVED_AFTER = (1, 17, STEPS)
+PERIOD = 10
+WIDTH = 400  # The checks send a few kilobytes, whatever the size of the model.
+updates = collections.Counter()  # by the optimizer, on each worker
 
 
 def mlp(inputs, outputs):
-    return nn.Sequential(nn.Linear(inputs, 12), nn.Tanh(), nn.Linear(12, outputs))
+    return nn.Sequential(nn.Linear(inputs, WIDTH), nn.Tanh(), nn.Linear(WIDTH, outputs))
 
 
 def adam(module):
@@ -35,6 +40,7 @@ def update(optimizer, loss):
     optimizer.zero_grad()
     loss.backward()
     optimizer.step()
+    updates[optimizer] += 1
 
 
 def batch():
@@ -156,7 +162,7 @@ SCRIPTS = [
 
 
 def trains(rank, size, script, saves):
-    """Return the own parameters after each step, and those that rank 0 has saved."""
+    """Return the own parameters after each step, those that rank 0 has saved, and the work."""
     dist.init_process_group("gloo")
     torch.manual_seed(rank)
     own, saved = {}, {}
@@ -165,7 +171,14 @@ def trains(rank, size, script, saves):
         if saves and rank == 0 and number in SAVED_AFTER:
             state = module.state_dict()
             saved[number] = floats(state[name] for name, _ in module.named_parameters())
-    return own, saved
+    work = [(len(floats(each.param_groups[0]["params"])), steps) for each, steps in updates.items()]
+    return own, saved, work
+
+
+def bytes_of(method, elements, steps):
+    """Gossip sends the model to one peer in each step, and a ring of 3 sends 4/3 of it."""
+    models = steps if method == "gossip" else 4 / 3 * math.ceil(steps / PERIOD)
+    return models * 4 * elements
 
 
 def bytes_in(output):
@@ -174,20 +187,22 @@ def bytes_in(output):
 
 class Textbook(unittest.TestCase):
     def test_each_script_saves_the_average_and_otherwise_sends_only_its_methods_bytes(self):
-        for script, method in itertools.product(SCRIPTS, ["gossip", "diloco:period=10"]):
+        for script, method in itertools.product(SCRIPTS, ["gossip", f"diloco:period={PERIOD}"]):
             with self.subTest(script=script, method=method):
                 work = functools.partial(trains, script=script)
                 alone = launched(3, functools.partial(work, saves=False), method, "--own-model")
                 run = launched(3, functools.partial(work, saves=True), method)
-                self.assertEqual([own for own, _ in run.results], [own for own, _ in alone.results])
+                for found, right in zip(run.results, alone.results):
+                    self.assertEqual(found[0], right[0])
                 for number in SAVED_AFTER:
-                    mean = numpy.mean([own[number] for own, _ in alone.results], 0)
+                    mean = numpy.mean([own[number] for own, *_ in alone.results], 0)
                     assert_close(run.results[0][1][number], mean, 1e-5)
                 self.assertEqual(averages_in(run.output), len(SAVED_AFTER))
-                self.assertLessEqual(bytes_in(run.output), 1.1 * bytes_in(alone.output))
+                of_method = sum(bytes_of(method, *work) for work in run.results[0][2])
+                self.assertAlmostEqual(bytes_in(run.output) / of_method, 1.05, delta=0.05)
                 self.assertEqual(warnings(run.output), [])
 
     def test_the_final_model_includes_the_mean_of_a_target(self):
         work = functools.partial(trains, script=byol, saves=False)
         run = launched(3, work, "gossip", f"--steps={STEPS}")
-        self.assertEqual(len({tuple(own[STEPS]) for own, _ in run.results}), 1)
+        self.assertEqual(len({tuple(own[STEPS]) for own, *_ in run.results}), 1)
