@@ -114,7 +114,7 @@ def five_steps(rank, size):
         # DDP itself needs a driver, so this stands in for its take-over.
         parameters = {id(p): p for p in model}
         session = _session.current()
-        claim = Claim(session.context.settings.method, model, parameters, (0, 1), False)
+        claim = Claim(session.context.settings.method, model, parameters, {}, (0, 1), False)
         session.context.claims.by_model[model] = claim
         model._join_config = mock.Mock(enable=False)
         for p in model:
