@@ -19,6 +19,7 @@ from chorale._training.context._background import Backgrounds
 from chorale._training.context._claims import Claim
 from chorale._training.exchanging import _snapshots
 from tests.python.launchers import launched
+from tests.python.support import Job
 from tests.python.test_method import SGD
 from tests.python.test_takeover import EXAMPLES
 
@@ -180,18 +181,20 @@ class FakeCuda(unittest.TestCase):
     def test_all_reads_of_snapshots_share_one_urgent_stream_on_their_own_gpu(self):
         from torch._subclasses.fake_tensor import FakeTensorMode
 
-        gpu = torch.device("cuda", 1)
-        with FakeTensorMode():
-            weights = [torch.empty(5, device=gpu)]
-        cuda = mock.MagicMock()
-        self.addCleanup(_snapshots._stream_of_reads.cache_clear)
-        with mock.patch.object(_snapshots.torch, "cuda", cuda):
-            for _ in range(40):
-                _snapshots.Snapshot([weights], on_host=False, spare=None).on_host(0)
-        cuda.Stream.assert_called_once_with(gpu, priority=-1)
-        calls = [call for call in cuda.method_calls if call[0] in ("set_device", "stream")]
-        on_own_gpu = [mock.call.set_device(gpu), mock.call.stream(cuda.Stream.return_value)]
-        self.assertEqual(calls, on_own_gpu * 40)
+        def work(*_):
+            gpu = torch.device("cuda", 1)
+            with FakeTensorMode():
+                weights = [torch.empty(5, device=gpu)]
+            cuda = mock.MagicMock()
+            with mock.patch.object(_snapshots.torch, "cuda", cuda):
+                for _ in range(40):
+                    _snapshots.Snapshot([weights], on_host=False, spare=None).on_host(0)
+            cuda.Stream.assert_called_once_with(gpu, priority=-1)
+            calls = [call for call in cuda.method_calls if call[0] in ("set_device", "stream")]
+            on_own_gpu = [mock.call.set_device(gpu), mock.call.stream(cuda.Stream.return_value)]
+            self.assertEqual(calls, on_own_gpu * 40)
+
+        Job(1, work)  # After a fake GPU and a backward pass, this process could not fork workers.
 
     def test_the_outer_state_can_stay_on_the_host(self):
         for spec in "diloco:period=2", "streaming-diloco:period=4":
