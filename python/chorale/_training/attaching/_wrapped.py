@@ -116,7 +116,7 @@ class WrappedTraining(Training):
         if entry and entry["steps"] > 0:
             _resume.resume(self, entry, strict=False)
         else:
-            with self._update.replaced_weights(), self.context.tally.left_out(self.group):
+            with self._update.copies.replaced_weights(), self.context.tally.left_out(self.group):
                 self._broadcast_model(in_training)
             if _has_history(self.replica.optimizer):
                 _resume.expect_loss(self)
@@ -193,7 +193,7 @@ class WrappedTraining(Training):
                 other.close()  # Its next step opens an engine that exchanges.
         if self.reads.after_load and self.engine is not None and not self.is_averaged():
             # DDP has just given all workers rank 0's model, but a resumed worker has its own.
-            self.reads.after_load()
+            self.reads.after_load(False)
 
     # ---- checkpoints ----
 

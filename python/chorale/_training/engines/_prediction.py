@@ -1,9 +1,10 @@
 """Gives the script's passes the weights that its worker predicts, as for predict=local.
 
 The model holds the prediction from the first forward pass in training mode until step(). The common
-weights are meanwhile in the prediction's vector, until checks/_outputs.py needs them for saves and
-evaluations. A gradient that was computed at any other time is an error, and so is a change of the
-predicted weights. If the user has not asked for the prediction, the run instead goes on without it.
+weights are meanwhile in the prediction's vector, until reads/ needs them for saves and evaluations.
+A gradient that was computed at any other time is an error, and so is a change of the predicted
+weights. If the user has not asked for the prediction, the run instead goes on without it. A CUDA
+graph of the passes is always an error.
 
 The library predicts by a trial update (algos/prediction.h). A script would notice that second call
 of its optimizer, through hooks and counters, so the formula of SGD replaces those acts here.
@@ -24,13 +25,14 @@ from ..._bindings._turns import ACT_UPDATE, GRADIENT, MOMENTUM, Act
 from ..._patches import private
 from ..context._context import Context
 from ..model._inputs import is_capturing, may_be_compiling
-from ..model._probe import Probe
+from ..model._probe import Changes, Probe
 from ..model._replica import Replica, assign
 from ._vectors import Vectors
 
 _COPIES_BEFORE_TRIAL = 2  # of the weights and of the momentum; one more copy follows the trial
 _TRIAL_PASSES = 2  # The first pass may precede the engine.
 _CLIP_EPSILON = 1e-6  # as in clip_grad_norm_()
+_IN_GRAPH = "a CUDA graph of the passes cannot use the predicted weights: pass predict=none"
 _HAS_LIST_COPY = hasattr(torch, "_foreach_copy_")  # from torch 2.1 on, like a tensor as a factor
 
 
@@ -69,33 +71,13 @@ def _sgd_updates(
     return updates
 
 
-class _Edits:
-    """A write to a parameter's `data` changes no version, so this compares a sample."""
-
-    def __init__(self, replica: Replica) -> None:
-        self.found: Tensor | None = None  # a truth value on the device
-        self._probe = Probe(replica.trained)
-        self._sample: Tensor | None = None
-
-    def _bits(self) -> Tensor:
-        """As an integer, a NaN equals itself."""
-        return self._probe.read().view(torch.int32)
-
-    def remember(self) -> None:
-        self._sample = self._bits()
-
-    def compare(self) -> None:
-        has_changed = (self._bits() != self._sample).any()
-        self.found = has_changed if self.found is None else has_changed | self.found
-
-
 class Prediction:
     """The predicted weights of one replica. It watches all forward passes until close()."""
 
     def __init__(
         self, context: Context, replica: Replica, vectors: Vectors, facts: Any, is_default: bool
     ) -> None:
-        self._name = facts.method
+        self._facts = facts
         if replica.has_shards:
             raise Error(f"{self._name}: FSDP's weights cannot be predicted: remove predict=")
         self._replica = replica
@@ -104,11 +86,10 @@ class Prediction:
         self._is_default = is_default
         self._passes = 0
         self._has_given_up = False
-        self._vector = facts.pass_vector
         self._is_in_pass = False  # A forward pass has begun since the last step.
         self.is_in_model = False
         self._versions: list[int] = []  # of the parameters, when they got the prediction
-        self._edits = _Edits(replica)
+        self._edits = Changes(Probe(replica.trained).read)  # A write to `data` has no version.
         self._has_missed_gradient = False
         # The parameters that the script has written in this pass, with their common weights.
         self._overwritten: list[tuple[Tensor, Tensor]] = []
@@ -119,6 +100,14 @@ class Prediction:
         for parameter in replica.trained:
             if parameter.requires_grad:
                 self._hooks.append(parameter.register_hook(self._on_gradient))
+
+    @property
+    def _name(self) -> str:
+        return str(self._facts.method)
+
+    @property
+    def _vector(self) -> int:
+        return int(self._facts.pass_vector)
 
     def close(self) -> None:
         self.suspend()
@@ -138,9 +127,7 @@ class Prediction:
         if not self._is_trained[module]:
             return
         if is_capturing():  # Each replay would repeat the swap, without this object's knowledge.
-            cause = "a CUDA graph of the passes cannot use the predicted weights"
-            self._give_up(self._is_default, cause, "pass predict=none")
-            return
+            raise Error(f"{self._name}: {_IN_GRAPH}")
         self._is_in_pass = True
         self._has_missed_gradient = False  # That was an evaluation's.
         self.resume()
@@ -186,10 +173,13 @@ class Prediction:
         self._overwritten = []
         self._edits.found = None
 
-    def end_pass(self) -> None:
+    def end_pass(self, has_graph: bool) -> None:
+        """The script `has_graph` if it has captured a pass, perhaps before this object existed."""
         self.suspend()
         # The replay of a CUDA graph calls no hook. Nor does a pass that precedes the engine.
         if not self._is_in_pass and self._passes > 0:
+            if has_graph:
+                raise Error(f"{self._name}: {_IN_GRAPH}")
             for parameter in self._replica.trained:
                 if parameter.grad is not None:
                     self._on_gradient(parameter.grad)
@@ -209,16 +199,13 @@ class Prediction:
             self._edits.found = None
 
     def _judge(self, may_give_up: bool, cause: str, has_happened: bool) -> None:
-        if has_happened and not self._has_given_up:
-            cure = (
-                "call model(inputs) after model.train() and outside a CUDA graph, and leave the "
+        if not has_happened or self._has_given_up:
+            return
+        if not may_give_up:
+            raise Error(
+                f"{self._name}: {cause}: call model(inputs) after model.train(), and leave the "
                 "weights alone until step(), or pass predict=none"
             )
-            self._give_up(may_give_up, cause, cure)
-
-    def _give_up(self, is_allowed: bool, cause: str, cure: str) -> None:
-        if not is_allowed:
-            raise Error(f"{self._name}: {cause}: {cure}")
         self._has_given_up = True
         self._context.warn(f"{self._name}: {cause}, so the run goes on as with predict=none")
 
