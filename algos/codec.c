@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "algos/spec.h"
+#include "algos/sum_error.h"
 #include "base/memory.h"
 #include "base/names.h"
 
@@ -113,6 +114,8 @@ enum status wire_format_open(const struct codec *codec, const char *options, str
     const enum status status = fill_options(format, options);
     if (status < 0)
         wire_format_release(format);
+    else if (codec->rounding != NULL)
+        format->is_unchecked = strcmp(option_text(&format->options, "check"), "no") == 0;
     return status;
 }
 
@@ -214,7 +217,7 @@ enum status wire_format_check(const struct wire_format *format, enum dtype dtype
             "gossip averages weights, and the wire format %s is too lossy for them: use --wire=f16, bf16 or int8",
             format->codec->name);
     if (wire_format_has_pages(format))
-        return STATUS_OK;
+        return sum_error_check(format, shape);
     return shape->traits & TRAIT_WHOLE_INPUTS ? STATUS_OK : refuse_sums(format, shape);
 }
 

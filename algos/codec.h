@@ -29,6 +29,15 @@ enum codec_trait {
     CODEC_LINEAR = 16           /* a sum of values that were encoded with the same seed is encoded without loss */
 };
 
+/* What rounding makes of independent, normally distributed values, on average. */
+struct codec_rounding {
+    double length; /* of the result along the exact vector, as a share of the exact length */
+    double energy; /* the result's sum of squares, as a multiple of the exact one */
+    /* How far the noise in a partial sum adds to the error of rounding it again, from 0 to 1. It is below 1 if the values
+     * stay near the numbers of the format while small terms are added. */
+    double compounding;
+};
+
 /* One compression format. Its functions receive the user's option values as `o`. */
 struct codec {
     const char *name, *summary, *source;
@@ -53,6 +62,8 @@ struct codec {
      * bound() is the sum over the pages. The caller checks `length`. Bytes and values may have any alignment. */
 
     size_t page; /* values per page: a power of two from 2 to CODEC_PAGE_MOST; 0 for a format without pages */
+    /* The effect of one encoding. If it is NULL, no error is predicted, and no schedule is refused for its error. */
+    struct codec_rounding (*rounding)(const struct option_values *o);
     /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`. */
     enum status (*decode_add)(const struct option_values *o, const unsigned char *bytes, size_t length,
                               const float *addends, float *sums, size_t count);
@@ -68,6 +79,13 @@ struct codec {
         .key = "decay", .type = OPTION_REAL, .default_text = "1", .min = 0, .max = 1,                                  \
         .help = "decay factor of the error-feedback residual in each exchange; 0 = no error feedback"                  \
     }
+/* Every format with rounding() has the option `check`. It changes no result. */
+#define CODEC_CHECK_OPTION                                                                                             \
+    {                                                                                                                  \
+        .key = "check", .type = OPTION_CHOICE, .default_text = "yes", .choices = "yes|no",                             \
+        .help = "reject an allreduce whose sums would be too short, or mostly noise"                                   \
+    }
+#define CODEC_UNCHECKED_OPTION "check=no"
 /* Every format that could round weights accepts this option. Only stored runs need it, so no help lists it. */
 #define CODEC_ROUNDED_OPTION "weights=rounded"
 #define CODEC_ROUNDED_WEIGHTS ":" CODEC_ROUNDED_OPTION
@@ -88,6 +106,7 @@ struct wire_format {
     const struct codec *codec;
     struct option_values options;
     bool rounds_weights; /* weights=rounded */
+    bool is_unchecked;   /* check=no, or the format of a run that has already begun */
 };
 
 /* Parse NAME[:key=value[,key=value...]]. Fails with STATUS_USAGE. Release with wire_format_release(). */
@@ -101,7 +120,8 @@ void wire_format_canonical(const struct wire_format *format, struct text *text);
 /* Returns true if the elements need encoding. Returns false if `format` is NULL, is zeroed, or names `dtype`. */
 bool wire_format_changes(const struct wire_format *format, enum dtype dtype);
 /* STATUS_REFUSED if the format cannot be used. Encoding needs f32 elements. All but those that round by element also
- * need a sum or mean. Pages rule out gossip, and error feedback rules out schedules that send partial sums. */
+ * need a sum or mean. Pages rule out gossip, and error feedback rules out schedules that send partial sums.
+ * A schedule that is adapted to pages must also pass sum_error_check(). */
 enum status wire_format_check(const struct wire_format *format, enum dtype dtype, enum reduce_op op,
                               const struct shape *shape) MUST_CHECK;
 /* Like wire_format_check(), for f32 exchanges that keep no residual (emit_compressed_exchange() in method.h). */
@@ -153,12 +173,13 @@ struct codec_statistics {
     uint64_t nan;      /* values that were decoded as NaN                              */
     uint64_t flushed;  /* values that were not zero and were decoded as zero           */
     double worst;      /* largest relative L2 error of any segment, ignoring non-finite values */
-    /* Only for formats with pages: the rounding errors of all hops, and the results into which they have entered. */
+    /* Only for formats with pages: the estimated squares of the results' errors, and of the exact results. One worker's
+     * share of the latter can be negative. */
     struct codec_squares sum;
 };
 void codec_examine(const float *values, const float *decoded, size_t count, struct codec_statistics *statistics);
 void codec_statistics_add(struct codec_statistics *sum, const struct codec_statistics *more);
-/* The squared error of the results, as a fraction of their squared norm. NAN if nothing was measured. */
+/* The squared error of the results, as a fraction of the squared exact results. NAN if nothing was measured. */
 double codec_sum_error(const struct codec_statistics *statistics);
 
 #endif

@@ -128,9 +128,7 @@ void codec_statistics_add(struct codec_statistics *sum, const struct codec_stati
     sum->sum.norm += more->sum.norm;
 }
 
-/* The workers measure every rounding in a changing sample of 1/16 of the vector. Adding the squared errors of all hops
- * assumes that they are independent. On random vectors and up to 32 nodes, the result was within 15 % of the true error
- * for `quantized`. For `mxfp4` in a long ring, it can be too low by half. */
+/* The workers measure every rounding in a changing sample of 1/16 of the vector (comm/collective/wire_pages.c). */
 double codec_sum_error(const struct codec_statistics *statistics)
 {
     return statistics->sum.norm > 0 ? statistics->sum.error / statistics->sum.norm : (double)NAN;

@@ -177,6 +177,13 @@ struct attachments {
     size_t count, capacity;
 };
 
+/* How much speed `auto` gives up to round less often. */
+enum caution {
+    CAUTION_USUAL,
+    CAUTION_FEW_ROUNDINGS,   /* It ignores measured times. */
+    CAUTION_FEWEST_ROUNDINGS /* It sends no partial sum of several nodes. */
+};
+
 /* The input of shape(). Its pointers are valid only during the call. */
 struct shape_request {
     const struct layout *layout;           /* the worker count and each worker's node */
@@ -189,6 +196,7 @@ struct shape_request {
     bool halves;                           /* Prefer a variant with separate reduce-scatter and allgather phases. */
     bool no_shared_memory;                 /* The workers of a node are known to talk through the network. */
     bool rounds_between_nodes;             /* Each hop of a partial sum between nodes adds a rounding error. */
+    enum caution caution;                  /* only with `rounds_between_nodes` */
 };
 
 /* A shape is an algorithm set up for one team of workers. It never changes, so ranks and threads can share it. */
@@ -207,6 +215,10 @@ struct shape {
     const char *chosen;   /* the spec that `auto` has chosen, which `state` owns; NULL for other algorithms */
     /* Set by spec_shape_paged(): the elements per page, or 1 if the format encodes no message. Otherwise 0. */
     size_t page;
+    /* How often such a format rounds a worker's value on its way into the result, on average. A ring on n nodes has
+     * (n + 1) / 2. A schedule that is not adapted to pages has 0. */
+    double roundings;
+    double all_roundings; /* The same, on its ways into all results. It is larger if these differ. */
 };
 
 /* The alpha-beta-gamma model. sim/platform/platform.h derives the values from a platform file. */

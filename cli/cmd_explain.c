@@ -236,7 +236,7 @@ static enum status simulate(const struct sim_request *network, const struct spec
     if (spec->kind != SPEC_SCHEDULE)
         return STATUS_OK;
     const struct shape_request team = {.layout = network->layout, .count = count};
-    TRY(spec_shape_paged(spec, &team, wire_format_page(network->wire), &shape));
+    TRY(spec_shape_paged(spec, &team, page_rules_of(network->wire), &shape));
     enum status status = sim_work_estimate(shape, count, sizeof(float), sim_segment(network), &work);
     if (status >= 0 && fmax(work.segments, work.messages) <= SIMULATED_SEGMENTS)
         status = sim_time(network, shape, count, sizeof(float), &result);

@@ -306,7 +306,7 @@ static enum status sim_period(const struct run *run, const struct spec *spec, co
     for (uint64_t step = 0; step < turns; step++) {
         const struct sim_request one = sim_part(&request, (double)step / (double)turns, 1 / (double)turns);
         const struct shape_request wanted = {.layout = layout, .step = step, .count = run->count};
-        TRY(spec_shape_paged(spec, &wanted, wire_format_page(&run->wire), &shape));
+        TRY(spec_shape_paged(spec, &wanted, page_rules_of(&run->wire), &shape));
         const enum status status = sim_time(&one, shape, run->count, 4, &call);
         if (step == 0)
             (void)shape_describe(shape, decided);

@@ -2,6 +2,7 @@
 #include "sim/sim.h"
 
 #include "algos/interpreter/paging.h"
+#include "algos/sum_error.h"
 #include "base/clock.h"
 #include "sim/engine.h"
 #include "sim/platform/nccl_mpi.h"
@@ -123,11 +124,11 @@ static enum status choose_encoding(struct exchange *exchange, struct shape **pag
     if (page == 0)
         exchange->encode_s_per_byte = exchange->platform->encode_s_per_byte;
     if (!needs_adapting)
-        return STATUS_OK;
+        return sum_error_check(exchange->wire, exchange->shape);
     TRY(wire_format_check(exchange->wire, DTYPE_F32, REDUCE_SUM, exchange->shape));
     TRY(paging_create(exchange->shape, exchange->layout, page, paged));
     exchange->shape = *paged;
-    return STATUS_OK;
+    return sum_error_check(exchange->wire, exchange->shape);
 }
 
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,

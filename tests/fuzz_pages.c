@@ -60,7 +60,7 @@ static void flush_denormals(bool flushes)
 
 /* ---- hostile values ---- */
 
-enum pattern { NORMAL, HEAVY_TAILS, CONSTANT, INTEGERS, SPARSE, ONE_ZERO, SPIKE, ZEROS, ANY_FINITE, PATTERNS };
+enum pattern { NORMAL, HEAVY_TAILS, CONSTANT, INTEGERS, SPARSE, ONE_ZERO, SPIKE, COLUMNS, ZEROS, ANY_FINITE, PATTERNS };
 
 static float value_of(enum pattern pattern, size_t i, size_t marked, float normal, uint32_t word)
 {
@@ -77,6 +77,8 @@ static float value_of(enum pattern pattern, size_t i, size_t marked, float norma
         return i % RICE_BLOCK == marked ? 0 : normal;
     case SPIKE:
         return i % RICE_BLOCK == marked ? 1 : normal * 1e-4F;
+    case COLUMNS:
+        return ldexpf(normal, -9 * (int)(i % (2 + marked) % 4));
     case ZEROS:
         return word % 2 == 0 ? 0.0F : -0.0F;
     case ANY_FINITE:

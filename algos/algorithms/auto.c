@@ -16,6 +16,8 @@
  * With a wire format with pages, each hop of a partial sum between nodes adds a rounding error. A ring of n nodes has
  * n hops in a row. So `auto` then ignores the formulas, and halves the vector between the nodes: by halving-doubling
  * for a power of two, and otherwise by `circulant`, which sends as few bytes as a ring for any number of nodes.
+ * If the format would be refused with that choice, or with that of costs=FILE, spec_shape_paged() asks again with more
+ * caution.
  *
  * On several sites, the candidates include hierarchies with fewer rounds between the sites.
  *
@@ -324,12 +326,15 @@ static enum status choose_for_accuracy(const struct shape_request *request, stru
                                              "hierarchical:intra=binomial,inter=circulant", NULL};
     static const char *const for_sites[] = {"hierarchical:intra=circulant,inter=circulant",
                                             "hierarchical:intra=binomial,inter=circulant", NULL};
+    static const char *const for_fewest[] = {"hierarchical:inter=all-pairs", "all-pairs", NULL};
     const struct layout *layout = request->layout;
     const bool is_power_of_two = (layout->nodes & (layout->nodes - 1)) == 0;
     const bool shares_nodes = layout->workers > layout->nodes;
     const char *const *candidate = (is_power_of_two ? for_powers_of_two : for_others) + shares_nodes;
     if (layout->sites > 0)
         candidate = for_sites;
+    if (request->caution == CAUTION_FEWEST_ROUNDINGS)
+        candidate = for_fewest + (!shares_nodes || layout->sites > 0);
     choice->reason = "for few roundings between nodes";
     for (; *candidate != NULL && choice->shape == NULL; candidate++)
         TRY(consider_spec(request, *candidate, &(double){0}, choice));
@@ -377,6 +382,8 @@ static enum status choose(const struct shape_request *request, struct choice *ch
 {
     const struct attachment *file;
     TRY(shape_file(request, "costs", &file));
+    if (request->caution != CAUTION_USUAL)
+        file = NULL;
     TRY(file != NULL ? choose_by_costs(request, file, choice) : choose_without_times(request, choice));
     if (choice->shape != NULL)
         return STATUS_OK;

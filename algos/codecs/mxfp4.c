@@ -2,14 +2,16 @@
  *
  *   [ s (E8M0, one byte) ] [ e (E2M1, four bits for each value, low half of a byte first) ]     x = e * 2^(s - 127)
  *
- * The standard's example of a conversion puts a page's largest value into [4, 8), and so clips it if it exceeds 6. We
- * also try twice that scale, and keep the one with the smaller squared error. Values are rounded to nearest, ties to
- * even, and denormal numbers become zero.
+ * A page gets the finest scale that clips no value. Values are rounded stochastically, because rounding to nearest would
+ * drop a small addend from a large partial sum, and so lose most of a long ring's sum. This doubles the error of one
+ * rounding. The seed is a hash of the page, so equal pages have equal bytes. Denormal numbers become zero.
  *
  * E2M1 has no NaN or infinity, and the standard marks a whole page as NaN by s = 255. We use the elements of such a
  * page to tell which values are NaN or infinite. Its finite values become zero.
  * Source: OCP Microscaling Formats (MX) Specification 1.0, 2023; B. D. Rouhani et al. 2023 (arXiv 2310.10537). */
+#include <float.h>
 #include <math.h>
+#include <stdint.h>
 #include <string.h>
 
 #include "algos/codec.h"
@@ -19,6 +21,7 @@
 enum { PAGE = 32, PAGE_BYTES = 1 + PAGE / 2 };
 enum { BIAS = 127, LEAST_SCALE = 3, MOST_SCALE = 252, NOT_FINITE = 255 }; /* scales whose products are normal f32 */
 enum { CODE_NAN = 1, CODE_INFINITY = 7, CODE_SIGN = 8 };
+enum { FRACTION_BITS = 24, ONE = 1 << FRACTION_BITS }; /* of fixed-point numbers */
 
 static const float elements[16] = {0, 0.5F, 1, 1.5F, 2, 3, 4, 6, -0.0F, -0.5F, -1, -1.5F, -2, -3, -4, -6};
 static const float not_finite_elements[16] = {
@@ -30,15 +33,30 @@ static size_t mxfp4_bound(const struct option_values *o, size_t count)
     return (count + PAGE - 1) / PAGE + (count + 1) / 2;
 }
 
-/* Returns the largest biased exponent in a page, which is NOT_FINITE for NaN and infinity. */
-static int largest_exponent(const float values[PAGE])
+/* Returns the bits of a page's largest magnitude, and sets *seed to a hash of the page. */
+static uint32_t examine(const float values[PAGE], uint32_t *seed)
 {
-    int most = 0;
+    int32_t most = 0;
+    uint32_t sum = 0;
     for (int i = 0; i < PAGE; i++) {
-        const int exponent = (int)(f32_bits(values[i]) >> 23 & 0xff);
-        most = exponent > most ? exponent : most;
+        const int32_t magnitude = (int32_t)f32_bits(fabsf(values[i]));
+        most = magnitude > most ? magnitude : most;
+        sum += f32_bits(values[i]);
     }
-    return most;
+    *seed = (sum ^ sum >> 15) * 0x2c1b3c6dU;
+    return (uint32_t)most;
+}
+
+/* Returns a number below 2^FRACTION_BITS. */
+static int noise_of(uint32_t seed, int position)
+{
+    const uint32_t state = seed + (uint32_t)position * 0x9e3779b9U;
+    return (int)((state ^ state >> 16) * 0x7feb352dU >> (32 - FRACTION_BITS));
+}
+
+static int least_of(int a, int b)
+{
+    return a < b ? a : b;
 }
 
 static float power_of_two(int exponent)
@@ -46,42 +64,36 @@ static float power_of_two(int exponent)
     return f32_from_bits((uint32_t)(exponent + BIAS) << 23);
 }
 
-/* Rounds a page with one scale, and returns the squared error in units of 2^-20 of the squared scale. The error is an
- * integer, so that the order of the additions cannot change it. */
-static int round_page(const float values[PAGE], int scale, int codes[PAGE])
+static void round_page(const float values[PAGE], int scale, uint32_t seed, int codes[PAGE])
 {
     const float factor = power_of_two(BIAS - scale);
-    int error = 0;
     for (int i = 0; i < PAGE; i++) {
-        const float size = fabsf(values[i]) * factor;
-        const int code = (size > 0.25F) + (size >= 0.75F) + (size > 1.25F) + (size >= 1.75F) + (size > 2.5F) +
-                         (size >= 3.5F) + (size > 5);
-        const int halves = code + (code > 4) + (code > 5) + 3 * (code > 6); /* 2 * elements[code], but vectorizable */
-        const float miss = size - 0.5F * (float)halves;
-        error += (int)(miss * miss * 0x1p20F);
-        codes[i] = code + (int)(f32_bits(values[i]) >> 31) * CODE_SIGN;
+        const uint32_t magnitude = f32_bits(fabsf(values[i]));
+        const float normal = f32_from_bits(magnitude >= f32_bits(FLT_MIN) ? magnitude : 0);
+        const int size = (int)(normal * factor * ONE);
+        /* The code as a fraction. Elements are 1/2 apart up to 2, then 1 apart up to 4, and then 2 apart up to 6. */
+        const int code = least_of(least_of(2 * size, size + 2 * ONE), least_of(size / 2 + 4 * ONE, 7 * ONE));
+        codes[i] = ((code + noise_of(seed, i)) >> FRACTION_BITS) + (int)(f32_bits(values[i]) >> 31) * CODE_SIGN;
     }
-    return error;
 }
 
 /* Sets the codes of a page, and returns its scale. */
 static int choose_codes(const float values[PAGE], int codes[PAGE])
 {
-    const int exponent = largest_exponent(values);
-    if (exponent == NOT_FINITE) {
+    uint32_t seed = 0;
+    const uint32_t most = examine(values, &seed);
+    if (most >= f32_bits(INFINITY)) {
         for (int i = 0; i < PAGE; i++) {
             const int infinity = values[i] < 0 ? CODE_SIGN | CODE_INFINITY : CODE_INFINITY;
             codes[i] = isnan(values[i]) ? CODE_NAN : isinf(values[i]) ? infinity : 0;
         }
         return NOT_FINITE;
     }
-    const int scale = exponent - 2 > LEAST_SCALE ? exponent - 2 : LEAST_SCALE;
-    const int error = round_page(values, scale, codes);
-    int coarser[PAGE];
-    if (scale == MOST_SCALE || error <= 4 * round_page(values, scale + 1, coarser))
-        return scale;
-    memcpy(codes, coarser, sizeof coarser);
-    return scale + 1;
+    /* The mantissa carries into the exponent if it exceeds that of 6. */
+    const int fitting = (int)((most + (1U << 22) - 1) >> 23) - 2;
+    const int scale = fitting < LEAST_SCALE ? LEAST_SCALE : least_of(fitting, MOST_SCALE);
+    round_page(values, scale, seed, codes);
+    return scale;
 }
 
 static void encode_page(const float values[PAGE], unsigned char bytes[PAGE_BYTES])
@@ -155,20 +167,30 @@ static enum status mxfp4_decode(const struct option_values *o, const unsigned ch
     return mxfp4_decode_add(o, bytes, length, NULL, values, count);
 }
 
-/* With the standard's scale, a value is off by at most a quarter of its page's largest value, or by 2^-124. The other
- * scale is used only if it is better. */
+/* Neighbouring elements are at most half of a page's largest value apart, or 2^-124. */
 static double mxfp4_error(const struct option_values *o, size_t count, double norm, double most)
 {
-    (void)o;
-    return fmin(norm, sqrt((double)count) * fmax(most / 4, 0x1p-124));
+    (void)o, (void)norm;
+    return sqrt((double)count) * fmax(most / 2, 0x1p-124);
 }
+
+/* Measured with normally distributed values, in rings of up to 128 nodes. */
+static struct codec_rounding mxfp4_rounding(const struct option_values *o)
+{
+    (void)o;
+    return (struct codec_rounding){.length = 1, .energy = 1.028, .compounding = 0.5};
+}
+
+static const struct option options[] = {CODEC_CHECK_OPTION, {.key = NULL}};
 
 const struct codec codec_mxfp4 = {
     .name = "mxfp4",
     .summary = "4-bit floats with a scale for every 32 values, between nodes",
     .source = "OCP Microscaling Formats 1.0; Rouhani et al. 2023",
     .traits = CODEC_COARSE,
+    .options = options,
     .page = PAGE,
+    .rounding = mxfp4_rounding,
     .bound = mxfp4_bound,
     .encode = mxfp4_encode,
     .decode = mxfp4_decode,

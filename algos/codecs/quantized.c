@@ -1,6 +1,6 @@
 /* quantized.c - 2 to 8 bits per value: each page of 1,024 values is Rice-coded in a fixed number of bytes (rice.h).
  *
- * A page whose values the Rice coder cannot take begins with a prefix, whose first byte is odd:
+ * A page whose values the Rice coder cannot take begins with a prefix, whose first byte is odd, but not TIERS_MARK:
  *
  *   [ 1 + 2 * shift (int8) ] [ groups (8 bits) ] [ a map for each of these groups ] [ a Rice-coded page ]
  *
@@ -12,13 +12,14 @@
  * values, one encoding at 4 bits has a squared error of 0.7 % of the sum of squares.
  *
  * A page can span several tensors. A block of 32 small values gets a finer step, and keeps about one bit per value less
- * than the page's average, but at most about 5 bits. The dither keeps the others right on average. The limits are:
+ * than the page's average, but at most about 5 bits. If the blocks themselves mix scales, the page is cut into tiers
+ * (tiers.h). The dither keeps all other values right on average. The limits are:
  *
- *  - A small value in a block of large ones learns more slowly under Adam, whose second moment includes the noise.
+ *  - Small values that get no tier learn more slowly under Adam, whose second moment includes the noise.
  *  - Subtracting the dither would change a zero. In a block with a zero, values below half a step are therefore rounded
  *    stochastically, and the others to nearest.
  *  - Errors would grow exponentially along a long ring, so a page whose error exceeds 1/64 of its sum of squares is
- *    scaled down. Halving-doubling over 32 nodes then shrinks a sum by up to about 2 % at 3 bits, and 16 % at 2 bits.
+ *    scaled down. This shortens the sums below 3.5 bits, which algos/sum_error.h predicts and limits.
  *  - A page has no checksum. Corrupt bytes cannot crash the decoder, but may decode as wrong values. */
 #include <float.h>
 #include <math.h>
@@ -26,6 +27,7 @@
 
 #include "algos/codec.h"
 #include "algos/codecs/quantized.h"
+#include "algos/codecs/tiers.h"
 #include "base/float_bits.h"
 
 enum { PREFIX = 2, GROUP = RICE_PAGE / 8, MAP_BITS = 2, SHIFT_UNIT = 4 };
@@ -92,17 +94,20 @@ static size_t write_maps(float *values, size_t count, unsigned char *bytes)
     for (size_t first = 0; first < count; first += GROUP) {
         const size_t members = smaller(GROUP, count - first), map_bytes = members * MAP_BITS / 8;
         bool is_needed = false;
-        memset(bytes + used, 0, map_bytes);
+        unsigned char map[GROUP * MAP_BITS / 8] = {};
         for (size_t i = 0; i < members; i++) {
             const enum special special = special_of(values[first + i]);
             if (special == FINITE)
                 continue;
-            bytes[used + i * MAP_BITS / 8] |= (unsigned char)(special << i * MAP_BITS % 8);
+            map[i * MAP_BITS / 8] |= (unsigned char)(special << i * MAP_BITS % 8);
             values[first + i] = 0;
             is_needed = true;
         }
-        bytes[1] |= (unsigned char)(is_needed << first / GROUP);
-        used += is_needed ? map_bytes : 0;
+        if (!is_needed) /* A tier has no such values, and no room for maps. */
+            continue;
+        bytes[1] |= (unsigned char)(1 << first / GROUP);
+        memcpy(bytes + used, map, map_bytes);
+        used += map_bytes;
     }
     return used;
 }
@@ -138,22 +143,24 @@ static int shift_into_range(float *values, size_t count)
     return shift;
 }
 
-static void encode_with_prefix(enum rice_version version, const float *values, size_t blocks, unsigned char *bytes,
-                               size_t length)
+static void encode_with_prefix(enum rice_version version, const float *values, size_t blocks, enum rice_growth growth,
+                               unsigned char *bytes, size_t length)
 {
     const size_t count = blocks * RICE_BLOCK;
     float finite[RICE_PAGE];
     memcpy(finite, values, count * sizeof *values);
     const size_t used = write_maps(finite, count, bytes);
     bytes[0] = (unsigned char)(1 + 2 * shift_into_range(finite, count));
-    (void)rice_encode(version, finite, finite, blocks, bytes + used, length - used);
+    (void)rice_encode(version, finite, finite, blocks, growth, bytes + used, length - used, &(struct rice_report){});
 }
 
 static bool decode_with_prefix(enum rice_version version, const unsigned char *bytes, size_t length, float *values,
                                size_t blocks)
 {
+    if (length < PREFIX)
+        return false;
     const size_t count = blocks * RICE_BLOCK, used = read_maps(bytes, NULL, count);
-    if (!rice_decode(version, bytes + used, length - used, NULL, values, blocks))
+    if (used > length || !rice_decode(version, bytes + used, length - used, NULL, values, blocks))
         return false;
     const double factor = ldexp(1, SHIFT_UNIT * ((int8_t)bytes[0] >> 1));
     for (size_t i = 0; i < count; i++)
@@ -162,11 +169,11 @@ static bool decode_with_prefix(enum rice_version version, const unsigned char *b
     return true;
 }
 
-/* ---- pages ---- */
+/* ---- pages without tiers ---- */
 
-/* `ahead` has at least `count` values, which are prefetched. */
-static void encode_page(enum rice_version version, const float *values, const float *ahead, size_t count,
-                        unsigned char *bytes, size_t length)
+/* `ahead` has at least `count` values, which are prefetched. Returns zeros for a page with a prefix. */
+static struct rice_report encode_whole(enum rice_version version, const float *values, const float *ahead, size_t count,
+                                       enum rice_growth growth, unsigned char *bytes, size_t length)
 {
     const size_t blocks = blocks_of(count);
     float padded[RICE_PAGE];
@@ -175,12 +182,14 @@ static void encode_page(enum rice_version version, const float *values, const fl
         memset(padded + count, 0, (blocks * RICE_BLOCK - count) * sizeof *values);
         values = ahead = padded;
     }
-    if (!rice_encode(version, values, ahead, blocks, bytes, length))
-        encode_with_prefix(version, values, blocks, bytes, length);
+    struct rice_report report = {};
+    if (!rice_encode(version, values, ahead, blocks, growth, bytes, length, &report))
+        encode_with_prefix(version, values, blocks, growth, bytes, length);
+    return report;
 }
 
-static bool decode_page(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,
-                        float *sums, size_t count)
+static bool decode_whole(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,
+                         float *sums, size_t count)
 {
     const size_t blocks = blocks_of(count);
     const bool has_prefix = bytes[0] % 2 == 1;
@@ -192,6 +201,82 @@ static bool decode_page(enum rice_version version, const unsigned char *bytes, s
     for (size_t i = 0; i < count && is_valid; i++)
         sums[i] = addends != NULL ? addends[i] + padded[i] : padded[i];
     return is_valid;
+}
+
+/* ---- pages with tiers ---- */
+
+/* A tier can have fewer bits than the page. Scaling it down would then shorten a sum more than predicted. */
+static void encode_tiers(enum rice_version version, const float *values, size_t count, const struct tiers *tiers,
+                         unsigned char *bytes)
+{
+    for (int tier = 0; tier < tiers->count; tier++) {
+        float members[RICE_PAGE + 1];
+        size_t found = 0;
+        for (size_t i = 0; i < count; i++) {
+            members[found] = values[i];
+            found += tiers->tier_of[i] == tier;
+        }
+        if (tier + 1 < tiers->count)
+            bytes += tiers_write_map(tiers, tier, count, bytes);
+        encode_whole(version, members, members, found, RICE_STAYS_UNBIASED, bytes, tiers->bytes[tier]);
+        bytes += tiers->bytes[tier];
+    }
+}
+
+static bool decode_tiers(enum rice_version version, const unsigned char *bytes, size_t length, float *values,
+                         size_t count)
+{
+    uint16_t places[RICE_PAGE]; /* of the values that remain */
+    float members[RICE_PAGE];
+    struct tier_map map;
+    for (size_t i = 0; i < count; i++)
+        places[i] = (uint16_t)i;
+    while (bytes[0] == TIERS_MARK) {
+        if (!tiers_read_map(bytes, length, count, &map) ||
+            !decode_whole(version, bytes + map.bytes, map.page_bytes, NULL, members, map.members))
+            return false;
+        size_t taken = 0;
+        for (size_t i = 0; i < count; i++) {
+            if (map.is_member[i])
+                values[places[i]] = members[taken++];
+            else
+                places[i - taken] = places[i];
+        }
+        count -= taken;
+        bytes += map.bytes + map.page_bytes;
+        length -= map.bytes + map.page_bytes;
+    }
+    if (!decode_whole(version, bytes, length, NULL, members, count))
+        return false;
+    for (size_t i = 0; i < count; i++)
+        values[places[i]] = members[i];
+    return true;
+}
+
+/* ---- pages ---- */
+
+static void encode_page(enum rice_version version, const float *values, const float *ahead, size_t count,
+                        unsigned char *bytes, size_t length)
+{
+    const struct rice_report report = encode_whole(version, values, ahead, count, RICE_LIMITS_GROWTH, bytes, length);
+    struct tiers tiers;
+    if (!tiers_choose(values, count, length, report, &tiers))
+        return;
+    memset(bytes, 0, length);
+    encode_tiers(version, values, count, &tiers, bytes);
+}
+
+static bool decode_page(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,
+                        float *sums, size_t count)
+{
+    if (bytes[0] != TIERS_MARK)
+        return decode_whole(version, bytes, length, addends, sums, count);
+    float values[RICE_PAGE];
+    if (!decode_tiers(version, bytes, length, values, count))
+        return false;
+    for (size_t i = 0; i < count; i++)
+        sums[i] = addends != NULL ? addends[i] + values[i] : values[i];
+    return true;
 }
 
 size_t quantized_encode_as(enum rice_version version, double bits, const float *values, size_t count,
@@ -247,12 +332,20 @@ static double quantized_error(const struct option_values *o, size_t count, doubl
     return 8 * exp2(-option_real(o, "bits")) * norm + 0x1p-149 * sqrt((double)count);
 }
 
+static struct codec_rounding quantized_rounding(const struct option_values *o)
+{
+    const double bits = option_real(o, "bits"), noise = RICE_NOISE_FACTOR * exp2(-2 * bits);
+    const double energy = 1 + fmin(noise, RICE_MOST_GROWTH);
+    return (struct codec_rounding){.length = sqrt(energy / (1 + noise)), .energy = energy, .compounding = 1};
+}
+
 static const struct option options[] = {{.key = "bits",
                                          .type = OPTION_REAL,
                                          .default_text = "4",
                                          .min = 2,
                                          .max = 8,
-                                         .help = "bits per value, which may be a fraction such as 2.5"},
+                                         .help = "bits per value, which may be a fraction such as 3.5"},
+                                        CODEC_CHECK_OPTION,
                                         {.key = NULL}};
 
 const struct codec codec_quantized = {
@@ -262,6 +355,7 @@ const struct codec codec_quantized = {
     .traits = CODEC_COARSE,
     .options = options,
     .page = RICE_PAGE,
+    .rounding = quantized_rounding,
     .bound = quantized_bound,
     .encode = quantized_encode,
     .decode = quantized_decode,

@@ -26,15 +26,31 @@ enum {
     RICE_MOST_EXPONENT = 50
 };
 
+/* A page is scaled down if rounding would add more than this share to its sum of squares. */
+#define RICE_MOST_GROWTH 0x1p-6
+
+/* Normally distributed values get a noise of about this factor times 4^-bits, as measured from 2 to 8 bits. */
+#define RICE_NOISE_FACTOR 1.9
+
 /* In ascending order: a processor that runs one version also runs the earlier ones. */
 enum rice_version { RICE_PLAIN, RICE_AVX2, RICE_AVX512 };
 enum rice_version rice_best_version(void);
+
+/* What the encoder has found out about a page. All fields are 0 for a page of zeros. */
+struct rice_report {
+    /* These two are means over the values that are not zero, in octaves: */
+    double scale;  /* the binary logarithm of the mean magnitude in the value's block, without its zeros */
+    double spread; /* how far the value's own magnitude is below that; 0.6 for normally distributed values */
+    double noise;  /* the expected squared error before any scaling, as a share of the sum of squares */
+};
+
+enum rice_growth { RICE_LIMITS_GROWTH, RICE_STAYS_UNBIASED }; /* see RICE_MOST_GROWTH */
 
 /* Encodes 1 to 32 blocks into exactly `length` bytes, of which the first is even. If the bytes are too few for about
  * 1.5 bits per value, the page may decode as zeros. Returns false, and writes nothing, if the largest magnitude is out
  * of range or not finite. `ahead` points to as many values again, which are only prefetched. */
 bool rice_encode(enum rice_version version, const float *values, const float *ahead, size_t blocks,
-                 unsigned char *bytes, size_t length);
+                 enum rice_growth growth, unsigned char *bytes, size_t length, struct rice_report *report);
 /* sums = addends + the decoded values. `addends` may be `sums`, or NULL to add nothing. Returns false, and writes
  * nothing, if the bytes are not a valid page. */
 bool rice_decode(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,

@@ -20,7 +20,10 @@ struct page {
     uint16_t seed;
     int levels[RICE_BLOCKS]; /* of the mean magnitudes; 0 for an empty block */
     int zeros[RICE_BLOCKS];
-    float energy; /* the sum of squares */
+    float energy;      /* the sum of squares */
+    int sum_of_levels; /* of the values' magnitudes */
+    double noise;      /* the expected squared error */
+    enum rice_growth growth;
     struct rice_plan plan;
     int step, adjusted;
 };
@@ -79,6 +82,7 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
     rice_floats sums[RICE_BLOCKS], zeros[RICE_BLOCKS];
     struct rice_noise noise = rice_noise_of(page->seed);
     rice_floats energy = {0};
+    rice_bits levels = {0};
     for (size_t b = 0; b < page->blocks; b++) {
         rice_floats sum = {0}, squares = {0};
         rice_ints count = {0};
@@ -91,6 +95,7 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
             page->rows[b].values[r] = (rice_floats)((rice_bits)kept ^ (random & RICE_SIGN));
             page->rows[b].dithers[r] = magnitudes_of(rice_to_floats(random)) * -RICE_NOISE_UNIT;
             sum += magnitudes_of(kept);
+            levels += (rice_bits)magnitudes_of(kept) >> 16;
             squares += kept * kept;
             count -= is_zero;
         }
@@ -110,6 +115,23 @@ RICE_INLINE void load_blocks(struct page *restrict page, const float *restrict v
         }
     }
     page->energy = ADD_LANES(energy);
+    page->sum_of_levels = (int)ADD_LANES(levels);
+}
+
+RICE_INLINE struct rice_report report_of(const struct page *page)
+{
+    int values = 0, sum = 0;
+    for (size_t b = 0; b < RICE_BLOCKS; b++) {
+        const int members = RICE_BLOCK - page->zeros[b];
+        values += members;
+        sum += members * (page->levels[b] + rice_level(RICE_BLOCK) - rice_level((float)members));
+    }
+    if (values == 0)
+        return (struct rice_report){};
+    const double unit = 1.0 / (values * RICE_OCTAVE), shortfall = 0.06; /* of a level, on average */
+    return (struct rice_report){.scale = (sum - values * RICE_LEVEL_OF_ONE) * unit + shortfall,
+                                .spread = (sum - page->sum_of_levels) * unit,
+                                .noise = page->noise / page->energy};
 }
 
 /* ---- choosing the ranks ---- */
@@ -280,9 +302,8 @@ RICE_INLINE bool fit_step(struct page *page, int room)
     }
 }
 
-/* Each rounding adds its error to the energy of a partial sum, which would grow exponentially along a ring. Returns
- * the decoder's step, which shrinks the page if its energy would grow by more than 1/64. That is rare from 4 bits on. */
-RICE_INLINE int limit_growth(const struct page *page)
+/* The expected squared error of the page. */
+RICE_INLINE double noise_of(const struct page *page)
 {
     const int step = page->step;
     double errors[RICE_BLOCKS]; /* 12 times their expected value */
@@ -292,8 +313,15 @@ RICE_INLINE int limit_growth(const struct page *page)
     }
     for (size_t b = 0; b < RICE_LANES; b++)
         errors[b] += errors[b + RICE_LANES] + errors[b + 2 * RICE_LANES] + errors[b + 3 * RICE_LANES];
-    const double energy = page->energy, gain = sqrt(energy * (1 + 0x1p-6) / (energy + ADD_LANES(errors) / 12));
-    return gain < 1 ? rice_level((float)(gain * rice_value(step))) : step;
+    return ADD_LANES(errors) / 12;
+}
+
+/* Each rounding adds its error to the energy of a partial sum, which would grow exponentially along a ring. Returns
+ * the decoder's step, which shrinks the page if its energy would grow by more than 1/64. That is rare from 4 bits on. */
+RICE_INLINE int limit_growth(const struct page *page)
+{
+    const double energy = page->energy, gain = sqrt(energy * (1 + RICE_MOST_GROWTH) / (energy + page->noise));
+    return gain < 1 ? rice_level((float)(gain * rice_value(page->step))) : page->step;
 }
 
 /* ---- writing ---- */
@@ -438,15 +466,20 @@ RICE_INLINE bool write_page(struct page *page, unsigned char *bytes, size_t leng
         return false;
     write_symbols(page, bytes + headers, length - headers);
     const uint64_t adjusted = (unsigned)page->adjusted % (1U << RICE_ADJUSTED_BITS);
-    rice_store(bytes, rice_load(bytes) | (uint64_t)limit_growth(page) << 1 | adjusted << (1 + RICE_STEP_BITS));
+    page->noise = noise_of(page);
+    const int step = page->growth == RICE_LIMITS_GROWTH ? limit_growth(page) : page->step;
+    rice_store(bytes, rice_load(bytes) | (uint64_t)step << 1 | adjusted << (1 + RICE_STEP_BITS));
     return true;
 }
 
-RICE_INLINE bool encode(const float *values, const float *ahead, size_t blocks, unsigned char *bytes, size_t length)
+RICE_INLINE bool encode(const float *values, const float *ahead, size_t blocks, enum rice_growth growth,
+                        unsigned char *bytes, size_t length, struct rice_report *report)
 {
     struct page page;
     unsigned char buffer[RICE_MOST_BYTES + RICE_SLACK];
     page.blocks = blocks;
+    page.growth = growth;
+    page.noise = 0;
     if (!examine(&page, values))
         return false;
     load_blocks(&page, values, ahead);
@@ -454,32 +487,35 @@ RICE_INLINE bool encode(const float *values, const float *ahead, size_t blocks, 
         memcpy(bytes, buffer, length);
     else
         memset(bytes, 0, length);
+    *report = report_of(&page);
     return true;
 }
 
-static bool encode_plain(const float *values, const float *ahead, size_t blocks, unsigned char *bytes, size_t length)
+static bool encode_plain(const float *values, const float *ahead, size_t blocks, enum rice_growth growth,
+                         unsigned char *bytes, size_t length, struct rice_report *report)
 {
-    return encode(values, ahead, blocks, bytes, length);
+    return encode(values, ahead, blocks, growth, bytes, length, report);
 }
 
-RICE_FOR_AVX2 static bool encode_avx2(const float *values, const float *ahead, size_t blocks, unsigned char *bytes,
-                                      size_t length)
+RICE_FOR_AVX2 static bool encode_avx2(const float *values, const float *ahead, size_t blocks, enum rice_growth growth,
+                                      unsigned char *bytes, size_t length, struct rice_report *report)
 {
-    return encode(values, ahead, blocks, bytes, length);
+    return encode(values, ahead, blocks, growth, bytes, length, report);
 }
 
-RICE_FOR_AVX512 static bool encode_avx512(const float *values, const float *ahead, size_t blocks, unsigned char *bytes,
-                                          size_t length)
+RICE_FOR_AVX512 static bool encode_avx512(const float *values, const float *ahead, size_t blocks,
+                                          enum rice_growth growth, unsigned char *bytes, size_t length,
+                                          struct rice_report *report)
 {
-    return encode(values, ahead, blocks, bytes, length);
+    return encode(values, ahead, blocks, growth, bytes, length, report);
 }
 
 bool rice_encode(enum rice_version version, const float *values, const float *ahead, size_t blocks,
-                 unsigned char *bytes, size_t length)
+                 enum rice_growth growth, unsigned char *bytes, size_t length, struct rice_report *report)
 {
     if (version == RICE_AVX512)
-        return encode_avx512(values, ahead, blocks, bytes, length);
+        return encode_avx512(values, ahead, blocks, growth, bytes, length, report);
     if (version == RICE_AVX2)
-        return encode_avx2(values, ahead, blocks, bytes, length);
-    return encode_plain(values, ahead, blocks, bytes, length);
+        return encode_avx2(values, ahead, blocks, growth, bytes, length, report);
+    return encode_plain(values, ahead, blocks, growth, bytes, length, report);
 }

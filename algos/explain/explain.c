@@ -356,8 +356,7 @@ enum status explain_spec(const struct spec *spec, const struct layout *layout, c
     text_add(text, "\n");
     if (spec->kind == SPEC_METHOD)
         return add_method(spec, layout, wire, count, size, model, text);
-    TRY(spec_shape_paged(spec, &(struct shape_request){.layout = layout, .count = count}, wire_format_page(wire),
-                         &shape));
+    TRY(spec_shape_paged(spec, &(struct shape_request){.layout = layout, .count = count}, page_rules_of(wire), &shape));
     const enum status status = explain_shape(shape, count, size, model, text);
     shape_destroy(shape);
     return status;

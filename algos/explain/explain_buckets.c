@@ -2,39 +2,15 @@
 #include "algos/explain/explain_buckets.h"
 
 #include <math.h>
-#include <stdlib.h>
 #include <string.h>
 
-#include "algos/interpreter/paging.h"
 #include "algos/plan/plan.h"
-#include "base/rng.h"
-
-enum { SAMPLED_PAGES = 16 };
-
-/* Measure the relative squared error of rounding once. */
-static enum status error_of_format(const struct wire_format *wire, double *error)
-{
-    const size_t count = SAMPLED_PAGES * wire_format_page(wire);
-    struct region memory = {};
-    float *values = nullptr, *decoded = nullptr;
-    unsigned char *bytes = nullptr;
-    enum status status = STATUS_OK;
-    TRY_TO(done, NEW_IN(&memory, values, count));
-    TRY_TO(done, NEW_IN(&memory, decoded, count));
-    TRY_TO(done, NEW_IN(&memory, bytes, wire_format_bound(wire, count)));
-    for (size_t i = 0; i < count; i++)
-        values[i] = (float)rng_normal(1, i);
-    TRY_TO(done, wire_format_decode(wire, bytes, wire_format_encode(wire, 1, values, count, bytes), decoded, count));
-    const struct codec_squares squares = codec_squares_of(values, decoded, count);
-    *error = squares.error / squares.norm;
-done:
-    region_release(&memory);
-    return status;
-}
+#include "algos/sum_error.h"
 
 struct totals {
+    const struct wire_format *wire;
     struct text *decided;
-    double elements, roundings; /* The latter is summed over the elements. */
+    double elements, error; /* The latter is summed over the elements. */
 };
 
 static enum status add_bucket(const struct method_plan *plan, const struct carrier *carrier, size_t count,
@@ -46,7 +22,8 @@ static enum status add_bucket(const struct method_plan *plan, const struct carri
     if (shape_describe(shape, &choice) && strstr(text_string(decided), text_string(&choice)) == nullptr)
         text_addf(decided, "%s%s", decided->length > 0 ? "; " : "", text_string(&choice));
     totals->elements += (double)count;
-    totals->roundings += (double)count * paging_roundings(shape);
+    if (shape->roundings > 0)
+        totals->error += (double)count * sum_error_of(totals->wire, shape->roundings).error;
     shape_destroy(shape);
     text_release(&choice);
     return text_check(decided);
@@ -55,16 +32,11 @@ static enum status add_bucket(const struct method_plan *plan, const struct carri
 enum status explain_buckets(const struct traffic_request *request, struct text *decided, double *sum_error)
 {
     const struct method_plan *plan = request->plan;
-    struct totals totals = {.decided = decided};
+    struct totals totals = {.wire = request->encoding.wire, .decided = decided};
     for (int c = 0; plan->gathering == nullptr && c < plan->carriers; c++)
         for (size_t b = 0; plan->carrier[c].used && b < request->buckets; b++)
             TRY(add_bucket(plan, &plan->carrier[c], request->bucket[b].count, &totals));
-    if (sum_error == nullptr)
-        return STATUS_OK;
-    *sum_error = NAN;
-    if (totals.roundings == 0)
-        return STATUS_OK;
-    TRY(error_of_format(request->encoding.wire, sum_error));
-    *sum_error *= totals.roundings / totals.elements;
+    if (sum_error != nullptr)
+        *sum_error = totals.error > 0 ? totals.error / totals.elements : (double)NAN;
     return STATUS_OK;
 }

@@ -114,7 +114,7 @@ enum status explain_json(const struct explain_request *request, json_t **row)
     if (spec->kind == SPEC_METHOD)
         return add_method(request, row);
     const struct shape_request team = {.layout = request->layout, .count = request->count};
-    TRY(spec_shape_paged(spec, &team, wire_format_page(request->wire), &shape));
+    TRY(spec_shape_paged(spec, &team, page_rules_of(request->wire), &shape));
     return add_exchange(request, json_string_value(json_object_get(*row, key)), shape, NULL,
                         json_object_get(*row, "exchanges"));
 }

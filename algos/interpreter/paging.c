@@ -141,7 +141,10 @@ static enum status wrap(const struct shape *inner, const struct layout *layout, 
                                           .describe = paged_describe};
     shape->algorithm = &paged->algorithm;
     shape->state = paged;
-    return paging_decide(inner, layout, &shape->memory, &paged->decisions);
+    TRY(paging_decide(inner, layout, &shape->memory, &paged->decisions));
+    shape->roundings = paged->decisions.roundings;
+    shape->all_roundings = paged->decisions.all_roundings;
+    return STATUS_OK;
 }
 
 enum status paging_create(const struct shape *shape, const struct layout *layout, size_t page, struct shape **paged)
@@ -163,10 +166,4 @@ enum status paging_adapt(const struct layout *layout, size_t page, struct shape 
     ((struct paged *)paged->state)->owned = *shape;
     *shape = paged;
     return STATUS_OK;
-}
-
-double paging_roundings(const struct shape *shape)
-{
-    const struct paged *paged = shape->state;
-    return shape->algorithm->emit == paged_emit ? paged->decisions.roundings : 0;
 }

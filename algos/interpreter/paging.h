@@ -31,8 +31,4 @@ enum status paging_create(const struct shape *shape, const struct layout *layout
 /* Like paging_create(), but replace *shape by a schedule that owns it. A failure destroys *shape. */
 enum status paging_adapt(const struct layout *layout, size_t page, struct shape **shape) MUST_CHECK;
 
-/* Return the squared error of the result as a multiple of that of rounding it once, if the workers' vectors are
- * independent and the errors small. A ring on n nodes has (n + 1) / 2. A schedule that was not adapted has 0. */
-double paging_roundings(const struct shape *shape);
-
 #endif

@@ -56,10 +56,10 @@ static void add_value(const struct chunk_facts *from, struct chunk_facts *to)
     to->shift = from->shift;
 }
 
-static enum status name_values(struct flow_graph *graph)
+static enum status carry_forward(struct flow_graph *graph, runs_rule *rule)
 {
     for (size_t k = graph->steps; k-- > 0;)
-        TRY(carry_along_reads(graph, &graph->step[graph->order[k]], TO_READER, add_value));
+        TRY(carry_along_reads(graph, &graph->step[graph->order[k]], TO_READER, rule));
     return STATUS_OK;
 }
 
@@ -84,9 +84,9 @@ static enum status list_products(const struct flow_graph *graph, struct product 
 {
     size_t capacity = 0;
     for (uint32_t index = 0; index < graph->steps; index++) {
-        const struct step *step = &graph->step[index];
+        struct step *step = &graph->step[index];
         for (uint32_t k = 0, begin = 0; step_is_producer(step) && k < step->runs.count; k++) {
-            const struct run *run = &step->runs.run[k];
+            const struct run *run = &runs_first(&step->runs)[k];
             TRY(GROW(*product, capacity, *count + 1));
             (*product)[(*count)++] = (struct product){run->facts.workers, index, begin, run->end, run->facts.shift};
             begin = run->end;
@@ -146,10 +146,9 @@ static enum status compare_twins(struct flow_graph *graph, const struct product 
 static enum status find_twins(struct flow_graph *graph, uint32_t chunks)
 {
     struct product *product = nullptr;
-    struct runs values = {};
+    struct runs values = runs_create(chunks, (struct chunk_facts){});
     size_t count = 0;
     enum status status = STATUS_OK;
-    TRY_TO(done, runs_create(&values, chunks, (struct chunk_facts){}));
     TRY_TO(done, list_products(graph, &product, &count));
     for (size_t first = 0, end = 0; first < count; first = end) {
         while (end < count && product[end].workers == product[first].workers)
@@ -157,7 +156,7 @@ static enum status find_twins(struct flow_graph *graph, uint32_t chunks)
         TRY_TO(done, compare_twins(graph, product + first, product + end, &values));
     }
 done:
-    free(values.run);
+    runs_release(&values);
     free(product);
     return status;
 }
@@ -256,19 +255,47 @@ static enum status decide(struct flow_graph *graph)
 
 /* ---- the result ---- */
 
-/* Independent terms add their variances, and a rounding error is in proportion to the variance of its value. */
+/* Rounding a value rounds each of its terms. */
 static double count_roundings(const struct flow_graph *graph, uint32_t chunks, int period)
 {
     double terms = 0;
-    for (const struct step *step = graph->step; step < graph->step + graph->steps; step++) {
+    for (struct step *step = graph->step; step < graph->step + graph->steps; step++) {
         for (uint32_t k = 0, begin = 0; k < step->runs.count; k++) {
-            const struct run *run = &step->runs.run[k];
+            const struct run *run = &runs_first(&step->runs)[k];
             if (run->facts.is_first && run->facts.is_encoded)
                 terms += (double)run->facts.terms * (run->end - begin);
             begin = run->end;
         }
     }
     return terms / chunks / period;
+}
+
+static uint32_t roundings_of(const struct chunk_facts *value)
+{
+    return value->roundings + (value->is_encoded ? value->terms : 0);
+}
+
+static void add_roundings(const struct chunk_facts *from, struct chunk_facts *to)
+{
+    to->roundings += roundings_of(from);
+}
+
+/* If the workers add in different orders, a value enters only some of their results. Count along the way to each. */
+static enum status count_roundings_of_results(struct flow_graph *graph, double *mean)
+{
+    double roundings = 0, terms = 0;
+    TRY(carry_forward(graph, add_roundings));
+    for (struct step *step = graph->step; step < graph->step + graph->steps; step++) {
+        for (uint32_t k = 0, begin = 0; step_is_producer(step) && step->is_complete && k < step->runs.count; k++) {
+            const struct run *run = &runs_first(&step->runs)[k];
+            roundings += (double)roundings_of(&run->facts) * (run->end - begin);
+            terms += (double)run->facts.terms * (run->end - begin);
+            begin = run->end;
+        }
+    }
+    if (terms > 0)
+        *mean = roundings / terms;
+    return STATUS_OK;
 }
 
 /* decisions->first has numbers of steps, and gets those of their first runs. */
@@ -287,11 +314,12 @@ static enum status store(const struct flow_graph *graph, uint32_t rounds, struct
             decisions->first[first++] = (uint32_t)stored;
         if (index == graph->steps)
             break;
-        const struct step *step = &graph->step[index];
+        struct step *step = &graph->step[index];
         if (step->kind == STEP_INPUT)
             decisions->inputs[rank++] = (uint32_t)stored;
-        for (const struct run *run = step->runs.run; run < step->runs.run + step->runs.count; run++)
-            decisions->run[stored++] = (struct decided_run){run->facts.decision, run->end};
+        const struct run *run = runs_first(&step->runs);
+        for (uint32_t k = 0; k < step->runs.count; k++)
+            decisions->run[stored++] = (struct decided_run){run[k].facts.decision, run[k].end};
     }
     return STATUS_OK;
 }
@@ -315,10 +343,13 @@ enum status paging_decide(const struct shape *shape, const struct layout *layout
     TRY(NEW_IN(memory, decisions->first, (size_t)decisions->period * shape->rounds));
     TRY_TO(done, flow_graph_create(shape, layout, decisions->period, decisions->first, &graph));
     TRY_TO(done, trace_departures(&graph));
-    TRY_TO(done, name_values(&graph));
+    TRY_TO(done, carry_forward(&graph, add_value));
     TRY_TO(done, find_twins(&graph, shape->chunks));
     TRY_TO(done, decide(&graph));
-    decisions->roundings = count_roundings(&graph, shape->chunks, decisions->period);
+    decisions->all_roundings = count_roundings(&graph, shape->chunks, decisions->period);
+    decisions->roundings = decisions->all_roundings;
+    if ((shape->traits & TRAIT_EQUAL_BITS) == 0 && decisions->period == layout->workers)
+        TRY_TO(done, count_roundings_of_results(&graph, &decisions->roundings));
     status = store(&graph, shape->rounds, memory, decisions);
 done:
     flow_graph_release(&graph);

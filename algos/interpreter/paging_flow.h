@@ -23,7 +23,7 @@ struct decisions {
     int period;       /* Only so many workers are listed. Any other has the decisions of its rank modulo this. */
     uint32_t *inputs; /* inputs[rank] is the first run of that worker's input */
     uint32_t *first;  /* first[rank * rounds + round] is the first run of that round */
-    double roundings; /* see paging_roundings() */
+    double roundings, all_roundings; /* see struct shape */
 };
 
 /* The number of chunks for which an op needs decisions. */

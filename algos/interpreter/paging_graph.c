@@ -61,7 +61,7 @@ static enum status add_step(struct listing *listing, struct step step, struct ch
     struct flow_graph *graph = listing->graph;
     TRY(check_count(listing, graph->steps));
     TRY(GROW(graph->step, graph->step_capacity, graph->steps + 1));
-    TRY(runs_create(&step.runs, step.chunks, facts));
+    step.runs = runs_create(step.chunks, facts);
     step.read = NO_READ;
     *index = (uint32_t)graph->steps++;
     graph->step[*index] = step;
@@ -253,24 +253,73 @@ static enum status take_rank(struct listing *listing, uint32_t *first)
     return read_range(listing, &(struct range){.chunks = shape->chunks, .buffer = BUFFER_VECTOR}, NONE);
 }
 
-/* Kahn's topological sort. */
-static enum status sort_steps(struct listing *listing)
+/* ---- sorting the steps ---- */
+
+enum mark : uint8_t { UNSEEN, ON_PATH, SORTED };
+
+/* A topological sort by depth-first search. It fills the order from its end. */
+struct sorting {
+    enum mark *mark; /* of each step */
+    struct visit {
+        uint32_t step, next_read;
+    } * path;
+    size_t path_capacity, unsorted;
+};
+
+static enum status enter(const struct flow_graph *graph, struct sorting *sorting, size_t depth, uint32_t step)
 {
-    struct flow_graph *graph = listing->graph;
-    uint32_t *readers; /* per step, the reads of it by steps that are not yet in the order */
-    size_t sorted = 0;
-    TRY(NEW_IN(&listing->memory, readers, graph->steps));
-    TRY(NEW(graph->order, graph->steps));
-    for (size_t r = 0; r < graph->reads; r++)
-        readers[graph->read[r].writer]++;
-    for (uint32_t index = 0; index < graph->steps; index++)
-        if (readers[index] == 0)
-            graph->order[sorted++] = index;
-    for (size_t k = 0; k < sorted; k++)
-        for (uint32_t r = graph->step[graph->order[k]].read; r != NO_READ; r = graph->read[r].next)
-            if (--readers[graph->read[r].writer] == 0)
-                graph->order[sorted++] = graph->read[r].writer;
-    return sorted == graph->steps ? STATUS_OK : faulty(listing->shape, "its messages wait for each other");
+    TRY(GROW(sorting->path, sorting->path_capacity, depth + 1));
+    sorting->path[depth] = (struct visit){step, graph->step[step].read};
+    sorting->mark[step] = ON_PATH;
+    return STATUS_OK;
+}
+
+/* Sort a step, after all that it reads. */
+static enum status sort_step(const struct listing *listing, struct sorting *sorting, uint32_t step)
+{
+    const struct flow_graph *graph = listing->graph;
+    size_t depth = 0;
+    if (sorting->mark[step] == UNSEEN)
+        TRY(enter(graph, sorting, depth++, step));
+    while (depth > 0) {
+        struct visit *visit = &sorting->path[depth - 1];
+        if (visit->next_read == NO_READ) {
+            sorting->mark[visit->step] = SORTED;
+            graph->order[--sorting->unsorted] = visit->step;
+            depth--;
+            continue;
+        }
+        const struct read *read = &graph->read[visit->next_read];
+        visit->next_read = read->next;
+        if (sorting->mark[read->writer] == ON_PATH)
+            return faulty(listing->shape, "its messages wait for each other");
+        if (sorting->mark[read->writer] == UNSEEN)
+            TRY(enter(graph, sorting, depth++, read->writer));
+    }
+    return STATUS_OK;
+}
+
+/* Going round by round keeps the steps of a worker together, which saves most cache misses in the passes that follow. */
+static enum status sort_rounds(const struct listing *listing, struct sorting *sorting, const uint32_t *first)
+{
+    const size_t rounds = listing->shape->rounds, all = (size_t)listing->period * rounds, steps = listing->graph->steps;
+    for (size_t round = 0; round < rounds; round++)
+        for (size_t at = round; at < all; at += rounds)
+            for (uint32_t step = first[at]; step < (at + 1 < all ? first[at + 1] : steps); step++)
+                TRY(sort_step(listing, sorting, step));
+    for (uint32_t step = 0; step < steps; step++) /* an input that no op reads */
+        TRY(sort_step(listing, sorting, step));
+    return STATUS_OK;
+}
+
+static enum status sort_steps(struct listing *listing, const uint32_t *first)
+{
+    struct sorting sorting = {.unsorted = listing->graph->steps};
+    TRY(NEW_IN(&listing->memory, sorting.mark, listing->graph->steps));
+    TRY(NEW(listing->graph->order, listing->graph->steps));
+    const enum status status = sort_rounds(listing, &sorting, first);
+    free(sorting.path);
+    return status;
 }
 
 static enum status list_ranks(struct listing *listing, uint32_t *first)
@@ -283,7 +332,7 @@ static enum status list_ranks(struct listing *listing, uint32_t *first)
     TRY(NEW_IN(&listing->memory, listing->begins, all_chunks / WORD_BITS + 1));
     for (listing->rank = 0; listing->rank < listing->period; listing->rank++)
         TRY(take_rank(listing, first + (size_t)listing->rank * shape->rounds));
-    return listing->unmatched > 0 ? faulty(shape, "a send or receive has no match") : sort_steps(listing);
+    return listing->unmatched > 0 ? faulty(shape, "a send or receive has no match") : sort_steps(listing, first);
 }
 
 enum status flow_graph_create(const struct shape *shape, const struct layout *layout, int period, uint32_t *first,
@@ -300,7 +349,7 @@ enum status flow_graph_create(const struct shape *shape, const struct layout *la
 void flow_graph_release(struct flow_graph *graph)
 {
     for (size_t index = 0; index < graph->steps; index++)
-        free(graph->step[index].runs.run);
+        runs_release(&graph->step[index].runs);
     free(graph->step);
     free(graph->read);
     free(graph->order);

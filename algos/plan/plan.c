@@ -105,7 +105,8 @@ enum status plan_shape(const struct method_plan *plan, const struct act *exchang
     if (plan->gathering != NULL && plan->spares_weights)
         return mixing_spared_mean(plan->layout.workers, shape);
     if (carrier->mixing == NULL)
-        return spec_shape_paged(&carrier->allreduce, &request, plan->page, shape);
+        return spec_shape_paged(&carrier->allreduce, &request, (struct page_rules){plan->page, plan->most_roundings},
+                                shape);
     TRY(mixing_schedule(carrier->mixing, exchange->turn, shape));
     if (plan->method->accumulates_errors)
         mixing_round_weights(*shape);

@@ -64,6 +64,7 @@ struct method_plan {
     bool shares_scales;  /* the format encodes whole segments, so an element's error depends on the others */
     int reference;       /* the last of the `vectors` if exchanges send differences from it, or else NO_VECTOR */
     size_t page;         /* wire_format_page() */
+    double most_roundings; /* sum_error_most_roundings() */
 };
 
 /* Copies `spec` and `layout`. An allreduce algorithm or external library means synchronous training. `seed` is for

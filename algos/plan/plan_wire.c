@@ -16,6 +16,7 @@
 
 #include "algos/plan/plan_routes.h"
 #include "algos/plan/spec_shape.h"
+#include "algos/sum_error.h"
 
 /* f16 has no numbers between 0 and 6e-8, and a mean first divides by the worker count. With this factor on the
  * differences, 128 workers resolve 3e-8, and a difference of 255 still fits. */
@@ -148,6 +149,7 @@ static enum status use_pages(struct method_plan *plan)
 enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire)
 {
     plan->page = wire_format_page(wire);
+    plan->most_roundings = sum_error_most_roundings(wire);
     TRY(use_pages(plan));
     if (!wire_format_spares_weights(wire))
         return STATUS_OK;

@@ -5,6 +5,7 @@
 
 #include "algos/interpreter/paging.h"
 #include "algos/mixing/mixing.h"
+#include "algos/sum_error.h"
 
 static const char *why_not_deterministic(const struct shape *shape)
 {
@@ -100,18 +101,51 @@ enum status spec_shape_for(const struct spec *spec, const struct shape_request *
                 spec->external->name);
 }
 
-enum status spec_shape_paged(const struct spec *spec, const struct shape_request *request, size_t page,
-                             struct shape **shape)
+struct page_rules page_rules_of(const struct wire_format *format)
 {
-    struct shape_request own = *request;
-    own.rounds_between_nodes = paging_applies(page, request->layout, request->count);
-    TRY(spec_shape_for(spec, &own, shape));
+    return (struct page_rules){.page = wire_format_page(format), .most_roundings = sum_error_most_roundings(format)};
+}
+
+static enum status adapted_shape(const struct spec *spec, const struct shape_request *request, size_t page,
+                                 struct shape **shape)
+{
+    TRY(spec_shape_for(spec, request, shape));
     assert(*shape != NULL);
     const bool is_gossip = ((*shape)->traits & TRAIT_MIXING) != 0; /* wire_format_check() refuses it. */
-    if (own.rounds_between_nodes && !is_gossip)
+    if (request->rounds_between_nodes && !is_gossip)
         return paging_adapt(request->layout, page, shape);
     if (page > 0)
         (*shape)->page = 1;
+    return STATUS_OK;
+}
+
+/* Replace the choice of `auto` if a more cautious one stays within the limit. */
+static enum status try_caution(const struct spec *spec, const struct shape_request *request, struct page_rules rules,
+                               struct shape **shape)
+{
+    struct shape *other = NULL;
+    TRY(adapted_shape(spec, request, rules.page, &other));
+    const bool is_within = other->roundings <= rules.most_roundings;
+    shape_destroy(is_within ? *shape : other);
+    if (is_within)
+        *shape = other;
+    return STATUS_OK;
+}
+
+enum status spec_shape_paged(const struct spec *spec, const struct shape_request *request, struct page_rules rules,
+                             struct shape **shape)
+{
+    struct shape_request own = *request;
+    own.rounds_between_nodes = paging_applies(rules.page, request->layout, request->count);
+    TRY(adapted_shape(spec, &own, rules.page, shape));
+    if (!own.rounds_between_nodes || (*shape)->chosen == NULL)
+        return STATUS_OK;
+    const double fewest = 2 - 1.0 / request->layout->nodes;
+    while ((*shape)->roundings > rules.most_roundings && fewest <= rules.most_roundings &&
+           own.caution < CAUTION_FEWEST_ROUNDINGS) {
+        own.caution++;
+        TRY(shape_keep_if(try_caution(spec, &own, rules, shape), shape));
+    }
     return STATUS_OK;
 }
 

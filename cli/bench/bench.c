@@ -412,7 +412,7 @@ static enum status make_shapes(struct subject *s)
                                     .element_bytes = dtype_size(s->settings->dtype),
                                     .no_shared_memory = comm_lacks_shared_memory(s->worker->comm)};
     for (; s->period < period; s->period++, request.step++)
-        TRY(spec_shape_paged(spec, &request, wire_format_page(s->settings->wire), &s->shape[s->period]));
+        TRY(spec_shape_paged(spec, &request, page_rules_of(s->settings->wire), &s->shape[s->period]));
     for (size_t k = 0; k < s->period; k++)
         TRY(wire_format_check(s->settings->wire, s->settings->dtype,
                               (s->shape[k]->traits & TRAIT_MIXING) != 0 ? REDUCE_SUM : s->settings->op, s->shape[k]));

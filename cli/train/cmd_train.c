@@ -86,6 +86,7 @@ static enum status complete_options(struct option_values *options, struct plan *
     const bool warmup_lr = option_given(options, "warmup-lr"), lr_end = option_given(options, "lr-end");
     TRY(read_recipe(options, plan));
     TRY(inherit_options(options, &plan->settings.first_version, &plan->settings.data_rules, &plan->inherited));
+    plan->settings.resumes = inherit_finds_checkpoint(options);
     plan->settings.inherited = plan->inherited.length > 0 ? plan->inherited.data : NULL;
     const bool caps = lr && option_given(options, "recipe") && strcmp(option_text(options, "lr-cap"), "yes") == 0;
     return caps ? cap_recipe_rates(options, warmup_lr, lr_end) : STATUS_OK;

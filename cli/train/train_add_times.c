@@ -54,6 +54,7 @@ static enum status read_settings(struct finished_run *run)
     request->overlap = (enum overlap)choice_index(OVERLAP_CHOICES, overlap);
     TRY(program_spec(spec, &run->spec));
     TRY(wire_format_parse(wire, &run->wire));
+    run->wire.is_unchecked = true; /* The training is over. */
     const char *sites = json_string_value(json_object_get(run->settings, "sites"));
     TRY(layout_parse(sites != NULL ? sites : nodes, request->workers, &run->layout));
     TRY(plan_create(&run->spec, &run->layout, request->seed, &run->plan));

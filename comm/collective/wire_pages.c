@@ -35,8 +35,8 @@ static unsigned char *kept_at(const struct wire_pages *pages, const struct span 
 
 /* ---- measuring ---- */
 
-/* Add the error of up to CODEC_PAGE_MOST values, and their norm if they are complete. `bytes` is NULL if the values are
- * not encoded. */
+/* Measure up to CODEC_PAGE_MOST values. `bytes` is NULL if they are not encoded. The square of an exact sum is estimated
+ * as that of the complete values, less what the rounding of partial sums has added to it. */
 static void measure_sample(const struct wire_pages *pages, uint8_t coding, const float *values, size_t count,
                            const unsigned char *bytes)
 {
@@ -46,8 +46,12 @@ static void measure_sample(const struct wire_pages *pages, uint8_t coding, const
     const struct codec_squares squares = codec_squares_of(values, bytes != NULL ? decoded : values, count);
     struct codec_statistics *statistics = pages->statistics;
     const bool is_complete = (coding & CODING_COMPLETE) != 0;
-    statistics->sum.error += is_complete ? squares.error : squares.error / (pages->divisor * pages->divisor);
-    statistics->sum.norm += is_complete ? squares.norm : 0;
+    const double weight = is_complete ? 1 : pages->reach / (pages->divisor * pages->divisor);
+    statistics->sum.error += weight * pages->lasting_share * squares.error;
+    if (is_complete)
+        statistics->sum.norm += squares.norm;
+    else if (bytes != NULL)
+        statistics->sum.norm -= weight * (codec_squares_of(decoded, decoded, count).norm - squares.norm);
     if (squares.norm > 0)
         statistics->worst = fmax(statistics->worst, sqrt(squares.error / squares.norm));
 }

@@ -16,6 +16,8 @@ struct wire_pages {
     struct codec_statistics *statistics; /* receives the measured errors */
     const uint64_t *key;                 /* equal on all workers; selects the pages whose errors are measured */
     double divisor;                      /* of a complete sum: the worker count for a mean, and otherwise 1 */
+    double lasting_share;                /* of the roundings' squared errors that is found in the result */
+    double reach;                        /* the share of the workers' results that a partial sum enters, on average */
     unsigned char *kept[3];              /* the store, for each enum storage */
 };
 

@@ -8,6 +8,7 @@
 
 #include "algos/interpreter/rounding.h"
 #include "algos/mixing/mixing.h"
+#include "algos/sum_error.h"
 #include "base/rng.h"
 #include "comm/kernels/combine.h"
 #include "comm/kernels/kernels.h"
@@ -83,10 +84,14 @@ enum status wire_state_create(const struct collective_request *request, int rank
 enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
                                   struct wire_pages *pages)
 {
+    const struct shape *shape = request->shape;
+    const struct sum_error expected = sum_error_of(&state->format, shape->roundings);
     *pages = (struct wire_pages){.format = &state->format,
                                  .statistics = &state->statistics,
                                  .key = &state->key,
-                                 .divisor = request->op == REDUCE_AVG ? request->shape->workers : 1};
+                                 .divisor = request->op == REDUCE_AVG ? shape->workers : 1,
+                                 .lasting_share = expected.hops > 0 ? expected.error / expected.hops : 1,
+                                 .reach = shape->all_roundings > 0 ? shape->roundings / shape->all_roundings : 1};
     return wire_pages_allocate(pages, &state->region, request->count, scratch, request->on_device);
 }
 

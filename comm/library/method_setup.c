@@ -235,9 +235,12 @@ uint64_t method_identity(const chorale_method *method, const char *name)
     (void)spec_files_hash(&method->plan->spec, &numbers[2]);
     uint64_t hash = hash_bytes(HASH_START, numbers, sizeof numbers);
     hash = hash_bytes(hash, name, strlen(name));
-    /* In earlier releases, a format without this last option rounded the weights. A colon or comma precedes it. */
-    const char *wire = method->facts.wire, *rounded = strstr(wire, CODEC_ROUNDED_OPTION);
-    hash = hash_bytes(hash, wire, rounded != NULL ? (size_t)(rounded - 1 - wire) : strlen(wire));
+    /* In earlier releases, a format without the first of these options rounded the weights. The second changes no
+     * result. Either is the format's last option, and a colon or comma precedes it. */
+    const char *wire = method->facts.wire, *omitted = strstr(wire, CODEC_ROUNDED_OPTION);
+    if (omitted == NULL)
+        omitted = strstr(wire, CODEC_UNCHECKED_OPTION);
+    hash = hash_bytes(hash, wire, omitted != NULL ? (size_t)(omitted - 1 - wire) : strlen(wire));
     if (method->plan->spares_weights)
         hash = hash_bytes(hash, ":weights=exact", strlen(":weights=exact"));
     const struct node_order *order = plan_graph_order(method->plan);

@@ -123,7 +123,7 @@ static enum status create_shape(const struct runner *runner, struct spec *spec, 
                                           .count = operand->count,
                                           .element_bytes = operand->element_bytes,
                                           .no_shared_memory = comm_lacks_shared_memory(runner->comm)};
-    return spec_shape_paged(spec, &request, wire_format_page(operand->wire), shape);
+    return spec_shape_paged(spec, &request, page_rules_of(operand->wire), shape);
 }
 
 /* A format with error feedback cannot encode partial sums. An f32 call is then refused. A 16-bit call, which is

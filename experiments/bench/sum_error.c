@@ -55,8 +55,10 @@ static void allreduce(float *rows, size_t count, const struct layout *layout, co
     struct spec spec;
     struct shape *shape;
     check(wire_format_parse(format, &wire));
+    wire.is_unchecked = true; /* The harmful settings are measured too. */
     check(spec_parse(method, &spec));
-    check(spec_shape_paged(&spec, &(struct shape_request){.layout = layout, .count = count}, wire.codec->page, &shape));
+    check(spec_shape_paged(&spec, &(struct shape_request){.layout = layout, .count = count}, page_rules_of(&wire),
+                           &shape));
     struct joint_member *members = allocate((size_t)layout->workers, sizeof *members);
     for (size_t w = 0; w < (size_t)layout->workers; w++)
         members[w].vector = rows + w * count;

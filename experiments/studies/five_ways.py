@@ -22,6 +22,7 @@ from typing import Any, Callable, Dict, Iterator, NamedTuple, Sequence
 
 from harness import peers, recorded
 from harness.recordable import Recordable
+from harness.wires import insisting
 
 from chorale._common import machine, program
 from chorale._common.errors import Failure
@@ -196,7 +197,7 @@ class FiveWays(Recordable):
         return self._attempt_by(run, words, variables)
 
     def train_chorale(self, settings: Settings, folder: pathlib.Path) -> Row:
-        words = [self.program, "train", *words_of(settings), "--threads=1", "--json"]
+        words = [self.program, "train", *insisting(words_of(settings)), "--threads=1", "--json"]
         done = self.attempt_training([*words, f"--out={folder}", "--resume"], folder)
         has_diverged = (folder / "failure.json").exists()
         if has_diverged:
@@ -309,7 +310,8 @@ class FiveWays(Recordable):
         case = {"platform": platform, "overlap": overlap}
         selection = report.options_of(CLOCKED_AS.get(method, method))
         options = {**shared, **changes, **OVERLAPS[overlap], **selection, **case}
-        step_ms = self.chorale("sim", "train", *words_of(options), "--staging=none")["step_ms"]
+        words = insisting(words_of(options))
+        step_ms = self.chorale("sim", "train", *words, "--staging=none")["step_ms"]
         return {"allreduce": method, **case, "step_ms": round(step_ms, 3)}
 
     def clocks(self) -> Iterator[Row]:

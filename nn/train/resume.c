@@ -606,7 +606,10 @@ static enum status restore_counters(struct trainer *trainer, const struct resume
     TRY(header_amount(resumed, sums, "wait_s", &wait_s));
     TRY(header_amount(resumed, sums, "wire_error", &wire->worst));
     TRY(header_amount(resumed, sums, "wire_squared_error", &wire->sum.error));
-    TRY(header_amount(resumed, sums, "wire_squared_norm", &wire->sum.norm));
+    const json_t *norm = json_object_get(sums, "wire_squared_norm"); /* It can be negative. */
+    if (!json_is_number(norm))
+        return resume_bad_header(resumed, "wire_squared_norm");
+    wire->sum.norm = json_number_value(norm);
     if (trainer->order.origin.step < trainer->first) /* timings restart after --change-workers */
         trainer->counters.wait_s = wait_s;
     TRY(header_integer(resumed, sums, "skipped_images", MAX_COUNT, &skipped));

@@ -432,7 +432,10 @@ static enum status resolve_exchange(const struct option_values *options, struct 
         settings->joins_tiny = settings->times_gpu;
     const size_t usual = bucket_default(settings->overlap, settings->times_gpu);
     TRY(bucket_parse(option_text(options, "bucket"), usual, &settings->bucket));
-    return wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &settings->wire);
+    TRY(wire_format_parse(traffic_wire(spec, option_text(options, "wire")), &settings->wire));
+    /* A resumed run may have begun in a release that had no check. */
+    settings->wire.is_unchecked |= settings->resumes && !option_given(options, "change-workers");
+    return STATUS_OK;
 }
 
 static enum status check_forward_overlap(const struct train_settings *settings)

@@ -74,6 +74,7 @@ struct train_settings {
     bool times_gpu;        /* the device is a GPU, or replays a GPU's times */
     int data_rules;        /* from inherit_options(); see data_request. settings_parse() turns 0 into the newest. */
     int first_version;     /* from inherit_options(): the format of the run's first checkpoint; 0 = this version's */
+    bool resumes;          /* inherit_finds_checkpoint() */
     const char *inherited; /* the options that inherit_options() reported, or NULL */
 
     /* After joining the job, the caller sets these fields and fills in the defaults of `threads` and `loaders`. */

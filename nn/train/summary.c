@@ -6,6 +6,7 @@
 #include <math.h>
 #include <stdlib.h>
 
+#include "algos/interpreter/paging.h"
 #include "base/suspension.h"
 #include "nn/train/files/summary_upgrade.h"
 #include "nn/train/live.h"
@@ -142,6 +143,16 @@ static json_t *add_run(json_t *object, const struct trainer *trainer)
         {"started", json_string(trainer->started)});
 }
 
+/* A format with pages leaves short buckets, and all messages within a node, in f32. */
+static bool sends_only_f32(const struct trainer *trainer)
+{
+    const size_t page = wire_format_page(&trainer->settings->wire);
+    for (size_t b = 0; b < trainer->buckets; b++)
+        if (paging_applies(page, trainer->settings->layout, trainer->bucket[b].count))
+            return false;
+    return page > 0;
+}
+
 /* Only the host's encoders count what a format loses. A library or a GPU rounds unobserved. */
 static json_t *add_wire_losses(json_t *object, const struct trainer *trainer, const struct codec_statistics *wire)
 {
@@ -174,6 +185,8 @@ static json_t *add_exchange(json_t *object, const struct trainer *trainer, const
         {"library_network", json_name(external_network(trainer->request->library))},
         {"segment", json_count(comm_segment(comm))}, {"window", json_count(comm_window(comm))},
         {"progress", json_string(comm_has_thread(comm) ? "thread" : "between-layers")});
+    if (sends_only_f32(trainer))
+        object = JSON_EXTEND(object, {"wire", json_string("f32")});
     return add_wire_losses(object, trainer, wire);
 }
 

@@ -20,9 +20,9 @@ static void release_format(void)
 
 TestSuite(mxfp4, .init = open_format, .fini = release_format);
 
-Test(mxfp4, writes_the_standard_s_codes_and_rounds_ties_to_even)
+Test(mxfp4, writes_the_standard_s_codes)
 {
-    const float in_eighths[] = {6, -6, 0.25F, 0.75F, 1.25F, 1.75F, 2.5F, -3.5F, 5, 0.5F, -1.5F, 3, 6, 6, 0.5F};
+    const float in_eighths[] = {6, -6, 0, 1, 1, 2, 2, -4, 4, 0.5F, -1.5F, 3, 6, 6, 0.5F};
     const unsigned char wanted[] = {127 - 3, 0xf7, 0x20, 0x42, 0xe4, 0x16, 0x5b, 0x77, 0x01};
     float values[15];
     unsigned char bytes[sizeof wanted];
@@ -33,39 +33,49 @@ Test(mxfp4, writes_the_standard_s_codes_and_rounds_ties_to_even)
     cr_assert_eq(wire_format_bound(&format, 1024), 544, "4.25 bits for each value");
 }
 
-/* The squared error if each of 32 values becomes the nearest E2M1 number times the scale. */
-static double least_error(const float *values, double scale)
+/* Whether `rounded` is one of the two E2M1 numbers next to `size`. */
+static bool is_neighbour(double size, double rounded)
 {
     static const double sizes[] = {0, 0.5, 1, 1.5, 2, 3, 4, 6};
-    double sum = 0;
-    for (size_t i = 0; i < 32; i++) {
-        double least = INFINITY;
-        for (size_t k = 0; k < 8; k++)
-            least = fmin(least, pow(fabs((double)values[i]) - sizes[k] * scale, 2));
-        sum += least;
-    }
-    return sum;
+    for (size_t k = 0; k < 7; k++)
+        if (sizes[k] <= size && size <= sizes[k + 1])
+            return rounded == sizes[k] || rounded == sizes[k + 1];
+    return false;
 }
 
-Test(mxfp4, takes_the_better_of_the_standard_s_scale_and_twice_that)
+Test(mxfp4, takes_the_finest_scale_that_clips_nothing)
 {
-    size_t doubled = 0;
     for (uint64_t seed = 0; seed < 1000; seed++) {
         float values[32], decoded[32];
         unsigned char bytes[17];
-        double most = 0, error = 0;
+        double most = 0;
         rng_fill_normal(values, 32, exp2(200 * rng_uniform(seed, 99) - 100), seed);
         EXPECT_OK(wire_format_decode(&format, bytes, wire_format_encode(&format, 0, values, 32, bytes), decoded, 32));
+        const double scale = ldexp(1, bytes[0] - 127);
         for (size_t i = 0; i < 32; i++) {
             most = fmax(most, fabs((double)values[i]));
-            error += pow((double)values[i] - decoded[i], 2);
+            cr_assert(is_neighbour(fabs(values[i] / scale), decoded[i] / copysign(scale, values[i])));
         }
-        const double scale = ldexp(1, ilogb(most) - 2);
-        const double least = fmin(least_error(values, scale), least_error(values, 2 * scale));
-        cr_assert_float_eq(error / least, 1, 1e-3, "seed %d", (int)seed);
-        doubled += bytes[0] == 127 + ilogb(scale) + 1;
+        cr_assert(most > 3 * scale && most <= 6 * scale, "seed %d", (int)seed);
     }
-    cr_assert(doubled > 50 && doubled < 500, "%zu", doubled);
+}
+
+/* The last value changes the seed. The standard error of a mean is at most 0.007. */
+Test(mxfp4, values_are_right_on_average)
+{
+    enum { STEPS = 20000, FIXED = 7 };
+    float values[FIXED + 1] = {5.9F, -4.5F, 3.3F, 2.1F, -1.6F, 0.7F, 0.04F}, decoded[FIXED + 1];
+    unsigned char bytes[5];
+    double means[FIXED] = {};
+    for (uint64_t step = 0; step < STEPS; step++) {
+        values[FIXED] = (float)rng_uniform(1, step);
+        const size_t length = wire_format_encode(&format, 0, values, FIXED + 1, bytes);
+        EXPECT_OK(wire_format_decode(&format, bytes, length, decoded, FIXED + 1));
+        for (size_t i = 0; i < FIXED; i++)
+            means[i] += (double)decoded[i] / STEPS;
+    }
+    for (size_t i = 0; i < FIXED; i++)
+        cr_assert_float_eq(means[i], values[i], 0.02, "%g became %g", (double)values[i], means[i]);
 }
 
 Test(mxfp4, nan_and_infinity_arrive_and_spoil_only_their_page)

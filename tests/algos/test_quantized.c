@@ -172,6 +172,51 @@ Test(quantized, a_small_tensor_beside_a_large_one_keeps_its_own_precision)
         }
 }
 
+/* The gradient of a linear layer on a table's raw columns: in each row, the first `large` of `period` columns are `ratio`
+ * times as large as the others. Adam slows down once the error of the others exceeds their own size. */
+Test(quantized, small_columns_beside_large_ones_keep_their_own_precision)
+{
+    static const struct {
+        size_t large, period;
+        float ratio;
+    } tables[] = {{1, 8, 100}, {1, 8, 1e3F}, {1, 8, 1e12F}, {3, 13, 1e3F}, {1, 50, 1e4F}, {1, 2, 1e3F}, {7, 8, 1e4F}};
+    static float smalls[2][LONGEST];
+    const size_t count = LONGEST - 77;
+    for (size_t t = 0; t < sizeof tables / sizeof *tables; t++) {
+        for (int bits = 3; bits <= 8; bits++) {
+            size_t found = 0;
+            use_bits(bits);
+            rng_fill_normal(values, count, 1e-5, t);
+            for (size_t i = 0; i < count; i++)
+                values[i] *= i % tables[t].period < tables[t].large ? tables[t].ratio : 1;
+            round_trip(count);
+            for (size_t i = 0; i < count; i++) {
+                smalls[0][found] = values[i];
+                smalls[1][found] = decoded[i];
+                found += i % tables[t].period >= tables[t].large;
+            }
+            const double error = error_of(smalls[0], smalls[1], found), total = error_of(values, decoded, count);
+            cr_expect_lt(error, 0.5, "table %zu, %d bits: %g", t, bits, error);
+            cr_expect_lt(total, 10 * pow(4, -bits), "table %zu, %d bits: %g in all", t, bits, total);
+        }
+    }
+}
+
+Test(quantized, three_scales_and_zeros_share_a_page)
+{
+    static const float scales[] = {1e6F, 1, 0, 1, 1e3F, 1, 1, 0};
+    double errors[8] = {};
+    use("quantized");
+    rng_fill_normal(values, LONGEST, 1, 1);
+    for (size_t i = 0; i < LONGEST; i++)
+        values[i] *= scales[i % 8];
+    round_trip(LONGEST);
+    for (size_t i = 0; i < LONGEST; i++)
+        errors[i % 8] += pow((double)values[i] - decoded[i], 2) / (LONGEST / 8.0);
+    for (size_t k = 0; k < 8; k++)
+        cr_expect_leq(errors[k], 0.5 * scales[k] * scales[k], "column %zu: %g", k, errors[k]);
+}
+
 /* Rounding to nearest would always give zero, since the step is about 0.3. Each mean has a standard error of 0.001. */
 Test(quantized, small_values_among_large_ones_are_right_on_average)
 {

@@ -140,6 +140,16 @@ class Training(InFolder):
         self.assertEqual(paged["parameter_hash"], plain["parameter_hash"])
         self.assertEqual(paged["bytes_sent"], plain["bytes_sent"])
         self.assertIsNone(paged["wire_sum_error"])
+        self.assertEqual(paged["wire"], "f32")
+
+    def test_a_run_whose_sums_would_be_too_short_needs_insisting(self):
+        run = f"{TRAIN} --nodes=2+1 --method=ring --wire=quantized:bits=2"
+        for where in "", SIMULATED:
+            self.refused(f"{run} {where}", "too short", "check=no")
+        summary = self.result(f"{run},check=no --checkpoint=2 --out=run")
+        self.assertEqual(summary["wire"], "quantized:bits=2,check=no")
+        resumed = self.result(f"{run},check=no --resume=run/checkpoint-000000002 --out=resumed")
+        self.assertEqual(resumed["parameter_hash"], summary["parameter_hash"])
 
     def test_times_for_other_nodes_need_another_training(self):
         self.result(f"{TRAIN} --nodes=2+1 --method=ring --wire=quantized {SIMULATED} --out=run")
@@ -163,7 +173,7 @@ class Simulation(InFolder):
             "explain --nodes=256x4 --allreduce=ring",
         ):
             plain, paged = (
-                peak_kib(f"{words} --bytes=1M --wire={w}") for w in ("f16", "quantized")
+                peak_kib(f"{words} --bytes=1M --wire={w}") for w in ("f16", "quantized:bits=5")
             )
             self.assertLess(paged, 2 * plain, words)
 
@@ -177,21 +187,21 @@ class Simulation(InFolder):
         self.assertAlmostEqual(explained["simulated_us"], simulated["time_us"])
 
     def test_the_expected_error_is_that_of_random_vectors(self):
-        """A dithered quantizer with 4 bits has an error of about 1 % (2^-8 times a few)."""
+        """A dithered quantizer with 8 bits has an error of 4^-8 times a few, so errors just add."""
         errors = {}
         for spec, nodes in ("ring", "9x1"), ("ring", "9x3"), ("all-pairs", "9x1"), ("rhd", "8x1"):
-            words = f"explain --nodes={nodes} --wire=quantized --bytes=1M --allreduce={spec}"
-            errors[spec, nodes] = self.result(words)["rows"][0]["wire_sum_error"]
+            words = f"explain --nodes={nodes} --wire=quantized:bits=8 --allreduce={spec}"
+            errors[spec, nodes] = self.result(f"{words} --bytes=1M")["rows"][0]["wire_sum_error"]
         once = errors["ring", "9x1"] / 5
-        self.assertTrue(2**-8 < once < 0.02, once)
-        self.assertAlmostEqual(errors["all-pairs", "9x1"] / once, 8 / 9 + 1)
-        self.assertAlmostEqual(errors["rhd", "8x1"] / once, 3 / 2 + 1)
+        self.assertTrue(4**-8 < once < 4**-7, once)
+        self.assertAlmostEqual(errors["all-pairs", "9x1"] / once, 8 / 9 + 1, 3)
+        self.assertAlmostEqual(errors["rhd", "8x1"] / once, 3 / 2 + 1, 3)
         self.assertAlmostEqual(errors["ring", "9x3"] / once, 5, delta=0.5)
 
     def test_bytes_between_nodes_are_nominal(self):
         ring = f"{SIM} --nodes=5x1 --method=ring"
         plain = self.result(ring)["bytes_sent_per_step"]
-        for wire, bits in ("quantized:bits=2.5", 2.5), ("quantized", 4), ("mxfp4", 4.25):
+        for wire, bits in ("quantized:bits=2.5,check=no", 2.5), ("quantized", 4), ("mxfp4", 4.25):
             sent = self.result(f"{ring} --wire={wire}")["bytes_sent_per_step"]
             self.assertAlmostEqual(sent / plain * 32 / bits, 1, delta=0.02, msg=wire)
 
@@ -206,6 +216,19 @@ class Simulation(InFolder):
         self.assertEqual(ring["resolved_method"], "double-buffered:inner=ring,predict=local")
         plain, _, ring = self.result(f"{sim} {options} --wire=f16")["rows"]
         self.assertEqual(plain["step_ms"], ring["step_ms"])
+
+    def test_the_simulator_refuses_what_a_real_run_would(self):
+        words = "--nodes=32x1 --method=ring --wire=quantized:bits=3"
+        for command in SIM, "sim allreduce --platform=ethernet-1g --bytes=1M":
+            self.refused(f"{command} {words} --json", "too short", "allreduce auto")
+            self.result(f"{command} {words},check=no")
+
+    def test_auto_leaves_measured_times_if_their_winner_is_refused(self):
+        Path("costs.csv").write_text("allreduce,workers,bytes,time_us\nring,32,1048576,1\n")
+        words = "sim allreduce --platform=ethernet-1g --nodes=32x1 --method=auto:costs=costs.csv"
+        for bits, chosen in (4, "ring"), (3, "halving-doubling"):
+            decided = self.result(f"{words} --bytes=1M --wire=quantized:bits={bits}")["decided"]
+            self.assertIn(chosen, decided.split()[0])
 
     def test_methods_that_send_weights_are_refused_with_the_cause(self):
         causes = {
@@ -225,6 +248,10 @@ class Collectives(InFolder):
         self.assertEqual(len(rows), 12)
         for row in rows:
             self.assertEqual((row["wrong"], row["equal_bits"]), (0, True), row)
+
+    def test_bench_refuses_sums_that_would_be_too_short(self):
+        bench = "bench --nodes=2+1 --sizes=64K --iters=1 -w 0 --transport=tcp --method=ring"
+        self.refused(f"{bench} --wire=quantized:bits=2", "too short")
 
     def test_every_algorithm_is_proved_on_unequal_nodes(self):
         done = self.run_chorale("verify --method=all --nodes=3+1+2")

@@ -121,7 +121,7 @@ static void open_trial(struct trial *trial, const char *algorithm, const char *n
     fill(trial, algorithm, nodes, count);
     const struct shape_request request = {.layout = &trial->layout, .count = count};
     EXPECT_OK(spec_parse(algorithm, &spec));
-    const enum status status = spec_shape_paged(&spec, &request, PAGE, &trial->shape);
+    const enum status status = spec_shape_paged(&spec, &request, page_rules_of(&wire), &trial->shape);
     cr_assert(status == STATUS_OK || status == STATUS_REFUSED, "%s: %s", trial->name, status_message());
     spec_release(&spec);
 }
@@ -248,7 +248,8 @@ static void compare_worker(const struct trial *trial, const struct worker *worke
     cr_assert_eq(traffic.bytes_sent, member->bytes_sent, "%s: %s %zu", trial->name, side, rank);
     cr_assert_float_eq(traffic.wire.sum.error, member->wire.sum.error, 1e-9 * member->wire.sum.error, "%s",
                        trial->name);
-    cr_assert_float_eq(traffic.wire.sum.norm, member->wire.sum.norm, 1e-9 * member->wire.sum.norm, "%s", trial->name);
+    cr_assert_float_eq(traffic.wire.sum.norm, member->wire.sum.norm, 1e-9 * fabs(member->wire.sum.norm), "%s",
+                       trial->name);
 }
 
 /* The workers must repeat the bits, bytes and errors of run_joint(). `gpu` may be NULL. */

@@ -100,6 +100,39 @@ class Pages(unittest.TestCase):
             self.assertEqual(run.output.count(ONE_NODE), 1, run.output)
             self.assertNotIn("does not apply", run.output)
 
+    def test_a_method_on_one_node_names_the_format_that_it_sends(self):
+        output = launched(3, train(), "double-buffered", "--wire=quantized").output
+        self.assertIn("wire=f32", output)
+        self.assertNotIn("wire=quantized", output)
+
+    def test_three_bits_run_with_auto_where_a_ring_is_refused(self):
+        self.assertLess(
+            self.error_of(simulated(13, train(), "auto", "--wire=quantized:bits=3").results), 0.2
+        )
+
+    def test_adam_learns_small_columns_beside_large_ones(self):
+        def work(rank, size):
+            dist.init_process_group("gloo")
+            units = torch.tensor([1000.0, *[1.0] * 7]).repeat(8)
+            torch.manual_seed(0)
+            truth = torch.randn(64, 32) / units[:, None]
+            layer = nn.Linear(64, 32, bias=False)
+            nn.init.zeros_(layer.weight)
+            model = DDP(layer)
+            optimizer = torch.optim.Adam(model.parameters(), lr=0.04)
+            schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, 400)
+            torch.manual_seed(1 + rank)
+            for _ in range(400):
+                inputs = torch.randn(128, 64) * units
+                optimizer.zero_grad()
+                nn.functional.mse_loss(model(inputs), inputs @ truth).backward()
+                optimizer.step()
+                schedule.step()
+            return float(((layer.weight - truth.T) * units).square().mean())
+
+        for unexplained in simulated(2, work, "auto", "--wire=quantized").results:
+            self.assertLess(unexplained, 0.05)
+
     def test_a_short_bucket_is_exact_without_a_warning(self):
         run = launched(3, train(nodes="aab", width=1023), "ring", "--wire=mxfp4")
         self.assertLess(self.error_of(run.results), 1e-12)

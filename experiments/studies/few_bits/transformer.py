@@ -13,6 +13,7 @@ from statistics import fmean
 from typing import Callable, Iterator
 
 from harness import peers
+from harness.wires import insisting
 
 from chorale._places import EXPERIMENTS
 from chorale.lab import stats, tables
@@ -82,7 +83,7 @@ def _training(study: Experiment, method: str, rate: float, seed: int) -> Row:
     def train(folder: pathlib.Path) -> None:
         study.note(f"{method} with lr={rate} and seed={seed}")
         simulate = [study.python("torch"), "-m", "chorale.simulate", f"--csv={folder}/steps.csv"]
-        study.output(*simulate, *options, SCRIPT, *arguments, **peers.KEEP_FREED_MEMORY)
+        study.output(*simulate, *insisting(options), SCRIPT, *arguments, **peers.KEEP_FREED_MEMORY)
 
     _, folder = study.cached((SCRIPT.read_bytes(), options, arguments), train)
     steps = tables.from_csv((folder / "steps.csv").read_text(encoding="utf-8"))

@@ -55,7 +55,8 @@ class WireReport:
         self._has_overflowed = False
         self._has_lost_vector = False
         self._is_f16 = spec.parse(wire)[0] == "f16" and group.size > 1
-        if group.rank == 0 and _traffic.stays_within_node(group, wire):
+        self.sent_wire = "f32" if _traffic.stays_within_node(group, wire) else wire
+        if group.rank == 0 and self.sent_wire != wire:
             print_once(f"{wire} encodes only between nodes, so the workers of this one send f32")
         # Both count for each length of a vector.
         self._inspections: collections.Counter[int] = collections.Counter()

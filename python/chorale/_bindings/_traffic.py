@@ -95,7 +95,12 @@ def has_pages(group: chorale.Group, wire: str) -> bool:
 
 def stays_within_node(group: chorale.Group, wire: str) -> bool:
     """Return whether the group's format compresses nothing, because all workers share a node."""
-    return has_pages(group, wire) and resolve(group, "ring", _LONG, _library.F32).wire == "f32"
+    if not has_pages(group, wire):
+        return False
+    try:
+        return resolve(group, "auto", _LONG, _library.F32).wire == "f32"
+    except chorale.Error:  # Only a schedule that rounds can be refused for its error.
+        return False
 
 
 def has_error_feedback(group: chorale.Group) -> bool:

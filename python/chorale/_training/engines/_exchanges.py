@@ -260,15 +260,16 @@ class Exchanges:
 
     def _note_route(self, sender: _Sender) -> None:
         wire = self._loop.facts.wire  # A checkpoint of an earlier release can change it.
+        if self._report is None or self._report.wire != wire:
+            self._report = self._context.groups.wire_report(self._group, wire)
         if sender.backend is None:
-            route = Route(BY_LIBRARY, wire)
+            route = Route(BY_LIBRARY, self._report.sent_wire if self._report else wire)
         elif sender.program is None:
             route = Route(BY_TORCH, wire, BACKENDS_ALLREDUCE)
         else:
             route = Route(BY_TORCH, wire)
         if route not in self.routes:
             self.routes.append(route)
-            self._report = self._context.groups.wire_report(self._group, wire)
 
     def _best_sender(self, index: int, act: Act) -> _Sender:
         backend = self._open_backend()

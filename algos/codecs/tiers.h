@@ -1,0 +1,44 @@
+/* tiers.h - sorts the values of a page of `quantized` into tiers by magnitude, so that each tier can have its own step.
+ *
+ * The Rice coder has one step for a block of 32 values. If a block mixes very different scales, as the gradient of a
+ * table's raw columns does, the small values drown in the rounding noise of the large ones. They are right on average,
+ * but Adam divides by that noise, and they stop learning. Such a page is written tier by tier, largest values first:
+ *
+ *   each tier but the last   [ TIERS_MARK ] [ header (3 bytes) ] [ map ] [ a page with the tier's values ]
+ *   the last tier            [ a page with the remaining values ]
+ *
+ * The header has the bytes of the tier's page (11 bits) and the number of its values (10 bits). The map says which of the
+ * remaining values they are: it lists the gaps between the members, or between the others if those are fewer, in a Rice
+ * code. Bits are written lowest first. */
+#ifndef CHORALE_ALGOS_CODECS_TIERS_H
+#define CHORALE_ALGOS_CODECS_TIERS_H
+
+#include "algos/codecs/rice.h"
+
+enum { TIERS_MOST = 4, TIERS_MARK = 127 };
+
+struct tiers {
+    int count;
+    size_t members[TIERS_MOST];
+    size_t bytes[TIERS_MOST];         /* of each tier's page; with the headers and maps, they fill the whole page */
+    unsigned char tier_of[RICE_PAGE]; /* of each value; zeros are in the last tier */
+};
+
+/* Returns false if the page is better off without tiers, or if `length` bytes are too few for them. rice_encode() must
+ * have accepted the values, and set `report`. */
+bool tiers_choose(const float *values, size_t count, size_t length, struct rice_report report, struct tiers *tiers);
+/* Writes what precedes the page of a tier that is not the last, for a page of `count` values. Returns its
+ * bytes, which must have been zero. `bytes` may be NULL to count them only. */
+size_t tiers_write_map(const struct tiers *tiers, int tier, size_t count, unsigned char *bytes);
+
+struct tier_map {
+    size_t bytes, page_bytes; /* of the mark, the header and the map, and of the page that follows them */
+    size_t members;
+    bool is_member[RICE_PAGE]; /* for each of the remaining values */
+};
+
+/* Reads the map of a tier among `remaining` values, from bytes that begin with TIERS_MARK. Returns false unless it is
+ * valid, and `length` leaves at least one byte after the tier's page. */
+bool tiers_read_map(const unsigned char *bytes, size_t length, size_t remaining, struct tier_map *map);
+
+#endif
