@@ -227,7 +227,7 @@ static bool decode_tiers(enum rice_version version, const unsigned char *bytes, 
                          size_t count)
 {
     uint16_t places[RICE_PAGE]; /* of the values that remain */
-    float members[RICE_PAGE];
+    float members[RICE_PAGE] = {};
     struct tier_map map;
     for (size_t i = 0; i < count; i++)
         places[i] = (uint16_t)i;

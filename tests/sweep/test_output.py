@@ -64,7 +64,7 @@ class Output(SweepCase):
         self.assertEqual(ring["decided"], "")
         self.assertRegex(auto["decided"], "^(rhd|recursive-halving-doubling)")
         ratio = float(ring["wire_sum_error"]) / float(auto["wire_sum_error"])
-        self.assertAlmostEqual(ratio, (17 / 2) / (4 / 2 + 1), delta=0.1)  # Errors compound a little.
+        self.assertAlmostEqual(ratio, (17 / 2) / (4 / 2 + 1), delta=0.1)  # Errors compound.
         self.assertEqual(self.verdicts()[0]["overall"]["best"], ["auto"])
         self.assertRegex(" ".join(said.split()), r"error, % .* ring \* is about as fast, but with")
 
