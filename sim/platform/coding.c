@@ -14,10 +14,10 @@ constexpr double NS = 1e-9;
 /* Measured by chorale calibrate, with each format's default options, on an AMD EPYC (Zen 3) with AVX2. Each value is the
  * median of the rows in experiments/recorded/coding-costs.csv. */
 static const struct coding bundled[] = {
-    {"f16", {0.3 * NS, 0.08 * NS, 0.4 * NS}},      {"bf16", {0.3 * NS, 0.08 * NS, 0.4 * NS}},
-    {"int8", {0.7 * NS, 0.2 * NS, 1.4 * NS}},      {"top-k", {1.2 * NS, 0.03 * NS, 1.8 * NS}},
-    {"random-k", {0.3 * NS, 0.08 * NS, 0.6 * NS}}, {"sign", {0.4 * NS, 0.25 * NS, 1.2 * NS}},
-    {"mxfp4", {0.5 * NS, 0.18 * NS, 0.7 * NS}},    {"quantized", {0.36 * NS, 0.2 * NS, 0.6 * NS}},
+    {"f16", {0.245 * NS, 0.041 * NS, 0.334 * NS}},      {"bf16", {0.263 * NS, 0.042 * NS, 0.354 * NS}},
+    {"int8", {0.408 * NS, 0.175 * NS, 0.986 * NS}},     {"top-k", {0.932 * NS, 0.02 * NS, 1.27 * NS}},
+    {"random-k", {0.197 * NS, 0.075 * NS, 0.547 * NS}}, {"sign", {0.4 * NS, 0.19 * NS, 1 * NS}},
+    {"mxfp4", {0.228 * NS, 0.126 * NS, 0.36 * NS}},     {"quantized", {0.393 * NS, 0.195 * NS, 0.581 * NS}},
 };
 constexpr size_t BUNDLED = countof(bundled);
 
