@@ -206,50 +206,32 @@ static bool decode_whole(enum rice_version version, const unsigned char *bytes, 
 /* ---- pages with tiers ---- */
 
 /* A tier can have fewer bits than the page. Scaling it down would then shorten a sum more than predicted. */
-static void encode_tiers(enum rice_version version, const float *values, size_t count, const struct tiers *tiers,
-                         unsigned char *bytes)
+static void encode_tiers(enum rice_version version, const struct tiers *tiers, unsigned char *bytes)
 {
-    for (int tier = 0; tier < tiers->count; tier++) {
-        float members[RICE_PAGE + 1];
-        size_t found = 0;
-        for (size_t i = 0; i < count; i++) {
-            members[found] = values[i];
-            found += tiers->tier_of[i] == tier;
-        }
-        if (tier + 1 < tiers->count)
-            bytes += tiers_write_map(tiers, tier, count, bytes);
-        encode_whole(version, members, members, found, RICE_STAYS_UNBIASED, bytes, tiers->bytes[tier]);
-        bytes += tiers->bytes[tier];
+    for (const struct tier *tier = tiers->of; tier < tiers->of + tiers->count; tier++) {
+        memcpy(bytes, tier->map, tier->map_bytes);
+        bytes += tier->map_bytes;
+        encode_whole(version, tier->values, tier->values, tier->members, RICE_STAYS_UNBIASED, bytes, tier->bytes);
+        bytes += tier->bytes;
     }
 }
 
-static bool decode_tiers(enum rice_version version, const unsigned char *bytes, size_t length, float *values,
+/* Decodes the first of at most `tiers` tiers, and then the rest. */
+static bool decode_tiers(enum rice_version version, const unsigned char *bytes, size_t length, int tiers, float *values,
                          size_t count)
 {
-    uint16_t places[RICE_PAGE]; /* of the values that remain */
-    float members[RICE_PAGE] = {};
+    if (bytes[0] != TIERS_MARK)
+        return decode_whole(version, bytes, length, nullptr, values, count);
+    float picked[RICE_PAGE];
     struct tier_map map;
-    for (size_t i = 0; i < count; i++)
-        places[i] = (uint16_t)i;
-    while (bytes[0] == TIERS_MARK) {
-        if (!tiers_read_map(bytes, length, count, &map) ||
-            !decode_whole(version, bytes + map.bytes, map.page_bytes, nullptr, members, map.members))
-            return false;
-        size_t taken = 0;
-        for (size_t i = 0; i < count; i++) {
-            if (map.is_member[i])
-                values[places[i]] = members[taken++];
-            else
-                places[i - taken] = places[i];
-        }
-        count -= taken;
-        bytes += map.bytes + map.page_bytes;
-        length -= map.bytes + map.page_bytes;
-    }
-    if (!decode_whole(version, bytes, length, nullptr, members, count))
+    if (tiers == 1 || !tiers_read_map(bytes, length, count, &map) ||
+        !decode_whole(version, bytes + map.bytes, map.page_bytes, nullptr, picked, map.members))
         return false;
-    for (size_t i = 0; i < count; i++)
-        values[places[i]] = members[i];
+    tiers_spread(picked, &map.own, values);
+    const size_t used = map.bytes + map.page_bytes;
+    if (!decode_tiers(version, bytes + used, length - used, tiers - 1, picked, count - map.members))
+        return false;
+    tiers_spread(picked, &map.rest, values);
     return true;
 }
 
@@ -260,10 +242,8 @@ static void encode_page(enum rice_version version, const float *values, const fl
 {
     const struct rice_report report = encode_whole(version, values, ahead, count, RICE_LIMITS_GROWTH, bytes, length);
     struct tiers tiers;
-    if (!tiers_choose(values, count, length, report, &tiers))
-        return;
-    memset(bytes, 0, length);
-    encode_tiers(version, values, count, &tiers, bytes);
+    if (tiers_choose(values, count, length, report, &tiers))
+        encode_tiers(version, &tiers, bytes);
 }
 
 static bool decode_page(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,
@@ -272,7 +252,7 @@ static bool decode_page(enum rice_version version, const unsigned char *bytes, s
     if (bytes[0] != TIERS_MARK)
         return decode_whole(version, bytes, length, addends, sums, count);
     float values[RICE_PAGE];
-    if (!decode_tiers(version, bytes, length, values, count))
+    if (!decode_tiers(version, bytes, length, TIERS_MOST, values, count))
         return false;
     for (size_t i = 0; i < count; i++)
         sums[i] = addends != nullptr ? addends[i] + values[i] : values[i];
@@ -358,5 +338,4 @@ const struct codec codec_quantized = {
     .decode = quantized_decode,
     .decode_add = quantized_decode_add,
     .error = quantized_error,
-    /* An AMD Zen 5 core reaches these speeds. docs/results/speed.md has those of an older core. */
 };

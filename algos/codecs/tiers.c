@@ -2,6 +2,7 @@
 #include "algos/codecs/tiers.h"
 
 #include <math.h>
+#include <stdcountof.h>
 #include <string.h>
 
 #include "base/float_bits.h"
@@ -26,6 +27,36 @@ enum { HEADER = 4, PAGE_BYTES_BITS = 11, MEMBERS_BITS = 10 };
 constexpr int RICE_HEADER = 7; /* bytes of a tier's page that its values cannot pay for */
 enum { OCTAVES = RICE_MOST_EXPONENT - RICE_ZERO_EXPONENT + 1 };
 
+/* ---- sets of places ---- */
+
+/* Loops visit the bits of a set. A test of each value would be a branch that the processor cannot predict. */
+#define EACH_PLACE(place, set)                                                                                         \
+    for (size_t word_ = 0; word_ < countof((set)->words); word_++)                                                     \
+        for (uint64_t bits_ = (set)->words[word_], place;                                                              \
+             bits_ != 0 && (place = 64 * word_ + (unsigned)__builtin_ctzll(bits_), true); bits_ &= bits_ - 1)
+
+static struct places complement(struct places set, size_t count)
+{
+    for (size_t word = 0; 64 * word < count; word++)
+        set.words[word] ^= count - 64 * word < 64 ? (UINT64_C(1) << count % 64) - 1 : UINT64_MAX;
+    return set;
+}
+
+/* Returns the number of values. `picked` may be `values`. */
+static size_t pick(const float *values, const struct places *set, float *picked)
+{
+    size_t count = 0;
+    EACH_PLACE (place, set)
+        picked[count++] = values[place];
+    return count;
+}
+
+void tiers_spread(const float *picked, const struct places *set, float *values)
+{
+    EACH_PLACE (place, set)
+        values[place] = *picked++;
+}
+
 /* ---- maps ---- */
 
 /* How a map lists a tier's members. */
@@ -45,76 +76,86 @@ static struct listing listing_of(size_t members, size_t remaining)
     return listing;
 }
 
-/* The bytes are zero, or NULL to count only. */
-struct bit_writer {
-    unsigned char *bytes;
-    size_t at;
-};
-
-static void put(struct bit_writer *writer, size_t number, unsigned bits)
+/* Leaves the header for later. Returns the bytes of the header and the list. */
+static size_t list_places(const struct places *set, unsigned k, uint64_t map[TIERS_MAP_WORDS])
 {
-    for (unsigned i = 0; i < bits && writer->bytes != nullptr; i++)
-        writer->bytes[(writer->at + i) / 8] |= (unsigned char)((number >> i & 1) << (writer->at + i) % 8);
-    writer->at += bits;
+    size_t at = 8 * HEADER, next = 0;
+    memset(map, 0, TIERS_MAP_WORDS * sizeof *map);
+    EACH_PLACE (place, set) {
+        const uint64_t gap = place - next, bits = (2 * gap + 1) % (2U << k);
+        at += gap >> k;
+        map[at / 64] |= bits << at % 64;
+        if (at % 64 + k >= 64)
+            map[at / 64 + 1] = bits >> (64 - at % 64);
+        at += k + 1;
+        next = place + 1;
+    }
+    return (at + 7) / 8;
 }
 
-size_t tiers_write_map(const struct tiers *tiers, int tier, size_t count, unsigned char *bytes)
+static void put_header(struct tier *tier)
 {
-    size_t remaining = 0, gap = 0;
-    for (int t = tier; t < tiers->count; t++)
-        remaining += tiers->members[t];
-    const struct listing listing = listing_of(tiers->members[tier], remaining);
-    struct bit_writer writer = {.bytes = bytes};
-    put(&writer, TIERS_MARK, 8);
-    put(&writer, tiers->bytes[tier], PAGE_BYTES_BITS);
-    put(&writer, tiers->members[tier], MEMBERS_BITS);
-    writer.at = 8 * HEADER;
-    for (size_t i = 0; i < count; i++) {
-        if (tiers->tier_of[i] < tier)
-            continue;
-        if ((tiers->tier_of[i] == tier) != listing.lists_members) {
-            gap++;
-            continue;
-        }
-        writer.at += gap >> listing.k;
-        put(&writer, 2 * gap + 1, listing.k + 1);
-        gap = 0;
-    }
-    return (writer.at + 7) / 8;
+    tier->map[0] |= TIERS_MARK | tier->bytes << 8 | tier->members << (8 + PAGE_BYTES_BITS);
 }
 
 struct bit_reader {
     const unsigned char *bytes;
-    size_t at, end;
+    size_t at, length; /* in bits and in bytes */
 };
 
-/* The bits after the end are ones. */
+constexpr int WINDOW = 56;
+
+/* Returns at least the next WINDOW bits. Those after the end are ones. */
+static inline uint64_t peek(const struct bit_reader *reader)
+{
+    const size_t byte = reader->at / 8;
+    uint64_t word = UINT64_MAX;
+    if (byte + sizeof word <= reader->length)
+        memcpy(&word, reader->bytes + byte, sizeof word);
+    else if (byte < reader->length)
+        memcpy(&word, reader->bytes + byte, reader->length - byte);
+    return word >> reader->at % 8;
+}
+
 static size_t take(struct bit_reader *reader, unsigned bits)
 {
-    size_t number = 0;
-    for (unsigned i = 0; i < bits; i++, reader->at++)
-        number |= (size_t)(reader->at >= reader->end || (reader->bytes[reader->at / 8] >> reader->at % 8 & 1)) << i;
+    const size_t number = peek(reader) % (1U << bits);
+    reader->at += bits;
     return number;
+}
+
+static size_t take_gap(struct bit_reader *reader, unsigned k)
+{
+    constexpr int MOST_ZEROS = WINDOW - MEMBERS_BITS - 1; /* The window then holds the low bits too. */
+    const size_t start = reader->at;
+    uint64_t word;
+    while ((word = peek(reader)) % (UINT64_C(1) << MOST_ZEROS) == 0)
+        reader->at += MOST_ZEROS;
+    const unsigned zeros = (unsigned)__builtin_ctzll(word);
+    const size_t high = reader->at + zeros - start;
+    reader->at += zeros + 1 + k;
+    return high << k | (word >> (zeros + 1)) % (1U << k);
 }
 
 bool tiers_read_map(const unsigned char *bytes, size_t length, size_t remaining, struct tier_map *map)
 {
-    struct bit_reader reader = {.bytes = bytes, .at = 8, .end = 8 * length};
+    struct bit_reader reader = {.bytes = bytes, .at = 8, .length = length};
     map->page_bytes = take(&reader, PAGE_BYTES_BITS);
     map->members = take(&reader, MEMBERS_BITS);
     if (map->members == 0 || map->members >= remaining || map->page_bytes == 0)
         return false;
     const struct listing listing = listing_of(map->members, remaining);
-    memset(map->is_member, !listing.lists_members, remaining);
+    struct places set = {};
     reader.at = 8 * HEADER;
     for (size_t listed = 0, next = 0; listed < listing.count; listed++) {
-        while (take(&reader, 1) == 0)
-            next += (size_t)1 << listing.k;
-        next += take(&reader, listing.k);
+        next += take_gap(&reader, listing.k);
         if (next >= remaining)
             return false;
-        map->is_member[next++] = listing.lists_members;
+        set.words[next / 64] |= UINT64_C(1) << next % 64;
+        next++;
     }
+    map->own = listing.lists_members ? set : complement(set, remaining);
+    map->rest = complement(map->own, remaining);
     map->bytes = (reader.at + 7) / 8;
     return map->bytes + map->page_bytes < length;
 }
@@ -135,14 +176,19 @@ static int octave_of(float value)
 
 static void count_octaves(const float *values, size_t count, struct histogram *histogram)
 {
-    int counts[OCTAVES] = {};
+    constexpr int WAYS = 4; /* Neighbours have their own counters, so that they do not wait for each other. */
+    uint16_t counts[OCTAVES][WAYS] = {};
+    unsigned char octaves[RICE_PAGE];
     for (size_t i = 0; i < count; i++)
-        counts[octave_of(values[i])]++;
+        octaves[i] = (unsigned char)octave_of(values[i]);
+    for (size_t i = 0; i < count; i++)
+        counts[octaves[i]][i % WAYS]++;
     *histogram = (struct histogram){};
     double middle = ldexp(1.45, RICE_ZERO_EXPONENT);
     for (int octave = 1; octave < OCTAVES; octave++) {
-        histogram->values[octave + 1] = histogram->values[octave] + counts[octave];
-        histogram->magnitudes[octave + 1] = histogram->magnitudes[octave] + counts[octave] * middle;
+        const int members = counts[octave][0] + counts[octave][1] + counts[octave][2] + counts[octave][3];
+        histogram->values[octave + 1] = histogram->values[octave] + members;
+        histogram->magnitudes[octave + 1] = histogram->magnitudes[octave] + members * middle;
         middle *= 2;
     }
 }
@@ -215,26 +261,58 @@ struct demand {
     bool may_grow;             /* The page may have the error that normal values have with one bit less. */
 };
 
+static struct places places_from(int octave, const float *values, size_t count)
+{
+    uint64_t flags[RICE_PAGE / 8] = {}; /* a byte for each value */
+    unsigned char bits[RICE_PAGE / 8];
+    struct places set;
+    for (size_t i = 0; i < count; i++)
+        ((unsigned char *)flags)[i] = octave_of(values[i]) >= octave;
+    for (size_t i = 0; i < countof(bits); i++)
+        bits[i] = (unsigned char)(flags[i] * 0x0102040810204080U >> 56); /* gathers the lowest bit of each byte */
+    memcpy(set.words, bits, sizeof bits);
+    return set;
+}
+
+/* Gives `tier` the values from `octave` on, and `rest` the others. `values` may be those of `rest`. */
+static void split_off(const float *values, size_t count, int octave, struct tier *tier, struct tier *rest)
+{
+    const struct places own = places_from(octave, values, count), others = complement(own, count);
+    tier->members = pick(values, &own, tier->values);
+    rest->members = pick(values, &others, rest->values);
+    const struct listing listing = listing_of(tier->members, count);
+    tier->map_bytes = list_places(listing.lists_members ? &own : &others, listing.k, tier->map);
+}
+
+/* Fills the tier's last block with zeros. The order of the additions is fixed. */
+static void measure(struct tier *tier, double *paying, double *energy)
+{
+    float squares[RICE_BLOCK] = {};
+    memset(tier->values + tier->members, 0, -tier->members % RICE_BLOCK * sizeof(float));
+    for (const float *block = tier->values; block < tier->values + tier->members; block += RICE_BLOCK) {
+        uint32_t any = 0;
+        for (int i = 0; i < RICE_BLOCK; i++) {
+            const uint32_t kept = f32_bits(block[i]) & -(uint32_t)(octave_of(block[i]) > 0);
+            squares[i] += f32_from_bits(kept) * f32_from_bits(kept);
+            any |= kept;
+        }
+        *paying += any != 0 ? RICE_BLOCK : 0;
+    }
+    for (int i = 0; i < RICE_BLOCK; i++)
+        *energy += squares[i];
+}
+
 static void assign(const float *values, size_t count, const struct borders *borders, struct tiers *tiers,
                    struct demand *demand)
 {
-    size_t paid_until[TIERS_MOST] = {};
-    *tiers = (struct tiers){.count = borders->count};
-    for (size_t i = 0; i < count; i++) {
-        const int octave = octave_of(values[i]);
-        int tier = 0;
-        for (int t = 0; t + 1 < borders->count; t++)
-            tier += octave < borders->first[t];
-        tiers->tier_of[i] = (unsigned char)tier;
-        const size_t place = tiers->members[tier]++;
-        if (octave == 0)
-            continue;
-        demand->energy[tier] += (double)values[i] * values[i];
-        if (place >= paid_until[tier]) {
-            demand->paying[tier] += RICE_BLOCK;
-            paid_until[tier] = (place | (RICE_BLOCK - 1)) + 1;
-        }
-    }
+    struct tier *last = &tiers->of[borders->count - 1];
+    tiers->count = borders->count;
+    last->map_bytes = 0;
+    split_off(values, count, borders->first[0], tiers->of, last);
+    for (int t = 1; t + 1 < tiers->count; t++)
+        split_off(last->values, last->members, borders->first[t], &tiers->of[t], last);
+    for (int t = 0; t < tiers->count; t++)
+        measure(&tiers->of[t], &demand->paying[t], &demand->energy[t]);
 }
 
 /* The first tier has almost all of the page's energy. It gets the bits that keep the page's error as it is, and more if
@@ -244,7 +322,7 @@ static bool share_bytes(struct tiers *tiers, size_t count, size_t length, const 
     double others = 0, their_energy = 0;
     size_t maps = 0;
     for (int t = 1; t < tiers->count; t++) {
-        maps += tiers_write_map(tiers, t - 1, count, nullptr);
+        maps += tiers->of[t - 1].map_bytes;
         others += demand->paying[t];
         their_energy += demand->energy[t];
     }
@@ -260,11 +338,13 @@ static bool share_bytes(struct tiers *tiers, size_t count, size_t length, const 
     const double needed = least + rough_log2(fmax(2 * their_energy / demand->energy[0], 0x1p-32)) / 2;
     if (first_bits < least || other_bits < fmax(needed, SCANT_BITS))
         return false;
-    tiers->bytes[0] = length - maps;
+    tiers->of[0].bytes = length - maps;
     for (int t = 1; t < tiers->count; t++) {
-        tiers->bytes[t] = RICE_HEADER + (size_t)(other_bits * demand->paying[t] / 8);
-        tiers->bytes[0] -= tiers->bytes[t];
+        tiers->of[t].bytes = RICE_HEADER + (size_t)(other_bits * demand->paying[t] / 8);
+        tiers->of[0].bytes -= tiers->of[t].bytes;
     }
+    for (int t = 0; t + 1 < tiers->count; t++)
+        put_header(&tiers->of[t]);
     return true;
 }
 

@@ -13,32 +13,44 @@
 #ifndef CHORALE_ALGOS_CODECS_TIERS_H
 #define CHORALE_ALGOS_CODECS_TIERS_H
 
+#include <stdint.h>
+
 #include "algos/codecs/rice.h"
 
 enum { TIERS_MOST = 4, TIERS_MARK = 127 };
+constexpr int TIERS_MAP_WORDS = 2 * RICE_PAGE / 64; /* A map has at most 1.5 bits for each value. */
 
+struct tier {
+    size_t members;
+    size_t map_bytes, bytes;       /* of `map`, which the last tier lacks, and of the tier's page */
+    uint64_t map[TIERS_MAP_WORDS]; /* with the mark and the header */
+    float values[RICE_PAGE];       /* Zeros are in the last tier. */
+};
+
+/* Their maps and pages fill the whole page. */
 struct tiers {
     int count;
-    size_t members[TIERS_MOST];
-    size_t bytes[TIERS_MOST];         /* of each tier's page; with the headers and maps, they fill the whole page */
-    unsigned char tier_of[RICE_PAGE]; /* of each value; zeros are in the last tier */
+    struct tier of[TIERS_MOST];
 };
 
 /* Returns false if the page is better off without tiers, or if `length` bytes are too few for them. rice_encode() must
  * have accepted the values, and set `report`. */
 bool tiers_choose(const float *values, size_t count, size_t length, struct rice_report report, struct tiers *tiers);
-/* Writes what precedes the page of a tier that is not the last, for a page of `count` values. Returns its
- * bytes, which must have been zero. `bytes` may be NULL to count them only. */
-size_t tiers_write_map(const struct tiers *tiers, int tier, size_t count, unsigned char *bytes);
+
+struct places {
+    uint64_t words[RICE_PAGE / 64]; /* a bit for each value */
+};
 
 struct tier_map {
     size_t bytes, page_bytes; /* of the mark, the header and the map, and of the page that follows them */
     size_t members;
-    bool is_member[RICE_PAGE]; /* for each of the remaining values */
+    struct places own, rest; /* among the remaining values */
 };
 
 /* Reads the map of a tier among `remaining` values, from bytes that begin with TIERS_MARK. Returns false unless it is
  * valid, and `length` leaves at least one byte after the tier's page. */
 bool tiers_read_map(const unsigned char *bytes, size_t length, size_t remaining, struct tier_map *map);
+/* Copies consecutive values to the places of the set. */
+void tiers_spread(const float *picked, const struct places *set, float *values);
 
 #endif

@@ -27,7 +27,7 @@ LINK_S = 1.0  # A step's bytes take this long on a link that is the limit.
 UNLIMITED = emulated.Namespaces(100e9, per_host=1)
 BATCH = 2
 TRAIN = (
-    *("train", "--model=resnet18", "--image-size=32", f"--batch={BATCH}", "--threads=1"),
+    *("train", "--model=resnet18", "--image-size=64", f"--batch={BATCH}", "--threads=1"),
     *("--timing-skip=2", "--eval=never", "--checkpoint=never", "--json"),
 )
 STEPS = {"link": 5, "CPU": 12}
