@@ -49,7 +49,8 @@ static enum status pass_segment(const struct trial *trial, enum pass pass, size_
     if (has_pages)
         (void)wire_pages_send(&trial->pages, &action, at, values, message);
     else
-        (void)wire_state_encode(state, values, at, count, message);
+        (void)wire_state_encode(state, wire_format_by_element(format) ? values : trial->results + at, at, count,
+                                message);
     return STATUS_OK;
 }
 
@@ -80,9 +81,10 @@ static enum status time_format(struct trial trial, const struct collective_reque
     if (wire_format_has_pages(request->wire))
         TRY_TO(done, wire_state_open_pages(trial.state, request, 0, &trial.pages));
     trial.count -= trial.count % trial.state->segment;
+    /* A format with segments sends the values that it has rounded, which top-k need not search again. */
+    TRY_TO(done, time_pass(&trial, PASS_ROUND, &costs->round_s_per_byte));
     TRY_TO(done, time_pass(&trial, PASS_SEND, &costs->send_s_per_byte));
     TRY_TO(done, time_pass(&trial, PASS_RECEIVE, &costs->receive_s_per_byte));
-    TRY_TO(done, time_pass(&trial, PASS_ROUND, &costs->round_s_per_byte));
 done:
     wire_state_destroy(trial.state);
     return status;

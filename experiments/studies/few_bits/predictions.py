@@ -11,7 +11,7 @@ import tempfile
 from statistics import median
 from typing import Iterator
 
-from chorale._common import emulated
+from chorale._common import emulated, outputs
 from chorale.lab.experiment import Experiment, alternate
 from chorale.lab.tables import Row, Rows, column, groups, markdown, where
 
@@ -30,7 +30,12 @@ TRAIN = (
     *("train", "--model=resnet18", "--image-size=64", f"--batch={BATCH}", "--threads=1"),
     *("--timing-skip=2", "--eval=never", "--checkpoint=never", "--json"),
 )
-STEPS = {"link": 5, "CPU": 12}
+PROFILE = """model {model} parameters={parameters}
+device one core
+kind cpu
+step fixed={step_ms}ms per_image=0ms backward=0.5
+"""
+STEPS = {"link": 4, "CPU": 12}
 EXCHANGE = ("--allreduce=all-pairs", "--overlap=none")
 
 
@@ -46,12 +51,12 @@ def _on_hosts(study: Experiment, hosts: emulated.Namespaces, words: list[str]) -
 
 
 def _profile(study: Experiment, round: int) -> str:
-    """Two workers that exchange nothing measure the times, so that both cores are busy."""
+    """The profile has the whole step of two workers that exchange nothing, with its update."""
 
     def measure_profile(folder: pathlib.Path) -> str:
-        outputs = [f"--out={folder}/run", f"--profile-out={folder}/profile.txt"]
-        words = [*TRAIN, "--allreduce=none", f"-n{HOSTS}", "--steps=30", *outputs]
-        study.output(study.program, *words)
+        words = [*TRAIN, "--allreduce=none", f"-n{HOSTS}", "--steps=30", f"--out={folder}/run"]
+        summary = json.loads(study.output(study.program, *words))
+        outputs.write(folder / "profile.txt", PROFILE.format(**summary))
         return f"{folder}/profile.txt"
 
     return str(study.cached((TRAIN, round), measure_profile)[0])
