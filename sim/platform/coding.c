@@ -12,12 +12,12 @@ constexpr double SLOWEST = 1.0; /* seconds per byte */
 constexpr double NS = 1e-9;
 
 /* Measured by chorale calibrate, with each format's default options, on an AMD EPYC (Zen 3) with AVX2. Each value is the
- * median of the rows in experiments/recorded/coding-costs.csv. */
+ * least of the rows in experiments/recorded/coding-costs.csv. */
 static const struct coding bundled[] = {
-    {"f16", {0.245 * NS, 0.041 * NS, 0.334 * NS}},      {"bf16", {0.263 * NS, 0.042 * NS, 0.354 * NS}},
-    {"int8", {0.408 * NS, 0.175 * NS, 0.986 * NS}},     {"top-k", {0.932 * NS, 0.02 * NS, 1.27 * NS}},
-    {"random-k", {0.197 * NS, 0.075 * NS, 0.547 * NS}}, {"sign", {0.4 * NS, 0.19 * NS, 1 * NS}},
-    {"mxfp4", {0.228 * NS, 0.126 * NS, 0.36 * NS}},     {"quantized", {0.393 * NS, 0.195 * NS, 0.581 * NS}},
+    {"f16", {0.369 * NS, 0.062 * NS, 0.488 * NS}},      {"bf16", {0.343 * NS, 0.057 * NS, 0.502 * NS}},
+    {"int8", {0.484 * NS, 0.207 * NS, 1.17 * NS}},      {"top-k", {0.454 * NS, 0.022 * NS, 1.506 * NS}},
+    {"random-k", {0.431 * NS, 0.081 * NS, 0.661 * NS}}, {"sign", {0.471 * NS, 0.224 * NS, 1.198 * NS}},
+    {"mxfp4", {0.267 * NS, 0.151 * NS, 0.43 * NS}},     {"quantized", {0.46 * NS, 0.229 * NS, 0.683 * NS}},
 };
 constexpr size_t BUNDLED = countof(bundled);
 

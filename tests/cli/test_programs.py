@@ -5,7 +5,6 @@ import json
 import random
 import re
 import shlex
-import statistics
 import tempfile
 import unittest
 from pathlib import Path
@@ -45,13 +44,13 @@ class Costs(Case):
         words = f"sim allreduce all-pairs -n 3 --bytes=4M --platform=free.txt --wire={wire}"
         return self.json(words)["time_us"]
 
-    def test_the_bundled_costs_are_the_medians_of_their_recording(self):
+    def test_the_bundled_costs_are_the_least_of_their_recording(self):
         text = (ROOT / "experiments/recorded/coding-costs.csv").read_text(encoding="utf-8")
         rows = list(csv.DictReader(line for line in text.splitlines() if line[0] != "#"))
         self.assertEqual({row["wire"] for row in rows}, set(LOSSY))
         for wire in LOSSY:
             send, receive, rounding = (
-                statistics.median(float(row[key]) for row in rows if row["wire"] == wire)
+                min(float(row[key]) for row in rows if row["wire"] == wire)
                 for key in ("send", "receive", "rounding")
             )
             line = f"encode {wire} send={send}ns/B receive={receive}ns/B round={rounding}ns/B\n"

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import pathlib
 import tempfile
-from statistics import median
 from typing import Iterator
 
 from chorale._common import emulated, outputs
@@ -19,10 +18,9 @@ from .sockets import WITH_CUBIC
 
 SECTION = "format-predictions"
 KIND = "Emulated"
-ROUNDS = 3
 HOSTS = 2
 WIRES = ("f32", "f16", "bf16", "int8", "top-k", "random-k", "sign", "mxfp4", "quantized")
-LIMITS = ("link", "CPU")
+ROUNDS = {"link": 2, "CPU": 6}  # by the limit
 LINK_S = 1.0  # A step's bytes take this long on a link that is the limit.
 UNLIMITED = emulated.Namespaces(100e9, per_host=1)
 BATCH = 2
@@ -40,8 +38,8 @@ EXCHANGE = ("--allreduce=all-pairs", "--overlap=none")
 
 
 def cases() -> Iterator[Row]:
-    for number, limit in alternate(ROUNDS, LIMITS):
-        for wire in WIRES:
+    for limit, rounds in ROUNDS.items():
+        for number, wire in alternate(rounds, WIRES):
             yield {"round": number, "limit": limit, "wire": wire}
 
 
@@ -95,21 +93,22 @@ def measure(study: Experiment, round: int, limit: str, wire: str) -> Row:
 
 
 def error_percent(rows: Rows) -> float:
-    """Return the median error of some repetitions."""
-    return float(median(100 * (row["predicted_ms"] / row["step_ms"] - 1) for row in rows))
+    """Compare the fastest repetitions, because other users of a host only add time."""
+    return float(100 * (min(column(rows, "predicted_ms")) / min(column(rows, "step_ms")) - 1))
 
 
 def table(rows: Rows) -> str:
     lines = []
     for wire, own in groups(rows, "wire").items():
         cells = []
-        for limit in LIMITS:
+        for limit in ROUNDS:
             runs = where(own, limit=limit)
-            cells += [f"{median(column(runs, 'step_ms')):.0f}", f"{error_percent(runs):+.0f} %"]
+            cells += [f"{min(column(runs, 'step_ms')):.0f}", f"{error_percent(runs):+.0f} %"]
         lines.append([f"`{wire}`", *cells])
     legend = (
-        f"Each cell is the median of {max(column(rows, 'round'))} repetitions. The computation "
-        f"takes {median(column(rows, 'compute_ms')):.0f} ms of a step."
+        f"Each cell compares the fastest of {ROUNDS['link']} steps and predictions on the slow "
+        f"link, or of {ROUNDS['CPU']} on the fast one. The computation takes "
+        f"{min(column(rows, 'compute_ms')):.0f} ms of a step."
     )
     head = ["format", "slow link: step, ms", "error", "fast link: step, ms", "error"]
     return f"{legend}\n\n{markdown(head, lines)}"
