@@ -1,6 +1,6 @@
 /* traffic.h - the exact payload bytes that workers send, computed without any data.
  *
- * The count follows the executor. A model is cut into buckets, a bucket into slices (comm/collective/slices.h), a slice into the
+ * The count follows the executor. A model is cut into buckets, a bucket into slices (comm/engine/slices.h), a slice into the
  * schedule's messages, and a message into segments. Each segment is encoded separately. The trainer checks every
  * exchange against this count.
  */

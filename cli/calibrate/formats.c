@@ -7,7 +7,7 @@
 #include "base/clock.h"
 #include "base/rng.h"
 #include "cli/calibrate/calibrate.h"
-#include "comm/collective/wire_state.h"
+#include "comm/engine/wire_state.h"
 #include "sim/fit/schedules.h"
 
 enum { REPEATS = 3, SCALE_RUN = 64 };
@@ -74,7 +74,7 @@ static enum status time_pass(const struct trial *trial, enum pass pass, double *
     return STATUS_OK;
 }
 
-static enum status time_format(struct trial trial, const struct collective_request *request, struct coding_costs *costs)
+static enum status time_format(struct trial trial, const struct wire_request *request, struct coding_costs *costs)
 {
     enum status status;
     TRY_TO(done, wire_state_create(request, 0, DEFAULT_SEGMENT, &trial.state));
@@ -104,7 +104,7 @@ static enum status add_format(struct trial trial, const struct codec *codec, str
     TRY_TO(done, spec_parse("all-pairs", &spec));
     TRY_TO(done, spec_shape_paged(&spec, &(struct shape_request){.layout = &layout, .count = trial.count},
                                   page_rules_of(&format), &shape));
-    const struct collective_request request = {
+    const struct wire_request request = {
         .shape = shape, .count = trial.count, .dtype = DTYPE_F32, .op = REDUCE_SUM, .wire = &format};
     TRY_TO(done, time_format(trial, &request, &costs));
     status = codings_add(codings, codec->name, costs);

@@ -107,11 +107,11 @@ static void add_traffic(const struct collective *c)
 {
     struct totals *totals = &c->calls->totals;
     add_to(&totals->bytes_sent, c->traffic.bytes_sent);
-    if (c->wire == nullptr)
+    if (c->work.wire == nullptr)
         return;
-    add_to(&totals->infinite, c->wire->statistics.infinite);
-    add_to(&totals->nan, c->wire->statistics.nan);
-    add_to(&totals->flushed, c->wire->statistics.flushed);
+    add_to(&totals->infinite, c->work.wire->statistics.infinite);
+    add_to(&totals->nan, c->work.wire->statistics.nan);
+    add_to(&totals->flushed, c->work.wire->statistics.flushed);
 }
 
 void collective_unlink(struct collective *c)
@@ -120,7 +120,7 @@ void collective_unlink(struct collective *c)
     TAILQ_REMOVE(&c->team->running, c, entry);
     if (!TAILQ_EMPTY(&c->team->running))
         TAILQ_FIRST(&c->team->running)->owner.oldest = true;
-    c->running = nullptr;
+    c->work.running = nullptr;
     c->calls->active--;
 }
 
@@ -138,7 +138,7 @@ void calls_describe(struct calls *calls, size_t ops, struct text *text)
     bool any = false;
     for (const struct team *team = calls->teams; team != nullptr; team = team->next) {
         for (const struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry)) {
-            text_addf(text, "%s%s of %zu bytes: ", any ? "; " : "", c->name, c->count * c->size);
+            text_addf(text, "%s%s of %zu bytes: ", any ? "; " : "", c->name, c->work.count * c->work.size);
             const size_t before = text->length;
             if (c->exchanges && !collective_has_exchanged(c))
                 text_addf(text, "round 0 lane 0: reducing from %s (0 of 1 segments done, 1 begun, next is number 0)",
@@ -148,8 +148,8 @@ void calls_describe(struct calls *calls, size_t ops, struct text *text)
             else if (c->relay.state != RELAY_OFF)
                 describe_relay(c, text);
             else
-                slices_describe(c->running, ops, text);
-            if (slices_finished(c->running) && !TAILQ_EMPTY(&c->offers))
+                slices_describe(c->work.running, ops, text);
+            if (slices_finished(c->work.running) && !TAILQ_EMPTY(&c->offers))
                 text_addf(text, "rank %s has not yet read an offered segment",
                           peer_name(&calls->mail, TAILQ_FIRST(&c->offers)->peer).text);
             if (c->owner.outgoing > 0)
@@ -167,12 +167,13 @@ void calls_describe(struct calls *calls, size_t ops, struct text *text)
 
 static void describe_call(const struct collective *c, char *text, size_t size)
 {
-    const char *format = wire_state_name(c->wire);
+    const char *format = wire_state_name(c->work.wire);
     char data[64];
     if (shape_only_copies(c->shape))
-        snprintf(data, sizeof data, "of %zu bytes", c->count);
+        snprintf(data, sizeof data, "of %zu bytes", c->work.count);
     else
-        snprintf(data, sizeof data, "%s %s of %zu elements", reduce_op_name(c->op), dtype_name(c->dtype), c->count);
+        snprintf(data, sizeof data, "%s %s of %zu elements", reduce_op_name(c->work.op), dtype_name(c->work.dtype),
+                 c->work.count);
     snprintf(text, size, "rank %s called %s %s%s in segments of %zu bytes%s%s (call %u of its process group)",
              peer_name(c->mail, c->team->ranks[c->team->rank]).text, c->name, data,
              c->on_device ? " in device memory" : "", c->mail->segment, format[0] != '\0' ? " on the wire as " : "",

@@ -7,9 +7,7 @@
 
 #include "comm/collective/comm.h"
 #include "comm/collective/mail.h"
-#include "comm/collective/slices.h"
-#include "comm/collective/wire_state.h"
-#include "comm/kernels/copy.h"
+#include "comm/engine/host.h"
 
 constexpr int EARLY_LISTS =
     64; /* hash buckets per team for early messages, keyed by the collective's sequence number */
@@ -42,11 +40,15 @@ struct totals {
 struct calls {
     struct job *job; /* may be NULL */
     struct mail mail;
-    struct device_link *link; /* NULL without a device */
-    unsigned window;          /* of shared memory; a long network path can have a larger one */
-    struct copy_costs copy_costs;
+    struct host_engine host;
+    struct device_link *link;               /* the other engine; NULL without a device */
+    bool *cannot_map_us, *cannot_be_mapped; /* by rank: it cannot read our device memory, or we cannot read its */
+    void (*note)(void *context, const char *line); /* may be NULL */
+    void *context;
+    unsigned window; /* of shared memory; a long network path can have a larger one */
     struct team *teams;
     int active;                 /* number of running collectives */
+    int gated;                  /* those whose input is still being computed */
     struct early *early;        /* messages that set up a team, or belong to a team not yet created here */
     struct task_list transient; /* pending reductions that must copy their data before its buffer is reused */
     uint64_t mismatch_until;    /* deadline for the peer's reply to mismatch_report(), or 0 */
@@ -73,25 +75,17 @@ struct collective {
     struct task_owner owner; /* must be first */
     struct team *team;
     struct calls *calls;
-    struct mail *mail; /* shortcut to calls->mail; `link` below is a shortcut to calls->link */
-    struct device_link *link;
+    struct mail *mail; /* shortcut to calls->mail */
     const struct shape *shape;
     char *name;
-    size_t count, size; /* elements; bytes per element */
-    enum dtype dtype;
-    enum reduce_op op;
-    bool mixes, on_device, input_ready, compressed;
-    unsigned in_flight;      /* see struct collective_request */
-    bool held;               /* this run still waits for older collectives */
-    struct wire_state *wire; /* compression state; NULL if messages are not compressed */
-    struct wire_pages pages; /* zeroed unless the format has pages */
+    struct work work;
+    bool on_device, compressed;
+    unsigned in_flight; /* see struct collective_request */
+    bool held;          /* this run still waits for older collectives */
+    bool gated;         /* its input is still being computed */
     /* Execution state for out-of-place ([0]) and in-place ([1]) runs, each created on first use. */
     struct slices *slices[2];
-    struct slices *running; /* NULL between runs */
-    size_t slice;           /* elements per slice */
-    const unsigned char *input;
-    unsigned char *output;
-    void *scratch;
+    size_t slice;        /* elements per slice */
     size_t lent_bytes;   /* of the scratch memory, if it is borrowed for each run (scratch.h) */
     uint64_t signature;  /* hash of the arguments that all workers must agree on */
     struct task **table; /* hash table that matches arriving messages to waiting sends and receives */
@@ -113,9 +107,7 @@ struct collective {
     bool copies;                /* this run copies the vector even if the peer could read it directly */
     struct copy_trial trial[2]; /* for out-of-place and in-place runs */
     struct collective_traffic traffic;
-    struct device_mark *gate;      /* device event that fires when the input is ready; NULL afterwards */
-    const unsigned char *unscaled; /* the caller's input before scaling; see collective_scales() */
-    bool closing;                  /* all messages are done; waiting for the device to finish */
+    bool closing; /* all messages are done; waiting for the engine to finish */
     TAILQ_ENTRY(collective) entry;
 };
 
@@ -144,24 +136,12 @@ static inline struct collective *collective_find(const struct team *team, uint32
 static inline bool collective_is_near_pair(const struct collective *c)
 {
     return c->shape->workers == 2 && is_near(c->mail, c->team->ranks[1 - c->team->rank]) && !c->on_device &&
-           c->wire == nullptr;
-}
-
-static inline bool collective_has_pages(const struct collective *c)
-{
-    return c->pages.format != nullptr;
+           c->work.wire == nullptr;
 }
 
 static inline bool collective_has_exchanged(const struct collective *c)
 {
-    return c->exchanged == c->count * c->size;
-}
-
-/* True if the inputs are scaled down first, so that an average in half precision does not overflow. */
-static inline bool collective_scales(const struct collective *c)
-{
-    return c->op == REDUCE_AVG && (dtype_is_half(c->dtype) || (c->wire != nullptr && c->wire->half != DTYPE_F32)) &&
-           c->shape->workers > 1 && c->shape->rounds > 0;
+    return c->exchanged == c->work.count * c->work.size;
 }
 
 #pragma GCC visibility push(hidden)

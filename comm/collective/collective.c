@@ -6,11 +6,11 @@
 
 #include "base/hash.h"
 #include "comm/collective/comm_internal.h"
-#include "comm/collective/device_link.h"
 #include "comm/collective/executor.h"
 #include "comm/collective/relay.h"
 #include "comm/collective/scratch.h"
-#include "comm/kernels/kernels.h"
+#include "comm/engine/apply.h"
+#include "comm/engine/device_link.h"
 
 /* Two workers on one node swap a vector up to this size in small messages. It fills half of their ring of payloads. */
 constexpr size_t NEAR_EXCHANGE_BYTES_MOST = (size_t)32 << 10;
@@ -68,10 +68,11 @@ static enum status count_peer(struct sink *sink, const struct op *op)
 static bool may_exchange(const struct collective *c)
 {
     const int peer = c->team->ranks[1 - c->team->rank];
-    const size_t bytes = c->count * c->size, eager = eager_most(c->mail, peer);
+    const size_t bytes = c->work.count * c->work.size, eager = eager_most(c->mail, peer);
     const size_t most = is_near(c->mail, peer) ? NEAR_EXCHANGE_BYTES_MOST : eager;
     const bool is_one_segment = c->mail->segment > eager && bytes <= c->mail->segment;
-    return c->count > 0 && bytes <= most && is_one_segment && !c->mixes && !c->on_device && c->wire == nullptr;
+    return c->work.count > 0 && bytes <= most && is_one_segment && !c->work.mixes && !c->on_device &&
+           c->work.wire == nullptr;
 }
 
 static unsigned connections_per_peer(const struct collective *c, const struct peers *peers)
@@ -122,9 +123,9 @@ static uint64_t call_signature(const struct collective *c)
     /* Include the numbers of chunks, rounds and lanes. This catches most mismatches of node layout or gossip step. */
     const struct shape *shape = c->shape;
     const uint64_t numbers[] = {
-        c->count,      (uint64_t)c->dtype, (uint64_t)c->op, c->mail->segment, (uint64_t)shape->workers,
-        shape->chunks, shape->rounds,      shape->lanes,    c->on_device,     (uint64_t)shape->root};
-    const char *format = wire_state_name(c->wire);
+        c->work.count, (uint64_t)c->work.dtype, (uint64_t)c->work.op, c->mail->segment, (uint64_t)shape->workers,
+        shape->chunks, shape->rounds,           shape->lanes,         c->on_device,     (uint64_t)shape->root};
+    const char *format = wire_state_name(c->work.wire);
     const uint64_t names = hash_bytes(hash_bytes(HASH_START, c->name, strlen(c->name)), format, strlen(format));
     return hash_bytes(names, numbers, sizeof numbers);
 }
@@ -153,15 +154,16 @@ static enum status check_request(const struct collective_request *request)
  * encodes only formats with pages. */
 static enum status check_format(const struct collective *c)
 {
-    if (c->on_device && c->wire != nullptr && c->compressed)
+    if (c->on_device && c->work.wire != nullptr && c->compressed)
         return fail(STATUS_REFUSED,
                     "%s: a device can't return its input as %s encodes it: use --wire=f32 or vectors in host memory",
-                    c->name, wire_state_name(c->wire));
-    if (!c->on_device || c->wire == nullptr || c->wire->half != DTYPE_F32 || wire_format_has_pages(&c->wire->format))
+                    c->name, wire_state_name(c->work.wire));
+    if (!c->on_device || c->work.wire == nullptr || c->work.wire->half != DTYPE_F32 ||
+        wire_format_has_pages(&c->work.wire->format))
         return STATUS_OK;
     return fail(STATUS_REFUSED,
                 "%s: the wire format %s can't be encoded on a device: use f16, bf16 or vectors in host memory", c->name,
-                wire_state_name(c->wire));
+                wire_state_name(c->work.wire));
 }
 
 enum status collective_create(const struct collective_request *request, struct collective **out)
@@ -172,43 +174,50 @@ enum status collective_create(const struct collective_request *request, struct c
     struct collective *c;
     size_t planes = 0;
     const bool copies = shape_only_copies(request->shape);
+    const struct wire_request wire = {.shape = request->shape,
+                                      .count = request->count,
+                                      .dtype = request->dtype,
+                                      .op = request->op,
+                                      .wire = request->wire,
+                                      .compressed = request->compressed,
+                                      .residual = request->residual};
     TRY(check_request(request));
     TRY(NEW(c, 1));
     *c = (struct collective){.team = request->team,
                              .calls = calls,
                              .mail = &calls->mail,
-                             .link = calls->link,
                              .shape = request->shape,
-                             .count = request->count,
-                             .size = copies ? 1 : dtype_size(request->dtype),
-                             .dtype = copies ? DTYPE_F32 : request->dtype,
-                             .op = copies ? REDUCE_SUM : request->op,
+                             .work = {.engine = request->on_device ? &calls->link->engine : &calls->host.engine,
+                                      .count = request->count,
+                                      .size = copies ? 1 : dtype_size(request->dtype),
+                                      .dtype = copies ? DTYPE_F32 : request->dtype,
+                                      .op = copies ? REDUCE_SUM : request->op,
+                                      .input_ready = request->input_ready},
                              .on_device = request->on_device,
-                             .input_ready = request->input_ready,
                              .compressed = request->compressed,
                              .in_flight = request->in_flight,
-                             .mixes = (request->shape->algorithm->traits & TRAIT_MIXING) != 0,
                              .table_size = FIRST_TABLE_SIZE};
     TAILQ_INIT(&c->offers);
     TAILQ_INIT(&c->uncopied);
     TAILQ_INIT(&c->borrowed);
     TRY_TO(done, memory_string(&c->name, request->name));
     TRY_TO(done, NEW(c->table, c->table_size));
-    TRY_TO(done, wire_state_create(request, c->team->rank, c->mail->segment, &c->wire));
+    TRY_TO(done, wire_state_create(&wire, c->team->rank, c->mail->segment, &c->work.wire));
     TRY_TO(done, check_format(c));
-    if (c->wire != nullptr)
-        c->shape = c->wire->shape;
-    c->slice = slice_elements(c->shape, c->count, c->size, c->team->comm->request.scratch);
+    if (c->work.wire != nullptr)
+        c->shape = c->work.wire->shape;
+    work_fit(&c->work, c->shape);
+    c->slice = slice_elements(c->shape, c->work.count, c->work.size, c->team->comm->request.scratch);
     TRY_TO(done, find_greetings(c));
     TRY_TO(done, relay_plan(c));
     c->chooses = collective_is_near_pair(c) && !c->exchanges;
-    TRY_TO(done, slices_scratch(c->shape, c->count, c->size, c->slice, &planes));
-    if (planes > 0 && c->mixes)
+    TRY_TO(done, slices_scratch(c->shape, c->work.count, c->work.size, c->slice, &planes));
+    if (planes > 0 && c->work.mixes)
         c->lent_bytes = planes;
     else if (planes > 0)
-        TRY_TO(done, scratch_allocate(c, planes, &c->scratch));
-    if (c->wire != nullptr && wire_format_has_pages(&c->wire->format))
-        TRY_TO(done, wire_state_open_pages(c->wire, request, planes / c->size, &c->pages));
+        TRY_TO(done, scratch_allocate(c, planes, &c->work.scratch));
+    if (c->work.wire != nullptr && wire_format_has_pages(&c->work.wire->format))
+        TRY_TO(done, wire_state_open_pages(c->work.wire, &wire, planes / c->work.size, &c->work.pages));
     c->signature = call_signature(c);
     *out = c;
 done:
@@ -236,18 +245,18 @@ void collective_destroy(struct collective *c)
         return;
     struct comm *comm = c->team->comm;
     comm_enter(comm);
-    const bool queued = c->running != nullptr && c->on_device;
-    if (c->running != nullptr)
+    const bool queued = c->work.running != nullptr && c->on_device;
+    if (c->work.running != nullptr)
         abort_run(c);
     const bool in_use = executor_clear(c) || queued;
     scratch_return(c, in_use);
     comm_leave(comm);
     if (!in_use && c->lent_bytes == 0) /* Scratch memory that is still in use is left for comm_close() to free. */
-        scratch_free(c, c->scratch);
+        scratch_free(c, c->work.scratch);
     slices_destroy(c->slices[0]);
     slices_destroy(c->slices[1]);
     free(c->table);
-    wire_state_destroy(c->wire);
+    wire_state_destroy(c->work.wire);
     free(c->greets);
     free(c->awaits);
     free(c->name);
@@ -262,7 +271,7 @@ static enum status check_memory_kinds(const struct collective *c, const void *in
     const struct comm *comm = c->team->comm;
     if (c->on_device && (comm_owns_host(comm, input) || comm_owns_host(comm, output)))
         return fail(STATUS_USAGE, "%s: the buffer is in host memory, but the request sets on_device", c->name);
-    if (!c->on_device && (device_memory_owns(c->link, input) || device_memory_owns(c->link, output)))
+    if (!c->on_device && (device_memory_owns(c->calls->link, input) || device_memory_owns(c->calls->link, output)))
         return fail(STATUS_USAGE, "%s: the buffer is in device memory, but the request does not set on_device",
                     c->name);
     return STATUS_OK;
@@ -270,17 +279,17 @@ static enum status check_memory_kinds(const struct collective *c, const void *in
 
 static enum status check_buffers(const struct collective *c, const void *input, const void *output)
 {
-    const uintptr_t in = (uintptr_t)input, out = (uintptr_t)output, bytes = c->count * c->size;
-    if (c->running != nullptr)
+    const uintptr_t in = (uintptr_t)input, out = (uintptr_t)output, bytes = c->work.count * c->work.size;
+    if (c->work.running != nullptr)
         return fail(STATUS_USAGE, "%s: started again before its previous run had finished", c->name);
-    if (c->count == 0)
+    if (c->work.count == 0)
         return STATUS_OK;
-    if (input == nullptr || output == nullptr || ((in | out) & (c->size - 1)) != 0) /* sizes are powers of two */
+    if (input == nullptr || output == nullptr || ((in | out) & (c->work.size - 1)) != 0) /* sizes are powers of two */
         return fail(STATUS_USAGE, "%s: a buffer is missing or not aligned to the element size of %zu bytes", c->name,
-                    c->size);
+                    c->work.size);
     if (in != out && in < out + bytes && out < in + bytes)
         return fail(STATUS_USAGE, "%s: input and output overlap partly: they must be identical or disjoint", c->name);
-    return c->link != nullptr ? check_memory_kinds(c, input, output) : STATUS_OK;
+    return c->calls->link != nullptr ? check_memory_kinds(c, input, output) : STATUS_OK;
 }
 
 static enum status prepare_slices(struct collective *c, bool aliased)
@@ -289,18 +298,18 @@ static enum status prepare_slices(struct collective *c, bool aliased)
     if (*slices != nullptr) {
         if (!c->exchanges)
             slices_restart(*slices);
-        c->running = *slices;
+        c->work.running = *slices;
         return STATUS_OK;
     }
-    const size_t segment = c->wire != nullptr ? c->wire->segment : c->mail->segment / c->size;
-    const struct progression_params params = {.count = c->count,
+    const size_t segment = c->work.wire != nullptr ? c->work.wire->segment : c->mail->segment / c->work.size;
+    const struct progression_params params = {.count = c->work.count,
                                               .segment = segment > 0 ? segment : 1,
                                               .window = comm_window(c->team->comm),
                                               .lookahead = PROGRESSION_LOOKAHEAD,
                                               .aliased = aliased,
                                               .job_ranks = c->team->job_ranks};
     TRY(slices_create(c->shape, c->team->rank, &params, c->slice, slices));
-    c->running = *slices;
+    c->work.running = *slices;
     return STATUS_OK;
 }
 
@@ -313,19 +322,19 @@ struct compression {
 /* Fill `sent`, which then serves as the input. The schedule encodes it again, without further loss. */
 static enum status fill_sent(struct collective *c, const void *input, const void *output, void *sent)
 {
-    if (c->count == 0)
+    if (c->work.count == 0)
         return STATUS_OK;
     if (sent == input || sent == output)
         return fail(STATUS_USAGE, "%s: `sent` is also the input or the output: give it its own buffer", c->name);
     TRY(check_buffers(c, input, sent));
     TRY(check_buffers(c, sent, output));
-    if (c->wire != nullptr)
-        return wire_state_round_all(c->wire, sent, input, c->count, c->slice);
+    if (c->work.wire != nullptr)
+        return wire_state_round_all(c->work.wire, sent, input, c->work.count, c->slice);
     if (c->on_device) {
         struct device *device = c->team->comm->request.device;
-        return device->ops->copy(device->ops->compute(device), sent, input, c->count * c->size);
+        return device->ops->copy(device->ops->compute(device), sent, input, c->work.count * c->work.size);
     }
-    memcpy(sent, input, c->count * c->size);
+    memcpy(sent, input, c->work.count * c->work.size);
     return STATUS_OK;
 }
 
@@ -342,23 +351,16 @@ static enum status start_locked(struct collective *c, const void *input, void *o
     if (c->compressed != (compression != nullptr))
         return fail(STATUS_USAGE, "%s: use collective_start_compressed() exactly if the request sets `compressed`",
                     c->name);
-    if (c->wire != nullptr) {
-        c->wire->key = compression != nullptr ? compression->key : ++c->wire->run;
-        c->wire->statistics = (struct codec_statistics){};
+    if (c->work.wire != nullptr) {
+        c->work.wire->key = compression != nullptr ? compression->key : ++c->work.wire->run;
+        c->work.wire->statistics = (struct codec_statistics){};
     }
     if (compression != nullptr) {
         TRY(fill_sent(c, input, output, compression->sent));
         input = compression->sent;
     }
-    c->unscaled = input;
-    if (collective_scales(c)) {
-        if (!c->on_device)
-            kernel_scale(c->dtype, output, input, mean_scale(c->shape->workers), c->count);
-        input = output;
-    }
-    TRY(prepare_slices(c, input == output));
-    c->input = input;
-    c->output = output;
+    work_use(&c->work, input, output);
+    TRY(prepare_slices(c, c->work.input == output));
     c->traffic = (struct collective_traffic){};
     collective_link(c);
     comm->moved = true;
@@ -394,10 +396,10 @@ enum status collective_test(struct collective *c)
     bool moved = false;
     comm_enter(comm);
     enum status status = comm_failed(comm);
-    if (status >= 0 && c->running != nullptr)
+    if (status >= 0 && c->work.running != nullptr)
         status = comm_progress(comm, &moved);
     if (status >= 0)
-        status = c->running == nullptr ? STATUS_OK : STATUS_AGAIN;
+        status = c->work.running == nullptr ? STATUS_OK : STATUS_AGAIN;
     comm_leave(comm);
     return status;
 }
@@ -405,7 +407,7 @@ enum status collective_test(struct collective *c)
 static bool all_running(struct collective *const *collectives, size_t count)
 {
     for (size_t k = 0; k < count; k++)
-        if (collectives[k]->running == nullptr)
+        if (collectives[k]->work.running == nullptr)
             return false;
     return true;
 }
@@ -436,27 +438,28 @@ void collective_traffic(const struct collective *c, struct collective_traffic *t
 {
     *traffic = c->traffic;
     traffic->control_messages = c->owner.control_messages;
-    if (c->wire != nullptr)
-        traffic->wire = c->wire->statistics;
+    if (c->work.wire != nullptr)
+        traffic->wire = c->work.wire->statistics;
 }
 
 struct collective_feedback collective_feedback(struct collective *c)
 {
     struct collective_feedback feedback = {.residual = nullptr};
-    if (c->wire != nullptr)
-        feedback = (struct collective_feedback){.residual = c->wire->residual, .runs = &c->wire->run};
+    if (c->work.wire != nullptr)
+        feedback = (struct collective_feedback){.residual = c->work.wire->residual, .runs = &c->work.wire->run};
     return feedback;
 }
 
 void collective_use_residual(struct collective *c, float *residual)
 {
-    if (c->wire != nullptr && c->wire->residual != nullptr)
-        c->wire->residual = residual;
+    if (c->work.wire != nullptr && c->work.wire->residual != nullptr)
+        c->work.wire->residual = residual;
 }
 
 enum status collective_due(const struct collective *c, size_t size, size_t *bytes_sent, size_t *messages)
 {
-    const size_t whole = c->slice > 0 ? c->count / c->slice : 1, rest = c->slice > 0 ? c->count % c->slice : 0;
+    const size_t whole = c->slice > 0 ? c->work.count / c->slice : 1,
+                 rest = c->slice > 0 ? c->work.count % c->slice : 0;
     size_t bytes = 0, more_bytes = 0, sends = 0, more_sends = 0;
     TRY(shape_traffic(c->shape, c->team->rank, c->slice, size, &bytes, &sends));
     if (rest > 0)

@@ -8,9 +8,9 @@
 #include "base/clock.h"
 #include "comm/bootstrap/job.h"
 #include "comm/collective/comm_internal.h"
-#include "comm/collective/device_link.h"
 #include "comm/collective/executor.h"
 #include "comm/collective/scratch.h"
+#include "comm/engine/device_link.h"
 #include "comm/machine/host.h"
 #include "comm/machine/idle.h"
 #include "comm/transport/sockets.h"
@@ -50,7 +50,7 @@ enum status comm_fail(struct comm *comm, enum status status)
 /* Handle the messages in a pre-posted receive buffer. Reductions that can run now read that buffer without a copy. */
 static enum status pool_arrived(struct calls *calls, const struct task *task)
 {
-    const unsigned char *bytes = task->data;
+    const unsigned char *bytes = task->parcel.data;
     bool moved = false;
     for (size_t at = 0; at < task->transfer.bytes || at == 0;) {
         struct wire_header header;
@@ -153,7 +153,7 @@ static enum status progress_once(struct comm *comm, bool *moved)
     bool device_moved = false;
     if (comm->calls.link == nullptr)
         return progress_host(comm, moved);
-    TRY(executor_device_progress(&comm->calls, &device_moved));
+    TRY(executor_resume(&comm->calls, &comm->calls.link->engine, &device_moved));
     TRY(progress_host(comm, moved));
     *moved = *moved || device_moved;
     return STATUS_OK;
@@ -546,6 +546,32 @@ static enum status start_thread(struct comm *comm)
     return fail(STATUS_INTERNAL, "comm: can't start the progress thread: %s", strerror(error));
 }
 
+static enum status open_engines(struct comm *comm)
+{
+    const struct comm_request *request = &comm->request;
+    struct calls *calls = &comm->calls;
+    struct mail *mail = &calls->mail;
+    const struct device_link_request link = {.device = request->device,
+                                             .transport = request->transport,
+                                             .node = mail->node,
+                                             .job = request->job,
+                                             .segment_bytes = mail->segment,
+                                             .small_bytes = mail->small.bytes,
+                                             .deadline = request->deadline,
+                                             .note = request->note,
+                                             .context = request->context};
+    calls->note = request->note;
+    calls->context = request->context;
+    TRY(NEW_IN(&mail->region, calls->cannot_map_us, (size_t)request->transport->size));
+    TRY(NEW_IN(&mail->region, calls->cannot_be_mapped, (size_t)request->transport->size));
+    host_engine_init(&calls->host, &mail->bounce);
+    if (request->device == nullptr)
+        return STATUS_OK;
+    TRY(device_link_open(&link, &calls->link));
+    mail->device = &calls->link->engine;
+    return STATUS_OK;
+}
+
 enum status comm_open(const struct comm_request *request, struct comm **out)
 {
     enum status status = STATUS_OK;
@@ -568,8 +594,7 @@ enum status comm_open(const struct comm_request *request, struct comm **out)
                           PROGRESSION_WINDOW_MOST));
     TRY_TO(done, world_create(comm));
     TRY_TO(done, mail_open(&comm->calls.mail, comm->request.segment));
-    if (request->device != nullptr)
-        TRY_TO(done, device_link_open(&comm->request, &comm->calls.mail, &comm->calls.link));
+    TRY_TO(done, open_engines(comm));
     comm->progressed_ns = comm->checked_ns = clock_ns();
     if (request->progress_thread && comm->request.transport->size > 1)
         TRY_TO(done, start_thread(comm));

@@ -14,21 +14,23 @@
  *
  * Two workers measure whether copies or direct reads are faster. Their ring allreduce copies through relay.c.
  *
- * With compression (wire_state.h), each segment is encoded into a bounce buffer and decoded on arrival. A format
- * with pages (wire_pages.h) encodes only some messages, and decodes those of a reduction while it adds them.
+ * If a receiver cannot map the sender's memory, it answers an offer with a grant. That segment, and all later ones to
+ * this peer, are then copied to shared host memory.
  *
- * All work runs in the thread that drives progress. Device vectors use the same messages (executor_device.c). */
+ * An engine (comm/engine/engine.h) does all work on the data, including the wire format's. Where it finishes later, a task
+ * notes its next step, and executor_resume() takes that step. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/clock.h"
 #include "comm/bootstrap/job.h"
-#include "comm/collective/device_link.h"
 #include "comm/collective/executor_internal.h"
 #include "comm/collective/relay.h"
-#include "comm/kernels/kernels.h"
 
-constexpr size_t CHAIN_BYTES = 8192; /* fused reductions work on blocks of this size, which fit in the cache */
+/* No action starts while so many tasks wait for the engine. This bounds their memory if segments arrive faster than the
+ * engine consumes them. */
+constexpr int WATCHED_MOST = 32;
 
 constexpr size_t COPIED_MOST = (size_t)8 << 20; /* bytes; longer vectors are read directly until a trial decides */
 
@@ -76,7 +78,7 @@ static void table_grow(struct collective *c)
     free(old);
 }
 
-void table_add(struct collective *c, struct task *task)
+static void table_add(struct collective *c, struct task *task)
 {
     table_grow(c);
     table_insert(c, task);
@@ -102,10 +104,10 @@ static struct task *table_take(struct collective *c, bool sending, int peer, uin
 static void offer_remove(struct collective *c, struct task *task)
 {
     TAILQ_REMOVE(&c->offers, task, entry);
-    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr && task->buffer != nullptr;
+    for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr && task->parcel.buffer != nullptr;
          sent = TAILQ_NEXT(sent, entry))
-        if (sent->buffer == task->buffer)
-            task->buffer = nullptr;
+        if (sent->parcel.buffer == task->parcel.buffer)
+            task->parcel.buffer = nullptr;
 }
 
 bool executor_clear(struct collective *c)
@@ -130,7 +132,9 @@ bool executor_clear(struct collective *c)
         TAILQ_REMOVE(&c->uncopied, task, entry);
         task_give(c->mail, task);
     }
-    const bool queued = c->on_device && device_orphan(c);
+    c->calls->gated -= c->gated;
+    const struct engine_ops *ops = c->work.engine->ops;
+    const bool queued = ops->forget != nullptr && ops->forget(&c->work);
     return mail_orphan(c->mail, &c->owner) || queued;
 }
 
@@ -149,7 +153,7 @@ static void transient_remove(struct calls *calls, struct task *task)
 
 /* True if a message is sent eagerly, without waiting for the receiver. Large vectors need flow control, so eager
  * sending is disabled if even a full-size segment would qualify. */
-bool is_eager(const struct collective *c, int peer, size_t bytes)
+static bool is_eager(const struct collective *c, int peer, size_t bytes)
 {
     const size_t limit = eager_most(c->mail, peer);
     return bytes <= limit && c->mail->segment > limit;
@@ -179,113 +183,127 @@ enum status check_sender(const struct collective *c, int peer)
 
 /* Notify the sender that we have read its segment from shared memory, so that it can reuse that memory. A failed sender
  * may have reused it already, so call this before forwarding the data. */
-enum status acknowledge(struct collective *c, const struct task *task)
+static enum status acknowledge(struct collective *c, const struct task *task)
 {
     TRY(check_sender(c, task->peer));
     return mail_send_for(c->mail, &c->owner, task->peer, WIRE_READ, &task->action, nullptr, 0);
 }
 
-/* ---- reductions ---- */
-
-static void chain_compute(const struct collective *c, const struct chain *chain, size_t begin, size_t count)
+static enum status new_task(struct collective *c, enum task_kind kind, const struct action *action, struct task **task)
 {
-    unsigned char *out = span_write(c, &chain->dst) + begin * c->size;
-    const unsigned char *left = chain->first + begin * c->size;
-    for (size_t k = 0; k < chain->terms; k++) {
-        const unsigned char *right = (const unsigned char *)chain->term[k].data + begin * c->size;
-        if (c->mixes)
-            kernel_axpy(c->dtype, out, left, right, k == 0 ? chain->first_weight : 1, chain->term[k].weight, count);
-        else
-            kernel_reduce(c->dtype, c->op, out, left, right, count, chain->term[k].divisor);
-        left = out;
-    }
-}
-
-/* Run the reductions collected in `chain`. Then notify the senders whose memory these reductions read directly. */
-static enum status chain_close(struct collective *c, struct chain *chain)
-{
-    if (!chain->open)
-        return STATUS_OK;
-    if (c->on_device)
-        return device_compute(c, chain);
-    const size_t count = chain->dst.count, step = chain->terms > 1 ? CHAIN_BYTES / c->size : count;
-    if (count * c->size > CHAIN_BYTES) /* flush queued messages first: peers should not wait for this reduction */
-        TRY(mail_flush(c->mail));
-    for (size_t begin = 0; begin < count; begin += step)
-        chain_compute(c, chain, begin, count - begin < step ? count - begin : step);
-    chain->open = false;
-    for (size_t k = 0; k < chain->tasks; k++) {
-        if (chain->task[k]->borrowed)
-            TRY(acknowledge(c, chain->task[k]));
-        task_give(c->mail, chain->task[k]);
-    }
+    TRY(task_take(c->mail, kind, task));
+    (*task)->owner = &c->owner;
+    (*task)->parcel.work = &c->work;
+    (*task)->action = *action;
+    if (op_is_message(&action->op))
+        (*task)->peer = c->team->ranks[action->op.peer];
     return STATUS_OK;
 }
 
-static bool keeps_error(const struct collective *c, const struct action *action)
+/* Complete the task's action, and recycle the task. */
+static enum status task_finish(struct collective *c, struct task *task)
 {
-    return c->wire != nullptr && op_keeps_error(&action->op);
-}
-
-static enum status keep_error(struct collective *c, const struct action *action)
-{
-    if (c->on_device)
-        return device_keep_error(c, action);
-    float *to = (float *)(void *)span_write(c, &action->dst);
-    const float *from = (const float *)(const void *)span_read(c, &action->operand);
-    return wire_state_keep_error(c->wire, &action->op, to, from, action->dst.offset, action->dst.count);
-}
-
-static enum status chain_open(struct collective *c, struct chain *chain, const struct action *action)
-{
-    const bool spares = keeps_error(c, action);
-    if (spares)
-        TRY(keep_error(c, action));
-    chain->open = true;
-    chain->dst = action->dst;
-    chain->first = span_read(c, spares ? &action->dst : &action->operand);
-    chain->first_weight = spares ? 1 : op_dst_weight(&action->op);
-    chain->terms = chain->tasks = 0;
+    slices_complete(c->work.running, &task->action);
+    task_give(c->mail, task);
     return STATUS_OK;
 }
 
-/* Add a reduction to `chain`, a batch of reductions that run in one pass over memory. If the new reduction does not
- * accumulate onto the batch's result, run the batch and start a new one. */
-static enum status chain_add(struct collective *c, struct chain *chain, const struct action *action,
-                             const unsigned char *data, struct task *task)
+/* ---- steps that follow an engine's work ---- */
+
+static enum status send_offer(struct collective *c, struct task *task)
 {
-    const size_t bytes = action->dst.count * c->size;
-    const bool extends = chain->open && (action->op.flags & OP_BLEND) == 0 && chain->terms < DEVICE_TERMS &&
-                         action->operand.storage == action->dst.storage && chain->dst.storage == action->dst.storage &&
-                         chain->dst.offset == action->dst.offset && chain->dst.count == action->dst.count &&
-                         (task != nullptr || !overlap(data, bytes, span_write(c, &chain->dst), bytes));
-    if (!extends) {
-        TRY(chain_close(c, chain));
-        TRY(chain_open(c, chain, action));
-    }
-    chain->term[chain->terms].data = data;
-    chain->term[chain->terms].weight = action->op.weight;
-    chain->term[chain->terms++].divisor = divisor_of(c, &action->op);
-    if (task != nullptr)
-        chain->task[chain->tasks++] = task;
-    slices_complete(c->running, action);
-    return STATUS_OK;
+    struct offer offer = {.bytes = task->parcel.bytes};
+    if (!node_locate(c->mail->node, task->parcel.data, task->parcel.bytes, &offer.ref))
+        return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
+    task->kind = TASK_OFFER;
+    TAILQ_INSERT_TAIL(&c->offers, task, entry);
+    table_add(c, task);
+    return mail_send_for(c->mail, &c->owner, task->peer, WIRE_OFFER, &task->action, &offer, sizeof offer);
 }
 
-static enum status add_pages(struct collective *c, struct chain *chain, const struct action *action, struct task *task)
+/* The send of a copy counts as complete at once, because its source is no longer needed. */
+static enum status send_large(struct collective *c, struct task *task)
 {
-    TRY(chain_close(c, chain));
-    TRY(mail_flush(c->mail));
-    TRY(wire_pages_add(&c->pages, action, task->data, (const void *)span_read(c, &action->operand),
-                       (void *)span_write(c, &action->dst)));
-    if (task->borrowed)
+    if (task->parcel.is_copy)
+        slices_complete(c->work.running, &task->action);
+    if (is_near(c->mail, task->peer))
+        return send_offer(c, task);
+    c->owner.outgoing += task->parcel.is_copy;
+    return task_submit(c->mail, task);
+}
+
+static enum status take_step(struct collective *c, struct task *task, enum task_step step)
+{
+    if (step == STEP_SEND_SMALL || step == STEP_SEND_LARGE)
+        c->traffic.bytes_sent += task->parcel.bytes;
+    if (step == STEP_SEND_LARGE)
+        return send_large(c, task);
+    if (step == STEP_SEND_SMALL)
+        TRY(mail_send_for(c->mail, &c->owner, task->peer, WIRE_EAGER, &task->action, task->parcel.data,
+                          task->parcel.bytes));
+    if (step == STEP_SEND_SMALL || step == STEP_COMPLETE)
+        return task_finish(c, task);
+    if (step == STEP_ACKNOWLEDGE)
         TRY(acknowledge(c, task));
     task_give(c->mail, task);
-    slices_complete(c->running, action);
     return STATUS_OK;
 }
 
-static enum status add_reduce(struct collective *c, struct chain *chain, const struct action *action)
+/* Take a step as soon as the work that has returned `posted` is finished. The run stays incomplete until then. */
+static enum status after(struct collective *c, enum status posted, struct task *task, enum task_step step)
+{
+    struct engine *engine = c->work.engine;
+    if (posted != STATUS_AGAIN)
+        return posted < 0 ? posted : take_step(c, task, step);
+    task->step = step;
+    c->owner.outgoing++;
+    return engine->ops->watch(engine, &task->parcel);
+}
+
+/* The engine is copying a received message, but `task` goes on at once. So another task frees the message's memory. */
+static enum status after_reading(struct collective *c, enum status posted, struct task *task, bool is_borrowed)
+{
+    struct task *reading = nullptr;
+    if (posted != STATUS_AGAIN)
+        return posted >= 0 && is_borrowed ? acknowledge(c, task) : posted;
+    TRY(new_task(c, TASK_EXPECT, &task->action, &reading));
+    reading->parcel.staging = task->parcel.staging;
+    task->parcel.staging = nullptr;
+    return after(c, posted, reading, is_borrowed ? STEP_ACKNOWLEDGE : STEP_RELEASE);
+}
+
+/* ---- local work ---- */
+
+/* Post the reductions that have been collected. Then notify the senders whose memory they read. */
+static enum status post_batch(struct collective *c, struct batch *batch)
+{
+    if (batch->terms == 0)
+        return STATUS_OK;
+    if (batch->dst.count * c->work.size > HOST_BLOCK_BYTES) /* Peers should not wait for a long reduction. */
+        TRY(mail_flush(c->mail));
+    const enum status posted = batch_post(&c->work, batch);
+    TRY(posted);
+    for (size_t k = 0; k < batch->parcels; k++) {
+        struct task *task = (struct task *)batch->parcel[k];
+        if (task->borrowed)
+            TRY(after(c, posted, task, STEP_ACKNOWLEDGE));
+        else
+            task_give(c->mail, task);
+    }
+    return STATUS_OK;
+}
+
+/* A reduction is marked complete before its batch is posted, so that dependent reductions can join the batch. */
+static enum status reduce(struct collective *c, struct batch *batch, const struct action *action, struct parcel *parcel)
+{
+    if (!batch_takes(batch, action, parcel))
+        TRY(post_batch(c, batch));
+    TRY(batch_add(&c->work, batch, action, parcel));
+    slices_complete(c->work.running, action);
+    return STATUS_OK;
+}
+
+static enum status reduce_received(struct collective *c, struct batch *batch, const struct action *action)
 {
     const int peer = c->team->ranks[action->op.peer];
     struct task *task = table_take(c, false, peer, action->op.lane, action->sequence);
@@ -295,141 +313,64 @@ static enum status add_reduce(struct collective *c, struct chain *chain, const s
         TAILQ_REMOVE(&c->borrowed, task, entry);
     if (task->transient)
         transient_remove(c->calls, task);
-    if (is_paged(action) && !c->on_device)
-        return add_pages(c, chain, action, task);
-    return chain_add(c, chain, action, task->data, task);
+    return reduce(c, batch, action, &task->parcel);
 }
 
-static enum status round_pages(struct collective *c, const struct action *action)
+static enum status start_local(struct collective *c, const struct action *action)
 {
-    if (c->on_device)
-        return device_fetch(c, action);
-    TRY(wire_pages_round(&c->pages, action, slices_position(c->running, action),
-                         (const void *)span_read(c, &action->operand), (void *)span_write(c, &action->dst)));
-    slices_complete(c->running, action);
-    return STATUS_OK;
-}
-
-static enum status do_local(struct collective *c, struct chain *chain, const struct action *action)
-{
-    if (action->op.kind == OP_REDUCE)
-        return chain_add(c, chain, action, span_read(c, &action->src), nullptr);
-    TRY(chain_close(c, chain));
-    if (action->op.kind == OP_SCALE && action->op.coding != 0)
-        return round_pages(c, action);
-    if (action->op.kind == OP_COPY && action->op.coding != 0)
-        wire_pages_copy(&c->pages, action);
-    if (keeps_error(c, action))
-        TRY(keep_error(c, action));
-    else if (c->on_device)
-        return device_local(c, action);
-    else if ((action->op.flags & OP_ROUND_SOURCE) && c->wire != nullptr)
-        TRY(wire_state_round(c->wire, (float *)(void *)span_write(c, &action->dst),
-                             (const float *)(const void *)span_read(c, &action->operand), action->dst.offset,
-                             action->dst.count));
-    else if (action->op.kind == OP_COPY)
-        memmove(span_write(c, &action->dst), span_read(c, &action->src), action->dst.count * c->size);
-    else if (!c->mixes)
-        return fail(STATUS_FORMAT, "%s: only gossip algorithms may use the SCALE operation", c->name);
-    else
-        kernel_scale(c->dtype, span_write(c, &action->dst), span_read(c, &action->operand), action->op.weight,
-                     action->dst.count);
-    slices_complete(c->running, action);
-    return STATUS_OK;
+    struct task *task = nullptr;
+    TRY(new_task(c, TASK_EXPECT, action, &task));
+    return after(c, apply_local(&c->work, &task->parcel), task, STEP_COMPLETE);
 }
 
 /* ---- receiving ---- */
 
-void operand_arrived(struct collective *c, struct task *task)
+/* A format with error feedback checks the length itself. */
+static enum status check_length(const struct collective *c, const struct task *task, size_t bytes)
 {
-    slices_complete(c->running, &task->action);
-    table_add(c, task);
-}
-
-/* Copy the task's data into a bounce buffer. */
-static enum status copy_to_bounce(struct mail *mail, struct task *task)
-{
-    TRY(bounce_take(mail, &task->buffer));
-    copy_bytes(task->buffer, task->data, task->bytes);
-    task->data = task->buffer;
-    return STATUS_OK;
-}
-
-static bool length_fits(const struct collective *c, const struct task *task, size_t bytes)
-{
-    const bool codec_checks = c->wire != nullptr && !c->on_device && !collective_has_pages(c);
-    return codec_checks ? bytes <= task->bytes : bytes == task->bytes;
-}
-
-static enum status wrong_length(const struct collective *c, const struct task *task, size_t bytes)
-{
+    if (bytes == task->parcel.bytes ||
+        (bytes < task->parcel.bytes && c->work.wire != nullptr && wire_format_has_feedback(&c->work.wire->format)))
+        return STATUS_OK;
     return fail(STATUS_FORMAT, "%s: received %zu bytes from rank %s, expected %zu", c->name, bytes,
-                peer_name(c->mail, task->peer).text, task->bytes);
+                peer_name(c->mail, task->peer).text, task->parcel.bytes);
 }
 
-/* True if the host decodes a message as soon as it arrives. Pages for a reduction on the host wait like f32 data. */
-static bool decodes_at_once(const struct collective *c, const struct action *receive)
+/* Hand a message to the engine. The task of a reduction then stays in the table until that can run. */
+static enum status unpack(struct collective *c, struct task *task, const void *bytes, size_t length, enum origin origin)
 {
-    if (is_paged(receive))
-        return c->on_device || receive->op.kind == OP_RECV;
-    return is_encoded(c, receive) && !c->on_device;
-}
-
-static enum status decode_pages(struct collective *c, struct task *task, const void *bytes, bool offered)
-{
-    if (c->on_device)
-        return device_decode(c, task, bytes, offered);
-    TRY(wire_pages_receive(&c->pages, &task->action, bytes, (void *)span_write(c, &task->action.dst)));
-    if (offered)
-        TRY(acknowledge(c, task));
-    return task_finish(c, task);
-}
-
-/* Decompress a segment into its destination or, for a reduction, into the task's buffer. If `offered` is set, `bytes`
- * points into the sender's memory, and the sender gets an acknowledgement. */
-static enum status decode(struct collective *c, struct task *task, const void *bytes, size_t length, bool offered)
-{
-    if (is_paged(&task->action))
-        return decode_pages(c, task, bytes, offered);
-    const size_t count = task->action.dst.count;
-    const bool reduces = task->action.op.kind == OP_RECV_REDUCE, moves = reduces && task->buffer != nullptr;
-    void *to = span_write(c, &task->action.dst);
-    if (reduces && !moves)
-        TRY(bounce_take(c->mail, &task->buffer));
-    if (reduces)
-        /* If `moves` is set, task->buffer still holds the compressed data, so decode into a temporary buffer. */
-        to = moves ? c->wire->buffer : task->buffer;
-    TRY(wire_format_decode(&c->wire->format, bytes, length, to, count));
-    if (offered)
-        TRY(acknowledge(c, task));
+    const bool reduces = task->action.op.kind == OP_RECV_REDUCE;
+    const bool is_borrowed = origin == ORIGIN_NEIGHBOUR || origin == ORIGIN_NEIGHBOUR_DEVICE;
+    const enum status posted = c->work.engine->ops->unpack(&c->work, &task->parcel, bytes, length, origin);
+    TRY(posted);
+    if (!reduces || task->parcel.data != bytes || origin == ORIGIN_RESERVED) {
+        TRY(after_reading(c, posted, task, is_borrowed));
+    } else {
+        task->borrowed = is_borrowed;
+        task->transient = !is_borrowed;
+        struct task_list *in_place = is_borrowed ? &c->borrowed : &c->calls->transient;
+        TAILQ_INSERT_TAIL(in_place, task, entry);
+    }
     if (!reduces)
         return task_finish(c, task);
-    task->data = task->buffer;
-    task->bytes = count * c->size;
-    if (moves)
-        memcpy(task->buffer, to, task->bytes);
-    operand_arrived(c, task);
+    slices_complete(c->work.running, &task->action);
+    table_add(c, task);
     return STATUS_OK;
 }
 
-/* Receive an eager segment. A reduction that can run at once reads it directly from the message. */
-static enum status deliver(struct collective *c, struct task *task, const void *payload, size_t bytes)
+/* Ask for a copy in host memory instead. status_message() has the cause. */
+static enum status refuse_offer(struct collective *c, struct task *task)
 {
-    if (!length_fits(c, task, bytes))
-        return wrong_length(c, task, bytes);
-    if (device_carries(c, &task->action))
-        return device_deliver(c, task, payload, bytes);
-    if (decodes_at_once(c, &task->action))
-        return decode(c, task, payload, bytes, false);
-    if (task->action.op.kind == OP_RECV) {
-        copy_bytes(span_write(c, &task->action.dst), payload, bytes);
-        return task_finish(c, task);
-    }
-    task->data = payload;
-    task->transient = true;
-    TAILQ_INSERT_TAIL(&c->calls->transient, task, entry);
-    operand_arrived(c, task);
-    return STATUS_OK;
+    struct calls *calls = c->calls;
+    char line[1200];
+    (void)snprintf(line, sizeof line,
+                   "rank %d: device memory of rank %d can't be read in place any more (%s): it sends copies through "
+                   "pinned memory",
+                   c->mail->transport->rank, task->peer, status_message());
+    if (!calls->cannot_be_mapped[task->peer] && calls->note != nullptr)
+        calls->note(calls->context, line);
+    calls->cannot_be_mapped[task->peer] = true;
+    table_add(c, task);
+    return mail_grant(c->mail, task);
 }
 
 /* Receive a segment from shared memory. `payload` holds its location, as a struct offer. */
@@ -441,67 +382,52 @@ static enum status take_offer(struct collective *c, struct task *task, const voi
         return fail(STATUS_FORMAT, "%s: malformed shared-memory address (%zu bytes) from rank %s", c->name, bytes,
                     peer_name(c->mail, task->peer).text);
     memcpy(&offer, payload, sizeof offer);
-    if (!length_fits(c, task, (size_t)offer.bytes))
-        return wrong_length(c, task, (size_t)offer.bytes);
+    TRY(check_length(c, task, (size_t)offer.bytes));
     const enum status mapped = node_map(c->mail->node, task->peer, &offer.ref, (size_t)offer.bytes, &data);
-    if (mapped == STATUS_UNAVAILABLE && device_carries(c, &task->action))
-        return device_refuse_offer(c, task);
+    if (mapped == STATUS_UNAVAILABLE && c->mail->device != nullptr)
+        return refuse_offer(c, task);
     TRY(mapped);
-    if (device_carries(c, &task->action)) {
-        const bool from_device = node_is_device(c->mail->node, task->peer, &offer.ref);
-        if (!from_device || is_encoded(c, &task->action) || task->action.op.kind != OP_RECV_REDUCE)
-            return device_take_offer(c, task, data, from_device);
-    }
-    if (decodes_at_once(c, &task->action))
-        return decode(c, task, data, (size_t)offer.bytes, true);
-    task->data = data;
-    if (task->action.op.kind != OP_RECV) { /* the reduction will read the sender's memory directly */
-        task->borrowed = true;
-        TAILQ_INSERT_TAIL(&c->borrowed, task, entry);
-        operand_arrived(c, task);
-        return STATUS_OK;
-    }
-    copy_bytes(span_write(c, &task->action.dst), data, task->bytes);
-    TRY(acknowledge(c, task));
-    return task_finish(c, task);
+    const bool is_device = c->mail->device != nullptr && node_is_device(c->mail->node, task->peer, &offer.ref);
+    return unpack(c, task, data, (size_t)offer.bytes, is_device ? ORIGIN_NEIGHBOUR_DEVICE : ORIGIN_NEIGHBOUR);
 }
 
 static enum status received(struct collective *c, struct task *task, uint8_t class, const void *payload, size_t bytes)
 {
-    if (task->kind == TASK_EXPECT && class == WIRE_EAGER)
-        return deliver(c, task, payload, bytes);
+    if (task->kind == TASK_EXPECT && class == WIRE_EAGER) {
+        TRY(check_length(c, task, bytes));
+        return unpack(c, task, payload, bytes, ORIGIN_TRANSIENT);
+    }
     if (task->kind == TASK_EXPECT && class == WIRE_OFFER && is_near(c->mail, task->peer))
         return take_offer(c, task, payload, bytes);
     return fail(STATUS_FORMAT, "%s: unexpected message from rank %s", c->name, peer_name(c->mail, task->peer).text);
 }
 
-enum status executor_copy_transient(struct calls *calls)
+/* Copy an operand that is still in a message's memory, or in the sender's. */
+static enum status keep_operand(struct collective *c, struct task *task)
 {
-    while (!TAILQ_EMPTY(&calls->transient)) {
-        struct task *task = TAILQ_FIRST(&calls->transient);
-        transient_remove(calls, task);
-        TRY(copy_to_bounce(&calls->mail, task));
-    }
-    return STATUS_OK;
+    const bool was_borrowed = task->borrowed;
+    if (was_borrowed)
+        TAILQ_REMOVE(&c->borrowed, task, entry);
+    else
+        transient_remove(c->calls, task);
+    task->borrowed = false;
+    return after_reading(c, c->work.engine->ops->keep(&c->work, &task->parcel), task, was_borrowed);
 }
 
-static enum status copy_borrowed(struct collective *c, struct task *task)
+enum status executor_copy_transient(struct calls *calls)
 {
-    TAILQ_REMOVE(&c->borrowed, task, entry);
-    task->borrowed = false;
-    if (c->on_device)
-        return device_copy_borrowed(c, task);
-    TRY(copy_to_bounce(c->mail, task));
-    return acknowledge(c, task);
+    while (!TAILQ_EMPTY(&calls->transient))
+        TRY(keep_operand(collective_of(TAILQ_FIRST(&calls->transient)), TAILQ_FIRST(&calls->transient)));
+    return STATUS_OK;
 }
 
 enum status executor_copy_borrowed(struct calls *calls)
 {
     for (struct team *team = calls->teams; team != nullptr; team = team->next)
         for (struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry))
-            /* Wait while the device is busy: the reduction might then become ready and make copying unnecessary. */
-            while (!TAILQ_EMPTY(&c->borrowed) && !(c->on_device && calls->link->waiting > 0))
-                TRY(copy_borrowed(c, TAILQ_FIRST(&c->borrowed)));
+            /* Wait while the engine is busy: the reduction might then become ready and make copying unnecessary. */
+            while (!TAILQ_EMPTY(&c->borrowed) && c->work.engine->watched == 0)
+                TRY(keep_operand(c, TAILQ_FIRST(&c->borrowed)));
     return STATUS_OK;
 }
 
@@ -511,11 +437,11 @@ static enum status copy_crossed(struct collective *c)
 {
     for (struct task *task = TAILQ_FIRST(&c->borrowed); task != nullptr;) {
         struct task *next = TAILQ_NEXT(task, entry);
-        const unsigned char *dst = span_write(c, &task->action.dst);
+        const unsigned char *dst = work_write(&c->work, &task->action.dst);
         for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr; sent = TAILQ_NEXT(sent, entry)) {
-            if (!overlap(dst, task->action.dst.count * c->size, sent->data, sent->bytes))
+            if (!overlap(dst, task->action.dst.count * c->work.size, sent->parcel.data, sent->parcel.bytes))
                 continue;
-            TRY(copy_borrowed(c, task));
+            TRY(keep_operand(c, task));
             break;
         }
         task = next;
@@ -536,11 +462,11 @@ static enum status keep_early(struct collective *c, const struct wire_header *he
     if (header->class == WIRE_GRANT) {
         TRY(wire_decode_grant(payload, header->bytes, &task->grant));
     } else if (header->bytes > 0) {
-        TRY(small_take(c->mail, &task->buffer));
-        memcpy(task->buffer, payload, header->bytes);
+        TRY(buffer_take(&c->mail->small, &task->parcel.buffer));
+        memcpy(task->parcel.buffer, payload, header->bytes);
     }
     task->class = header->class;
-    task->bytes = header->bytes;
+    task->parcel.bytes = header->bytes;
     task->peer = header->source;
     task->action.op.lane = header->lane;
     task->action.sequence = header->sequence;
@@ -548,32 +474,10 @@ static enum status keep_early(struct collective *c, const struct wire_header *he
     return STATUS_OK;
 }
 
-/* Encode a segment. Its position in the vector seeds random-k. */
-static size_t encode_segment(const struct collective *c, const struct action *send, void *bytes)
+static enum status pack(struct collective *c, struct task *task, enum reader reader)
 {
-    const size_t offset = slices_position(c->running, send);
-    const float *values = (const void *)span_read(c, &send->src);
-    if (is_paged(send))
-        return wire_pages_send(&c->pages, send, offset, values, bytes);
-    return wire_state_encode(c->wire, values, offset, send->src.count, bytes);
-}
-
-/* Replace the task's data with an encoded copy. */
-static enum status encode(struct collective *c, struct task *task)
-{
-    TRY(bounce_take(c->mail, &task->buffer));
-    task->bytes = encode_segment(c, &task->action, task->buffer);
-    task->data = task->buffer;
-    c->traffic.bytes_sent += task->bytes;
-    return STATUS_OK;
-}
-
-enum status send_offer(struct collective *c, struct task *task, const struct arena_ref *ref)
-{
-    const struct offer offer = {.ref = *ref, .bytes = task->bytes};
-    TAILQ_INSERT_TAIL(&c->offers, task, entry);
-    table_add(c, task);
-    return mail_send_for(c->mail, &c->owner, task->peer, WIRE_OFFER, &task->action, &offer, sizeof offer);
+    const enum status posted = c->work.engine->ops->pack(&c->work, &task->parcel, reader);
+    return after(c, posted, task, reader == READER_CALLER ? STEP_SEND_SMALL : STEP_SEND_LARGE);
 }
 
 static bool is_on(const struct task *task, int peer, uint16_t lane)
@@ -587,7 +491,7 @@ static bool may_copy(const struct collective *c, const struct task *task)
 {
     unsigned copies = 0;
     for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr; sent = TAILQ_NEXT(sent, entry))
-        copies += sent->buffer != nullptr && is_on(sent, task->peer, task->action.op.lane);
+        copies += sent->parcel.is_copy && is_on(sent, task->peer, task->action.op.lane);
     return copies < c->calls->window;
 }
 
@@ -596,34 +500,22 @@ static void *find_copy(const struct collective *c, const struct task *task)
 {
     const struct span *src = &task->action.src;
     for (const struct task *sent = TAILQ_FIRST(&c->offers); sent != nullptr; sent = TAILQ_NEXT(sent, entry))
-        if (sent->buffer != nullptr && !is_paged(&sent->action) && sent->writes == task->writes &&
+        if (sent->parcel.buffer != nullptr && !work_encodes(&c->work, &sent->action) && sent->writes == task->writes &&
             sent->action.src.storage == src->storage && sent->action.src.offset == src->offset &&
             sent->action.src.count == src->count)
-            return sent->buffer;
+            return sent->parcel.buffer;
     return nullptr;
 }
 
-static enum status copy_segment(struct collective *c, struct task *task)
-{
-    task->buffer = find_copy(c, task);
-    if (task->buffer == nullptr) {
-        TRY(bounce_take(c->mail, &task->buffer));
-        copy_for_neighbour(&c->calls->copy_costs, task->buffer, task->data, task->bytes);
-    }
-    task->data = task->buffer;
-    return STATUS_OK;
-}
-
-/* Copy the segment to shared memory and send its location to the peer. The send counts as complete at once, because its
- * source is no longer needed. */
+/* Offer a copy in shared memory. Peers that get the same data share it. */
 static enum status offer_copy(struct collective *c, struct task *task)
 {
-    struct arena_ref ref;
-    TRY(is_encoded(c, &task->action) ? encode(c, task) : copy_segment(c, task));
-    if (!node_locate(c->mail->node, task->data, task->bytes, &ref))
-        return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
-    slices_complete(c->running, &task->action);
-    return send_offer(c, task, &ref);
+    task->parcel.buffer = work_encodes(&c->work, &task->action) ? nullptr : find_copy(c, task);
+    if (task->parcel.buffer == nullptr)
+        return pack(c, task, READER_OF_COPY);
+    task->parcel.data = task->parcel.buffer;
+    task->parcel.is_copy = true;
+    return take_step(c, task, STEP_SEND_LARGE);
 }
 
 /* A bounce buffer has become free. Start the next waiting send with the same `peer` and `lane`. */
@@ -644,40 +536,44 @@ static enum status offer_acknowledged(struct collective *c, struct task *task)
     if (task->kind != TASK_OFFER)
         return fail(STATUS_FORMAT, "%s: rank %s acknowledged a segment that was not sent to it", c->name,
                     peer_name(c->mail, task->peer).text);
-    const bool copied = task->buffer != nullptr;
+    const bool copied = task->parcel.is_copy;
     offer_remove(c, task);
-    if (device_carries(c, &task->action)) {
-        device_acknowledged(c, task);
-        return STATUS_OK;
-    }
     const int peer = task->peer;
     const uint16_t lane = task->action.op.lane;
     if (!copied)
-        slices_complete(c->running, &task->action);
+        slices_complete(c->work.running, &task->action);
     task_give(c->mail, task); /* free the buffer first, so that the next copy reuses it while it is in the CPU cache */
     return copied ? copy_next(c, peer, lane) : STATUS_OK;
 }
 
+/* The peer could not map an offered segment. */
+static enum status withdraw_offer(struct collective *c, struct task *task)
+{
+    if (task->parcel.is_copy)
+        return fail(STATUS_FORMAT, "%s: rank %s could not map a segment, even from shared host memory", c->name,
+                    peer_name(c->mail, task->peer).text);
+    TAILQ_REMOVE(&c->offers, task, entry);
+    c->mail->device->ops->release(c->mail->device, &task->parcel);
+    c->calls->cannot_map_us[task->peer] = true;
+    c->traffic.bytes_sent -= task->parcel.bytes;
+    task->kind = TASK_SEND;
+    return STATUS_OK;
+}
+
 static enum status granted(struct collective *c, struct task *task)
 {
-    if (task->kind == TASK_OFFER && device_carries(c, &task->action)) {
-        TAILQ_REMOVE(&c->offers, task, entry);
-        return device_refused(c, task);
-    }
+    if (task->kind == TASK_OFFER && c->mail->device != nullptr)
+        TRY(withdraw_offer(c, task));
     if (task->kind != TASK_SEND)
         return fail(STATUS_FORMAT, "%s: duplicate clear-to-send message from rank %s", c->name,
                     peer_name(c->mail, task->peer).text);
-    if (device_carries(c, &task->action))
-        return device_granted(c, task);
-    if (is_encoded(c, &task->action))
-        TRY(encode(c, task));
-    return task_submit(c->mail, task);
+    return pack(c, task, is_near(c->mail, task->peer) ? READER_OF_COPY : READER_NETWORK);
 }
 
 /* The bytes of the piece that begins at this byte of a swapped vector. */
 static size_t piece_at(const struct collective *c, size_t at)
 {
-    const size_t left = c->count * c->size - at;
+    const size_t left = c->work.count * c->work.size - at;
     return left < c->exchange_piece ? left : c->exchange_piece;
 }
 
@@ -685,8 +581,8 @@ static size_t piece_at(const struct collective *c, size_t at)
  * an in-place sum overwrites the input. */
 static enum status start_exchange(struct collective *c)
 {
-    const size_t bytes = c->count * c->size;
-    const unsigned char *input = c->input;
+    const size_t bytes = c->work.count * c->work.size;
+    const unsigned char *input = c->work.input;
     struct action piece = {.sequence = 0}; /* in lane 0 */
     c->exchanged = 0;
     c->traffic.messages_sent = 1;
@@ -702,8 +598,9 @@ static enum status start_exchange(struct collective *c)
 static void add_exchanged(struct collective *c, const void *payload)
 {
     const size_t at = c->exchanged, bytes = piece_at(c, at);
-    kernel_reduce(c->dtype, c->op, (unsigned char *)c->output + at, (const unsigned char *)c->input + at, payload,
-                  bytes / c->size, divisor_of(c, &c->addition));
+    kernel_reduce(c->work.dtype, c->work.op, (unsigned char *)c->work.output + at,
+                  (const unsigned char *)c->work.input + at, payload, bytes / c->work.size,
+                  work_divisor(&c->work, &c->addition));
     c->exchanged += bytes;
 }
 
@@ -765,28 +662,19 @@ bool executor_is_ahead(struct calls *calls, const struct wire_header *header)
 
 /* ---- starting ---- */
 
-enum status new_task(struct collective *c, enum task_kind kind, const struct action *action, struct task **task)
-{
-    TRY(task_take(c->mail, kind, task));
-    (*task)->owner = &c->owner;
-    (*task)->action = *action;
-    (*task)->peer = c->team->ranks[action->op.peer];
-    return STATUS_OK;
-}
-
-/* Let the peer read the segment directly from the vector if possible, otherwise from a bounce buffer. */
+/* Let the peer read the segment in place if possible, and otherwise from a copy. */
 static enum status start_offer(struct collective *c, struct task *task)
 {
-    struct arena_ref ref;
-    if (!is_encoded(c, &task->action) && !c->copies && node_locate(c->mail->node, task->data, task->bytes, &ref))
-        return send_offer(c, task, &ref);
+    const bool wants_copy = c->copies || c->calls->cannot_map_us[task->peer];
+    if (!wants_copy && c->work.engine->ops->can_lend(&c->work, &task->action))
+        return pack(c, task, READER_NEIGHBOUR);
     if (may_copy(c, task))
         return offer_copy(c, task);
     TAILQ_INSERT_TAIL(&c->uncopied, task, entry);
     return STATUS_OK;
 }
 
-enum status await_grant(struct collective *c, struct task *task)
+static enum status await_grant(struct collective *c, struct task *task)
 {
     struct task *early = table_take(c, true, task->peer, task->action.op.lane, task->action.sequence);
     if (early == nullptr) {
@@ -798,30 +686,16 @@ enum status await_grant(struct collective *c, struct task *task)
     return granted(c, task);
 }
 
-enum status start_send(struct collective *c, const struct action *action)
+static enum status start_send(struct collective *c, const struct action *action)
 {
     struct task *task = nullptr;
-    const void *data = span_read(c, &action->src);
-    const int peer = c->team->ranks[action->op.peer];
-    size_t bytes = most_bytes(c, action);
-    c->traffic.messages_sent += action->first;
-    if (is_eager(c, peer, bytes)) {
-        if (is_encoded(c, action)) {
-            bytes = encode_segment(c, action, c->wire->buffer);
-            data = c->wire->buffer;
-        }
-        c->traffic.bytes_sent += bytes;
-        TRY(mail_send_for(c->mail, &c->owner, peer, WIRE_EAGER, action, data, bytes));
-        slices_complete(c->running, action); /* mail_send_for() copied the data, so the source is free again */
-        return STATUS_OK;
-    }
-    if (!is_encoded(c, action))
-        c->traffic.bytes_sent += bytes;
-    const bool offers = is_near(c->mail, peer);
-    TRY(new_task(c, offers ? TASK_OFFER : TASK_SEND, action, &task));
-    task->data = data;
-    task->bytes = bytes;
+    TRY(new_task(c, TASK_SEND, action, &task));
+    task->parcel.bytes = work_most_bytes(&c->work, action);
     task->writes = c->writes;
+    c->traffic.messages_sent += action->first;
+    if (is_eager(c, task->peer, task->parcel.bytes))
+        return pack(c, task, READER_CALLER);
+    const bool offers = is_near(c->mail, task->peer) && !c->work.engine->awaits_requests;
     return offers ? start_offer(c, task) : await_grant(c, task);
 }
 
@@ -832,82 +706,73 @@ static enum status start_expecting(struct collective *c, struct task *task)
         table_add(c, task);
         return STATUS_OK;
     }
-    enum status status = received(c, task, early->class, early->buffer, early->bytes);
-    if (status >= 0 && task->transient) { /* the data is still in `early`, which is recycled below */
-        transient_remove(c->calls, task);
-        status = copy_to_bounce(c->mail, task);
-    }
+    enum status status = received(c, task, early->class, early->parcel.buffer, early->parcel.bytes);
+    if (status >= 0 && task->transient) /* The data is still in `early`, which is recycled below. */
+        status = keep_operand(c, task);
     task_give(c->mail, early);
     return status;
 }
 
-/* A reduction that first writes a part of the output takes its other operand from the input. Nothing else uses that part
- * before, so it can hold the received data. This keeps bounce buffers out of the cache. */
-static bool receives_in_destination(const struct collective *c, const struct action *action)
-{
-    return !is_encoded(c, action) && (action->op.kind == OP_RECV || action->operand.storage == STORAGE_INPUT);
-}
-
 static enum status start_post(struct collective *c, const struct action *action)
 {
+    struct engine *engine = c->work.engine;
     struct task *task = nullptr;
-    const size_t bytes = most_bytes(c, action);
+    const size_t bytes = work_most_bytes(&c->work, action);
     const int peer = c->team->ranks[action->op.peer];
-    const bool expect = is_near(c->mail, peer) || is_eager(c, peer, bytes);
-    TRY(new_task(c, expect ? TASK_EXPECT : TASK_RECEIVE, action, &task));
-    task->bytes = bytes;
-    if (device_carries(c, action) && expect && !is_eager(c, peer, bytes) && !c->link->shares)
-        TRY(mail_grant(c->mail, task)); /* ask the neighbour to stage the segment in pinned memory */
-    if (expect)
+    const bool is_small = is_eager(c, peer, bytes), expects = is_small || is_near(c->mail, peer);
+    TRY(new_task(c, expects ? TASK_EXPECT : TASK_RECEIVE, action, &task));
+    task->parcel.bytes = bytes;
+    if (expects && !is_small && engine->awaits_requests)
+        TRY(mail_grant(c->mail, task));
+    if (expects)
         return start_expecting(c, task);
-    if (device_carries(c, action)) {
-        TRY(device_buffer_take(c->link, SHELF_STAGING, &task->staging));
-        task->data = task->staging->memory;
-    } else if (receives_in_destination(c, action)) {
-        task->data = span_write(c, &action->dst);
-    } else {
-        TRY(bounce_take(c->mail, &task->buffer));
-        task->data = task->buffer;
-    }
+    TRY(engine->ops->reserve(&c->work, &task->parcel));
     return task_submit(c->mail, task);
 }
 
-static enum status start_action(struct collective *c, struct chain *chain, const struct action *action)
+static enum status start_action(struct collective *c, struct batch *batch, const struct action *action)
 {
     c->writes += action->kind == ACTION_POST ? action->op.kind == OP_RECV : action->kind != ACTION_SEND;
     if (action->kind == ACTION_REDUCE)
-        return add_reduce(c, chain, action);
+        return reduce_received(c, batch, action);
+    if (action->kind == ACTION_LOCAL && action->op.kind == OP_REDUCE)
+        return reduce(c, batch, action, nullptr);
+    TRY(post_batch(c, batch));
     if (action->kind == ACTION_LOCAL)
-        return do_local(c, chain, action);
-    TRY(chain_close(c, chain));
-    if (action->kind != ACTION_SEND)
-        return start_post(c, action);
-    if (device_carries(c, action))
-        return device_start_send(c, action);
-    const bool needs_device_values = c->on_device && (action->op.coding & CODING_KEEPS) == 0;
-    return needs_device_values ? device_fetch(c, action) : start_send(c, action);
+        return start_local(c, action);
+    return action->kind == ACTION_SEND ? start_send(c, action) : start_post(c, action);
 }
 
-/* Get the next operation to start. Returns STATUS_AGAIN while too many tasks are waiting for the device. */
 static enum status next_action(struct collective *c, struct action *action)
 {
-    if (c->on_device && device_is_behind(c))
-        return STATUS_AGAIN;
-    return slices_next(c->running, action);
+    return c->work.engine->watched >= WATCHED_MOST ? STATUS_AGAIN : slices_next(c->work.running, action);
 }
 
 static enum status start_all(struct collective *c, bool *moved)
 {
-    struct chain chain; /* left uninitialised, because zeroing this large struct on every call is slow */
+    struct batch batch; /* left uninitialised, because zeroing this large struct on every call is slow */
     struct action action;
-    chain.open = false;
+    batch.terms = 0;
     enum status status = next_action(c, &action);
     while (status == STATUS_OK) {
         *moved = true;
-        TRY(start_action(c, &chain, &action));
+        TRY(start_action(c, &batch, &action));
         status = next_action(c, &action);
     }
-    return status < 0 ? status : chain_close(c, &chain);
+    return status < 0 ? status : post_batch(c, &batch);
+}
+
+/* All actions are complete, but the engine may still be working on them. */
+static enum status await_engine(struct collective *c)
+{
+    const struct engine_ops *ops = c->work.engine->ops;
+    struct task *task = nullptr;
+    if (c->closing || ops->finish == nullptr)
+        return STATUS_OK;
+    c->closing = true;
+    TRY(new_task(c, TASK_EXPECT, &(struct action){.op = {.kind = OP_FENCE}}, &task));
+    TRY(after(c, ops->finish(&c->work), task, STEP_RELEASE));
+    return c->owner.outgoing > 0 ? STATUS_AGAIN : STATUS_OK;
 }
 
 /* Returns STATUS_OK if the run is complete, otherwise STATUS_AGAIN. */
@@ -917,16 +782,16 @@ static enum status is_over(struct collective *c)
         return collective_has_exchanged(c) && c->owner.outgoing == 0 ? STATUS_OK : STATUS_AGAIN;
     if (c->relay.state != RELAY_OFF)
         return relay_is_complete(c) && c->owner.outgoing == 0 ? STATUS_OK : STATUS_AGAIN;
-    if (!slices_finished(c->running) || c->hellos > 0 || c->owner.outgoing > 0 || !TAILQ_EMPTY(&c->offers))
+    if (!slices_finished(c->work.running) || c->hellos > 0 || c->owner.outgoing > 0 || !TAILQ_EMPTY(&c->offers))
         return STATUS_AGAIN;
-    return c->on_device ? device_close(c) : STATUS_OK;
+    return await_engine(c);
 }
 
 static void finish(struct collective *c)
 {
     c->traffic.finished_ns = clock_ns();
     if (c->chooses)
-        copy_trial_record(&c->trial[c->input == c->output], c->traffic.finished_ns - c->traffic.started_ns);
+        copy_trial_record(&c->trial[c->work.input == c->work.output], c->traffic.finished_ns - c->traffic.started_ns);
     collective_unlink(c);
 }
 
@@ -980,7 +845,7 @@ enum status executor_advance(struct collective *c, bool *moved)
 {
     if (c->held)
         try_release(c);
-    if (c->held || c->gate != nullptr)
+    if (c->held || c->gated)
         return STATUS_OK;
     enum status status = c->exchanges || c->relay.state != RELAY_OFF ? STATUS_OK : start_all(c, moved);
     if (status >= 0 && !TAILQ_EMPTY(&c->borrowed))
@@ -999,7 +864,8 @@ enum status executor_advance(struct collective *c, bool *moved)
 /* Handle the messages that arrived before this worker started the collective. */
 static enum status adopt_early(struct collective *c, bool *moved)
 {
-    for (struct early **at = &c->team->early[c->owner.epoch % EARLY_LISTS]; *at != nullptr && c->running != nullptr;) {
+    for (struct early **at = &c->team->early[c->owner.epoch % EARLY_LISTS];
+         *at != nullptr && c->work.running != nullptr;) {
         struct early *early = *at;
         if (early->header.epoch != c->owner.epoch) {
             at = &early->next;
@@ -1023,17 +889,15 @@ static enum status adopt_early(struct collective *c, bool *moved)
 static bool prefers_copies(const struct collective *c)
 {
     struct arena_ref ref;
-    const size_t bytes = c->count * c->size;
-    const bool guess = bytes <= COPIED_MOST || !node_locate(c->mail->node, c->input, bytes, &ref);
-    return copy_trial_choose(&c->trial[c->input == c->output], guess);
+    const size_t bytes = c->work.count * c->work.size;
+    const bool guess = bytes <= COPIED_MOST || !node_locate(c->mail->node, c->work.input, bytes, &ref);
+    return copy_trial_choose(&c->trial[c->work.input == c->work.output], guess);
 }
 
 static enum status start_schedule(struct collective *c, bool *moved)
 {
     c->traffic.started_ns = clock_ns();
     c->held = c->in_flight > 0 && !c->relay.possible;
-    if (c->on_device)
-        TRY(device_start(c));
     c->copies = c->chooses && prefers_copies(c);
     TRY(c->relay.possible ? relay_start(c, c->copies) : send_hellos(c));
     return executor_advance(c, moved);
@@ -1042,6 +906,11 @@ static enum status start_schedule(struct collective *c, bool *moved)
 enum status executor_start(struct collective *c)
 {
     bool moved = false;
+    const enum status begun = apply_begin(&c->work);
+    TRY(begun);
+    c->closing = false;
+    c->gated = begun == STATUS_AGAIN;
+    c->calls->gated += c->gated;
     TRY(c->exchanges ? start_exchange(c) : start_schedule(c, &moved));
     return adopt_early(c, &moved);
 }
@@ -1061,25 +930,61 @@ enum status executor_advance_all(struct calls *calls, bool *moved)
 enum status executor_task_done(struct calls *calls, struct task *task)
 {
     struct collective *c = collective_of(task);
-    if (c == nullptr || c->running == nullptr) {
+    if (c == nullptr || c->work.running == nullptr) {
         task_give(&calls->mail, task);
         return STATUS_OK;
     }
-    if (task->kind == TASK_SEND ? task->transfer.bytes != task->bytes : !length_fits(c, task, task->transfer.bytes))
-        return fail(STATUS_FORMAT, "%s: %zu bytes were transferred to or from rank %s, but %zu were expected", c->name,
-                    task->transfer.bytes, peer_name(c->mail, task->peer).text, task->bytes);
-    if (device_carries(c, &task->action) && task->kind == TASK_RECEIVE)
-        return device_received(c, task);
-    if (device_carries(c, &task->action)) { /* send_staged() has already marked this send as complete */
-        c->owner.outgoing--;
+    if (task->kind == TASK_RECEIVE) {
+        TRY(check_length(c, task, task->transfer.bytes));
+        return unpack(c, task, task->parcel.data, task->transfer.bytes, ORIGIN_RESERVED);
+    }
+    if (task->transfer.bytes != task->parcel.bytes)
+        return fail(STATUS_FORMAT, "%s: %zu bytes were transferred to rank %s, but %zu were expected", c->name,
+                    task->transfer.bytes, peer_name(c->mail, task->peer).text, task->parcel.bytes);
+    c->owner.outgoing -= task->parcel.is_copy;
+    return take_step(c, task, task->parcel.is_copy ? STEP_RELEASE : STEP_COMPLETE);
+}
+
+/* ---- resuming ---- */
+
+static enum status resume_task(struct calls *calls, struct task *task)
+{
+    if (task->parcel.work == nullptr) {
         task_give(&calls->mail, task);
         return STATUS_OK;
     }
-    if (task->kind == TASK_RECEIVE && decodes_at_once(c, &task->action))
-        return decode(c, task, task->buffer, task->transfer.bytes, false);
-    if (task->kind == TASK_RECEIVE && task->action.op.kind == OP_RECV_REDUCE) {
-        operand_arrived(c, task);
-        return STATUS_OK;
+    task->owner->outgoing--;
+    return take_step(collective_of(task), task, task->step);
+}
+
+static enum status try_gate(struct collective *c, bool *moved)
+{
+    const enum status status = apply_begin(&c->work);
+    if (status != STATUS_OK)
+        return status < 0 ? status : STATUS_OK;
+    c->gated = false;
+    c->calls->gated--;
+    *moved = true;
+    return STATUS_OK;
+}
+
+enum status executor_resume(struct calls *calls, struct engine *engine, bool *moved)
+{
+    struct parcel *parcel = nullptr;
+    enum status status;
+    while ((status = engine->ops->test(engine, &parcel)) == STATUS_OK) {
+        *moved = true;
+        TRY(resume_task(calls, (struct task *)parcel));
     }
-    return task_finish(c, task);
+    TRY(status);
+    for (struct team *team = calls->teams; team != nullptr && calls->gated > 0; team = team->next)
+        for (struct collective *c = TAILQ_FIRST(&team->running); c != nullptr; c = TAILQ_NEXT(c, entry))
+            if (c->gated)
+                TRY(try_gate(c, moved));
+    if (!*moved)
+        return STATUS_OK;
+    TRY(executor_advance_all(calls, moved));
+    if (calls->mail.node != nullptr)
+        node_kick(calls->mail.node);
+    return mail_flush(&calls->mail);
 }

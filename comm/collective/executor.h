@@ -16,9 +16,9 @@ enum status executor_advance(struct collective *c, bool *moved);
  * Waits only briefly, and leaves every unexpected message to that loop. */
 void executor_finish_exchange(struct collective *c);
 enum status executor_advance_all(struct calls *calls, bool *moved);
-/* Resume the tasks whose device work is complete. Requires a device. */
-enum status executor_device_progress(struct calls *calls, bool *moved);
-/* Detach all tasks from a collective that is about to be destroyed. Returns true if the transport or the device might
+/* Resume the tasks and runs that wait for an engine. */
+enum status executor_resume(struct calls *calls, struct engine *engine, bool *moved);
+/* Detach all tasks from a collective that is about to be destroyed. Returns true if the transport or the engine might
  * still access the collective's memory. */
 bool executor_clear(struct collective *c);
 

@@ -3,9 +3,6 @@
 
 #include <string.h>
 
-constexpr size_t SLAB_BYTES =
-    (size_t)2 << 20; /* shared memory for bounce buffers is allocated in blocks of this size */
-constexpr int ALIGNMENT = 64;
 constexpr int POOL_BUFFERS = 64; /* pre-posted receives for small messages */
 constexpr int POOL_OF_PAIR = 8;  /* the same for two workers; buffers are used in turn, and so few stay in the cache */
 constexpr int SMALL_LEAST = 512; /* smallest allowed value of `mail.network_bytes` */
@@ -39,10 +36,8 @@ enum status task_take(struct mail *mail, enum task_kind kind, struct task **out)
     /* Tasks are large, so only these fields are reset. The caller sets the others that it needs. */
     task->kind = kind;
     task->owner = nullptr;
-    task->data = task->buffer = nullptr;
+    task->parcel = (struct parcel){.action = &task->action};
     task->transient = task->borrowed = false;
-    task->staging = task->slot = nullptr;
-    task->mark = nullptr;
     task->transfer.context = task;
     *out = task;
     return STATUS_OK;
@@ -51,54 +46,11 @@ enum status task_take(struct mail *mail, enum task_kind kind, struct task **out)
 void task_give(struct mail *mail, struct task *task)
 {
     const bool small = task->kind == TASK_SMALL || task->kind == TASK_POOL || task->kind == TASK_EARLY;
-    struct buffer_stack *stack = small ? &mail->small : &mail->bounce;
-    if (task->buffer != nullptr)
-        stack->buffer[stack->count++] = task->buffer;
-    task->buffer = nullptr;
-    if (mail->release != nullptr)
-        mail->release(mail->link, task);
+    if (task->parcel.buffer != nullptr)
+        buffer_give(small ? &mail->small : &mail->bounce, task->parcel.buffer);
+    if (mail->device != nullptr)
+        mail->device->ops->release(mail->device, &task->parcel);
     TAILQ_INSERT_TAIL(&mail->spare, task, entry);
-}
-
-/* Add new buffers to the stack. Reserve stack space for the buffers in use too, so that recycling them can't fail. */
-static enum status stack_refill(struct mail *mail, struct buffer_stack *stack, bool shared)
-{
-    const size_t bytes = (stack->bytes + ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT;
-    const size_t slots = shared && bytes < SLAB_BYTES ? SLAB_BYTES / bytes : 1;
-    void *memory = nullptr;
-    TRY(GROW_IN(&mail->region, stack->buffer, stack->capacity, stack->allocated + slots));
-    if (!shared)
-        memory = region_new(&mail->region, 1, bytes + ALIGNMENT);
-    else if (node_alloc(mail->node, slots * bytes, ARENA_BUFFERS, &memory) != STATUS_OK)
-        return fail(STATUS_NO_MEMORY,
-                    "comm: out of shared memory for a send buffer of %zu bytes: free some shared buffers, or use "
-                    "the transport tcp",
-                    bytes);
-    if (memory == nullptr)
-        return STATUS_NO_MEMORY;
-    unsigned char *aligned = (unsigned char *)memory + -(uintptr_t)memory % ALIGNMENT;
-    for (size_t i = 0; i < slots; i++)
-        stack->buffer[stack->count++] = aligned + i * bytes;
-    stack->allocated += slots;
-    return STATUS_OK;
-}
-
-static enum status stack_pop(struct mail *mail, struct buffer_stack *stack, bool shared, void **buffer)
-{
-    if (stack->count == 0)
-        TRY(stack_refill(mail, stack, shared));
-    *buffer = stack->buffer[--stack->count];
-    return STATUS_OK;
-}
-
-enum status small_take(struct mail *mail, void **buffer)
-{
-    return stack_pop(mail, &mail->small, false, buffer);
-}
-
-enum status bounce_take(struct mail *mail, void **buffer)
-{
-    return stack_pop(mail, &mail->bounce, mail->node != nullptr, buffer);
 }
 
 /* ---- posting ---- */
@@ -118,21 +70,24 @@ static unsigned agreed_connections(const struct task *send)
 static enum status transport_post(struct mail *mail, struct task *task)
 {
     struct transport *transport = mail->transport;
-    void *into = (void *)(uintptr_t)task->data; /* used only for receive buffers, which are writable */
+    void *into = (void *)(uintptr_t)task->parcel.data; /* used only for receive buffers, which are writable */
     if (task->kind == TASK_POOL)
-        return transport->ops->receive(transport, TRANSPORT_ANY, WIRE_TAG_SMALL, 0, into, task->bytes, &task->transfer);
+        return transport->ops->receive(transport, TRANSPORT_ANY, WIRE_TAG_SMALL, 0, into, task->parcel.bytes,
+                                       &task->transfer);
     if (task->kind == TASK_SMALL) {
         task->transfer.connections = 1; /* Small messages must stay in order. */
-        return transport->ops->send(transport, task->peer, WIRE_TAG_SMALL, task->data, task->bytes, &task->transfer);
+        return transport->ops->send(transport, task->peer, WIRE_TAG_SMALL, task->parcel.data, task->parcel.bytes,
+                                    &task->transfer);
     }
     if (task->kind == TASK_SEND) {
         task->transfer.connections = agreed_connections(task);
-        return transport->ops->send(transport, task->peer, task->grant.tag, task->data, task->bytes, &task->transfer);
+        return transport->ops->send(transport, task->peer, task->grant.tag, task->parcel.data, task->parcel.bytes,
+                                    &task->transfer);
     }
     mail->tags = mail->tags % LAST_TAG + 1; /* never WIRE_TAG_SMALL */
     task->grant = (struct wire_grant){mail->tags, own_connections(task)};
     const int source = task->grant.connections > 1 ? TRANSPORT_ANY : task->peer; /* The tag alone is unique. */
-    return transport->ops->receive(transport, source, task->grant.tag, 0, into, task->bytes, &task->transfer);
+    return transport->ops->receive(transport, source, task->grant.tag, 0, into, task->parcel.bytes, &task->transfer);
 }
 
 /* Post a task that is queued in `list`. Returns STATUS_AGAIN if the transport is full. */
@@ -145,7 +100,7 @@ static enum status post(struct mail *mail, struct task_list *list, struct task *
     TAILQ_INSERT_TAIL(&mail->posted, task, entry);
     if (task->kind == TASK_SEND) {
         mail->sending++;
-        mail->outbox[task->peer].posted += task->bytes;
+        mail->outbox[task->peer].posted += task->parcel.bytes;
     }
     if (task->kind != TASK_RECEIVE)
         return STATUS_OK;
@@ -166,10 +121,10 @@ static void small_sent(struct mail *mail, const struct task *task)
 static enum status send_first(struct mail *mail, struct task_list *list)
 {
     struct task *task = TAILQ_FIRST(list);
-    const unsigned char *bytes = task->data;
+    const unsigned char *bytes = task->parcel.data;
     if (!is_near(mail, task->peer))
         return post(mail, list, task);
-    if (node_send(mail->node, task->peer, bytes, bytes + WIRE_HEADER_BYTES, task->bytes - WIRE_HEADER_BYTES) ==
+    if (node_send(mail->node, task->peer, bytes, bytes + WIRE_HEADER_BYTES, task->parcel.bytes - WIRE_HEADER_BYTES) ==
         STATUS_AGAIN)
         return STATUS_AGAIN;
     TAILQ_REMOVE(list, task, entry);
@@ -296,7 +251,7 @@ enum status mail_completed(struct mail *mail, struct task *task)
     mail->receiving -= task->kind == TASK_RECEIVE;
     if (task->kind == TASK_SEND) {
         mail->sending--;
-        mail->outbox[task->peer].posted -= task->bytes;
+        mail->outbox[task->peer].posted -= task->parcel.bytes;
     }
     if (task->kind == TASK_SMALL)
         small_sent(mail, task);
@@ -312,22 +267,22 @@ enum status mail_completed(struct mail *mail, struct task *task)
 
 static void small_append(struct task *task, const struct wire_header *header, const void *payload)
 {
-    unsigned char *to = (unsigned char *)task->buffer + task->bytes;
+    unsigned char *to = (unsigned char *)task->parcel.buffer + task->parcel.bytes;
     wire_encode(header, to);
     if (header->bytes > 0)
         memcpy(to + WIRE_HEADER_BYTES, payload, header->bytes);
-    task->bytes += WIRE_HEADER_BYTES + header->bytes;
+    task->parcel.bytes += WIRE_HEADER_BYTES + header->bytes;
 }
 
 static enum status small_task(struct mail *mail, struct task_owner *owner, int peer, struct task **out)
 {
     struct task *task = nullptr;
     TRY(task_take(mail, TASK_SMALL, &task));
-    TRY(small_take(mail, &task->buffer));
+    TRY(buffer_take(&mail->small, &task->parcel.buffer));
     task->owner = owner;
     task->peer = peer;
-    task->data = task->buffer;
-    task->bytes = 0;
+    task->parcel.data = task->parcel.buffer;
+    task->parcel.bytes = 0;
     if (owner != nullptr)
         owner->outgoing++;
     else
@@ -360,7 +315,7 @@ static enum status send_on_network(struct mail *mail, struct task_owner *owner, 
     struct task *task = outbox->open;
     const bool listed = task != nullptr;
     if (task != nullptr &&
-        (task->owner != owner || task->bytes + WIRE_HEADER_BYTES + header->bytes > mail->network_bytes)) {
+        (task->owner != owner || task->parcel.bytes + WIRE_HEADER_BYTES + header->bytes > mail->network_bytes)) {
         TRY(outbox_close(mail, outbox));
         task = nullptr;
     }
@@ -406,7 +361,7 @@ enum status mail_grant(struct mail *mail, const struct task *receive)
 
 /* ---- open, close ---- */
 
-bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_owner *owner)
+static bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_owner *owner)
 {
     bool any = false;
     for (struct task *task = TAILQ_FIRST(list); task != nullptr; task = TAILQ_NEXT(task, entry)) {
@@ -438,9 +393,9 @@ static enum status pool_post(struct mail *mail)
 {
     struct task *task = nullptr;
     TRY(task_take(mail, TASK_POOL, &task));
-    TRY(small_take(mail, &task->buffer));
-    task->data = task->buffer;
-    task->bytes = mail->network_bytes;
+    TRY(buffer_take(&mail->small, &task->parcel.buffer));
+    task->parcel.data = task->parcel.buffer;
+    task->parcel.bytes = mail->network_bytes;
     return task_submit(mail, task);
 }
 
@@ -459,7 +414,9 @@ enum status mail_open(struct mail *mail, size_t segment)
     const bool uses_network = transport->node == nullptr || transport->mixed;
     mail->node = transport->node;
     mail->mixed = transport->mixed;
-    mail->segment = mail->bounce.bytes = segment;
+    mail->segment = segment;
+    mail->bounce = (struct buffer_stack){.bytes = segment, .memory = &mail->region, .shared = mail->node};
+    mail->small.memory = &mail->region;
     mail->ahead = segment * (transport->ahead > 0 ? transport->ahead : DEFAULT_AHEAD);
     mail->send_limit = transport->sends > 0 ? transport->sends : DEFAULT_SENDS;
     mail->receive_limit = transport->receives > 0 ? transport->receives : DEFAULT_RECEIVES;

@@ -7,6 +7,8 @@
 
 #include "algos/interpreter/progression.h"
 #include "base/memory.h"
+#include "comm/engine/buffers.h"
+#include "comm/engine/engine.h"
 #include "comm/transport/node.h"
 #include "comm/transport/transport.h"
 #include "comm/transport/wire.h"
@@ -21,6 +23,14 @@ enum task_kind {
     TASK_OFFER    /* a send through shared memory, which waits until the receiver has read the data */
 };
 
+enum task_step : uint8_t {
+    STEP_RELEASE,     /* recycle the task */
+    STEP_COMPLETE,    /* also complete its action */
+    STEP_ACKNOWLEDGE, /* tell the sender that we have read its memory */
+    STEP_SEND_SMALL,
+    STEP_SEND_LARGE
+};
+
 /* The part of a collective's state that mail.c needs. */
 struct task_owner {
     uint8_t team; /* team, epoch and hash are copied into each wire_header */
@@ -28,42 +38,29 @@ struct task_owner {
     uint64_t hash;
     bool oldest;     /* no earlier collective of its team is still running */
     bool overtakes;  /* its payloads go before those of its team's later collectives */
-    size_t outgoing; /* unsent small messages plus pending device tasks; must be 0 for the collective to finish */
+    size_t outgoing; /* messages and tasks that outlast their actions; must be 0 for the collective to finish */
     size_t control_messages;
     unsigned connections; /* per peer, over which its payloads may be spread */
 };
 
 /* The state of one pending send or receive operation. */
 struct task {
+    struct parcel parcel; /* must be first; its `buffer` is released with the task */
     struct transfer transfer;
     enum task_kind kind;
     struct task_owner *owner; /* NULL if it belongs to no collective */
     struct action action;
     int peer;                /* rank in the comm */
     struct wire_grant grant; /* of a large network transfer; the receiver picks it */
-    const void *data;        /* the memory to send from, receive into or reduce from */
-    size_t bytes;
-    void *buffer;    /* from small_take() or bounce_take(); released with the task */
-    uint8_t class;   /* the wire_class of a TASK_EARLY */
-    bool transient;  /* `data` points into a received message that will soon be released */
-    bool borrowed;   /* `data` points into the sender's memory; acknowledge after reading */
-    uint64_t writes; /* the collective's `writes` when this send started; an equal count means unchanged data */
+    uint8_t class;           /* the wire_class of a TASK_EARLY */
+    bool transient;          /* `data` points into a received message that will soon be released */
+    bool borrowed;           /* `data` points into the sender's memory; acknowledge after reading */
+    uint64_t writes;         /* the collective's `writes` when this send started; an equal count means unchanged data */
     TAILQ_ENTRY(task) entry;
-    struct task *link; /* hash chain in the collective's task table */
-
-    /* Only executor_device.c uses the remaining fields. */
-    struct device_buffer *staging, *slot; /* pinned host buffer and device buffer; both are released with the task */
-    /* The device event that the task waits for. On release, `slot` keeps this event to prevent early reuse. */
-    struct device_mark *mark;
-    uint8_t step; /* enum device_step */
+    struct task *link;   /* hash chain in the collective's task table */
+    enum task_step step; /* follows when the engine has finished with the parcel */
 };
 TAILQ_HEAD(task_list, task);
-
-/* A stack of free buffers of one size. */
-struct buffer_stack {
-    void **buffer;
-    size_t bytes, count, allocated, capacity;
-};
 
 struct mail {
     struct transport *transport;
@@ -80,10 +77,10 @@ struct mail {
     struct outbox *backlog, *open;   /* lists of outboxes with queued messages (backlog) or an unsent batch (open) */
     struct task_list pool, receives; /* TASK_POOL and TASK_RECEIVE tasks that are not yet posted */
     struct task_list posted, spare;
-    struct buffer_stack small, bounce;
-    struct region region; /* owns all tasks and all buffers outside shared memory */
-    struct device_link *link;
-    void (*release)(struct device_link *link, struct task *task); /* frees a task's device resources; may be NULL */
+    struct buffer_stack small;
+    struct buffer_stack bounce; /* for segments; the other workers of this node can read them */
+    struct region region;       /* owns all tasks and all buffers outside shared memory */
+    struct engine *device;      /* releases the parcels' device memory; NULL without a device */
 };
 
 /* True if the peer is reached through shared memory instead of the transport. */
@@ -114,9 +111,6 @@ void mail_close(struct mail *mail);
 /* Get an unused task. Error paths need not recycle it, because mail_close() frees all tasks. */
 enum status task_take(struct mail *mail, enum task_kind kind, struct task **task);
 void task_give(struct mail *mail, struct task *task); /* recycles the task and its buffers */
-enum status small_take(struct mail *mail, void **buffer);
-/* Get a buffer for one segment. If shared memory is in use, other workers on this node can read the buffer. */
-enum status bounce_take(struct mail *mail, void **buffer);
 /* Post a send or receive, or queue it if the transport is full. */
 enum status task_submit(struct mail *mail, struct task *task);
 
@@ -134,8 +128,6 @@ enum status mail_post_sends(struct mail *mail, bool *moved);
 enum status mail_completed(struct mail *mail, struct task *task);
 /* Detach all tasks from `owner` before it is destroyed, and cancel posted receives among them. True if any existed. */
 bool mail_orphan(struct mail *mail, const struct task_owner *owner);
-/* Like mail_orphan(), but only for the tasks in `list`. */
-bool tasks_orphan(struct mail *mail, struct task_list *list, const struct task_owner *owner);
 
 #pragma GCC visibility pop
 

@@ -61,8 +61,8 @@ static bool is_ring(const struct listing *listing, int peer, uint32_t sent)
 
 static struct relay_half half_of(const struct collective *c, uint32_t chunk)
 {
-    const size_t begin = partition_offset(c->count, 2, chunk), end = partition_offset(c->count, 2, chunk + 1);
-    return (struct relay_half){.offset = begin * c->size, .bytes = (end - begin) * c->size};
+    const size_t begin = partition_offset(c->work.count, 2, chunk), end = partition_offset(c->work.count, 2, chunk + 1);
+    return (struct relay_half){.offset = begin * c->work.size, .bytes = (end - begin) * c->work.size};
 }
 
 static int peer_of(const struct collective *c)
@@ -75,8 +75,8 @@ enum status relay_plan(struct collective *c)
     struct relay *relay = &c->relay;
     struct listing mine, theirs;
     const int rank = c->team->rank;
-    if (!collective_is_near_pair(c) || c->mixes || c->shape->chunks != 2 || c->slice != c->count ||
-        c->mail->segment < SEGMENT_LEAST || c->count * c->size < 2 * PIECE_LEAST)
+    if (!collective_is_near_pair(c) || c->work.mixes || c->shape->chunks != 2 || c->slice != c->work.count ||
+        c->mail->segment < SEGMENT_LEAST || c->work.count * c->work.size < 2 * PIECE_LEAST)
         return STATUS_OK;
     TRY(list_ops(c->shape, rank, &mine));
     TRY(list_ops(c->shape, 1 - rank, &theirs));
@@ -128,11 +128,11 @@ static enum status fill_slots(struct collective *c)
     struct relay *relay = &c->relay;
     relay->state = RELAY_ON;
     TRY(task_take(c->mail, TASK_OFFER, &relay->task));
-    TRY(bounce_take(c->mail, &relay->task->buffer));
-    if (!node_locate(c->mail->node, relay->task->buffer, c->mail->segment, &relay->ref))
+    TRY(buffer_take(&c->mail->bounce, &relay->task->parcel.buffer));
+    if (!node_locate(c->mail->node, relay->task->parcel.buffer, c->mail->segment, &relay->ref))
         return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
     for (size_t at = 0; at < relay->sent.bytes && at < c->calls->window * relay->piece; at += relay->piece) {
-        copy_through(nullptr, (unsigned char *)relay->task->buffer + at, c->input + relay->sent.offset + at,
+        copy_through(nullptr, (unsigned char *)relay->task->parcel.buffer + at, c->work.input + relay->sent.offset + at,
                      piece_bytes(relay, at));
         TRY(announce_piece(c, at));
     }
@@ -150,10 +150,10 @@ static enum status take_sums(struct collective *c, uint64_t at, const struct off
     if (at != relay->sent.done || offer->bytes != piece_bytes(relay, relay->sent.done))
         return unexpected(c);
     const size_t next = at + c->calls->window * relay->piece, refill = piece_bytes(relay, next);
-    unsigned char *slot = (unsigned char *)relay->task->buffer + slot_offset(c, at);
-    unsigned char *out = c->output + relay->sent.offset + at;
+    unsigned char *slot = (unsigned char *)relay->task->parcel.buffer + slot_offset(c, at);
+    unsigned char *out = c->work.output + relay->sent.offset + at;
     if (refill > 0) {
-        copy_through(out, slot, c->input + relay->sent.offset + next, refill);
+        copy_through(out, slot, c->work.input + relay->sent.offset + next, refill);
         TRY(announce_piece(c, next));
     }
     copy_through(out + refill, slot + refill, nullptr, offer->bytes - refill);
@@ -167,10 +167,10 @@ static enum status take_sums(struct collective *c, uint64_t at, const struct off
 
 static void sum_piece(const struct collective *c, size_t offset, unsigned char *slot, size_t bytes)
 {
-    const double divisor = divisor_of(c, &c->addition);
-    const unsigned char *in = c->input + offset;
-    unsigned char *out = c->output + offset;
-    const size_t block = BLOCK_BYTES / c->size, whole = bytes / BLOCK_BYTES * BLOCK_BYTES;
+    const double divisor = work_divisor(&c->work, &c->addition);
+    const unsigned char *in = c->work.input + offset;
+    unsigned char *out = c->work.output + offset;
+    const size_t block = BLOCK_BYTES / c->work.size, whole = bytes / BLOCK_BYTES * BLOCK_BYTES;
     for (size_t at = 0; at < whole; at += BLOCK_BYTES) {
         for (size_t line = at; line < at + BLOCK_BYTES; line += COPY_LINE) {
             prefetch_shared(slot + line);
@@ -178,11 +178,12 @@ static void sum_piece(const struct collective *c, size_t offset, unsigned char *
             if (in != out)
                 prefetch_private(out + line);
         }
-        kernel_reduce(c->dtype, c->op, out + at, in + at, slot + at, block, divisor);
+        kernel_reduce(c->work.dtype, c->work.op, out + at, in + at, slot + at, block, divisor);
         for (size_t line = at; line < at + BLOCK_BYTES; line += COPY_LINE)
             memcpy(slot + line, out + line, COPY_LINE);
     }
-    kernel_reduce(c->dtype, c->op, out + whole, in + whole, slot + whole, (bytes - whole) / c->size, divisor);
+    kernel_reduce(c->work.dtype, c->work.op, out + whole, in + whole, slot + whole, (bytes - whole) / c->work.size,
+                  divisor);
     memcpy(slot + whole, out + whole, bytes - whole);
 }
 
@@ -190,7 +191,7 @@ static enum status take_piece(struct collective *c, uint64_t at, const struct of
 {
     struct relay_half *half = &c->relay.reduced;
     void *slot = nullptr;
-    if (at != half->done || offer->bytes > half->bytes - half->done || offer->bytes % c->size != 0)
+    if (at != half->done || offer->bytes > half->bytes - half->done || offer->bytes % c->work.size != 0)
         return unexpected(c);
     TRY(node_map_writable(c->mail->node, peer_of(c), &offer->ref, offer->bytes, &slot));
     sum_piece(c, half->offset + half->done, slot, offer->bytes);

@@ -26,7 +26,7 @@ void scratch_free(const struct collective *c, void *memory)
 static bool suits(const struct loan *loan, const struct collective *c)
 {
     const struct collective *user = loan->last_user;
-    const bool is_free = user == nullptr || user->running == nullptr || user->scratch != loan->memory;
+    const bool is_free = user == nullptr || user->work.running == nullptr || user->work.scratch != loan->memory;
     return is_free && loan->on_device == c->on_device && loan->bytes >= c->lent_bytes;
 }
 
@@ -58,7 +58,7 @@ enum status scratch_borrow(struct collective *c)
     if (c->lent_bytes == 0)
         return STATUS_OK;
     comm_enter(comm);
-    const bool is_running = c->running != nullptr; /* The start then refuses the call. */
+    const bool is_running = c->work.running != nullptr; /* The start then refuses the call. */
     struct loan *loan = smallest_suitable(c);
     comm_leave(comm);
     if (is_running)
@@ -66,7 +66,7 @@ enum status scratch_borrow(struct collective *c)
     if (loan == nullptr)
         TRY(add_loan(c, &loan));
     loan->last_user = c;
-    c->scratch = loan->memory;
+    c->work.scratch = loan->memory;
     return STATUS_OK;
 }
 

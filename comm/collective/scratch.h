@@ -13,7 +13,7 @@
 enum status scratch_allocate(const struct collective *c, size_t bytes, void **memory);
 void scratch_free(const struct collective *c, void *memory);
 
-/* Point c->scratch to c->lent_bytes bytes that no running collective uses. Call this without the lock, just before the
+/* Point c->work.scratch to c->lent_bytes bytes that no running collective uses. Call this without the lock, just before the
  * start. It does nothing if c->lent_bytes is 0. */
 enum status scratch_borrow(struct collective *c);
 /* Forget a collective that is being destroyed. Memory that is still `in_use` is never lent again. Needs the lock. */

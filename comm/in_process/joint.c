@@ -10,9 +10,8 @@
 #include <sys/queue.h>
 
 #include "algos/interpreter/rounding.h"
-#include "comm/collective/slices.h"
-#include "comm/collective/wire_state.h"
-#include "comm/kernels/kernels.h"
+#include "comm/engine/apply.h"
+#include "comm/engine/host.h"
 
 enum { WINDOW = 4, LOOKAHEAD = 4 }; /* These affect only the order of independent operations. */
 constexpr int SMALL_PART = 4;       /* Less than this part of a full segment is cheaper to copy than to wait for. */
@@ -43,10 +42,8 @@ struct message {
 
 struct party {
     struct joint_member *member;
-    struct slices *slices;
-    float *vector, *scratch;
-    struct wire_pages pages;
-    uint64_t writes;               /* counts the operations that changed `vector` or `scratch` */
+    struct work work;
+    uint64_t writes;               /* counts the operations that changed its data */
     LIST_HEAD(, payload) payloads; /* sent and still unread, newest first */
     TAILQ_HEAD(, message) loans;   /* its sends that have lent their data, oldest first */
     struct message **inbox;        /* one list for each sender */
@@ -56,16 +53,11 @@ struct joint {
     const struct joint_request *request;
     int workers;
     struct wire_state *wire; /* shared by all parties; NULL without compression */
-    bool mixes, scales;
+    struct host_engine host;
     size_t least_lent; /* elements */
     struct party *party;
     struct region memory;
 };
-
-static float *place(const struct party *party, const struct span *span)
-{
-    return (span->storage == STORAGE_SCRATCH ? party->scratch : party->vector) + span->offset;
-}
 
 /* Move the losses of the latest encoding to `sum`. */
 static void take_losses(struct wire_state *wire, struct codec_statistics *sum)
@@ -76,82 +68,33 @@ static void take_losses(struct wire_state *wire, struct codec_statistics *sum)
 
 /* ---- local operations ---- */
 
-static bool keeps_error(const struct joint *joint, const struct action *action)
+/* `parcel` holds the operand, or is NULL for a local one. */
+static enum status reduce(struct party *party, const struct action *action, struct parcel *parcel)
 {
-    return joint->wire != nullptr && op_keeps_error(&action->op);
+    struct batch batch; /* left uninitialised, because it is large */
+    batch.terms = 0;
+    TRY(batch_add(&party->work, &batch, action, parcel));
+    return batch_post(&party->work, &batch);
 }
 
-static enum status keep_error(const struct joint *joint, struct party *party, const struct action *action)
-{
-    float *to = place(party, &action->dst);
-    return wire_state_keep_error(joint->wire, &action->op, to, to, action->dst.offset, action->dst.count);
-}
-
-/* If the op keeps the error, keep_error() has applied the weight of its destination. */
-static void reduce(const struct joint *joint, struct party *party, const struct action *action, const float *term)
-{
-    float *to = place(party, &action->dst);
-    const double own = keeps_error(joint, action) ? 1 : op_dst_weight(&action->op);
-    const double divisor = joint->scales ? mean_divisor(joint->workers) : joint->workers;
-    if (joint->mixes)
-        kernel_axpy(DTYPE_F32, to, to, term, own, action->op.weight, action->dst.count);
-    else
-        kernel_reduce(DTYPE_F32, REDUCE_AVG, to, to, term, action->dst.count,
-                      action->op.flags & OP_FINAL ? divisor : 1);
-}
-
-static enum status round_source(const struct joint *joint, struct party *party, const struct span *span)
-{
-    if (joint->wire->residual != nullptr)
-        joint->wire->residual = party->member->residual + joint->request->offset;
-    TRY(wire_state_round(joint->wire, place(party, span), place(party, span), span->offset, span->count));
-    take_losses(joint->wire, &party->member->wire);
-    return STATUS_OK;
-}
-
-static enum status round_pages(const struct joint *joint, struct party *party, const struct action *action)
-{
-    float *values = place(party, &action->dst);
-    TRY(wire_pages_round(&party->pages, action, slices_position(party->slices, action), values, values));
-    take_losses(joint->wire, &party->member->wire);
-    return STATUS_OK;
-}
-
+/* The parties share the wire format's state, but each has its own residuals and losses. */
 static enum status run_local(const struct joint *joint, struct party *party, const struct action *action)
 {
-    float *to = place(party, &action->dst);
-    if (action->op.kind == OP_COPY && action->op.coding != 0)
-        wire_pages_copy(&party->pages, action);
+    struct wire_state *wire = joint->wire;
+    if (wire != nullptr && wire->residual != nullptr)
+        wire->residual = party->member->residual + joint->request->offset;
     if (action->op.kind == OP_REDUCE)
-        reduce(joint, party, action, place(party, &action->src));
-    else if (action->op.kind == OP_SCALE && action->op.coding != 0)
-        TRY(round_pages(joint, party, action));
-    else if ((action->op.flags & OP_ROUND_SOURCE) && joint->wire != nullptr)
-        TRY(round_source(joint, party, &action->dst));
-    else if (keeps_error(joint, action))
-        TRY(keep_error(joint, party, action));
-    else if (action->op.kind == OP_COPY)
-        memmove(to, place(party, &action->src), action->dst.count * sizeof *to);
-    else if (joint->mixes)
-        kernel_scale(DTYPE_F32, to, to, action->op.weight, action->dst.count);
+        TRY(reduce(party, action, nullptr));
     else
-        return fail(STATUS_FORMAT, "only gossip algorithms may use the SCALE operation");
+        TRY(apply_local(&party->work, &(struct parcel){.action = action}));
+    if (wire != nullptr)
+        take_losses(wire, &party->member->wire);
     party->writes++;
-    slices_complete(party->slices, action);
+    slices_complete(party->work.running, action);
     return STATUS_OK;
 }
 
 /* ---- messages ---- */
-
-static bool is_encoded(const struct joint *joint, const struct action *action)
-{
-    return joint->wire != nullptr && wire_format_encodes(&joint->wire->format, &action->op);
-}
-
-static bool is_paged(const struct action *action)
-{
-    return (action->op.coding & CODING_BYTES) != 0;
-}
 
 static bool is_same_span(const struct span *a, const struct span *b)
 {
@@ -162,7 +105,7 @@ static struct payload *find_payload(const struct party *party, const struct acti
 {
     struct payload *at = LIST_FIRST(&party->payloads);
     for (; at != nullptr && at->writes == party->writes; at = LIST_NEXT(at, entry))
-        if (is_same_span(&at->source, &send->src) && at->is_paged == is_paged(send))
+        if (is_same_span(&at->source, &send->src) && at->is_paged == action_is_paged(send))
             return at;
     return nullptr;
 }
@@ -171,26 +114,22 @@ static enum status make_payload(const struct joint *joint, struct party *party, 
                                 struct payload **out)
 {
     struct wire_state *wire = joint->wire;
-    const float *from = place(party, &send->src);
-    const size_t count = send->src.count, position = slices_position(party->slices, send);
-    const size_t bytes = is_paged(send) ? wire_format_bound(&wire->format, count) : count * sizeof *from;
+    const size_t count = send->src.count;
+    const size_t bytes = action_is_paged(send) ? work_most_bytes(&party->work, send) : count * sizeof(float);
     struct payload *payload = *out = malloc(sizeof *payload + bytes);
     if (payload == nullptr)
         return fail(STATUS_NO_MEMORY, "out of memory: a message needs %zu bytes", bytes);
-    *payload =
-        (struct payload){.source = send->src, .writes = party->writes, .is_paged = is_paged(send), .bytes = bytes};
+    *payload = (struct payload){
+        .source = send->src, .writes = party->writes, .is_paged = action_is_paged(send), .bytes = bytes};
     LIST_INSERT_HEAD(&party->payloads, payload, entry);
-    if (!is_encoded(joint, send)) {
-        memcpy(payload->value, from, bytes);
+    if (!work_encodes(&party->work, send)) {
+        memcpy(payload->value, work_read(&party->work, &send->src), bytes);
         return STATUS_OK;
     }
-    if (is_paged(send)) {
-        (void)wire_pages_send(&party->pages, send, position, from, payload->value);
-        take_losses(wire, &payload->losses);
-        return STATUS_OK;
-    }
-    payload->bytes = wire_state_encode(wire, from, position, count, wire->buffer);
+    payload->bytes = host_encode(&party->work, send, payload->is_paged ? (void *)payload->value : wire->buffer);
     take_losses(wire, &payload->losses);
+    if (payload->is_paged)
+        return STATUS_OK;
     return wire_format_decode(&wire->format, wire->buffer, payload->bytes, payload->value, count);
 }
 
@@ -222,7 +161,7 @@ static void complete_send(struct party *sender, struct message *message, size_t 
 {
     TAILQ_REMOVE(&sender->loans, message, loan);
     sender->member->bytes_sent += bytes;
-    slices_complete(sender->slices, &message->send);
+    slices_complete(sender->work.running, &message->send);
 }
 
 static enum status copy_message(const struct joint *joint, struct party *sender, struct message *message)
@@ -237,19 +176,16 @@ static enum status copy_message(const struct joint *joint, struct party *sender,
     return STATUS_OK;
 }
 
-static enum status store(const struct joint *joint, struct party *party, const struct action *action, const void *data)
+/* `data` is in pages if the message is, and otherwise already decoded. */
+static enum status store(struct party *party, const struct action *action, const void *data)
 {
-    float *to = place(party, &action->dst);
-    const bool reduces = action->kind == ACTION_REDUCE;
-    if (is_paged(action))
-        return reduces ? wire_pages_add(&party->pages, action, data, to, to)
-                       : wire_pages_receive(&party->pages, action, data, to);
-    if (keeps_error(joint, action))
-        TRY(keep_error(joint, party, action));
-    if (reduces)
-        reduce(joint, party, action, data);
-    else
-        memcpy(to, data, action->dst.count * sizeof *to);
+    struct work *work = &party->work;
+    struct parcel parcel = {.action = action, .data = data, .is_coded = action_is_paged(action)};
+    if (action->kind == ACTION_REDUCE)
+        return reduce(party, action, &parcel);
+    if (parcel.is_coded)
+        return work->engine->ops->unpack(work, &parcel, data, work_most_bytes(work, action), ORIGIN_TRANSIENT);
+    memcpy(work_write(work, &action->dst), data, action->dst.count * sizeof(float));
     return STATUS_OK;
 }
 
@@ -261,11 +197,11 @@ static enum status consume(const struct joint *joint, struct party *party, const
         return fail(STATUS_INTERNAL, "the operand of a reduction is missing");
     struct party *sender = &joint->party[action->op.peer];
     struct payload *payload = message->payload;
-    const float *value = payload != nullptr ? payload->value : place(sender, &message->send.src);
-    const size_t bytes = action->dst.count * sizeof *value;
-    TRY(store(joint, party, action, value));
+    const void *lent = work_read(&sender->work, &message->send.src);
+    const size_t bytes = action->dst.count * sizeof(float);
+    TRY(store(party, action, payload != nullptr ? payload->value : lent));
     party->writes++;
-    slices_complete(party->slices, action);
+    slices_complete(party->work.running, action);
     if (payload == nullptr) {
         complete_send(sender, message, bytes);
     } else if (--payload->readers == 0) {
@@ -287,7 +223,7 @@ static enum status deliver(const struct joint *joint, const struct message *mess
                     receive->op.peer, send->src.count, receive->dst.count);
     if (receive->op.kind == OP_RECV)
         return consume(joint, receiver, receive);
-    slices_complete(receiver->slices, receive);
+    slices_complete(receiver->work.running, receive);
     return STATUS_OK;
 }
 
@@ -298,7 +234,7 @@ static enum status run_send(const struct joint *joint, struct party *party, cons
     message->send = *action;
     message->sent = true;
     TAILQ_INSERT_TAIL(&party->loans, message, loan);
-    if (is_encoded(joint, action) || action->src.count < joint->least_lent)
+    if (work_encodes(&party->work, action) || action->src.count < joint->least_lent)
         TRY(copy_message(joint, party, message));
     return message->posted ? deliver(joint, message) : STATUS_OK;
 }
@@ -318,7 +254,7 @@ static enum status advance(const struct joint *joint, struct party *party, bool 
 {
     struct action action;
     enum status status;
-    while ((status = slices_next(party->slices, &action)) == STATUS_OK) {
+    while ((status = slices_next(party->work.running, &action)) == STATUS_OK) {
         *moved = true;
         if (action.kind == ACTION_SEND)
             TRY(run_send(joint, party, &action));
@@ -357,7 +293,7 @@ static enum status run_all(const struct joint *joint)
             TRY(recall_loans(joint, &moved));
     }
     for (int r = 0; r < joint->workers; r++)
-        if (!slices_finished(joint->party[r].slices) || !LIST_EMPTY(&joint->party[r].payloads))
+        if (!slices_finished(joint->party[r].work.running) || !LIST_EMPTY(&joint->party[r].payloads))
             return fail(STATUS_FORMAT, "a send or receive of rank %d never completes: run chorale verify", r);
     return STATUS_OK;
 }
@@ -366,19 +302,19 @@ static enum status run_all(const struct joint *joint)
 static enum status prepare_input(const struct joint *joint, struct party *party, size_t slice)
 {
     const size_t count = joint->request->count;
+    float *vector = party->member->vector + joint->request->offset;
     if (party->member->sent != nullptr && joint->wire != nullptr) {
-        TRY(wire_state_round_all(joint->wire, party->vector, party->vector, count, slice));
+        TRY(wire_state_round_all(joint->wire, vector, vector, count, slice));
         take_losses(joint->wire, &party->member->wire);
     }
     if (party->member->sent != nullptr)
-        memcpy(party->member->sent + joint->request->offset, party->vector, count * sizeof(float));
-    if (joint->scales)
-        kernel_scale(DTYPE_F32, party->vector, party->vector, mean_scale(joint->workers), count);
-    return STATUS_OK;
+        memcpy(party->member->sent + joint->request->offset, vector, count * sizeof(float));
+    work_use(&party->work, vector, vector);
+    return apply_begin(&party->work);
 }
 
-static enum status open_parties(struct joint *joint, const struct collective_request *collective,
-                                const struct shape *shape, size_t segment)
+static enum status open_parties(struct joint *joint, const struct wire_request *collective, const struct shape *shape,
+                                size_t segment)
 {
     const struct joint_request *request = joint->request;
     const struct progression_params params = {
@@ -393,12 +329,20 @@ static enum status open_parties(struct joint *joint, const struct collective_req
         struct party *party = &joint->party[r];
         TAILQ_INIT(&party->loans);
         party->member = &request->member[r];
-        party->vector = party->member->vector + request->offset;
+        party->work = (struct work){.engine = &joint->host.engine,
+                                    .count = request->count,
+                                    .size = sizeof(float),
+                                    .dtype = DTYPE_F32,
+                                    .op = collective->op,
+                                    .wire = joint->wire};
+        work_fit(&party->work, shape);
+        float *planes;
         TRY(NEW_IN(&joint->memory, party->inbox, (size_t)joint->workers));
-        TRY(NEW_IN(&joint->memory, party->scratch, scratch / sizeof(float)));
+        TRY(NEW_IN(&joint->memory, planes, scratch / sizeof(float)));
+        party->work.scratch = planes;
         if (joint->wire != nullptr && wire_format_has_pages(&joint->wire->format))
-            TRY(wire_state_open_pages(joint->wire, collective, scratch / sizeof(float), &party->pages));
-        TRY(slices_create(shape, r, &params, slice, &party->slices));
+            TRY(wire_state_open_pages(joint->wire, collective, scratch / sizeof(float), &party->work.pages));
+        TRY(slices_create(shape, r, &params, slice, &party->work.running));
         TRY(prepare_input(joint, party, slice));
     }
     return STATUS_OK;
@@ -408,18 +352,18 @@ static enum status open_joint(struct joint *joint)
 {
     const struct joint_request *request = joint->request;
     const size_t segment = request->encoding.segment > 0 ? request->encoding.segment : DEFAULT_SEGMENT;
-    const struct collective_request collective = {.shape = request->shape,
-                                                  .count = request->count,
-                                                  .dtype = DTYPE_F32,
-                                                  .op = joint->mixes ? REDUCE_SUM : REDUCE_AVG,
-                                                  .wire = request->encoding.wire,
-                                                  .compressed = request->member[0].sent != nullptr,
-                                                  .residual = request->member[0].residual};
+    const bool mixes = (request->shape->algorithm->traits & TRAIT_MIXING) != 0;
+    const struct wire_request collective = {.shape = request->shape,
+                                            .count = request->count,
+                                            .dtype = DTYPE_F32,
+                                            .op = mixes ? REDUCE_SUM : REDUCE_AVG,
+                                            .wire = request->encoding.wire,
+                                            .compressed = request->member[0].sent != nullptr,
+                                            .residual = request->member[0].residual};
     TRY(wire_state_create(&collective, ROUNDING_ALL_RANKS, segment, &joint->wire));
     if (joint->wire == nullptr)
         return open_parties(joint, &collective, request->shape, segment / sizeof(float));
     joint->wire->key = request->key;
-    joint->scales = !joint->mixes && joint->wire->half != DTYPE_F32 && joint->workers > 1 && request->shape->rounds > 0;
     return open_parties(joint, &collective, joint->wire->shape, joint->wire->segment);
 }
 
@@ -435,14 +379,13 @@ static void close_party(struct party *party, int workers)
             free(message);
         }
     }
-    slices_destroy(party->slices);
+    slices_destroy(party->work.running);
 }
 
 enum status joint_run(const struct joint_request *request)
 {
-    struct joint joint = {.request = request,
-                          .workers = request->shape->workers,
-                          .mixes = (request->shape->algorithm->traits & TRAIT_MIXING) != 0};
+    struct joint joint = {.request = request, .workers = request->shape->workers};
+    host_engine_init(&joint.host, nullptr);
     enum status status = open_joint(&joint);
     if (status >= 0)
         status = run_all(&joint);

@@ -37,7 +37,7 @@ static void expect_order(bool overtakes, const uint64_t *expected)
         EXPECT_OK(task_take(&mail, TASK_SEND, &task));
         task->owner = owner[k];
         task->peer = 1;
-        task->bytes = 1;
+        task->parcel.bytes = 1;
         task->grant = (struct wire_grant){.tag = k, .connections = 1};
         EXPECT_OK(task_submit(&mail, task));
     }

@@ -2,7 +2,7 @@
 #include <criterion/criterion.h>
 #include <stdcountof.h>
 
-#include "comm/collective/slices.h"
+#include "comm/engine/slices.h"
 #include "tests/base/expect.h"
 
 /* Covers 1 to 64 scratch planes and vectors beyond 2^31 bytes. */

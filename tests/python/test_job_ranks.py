@@ -162,7 +162,7 @@ class Sources(unittest.TestCase):
         "bootstrap/membership.c",
         "bootstrap/shutdown.c",
         "live/star.c",
-        "collective/device_probe.c",
+        "engine/device_probe.c",
         "collective/team.c",
         "library/method_simulated.c",
         "modules/",

@@ -21,17 +21,13 @@ struct wire_pages {
     unsigned char *kept[3];              /* the store, for each enum storage */
 };
 
-/* Allocate the store for a vector of `count` elements and `scratch` more. Only a worker that calls wire_pages_stage()
- * on its input needs `with_input`. */
-enum status wire_pages_allocate(struct wire_pages *pages, struct region *memory, size_t count, size_t scratch,
-                                bool with_input);
+/* Allocate the store for a vector of `count` elements and `scratch` more. */
+enum status wire_pages_allocate(struct wire_pages *pages, struct region *memory, size_t count, size_t scratch);
 
 /* Write the message of a send with CODING_BYTES, and return its length. Here and below, `position` is the offset of the
  * segment in the vector (slices_position()). */
 size_t wire_pages_send(const struct wire_pages *pages, const struct action *send, size_t position, const float *values,
                        void *bytes);
-/* Encode the values of such a send into the store, and turn it into a send that forwards them. */
-void wire_pages_stage(const struct wire_pages *pages, struct action *send, size_t position, const float *values);
 /* Decode a message, whose length the caller has checked, and keep its bytes if the op asks for it. Corrupt bytes
  * can give STATUS_FORMAT. */
 enum status wire_pages_receive(const struct wire_pages *pages, const struct action *receive, const void *bytes,

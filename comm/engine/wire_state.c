@@ -1,5 +1,5 @@
 /* wire_state.c - encoding of segments with error feedback. */
-#include "comm/collective/wire_state.h"
+#include "comm/engine/wire_state.h"
 
 #include <assert.h>
 #include <math.h>
@@ -13,7 +13,7 @@
 #include "comm/kernels/combine.h"
 #include "comm/kernels/kernels.h"
 
-static enum status choose_shape(struct wire_state *state, const struct collective_request *request, int rank)
+static enum status choose_shape(struct wire_state *state, const struct wire_request *request, int rank)
 {
     const enum rounding kind = wire_format_by_element(&state->format) ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS;
     if (!wire_format_has_pages(&state->format)) {
@@ -41,8 +41,7 @@ static enum status choose_segment(struct wire_state *state, size_t bytes)
     return STATUS_OK;
 }
 
-enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
-                              struct wire_state **out)
+enum status wire_state_create(const struct wire_request *request, int rank, size_t segment, struct wire_state **out)
 {
     const struct wire_format *format = request->wire;
     const bool encodes = wire_format_changes(format, request->dtype);
@@ -81,7 +80,7 @@ enum status wire_state_create(const struct collective_request *request, int rank
     return state->residual != nullptr ? STATUS_OK : NEW_IN(&state->region, state->residual, request->count);
 }
 
-enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
+enum status wire_state_open_pages(struct wire_state *state, const struct wire_request *request, size_t scratch,
                                   struct wire_pages *pages)
 {
     const struct shape *shape = request->shape;
@@ -92,7 +91,7 @@ enum status wire_state_open_pages(struct wire_state *state, const struct collect
                                  .divisor = request->op == REDUCE_AVG ? shape->workers : 1,
                                  .lasting_share = expected.hops > 0 ? expected.error / expected.hops : 1,
                                  .reach = shape->all_roundings > 0 ? shape->roundings / shape->all_roundings : 1};
-    return wire_pages_allocate(pages, &state->region, request->count, scratch, request->on_device);
+    return wire_pages_allocate(pages, &state->region, request->count, scratch);
 }
 
 void wire_state_destroy(struct wire_state *state)

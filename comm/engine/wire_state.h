@@ -7,8 +7,18 @@
 #define CHORALE_COMM_WIRE_STATE_H
 
 #include "base/memory.h"
-#include "comm/collective/comm.h"
-#include "comm/collective/wire_pages.h"
+#include "comm/engine/wire_pages.h"
+
+/* The fields are those of struct collective_request (comm/collective/comm.h). */
+struct wire_request {
+    const struct shape *shape;
+    size_t count;
+    enum dtype dtype;
+    enum reduce_op op;
+    const struct wire_format *wire;
+    bool compressed;
+    float *residual;
+};
 
 struct wire_state {
     struct wire_format format;
@@ -30,13 +40,12 @@ struct wire_state {
 
 /* Create *state, unless the request needs no compression. Call wire_state_destroy() even after a failure. `rank` is the
  * rank in the team, and `segment` is in bytes. Returns STATUS_REFUSED if the format does not support the request. */
-enum status wire_state_create(const struct collective_request *request, int rank, size_t segment,
-                              struct wire_state **state);
+enum status wire_state_create(const struct wire_request *request, int rank, size_t segment, struct wire_state **state);
 void wire_state_destroy(struct wire_state *state);           /* accepts NULL */
 const char *wire_state_name(const struct wire_state *state); /* "" for NULL */
 /* Prepare one worker's state for a format with pages. `scratch` is the number of elements of its scratch memory. The
  * store belongs to `state`. */
-enum status wire_state_open_pages(struct wire_state *state, const struct collective_request *request, size_t scratch,
+enum status wire_state_open_pages(struct wire_state *state, const struct wire_request *request, size_t scratch,
                                   struct wire_pages *pages);
 /* The remaining functions are for formats without pages. */
 /* Encode the segment that starts at element `offset` of the vector. Returns the encoded length in bytes. */

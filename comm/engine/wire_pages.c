@@ -1,5 +1,5 @@
 /* wire_pages.c - see wire_pages.h. */
-#include "comm/collective/wire_pages.h"
+#include "comm/engine/wire_pages.h"
 
 #include <math.h>
 #include <string.h>
@@ -19,11 +19,8 @@ static size_t bytes_of(const struct wire_pages *pages, size_t count)
     return wire_format_bound(pages->format, count);
 }
 
-enum status wire_pages_allocate(struct wire_pages *pages, struct region *memory, size_t count, size_t scratch,
-                                bool with_input)
+enum status wire_pages_allocate(struct wire_pages *pages, struct region *memory, size_t count, size_t scratch)
 {
-    if (with_input)
-        TRY(NEW_IN(memory, pages->kept[STORAGE_INPUT], bytes_of(pages, count)));
     TRY(NEW_IN(memory, pages->kept[STORAGE_VECTOR], bytes_of(pages, count)));
     return NEW_IN(memory, pages->kept[STORAGE_SCRATCH], bytes_of(pages, scratch));
 }
@@ -89,12 +86,6 @@ size_t wire_pages_send(const struct wire_pages *pages, const struct action *send
     const size_t length = bytes_of(pages, send->src.count);
     memcpy(bytes, kept_at(pages, &send->src), length);
     return length;
-}
-
-void wire_pages_stage(const struct wire_pages *pages, struct action *send, size_t position, const float *values)
-{
-    (void)encode(pages, send->op.coding, position, values, send->src.count, kept_at(pages, &send->src));
-    send->op.coding = CODING_BYTES | CODING_KEEPS;
 }
 
 enum status wire_pages_receive(const struct wire_pages *pages, const struct action *receive, const void *bytes,

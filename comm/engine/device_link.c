@@ -1,5 +1,5 @@
 /* device_link.c - a communicator's device queues, events and staging buffers. User buffers are in device_memory.c. */
-#include "comm/collective/device_link.h"
+#include "comm/engine/device_link.h"
 
 #include <stdlib.h>
 
@@ -106,12 +106,12 @@ enum status device_poll(struct device_link *link, enum side side)
 {
     const struct device_ops *ops = link->device->ops;
     struct device_side *s = &link->side[side];
-    const struct task *task = TAILQ_FIRST(&s->waiting);
-    while (task != nullptr && !task->mark->recorded)
-        task = TAILQ_NEXT(task, entry);
-    const enum status status = task != nullptr ? ops->query(task->mark->event) : ops->query_queue(s->queue);
+    const struct parcel *parcel = TAILQ_FIRST(&s->waiting);
+    while (parcel != nullptr && !parcel->mark->recorded)
+        parcel = TAILQ_NEXT(parcel, entry);
+    const enum status status = parcel != nullptr ? ops->query(parcel->mark->event) : ops->query_queue(s->queue);
     if (status == STATUS_OK)
-        s->done = task != nullptr ? task->mark->number : s->number;
+        s->done = parcel != nullptr ? parcel->mark->number : s->number;
     return status;
 }
 
@@ -138,22 +138,14 @@ enum status device_after_all(struct device_link *link, enum side side, enum side
     return status;
 }
 
-enum status device_wait_for(struct device_link *link, enum side side, struct task *task)
-{
-    TRY(device_mark_take(link, side, &task->mark));
-    TAILQ_INSERT_TAIL(&link->side[side].waiting, task, entry);
-    link->waiting++;
-    return STATUS_OK;
-}
-
 static enum status slab_memory(struct device_link *link, struct device_slab *slab, size_t bytes)
 {
     const struct device_ops *ops = link->device->ops;
     if (slab->shelf == SHELF_SLOT)
         return device_memory_alloc(link, bytes, true, &slab->memory);
-    if (slab->shelf == SHELF_SMALL || link->mail->node == nullptr)
+    if (slab->shelf == SHELF_SMALL || link->request.node == nullptr)
         return ops->host_alloc(link->device, bytes, &slab->memory);
-    const enum status status = node_alloc(link->mail->node, bytes, ARENA_STAGING, &slab->memory);
+    const enum status status = node_alloc(link->request.node, bytes, ARENA_STAGING, &slab->memory);
     if (status != STATUS_OK)
         return status < 0 ? status : fail(STATUS_NO_MEMORY, "comm: out of shared memory for staging buffers");
     slab->of_node = true;
@@ -201,47 +193,33 @@ void device_buffer_give(struct device_link *link, struct device_buffer *buffer, 
     STAILQ_INSERT_TAIL(&link->shelf[buffer->shelf].free, buffer, entry);
 }
 
-static void task_release(struct device_link *link, struct task *task)
-{
-    if (task->staging != nullptr)
-        device_buffer_give(link, task->staging, nullptr);
-    if (task->slot != nullptr)
-        device_buffer_give(link, task->slot, task->mark);
-    else
-        device_mark_give(link, task->mark);
-    task->staging = task->slot = nullptr;
-    task->mark = nullptr;
-}
-
-enum status device_link_open(const struct comm_request *request, struct mail *mail, struct device_link **out)
+enum status device_link_open(const struct device_link_request *request, struct device_link **out)
 {
     struct device *device = request->device;
     TRY(NEW(*out, 1));
     struct device_link *link = *out;
-    *link = (struct device_link){.request = request, .mail = mail, .device = device};
-    mail->link = link;
-    mail->release = task_release;
+    *link = (struct device_link){.engine = {.ops = &device_engine_ops}, .request = *request, .device = device};
     for (int shelf = 0; shelf < SHELVES; shelf++) {
-        link->shelf[shelf].bytes = shelf == SHELF_SMALL ? mail->small.bytes : mail->segment;
+        link->shelf[shelf].bytes = shelf == SHELF_SMALL ? request->small_bytes : request->segment_bytes;
         link->shelf[shelf].slab = FIRST_SLAB;
         STAILQ_INIT(&link->shelf[shelf].free);
     }
-    TRY(NEW_IN(&link->region, link->staged, (size_t)mail->transport->size));
-    TRY(NEW_IN(&link->region, link->refuses, (size_t)mail->transport->size));
     for (int side = 0; side < SIDES; side++) {
         TAILQ_INIT(&link->side[side].waiting);
         TRY(device->ops->queue_create(device, &link->side[side].queue));
-        TRY(device->ops->alloc(device, mail->segment, &link->half_buffer[side]));
+        TRY(device->ops->alloc(device, request->segment_bytes, &link->half_buffer[side]));
     }
-    return device_share(link);
+    TRY(device_share(link));
+    link->engine.awaits_requests = !link->shares;
+    return STATUS_OK;
 }
 
 void device_link_describe(const struct device_link *link, struct text *text)
 {
     text_add(text, ", device memory ");
-    text_add(text, link->shares                  ? "read in place by neighbours"
-                   : link->mail->node != nullptr ? "through pinned memory read by neighbours"
-                                                 : "through pinned memory");
+    text_add(text, link->shares                    ? "read in place by neighbours"
+                   : link->request.node != nullptr ? "through pinned memory read by neighbours"
+                                                   : "through pinned memory");
     text_add(text, " (");
     link->device->ops->describe(link->device, text);
     text_add(text, ")");

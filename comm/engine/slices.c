@@ -1,5 +1,5 @@
 /* slices.c - runs a collective on a long vector slice by slice, with two slices in flight (slices.h). */
-#include "comm/collective/slices.h"
+#include "comm/engine/slices.h"
 
 #include <stdckdint.h>
 #include <stdlib.h>

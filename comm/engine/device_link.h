@@ -1,4 +1,4 @@
-/* device_link.h - a comm's device queues, events, buffers and vectors. Private to comm/; callers hold the comm's
+/* device_link.h - the queues, events, buffers and vectors of a device's engine. Private to comm/; callers hold the comm's
  * lock.
  *
  * Three queues (CUDA streams) run concurrently: IN copies to the device, WORK computes, and OUT copies from the
@@ -9,9 +9,10 @@
 #ifndef CHORALE_COMM_DEVICE_LINK_H
 #define CHORALE_COMM_DEVICE_LINK_H
 
-#include "comm/collective/comm.h"
-#include "comm/collective/mail.h"
-#include "comm/machine/device.h"
+#include "comm/bootstrap/job.h"
+#include "comm/engine/engine.h"
+#include "comm/transport/node.h"
+#include "comm/transport/transport.h"
 
 enum side { SIDE_IN, SIDE_WORK, SIDE_OUT, SIDES };
 
@@ -27,12 +28,12 @@ struct device_mark {
 
 struct device_side {
     struct device_queue *queue;
-    uint64_t number;            /* operations enqueued so far */
-    uint64_t done;              /* operations that a query has found complete */
-    uint64_t recorded;          /* operations that precede a recorded mark */
-    uint64_t after[SIDES];      /* for each other queue, how many of its operations this queue waits for */
-    struct device_mark *latest; /* the most recent mark, or NULL */
-    struct task_list waiting;   /* tasks that wait for marks of this queue, oldest first */
+    uint64_t number;              /* operations enqueued so far */
+    uint64_t done;                /* operations that a query has found complete */
+    uint64_t recorded;            /* operations that precede a recorded mark */
+    uint64_t after[SIDES];        /* for each other queue, how many of its operations this queue waits for */
+    struct device_mark *latest;   /* the most recent mark, or NULL */
+    TAILQ_HEAD(, parcel) waiting; /* parcels that wait for marks of this queue, oldest first */
 };
 
 /* A shelf is a free list for one kind of buffer. */
@@ -55,9 +56,21 @@ struct device_shelf {
 
 constexpr int DEVICE_REASON_BYTES = 256;
 
+/* All pointers must outlive the link. */
+struct device_link_request {
+    struct device *device;
+    const struct transport *transport; /* names this worker and its neighbours */
+    struct node *node;                 /* this node's shared memory, or NULL */
+    struct job *job;                   /* NULL if all workers are in this process */
+    size_t segment_bytes, small_bytes; /* of the two kinds of messages */
+    double deadline;
+    void (*note)(void *context, const char *line); /* may be NULL */
+    void *context;
+};
+
 struct device_link {
-    const struct comm_request *request;
-    struct mail *mail;
+    struct engine engine; /* must be first */
+    struct device_link_request request;
     struct region region; /* owns the marks, slabs and per-rank arrays */
     struct device *device;
     struct device_side side[SIDES];
@@ -69,10 +82,8 @@ struct device_link {
     void *half_buffer[SIDES];         /* per queue: device buffer for converting a segment to or from f16/bf16 */
     bool shares;                      /* the workers of this node can read each other's device memory (CUDA IPC) */
     bool stuck;                       /* the test of IPC has timed out; closing must not wait for the device */
-    bool *staged;                     /* staged[r]: rank r can't map our device memory, so we send via host memory */
-    bool *refuses;                    /* refuses[r]: we can't map rank r's device memory and have warned about it */
-    int waiting;                      /* number of tasks that wait for marks */
-    int gated;                        /* number of collectives whose input is still being computed */
+    enum side pending;                /* has the work that last returned STATUS_AGAIN */
+    enum side tested;                 /* The engine's test() asks this one next. */
     struct device_memory *vectors;    /* allocations of device_memory_alloc() */
     char no_ipc[DEVICE_REASON_BYTES]; /* why this node, or else another one, has no CUDA IPC; empty if all have it */
     enum peer_access peer_access;     /* between the GPUs of each node of the job */
@@ -80,7 +91,7 @@ struct device_link {
 
 /* Create the link. The caller must close *link even after a failure. If request->job is set and shared memory is in
  * use, all workers must call this together. They then test whether they can read each other's device memory. */
-enum status device_link_open(const struct comm_request *request, struct mail *mail, struct device_link **link);
+enum status device_link_open(const struct device_link_request *request, struct device_link **link);
 /* Drain the queues and release imported memory. Accepts NULL. Call before closing the transport. If `wait` is set,
  * give neighbours a short time to release their imports of our memory. */
 void device_link_release(struct device_link *link, bool wait);
@@ -97,19 +108,21 @@ enum status device_mark_take(struct device_link *link, enum side side, struct de
 /* Record an event (mark) in the queue that runs the model. Do not pass this mark to device_after(). */
 enum status device_mark_compute(struct device_link *link, struct device_mark **mark);
 void device_mark_give(struct device_link *link, struct device_mark *mark); /* accepts NULL */
-/* Ask the device once about the queue's waiting tasks, the first of which must not be known to be done. STATUS_OK means
+/* Ask the device once about the queue's waiting parcels, the first of which must not be known to be done. STATUS_OK means
  * that device_has_done() now holds for that one, and STATUS_AGAIN that nothing new is known. */
 enum status device_poll(struct device_link *link, enum side side);
 /* device_after() makes future work in queue `side` wait for `mark`, which may be NULL. device_after_all() makes it wait
  * for everything enqueued so far in queue `other`. */
 enum status device_after(struct device_link *link, enum side side, struct device_mark *mark);
 enum status device_after_all(struct device_link *link, enum side side, enum side other);
-/* Suspend `task` until queue `side` has finished all work enqueued so far. */
-enum status device_wait_for(struct device_link *link, enum side side, struct task *task);
 
 enum status device_buffer_take(struct device_link *link, enum shelf shelf, struct device_buffer **buffer);
 /* Recycle a buffer and take ownership of `mark`, the event after its last use. Pass NULL for an idle buffer. */
 void device_buffer_give(struct device_link *link, struct device_buffer *buffer, struct device_mark *mark);
+
+/* --- device.c --- */
+
+extern const struct engine_ops device_engine_ops;
 
 /* --- device_memory.c --- */
 

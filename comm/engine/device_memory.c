@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 #include "base/clock.h"
-#include "comm/collective/device_link.h"
+#include "comm/engine/device_link.h"
 
 /* Round exported allocations up to this size, so that each has its own CUDA memory block. CUDA exports whole blocks,
  * and importing one block twice can fail (CUDA C++ Programming Guide, Interprocess Communication). */
@@ -34,20 +34,20 @@ static void memory_drop(struct device_link *link, struct device_memory *memory)
 static void withdraw(struct device_link *link, struct device_memory *memory)
 {
     if (memory->published)
-        memory->imported = node_withdraw(link->mail->node, memory->memory, &memory->entry);
+        memory->imported = node_withdraw(link->request.node, memory->memory, &memory->entry);
     memory->published = false;
 }
 
 static bool is_imported(const struct device_link *link, const struct device_memory *memory)
 {
-    return memory->imported && node_imports(link->mail->node, memory->entry) > 0;
+    return memory->imported && node_imports(link->request.node, memory->entry) > 0;
 }
 
 /* Unmap the vectors that other workers have freed. Deallocate those that we have freed, once no worker maps them. */
 static void sweep(struct device_link *link)
 {
     if (link->shares)
-        node_release_imports(link->mail->node, false);
+        node_release_imports(link->request.node, false);
     for (struct device_memory **at = &link->vectors; *at != nullptr;) {
         struct device_memory *memory = *at;
         if (!memory->freed || is_imported(link, memory)) {
@@ -63,7 +63,7 @@ static enum status publish(struct device_link *link, struct device_memory *memor
 {
     struct device_export handle;
     TRY(link->device->ops->export_memory(link->device, memory->memory, &handle));
-    const enum status status = node_publish(link->mail->node, memory->memory, memory->bytes, &handle, buffers);
+    const enum status status = node_publish(link->request.node, memory->memory, memory->bytes, &handle, buffers);
     memory->published = status == STATUS_OK;
     /* STATUS_AGAIN means that too many allocations are shared. Data in this one is then copied before it is sent. */
     return status;
@@ -127,7 +127,7 @@ void device_memory_close(struct device_link *link)
 /* Stop sharing device memory. If `wait` is set, wait up to IMPORTS_NS for other workers to unmap the memory. */
 void device_unshare(struct device_link *link, bool wait)
 {
-    struct node *node = link->mail->node;
+    struct node *node = link->request.node;
     const uint64_t until = clock_ns() + IMPORTS_NS;
     if (node == nullptr)
         return;

@@ -15,7 +15,7 @@
 #include "base/rng.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/bootstrap/job.h"
-#include "comm/collective/device_link.h"
+#include "comm/engine/device_link.h"
 
 enum { WORDS = 1024, BYTES = WORDS * sizeof(uint32_t), POLL_NS = 20000 };
 
@@ -41,6 +41,11 @@ struct probe {
     struct verdict mine;
 };
 
+static bool is_near(const struct device_link *link, int peer)
+{
+    return link->request.node != nullptr && (!link->request.transport->mixed || node_has(link->request.node, peer));
+}
+
 static uint32_t pattern_word(int rank, size_t i)
 {
     return (uint32_t)rng_u64((uint64_t)rank, i) >> 2; /* the sum of two words fits into an int32_t */
@@ -49,7 +54,7 @@ static uint32_t pattern_word(int rank, size_t i)
 static enum status copy_and_wait(const struct probe *probe, void *to, const void *from)
 {
     const struct device_ops *ops = probe->link->device->ops;
-    const double deadline = probe->link->request->deadline, began = clock_seconds();
+    const double deadline = probe->link->request.deadline, began = clock_seconds();
     enum status status;
     TRY(ops->copy(probe->queue, to, from, BYTES));
     TRY(ops->record(probe->queue, probe->event));
@@ -64,7 +69,7 @@ static enum status copy_and_wait(const struct probe *probe, void *to, const void
 /* Check `result`: it must hold the peer's pattern, plus this worker's if `summed` is set. */
 static enum status compare(struct probe *probe, int peer, bool summed)
 {
-    const int rank = probe->link->mail->transport->rank;
+    const int rank = probe->link->request.transport->rank;
     const uint32_t *word = probe->host;
     bool equal = true;
     TRY(copy_and_wait(probe, probe->host, probe->result));
@@ -97,7 +102,7 @@ static void ask_for_peer_access(struct probe *probe, int peer, const struct offe
     probe->mine.peers[access]++;
     if (access == PEER_ACCESS_MISSING)
         snprintf(probe->mine.reason, sizeof probe->mine.reason, "the GPUs of ranks %d and %d have no peer access",
-                 probe->link->mail->transport->rank, peer);
+                 probe->link->request.transport->rank, peer);
 }
 
 static enum status try_neighbour(struct probe *probe, int peer, const struct offer *offer)
@@ -109,7 +114,7 @@ static enum status try_neighbour(struct probe *probe, int peer, const struct off
     if (device->ops->import_memory(device, &offer->handle, &theirs) < 0) {
         const bool sees_all_gpus = probe->mine.peers[PEER_ACCESS_UNKNOWN] == 0;
         snprintf(probe->mine.reason, sizeof probe->mine.reason, "rank %d cannot open rank %d's GPU memory: %.120s; %s",
-                 probe->link->mail->transport->rank, peer, status_message(),
+                 probe->link->request.transport->rank, peer, status_message(),
                  sees_all_gpus ? "start a node's workers in one container" : "with Slurm, use --gpus-per-node");
         return STATUS_OK;
     }
@@ -124,8 +129,8 @@ static void warn(const struct device_link *link, const char *reason)
 {
     char line[DEVICE_REASON_BYTES + 80];
     snprintf(line, sizeof line, "no CUDA IPC on this node, so GPU data passes through pinned memory: %s", reason);
-    if (link->request->note != nullptr)
-        link->request->note(link->request->context, line);
+    if (link->request.note != nullptr)
+        link->request.note(link->request.context, line);
 }
 
 static enum peer_access peer_access_of_job(const struct verdict *all, int size)
@@ -144,17 +149,17 @@ static enum peer_access peer_access_of_job(const struct verdict *all, int size)
  * node lacks peer access, or that rank has `offered` nothing: IPC is then turned off, or the device has none. */
 static void decide(struct device_link *link, const struct verdict *all, bool offered)
 {
-    const struct transport *transport = link->mail->transport;
+    const struct transport *transport = link->request.transport;
     int first = -1, near = -1;
     bool lacks_access = false;
     for (int r = transport->size - 1; r >= 0; r--) {
         if (all[r].reason[0] != '\0') {
             first = r;
-            near = is_near(link->mail, r) ? r : near;
-            lacks_access |= is_near(link->mail, r) && all[r].peers[PEER_ACCESS_MISSING] > 0;
+            near = is_near(link, r) ? r : near;
+            lacks_access |= is_near(link, r) && all[r].peers[PEER_ACCESS_MISSING] > 0;
         }
     }
-    link->shares = link->mail->node != nullptr && near < 0;
+    link->shares = link->request.node != nullptr && near < 0;
     link->peer_access = peer_access_of_job(all, transport->size);
     if (first >= 0)
         snprintf(link->no_ipc, sizeof link->no_ipc, "%.*s", DEVICE_REASON_BYTES - 1,
@@ -167,7 +172,7 @@ static enum status try_neighbours(struct probe *probe, const struct offer *mine)
 {
     const struct device_ops *ops = probe->link->device->ops;
     struct device_link *link = probe->link;
-    struct job *job = link->request->job;
+    struct job *job = link->request.job;
     struct offer *offers;
     struct verdict *verdicts;
     TRY(NEW_IN(&probe->memory, offers, (size_t)job_size(job)));
@@ -180,10 +185,10 @@ static enum status try_neighbours(struct probe *probe, const struct offer *mine)
     TRY(copy_and_wait(probe, probe->pattern, probe->host));
     TRY(job_allgather(job, mine, sizeof *mine, offers));
     for (int r = 0; r < job_size(job); r++)
-        if (is_near(link->mail, r))
+        if (is_near(link, r))
             ask_for_peer_access(probe, r, &offers[r]);
     for (int r = 0; r < job_size(job) && probe->mine.reason[0] == '\0'; r++)
-        if (is_near(link->mail, r))
+        if (is_near(link, r))
             TRY(try_neighbour(probe, r, &offers[r]));
     TRY(job_allgather(job, &probe->mine, sizeof probe->mine,
                       verdicts)); /* also: no neighbour reads `pattern` any more */
@@ -195,7 +200,7 @@ static enum status make_offer(struct probe *probe, struct offer *offer)
 {
     struct device *device = probe->link->device;
     const char *setting = environment_variable("CHORALE_CUDA_IPC");
-    const int rank = probe->link->mail->transport->rank;
+    const int rank = probe->link->request.transport->rank;
     if (setting != nullptr && strcmp(setting, "0") != 0 && strcmp(setting, "1") != 0)
         return fail(STATUS_USAGE, "CHORALE_CUDA_IPC=%.40s: use 0 or 1", setting);
     TRY(device->ops->alloc(device, BYTES, &probe->pattern));
@@ -210,19 +215,19 @@ static enum status make_offer(struct probe *probe, struct offer *offer)
 
 enum status device_share(struct device_link *link)
 {
-    const struct mail *mail = link->mail;
+    struct node *node = link->request.node;
     const struct device_ops *ops = link->device->ops;
     struct probe probe = {.link = link, .queue = link->side[SIDE_WORK].queue};
     struct offer offer = {.pid = getpid()};
-    if (mail->node == nullptr && !mail->mixed)
+    if (node == nullptr && !link->request.transport->mixed)
         return STATUS_OK;
-    if (mail->node != nullptr)
-        node_use_device(mail->node, link->device);
+    if (node != nullptr)
+        node_use_device(node, link->device);
     enum status status = make_offer(&probe, &offer);
-    if (status >= 0 && link->request->job != nullptr)
+    if (status >= 0 && link->request.job != nullptr)
         status = try_neighbours(&probe, &offer);
     else /* Without a job, all workers are in this process. */
-        link->shares = mail->node != nullptr && offer.exported != 0;
+        link->shares = node != nullptr && offer.exported != 0;
     region_release(&probe.memory);
     link->stuck = status == STATUS_TIMEOUT;
     if (link->stuck)
