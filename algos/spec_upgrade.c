@@ -51,7 +51,7 @@ static const struct {
 
 struct direction {
     enum spec_origin release;
-    bool upgrades; /* false: translate into the release's spelling */
+    enum { UPGRADE, DOWNGRADE, TO_TODAYS_AUTO } kind; /* The last ignores `release`. */
 };
 
 /* One nesting level of a spec. The strings are constants or live in `memory`. */
@@ -164,6 +164,17 @@ static void drop_former_defaults(enum spec_origin release, struct level *level)
     }
 }
 
+static void drop_former_auto(struct level *level)
+{
+    struct setting *release = setting_of(level, "release");
+    if (release == nullptr || strcmp(level->name, "auto") != 0)
+        return;
+    const bool has_former_costs = strcmp(release->value, "e98d41f") == 0;
+    *release = level->setting[--level->count];
+    if (has_former_costs)
+        drop_former_defaults(SPEC_OF_E98D41F, level);
+}
+
 /* Read a nested spec, with or without its brackets. */
 static enum status read_nested(const char *value, struct level *level)
 {
@@ -199,10 +210,12 @@ static enum status write_level(struct direction direction, struct level *level, 
     if (type == OPTION_SPEC) {
         TRY(expand_preset(release, level));
         options = resolve(level);
-        if (direction.upgrades)
+        if (direction.kind == UPGRADE)
             TRY(add_former_defaults(release, level));
-        else
+        else if (direction.kind == DOWNGRADE)
             drop_former_defaults(release, level);
+        else
+            drop_former_auto(level);
     }
     /* The graphs of e98d41f connected workers, whatever their nodes. */
     if (release == SPEC_OF_E98D41F && type == OPTION_SPEC && strcmp(level->name, "gossip") == 0)
@@ -254,12 +267,27 @@ done:
 
 enum status spec_upgrade(enum spec_origin release, const char *spec, struct text *upgraded)
 {
-    return translate((struct direction){.release = release, .upgrades = true}, spec, upgraded);
+    return translate((struct direction){release, UPGRADE}, spec, upgraded);
 }
 
 enum status spec_downgrade(enum spec_origin release, const char *spec, struct text *spelled)
 {
     if (release == SPEC_OF_E98D41F)
         return fail(STATUS_REFUSED, "%s: the spelling of e98d41f cannot be restored", spec);
-    return translate((struct direction){.release = release}, spec, spelled);
+    return translate((struct direction){release, DOWNGRADE}, spec, spelled);
+}
+
+enum status spec_with_todays_auto(const char *spec, struct text *today)
+{
+    return translate((struct direction){SPEC_OF_0_8_0, TO_TODAYS_AUTO}, spec, today);
+}
+
+enum status spec_resumed(enum spec_origin release, const char *spec, struct text *resumed)
+{
+    struct text upgraded = {};
+    enum status status = spec_upgrade(release, spec, &upgraded);
+    if (status >= 0)
+        status = spec_with_todays_auto(text_string(&upgraded), resumed);
+    text_release(&upgraded);
+    return status;
 }

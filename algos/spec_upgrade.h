@@ -14,7 +14,8 @@
  * those of 0.6.0 and 0.7.0 as those of 0.8.0. */
 enum spec_origin { SPEC_OF_E98D41F, SPEC_OF_81D4C50, SPEC_OF_0_3_0, SPEC_OF_0_5_0, SPEC_OF_0_8_0 };
 
-/* Append the canonical spelling of the spec that behaves as `spec` did in `release`, bit for bit.
+/* Append the canonical spelling that names what `spec` meant in `release`. An `auto` gets the option `release`, which tells
+ * its results from today's, and with which it cannot run.
  *
  * `spec` may be stored text or a command line's value: aliases, presets and nested specs are translated too. A
  * trailing "#hash" of spec_identity() is kept. Options that `spec` sets keep their values. A spec whose meaning is
@@ -24,5 +25,10 @@ enum status spec_upgrade(enum spec_origin release, const char *spec, struct text
 /* The inverse, for files that store only a hash of their spec. Append the canonical spelling that `release` had for
  * `spec`, which must be a result of spec_upgrade(). Returns STATUS_REFUSED for e98d41f, which stored no such hash. */
 enum status spec_downgrade(enum spec_origin release, const char *spec, struct text *spelled);
+
+/* Like spec_upgrade(), but only remove from each `auto` what that function has added. */
+enum status spec_with_todays_auto(const char *spec, struct text *today);
+/* Append the spec with which a run of `release` continues: its upgrade, with today's `auto`. */
+enum status spec_resumed(enum spec_origin release, const char *spec, struct text *resumed);
 
 #endif

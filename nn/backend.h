@@ -64,10 +64,8 @@ struct backend_request {
     /* A promise that nothing but update(), combine() and to_native() writes parameters once they have been updated.
      * update() may then prepare the weights of the next step. */
     bool only_updates;
-    bool narrow_winograd;  /* cpu: use the AVX2 code for Winograd convolutions even with AVX-512 */
-    bool onednn_pointwise; /* cpu: use oneDNN for 1x1 convolutions even with AVX-512 */
-    size_t workspace;      /* limit of the convolution workspace in bytes; 0: default */
-    double patience;       /* seconds that open() may spend on benchmarking kernels; 0: no limit */
+    size_t workspace; /* limit of the convolution workspace in bytes; 0: default */
+    double patience;  /* seconds that open() may spend on benchmarking kernels; 0: no limit */
     void (*note)(void *context, const char *line); /* prints a warning; may be NULL */
     void *note_context;
 };

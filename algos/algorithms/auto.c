@@ -45,13 +45,13 @@
 #include "algos/algorithms/auto_costs.h"
 #include "algos/algorithms/costs.h"
 #include "algos/spec.h"
-#include "algos/spec_upgrade.h"
 
 constexpr double HIERARCHY_SHARE = 0.9;  /* `hierarchical` competes with this share of its estimated time. */
 constexpr double RING_SHARE = 0.99;      /* So does `ring`, between nodes of one worker. */
 constexpr double SLOW_SHARE_MOST = 1.25; /* A candidate may take this multiple of a ring's time on the slow network, */
-#define FAST_SHARE_MOST                                                                                                \
-    1.6 /* and this on the fast one. With less, a ring would win on few nodes, where it sends more. */
+/* and this on the fast one. With less, a ring would win on few nodes, where it sends more. */
+constexpr double FAST_SHARE_MOST = 1.6;
+constexpr double ROUNDING = 1e-12;                   /* A later candidate must be faster by more than this share. */
 constexpr size_t PAIR_RING_BYTES = (size_t)16 << 10; /* where comm/collective/relay.h begins */
 
 /* A parameter of the cost model. */
@@ -80,7 +80,7 @@ static const struct option auto_options[] = {
      .default_text = "current",
      .choices = "current|0.8.0|0.7.0|0.6.0|0.5.0|0.3.0|81d4c50|e98d41f",
      .is_hidden = true,
-     .help = "the release whose choices a stored run keeps; spec_upgrade() sets it"},
+     .help = "names the release that made a stored result (algos/spec_upgrade.h); it cannot run"},
     {.key = nullptr},
 };
 
@@ -95,24 +95,9 @@ struct choice {
     double seconds;
     int measured;       /* The choice is based on benchmarks with this many workers; 0 if based on formulas. */
     const char *reason; /* for a choice that is not based on benchmarks */
-    double margin;      /* A later candidate must be faster by this fraction. */
     bool is_limited;
     struct limits limits;
 };
-
-/* Parse a candidate, with the meaning that it has in the chosen release. */
-static enum status parse_candidate(const struct shape_request *request, const char *text, struct spec *spec)
-{
-    struct text upgraded = {};
-    if (auto_knows_nodes(request))
-        return spec_parse(text, spec);
-    enum status status =
-        spec_upgrade(auto_is_release(request, "e98d41f") ? SPEC_OF_E98D41F : SPEC_OF_81D4C50, text, &upgraded);
-    if (status >= 0)
-        status = spec_parse(text_string(&upgraded), spec);
-    text_release(&upgraded);
-    return status;
-}
 
 static size_t bytes_of(const struct shape_request *request)
 {
@@ -130,7 +115,7 @@ static void auto_release(struct shape *shape)
 static enum status consider(struct choice *choice, struct shape *shape, const char *name, double seconds)
 {
     char *copy = nullptr;
-    const bool faster = seconds < choice->seconds * (1 - choice->margin);
+    const bool faster = seconds < choice->seconds * (1 - ROUNDING);
     const enum status status = faster ? memory_string(&copy, name) : STATUS_OK;
     if (copy == nullptr) {
         shape_destroy(shape);
@@ -163,9 +148,7 @@ static double share_of(const struct shape_request *request, const char *candidat
 {
     const struct layout *layout = request->layout;
     const bool has_lone_workers = layout->nodes == layout->workers && layout->sites == 0;
-    const bool favours_ring =
-        has_lone_workers && auto_guesses_bandwidth(request) && auto_is_release(request, "current");
-    if (favours_ring && strcmp(candidate, "ring") == 0)
+    if (has_lone_workers && auto_guesses_bandwidth(request) && strcmp(candidate, "ring") == 0)
         return RING_SHARE;
     return is_favoured(request, candidate) ? HIERARCHY_SHARE : 1;
 }
@@ -227,7 +210,7 @@ static enum status consider_spec(const struct shape_request *request, const char
     struct text name = {};
     double seconds = measured_s != nullptr ? *measured_s : (double)NAN;
     enum status status = STATUS_OK;
-    TRY(parse_candidate(request, candidate, &spec));
+    TRY(spec_parse(candidate, &spec));
     if (spec.kind == SPEC_SCHEDULE && spec_is_exact(&spec) && !spec_is_size_dependent(&spec))
         TRY_TO(done, spec_shape_for(&spec, request, &shape));
     if (shape == nullptr || !suits(request, shape))
@@ -345,13 +328,13 @@ static enum status choose_without_times(const struct shape_request *request, str
 {
     if (request->rounds_between_nodes && request->layout->nodes > 1)
         return choose_for_accuracy(request, choice);
-    if (auto_knows_rings(request) && has_fast_ring(request)) {
+    if (has_fast_ring(request)) {
         choice->reason = "for its fast path between two workers";
         return consider_spec(request, "ring", nullptr, choice);
     }
     choice->reason = "by the closed forms";
     TRY(choose_by_form(request, choice));
-    const bool needs_limits = auto_knows_rings(request) && auto_guesses_bandwidth(request) && choice->shape != nullptr;
+    const bool needs_limits = auto_guesses_bandwidth(request) && choice->shape != nullptr;
     return needs_limits ? limit_choice(request, choice) : STATUS_OK;
 }
 
@@ -396,16 +379,12 @@ static enum status choose(const struct shape_request *request, struct choice *ch
 static enum status auto_shape(const struct shape_request *request, struct shape *shape)
 {
     struct choice *choice;
+    if (strcmp(option_text(request->options, "release"), "current") != 0)
+        return fail(STATUS_REFUSED, "auto: release= only names the results of an earlier release: remove the option");
     TRY(NEW_IN(&shape->memory, choice, 1));
     shape->state = choice;
     choice->seconds = INFINITY;
-    choice->margin =
-        auto_is_release(request, "e98d41f") ? 0 : 1e-12; /* The margin ignores differences due to rounding. */
-    const struct layout *real = request->layout;
-    const struct layout nodes = layout_without_sites(real);
-    struct shape_request seen = *request;
-    seen.layout = auto_knows_sites(request) ? real : &nodes;
-    const enum status status = choose(&seen, choice);
+    const enum status status = choose(request, choice);
     if (status < 0) {
         auto_release(shape);
         return status;

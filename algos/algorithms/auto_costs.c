@@ -3,40 +3,17 @@
 
 #include <math.h>
 #include <stdlib.h>
-#include <string.h>
 
 constexpr double NETWORK_LATENCY_US = 25.0; /* Without options, the network is at best 25 Gbit/s Ethernet. */
 constexpr double NETWORK_GB_PER_S = 3.0;
 constexpr double SLOW_GB_PER_S = 0.00125;
-#define SITE_FACTOR                                                                                                    \
-    10 /* Even on the slow network, the links within a site are so much faster than those between sites. */
-
-bool auto_is_release(const struct shape_request *request, const char *release)
-{
-    const char *named = option_text(request->options, "release");
-    const bool chose_as_0_8_0 = strcmp(named, "0.6.0") == 0 || strcmp(named, "0.7.0") == 0;
-    return strcmp(chose_as_0_8_0 ? "0.8.0" : named, release) == 0;
-}
-
-bool auto_knows_rings(const struct shape_request *request)
-{
-    return auto_is_release(request, "current") || auto_is_release(request, "0.8.0");
-}
-
-bool auto_knows_sites(const struct shape_request *request)
-{
-    return auto_knows_rings(request) || auto_is_release(request, "0.5.0");
-}
-
-bool auto_knows_nodes(const struct shape_request *request)
-{
-    return auto_knows_sites(request) || auto_is_release(request, "0.3.0");
-}
+/* Even on the slow network, the links within a site are so much faster than those between sites. */
+constexpr int SITE_FACTOR = 10;
 
 bool auto_shares_interfaces(const struct shape_request *request)
 {
     const struct layout *layout = request->layout;
-    return auto_knows_sites(request) && layout->nodes > 1 && layout->workers > layout->nodes;
+    return layout->nodes > 1 && layout->workers > layout->nodes;
 }
 
 /* The canonical spelling omits a default, so a given default must count as none. */
@@ -105,8 +82,7 @@ struct cluster_costs auto_costs(const struct shape_request *request, enum auto_n
     struct cluster_costs costs = {.worker = link_of(option_real(options, "latency"), option_real(options, "bandwidth")),
                                   .interface = interface_of(request, network),
                                   .far = link_of(option_real(options, "far-latency"), far_gb_per_s(request, network)),
-                                  .overhead_us = option_real(options, "overhead"),
-                                  .ignores_nodes = !auto_knows_nodes(request)};
+                                  .overhead_us = option_real(options, "overhead")};
     costs.worker.reduce_s_per_byte = option_real(options, "reduce") * 1e-9;
     return costs;
 }

@@ -6,15 +6,7 @@
 
 #include "algos/algorithms/costs_estimate.h"
 
-bool auto_is_release(const struct shape_request *request, const char *release);
-/* The first two releases ignored nodes, and had other default schedules. */
-bool auto_knows_nodes(const struct shape_request *request);
-/* The releases before 0.4.0 ignored sites, and did not prefer `hierarchical`. */
-bool auto_knows_sites(const struct shape_request *request);
 bool auto_shares_interfaces(const struct shape_request *request);
-
-/* True if the release knows the fast ring of two workers, and keeps its choices near a ring on any network. */
-bool auto_knows_rings(const struct shape_request *request);
 /* True if the options leave the costs within a node at their defaults. */
 bool auto_has_default_node(const struct shape_request *request);
 /* True if the layout has several nodes or sites, and no option states the bandwidth between them. */

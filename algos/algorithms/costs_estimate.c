@@ -29,8 +29,7 @@ enum status costs_estimate(const struct estimate_request *request, double *secon
                2 * (double)messages * costs->overhead_us * 1e-6;
     if (!(*seconds < request->limit_s))
         return STATUS_OK;
-    if (!costs->ignores_nodes)
-        TRY(costs_between_nodes(shape, request->layout, &costs->worker, &costs->interface, request->bytes, &lost_s));
+    TRY(costs_between_nodes(shape, request->layout, &costs->worker, &costs->interface, request->bytes, &lost_s));
     if (request->layout->sites > 0)
         TRY(far_seconds(request, &far_s));
     *seconds = *seconds + lost_s + far_s;

@@ -11,7 +11,6 @@
 struct cluster_costs {
     struct cost_model worker, interface, far; /* Only `worker` has a cost of reducing. */
     double overhead_us;                       /* per message sent or received */
-    bool ignores_nodes;
 };
 
 struct estimate_request {

@@ -208,7 +208,7 @@ int meetings_threads(const char *line)
 static enum status check_method(const char *ours, const char *stored)
 {
     struct text upgraded = {};
-    const char *method = spec_upgrade(SPEC_OF_0_8_0, stored, &upgraded) >= 0 ? text_string(&upgraded) : stored;
+    const char *method = spec_resumed(SPEC_OF_0_8_0, stored, &upgraded) >= 0 ? text_string(&upgraded) : stored;
     enum status status = STATUS_OK;
     if (strcmp(method, ours) != 0)
         status = fail(STATUS_USAGE, OTHER_METHOD, method);

@@ -6,6 +6,7 @@
 #include "algos/interpreter/progression.h"
 #include "algos/plan/bucket.h"
 #include "algos/plan/spec_shape.h"
+#include "algos/spec_upgrade.h"
 #include "cli/common/program.h"
 #include "cli/train/times.h"
 #include "cli/train/train_simulated.h"
@@ -27,6 +28,16 @@ struct finished_run {
     struct times times;
     char connections[24];
 };
+
+static enum status read_spec(const char *stored, struct spec *spec)
+{
+    struct text today = {};
+    enum status status = spec_with_todays_auto(stored, &today);
+    if (status >= 0)
+        status = program_spec(text_string(&today), spec);
+    text_release(&today);
+    return status;
+}
 
 static enum status read_settings(struct finished_run *run)
 {
@@ -52,7 +63,7 @@ static enum status read_settings(struct finished_run *run)
     const char *tiny = json_string_value(json_object_get(run->settings, "tiny_buckets")); /* NULL up to 0.4.0 */
     request->joins_tiny = tiny != nullptr && strcmp(tiny, "join") == 0;
     request->overlap = (enum overlap)choice_index(OVERLAP_CHOICES, overlap);
-    TRY(program_spec(spec, &run->spec));
+    TRY(read_spec(spec, &run->spec));
     TRY(wire_format_parse(wire, &run->wire));
     run->wire.is_unchecked = true; /* The training is over. */
     const char *sites = json_string_value(json_object_get(run->settings, "sites"));

@@ -4,9 +4,11 @@
  * identity hashes the release's spelling of the method, and some allreduce algorithms had other defaults. Such a run
  * keeps them.
  *
- * 0.4.0 and 0.5.0 wrote version 3, also in today's layout. Their `auto` chose differently, and such a run keeps that.
+ * 0.4.0 and 0.5.0 wrote version 3, also in today's layout.
  *
  * 0.6.0 to 0.8.0 wrote version 4, in the same layout. They resolved no open options, and such a run keeps their values.
+ *
+ * A run gets today's `auto`, although its identity may hash a spelling that names the release that began it.
  *
  * Up to version 4, the algorithms took the workers in rank order, on any nodes. Such a run keeps that order.
  *
@@ -29,24 +31,41 @@ static enum spec_origin release_of(uint64_t version)
     return version == 3 ? SPEC_OF_0_5_0 : SPEC_OF_0_8_0;
 }
 
+/* True if the state's identity is that of `candidate` under the name `spec`. */
+static bool has_identity(const chorale_method *candidate, const char *spec, const struct state_header *header)
+{
+    if (header->version == STATE_VERSION)
+        return method_identity(candidate, spec) == header->identity;
+    const enum spec_origin release = release_of(header->version);
+    struct text name = {}, again = {};
+    /* The round trip rejects a method that the release would have spelled alike, but run differently. */
+    const bool has_it =
+        spec_downgrade(release, spec, &name) >= 0 && spec_upgrade(release, text_string(&name), &again) >= 0 &&
+        strcmp(text_string(&again), spec) == 0 && method_identity(candidate, text_string(&name)) == header->identity;
+    text_release(&name);
+    text_release(&again);
+    return has_it;
+}
+
+static bool has_identity_with_former_auto(const chorale_method *candidate, const struct state_header *header)
+{
+    const char *spec = candidate->facts.method;
+    struct text former = {}, again = {};
+    const bool has_it = header->first_version < STATE_VERSION &&
+                        spec_upgrade(release_of(header->first_version), spec, &former) >= 0 &&
+                        spec_with_todays_auto(text_string(&former), &again) >= 0 &&
+                        strcmp(text_string(&again), spec) == 0 && has_identity(candidate, text_string(&former), header);
+    text_release(&former);
+    text_release(&again);
+    return has_it;
+}
+
 /* Replace a release's identity by today's if the state belongs to `candidate`. Return true if it does. */
 static bool belongs_to(const chorale_method *candidate, struct state_header *header)
 {
-    struct text name = {};
-    uint64_t identity = candidate->identity;
-    bool known = true;
-    if (header->version < STATE_VERSION) {
-        const enum spec_origin release = release_of(header->version);
-        struct text again = {};
-        /* The round trip rejects a method that the release would have spelled alike, but run differently. */
-        known = spec_downgrade(release, candidate->facts.method, &name) >= 0 &&
-                spec_upgrade(release, text_string(&name), &again) >= 0 &&
-                strcmp(text_string(&again), candidate->facts.method) == 0;
-        identity = method_identity(candidate, text_string(&name));
-        text_release(&again);
-    }
-    text_release(&name);
-    if (!known || identity != header->identity)
+    const bool is_todays = header->version == STATE_VERSION && header->identity == candidate->identity;
+    if (!is_todays && !has_identity(candidate, candidate->facts.method, header) &&
+        !has_identity_with_former_auto(candidate, header))
         return false;
     header->identity = candidate->identity;
     return true;
@@ -66,7 +85,7 @@ static enum status open_former(const chorale_method *method, uint32_t first_vers
     enum status status = STATUS_OK;
     const bool is_former = first_version < STATE_VERSION;
     if (is_former)
-        status = spec_upgrade(release_of(first_version), method->typed, &spec);
+        status = spec_resumed(release_of(first_version), method->typed, &spec);
     const struct twin_request request = {.spec = is_former ? text_string(&spec) : method->typed,
                                          .has_sites = first_version >= FIRST_WITH_SITES,
                                          .keeps_rank_order = first_version < FIRST_IN_NODE_ORDER,

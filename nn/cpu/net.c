@@ -43,7 +43,7 @@ struct net {
     struct onednn *library;
     struct work *work; /* [nodes] */
     int threads;
-    bool narrow_winograd, onednn_pointwise;
+    bool onednn_pointwise;
 
     float **gradient;  /* the plan's gradient buffers */
     float *columns;    /* im2col or Winograd scratch, shared by all convolutions */
@@ -185,7 +185,6 @@ static enum status make_winograd(struct net *net, const struct node *node, struc
                                        .result = output_of(net, node),
                                        .tile = tile,
                                        .stride = layer_of(net, node)->stride,
-                                       .narrow = net->narrow_winograd,
                                        .threads = net->threads};
     TRY(make_converter(net, node, work));
     TRY(winograd_scratch(&work->winograd, &count));
@@ -219,8 +218,7 @@ static enum status make_conv(struct net *net, const struct node *node, struct wo
 {
     const struct layer *layer = layer_of(net, node);
     const bool padded_3x3 = layer->kernel == 3 && layer->padding == 1;
-    const int tile =
-        padded_3x3 ? winograd_tile(input_of(net, node), output_of(net, node), layer->stride, net->narrow_winograd) : 0;
+    const int tile = padded_3x3 ? winograd_tile(input_of(net, node), output_of(net, node), layer->stride) : 0;
     if (uses_pointwise(net, node))
         return make_pointwise(net, node, work);
     if (tile > 0)
@@ -387,7 +385,6 @@ enum status net_create(const struct net_request *request, struct net **net)
     **net = (struct net){.model = request->model,
                          .threads = request->threads,
                          .sums = request->sums,
-                         .narrow_winograd = request->narrow_winograd,
                          .onednn_pointwise = request->onednn_pointwise,
                          .kernels = kernels_for_block(onednn_block())};
     net_set_images(*net, request->batch, request->batch);

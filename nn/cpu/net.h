@@ -15,8 +15,7 @@ struct net;
 struct net_request {
     const struct model *model; /* must outlive the net */
     int batch, threads;
-    bool narrow_winograd;           /* see struct backend_request */
-    bool onednn_pointwise;          /* likewise */
+    bool onednn_pointwise;          /* for tests: 1x1 convolutions use oneDNN even with AVX-512 */
     bool image_gradient;            /* also compute the gradient of the images */
     const struct worker_sums *sums; /* for synchronised batch norm, else NULL */
 };

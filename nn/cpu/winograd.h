@@ -29,12 +29,11 @@ struct winograd {
     int tile;                            /* side of an output tile: 2 or 4, and always 2 with stride 2 */
     int stride;
     int threads;
-    bool narrow; /* use the AVX2 code even with AVX-512 */
 };
 
 bool winograd_supported(void); /* true if the CPU is supported */
 /* The best tile size m, or 0 if the shape is unsupported or direct convolution is faster. */
-int winograd_tile(const struct value *source, const struct value *result, int stride, bool narrow);
+int winograd_tile(const struct value *source, const struct value *result, int stride);
 
 /* The number of scratch floats that the calls below need. Align the buffer to 64 bytes. */
 enum status winograd_scratch(const struct winograd *winograd, size_t *count);

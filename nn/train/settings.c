@@ -280,16 +280,8 @@ static const struct setting table[] = {
         "response to an overflow of f16: fixed = the run fails; dynamic = all workers skip that step and halve the "
         "loss scale (default dynamic, but fixed with --loss-scale, --overlap=forward or an asynchronous method)"),
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
-    ROW("winograd", FIELD(narrow_winograd), SUMMARY, "device", CHOICE("auto", "auto|avx2"),
-        "implementation of 3x3 convolutions on the CPU; avx2 is slower on processors with AVX-512, and rounds "
-        "differently",
-        HIDDEN),
     ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, nullptr),
         "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
-    ROW("pointwise", FIELD(onednn_pointwise), SUMMARY, "device", CHOICE("auto", "auto|onednn"),
-        "implementation of 1x1 convolutions on the CPU; onednn is slower on processors with AVX-512, and rounds "
-        "differently",
-        HIDDEN),
     ROW("profile-out", FIELD(profile_out), LOCAL, "device", STRING(nullptr),
         "write the measured layer times to this new file, for --device=replay and chorale sim"),
 

@@ -28,7 +28,7 @@ struct train_settings {
     const char *model, *data, *augment, *recipe, *init, *save;
     enum data_shard shard;
     double shard_alpha; /* SHARD_DIRICHLET only */
-    bool check_data, keep_last, lr_cap, residual_per_turn, narrow_winograd, onednn_pointwise;
+    bool check_data, keep_last, lr_cap, residual_per_turn;
     int image_size; /* 0 lets the data set decide; see data_size() */
     int batch, accumulate, loaders, threads;
     uint64_t seed, steps;

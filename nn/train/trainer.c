@@ -269,8 +269,6 @@ enum status trainer_open_backend(const struct trainer *trainer, int threads, str
                                       .loss_scale = (float)settings->loss_scale,
                                       .deterministic = settings->deterministic,
                                       .only_updates = only_updates(trainer->plan),
-                                      .narrow_winograd = settings->narrow_winograd,
-                                      .onednn_pointwise = settings->onednn_pointwise,
                                       .workspace = settings->workspace,
                                       .patience = job_size(trainer->job) > 1 ? job_deadline(trainer->job) / 2 : 0,
                                       .note = trainer->request->note,

@@ -133,9 +133,6 @@ Test(automatic, gives_two_workers_on_a_node_the_ring_where_its_fast_path_begins)
         expect_taken("auto:bandwidth=13", "1x2", count, no_files, "ring,");
         expect_taken("auto", "2x1", count, no_files, "recursive-doubling,");
         expect_taken("auto:latency=10", "1x2", count, no_files, "recursive-doubling,");
-        expect_taken("auto:release=0.5.0", "1x2", count, no_files, "recursive-doubling,");
-        expect_taken("auto:release=0.6.0", "1x2", count, no_files, "ring,");
-        expect_taken("auto:release=0.7.0", "1x2", count, no_files, "ring,");
     }
 }
 
@@ -145,7 +142,6 @@ Test(automatic, gives_the_ring_a_close_race_between_nodes)
     expect_taken("auto", "5x1", FLOATS_OF_4M, no_files, "ring,");
     expect_taken("auto", "5x1", FLOATS_OF_4M / 64, no_files, "all-pairs,");
     expect_taken("auto", "1x5", FLOATS_OF_4M, no_files, "all-pairs,");
-    expect_taken("auto:release=0.8.0", "5x1", FLOATS_OF_4M, no_files, "all-pairs,");
 }
 
 Test(automatic, trusts_a_given_bandwidth)

@@ -237,7 +237,6 @@ Test(automatic, sends_a_large_vector_out_of_a_node_twice_at_most)
         OK(layout_parse(layouts[i], 0, &layout));
         cr_expect_leq(vectors_leaving("auto", &layout).busiest, 2, "%s", layouts[i]);
         cr_expect_leq(vectors_leaving("auto:inter-bandwidth=0.1", &layout).busiest, 2, "%s", layouts[i]);
-        cr_expect_gt(vectors_leaving("auto:release=81d4c50", &layout).busiest, 2, "%s", layouts[i]);
         layout_release(&layout);
     }
 }
@@ -251,17 +250,14 @@ Test(automatic, finds_hierarchical_where_workers_share_an_interface)
     } cases[] = {{"2x2", 2}, {"4x2", 4}, {"3x4", 3}, {"5x3", 5}, {"2x8", 2}};
     for (size_t i = 0; i < countof(cases); i++) {
         struct layout layout;
-        struct text now = {}, before = {};
+        struct text now = {};
         OK(layout_parse(cases[i].nodes, 0, &layout));
-        struct shape *chosen = shape_on("auto", &layout, LARGE), *old = shape_on("auto:release=0.3.0", &layout, LARGE);
-        cr_assert(shape_describe(chosen, &now) && shape_describe(old, &before));
+        struct shape *chosen = shape_on("auto", &layout, LARGE);
+        cr_assert(shape_describe(chosen, &now));
         cr_expect_not_null(strstr(text_string(&now), "hierarchical"), "%s: %s", cases[i].nodes, text_string(&now));
-        cr_expect_null(strstr(text_string(&before), "hierarchical"), "%s", cases[i].nodes);
         cr_expect_float_eq(vectors_leaving("auto", &layout).busiest, 2 * (cases[i].count - 1) / cases[i].count, 1e-9);
         shape_destroy(chosen);
-        shape_destroy(old);
         text_release(&now);
-        text_release(&before);
         layout_release(&layout);
     }
 }

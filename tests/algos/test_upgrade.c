@@ -42,7 +42,6 @@ static const struct {
     {"trivance", 1048285249U, 1048285249U},
     {"trivance_latency", 3219630500U, 3219630500U},
     {"pat", 3732707616U, 3732707616U},
-    {"auto", 3352005965U, 1167184954U},
     {"none", 3175763467U, 3175763467U},
     {"rhd:fold=split", 4084904834U, 4084904834U},
     {"sra:radix=3", 317459193U, 317459193U},
@@ -57,20 +56,10 @@ static const struct {
     {"dummy", 3175763467U, 3175763467U},
     {"chainermn-hierarchical:inter=rhd", 618877128U, 618877128U},
     {"db:inner=[hier:intra=rhd,inter=dbt,group=2]", 3838917715U, 3838917715U},
-    {"hier:intra=auto,inter=auto", 2044577139U, 1576231642U},
     {"hier:intra=[multi-ring:rings=4],group=6", 1981362763U, 1981362763U},
-    {"auto:costs=x", 3472195685U, 3472195685U},
-    {"auto:latency=20,bandwidth=1.2", 2411810734U, 2957743004U},
     {"synchronous", 2080031793U, 2080031793U},
     {"double-buffered", 2080031793U, 2080031793U},
 };
-
-static enum status read_costs(void *, const char *, char **text, size_t *length)
-{
-    static const char costs[] = "allreduce,workers,bytes,time_us\nrhd,4,8,1\nrhd,4,4000,90\ndbt,4,8,9\ndbt,4,4000,9\n";
-    *length = strlen(costs);
-    return memory_string(text, costs);
-}
 
 static void expect_fingerprint(enum spec_origin release, const char *stored, uint64_t expected)
 {
@@ -79,7 +68,6 @@ static void expect_fingerprint(enum spec_origin release, const char *stored, uin
     uint64_t found;
     OK(spec_upgrade(release, stored, &upgraded));
     OK(spec_parse(text_string(&upgraded), &spec));
-    OK(spec_read_files(&spec, read_costs, nullptr));
     OK(fingerprint_of(&spec, &found));
     cr_expect_eq(found, expected, "%s of release %d, as %s", stored, release, text_string(&upgraded));
     spec_release(&spec);
@@ -184,6 +172,16 @@ Test(upgrade, changes_only_auto_in_specs_of_0_3_0)
         expect_text(spec_downgrade, SPEC_OF_0_3_0, cases[i][1], cases[i][0]);
     }
     expect_text(spec_upgrade, SPEC_OF_0_3_0, "chainermn-naive", "recursive-halving-doubling");
+}
+
+Test(upgrade, resumes_with_the_auto_of_today)
+{
+    expect_text(spec_resumed, SPEC_OF_E98D41F, "auto:overhead=9", "auto:overhead=9");
+    expect_text(spec_resumed, SPEC_OF_0_8_0, "auto:latency=1.2,release=e98d41f", "auto");
+    expect_text(spec_resumed, SPEC_OF_0_8_0, "auto:latency=1.2,release=0.5.0", "auto:latency=1.2");
+    expect_text(spec_resumed, SPEC_OF_81D4C50, "local:inner=[hierarchical:inter=auto,intra=rhd]",
+                "local:inner=[hierarchical:inter=auto,intra=[recursive-halving-doubling:order=far]]");
+    expect_text(spec_resumed, SPEC_OF_0_8_0, "double-buffered:inner=auto", "double-buffered:inner=auto,predict=none");
 }
 
 Test(upgrade, keeps_options_that_are_set)

@@ -112,8 +112,6 @@ static void expect_resumes_after(const struct released_run *run, int data_rules,
     cr_expect_str_eq(string_of(ours, "allreduce"), names_former_defaults ? run->spec : string_of(theirs, "allreduce"));
     cr_expect_str_eq(string_of(ours, "resolved_method"), run->spec);
     cr_expect_eq(integer_of(ours, "data_rules"), data_rules);
-    cr_expect_str_eq(string_of(ours, "winograd"), data_rules == 1 ? "avx2" : "auto");
-    cr_expect_str_eq(string_of(ours, "pointwise"), data_rules < 3 ? "onednn" : "auto");
     cr_expect_eq(integer_of(ours, "resumed_at"), (json_int_t)earlier + 5);
     cr_expect_str_eq(string_of(ours, "overlap"), string_of(theirs, "overlap"));
     expect_close(ours, theirs, "bucket_bytes", 0, run->name);
@@ -165,7 +163,7 @@ Test(released_runs, runs_of_0_3_0_continue_as_in_that_release)
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"auto", "auto:release=0.3.0", false}};
+                                               {"auto", "auto", false}};
     unpack("0.3.0");
     for (size_t k = 0; k < countof(runs); k++)
         expect_resumes(&runs[k], 3);
@@ -176,7 +174,7 @@ Test(released_runs, runs_of_0_4_0_continue_as_in_that_release)
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"auto", "auto:release=0.5.0", false},
+                                               {"auto", "auto", false},
                                                {"trees", "trees:file=slow.trees", false}};
     unpack("0.4.0");
     for (size_t k = 0; k < countof(runs); k++)
@@ -193,7 +191,7 @@ Test(released_runs, runs_of_0_5_0_continue_as_in_that_release)
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"auto", "auto:release=0.5.0", false},
+                                               {"auto", "auto", false},
                                                {"trees", "trees:file=slow.trees", false},
                                                {"local-bf16", "local:period=2", false},
                                                {"gossip-f16", "gossip", false}};
@@ -209,7 +207,7 @@ Test(released_runs, runs_of_0_6_0_continue_as_in_that_release)
     static const struct released_run runs[] = {{"rhd", "recursive-halving-doubling", false},
                                                {"diloco", "diloco:inner=recursive-halving-doubling,period=2", false},
                                                {"sgp", "sgp:graph=[matrix:file=graph.txt]", true},
-                                               {"auto", "auto:release=0.8.0", false},
+                                               {"auto", "auto", false},
                                                {"trees", "trees:file=slow.trees", false},
                                                {"local-bf16", "local:period=2", false},
                                                {"gossip-f16", "gossip", false},
@@ -231,7 +229,7 @@ Test(released_runs, their_runs_ignore_sites)
     cr_expect_null(json_string_value(json_object_get(simulated, "sites")));
     json_decref(simulated);
     cr_assert_eq(setenv("CHORALE_PLATFORM", "aws-regions", 1), 0);
-    expect_resumes(&(struct released_run){"auto", "auto:release=0.3.0", false}, 3);
+    expect_resumes(&(struct released_run){"auto", "auto", false}, 3);
 }
 
 /* Expect every value of `stored` in `ours`, which may have more fields. The simulator's own effort may differ. */
@@ -628,7 +626,7 @@ Test(released_runs, files_of_a_newer_version_are_refused_and_left_alone)
         expect_error(shell(2, "\"$CHORALE\" train $(cat rhd/options) --steps=9 %s", ways[k]), message);
         drop(shell(0, "cksum rhd/* | cmp - sums && rm rhd/%s", file));
     }
-    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 7,/' rhd/summary.json && cksum rhd/* >sums"));
+    drop(shell(0, "sed -i '1s/{/{\"summary_version\": 8,/' rhd/summary.json && cksum rhd/* >sums"));
     expect_error(shell(2, "\"$CHORALE\" train --add-times=rhd" TIMES), "rhd/summary.json: written by a newer chorale");
     drop(shell(0, "cksum rhd/* | cmp - sums"));
 }

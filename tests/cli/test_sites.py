@@ -152,20 +152,6 @@ class Sites(unittest.TestCase):
             self.assertAlmostEqual(
                 self.time_us("wan-1g", spec, 16, "128M") / (1.5 * 2**27 / 118), 1, delta=0.06
             )
-        for size in "1K", "1M", "32M":
-            words = [
-                "explain",
-                "--allreduce=auto:release=0.3.0",
-                "-n",
-                "6",
-                f"--bytes={size}",
-                "--json",
-            ]
-            flat, far = (
-                json.loads(self.output(*words, f"--nodes={nodes}"))["rows"]
-                for nodes in ("3x2", "2x2/1x2")
-            )
-            self.assertEqual(flat, far)
 
     def test_schedules_over_sites_are_proved(self):
         specs = (

@@ -126,6 +126,8 @@ class Words(unittest.TestCase):
             self.chorale(f"parse option train {stored}").stdout.split(),
             ["allreduce=auto:release=0.5.0", "lr-cap=no", "wire=f16:weights=rounded"],
         )
+        refused = self.chorale("explain auto:release=0.5.0 -n 3", 2).stderr
+        self.assertIn("remove the option", refused)
 
     def test_every_command_has_both_words_of_an_idea_or_neither(self):
         for command in self.commands():

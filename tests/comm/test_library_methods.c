@@ -747,9 +747,7 @@ static void resume_after(chorale_group *group, const char *platform, const char 
     const size_t announced = chorale_method_describe(before)->state_bytes;
     const bool is_half = run->wire != nullptr && strstr(run->wire, "f16") != nullptr;
     const bool is_int8 = run->wire != nullptr && strstr(run->wire, "int8") != nullptr;
-    const bool has_current_auto = strcmp(release, "0.9.0") == 0;
-    const bool has_current_defaults =
-        has_current_auto || strcmp(release, "0.6.0") == 0 || strcmp(release, "0.8.0") == 0;
+    const bool has_current_defaults = choice_index("0.6.0|0.8.0|0.9.0", release) >= 0;
     const bool rounds_weights = (is_int8 && !has_current_defaults) || (is_half && strcmp(release, "0.4.0") == 0);
     const bool lacks_reference = rounds_weights && strncmp(run->file, "local", strlen("local")) == 0;
     const bool lacks_its_weights = rounds_weights && chorale_method_describe(before)->push_sum;
@@ -771,9 +769,7 @@ static void resume_after(chorale_group *group, const char *platform, const char 
             player_fail(__LINE__, run->file);
     const bool far = strstr(chorale_method_describe(after)->method, "order=far") != nullptr;
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));
-    const char *chooses_as = has_current_defaults ? "0.8.0" : strcmp(release, "0.4.0") == 0 ? "0.5.0" : release;
-    const bool former_auto = strstr(chorale_method_describe(after)->method, chooses_as) != nullptr;
-    MUST(former_auto == (!has_current_auto && strstr(run->file, "auto") != nullptr));
+    MUST(strstr(chorale_method_describe(after)->method, "release") == nullptr);
     MUST(rounds_weights == (strstr(chorale_method_describe(after)->wire, "weights=rounded") != nullptr));
     chorale_method_close(after);
 }
@@ -847,7 +843,7 @@ static void write_as_0_5_0(char *state, size_t bytes)
 }
 
 /* 0.4.0 rounded the weights, and 0.5.0 did not. */
-Test(released, an_inner_auto_keeps_its_choices_and_its_weights_in_16_bits)
+Test(released, an_inner_auto_resumes_and_keeps_its_weights_in_16_bits)
 {
     static const char *const wires[] = {"bf16", "bf16:weights=rounded"};
     for (size_t k = 0; k < countof(wires); k++) {
@@ -859,7 +855,7 @@ Test(released, an_inner_auto_keeps_its_choices_and_its_weights_in_16_bits)
         char *state = save(&from, 0);
         write_as_0_5_0(state, from.facts->state_bytes);
         OK(chorale_method_load(run.method, 0, state, from.facts->state_bytes));
-        cr_expect_str_eq(chorale_method_describe(run.method)->method, "local:inner=[auto:release=0.5.0],period=2");
+        cr_expect_str_eq(chorale_method_describe(run.method)->method, "local:inner=auto,period=2");
         cr_expect_str_eq(chorale_method_describe(run.method)->wire, wires[k]);
         free(state);
         chorale_method_close(from.method);

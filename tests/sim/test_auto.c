@@ -90,17 +90,14 @@ static double over_ring(const char *spec, const char *platform, const char *node
     return ratio;
 }
 
-Test(automatic, keeps_up_with_a_ring_where_0_5_0_did_not)
+Test(automatic, keeps_up_with_a_ring_on_extreme_networks)
 {
     static const struct {
         const char *platform, *nodes;
         size_t bytes;
     } cases[] = {{"20Mbit/s", "4x1", 2304}, {"20Mbit/s", "3x5", 800}, {BUNDLED("fdr-4gpu"), "16x8", 128 << 20}};
-    for (size_t i = 0; i < countof(cases); i++) {
+    for (size_t i = 0; i < countof(cases); i++)
         cr_expect_leq(over_ring("auto", cases[i].platform, cases[i].nodes, cases[i].bytes), 1.1, "case %zu", i);
-        cr_expect_geq(over_ring("auto:release=0.5.0", cases[i].platform, cases[i].nodes, cases[i].bytes), 1.7,
-                      "case %zu", i);
-    }
 }
 
 /* No single choice is the best on every network. The largest gaps are for small vectors, where these platforms let a

@@ -49,7 +49,7 @@ static enum spec_origin release_of(int version)
 
 enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded)
 {
-    return spec_upgrade(release_of(version), spec, upgraded);
+    return spec_resumed(release_of(version), spec, upgraded);
 }
 
 bool checkpoint_ignores_sites(int first_version)
@@ -71,12 +71,8 @@ const char *checkpoint_former_default(int version, const json_t *options, const 
         return version == 2 ? "1" : "2";
     if (strcmp(key, "loss-scaling") == 0)
         return is(options, "precision", "f16") ? "fixed" : nullptr;
-    if (strcmp(key, "pointwise") == 0)
-        return is(options, "device", "cpu") ? "onednn" : nullptr;
     if (version != 2)
         return nullptr;
-    if (strcmp(key, "winograd") == 0)
-        return is(options, "device", "cpu") ? "avx2" : nullptr;
     /* Gossip mixed after the whole update. Without overlap, the default is a single bucket. */
     if (strcmp(key, "overlap") == 0)
         return gossip ? "none" : nullptr;
@@ -92,8 +88,10 @@ const char *checkpoint_former_default(int version, const json_t *options, const 
 static enum status upgrade_spec(const struct checkpoint *checkpoint, json_t *options)
 {
     struct text spec = {};
-    enum status status =
-        checkpoint_upgrade_spec(checkpoint_version(checkpoint), option_of(options, "allreduce"), &spec);
+    const int version = checkpoint_version(checkpoint);
+    const char *stored = option_of(options, "allreduce");
+    enum status status = version < CHECKPOINT_VERSION ? checkpoint_upgrade_spec(version, stored, &spec)
+                                                      : spec_with_todays_auto(stored, &spec);
     if (status >= 0)
         status = set(options, "allreduce", json_name(text_string(&spec)));
     text_release(&spec);
@@ -324,8 +322,11 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint)
     json_t *header = checkpoint_edit_header(checkpoint);
     const int version = checkpoint_version(checkpoint);
     TRY(upgrade_exchange_options(version, json_object_get(header, "options")));
-    if (version == CHECKPOINT_VERSION)
-        return STATUS_OK;
+    if (version == CHECKPOINT_VERSION) { /* 0.9.0 may have resumed the run of an earlier release. */
+        json_t *options = json_object_get(header, "options");
+        return strstr(option_of(options, "allreduce"), "release=") != nullptr ? upgrade_spec(checkpoint, options)
+                                                                              : STATUS_OK;
+    }
     if (version == 2)
         TRY(upgrade_version_2(checkpoint));
     if (json_object_get(header, "rank") != nullptr) /* a worker's file has neither metrics nor options */

@@ -20,7 +20,7 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint);
 /* Upgrade the section "residuals" of a worker's file, whose older layout depends on the run's buckets. */
 enum status checkpoint_upgrade_residuals(struct checkpoint *checkpoint, const struct bucket *bucket, size_t buckets);
 
-/* Append today's canonical spelling of what `spec` meant to the program that wrote `version`. */
+/* Append the spec with which a run continues that began with `spec` in the program that wrote `version`. */
 enum status checkpoint_upgrade_spec(int version, const char *spec, struct text *upgraded);
 /* True if a run with this "first_version" ignores sites. 0 stands for this version. */
 bool checkpoint_ignores_sites(int first_version);

@@ -124,8 +124,7 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
         if (former == nullptr || option_given(options, option->key))
             continue;
         TRY(option_set(options, option->key, former));
-        if (choice_index("winograd|pointwise", option->key) < 0) /* These are set for every such run. */
-            text_addf(changes, " --%s=%s", option->key, former);
+        text_addf(changes, " --%s=%s", option->key, former);
     }
     return text_check(changes);
 }

@@ -3,6 +3,8 @@
 
 #include "algos/spec_upgrade.h"
 
+constexpr int FIRST_WITH_TODAYS_SPECS = 6;
+
 static enum status checked(const json_t *summary)
 {
     return summary != nullptr ? STATUS_OK : fail(STATUS_NO_MEMORY, "out of memory for the summary");
@@ -30,7 +32,7 @@ enum status summary_upgrade(const json_t *stored, json_t **upgraded)
     if (spec == nullptr || (version != nullptr && json_integer_value(version) < 3))
         return fail(STATUS_FORMAT, "a setting is missing or invalid: train again");
     *upgraded = json_deep_copy(stored);
-    if (json_integer_value(version) == SUMMARY_VERSION)
+    if (json_integer_value(version) >= FIRST_WITH_TODAYS_SPECS)
         return checked(*upgraded);
     if (first && version == nullptr)
         *upgraded = JSON_EXTEND(*upgraded, {"accumulate", json_integer(1)});
