@@ -51,7 +51,7 @@ static enum status read_plan(const struct option_values *given, struct plan *pla
         if (option_given(given, option->key) && strcmp(option->key, "ema") != 0)
             TRY(option_set(&plan->options, option->key, option_text(given, option->key)));
     TRY(implied_workers(&plan->options));
-    TRY(accelerator_parse(option_text(given, "device"), &plan->accelerator));
+    TRY(accelerator_parse(option_text(given, "device"), DEVICE_TRAINS, &plan->accelerator));
     settings->backend = plan->accelerator.backend;
     settings->on_device = plan->accelerator.module != nullptr;
     if (settings->backend == nullptr || settings->backend->evaluate == nullptr || plan->accelerator.profile != nullptr)

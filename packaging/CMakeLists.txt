@@ -10,11 +10,11 @@ endif()
 # ---- the program ----
 
 set(CMAKE_INSTALL_DEFAULT_COMPONENT_NAME program)
-# The program looks for its modules in its own folder and for its data in ../../share/chorale, so the prefix can be moved.
-set(program_targets chorale chorale_device_cuda chorale_external_mpich chorale_external_nccl chorale_external_openmpi
-    chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric chorale_delay_line chorale_connection_rate)
 # On a host without a GPU, the sweep builds everything except these modules.
-set(cuda_modules chorale_device_cuda chorale_external_nccl)
+set(cuda_modules chorale_device_comm chorale_device_cuda chorale_external_nccl)
+# The program looks for its modules in its own folder and for its data in ../../share/chorale, so the prefix can be moved.
+set(program_targets chorale ${cuda_modules} chorale_external_mpich chorale_external_openmpi
+    chorale_mpi chorale_mpi_mpich chorale_mpi_openmpi chorale_libfabric chorale_delay_line chorale_connection_rate)
 foreach(target ${program_targets})
     if(TARGET ${target} AND target IN_LIST cuda_modules)
         install(TARGETS ${target} DESTINATION ${prefix}lib/chorale OPTIONAL)

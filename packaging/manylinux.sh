@@ -47,7 +47,7 @@ for name in libstdc++.so.6 libatomic.so.1; do
 done
 
 # The sweep runs a copy of the program and links the libraries' folders beside it. Other hosts then need no LD_LIBRARY_PATH.
-search=("\$ORIGIN"{/../../..,}/{chorale.libs,nvidia/{cu13,cudnn,nccl}/lib})
+search=("\$ORIGIN" "\$ORIGIN"{/../../..,}/{chorale.libs,nvidia/{cu13,cudnn,nccl}/lib})
 for file in "$scratch"/tree/*/chorale/lib/chorale/*; do
     patchelf --force-rpath --set-rpath "$(IFS=: && echo "${search[*]}")" "$file"
 done

@@ -268,7 +268,7 @@ static enum status read_plan(struct plan *plan)
     if (plan->settings.ordinary && strcmp(device, "cpu") != 0)
         return fail(STATUS_USAGE, "--memory=ordinary allocates host memory, so it cannot be used with --device=%s",
                     device);
-    TRY(accelerator_parse(device, &plan->accelerator));
+    TRY(accelerator_parse(device, DEVICE_COMMUNICATES, &plan->accelerator));
     if (plan->accelerator.profile != nullptr)
         return fail(STATUS_REFUSED,
                     "--device=%s: replay only emulates training and has no memory of its own: use cpu or cuda", device);

@@ -122,7 +122,7 @@ static void check_gpu(struct report *report, int number, const char *name)
 {
     const struct device_module *module = nullptr;
     struct device *device = nullptr;
-    if (device_module_load("cuda", &module) != STATUS_OK ||
+    if (device_module_load("cuda", DEVICE_TRAINS, &module) != STATUS_OK ||
         module->open(&(struct device_request){.number = number}, &device) != STATUS_OK) {
         report_add(report, DOCTOR_NOTE, "device", nullptr, "cuda:%d is %s, but does not open: %s", number, name,
                    status_message());

@@ -122,7 +122,7 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     TRY(train_simulated_check(options));
     if (option_given(options, "meetings") && !option_given(options, "platform") && !option_given(options, "threads"))
         TRY(adopt_threads(options));
-    TRY(accelerator_parse(option_text(options, "device"), &plan->accelerator));
+    TRY(accelerator_parse(option_text(options, "device"), DEVICE_TRAINS, &plan->accelerator));
     settings->backend = plan->accelerator.backend;
     settings->profile = plan->accelerator.profile;
     settings->on_device = plan->accelerator.module != nullptr;

@@ -10,7 +10,7 @@ static const char replay[] = "replay:";
 
 constexpr int HIGHEST_NUMBER = 255;
 
-enum status accelerator_parse(const char *text, struct accelerator *accelerator)
+enum status accelerator_parse(const char *text, enum device_use use, struct accelerator *accelerator)
 {
     *accelerator = (struct accelerator){.name = "cpu", .backend = &backend_cpu, .number = -1};
     if (strcmp(text, "cpu") == 0)
@@ -26,7 +26,7 @@ enum status accelerator_parse(const char *text, struct accelerator *accelerator)
     if (!numbered && strcmp(text, "cuda") != 0)
         return fail(STATUS_USAGE, "--device=%s: use cpu, cuda, cuda:NUMBER, or replay:FILE", text);
     *accelerator = (struct accelerator){.name = "cuda", .number = (int)number};
-    TRY(device_module_load("cuda", &accelerator->module));
+    TRY(device_module_load("cuda", use, &accelerator->module));
     accelerator->backend = accelerator->module->backend;
     return STATUS_OK;
 }

@@ -16,6 +16,6 @@ struct accelerator {
 
 /* Parse "cpu", "cuda", "cuda:1" or "replay:FILE" and load the module, without opening a GPU. Returns
  * STATUS_UNAVAILABLE if the module is missing. `text` must outlive the accelerator. */
-enum status accelerator_parse(const char *text, struct accelerator *accelerator);
+enum status accelerator_parse(const char *text, enum device_use use, struct accelerator *accelerator);
 
 #endif

@@ -5,11 +5,11 @@
 
 #include "base/module.h"
 
-enum status device_module_load(const char *name, const struct device_module **module)
+enum status device_module_load(const char *name, enum device_use use, const struct device_module **module)
 {
     char what[48], file[64];
     snprintf(what, sizeof what, "device %s", name);
-    snprintf(file, sizeof file, "chorale-device-%s", name);
+    snprintf(file, sizeof file, "chorale-device-%s%s", name, use == DEVICE_COMMUNICATES ? "-comm" : "");
     const struct module_request request = {
         .what = what,
         .file = file,

@@ -1,6 +1,6 @@
 /* device.h - the interface to an accelerator's memory and queues, for collectives and the trainer.
  *
- * A dynamically loaded module (nn/cuda) or a test implements it. Queues behave like CUDA streams: each runs in
+ * A dynamically loaded module (comm/cuda) or a test implements it. Queues behave like CUDA streams: each runs in
  * order, and only events order different queues. Enqueuing is asynchronous, so any later call may report an error of
  * earlier work. The host must not dereference device memory.
  *
@@ -129,7 +129,12 @@ struct device_module {
     const void *backend; /* the device's compute backend; opaque to comm/ */
 };
 
-/* Load chorale-device-NAME.so permanently, or return STATUS_UNAVAILABLE. See base/module.h for the search path. */
-enum status device_module_load(const char *name, const struct device_module **module);
+enum device_use {
+    DEVICE_COMMUNICATES, /* chorale-device-NAME-comm.so, which needs none of the trainer's libraries */
+    DEVICE_TRAINS        /* chorale-device-NAME.so, which adds the backend */
+};
+
+/* Load a module permanently, or return STATUS_UNAVAILABLE. See base/module.h for the search path. */
+enum status device_module_load(const char *name, enum device_use use, const struct device_module **module);
 
 #endif

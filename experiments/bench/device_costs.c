@@ -136,7 +136,7 @@ static enum status open_rig(struct rig *rig)
 {
     const struct device_module *module;
     struct device *device;
-    TRY(device_module_load("cuda", &module));
+    TRY(device_module_load("cuda", DEVICE_COMMUNICATES, &module));
     TRY(module->open(&(struct device_request){}, &device));
     rig->ops = device->ops;
     for (size_t k = 0; k < countof(rig->queue); k++) {

@@ -96,25 +96,20 @@ add_library(chorale_cudnn INTERFACE)
 target_include_directories(chorale_cudnn SYSTEM INTERFACE ${CUDNN_INCLUDE_DIR} ${CUDAToolkit_INCLUDE_DIRS})
 target_link_libraries(chorale_cudnn INTERFACE ${CUDNN_LIBRARY} CUDA::cudart)
 
-# --fmad=false keeps the kernels bit-identical to the host code: only explicit fmaf() calls are fused.
-# --no-compress leaves the PTX readable in the objects, from which tests/nn/cuda/ptx runs it.
+add_subdirectory(${CMAKE_SOURCE_DIR}/comm/cuda ${CMAKE_BINARY_DIR}/comm/cuda)
+
 file(GLOB kernels CONFIGURE_DEPENDS ${CMAKE_CURRENT_SOURCE_DIR}/kernels/*.cu)
-add_library(chorale_cuda_kernels STATIC ${kernels})
-target_include_directories(chorale_cuda_kernels PRIVATE ${CMAKE_SOURCE_DIR})
-target_compile_features(chorale_cuda_kernels PRIVATE cuda_std_20)
-target_compile_options(chorale_cuda_kernels PRIVATE --fmad=false --no-compress -lineinfo -Xcompiler=-Wall,-Wextra
-                       -Xptxas=-warn-spills $<$<BOOL:${CHORALE_WERROR}>:-Werror=all-warnings;-Xcompiler=-Werror>)
-set_target_properties(chorale_cuda_kernels PROPERTIES CUDA_VISIBILITY_PRESET hidden CUDA_RUNTIME_LIBRARY Shared)
+chorale_kernels(chorale_cuda_kernels ${kernels})
 
 # The backend's host code.
-add_library(chorale_cuda STATIC cuda.c device.c dnn.c dnn_convolution.c dnn_graph.c input.c linear.c net.c plan.c
-            graphs.c moved.c region.c runtime.c weights.c ../fusion.c ../layer_times.c)
+add_library(chorale_cuda STATIC cuda.c dnn.c dnn_convolution.c dnn_graph.c input.c linear.c net.c plan.c
+            graphs.c libraries.c moved.c region.c weights.c ../fusion.c ../layer_times.c)
 target_link_libraries(chorale_cuda PRIVATE chorale_flags PUBLIC chorale_base chorale_cudnn CUDA::cublas ${CMAKE_DL_LIBS})
 set_target_properties(chorale_cuda PROPERTIES C_VISIBILITY_PRESET hidden)
 
 # The module (comm/machine/device.h). It needs an explicit rpath, because CMake treats the toolkit as a system folder.
 add_library(chorale_device_cuda MODULE module.c)
-target_link_libraries(chorale_device_cuda PRIVATE chorale_flags chorale_cuda chorale_cuda_kernels)
+target_link_libraries(chorale_device_cuda PRIVATE chorale_flags chorale_cuda chorale_cuda_kernels chorale_device_comm)
 target_link_options(chorale_device_cuda PRIVATE -Wl,--no-undefined -Wl,--exclude-libs,ALL)
 set_target_properties(chorale_device_cuda PROPERTIES PREFIX "" OUTPUT_NAME chorale-device-cuda C_VISIBILITY_PRESET hidden
                       LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR} LINKER_LANGUAGE C CUDA_RUNTIME_LIBRARY Shared

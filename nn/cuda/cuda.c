@@ -18,14 +18,15 @@
 #include <string.h>
 
 #include "base/memory.h"
+#include "comm/cuda/device.h"
+#include "comm/cuda/runtime.h"
 #include "nn/backend.h"
-#include "nn/cuda/device.h"
 #include "nn/cuda/dnn.h"
 #include "nn/cuda/graphs.h"
 #include "nn/cuda/input.h"
 #include "nn/cuda/kernels.h"
+#include "nn/cuda/libraries.h"
 #include "nn/cuda/net.h"
-#include "nn/cuda/runtime.h"
 #include "nn/layer_times.h"
 
 extern const struct backend_ops backend_cuda;
@@ -663,6 +664,8 @@ static void cuda_describe(struct backend *backend, struct text *text)
 {
     static const char *const precisions[] = {"f32", "tf32", "bf16", "f16"};
     backend->device->ops->describe(backend->device, text);
+    text_add(text, ", ");
+    cuda_libraries_describe(text);
     text_addf(text, ", %s", precisions[backend->precision]);
     if (backend->precision == PRECISION_F16) {
         text_add(text, ", loss scale ");

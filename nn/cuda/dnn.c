@@ -8,8 +8,8 @@
 #include <string.h>
 
 #include "base/memory.h"
+#include "comm/cuda/runtime.h"
 #include "nn/cuda/dnn_internal.h"
-#include "nn/cuda/runtime.h"
 
 constexpr int DETAIL_BYTES = 400;         /* maximum length of cuDNN's error detail */
 constexpr int WARM_UPS = 3;               /* untimed runs before a measurement */

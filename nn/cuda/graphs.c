@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "base/memory.h"
-#include "nn/cuda/runtime.h"
+#include "comm/cuda/runtime.h"
 
 /* Each pair of parameter and gradient arenas needs its own graphs for the parts of both passes. Training methods
  * rotate their vectors through several arenas. If the cache is full, new work is launched without graphs. */

@@ -3,8 +3,8 @@
 
 #include <string.h>
 
-#include "nn/cuda/device.h"
-#include "nn/cuda/runtime.h"
+#include "comm/cuda/device.h"
+#include "comm/cuda/runtime.h"
 
 struct slot {
     void *images; /* unconverted images in device memory */

@@ -1,13 +1,10 @@
-/* kernels.h - C interface to our CUDA kernels: layers other than convolutions, the update, and reductions.
- *
- * Every function launches on `stream` and returns without allocating or synchronising. Any thread may call it. It
- * returns the cudaError_t of its launches, or CUDA_BAD_ARGUMENT (cudaErrorInvalidValue). Errors inside a kernel
- * surface in later calls. A count of 0 is valid.
+/* kernels.h - C interface to the model's CUDA kernels: layers other than convolutions, and the update. They are called
+ * like those in comm/cuda/kernels.h.
  *
  * Pointers are device addresses unless noted. A "working copy" holds weights converted for cuDNN or cuBLAS.
  * Activations and working copies use the "storage type": f32, bf16 or f16. Arithmetic is f32, but the sums of the loss and
  * of LARS finish in f64. Activations, working copies, `saved` and whole parameter, gradient or momentum arrays must be
- * 16-byte aligned. Buffers of collectives and single tensors need only element alignment.
+ * 16-byte aligned. Single tensors need only element alignment.
  *
  * Activations are NHWC: images * height * width rows of `channels` elements. ReLU treats NaN as positive, so that a
  * NaN propagates to the loss.
@@ -22,6 +19,7 @@
 #ifndef CHORALE_NN_CUDA_KERNELS_H
 #define CHORALE_NN_CUDA_KERNELS_H
 
+#include "comm/cuda/kernels.h"
 #include "nn/update.h"
 
 #ifdef __cplusplus
@@ -32,17 +30,6 @@ extern "C" {
 #include <stdint.h>
 
 #include "base/dtype.h"
-
-typedef struct CUstream_st *cuda_stream; /* cudaStream_t, without the toolkit's headers */
-
-constexpr int CUDA_BAD_ARGUMENT = 1;
-
-/* ---- conversions ---- */
-
-/* Convert between f32, f16 and bf16 through f32, rounding to nearest even. Bit-identical to base/half.h. The ranges
- * must not overlap, but `to` may equal `from` if both types have the same size. */
-[[nodiscard]] int cuda_cast(cuda_stream stream, enum dtype to_type, void *to, enum dtype from_type, const void *from,
-                            size_t count);
 
 /* ---- images ---- */
 
@@ -252,22 +239,6 @@ size_t cuda_lars_workspace(int tensors);
 /* Compute a weighted sum, bit-identical to nn/train/step/optimizer.c. The struct is in host memory.
  * *not_finite is set to 1 if a result is infinite or NaN; the pointer may be NULL. */
 [[nodiscard]] int cuda_combine(cuda_stream stream, const struct combination *sum, uint32_t *not_finite);
-
-/* ---- collectives ---- */
-
-constexpr int CUDA_TERMS_MOST = 16;
-
-/* dst = ((term[0] op term[1]) op term[2]) ..., element by element. REDUCE_AVG divides the result by `divisor`.
- * Bit-identical to pairwise kernel_reduce() calls (comm/kernels/kernels.h) for every type and operator. The host array `term`
- * has 2 to CUDA_TERMS_MOST device pointers. `dst` may equal a term, but must not overlap one partly. */
-[[nodiscard]] int cuda_reduce(cuda_stream stream, enum dtype dtype, enum reduce_op op, void *dst,
-                              const void *const *term, int terms, size_t count, double divisor);
-/* cuda_axpy() computes dst = a + weight * b in f32 or f64. cuda_scale() computes dst = weight * a in any float type.
- * Both are bit-identical to the host versions in comm/kernels/kernels.h. `dst` may alias `a` or `b`. */
-[[nodiscard]] int cuda_axpy(cuda_stream stream, enum dtype dtype, void *dst, const void *a, const void *b,
-                            double weight, size_t count);
-[[nodiscard]] int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, double weight,
-                             size_t count);
 
 #ifdef __cplusplus
 }

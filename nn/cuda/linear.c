@@ -3,7 +3,7 @@
 
 #include <cublas_v2.h>
 
-#include "nn/cuda/device.h"
+#include "comm/cuda/device.h"
 
 /* NVIDIA recommends this size for Hopper; older GPUs need less. */
 static const size_t workspace_bytes = (size_t)32 << 20;

@@ -2,10 +2,10 @@
 #include "nn/cuda/net.h"
 
 #include "base/clock.h"
-#include "nn/cuda/device.h"
+#include "comm/cuda/device.h"
+#include "comm/cuda/runtime.h"
 #include "nn/cuda/linear.h"
 #include "nn/cuda/plan.h"
-#include "nn/cuda/runtime.h"
 
 static const float epsilon = 1e-5F, momentum = 0.1F; /* batch norm constants, see nn/backend.h and nn/models/model.h */
 

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "nn/cuda/runtime.h"
+#include "comm/cuda/runtime.h"
 
 /* At most one of `memory`, `pinned` and `event` is set. */
 struct cuda_resource {

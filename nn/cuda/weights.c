@@ -3,8 +3,8 @@
 
 #include <string.h>
 
-#include "nn/cuda/device.h"
-#include "nn/cuda/runtime.h"
+#include "comm/cuda/device.h"
+#include "comm/cuda/runtime.h"
 
 constexpr int VECTOR_BYTES = 16; /* alignment that vector loads need */
 constexpr int COPY_UNIT = 128;   /* alignment of each tensor's converted copy, in elements */

@@ -328,7 +328,7 @@ GROUPS = [
         MPI_CASES,
         ["external", "MPI", "cannot regroup", "does not support wire formats"],
     ),
-    Group('test -e "$BUILD/fake/chorale-device-cuda.so"', CUDA_CASES, ["nn/cuda/"]),
+    Group('test -e "$BUILD/fake/chorale-device-cuda.so"', CUDA_CASES, ["nn/cuda/", "comm/cuda/"]),
     Group(HAS_NCCL, NCCL_CASES, ["nccl:algo=", "needs GPU memory"]),
     Group(HAS_FABRIC, FABRIC_CASES, ["fabric_idle.c", "fabric_probe.c", "check routes"]),
     Group(f"{HAS_NCCL} && {HAS_FABRIC}", NCCL_NETWORK_CASES, ["nccl_network.c"]),

@@ -122,7 +122,7 @@ Test(device_bench, refuses_nccl_when_workers_share_a_gpu)
 Test(device_bench, refuses_invalid_options)
 {
     cr_assert_eq(setenv("CHORALE_MODULES", "/nowhere", 1), 0);
-    REFUSED("bench -n 2 --device=cuda", 1, "device cuda: no module /nowhere/chorale-device-cuda.so");
+    REFUSED("bench -n 2 --device=cuda", 1, "device cuda: no module /nowhere/chorale-device-cuda-comm.so");
     REFUSED("bench -n 2 --device=tpu", 2, "--device=tpu: use cpu, cuda");
     REFUSED("bench -n 2 --device=replay:nothing", 2, "replay only emulates training and has no memory of its own");
     REFUSED("bench -n 2 --device=cuda --memory=ordinary", 2, "--memory=ordinary", "--device=cuda");

@@ -1,5 +1,7 @@
 /* images.cu - converts input images to padded NHWC in the storage type. */
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
+#include "nn/cuda/element.h"
+#include "nn/cuda/kernels.h"
 
 namespace
 {

@@ -1,5 +1,7 @@
 /* loss.cu - the linear layer's bias, and softmax cross-entropy with one warp per row. */
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
+#include "nn/cuda/element.h"
+#include "nn/cuda/kernels.h"
 
 namespace
 {

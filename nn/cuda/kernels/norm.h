@@ -12,7 +12,9 @@
 #ifndef CHORALE_NN_CUDA_KERNELS_NORM_H
 #define CHORALE_NN_CUDA_KERNELS_NORM_H
 
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
+#include "nn/cuda/element.h"
+#include "nn/cuda/kernels.h"
 
 static_assert(THREADS == PACK * FULL_WARP, "a block has one warp for each channel of a pack");
 

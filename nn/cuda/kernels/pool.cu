@@ -1,5 +1,7 @@
 /* pool.cu - global average pooling. A thread handles W = 8 or 1 channels. */
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
+#include "nn/cuda/element.h"
+#include "nn/cuda/kernels.h"
 
 namespace
 {

@@ -1,5 +1,7 @@
 /* update.cu - kernels for optimizers, weighted sums, and conversions to and from cuDNN's format. */
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
+#include "nn/cuda/element.h"
+#include "nn/cuda/kernels.h"
 
 namespace
 {

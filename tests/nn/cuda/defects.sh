@@ -38,12 +38,12 @@ squares-not-stored@kernels/update.cu@s/store(squares + e, count, v);/{}/@update
 copy-not-updated@kernels/update.cu@s/if (in.copy)/if (in.copy \&\& t > 0)/@update@an_update_writes
 prediction-stores-momentum@kernels/update.cu@s/if (!in.predicted)/if (true)/@update
 last-term-lost@kernels/update.cu@s/t = 1; t < COMBINATION_TERMS;/t = 1; t < 3;/@update
-not-rounded-between@kernels/collective.cu@s/result.element\[k\] = last ? finish(v) : as::put(v);/result.element[k] = finish(v);/@collective
-zeros-alike@kernels/collective.cu@s/less = signbit(a);/less = true;/@collective
+not-rounded-between@../../comm/cuda/collective.cu@s/result.element\[k\] = last ? finish(v) : as::put(v);/result.element[k] = finish(v);/@collective
+zeros-alike@../../comm/cuda/collective.cu@s/less = signbit(a);/less = true;/@collective
 flip-one-further@kernels/images.cu@s/out_width - 1 - x/out_width - 2 - x/@images
 no-wait-for-copies@input.c@s/return input->ops->order(input->ops->compute(input->device), input->slot\[slot\].copied);/return STATUS_OK;/@host@bits_do_not
 result-before-step@cuda.c@s/TRY(cuda_check(cudaEventSynchronize(slot->end), "waiting for a step"));//@host@gradients_match
-zeroed-in-the-compute-queue@device.c@s/= cuda_of(device)->zeroing.stream;/= cuda_of(device)->compute.stream;/@host@allocates_while
+zeroed-in-the-compute-queue@../../comm/cuda/device.c@s/= cuda_of(device)->zeroing.stream;/= cuda_of(device)->compute.stream;/@host@allocates_while
 wait-one-part-late@cuda.c@s/watch->need(watch->context, launch->to)/watch->need(watch->context, launch->from)/@host@parameters_are_asked
 slots-shared@cuda.c@s/(int)(backend->enqueued % CUDA_SLOTS)/0/@host@allows_at_most
 evaluation-in-next-slot@cuda.c@s/input_slot(backend, 1)/input_slot(backend, 0)/@host@uploading
@@ -77,19 +77,19 @@ profile-disturbs@cuda.c@s/profiler->pass.parameters = .*/& profiler->pass.state 
 lanes-barrier@kernels/norm.h@/terms terms_of_lanes/,/^}/{/__syncthreads/d}@norm
 coefficients-barrier@kernels/norm.h@/void share_coefficients/,/^}/{/__syncthreads/d}@norm
 row-too-many@kernels/norm.h@s/(lane < grid.rest)/(lane <= grid.rest)/@norm
-first-block-finishes@kernels/device.h@s/\*shared == blocks - 1/*shared == 0/@loss
-tree-barrier@kernels/device.h@/void add_lanes/,/^}/{/^        __syncthreads();/d}@pool
-block-sum-barrier@kernels/device.h@/block_sum(N value/,/^}/{/const N sum/,/return/{/__syncthreads/d}}@loss
+first-block-finishes@../../comm/cuda/launch.h@s/\*shared == blocks - 1/*shared == 0/@loss
+tree-barrier@../../comm/cuda/launch.h@/void add_lanes/,/^}/{/^        __syncthreads();/d}@pool
+block-sum-barrier@../../comm/cuda/launch.h@/block_sum(N value/,/^}/{/const N sum/,/return/{/__syncthreads/d}}@loss
 relu-hides-nan@element.h@s/return !(y <= 0);/return y > 0;/@norm
 no-welford@element.h@s/\*squares = fmaf(before, value - \*mean, \*squares);/*squares = fmaf(before, before, *squares);/@norm
 contracted@element.h@s/(g + decay \* \*w);/fmaf(decay, *w, g);/@update
-head-skipped@kernels/device.h@s/begin = p \* W < span.shift ? 0 : p \* W - span.shift/begin = p * W/@collective
-tail-too-long@kernels/device.h@s/begin == W \&\& end <= span.count/begin == W/@convert
-double-rounding@element.h@s/magnitude + 0xfff/magnitude + 0x1000/@convert
+head-skipped@../../comm/cuda/launch.h@s/begin = p \* W < span.shift ? 0 : p \* W - span.shift/begin = p * W/@collective
+tail-too-long@../../comm/cuda/launch.h@s/begin == W \&\& end <= span.count/begin == W/@convert
+ties-round-up@../../comm/cuda/element.h@s/0x7fff + (bits >> 16 & 1)/0x8000/@convert
 crop-one-further@element.h@s/ceilf(begin + extent) - 1;/ceilf(begin + extent);/@images
 nesterov-as-momentum@element.h@/^ELEMENT void element_nesterov/,/^}/s/(decayed + momentum \* \*u)/*u/@update
-device-drops-a-bit@element.h@s/__ushort_as_half(half)/__ushort_as_half(half \& 0xfffe)/@ptx
-fused-products@CMakeLists.txt@s/PRIVATE --fmad=false/PRIVATE --fmad=true/@ptx
+device-drops-a-bit@../../comm/cuda/element.h@s/__ushort_as_half(half)/__ushort_as_half(half \& 0xfffe)/@ptx
+fused-products@../../comm/cuda/CMakeLists.txt@s/PRIVATE --fmad=false/PRIVATE --fmad=true/@ptx
 LIST
 }
 

@@ -1,7 +1,7 @@
 /* misuse.cu - kernels for test_shim.c: two correct ones, and faulty ones that the shim must detect. */
 #include "misuse.h"
 
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
 
 namespace
 {

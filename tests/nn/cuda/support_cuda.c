@@ -26,7 +26,7 @@ const struct device_module *cuda_module(void)
     const struct device_module *module = nullptr;
     const bool overwrite = !on_gpu(); /* card.sh may name the folder of a wheel's module. */
     cr_assert_eq(setenv("CHORALE_MODULES", on_gpu() ? CHORALE_MODULE_FOLDER : CHORALE_FAKE_FOLDER, overwrite), 0);
-    OK(device_module_load("cuda", &module));
+    OK(device_module_load("cuda", DEVICE_TRAINS, &module));
     return module;
 }
 

@@ -13,13 +13,13 @@ if(lack)
     return()
 endif()
 
-set(objects $<TARGET_OBJECTS:chorale_cuda_kernels>)
+set(objects "$<TARGET_OBJECTS:chorale_comm_kernels>$<SEMICOLON>$<TARGET_OBJECTS:chorale_cuda_kernels>")
 set(translations "")
 foreach(kernel ${kernels})
     get_filename_component(stem ${kernel} NAME_WE)
     set(object "$<FILTER:${objects},INCLUDE,/${stem}[.]cu[.]o$>")
     add_custom_command(OUTPUT ${stem}.c COMMAND python3 ${CMAKE_CURRENT_SOURCE_DIR}/translate.py ${object} ${stem}.c
-                       DEPENDS translate.py ${object} VERBATIM)
+                       DEPENDS translate.py ${object} chorale_comm_kernels chorale_cuda_kernels VERBATIM)
     list(APPEND translations ${stem}.c)
 endforeach()
 # Optimising the translations would take longer than running them.

@@ -1,16 +1,13 @@
 /* device.c - see device.h. */
-#include "nn/cuda/device.h"
+#include "comm/cuda/device.h"
 
-#include <cublas_v2.h>
-#include <cudnn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/memory.h"
-#include "nn/cuda/dnn.h"
-#include "nn/cuda/kernels.h"
-#include "nn/cuda/runtime.h"
+#include "comm/cuda/kernels.h"
+#include "comm/cuda/runtime.h"
 
 enum { LEAST_CAPABILITY = 75, BF16_CAPABILITY = 80 }; /* CUDA 13 supports no GPU below compute capability 7.5 */
 
@@ -42,6 +39,11 @@ static const struct device_ops cuda_ops;
 static struct cuda_device *cuda_of(struct device *device)
 {
     return (struct cuda_device *)device;
+}
+
+void cuda_device_share(status_buffer_fn *buffer)
+{
+    status_share(buffer);
 }
 
 cudaStream_t cuda_device_stream(struct device *device)
@@ -110,25 +112,6 @@ static enum status check_gpu(struct cuda_device *device)
     return STATUS_OK;
 }
 
-static int cublas_property(libraryPropertyType property)
-{
-    int value = 0;
-    return cublasGetProperty(property, &value) == CUBLAS_STATUS_SUCCESS ? value : 0;
-}
-
-/* Check the major versions of the loaded cuDNN and cuBLAS. A library's file name does not guarantee its version. */
-static enum status check_libraries(void)
-{
-    const int cublas = cublas_property(MAJOR_VERSION);
-    TRY(dnn_check_version(cudnnGetVersion()));
-    TRY(dnn_check_runtime(cudnnGetCudartVersion()));
-    if (cublas != CUBLAS_VER_MAJOR)
-        return fail(STATUS_UNAVAILABLE,
-                    "device cuda: cuBLAS %d is loaded, this build is for cuBLAS %d: see LD_LIBRARY_PATH", cublas,
-                    CUBLAS_VER_MAJOR);
-    return STATUS_OK;
-}
-
 static enum status make_stream(struct device_queue *queue, bool first)
 {
     int least = 0, greatest = 0;
@@ -149,7 +132,6 @@ enum status cuda_device_open(const struct device_request *request, struct device
     TRY_TO(failed, check_driver(made));
     TRY_TO(failed, choose_gpu(made, request));
     TRY_TO(failed, check_gpu(made));
-    TRY_TO(failed, check_libraries());
     TRY_TO(failed, make_stream(&made->compute, false));
     TRY_TO(no_zeroing, make_stream(&made->zeroing, false));
     *device = &made->base;
@@ -175,11 +157,8 @@ static void cuda_close(struct device *device)
 static void cuda_describe(const struct device *device, struct text *text)
 {
     const struct cuda_device *cuda = (const struct cuda_device *)device;
-    const int cudnn = (int)cudnnGetVersion();
-    text_addf(text, "%s, driver for CUDA %d.%d, CUDA %d.%d, cuDNN %d.%d.%d, cuBLAS %d.%d.%d", cuda->gpu,
-              cuda->driver / 1000, cuda->driver % 1000 / 10, cuda->runtime / 1000, cuda->runtime % 1000 / 10,
-              cudnn / 10000, cudnn % 10000 / 100, cudnn % 100, cublas_property(MAJOR_VERSION),
-              cublas_property(MINOR_VERSION), cublas_property(PATCH_LEVEL));
+    text_addf(text, "%s, driver for CUDA %d.%d, CUDA %d.%d", cuda->gpu, cuda->driver / 1000, cuda->driver % 1000 / 10,
+              cuda->runtime / 1000, cuda->runtime % 1000 / 10);
 }
 
 /* ---- memory ---- */

@@ -1,17 +1,18 @@
-/* device.h - helpers for all kernels: launches, storage types, vector loads and stores, block sums.
+/* launch.h - helpers for all kernels: launches, storage types, vector loads and stores, block sums.
  *
  * Always use launch() and DYNAMIC_SHARED, which the tests replace to run kernels on the host (tests/nn/cuda/shim).
  * Do not use static shared memory. Block sizes must be multiples of 32, and every thread must reach every barrier.
  */
-#ifndef CHORALE_NN_CUDA_KERNELS_DEVICE_H
-#define CHORALE_NN_CUDA_KERNELS_DEVICE_H
+#ifndef CHORALE_COMM_CUDA_LAUNCH_H
+#define CHORALE_COMM_CUDA_LAUNCH_H
 
+#include <cmath>
 #include <cstddef>
 #include <cstdint>
 #include <type_traits>
 
-#include "nn/cuda/element.h"
-#include "nn/cuda/kernels.h"
+#include "comm/cuda/element.h"
+#include "comm/cuda/kernels.h"
 
 #ifdef CHORALE_CUDA_SHIM
 #include "cuda_shim.h"

@@ -1,5 +1,5 @@
 /* runtime.c - see runtime.h. */
-#include "nn/cuda/runtime.h"
+#include "comm/cuda/runtime.h"
 
 enum status cuda_check(cudaError_t code, const char *what)
 {

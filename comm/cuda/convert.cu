@@ -1,5 +1,5 @@
 /* convert.cu - conversions between f32, f16 and bf16. */
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
 
 namespace
 {

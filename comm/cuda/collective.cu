@@ -1,5 +1,5 @@
 /* collective.cu - element-wise reductions for collectives, bit-identical to comm/kernels/kernels.c. */
-#include "nn/cuda/kernels/device.h"
+#include "comm/cuda/launch.h"
 
 namespace
 {
