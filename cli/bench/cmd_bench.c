@@ -270,8 +270,8 @@ static enum status read_plan(struct plan *plan)
                     device);
     TRY(accelerator_parse(device, DEVICE_COMMUNICATES, &plan->accelerator));
     if (plan->accelerator.profile != nullptr)
-        return fail(STATUS_REFUSED,
-                    "--device=%s: replay only emulates training and has no memory of its own: use cpu or cuda", device);
+        return fail(STATUS_REFUSED, "--device=%s: replay only sleeps, and has no memory of its own: use cpu or cuda",
+                    device);
     if (plan->accelerator.module != nullptr)
         plan->settings.device = plan->accelerator.name;
     return STATUS_OK;

@@ -351,7 +351,7 @@ static void print_passes(const json_t *summary)
 static void print_times(const json_t *summary, bool replayed)
 {
     printf("\n%s; step times in ms, mean over workers:\n",
-           replayed ? "replayed (compute is emulated by sleeping)" : "measured");
+           replayed ? "replayed (sleeping instead of computing)" : "measured");
     printf("%-12s %10s %10s %10s %10s %10s %10s\n", "images/s", "step", "p50", "p99", "compute", "comm", "exposed");
     printf("%-12.2f %10.2f %10.2f %10.2f %10.2f %10.2f %10.2f\n", number(summary, "images_per_s"),
            number(summary, "step_ms"), number(summary, "step_ms_p50"), number(summary, "step_ms_p99"),

@@ -284,7 +284,8 @@ def short_table(rows: Rows, network: str, in_place: str, ours: str, others: dict
     to_fastest = RatioColumn("chorale ÷ fastest other", ours, list(measured))
     head = ["workers", "bytes", *(f"{name}, µs" for name in [*measured.values(), "chorale"])]
     lines = table_lines(cells, [*measured, ours], [to_fastest])
-    return peers.framed(rows, markdown([*head, to_fastest.heading], lines, texts=0))
+    shown = [row for row in rows if row["system"] in (*measured, ours)]
+    return peers.framed(shown, markdown([*head, to_fastest.heading], lines, texts=0))
 
 
 def ratios_to_mpi(rows: Rows, networks: Sequence[str]) -> list[tuple[Point, float]]:

@@ -82,7 +82,7 @@ static enum status emulated_open(const struct backend_request *request, struct b
         return fail(STATUS_REFUSED, "precision %s: --device=replay computes nothing, so it has no precision to set",
                     precision_name(request->precision));
     if (request->sums != nullptr)
-        return fail(STATUS_REFUSED, "--device=replay: an emulated device has no batch norms; remove --bn");
+        return fail(STATUS_REFUSED, "--device=replay has no batch norms; remove --bn");
     if (request->profile == nullptr)
         return fail(STATUS_USAGE, "--device=replay: no profile of compute times was given; use --device=replay:FILE");
     TRY(profile_read(request->profile, &profile));

@@ -514,14 +514,14 @@ static enum status check_device(const struct option_values *options, const struc
     const char *device = settings->backend->name;
     if (settings->profile != nullptr &&
         (settings->data != nullptr || option_given(options, "loaders") || settings->holdout > 0))
-        return fail(STATUS_REFUSED, "--%s: an emulated device reads no images; remove the option",
+        return fail(STATUS_REFUSED, "--%s: --device=replay reads no images; remove the option",
                     settings->data != nullptr ? "data"
                     : settings->holdout > 0   ? "holdout"
                                               : "loaders");
     if (settings->profile != nullptr && settings->ema > 0)
-        return fail(STATUS_REFUSED, "--ema: an emulated device has no model to average; remove the option");
+        return fail(STATUS_REFUSED, "--ema: --device=replay has no model to average; remove the option");
     if (settings->profile != nullptr && (settings->init != nullptr || settings->save != nullptr))
-        return fail(STATUS_REFUSED, "--%s: an emulated device has no weights; remove the option",
+        return fail(STATUS_REFUSED, "--%s: --device=replay has no weights; remove the option",
                     settings->init != nullptr ? "init" : "save");
     if (settings->keep_last && !settings->backend->partial)
         return fail(STATUS_REFUSED, "--last=keep: --device=%s computes only full batches; use --last=drop", device);
@@ -542,7 +542,7 @@ static enum status check_device(const struct option_values *options, const struc
 static const char *run_without_checkpoints(const struct train_settings *settings)
 {
     if (settings->profile != nullptr)
-        return "an emulated device trains no model, so it";
+        return "--device=replay trains no model, so it";
     if (settings->meetings != nullptr)
         return "a run with --meetings";
     return settings->platform != nullptr && spec_gathers(&settings->spec) ? "a simulated asynchronous run" : nullptr;
@@ -590,7 +590,7 @@ static enum status resolve_meetings(struct train_settings *settings)
     if (settings->ema > 0)
         return fail(STATUS_REFUSED, "--ema: a run with --meetings keeps no moving average: remove the option");
     if (settings->profile != nullptr)
-        return fail(STATUS_REFUSED, "--meetings: an emulated device has no result to replay: use --device=cpu");
+        return fail(STATUS_REFUSED, "--meetings: --device=replay has no result to replay: use --device=cpu");
     return STATUS_OK;
 }
 

@@ -217,7 +217,7 @@ static enum status choose_recovery(const struct trainer *trainer, struct history
     const bool needs_checkpoints = !history->in_memory && !settings->live;
     if (needs_checkpoints && settings->profile != nullptr)
         return fail(STATUS_REFUSED,
-                    "--tolerate: the method %s continues from checkpoints, which an emulated device does not write: "
+                    "--tolerate: the method %s continues from checkpoints, which --device=replay does not write: "
                     "remove the option, or use gossip or an asynchronous method",
                     plan->method->name);
     if (needs_checkpoints && !has_checkpoints)
