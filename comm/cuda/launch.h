@@ -6,9 +6,9 @@
 #ifndef CHORALE_COMM_CUDA_LAUNCH_H
 #define CHORALE_COMM_CUDA_LAUNCH_H
 
-#include <cmath>
 #include <cstddef>
 #include <cstdint>
+#include <math.h>
 #include <type_traits>
 
 #include "comm/cuda/element.h"

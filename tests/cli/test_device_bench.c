@@ -124,7 +124,7 @@ Test(device_bench, refuses_invalid_options)
     cr_assert_eq(setenv("CHORALE_MODULES", "/nowhere", 1), 0);
     REFUSED("bench -n 2 --device=cuda", 1, "device cuda: no module /nowhere/chorale-device-cuda-comm.so");
     REFUSED("bench -n 2 --device=tpu", 2, "--device=tpu: use cpu, cuda");
-    REFUSED("bench -n 2 --device=replay:nothing", 2, "replay only emulates training and has no memory of its own");
+    REFUSED("bench -n 2 --device=replay:nothing", 2, "replay only sleeps, and has no memory of its own");
     REFUSED("bench -n 2 --device=cuda --memory=ordinary", 2, "--memory=ordinary", "--device=cuda");
     if (!use_modules("toy") && !use_modules("fake"))
         cr_skip_test("neither the toy nor the fake module was built");
