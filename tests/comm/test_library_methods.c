@@ -747,7 +747,7 @@ static void resume_after(chorale_group *group, const char *platform, const char 
     const size_t announced = chorale_method_describe(before)->state_bytes;
     const bool is_half = run->wire != nullptr && strstr(run->wire, "f16") != nullptr;
     const bool is_int8 = run->wire != nullptr && strstr(run->wire, "int8") != nullptr;
-    const bool has_current_defaults = choice_index("0.6.0|0.8.0|0.9.0", release) >= 0;
+    const bool has_current_defaults = strstr("0.6.0 0.8.0 0.9.0", release) != nullptr;
     const bool rounds_weights = (is_int8 && !has_current_defaults) || (is_half && strcmp(release, "0.4.0") == 0);
     const bool lacks_reference = rounds_weights && strncmp(run->file, "local", strlen("local")) == 0;
     const bool lacks_its_weights = rounds_weights && chorale_method_describe(before)->push_sum;
