@@ -8,7 +8,6 @@
 #include "sim/advice/path.h"
 
 #include <math.h>
-#include <stdcountof.h>
 #include <string.h>
 
 #include "algos/plan/spec_shape.h"
@@ -131,32 +130,37 @@ static bool has_device_segments(const struct path_request *request, const struct
     return path->staging == STAGING_SEGMENTS || (issues_from_gpu && path_is_on_gpu(request));
 }
 
-/* Without NCCL's own times, the faster of a ring and a tree stands for it. The backend sends bf16 around a ring. */
+/* Without NCCL's own times, the faster of a ring and a tree stands for it. The backend sends bf16 around a ring. A method
+ * that refuses every inner algorithm, as an asynchronous one does, stays as it is. */
 static enum status choose_stand_in(struct routed_training *routed)
 {
-    static const char *const rivals[] = {"nccl", "ring", "double-binary-tree"};
-    const bool only_ring = wire_format_changes(routed->request.network.wire, DTYPE_F32);
-    const char *best = "ring";
+    static const char *const for_f32[] = {"nccl", "ring", "double-binary-tree", nullptr};
+    static const char *const for_bf16[] = {"ring", nullptr};
+    const bool is_encoded = wire_format_changes(routed->request.network.wire, DTYPE_F32);
+    struct sim_train_request trial = routed->request;
+    const char *best = nullptr;
     double best_s = INFINITY;
-    TRY(spec_copy(routed->request.spec, &routed->stand_in));
-    routed->request.spec = &routed->stand_in;
-    for (size_t i = 0; !only_ring && i < countof(rivals); i++) {
-        struct sim_train_request trial = routed->request;
+    TRY(spec_copy(trial.spec, &routed->stand_in));
+    trial.spec = &routed->stand_in;
+    trial.steps = 0;
+    trial.inject = nullptr;
+    for (const char *const *rival = is_encoded ? for_bf16 : for_f32; *rival != nullptr; rival++) {
         struct sim_train_result result;
-        trial.steps = 0;
-        trial.inject = nullptr;
-        TRY(option_set(&routed->stand_in.options, "inner", rivals[i]));
+        TRY(option_set(&routed->stand_in.options, "inner", *rival));
         const enum status status = sim_train(&trial, &result);
-        if (status == STATUS_REFUSED)
+        if (status == STATUS_REFUSED || status == STATUS_USAGE)
             continue;
         TRY(status);
         if (result.step_s < best_s) {
-            best = rivals[i];
+            best = *rival;
             best_s = result.step_s;
         }
         if (result.library != nullptr)
             break;
     }
+    if (best == nullptr)
+        return STATUS_OK;
+    routed->request.spec = &routed->stand_in;
     return option_set(&routed->stand_in.options, "inner", best);
 }
 

@@ -149,7 +149,7 @@ class Reader(Folder):
             "line 2: images_per_s is ''": text_of([row(images_per_s="")]),
             "line 2: workers is '2.5'": text_of([row(workers="2.5")]),
             "line 2: mode is 'dreamt'": text_of([row(mode="dreamt")]),
-            "line 5: 2 fields, but the header has 84": text_of() + "a,b\n",
+            "line 5: 2 fields, but the header has 85": text_of() + "a,b\n",
             "the column workers is missing": text_of().replace("workers", "gpus", 1),
             "two columns are named mode": text_of().replace("device", "Mode", 1),
             "line 2: workers is '1.000': it can mean": bare.replace(";2;", ";1.000;"),

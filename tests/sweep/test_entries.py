@@ -134,7 +134,7 @@ class Rows(Case):
         line = "-n3 --modes=simulated --keep"
         self.sweep(f"ring naive {line}")
         table = pathlib.Path("out/runs.csv")
-        table.write_text(table.read_text().replace("defaults=0.9.0", "defaults=0.6.0"))
+        table.write_text(table.read_text().replace("defaults=0.10.0", "defaults=0.6.0"))
         self.sweep(f"ring gossip {line}")
         self.assertIn(" 0 done before", self.world.messages)
         rankings = [set(each.labels) for each in networks.of_sweeps(["out/runs.csv"])]
