@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""resume_released.py OLD NEW [WORD...]: runs of a release must continue as in that release, to rounding.
+"""resume_released.py OLD NEW [WORD...]: NEW must continue the runs of OLD, to rounding.
 
 OLD and NEW are the two programs. For every method, wire format and algorithm that OLD lists, OLD
 trains 6 steps on 4 workers. NEW then resumes from the checkpoint of step 3 with the same command
