@@ -728,6 +728,17 @@ Test(simulated, platforms_share_a_run_unless_their_nodes_matter)
 
 /* ---- states of the releases ---- */
 
+/* Today's `auto` may add in another order. All other runs reach their release's bits. */
+static bool equals_stored(const float *parameters, const char *stored, bool has_auto)
+{
+    float expected[STATES_COUNT];
+    memcpy(expected, stored, sizeof expected);
+    for (size_t i = 0; i < STATES_COUNT; i++)
+        if (!(fabsf(parameters[i] - expected[i]) <= (has_auto ? 1e-6F * fmaxf(1, fabsf(expected[i])) : 0)))
+            return false;
+    return true;
+}
+
 /* Load the release's states, and pass through states of this version. The group is NULL for simulated workers. */
 static void resume_after(chorale_group *group, const char *platform, const char *release,
                          const struct released_state *run, uint64_t earlier)
@@ -764,8 +775,9 @@ static void resume_after(chorale_group *group, const char *platform, const char 
     chorale_method_close(before);
     OK(states_train(after, earlier + STATES_STEPS));
     for (int rank = first; rank < end; rank++)
-        if (memcmp((const char *)chorale_method_parameters(after, rank),
-                   stored + STATES_WORKERS * bytes + (size_t)rank * model, model) != 0)
+        if (!equals_stored(chorale_method_parameters(after, rank),
+                           stored + STATES_WORKERS * bytes + (size_t)rank * model,
+                           strstr(run->file, "auto") != nullptr))
             player_fail(__LINE__, run->file);
     const bool far = strstr(chorale_method_describe(after)->method, "order=far") != nullptr;
     MUST(strcmp(run->file, "rhd") != 0 || far == (strcmp(release, "81d4c50") == 0));

@@ -122,7 +122,7 @@ class Sweeps(unittest.TestCase):
             for row in self.rows()
             if row["platform"] == "ethernet-10g"
         }
-        self.assertEqual(len(second), 8 * 3)
+        self.assertEqual(len(second), 9 * 3)
         self.assertEqual(second["ring", "6"]["nodes"], "4+2")
         ring = query(*"sim train --nodes=4x4 --platform=ethernet-10g --profile=p100-fp32".split())
         self.assertAlmostEqual(float(second["ring", "16"]["efficiency"]), ring["efficiency"], 5)
@@ -172,7 +172,7 @@ class Sweeps(unittest.TestCase):
             done = self.sweep(*common, *size.split())
             self.assertIn("3 configurations, 0 done before", done.stderr)
             for row in self.rows()[-2:]:
-                spec = f"db:inner=[{row['schedule']}]" if row["schedule"] else "ring"
+                spec = row["resolved_method"]
                 wanted = query("sim", "train", *common[:2], *size.split(), f"--method={spec}")
                 self.assertAlmostEqual(float(row["step_ms"]) / wanted["step_ms"], 1, 5)
         self.assertIn(": 70M-parameters, batch 32 per worker, 0.1s-per-pass", done.stdout)
@@ -185,7 +185,8 @@ class Sweeps(unittest.TestCase):
     def test_the_schedule_follows_the_models_size(self):
         def schedule(parameters):
             words = "--platform=ethernet-10g", "-n16", "--method=db", "--pass=1us"
-            return self.commands(*words, f"--parameters={parameters}")[1]["allreduce"]
+            model = f"--parameters={parameters}", "--reduce-on=platform"
+            return self.commands(*words, *model)[1]["allreduce"]
 
         rings = "double-buffered", "double-buffered:inner=multi-ring"
         self.assertIn(schedule("10M"), rings)  # A ring sends the fewest bytes,

@@ -129,7 +129,7 @@ def check_version(rows: list[dict[str, str]]) -> None:
 
 def may_end_within_a_number(data: bytes, names: list[str]) -> bool:
     """True if a table with the sweep's own columns lacks its last line end, as after a full disk."""
-    ends_with_numbers = names == COLUMNS[: len(names)] and names[-1] in (*REALS, "steps_by_bandwidth")
+    ends_with_numbers = names == COLUMNS[: len(names)] and names[-1] in (*REALS, "steps_by_bandwidth", "trained_by")
     return ends_with_numbers and not spreadsheet.text_of(data).endswith(("\n", "\r"))
 
 
