@@ -311,7 +311,7 @@ class FiveWays(Recordable):
         selection = report.options_of(CLOCKED_AS.get(method, method))
         options = {**shared, **changes, **OVERLAPS[overlap], **selection, **case}
         words = insisting(words_of(options))
-        step_ms = self.chorale("sim", "train", *words, "--staging=none")["step_ms"]
+        step_ms = self.chorale("sim", "train", *words)["step_ms"]
         return {"allreduce": method, **case, "step_ms": round(step_ms, 3)}
 
     def clocks(self) -> Iterator[Row]:

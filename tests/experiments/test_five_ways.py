@@ -297,7 +297,7 @@ class Trainings(unittest.TestCase):
         case = {"platform": "ethernet-10g", "overlap": "forward"}
         (clock,) = where(self.rows, allreduce="ring --wire=f16", **case)
         words = "sim train --nodes=3x2 --profile=p100-fp32 --batch=32 --wire=f16 --json".split()
-        words += [f"--bucket={report.FORWARD_BUCKET}", "--staging=none"]
+        words += [f"--bucket={report.FORWARD_BUCKET}"]
         wanted = json.loads(run_chorale([*words, *script.words_of(case)]).stdout)
         self.assertAlmostEqual(clock["step_ms"], wanted["step_ms"], places=2)
 
