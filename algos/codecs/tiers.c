@@ -33,7 +33,7 @@ enum { OCTAVES = RICE_MOST_EXPONENT - RICE_ZERO_EXPONENT + 1 };
 #define EACH_PLACE(place, set)                                                                                         \
     for (size_t word_ = 0; word_ < countof((set)->words); word_++)                                                     \
         for (uint64_t bits_ = (set)->words[word_], place;                                                              \
-             bits_ != 0 && (place = 64 * word_ + (unsigned)__builtin_ctzll(bits_), true); bits_ &= bits_ - 1)
+             bits_ != 0 && ((place) = 64 * word_ + (unsigned)__builtin_ctzll(bits_), true); bits_ &= bits_ - 1)
 
 static struct places complement(struct places set, size_t count)
 {
