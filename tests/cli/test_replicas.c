@@ -19,7 +19,7 @@ static void setup(void)
     program_write("profile",
                   "model big parameters=3000\ndevice abacus\nkind cpu\nstep fixed=1s per_image=0s backward=0.5\n");
     program_write("slow", "platform slow\nnode workers=1\nlink intra latency=0us bandwidth=infGB/s\n"
-                          "link inter latency=0us bandwidth=0.008MB/s\nreduce cost=0ns/B\n");
+                          "link inter latency=0us bandwidth=0.008MB/s\nreduce cost=0ns/B\nencode cost=0ns/B\n");
 }
 
 TestSuite(replicas, .init = setup, .fini = program_teardown, .timeout = 7200);

@@ -94,7 +94,7 @@ class Answers(SweepCase):
         self.assertIn("from 0.25 to 4 times the stated bandwidths", " ".join(said.split()))
 
     def test_one_command_says_up_to_which_bandwidth_the_choice_matters(self):
-        model = "-n5 --parameters=10M --pass=100ms --reduce-on=platform"
+        model = "-n5 --parameters=10M --pass=100ms --staging=none"
         said = self.sweep(f"ring,naive {model} --platform=1Gbit/s..1000Gbit/s:x10")
 
         def ring_leads(gigabits):

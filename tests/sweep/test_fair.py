@@ -175,8 +175,9 @@ class Sweeps(unittest.TestCase):
                 spec = row["resolved_method"]
                 wanted = query("sim", "train", *common[:2], *size.split(), f"--method={spec}")
                 self.assertAlmostEqual(float(row["step_ms"]) / wanted["step_ms"], 1, 5)
-        self.assertIn(": 70M-parameters, batch 32 per worker, 0.1s-per-pass", done.stdout)
-        self.assertNotIn("130M", done.stdout)
+        for model in "130M-parameters", "70M-parameters":
+            self.assertIn(f": {model} in a PyTorch script, batch 32 per worker, 0.1s", done.stdout)
+        self.assertNotIn("earlier version", done.stdout)
         again = self.sweep(*common, "--parameters=7e7", "--pass=0.1s")
         self.assertIn("3 configurations, 3 done before", again.stderr)
         slower = self.sweep(*common, "--parameters=7e7", "--pass=0.2s")

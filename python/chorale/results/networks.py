@@ -416,7 +416,9 @@ def group(rows: Iterable[Row], name: str = "", latest_keys: Collection[str] = ()
     for cells in _comparable(rows):
         baselines.unify(cells)
         found.append(Network(cells[0].row["mode"], name, cells))
-    _name_earlier_files(found, latest_keys)
+    for model in {network.cells[0].row["model"] for network in found}:
+        of_model = [network for network in found if network.cells[0].row["model"] == model]
+        _name_earlier_files(of_model, latest_keys)
     return sorted(found, key=lambda network: ORDER.index(network.mode))
 
 
