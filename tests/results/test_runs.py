@@ -325,6 +325,14 @@ class Table(Folder):
             self.write(text_of(rows, header).rstrip()[:-2].encode())
             self.assertEqual([each[column] for each in runs.load(self.path)], [text, ""])
 
+    def test_a_last_row_without_a_line_end_counts_only_if_it_names_its_program(self):
+        given = {"mode": "simulated", "defaults": runs.RELEASE, "trained_by": "chorale.launch"}
+        whole = text_of([row(key, **given) for key in "ab"]).rstrip()
+        for lost, kept in (0, 2), (1, 1), (len("chorale.launch"), 1):
+            table = runs.parse(whole[: len(whole) - lost].encode())
+            self.assertEqual([each["trained_by"] for each in table.rows], ["chorale.launch"] * kept)
+            self.assertEqual(len(table.flaws), 2 - kept)
+
     def test_the_users_columns_survive(self):
         table = [{**entry, "My note": "two\nlines, here", "twice": "=J2*2"} for entry in GOOD]
         self.write(text_of(table, [*runs.COLUMNS, "My note", "twice"]))

@@ -27,7 +27,8 @@ COLUMNS = (
 ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:79], 8: COLUMNS[79:82], 9: COLUMNS[82:]}
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
 MODES = ("measured", "emulated", "replayed", "simulated")
-SCRIPT_LAUNCHER = "chorale.launch"  # a value of the column `trained_by`
+SCRIPT_LAUNCHER = "chorale.launch"
+TRAINING_PROGRAMS = ("chorale train", SCRIPT_LAUNCHER)  # the values of the column `trained_by`
 STATES = ("ok", "refused", "failed")
 CLUSTER_LAUNCHERS = ("slurm", "mpirun", "template")  # The other values of the column `launcher` mean one machine.
 COUNTS = ("workers", "batch")
@@ -127,10 +128,15 @@ def check_version(rows: list[dict[str, str]]) -> None:
             raise Failure(f"written by a newer chorale (table version {version:g}, this one reads 1 to {VERSION}): upgrade chorale")
 
 
-def may_end_within_a_number(data: bytes, names: list[str]) -> bool:
+def may_end_within_a_field(data: bytes, names: list[str]) -> bool:
     """True if a table with the sweep's own columns lacks its last line end, as after a full disk."""
-    ends_with_numbers = names == COLUMNS[: len(names)] and names[-1] in (*REALS, "steps_by_bandwidth", "trained_by")
-    return ends_with_numbers and not spreadsheet.text_of(data).endswith(("\n", "\r"))
+    return names == COLUMNS[: len(names)] and not spreadsheet.text_of(data).endswith(("\n", "\r"))
+
+
+def lacks_its_program(row: dict[str, str]) -> bool:
+    """True if the column `trained_by` should name a program, and does not."""
+    needs_one = (row["mode"], row["status"], row["defaults"]) == ("simulated", "ok", RELEASE)
+    return bool(needs_one or row["trained_by"]) and row["trained_by"] not in TRAINING_PROGRAMS
 
 
 def parse(data: bytes) -> Table:
@@ -147,8 +153,12 @@ def parse(data: bytes) -> Table:
             flaws[record.line] = f"{len(fields)} fields, but the header has {len(names)}"
         else:
             found[record.line] = {**dict.fromkeys(names, ""), **dict(zip(names, fields))}
-    if sheet.records and sheet.records[-1].line in found and may_end_within_a_number(data, names):
-        found[sheet.records[-1].line][names[-1]] = ""  # No number is better than a part of one.
+    if sheet.records and (last := sheet.records[-1].line) in found and may_end_within_a_field(data, names):
+        if names[-1] in (*REALS, "steps_by_bandwidth"):
+            found[last][names[-1]] = ""  # No number is better than a part of one.
+        elif names[-1] == "trained_by" and lacks_its_program(found[last]):
+            flaws[last] = "the file ends within this row"
+            del found[last]
     mark = spreadsheet.decimal_mark((row.get(name, "") for row in found.values() for name in REALS), sheet.separator)
     rows = []
     for line, given in found.items():

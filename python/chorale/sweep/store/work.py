@@ -6,7 +6,7 @@ import dataclasses
 import re
 from typing import Any, Hashable, Mapping, Sequence
 
-from chorale.results import released, runs
+from chorale.results import released
 from chorale.results.cells import has_copied_times
 
 from ..grid import twins
@@ -82,9 +82,6 @@ class Work:
         row = self.row(cell)
         if row is None or row["status"] == "failed":
             return False
-        is_simulated = row["mode"] == "simulated" and row["defaults"] == runs.RELEASE
-        if is_simulated and row["status"] == "ok" and not row["trained_by"]:
-            return False  # The table was cut off within its last column.
         return not (row["doubt"] and self.settings.options["retry"])
 
     def missing(self, planned: Sequence[Cell]) -> list[Cell]:
