@@ -8,13 +8,13 @@
  * spare core. Without that thread, call comm_drive() regularly during computation. Every wait
  * has a deadline. The timeout message names the algorithm, round, lane, peer and the segments posted and completed.
  *
- * The implementation is layered. A file calls only files in lower rows, except that the executors call each other.
+ * The implementation is layered. A file calls only files in lower rows.
  *
  *   collective.c, team.c             create, start, wait, destroy
  *   comm.c                           progress loop and thread, deadlines, memory for vectors
- *   executor.c, executor_device.c    turn a schedule's operations into messages and kernels
- *   calls.c, device_link.c           running collectives and mismatch reports; device queues and buffers
- *   wire_*.c, slices.c, mail.c       compression; slicing of long vectors; send and receive queues
+ *   executor.c, relay.c              decide which operation or message comes next
+ *   calls.c, mail.c                  running collectives and mismatch reports; send and receive queues
+ *   comm/engine                      the work on the data, on the host or on a GPU
  *   transport.h, node.h, device.h    libfabric; shared memory; the GPU */
 #ifndef CHORALE_COMM_COMM_H
 #define CHORALE_COMM_COMM_H

@@ -384,11 +384,10 @@ static enum status take_offer(struct collective *c, struct task *task, const voi
     memcpy(&offer, payload, sizeof offer);
     TRY(check_length(c, task, (size_t)offer.bytes));
     const enum status mapped = node_map(c->mail->node, task->peer, &offer.ref, (size_t)offer.bytes, &data);
-    if (mapped == STATUS_UNAVAILABLE && c->mail->device != nullptr)
+    if (mapped == STATUS_UNAVAILABLE)
         return refuse_offer(c, task);
     TRY(mapped);
-    const bool is_device = c->mail->device != nullptr && node_is_device(c->mail->node, task->peer, &offer.ref);
-    return unpack(c, task, data, (size_t)offer.bytes, is_device ? ORIGIN_NEIGHBOUR_DEVICE : ORIGIN_NEIGHBOUR);
+    return unpack(c, task, data, (size_t)offer.bytes, mail_origin(c->mail, task->peer, &offer.ref));
 }
 
 static enum status received(struct collective *c, struct task *task, uint8_t class, const void *payload, size_t bytes)
@@ -553,7 +552,7 @@ static enum status withdraw_offer(struct collective *c, struct task *task)
         return fail(STATUS_FORMAT, "%s: rank %s could not map a segment, even from shared host memory", c->name,
                     peer_name(c->mail, task->peer).text);
     TAILQ_REMOVE(&c->offers, task, entry);
-    c->mail->device->ops->release(c->mail->device, &task->parcel);
+    task_release_parcel(c->mail, task);
     c->calls->cannot_map_us[task->peer] = true;
     c->traffic.bytes_sent -= task->parcel.bytes;
     task->kind = TASK_SEND;
@@ -562,7 +561,7 @@ static enum status withdraw_offer(struct collective *c, struct task *task)
 
 static enum status granted(struct collective *c, struct task *task)
 {
-    if (task->kind == TASK_OFFER && c->mail->device != nullptr)
+    if (task->kind == TASK_OFFER)
         TRY(withdraw_offer(c, task));
     if (task->kind != TASK_SEND)
         return fail(STATUS_FORMAT, "%s: duplicate clear-to-send message from rank %s", c->name,

@@ -48,8 +48,7 @@ void task_give(struct mail *mail, struct task *task)
     const bool small = task->kind == TASK_SMALL || task->kind == TASK_POOL || task->kind == TASK_EARLY;
     if (task->parcel.buffer != nullptr)
         buffer_give(small ? &mail->small : &mail->bounce, task->parcel.buffer);
-    if (mail->device != nullptr)
-        mail->device->ops->release(mail->device, &task->parcel);
+    task_release_parcel(mail, task);
     TAILQ_INSERT_TAIL(&mail->spare, task, entry);
 }
 

@@ -101,6 +101,20 @@ static inline size_t eager_most(const struct mail *mail, int peer)
     return is_near(mail, peer) ? NODE_PAYLOAD_BYTES_MOST : mail->network_bytes - WIRE_HEADER_BYTES;
 }
 
+/* The kind of memory that a neighbour has offered. node_map() must have succeeded for `ref`. */
+static inline enum origin mail_origin(const struct mail *mail, int peer, const struct arena_ref *ref)
+{
+    return mail->device != nullptr && node_is_device(mail->node, peer, ref) ? ORIGIN_NEIGHBOUR_DEVICE
+                                                                            : ORIGIN_NEIGHBOUR;
+}
+
+/* Give back what an engine holds for the task's parcel. */
+static inline void task_release_parcel(struct mail *mail, struct task *task)
+{
+    if (mail->device != nullptr)
+        mail->device->ops->release(mail->device, &task->parcel);
+}
+
 #pragma GCC visibility push(hidden)
 
 /* The caller must zero `mail` and set mail->transport first. Call mail_close() even if mail_open() fails. mail_close()
