@@ -8,6 +8,8 @@ if(TARGET chorale_cuda AND CUDNN_VERSION VERSION_GREATER_EQUAL 9.8)
         target_link_libraries(nn_${stem} PRIVATE chorale_flags chorale_cuda chorale_comm_cuda chorale_comm_kernels
                               chorale_nn PkgConfig::CRITERION)
         target_compile_definitions(nn_${stem} PRIVATE ${planning_paths})
+        # CUDA is not enabled in this folder, so its rule for linking would be empty.
+        set_target_properties(nn_${stem} PROPERTIES LINKER_LANGUAGE C)
         chorale_test(nn.cuda.${stem} nn_${stem})
     endforeach()
     target_sources(nn_test_dnn_gpu PRIVATE main_gpu.c)
