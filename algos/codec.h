@@ -15,6 +15,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "algos/page_job.h"
 #include "algos/schedule.h"
 #include "base/dtype.h"
 #include "base/option.h"
@@ -67,6 +68,7 @@ struct codec {
     /* sums[i] = addends[i] + decoded[i], with the bits of decode() and an f32 addition. `sums` may be `addends`. */
     enum status (*decode_add)(const struct option_values *o, const unsigned char *bytes, size_t length,
                               const float *addends, float *sums, size_t count);
+    enum page_kernel kernel; /* Without one, the host codes the pages of vectors on a GPU. */
     /* The speeds of one CPU core, in bytes of f32 values per second, for a format that sim/platform/coding.c lacks. */
     double encode_bytes_per_s, decode_bytes_per_s;
 };

@@ -128,7 +128,7 @@ void codec_statistics_add(struct codec_statistics *sum, const struct codec_stati
     sum->sum.norm += more->sum.norm;
 }
 
-/* The workers measure every rounding in a changing sample of 1/16 of the vector (comm/collective/wire_pages.c). */
+/* The workers measure every rounding in a changing sample of 1/16 of the vector (comm/engine/wire_pages.c). */
 double codec_sum_error(const struct codec_statistics *statistics)
 {
     return statistics->sum.norm > 0 ? statistics->sum.error / statistics->sum.norm : (double)NAN;

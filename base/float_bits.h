@@ -5,14 +5,20 @@
 #include <stdint.h>
 #include <string.h>
 
-static inline uint32_t f32_bits(float value)
+#ifdef __CUDACC__
+#define FLOAT_BITS_INLINE __host__ __device__ static inline
+#else
+#define FLOAT_BITS_INLINE static inline
+#endif
+
+FLOAT_BITS_INLINE uint32_t f32_bits(float value)
 {
     uint32_t bits;
     memcpy(&bits, &value, sizeof bits);
     return bits;
 }
 
-static inline float f32_from_bits(uint32_t bits)
+FLOAT_BITS_INLINE float f32_from_bits(uint32_t bits)
 {
     float value;
     memcpy(&value, &bits, sizeof value);

@@ -7,24 +7,23 @@
  * error then has the variance of rounding to nearest, but a mean of zero, however small the value. The dither's seed is
  * a hash of the page, so equal pages have equal bytes.
  *
- * The coder is written once, with the vector types of GCC and Clang, and compiled for each instruction set. All
- * versions give the same bits, also in a thread that flushes denormal numbers, because every f32 sum has a fixed order
+ * The rules are in rice_layout.h, rice_rows.h, rice_search.h and rice_headers.h. rice_encode.c and rice_decode.c apply
+ * them with the vector types of GCC and Clang, compiled for each instruction set, and comm/cuda/rice.h does so on a GPU.
+ * All versions give the same bits, also in a thread that flushes denormal numbers, because every sum has a fixed order
  * and no result depends on a denormal number. */
 #ifndef CHORALE_ALGOS_CODECS_RICE_H
 #define CHORALE_ALGOS_CODECS_RICE_H
 
-#include <stddef.h>
+#include "algos/codecs/lanes.h"
 
-enum {
-    RICE_BLOCK = 32, /* values that share a Rice parameter */
-    RICE_PAGE = 1024,
-    RICE_MOST_BYTES = RICE_PAGE,
-    /* The largest magnitude of a page must be 0, or at least 2^RICE_LEAST_EXPONENT and below 2^RICE_MOST_EXPONENT.
-     * Magnitudes below 2^RICE_ZERO_EXPONENT count as zero. So all squares and their sum are normal numbers. */
-    RICE_ZERO_EXPONENT = -63,
-    RICE_LEAST_EXPONENT = -35,
-    RICE_MOST_EXPONENT = 50
-};
+constexpr int RICE_BLOCK = 32; /* values that share a Rice parameter */
+constexpr int RICE_PAGE = 1024;
+constexpr int RICE_MOST_BYTES = RICE_PAGE;
+/* The largest magnitude of a page must be 0, or at least 2^RICE_LEAST_EXPONENT and below 2^RICE_MOST_EXPONENT.
+ * Magnitudes below 2^RICE_ZERO_EXPONENT count as zero. So all squares and their sum are normal numbers. */
+constexpr int RICE_ZERO_EXPONENT = -63;
+constexpr int RICE_LEAST_EXPONENT = -35;
+constexpr int RICE_MOST_EXPONENT = 50;
 
 /* A page is scaled down if rounding would add more than this share to its sum of squares. */
 constexpr double RICE_MOST_GROWTH = 0x1p-6;
@@ -46,6 +45,7 @@ struct rice_report {
 
 enum rice_growth { RICE_LIMITS_GROWTH, RICE_STAYS_UNBIASED }; /* see RICE_MOST_GROWTH */
 
+#if LANES == 1
 /* Encodes 1 to 32 blocks into exactly `length` bytes, of which the first is even. If the bytes are too few for about
  * 1.5 bits per value, the page may decode as zeros. Returns false, and writes nothing, if the largest magnitude is out
  * of range or not finite. `ahead` points to as many values again, which are only prefetched. */
@@ -55,5 +55,6 @@ bool rice_encode(enum rice_version version, const float *values, const float *ah
  * nothing, if the bytes are not a valid page. */
 bool rice_decode(enum rice_version version, const unsigned char *bytes, size_t length, const float *addends,
                  float *sums, size_t blocks);
+#endif
 
 #endif
