@@ -12,7 +12,7 @@ function(chorale_kernels target)
     set_target_properties(${target} PROPERTIES CUDA_VISIBILITY_PRESET hidden CUDA_RUNTIME_LIBRARY Shared)
 endfunction()
 
-chorale_kernels(chorale_comm_kernels collective.cu convert.cu)
+chorale_kernels(chorale_comm_kernels collective.cu convert.cu pages.cu)
 
 add_library(chorale_comm_cuda OBJECT device.c runtime.c)
 target_link_libraries(chorale_comm_cuda PRIVATE chorale_flags PUBLIC chorale_base CUDA::cudart)

@@ -472,6 +472,12 @@ static enum status cuda_convert(struct device_queue *queue, enum dtype to_type, 
     return cuda_launched(cuda_cast(queue->stream, to_type, to, from_type, from, count), "conversion kernel");
 }
 
+static enum status cuda_pages(struct device_queue *queue, const struct page_jobs *jobs)
+{
+    TRY(cuda_device_use(&queue->device->base));
+    return cuda_launched(cuda_code_pages(queue->stream, jobs), "coding kernel");
+}
+
 static const struct device_ops cuda_ops = {
     .name = "cuda",
     .close = cuda_close,
@@ -502,4 +508,5 @@ static const struct device_ops cuda_ops = {
     .mix = cuda_mix,
     .scale = cuda_scale_by,
     .convert = cuda_convert,
+    .code_pages = cuda_pages,
 };

@@ -15,6 +15,7 @@ extern "C" {
 
 #include <stddef.h>
 
+#include "algos/page_job.h"
 #include "base/dtype.h"
 
 #pragma GCC visibility push(default)
@@ -45,6 +46,9 @@ constexpr int CUDA_TERMS_MOST = 16;
                             double weight, size_t count);
 [[nodiscard]] int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, double weight,
                              size_t count);
+
+/* Run all jobs in one kernel. `jobs` is host memory. Bit-identical to the formats' functions in algos/codecs. */
+[[nodiscard]] int cuda_code_pages(cuda_stream stream, const struct page_jobs *jobs);
 
 #pragma GCC visibility pop
 

@@ -10,6 +10,7 @@
 
 #include <stddef.h>
 
+#include "algos/page_job.h"
 #include "base/dtype.h"
 #include "base/status.h"
 #include "base/text.h"
@@ -99,6 +100,8 @@ struct device_ops {
     /* Convert between f32 and f16 or bf16, rounding to nearest even. */
     enum status (*convert)(struct device_queue *queue, enum dtype to_type, void *to, enum dtype from_type,
                            const void *from, size_t count);
+    /* Run the jobs in one kernel. If this is NULL, the host codes all pages. */
+    enum status (*code_pages)(struct device_queue *queue, const struct page_jobs *jobs);
 };
 
 /* A module embeds this as the first member of its own struct. */
@@ -111,7 +114,7 @@ struct device {
     struct topology_pci pci;
 };
 
-#define DEVICE_MODULE_VERSION 8u
+#define DEVICE_MODULE_VERSION 9u
 #define DEVICE_MODULE_SYMBOL "chorale_device"
 
 struct device_request {

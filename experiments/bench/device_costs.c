@@ -1,16 +1,18 @@
-/* device_costs.c - bench_device_costs: what copies, sums and single calls cost on a GPU.
+/* device_costs.c - bench_device_costs: what copies, sums, coding and single calls cost on a GPU.
  *
  *   bench_device_costs BYTES
  *
  * It prints JSON with medians. Rates are in GB/s, for vectors of BYTES that move in a GPU's segments between the GPU and
  * pinned memory. `both_ways` is the rate of each direction while the other is busy too. `on_device` counts the bytes
  * read and written by one copy, and `sum` the bytes of one operand. Times of calls are the host's, in microseconds.
- * CHORALE_MODULES names the folder of the CUDA module. */
+ * The coder's rates count f32 bytes. Its values are normally distributed, and `mixed` makes every eighth 1,000 times as
+ * large, so that each page gets tiers. CHORALE_MODULES names the folder of the CUDA module. */
 #include <stdcountof.h>
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/clock.h"
+#include "base/rng.h"
 #include "comm/machine/device.h"
 
 enum { SAMPLES = 9, CALLS = 100, SHORT_BYTES = 4096 };
@@ -22,7 +24,9 @@ struct rig {
     struct device_queue *queue[2];
     struct device_event *event;
     void *gpu[2], *host[2];
+    int *corrupt;
     size_t bytes;
+    struct page_jobs format; /* the fields of the coder's launches, without a job */
 };
 
 static enum status copy_segments(const struct rig *rig, int queue, char *to, const char *from)
@@ -87,6 +91,34 @@ static enum status query(const struct rig *rig)
     return rig->ops->query(rig->event);
 }
 
+static enum status code(const struct rig *rig, struct page_job job)
+{
+    struct page_jobs jobs = rig->format;
+    job.count = rig->bytes / sizeof(float);
+    jobs.of[jobs.count++] = job;
+    return rig->ops->code_pages(rig->queue[0], &jobs);
+}
+
+static enum status encode(const struct rig *rig)
+{
+    return code(rig, (struct page_job){.first = rig->gpu[0], .bytes = rig->gpu[1]});
+}
+
+static enum status decode(const struct rig *rig)
+{
+    return code(rig, (struct page_job){.term = {rig->gpu[1]}, .terms = 1, .divisor = 1, .sums = rig->gpu[0]});
+}
+
+static const struct coder {
+    const char *name;
+    enum page_kernel kernel;
+    unsigned unit_bytes;
+    float eighth; /* the factor on every eighth value */
+} coders[] = {{"4_bits", PAGE_KERNEL_QUANTIZED, 512, 1},
+              {"3_bits", PAGE_KERNEL_QUANTIZED, 384, 1},
+              {"4_bits_mixed", PAGE_KERNEL_QUANTIZED, 512, 1000},
+              {"mxfp4", PAGE_KERNEL_MXFP4, 544, 1}};
+
 static const struct measurement {
     const char *name;
     enum status (*work)(const struct rig *rig);
@@ -144,20 +176,47 @@ static enum status open_rig(struct rig *rig)
         TRY(rig->ops->alloc(device, rig->bytes, &rig->gpu[k]));
         TRY(rig->ops->host_alloc(device, rig->bytes, &rig->host[k]));
     }
+    TRY(rig->ops->host_alloc(device, sizeof *rig->corrupt, (void **)&rig->corrupt));
     return rig->ops->event_create(device, &rig->event);
+}
+
+static enum status median_of(const struct rig *rig, const struct measurement *measurement, double *median)
+{
+    double values[SAMPLES];
+    for (size_t k = 0; k < SAMPLES; k++)
+        TRY(sample(rig, measurement, &values[k]));
+    qsort(values, SAMPLES, sizeof *values, ascending);
+    *median = values[SAMPLES / 2];
+    return STATUS_OK;
+}
+
+static enum status measure_coder(struct rig *rig, const struct coder *coder)
+{
+    float *values = rig->host[0];
+    double encoding, decoding;
+    rng_fill_normal(values, rig->bytes / sizeof *values, 1, 1);
+    for (size_t i = 0; i < rig->bytes / sizeof *values; i += 8)
+        values[i] *= coder->eighth;
+    rig->format = (struct page_jobs){.kernel = coder->kernel, .unit_bytes = coder->unit_bytes, .corrupt = rig->corrupt};
+    TRY(to_device(rig));
+    TRY(median_of(rig, &(struct measurement){.work = encode, .vectors = 1}, &encoding));
+    TRY(median_of(rig, &(struct measurement){.work = decode, .vectors = 1}, &decoding));
+    printf(", \"encode_%s_gb_per_s\": %.4g, \"decode_%s_gb_per_s\": %.4g", coder->name, encoding, coder->name,
+           decoding);
+    return *rig->corrupt == 0 ? STATUS_OK : fail(STATUS_INTERNAL, "%s: the GPU refused its own pages", coder->name);
 }
 
 static enum status measure(size_t bytes)
 {
     struct rig rig = {.bytes = bytes};
+    double median;
     TRY(open_rig(&rig));
     for (size_t m = 0; m < countof(measurements); m++) {
-        double values[SAMPLES];
-        for (size_t k = 0; k < SAMPLES; k++)
-            TRY(sample(&rig, &measurements[m], &values[k]));
-        qsort(values, SAMPLES, sizeof *values, ascending);
-        printf("%s\"%s\": %.4g", m == 0 ? "{" : ", ", measurements[m].name, values[SAMPLES / 2]);
+        TRY(median_of(&rig, &measurements[m], &median));
+        printf("%s\"%s\": %.4g", m == 0 ? "{" : ", ", measurements[m].name, median);
     }
+    for (size_t c = 0; c < countof(coders); c++)
+        TRY(measure_coder(&rig, &coders[c]));
     puts("}");
     return STATUS_OK;
 }

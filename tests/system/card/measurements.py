@@ -27,7 +27,7 @@ def profile(job, batch):
 
 
 def copies(job):
-    """Measure copies over PCIe, sums on the GPU, and the host's time for single CUDA calls."""
+    """Measure copies over PCIe, sums and coding on the GPU, and the host's time for CUDA calls."""
     command = test_program(job, "experiments/bench_device_costs")
     return json.loads(job.output(*command, 64 << 10 if job.machine.small else 256 << 20))
 

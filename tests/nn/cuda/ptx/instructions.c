@@ -65,10 +65,18 @@ reg ptx_to_f64(double value)
     return bits;
 }
 
-uint32_t ptx_insert(uint32_t field, uint32_t into, uint32_t position, uint32_t length)
+uint32_t ptx_reverse(uint32_t word)
 {
-    for (uint32_t k = 0, at = position & 0xff; k < (length & 0xff) && at < 32; k++, at++)
-        into = (into & ~(1U << at)) | (field >> k & 1) << at;
+    uint32_t reversed = 0;
+    for (int k = 0; k < 32; k++)
+        reversed = reversed << 1 | (word >> k & 1);
+    return reversed;
+}
+
+reg ptx_insert(reg field, reg into, uint32_t position, uint32_t length)
+{
+    for (uint32_t k = 0, at = position & 0xff; k < (length & 0xff) && at < 64; k++, at++)
+        into = (into & ~((reg)1 << at)) | (field >> k & 1) << at;
     return into;
 }
 
@@ -104,12 +112,12 @@ uint32_t ptx_increment(uint32_t *counter, uint32_t most)
     return before;
 }
 
-float ptx_max(float a, float b)
+double ptx_max(double a, double b)
 {
-    return a == b ? (signbit(a) ? b : a) : fmaxf(a, b); /* C leaves the order of the two zeros open. */
+    return a == b ? (signbit(a) ? b : a) : fmax(a, b); /* C leaves the order of the two zeros open. */
 }
 
-int32_t ptx_truncate(float x)
+double ptx_clamp(double x, double least, double most)
 {
-    return isnan(x) ? 0 : (int32_t)fmin(fmax(x, INT32_MIN), INT32_MAX);
+    return isnan(x) ? 0 : fmin(fmax(x, least), most);
 }

@@ -12,7 +12,7 @@ namespace
 
 struct kernel {
     const char *name;
-    void (*run)(const struct ptx_thread *thread);
+    ptx_function *run;
     unsigned threads;
     const void *stub; /* the host function by which launches name the kernel */
     bool logged;
@@ -48,11 +48,11 @@ void run_thread(struct shim_kernel *launched)
 {
     const struct call *call = static_cast<struct call *>(launched);
     const struct shim_position *at = shim_here();
-    struct ptx_thread thread = {call->kernel->name, call->arguments, {}, static_cast<char *>(at->shared), call->shared};
+    struct ptx_thread thread = {call->kernel->name, {}, static_cast<char *>(at->shared), call->shared};
     unsigned(*index)[3] = thread.index;
     for (const dim3 &from : {at->thread, at->block, at->block_dim, at->grid_dim})
         memcpy(index++, &from, sizeof *index);
-    call->kernel->run(&thread);
+    call->kernel->run(&thread, call->arguments, nullptr);
 }
 
 void log_once(struct kernel *kernel)
@@ -66,7 +66,7 @@ void log_once(struct kernel *kernel)
 
 } // namespace
 
-void ptx_add(const char *name, void (*run)(const struct ptx_thread *thread), unsigned threads)
+void ptx_add(const char *name, ptx_function *run, unsigned threads)
 {
     translated().push_back({name, run, threads, nullptr, false});
 }
@@ -87,12 +87,28 @@ void ptx_barrier(const struct ptx_thread *thread, int number)
     shim_barrier(thread->kernel, number);
 }
 
-uint32_t ptx_butterfly(const struct ptx_thread *thread, uint32_t value, uint32_t lanes, uint32_t clamp, uint32_t mask,
+uint32_t ptx_read_lane(const struct ptx_thread *thread, uint32_t value, uint32_t lane, uint32_t clamp, uint32_t mask,
                        int number)
 {
     if (clamp != 31)
         ptx_fault(thread->kernel, "a shuffle of part of a warp");
-    return (uint32_t)shim_exchange(mask, value, thread->kernel, number)[shim_lane() ^ (lanes & 31)];
+    return (uint32_t)shim_exchange(mask, value, thread->kernel, number)[lane & 31];
+}
+
+uint32_t ptx_butterfly(const struct ptx_thread *thread, uint32_t value, uint32_t lanes, uint32_t clamp, uint32_t mask,
+                       int number)
+{
+    return ptx_read_lane(thread, value, shim_lane() ^ lanes, clamp, mask, number);
+}
+
+int32_t ptx_warp_sum(const struct ptx_thread *thread, int32_t value, uint32_t mask, int number)
+{
+    return shim_reduce(mask, value, false, thread->kernel, number);
+}
+
+int32_t ptx_warp_max(const struct ptx_thread *thread, int32_t value, uint32_t mask, int number)
+{
+    return shim_reduce(mask, value, true, thread->kernel, number);
 }
 
 extern "C" {

@@ -20,12 +20,12 @@ class Refusals(unittest.TestCase):
 
     def test_the_unknown_is_named(self):
         for statement, named in {
-            "popc.b32 %r1, %r2": "instruction popc.b32",
+            "fns.b32 %r1, %r2, 0, 1": "instruction fns.b32",
             "add.sat.s32 %r1, %r2, 1": "instruction add.sat.s32",
             "add.rz.f32 %f1, %f2, %f3": "instruction add.rz.f32",
             "div.approx.f32 %f1, %f2, %f3": "instruction div.approx.f32",
             "{ cvt.rz.f16.f32 %rs1, %f1;}\nret": "instruction cvt.rz.f16.f32",
-            "@%p1 ld.local.u32 %r1, [%rd1]": "instruction ld.local.u32",
+            "@%p1 ld.const.u32 %r1, [%rd1]": "instruction ld.const.u32",
             "bar.sync 1, 64": "instruction bar.sync",
             "mov.u32 %r1, %laneid": "operand %laneid",
             "mov.u64 %rd1, table": "operand table",

@@ -27,12 +27,16 @@ SPECIAL_REGISTERS = ("tid", "ctaid", "ntid", "nctaid")  # in the order of ptx_th
 # and {bits[0]} is its whole register. Integers are computed as unsigned 64-bit numbers, so that
 # they wrap around.
 EXPRESSIONS = {
-    rf"mov\.(?:{INT}|{FLOAT}|pred)|cvta\.to\.global\.u64": "{bits[0]}",
+    rf"mov\.(?:{INT}|{FLOAT}|pred)|cvta\.(?:to\.)?(?:global|local)\.u64": "{bits[0]}",
+    r"cvta\.shared\.u64": "(reg)thread->shared + {bits[0]}",
+    r"cvta\.to\.shared\.u64": "{bits[0]} - (reg)thread->shared",
     rf"selp\.(?:{INT}|{FLOAT})": "{bits[2]} ? {bits[0]} : {bits[1]}",
     rf"add\.{INT}": "{bits[0]} + {bits[1]}",
     rf"sub\.{INT}": "{bits[0]} - {bits[1]}",
     rf"neg\.{INT}": "-{bits[0]}",
     rf"mul\.lo\.{INT}|mul\.wide\.[su](?:16|32)": "(reg){0} * (reg){1}",
+    r"mul\.hi\.[su]32": "(reg){0} * (reg){1} >> 32",
+    r"abs\.s32": "{0} < 0 ? -{bits[0]} : {bits[0]}",
     rf"mad\.lo\.{INT}": "{bits[0]} * {bits[1]} + {bits[2]}",
     rf"div\.{INT}|div\.rn\.{FLOAT}": "{0} / {1}",
     rf"rem\.{INT}": "{0} % {1}",
@@ -46,7 +50,11 @@ EXPRESSIONS = {
     rf"shl\.{INT}": "(uint32_t){bits[1]} > 63 ? 0 : {bits[0]} << (uint32_t){bits[1]}",
     r"shr\.[bu](?:16|32|64)": "(uint32_t){bits[1]} > 63 ? 0 : (reg){0} >> (uint32_t){bits[1]}",
     r"shr\.s(?:16|32|64)": "(int64_t){0} >> ((uint32_t){bits[1]} > 63 ? 63 : (uint32_t){bits[1]})",
-    r"bfi\.b32": "ptx_insert({0}, {1}, {2}, {3})",
+    r"bfi\.b(?:32|64)": "ptx_insert({0}, {1}, {2}, {3})",
+    r"popc\.b32": "__builtin_popcount({0})",
+    r"clz\.b32": "__builtin_clzg({0}, 32)",
+    r"bfind\.shiftamt\.u32": "__builtin_clzg({0}, -1)",
+    r"brev\.b32": "ptx_reverse({0})",
     r"prmt\.b32": "ptx_permute({0}, {1}, {2})",
     rf"add{RN}\.{FLOAT}": "{0} + {1}",
     rf"sub{RN}\.{FLOAT}": "{0} - {1}",
@@ -57,7 +65,8 @@ EXPRESSIONS = {
     r"fma\.rn\.f64": "fma({0}, {1}, {2})",
     r"fma\.rm\.f32": "ptx_fma_down({0}, {1}, {2})",
     r"ex2\.approx\.ftz\.f32": "ptx_exp2({0})",
-    r"max\.f32": "ptx_max({0}, {1})",
+    rf"max\.{FLOAT}": "ptx_max({0}, {1})",
+    rf"min\.{FLOAT}": "-ptx_max(-{0}, -{1})",
     r"abs\.f32": "{bits[0]} & INT32_MAX",
     r"abs\.f64": "{bits[0]} & INT64_MAX",
     r"neg\.f32": "{bits[0]} ^ 0x80000000",
@@ -67,7 +76,10 @@ EXPRESSIONS = {
     r"cvt\.rn\.f16x2\.f32": "ptx_to_f16({0}) << 16 | ptx_to_f16({1})",
     r"cvt\.rmi\.f32\.f32": "floorf({0})",
     r"cvt\.rpi\.f32\.f32": "ceilf({0})",
-    r"cvt\.rzi\.s32\.f32": "ptx_truncate({0})",
+    r"cvt\.rzi\.s32\.f32": "(int32_t)ptx_clamp({0}, INT32_MIN, INT32_MAX)",
+    r"cvt\.rzi\.u32\.f64": "ptx_clamp({0}, 0, UINT32_MAX)",
+    r"cvt\.rzi\.u64\.f64": "{0} >= 0x1p64 ? UINT64_MAX : (reg)ptx_clamp({0}, 0, 0x1p64)",
+    rf"cvt\.{INT}\.s8": "{0}",
     r"cvt\.sat\.f32\.f32": "{0} > 0 ? fminf({0}, 1) : 0",
     rf"setp\.nan\.{FLOAT}": "isunordered({0}, {1})",
     rf"setp\.num\.{FLOAT}": "!isunordered({0}, {1})",
@@ -81,7 +93,14 @@ EXPRESSIONS = {
         for name, sign in COMPARISONS.items()
     },
 }
-ATOMICS = {"atom.global.or.b32": "__sync_fetch_and_or", "atom.global.inc.u32": "ptx_increment"}
+ATOMICS = {
+    "or.b32": "__sync_fetch_and_or",
+    "add.u32": "__sync_fetch_and_add",
+    "inc.u32": "ptx_increment",
+}
+# These instructions exchange values within a warp. The functions also get the thread and a number.
+SHUFFLES = {"shfl.sync.bfly.b32": "ptx_butterfly", "shfl.sync.idx.b32": "ptx_read_lane"}
+REDUCTIONS = {"redux.sync.add.s32": "ptx_warp_sum", "redux.sync.max.s32": "ptx_warp_max"}
 # All other f32 results replace a NaN with the GPU's only one.
 KEEP_BITS = (
     "mov",
@@ -120,15 +139,17 @@ def members(operand: str) -> list[str]:
     return re.findall(r"[^{},\s]+", operand)
 
 
-class Kernel:
-    """Translates one .entry."""
+class Function:
+    """Translates one .entry or .func."""
 
     def __init__(self, parameters: list[str], shared: list[str]) -> None:
-        self.symbols = {name: f"(reg)thread->arguments[{k}]" for k, name in enumerate(parameters)}
+        self.symbols = {name: f"(reg)arguments[{k}]" for k, name in enumerate(parameters)}
+        self.symbols["func_retval0"] = "(reg)result"
         # Addresses in shared memory are offsets.
         self.symbols.update(dict.fromkeys(shared, "(reg)0"))
         self.declared: set[str] = set()  # names of registers, without their numbers
         self.registers: set[str] = set()
+        self.arrays: dict[str, int] = {}  # local memory and the parameters of calls, in bytes
 
     def bits(self, operand: str) -> str:
         if operand in self.symbols:
@@ -160,7 +181,8 @@ class Kernel:
         )
 
     def transfer(self, opcode: str, operands: list[str]) -> str:
-        name, space, *_, kind = opcode.split(".")
+        name, *modifiers, kind = opcode.split(".")
+        space = "shared" if "shared" in modifiers else "global"
         values, place = operands if name == "ld" else operands[::-1]
         registers = [self.bits(member) for member in members(values)]
         moves = [
@@ -192,17 +214,20 @@ class Kernel:
         if opcode == "bar.sync" and operands == ["0"]:
             return f"ptx_barrier(thread, {number});"
         if re.fullmatch(
-            rf"(?:ld|st)\.(?:global|shared|param)(?:\.v[24])?\.(?:{INT}|[bsu]8|{FLOAT})", opcode
+            rf"(?:ld|st)(?:\.(?:global|shared|local|param))?(?:\.v[24])?\.(?:{INT}|[bsu]8|{FLOAT})",
+            opcode,
         ):
             return self.transfer(opcode, operands)
-        if opcode in ATOMICS:
-            address = self.address(operands[1], "global", 4)
-            call = f"{ATOMICS[opcode]}((uint32_t *){address}, {self.bits(operands[2])})"
+        if (atomic := re.fullmatch(r"atom\.(global|shared)\.(.*)", opcode)) and atomic[
+            2
+        ] in ATOMICS:
+            address = self.address(operands[1], atomic[1], 4)
+            call = f"{ATOMICS[atomic[2]]}((uint32_t *){address}, {self.bits(operands[2])})"
             return self.assign(operands[0], kind, call)
-        if opcode == "shfl.sync.bfly.b32" and "|" in operands[0]:
-            result, valid = operands[0].split("|")
-            call = f"ptx_butterfly(thread, {', '.join(map(self.bits, operands[1:]))}, {number})"
-            return self.assign(result, kind, call) + self.assign(valid, "pred", "1")
+        if function := SHUFFLES.get(opcode) or REDUCTIONS.get(opcode):
+            result, _, valid = operands[0].partition("|")
+            call = f"{function}(thread, {', '.join(map(self.bits, operands[1:]))}, {number})"
+            return self.assign(result, kind, call) + (valid and self.assign(valid, "pred", "1"))
         if opcode in ("mov.b32", "mov.b64") and len(members(",".join(operands))) == 3:
             return self.halves(kind, members(operands[0]), members(operands[1]))
         for pattern, template in EXPRESSIONS.items():
@@ -215,10 +240,16 @@ class Kernel:
     def statement(self, text: str, number: int) -> str:
         if text.endswith(":"):
             return f"{text.lstrip('$')};"
-        if declaration := re.fullmatch(r"\.reg\s+\.\w+\s+(%[a-z]+)(?:<\d+>)?", text):
+        if declaration := re.fullmatch(r"\.reg\s+\.\w+\s+(%?[a-zA-Z_]+)(?:<\d+>)?", text):
             self.declared.add(declaration[1])
-        if declaration or text.startswith(".pragma"):
+        local = re.fullmatch(r"\.local \.align (?:[1248]|16) \.b8\s+(\w+)\[(\d+)\]", text)
+        if array := local or re.fullmatch(r"\.param \.b(?:32|64) (\w+)", text):
+            self.arrays[array[1]] = int(local[2]) if local else 8
+            self.symbols[array[1]] = f"(reg){array[1]}"
+        if declaration or array or text.startswith(".pragma"):
             return ""
+        if call := re.fullmatch(r"call\.uni \((\w+)\),\s*(\w+),\s*\(([^)]*)\)", text):
+            return f"{call[2]}(thread, (void *[]){{{call[3]}}}, {call[1]});"
         parts = re.fullmatch(r"(?:@(!?)(%\w+)\s+)?([a-z]\S*)\s*(.*)", text, re.DOTALL)
         if parts is None:
             raise UnknownError(f"directive {text}")
@@ -230,15 +261,11 @@ class Kernel:
         texts = [text.lstrip("{} \t\n").rstrip() for text in body.replace(":\n", ":;").split(";")]
         statements = [self.statement(text, number) for number, text in enumerate(texts) if text]
         registers = [f"reg {register};" for register in sorted(self.registers)]
-        return "\n".join(
-            [
-                f"static void {name}(const struct ptx_thread *thread)",
-                "{",
-                *registers,
-                *statements,
-                "}",
-            ]
+        arrays = [f"alignas(16) char {array}[{size}];" for array, size in self.arrays.items()]
+        head = (
+            f"static void {name}(const struct ptx_thread *thread, void **arguments, void *result)"
         )
+        return "\n".join([head, "{", *registers, *arrays, *statements, "}"])
 
 
 def translate(ptx: str) -> tuple[list[str], list[str]]:
@@ -246,7 +273,8 @@ def translate(ptx: str) -> tuple[list[str], list[str]]:
     ptx = re.sub(r"//.*|^\s*\.loc\s.*", "", ptx, flags=re.MULTILINE)
     shared = re.findall(r"\.extern \.shared \.align \d+ \.b8 (\w+)\[\]", ptx)
     functions, calls = [], []
-    for k, entry in enumerate(re.split(r"\.entry\s+", ptx)[1:]):
+    _, *parts = re.split(r"(\.entry|\.func\s+\(\.param \.b32 func_retval0\))\s+", ptx)
+    for k, (kind, entry) in enumerate(zip(parts[::2], parts[1::2])):
         name, _, rest = entry.partition("(")
         head, _, body = rest.partition("{")
         # The body ends at the first brace that closes more than it has opened.
@@ -257,10 +285,10 @@ def translate(ptx: str) -> tuple[list[str], list[str]]:
                 body = body[: brace.start()]
                 break
         bound = re.search(r"\.maxntid (\d+)", head)
-        functions.append(
-            Kernel(re.findall(r"\w+_param_\d+", head), shared).function(f"kernel_{k}", body)
-        )
-        calls.append(f'ptx_add("{name}", kernel_{k}, {bound[1] if bound else 1024});')
+        function = Function(re.findall(r"\w+_param_\d+", head), shared)
+        functions.append(function.function(f"kernel_{k}" if kind == ".entry" else name, body))
+        if kind == ".entry":
+            calls.append(f'ptx_add("{name}", kernel_{k}, {bound[1] if bound else 1024});')
     return functions, calls
 
 

@@ -14,6 +14,9 @@
 #define __device__
 #define __host__
 #define __launch_bounds__(...)
+#define __grid_constant__
+#define __forceinline__ inline
+#define __noinline__
 
 struct dim3 {
     unsigned x, y, z;
@@ -54,6 +57,19 @@ static inline float __saturatef(float x)
     return x > 0 ? fminf(x, 1) : 0;
 }
 
+static inline int __popc(unsigned word)
+{
+    return __builtin_popcount(word);
+}
+static inline int __ffs(int word)
+{
+    return __builtin_ffs(word);
+}
+static inline int __clz(int word)
+{
+    return __builtin_clzg((unsigned)word, 32);
+}
+
 /* ---- thread indices ---- */
 
 struct shim_position {
@@ -75,7 +91,10 @@ void shim_barrier(const char *file, int line);
 const uint64_t *shim_exchange(unsigned mask, uint64_t value, const char *file, int line);
 
 #define __syncthreads() shim_barrier(__FILE__, __LINE__)
-#define __shfl_xor_sync(mask, value, lanes) shim_shuffle_xor(mask, value, lanes, __FILE__, __LINE__)
+#define __shfl_xor_sync(mask, value, lanes) shim_shuffle(mask, value, shim_lane() ^ (lanes), __FILE__, __LINE__)
+#define __shfl_sync(mask, value, lane) shim_shuffle(mask, value, (lane) % 32, __FILE__, __LINE__)
+#define __reduce_add_sync(mask, value) shim_reduce(mask, value, false, __FILE__, __LINE__)
+#define __reduce_max_sync(mask, value) shim_reduce(mask, value, true, __FILE__, __LINE__)
 
 static inline unsigned shim_lane()
 {
@@ -83,13 +102,24 @@ static inline unsigned shim_lane()
     return (here->thread.x + here->block_dim.x * (here->thread.y + here->block_dim.y * here->thread.z)) % 32;
 }
 
-template <typename N> static inline N shim_shuffle_xor(unsigned mask, N value, int lanes, const char *file, int line)
+template <typename N> static inline N shim_shuffle(unsigned mask, N value, unsigned lane, const char *file, int line)
 {
     uint64_t bits = 0;
     memcpy(&bits, &value, sizeof value);
     const uint64_t *all = shim_exchange(mask, bits, file, line);
-    memcpy(&value, &all[shim_lane() ^ (unsigned)lanes], sizeof value);
+    memcpy(&value, &all[lane], sizeof value);
     return value;
+}
+
+static inline int shim_reduce(unsigned mask, int value, bool is_max, const char *file, int line)
+{
+    const uint64_t *all = shim_exchange(mask, (uint64_t)value, file, line);
+    uint64_t sum = 0;
+    for (int lane = 0; lane < 32; lane++) {
+        sum += all[lane];
+        value = (int)all[lane] > value ? (int)all[lane] : value;
+    }
+    return is_max ? value : (int)sum;
 }
 
 /* No real atomics are needed, since one fiber runs at a time. */
@@ -97,6 +127,13 @@ static inline unsigned atomicOr(unsigned *at, unsigned bits)
 {
     const unsigned was = *at;
     *at |= bits;
+    return was;
+}
+
+static inline int atomicAdd(int *at, int more)
+{
+    const int was = *at;
+    *at += more;
     return was;
 }
 

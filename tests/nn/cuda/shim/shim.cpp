@@ -16,7 +16,7 @@
 namespace
 {
 
-enum { WARP = 32, STACK_BYTES = 64 << 10, CANARY_BYTES = 64 };
+enum { WARP = 32, STACK_BYTES = 256 << 10, CANARY_BYTES = 64 };
 enum { THREADS_MOST = 1024, BLOCK_Z_MOST = 64, GRID_YZ_MOST = 65535, SHARED_MOST = 48 << 10 };
 const unsigned char CANARY = 0xa5;
 
