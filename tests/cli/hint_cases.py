@@ -311,6 +311,19 @@ OTHERS = [
         r"output of (chorale bench --json)",
         "{} -e 8 --iters=1 >new && {kept} -n 2 --allreduce=auto:costs=new",
     ),
+    (
+        "chorale explain -n 2 | --allreduce=auto:release=0.8.0",
+        r"(release)= only names .* remove the option",
+        "{kept} --allreduce=auto",
+    ),
+    (
+        f"{ALLREDUCE} --nodes=3x1 --bytes=1M --allreduce=ring --wire=quantized:bits=2",
+        r"too short: .* insist with (--wire=\S+)",
+    ),
+    (
+        f"{SIM} -n 2 --allreduce=ring | --overlap=forward",
+        r"a PyTorch script trains this model: use (--overlap=bucket)",
+    ),
     (f"{BENCH} | --end=1T --begin=1T", r"a smaller (--end)", "{kept} {}=8"),
     (
         f"taskset -c $(cut -d' ' -f39 /proc/self/stat) {BENCH} -n 2 | --bind=core",
