@@ -136,12 +136,10 @@ class Script(unittest.TestCase):
             controls = list(csv.DictReader((folder / "o/controls.csv").read_text().splitlines()))
             tuning = [row for row in controls if row["purpose"] == "control-tuning"]
             steps_by_wire = {row["wire"]: int(row["steps"]) for row in tuning}
-            # Half of the 8 kB of gradients saves 2 % of a step, and int8's further quarter saves
-            # 1 %. A format that gains no whole step of the 40 is not tuned.
-            wires = [wire for wire in ("f32", "f16", "int8", "top-k") if wire in steps_by_wire]
-            self.assertEqual((wires[0], wires[-1]), ("f32", "top-k"))
-            for exacter, sparser in zip(wires, wires[1:]):
-                self.assertGreater(steps_by_wire[sparser], steps_by_wire[exacter])
+            # Half of the 8 kB of gradients saves 2 % of a step. int8 and top-k save 1 and 2 % more,
+            # but the host must encode them. A format that gains no whole step is not tuned.
+            self.assertEqual(set(steps_by_wire), {"f32", "f16"})
+            self.assertGreater(steps_by_wire["f16"], steps_by_wire["f32"])
             self.assertEqual(
                 len(list(folder.glob("o/runs/*"))),
                 2 + len(controls),
