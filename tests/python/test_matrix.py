@@ -34,6 +34,7 @@ from chorale._training.engines._exchanges import Exchanges
 from chorale._training.engines._plugin_engine import Plugin
 from chorale._training.exchanging._roll_call import RollCall
 from chorale._training.reads._common import CommonModel
+from chorale._training.stepping._average_model import AverageModel
 from chorale.torch import Method
 from tests.python import support
 from tests.python.launchers import launched, simulated
@@ -278,6 +279,7 @@ class Meter:
         self._leave_out(Builtin, "average")
         self._leave_out(Plugin, "average")
         self._leave_out(CommonModel, "average_followers")
+        self._leave_out(AverageModel, "_mean")  # The summary counts the averages for reads apart.
         # The summary's last comparisons send more if the workers differ.
         self._leave_out(_last_facts, "compare_buffers")
         self._leave_out(_last_facts, "compare_passes")
@@ -439,7 +441,7 @@ class Matrix(unittest.TestCase):
         for wire in WIRES:
             cases = [case for case in sample if case.wire == wire]
             job = Job(WORKERS, functools.partial(run_cases, cases), **variables(wire))
-            self.assertNotRegex(job.output, "overflowed: |does not apply")
+            self.assertNotRegex(job.output, "overflowed: |does not apply|only between nodes")
             for case, *outcomes in zip(cases, *job.results):
                 with self.subTest(**case._asdict()):
                     self.assertLessEqual(max(each.moved for each in outcomes), FLOAT32_ROUNDING)

@@ -41,10 +41,11 @@ class WireReport:
     """Checks a group's vectors, and prints the totals at its end. It is thread-safe.
 
     `wire` is the format's name for the messages, and `rank` is this worker's rank in the job.
+    `is_groups` is false for a method's own format, such as CHOCO's, which the group does not have.
     Call finish() before the group closes. The end of the process does that for an open group.
     """
 
-    def __init__(self, group: chorale.Group, wire: str, rank: int) -> None:
+    def __init__(self, group: chorale.Group, wire: str, rank: int, is_groups: bool = True) -> None:
         self.wire = wire
         self._group = group
         self._before = _traffic.totals(group)  # Another format may have lost these.
@@ -55,7 +56,7 @@ class WireReport:
         self._has_overflowed = False
         self._has_lost_vector = False
         self._is_f16 = spec.parse(wire)[0] == "f16" and group.size > 1
-        self.sent_wire = "f32" if _traffic.stays_within_node(group, wire) else wire
+        self.sent_wire = "f32" if is_groups and _traffic.stays_within_node(group, wire) else wire
         if group.rank == 0 and self.sent_wire != wire:
             print_once(f"{wire} encodes only between nodes, so the workers of this one send f32")
         # Both count for each length of a vector.

@@ -168,7 +168,8 @@ class Groups:
         if wire is None or wire == "f32":
             return None
         if group not in self._reports:
-            self._reports[group] = WireReport(group, wire, self.rank())
+            is_groups = any(each.group is group and each.wire for each in self._opened())
+            self._reports[group] = WireReport(group, wire, self.rank(), is_groups)
         return self._reports[group]
 
     def abort(self, cause: str) -> None:
