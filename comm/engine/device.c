@@ -9,19 +9,14 @@
  *
  * A neighbour reads device memory through CUDA IPC, and needs no copy of a vector. The host then waits for WORK or IN
  * itself, and uses OUT only to wait for both. WORK also copies from a neighbour's device into a vector, so an allreduce
- * within a node needs no other stream. All other messages pass through pinned memory, where the host also encodes and
- * decodes a wire format with pages.
+ * within a node needs no other stream. All other messages pass through pinned memory. device_pages.c codes the
+ * wire formats with pages. If the device has no kernel for such a format, the host codes it in that memory.
  *
  * A run begins when the compute stream reaches the event that was recorded at its start (the gate). The host polls that
  * event, because a wait inside the shared streams would also stall older collectives. */
 #include <string.h>
 
 #include "comm/engine/device_link.h"
-
-static struct device_link *link_of(const struct work *work)
-{
-    return (struct device_link *)work->engine;
-}
 
 static const struct device_ops *ops_of(const struct work *work)
 {
@@ -65,6 +60,7 @@ static enum status pending(const struct work *work, enum side side)
 
 static enum status order_work(const struct work *work)
 {
+    TRY(device_pages_flush(link_of(work)));
     return device_after(link_of(work), SIDE_WORK, link_of(work)->vector_copy);
 }
 
@@ -130,6 +126,17 @@ static enum status round_pages(struct work *work, struct parcel *parcel)
     return pending(work, SIDE_IN);
 }
 
+/* Encode or round the parcel's values, with the device's kernel if there is one. */
+static enum status code_pages(struct work *work, struct parcel *parcel, const struct span *values, enum sequel by_host)
+{
+    parcel->sequel = device_codes_pages(work) ? SEQUEL_ENCODED : by_host;
+    if (parcel->sequel == by_host)
+        return stage_out(work, parcel, values, SHELF_STAGING);
+    TRY(restage(work, parcel, SHELF_STAGING));
+    TRY(device_pages_encode(work, parcel));
+    return pending(work, SIDE_WORK);
+}
+
 /* ---- operations ---- */
 
 static enum status device_copy(struct work *work, void *to, const void *from, size_t count)
@@ -162,6 +169,8 @@ static enum status enqueue_batch(struct work *work, const struct batch *batch)
 static enum status device_reduce(struct work *work, const struct batch *batch)
 {
     struct device_link *link = link_of(work);
+    if (batch->is_coded)
+        return device_pages_add(work, batch);
     TRY(order_work(work));
     for (size_t k = 0; k < batch->parcels; k++)
         TRY(device_after(link, SIDE_WORK, batch->parcel[k]->mark));
@@ -189,8 +198,7 @@ static enum status device_round(struct work *work, struct parcel *parcel)
     const struct action *action = parcel->action;
     if (converts(work))
         return round_to_half(work, action, work_write(work, &action->dst));
-    parcel->sequel = SEQUEL_ROUND;
-    return stage_out(work, parcel, &action->operand, SHELF_STAGING);
+    return code_pages(work, parcel, &action->operand, SEQUEL_ROUND);
 }
 
 /* to = the action's operand + weight * term */
@@ -291,8 +299,7 @@ static enum status device_pack(struct work *work, struct parcel *parcel, enum re
         return stage_out(work, parcel, &send->src, reader == READER_CALLER ? SHELF_SMALL : SHELF_STAGING);
     if ((send->op.coding & CODING_KEEPS) != 0)
         return encode_pages(work, parcel, nullptr);
-    parcel->sequel = SEQUEL_ENCODE;
-    return stage_out(work, parcel, &send->src, SHELF_STAGING);
+    return code_pages(work, parcel, &send->src, SEQUEL_ENCODE);
 }
 
 /* ---- receiving ---- */
@@ -353,14 +360,19 @@ static enum status device_unpack(struct work *work, struct parcel *parcel, const
         parcel->data = bytes;
         return STATUS_OK;
     }
-    if (action_is_paged(receive)) {
+    const bool is_paged = action_is_paged(receive);
+    if (is_paged && !device_codes_pages(work)) {
         TRY(restage(work, parcel, SHELF_STAGING));
         TRY(wire_pages_receive(&work->pages, receive, bytes, parcel->staging->memory));
     } else if (origin == ORIGIN_TRANSIENT) {
         TRY(restage(work, parcel, SHELF_SMALL));
         memcpy(parcel->staging->memory, bytes, length);
     }
-    return copy_in(work, parcel, parcel->staging != nullptr ? parcel->staging->memory : bytes, from_device);
+    const void *from = parcel->staging != nullptr ? parcel->staging->memory : bytes;
+    if (!is_paged || !device_codes_pages(work))
+        return copy_in(work, parcel, from, from_device);
+    TRY(device_pages_unpack(work, parcel, from, length));
+    return pending(work, SIDE_WORK);
 }
 
 static enum status device_keep(struct work *work, struct parcel *parcel)
@@ -406,6 +418,8 @@ static enum status run_sequel(struct parcel *parcel)
 {
     const enum sequel sequel = parcel->work != nullptr ? parcel->sequel : SEQUEL_NONE;
     parcel->sequel = SEQUEL_NONE;
+    if (sequel == SEQUEL_ENCODED)
+        device_pages_encoded(parcel->work, parcel);
     if (sequel == SEQUEL_ENCODE)
         return encode_pages(parcel->work, parcel, parcel->staging->memory);
     return sequel == SEQUEL_ROUND ? round_pages(parcel->work, parcel) : STATUS_OK;
@@ -415,6 +429,8 @@ static enum status run_sequel(struct parcel *parcel)
 static enum status device_test(struct engine *engine, struct parcel **finished)
 {
     struct device_link *link = (struct device_link *)engine;
+    const volatile int *corrupt = link->launch.jobs.corrupt;
+    TRY(device_pages_flush(link));
     while (link->tested < SIDES) {
         enum status status = take_finished(link, link->tested, finished);
         if (status == STATUS_AGAIN) {
@@ -422,6 +438,8 @@ static enum status device_test(struct engine *engine, struct parcel **finished)
             continue;
         }
         TRY(status);
+        if (corrupt != nullptr && *corrupt != 0)
+            return fail(STATUS_FORMAT, "a page of a message is corrupt");
         status = run_sequel(*finished);
         if (status != STATUS_AGAIN)
             return status;

@@ -52,6 +52,8 @@ static enum status mark_record(struct device_link *link, struct device_mark *mar
     struct device_side *s = &link->side[mark->side];
     if (mark->recorded)
         return STATUS_OK;
+    if (mark->side == SIDE_WORK)
+        TRY(device_pages_flush(link));
     TRY(link->device->ops->record(s->queue, mark->event));
     mark->recorded = true;
     if (mark->number > s->recorded)
@@ -71,7 +73,8 @@ static bool needs_event(const struct device_link *link, enum side side)
 struct device_queue *device_enqueue(struct device_link *link, enum side side)
 {
     struct device_side *s = &link->side[side];
-    if (needs_event(link, side)) /* After a failure, the mark's users wait for later work too. */
+    const bool is_launch_open = side == SIDE_WORK && link->launch.number != 0;
+    if (!is_launch_open && needs_event(link, side)) /* After a failure, the mark's users wait for later work too. */
         (void)mark_record(link, s->latest);
     s->number++;
     return s->queue;
@@ -209,6 +212,8 @@ enum status device_link_open(const struct device_link_request *request, struct d
         TRY(device->ops->queue_create(device, &link->side[side].queue));
         TRY(device->ops->alloc(device, request->segment_bytes, &link->half_buffer[side]));
     }
+    if (device->ops->code_pages != nullptr)
+        TRY(device->ops->host_alloc(device, sizeof *link->launch.jobs.corrupt, (void **)&link->launch.jobs.corrupt));
     TRY(device_share(link));
     link->engine.awaits_requests = !link->shares;
     return STATUS_OK;
@@ -258,6 +263,8 @@ void device_link_close(struct device_link *link)
     for (struct device_slab *slab = link->slabs; slab != nullptr; slab = slab->next)
         if (slab->shelf != SHELF_SLOT && !slab->of_node) /* only these came from host_alloc() */
             ops->host_free(link->device, slab->memory);
+    if (!link->stuck)
+        ops->host_free(link->device, link->launch.jobs.corrupt);
     for (int side = 0; side < SIDES && !link->stuck; side++) {
         ops->queue_destroy(link->side[side].queue);
         ops->free(link->device, link->half_buffer[side]);

@@ -54,6 +54,19 @@ struct device_shelf {
     size_t bytes, slab;                /* size of one buffer; number of buffers to allocate when the list is empty */
 };
 
+struct page_copy {
+    void *to;
+    const void *from;
+    size_t bytes;
+};
+
+/* The last operation of WORK while it still takes jobs, and is not enqueued yet (device_pages.c). */
+struct page_launch {
+    uint64_t number; /* of the operation, or 0 if no launch is open */
+    struct page_jobs jobs;
+    struct page_copy copies[PAGE_JOBS_MOST]; /* Each job's results go to pinned memory. */
+};
+
 constexpr int DEVICE_REASON_BYTES = 256;
 
 /* All pointers must outlive the link. */
@@ -74,6 +87,7 @@ struct device_link {
     struct region region; /* owns the marks, slabs and per-rank arrays */
     struct device *device;
     struct device_side side[SIDES];
+    struct page_launch launch;
     struct device_mark *vector_copy;      /* event that follows the latest copy of received data into a vector */
     struct device_mark *spare[SIDES + 1]; /* free marks per queue; the last list is for the compute queue */
     struct device_mark *marks;            /* all marks, for destroying their events */
@@ -88,6 +102,11 @@ struct device_link {
     char no_ipc[DEVICE_REASON_BYTES]; /* why this node, or else another one, has no CUDA IPC; empty if all have it */
     enum peer_access peer_access;     /* between the GPUs of each node of the job */
 };
+
+static inline struct device_link *link_of(const struct work *work)
+{
+    return (struct device_link *)work->engine;
+}
 
 /* Create the link. The caller must close *link even after a failure. If request->job is set and shared memory is in
  * use, all workers must call this together. They then test whether they can read each other's device memory. */
@@ -123,6 +142,19 @@ void device_buffer_give(struct device_link *link, struct device_buffer *buffer, 
 /* --- device.c --- */
 
 extern const struct engine_ops device_engine_ops;
+
+/* --- device_pages.c; all work goes to the stream WORK --- */
+
+/* True if the device has a kernel for the work's format, which must have pages. */
+bool device_codes_pages(const struct work *work);
+/* Enqueue the open launch, if there is one. This must precede any kernel, event or query of WORK. */
+enum status device_pages_flush(struct device_link *link);
+/* Copy a message from host memory, and decode it unless it is the operand of a reduction. */
+enum status device_pages_unpack(struct work *work, struct parcel *parcel, const void *bytes, size_t length);
+enum status device_pages_add(struct work *work, const struct batch *batch);
+/* Perform a send or a rounding, with its results in the parcel's pinned buffer. Then call device_pages_encoded(). */
+enum status device_pages_encode(struct work *work, struct parcel *parcel);
+void device_pages_encoded(struct work *work, struct parcel *parcel);
 
 /* --- device_memory.c --- */
 

@@ -48,7 +48,8 @@ struct parcel {
     /* Only device.c uses the remaining fields, and release() frees them. */
     struct device_buffer *staging, *slot; /* in pinned host memory, and on the device */
     struct device_mark *mark;
-    enum sequel : uint8_t { SEQUEL_NONE, SEQUEL_ENCODE, SEQUEL_ROUND } sequel; /* the host's part, after a copy */
+    /* the host's part, after a copy */
+    enum sequel : uint8_t { SEQUEL_NONE, SEQUEL_ENCODE, SEQUEL_ROUND, SEQUEL_ENCODED } sequel;
     TAILQ_ENTRY(parcel) entry;
 };
 

@@ -6,9 +6,6 @@
 
 #include "comm/kernels/kernels.h"
 
-/* Errors are measured in one of so many blocks. A block is a page, but has at least SAMPLE_LEAST values. */
-enum { SAMPLE_EVERY = 16, SAMPLE_LEAST = 1024 };
-
 static size_t smaller(size_t a, size_t b)
 {
     return a < b ? a : b;
@@ -32,40 +29,60 @@ static unsigned char *kept_at(const struct wire_pages *pages, const struct span 
 
 /* ---- measuring ---- */
 
-/* Measure up to CODEC_PAGE_MOST values. `bytes` is NULL if they are not encoded. The square of an exact sum is estimated
- * as that of the complete values, less what the rounding of partial sums has added to it. */
+/* The square of an exact sum is estimated as that of the complete values, less what the rounding of partial sums has
+ * added to it. */
+void wire_pages_note(const struct wire_pages *pages, uint8_t coding, struct page_sample sample)
+{
+    struct codec_statistics *statistics = pages->statistics;
+    const bool is_complete = (coding & CODING_COMPLETE) != 0;
+    const double weight = is_complete ? 1 : pages->reach / (pages->divisor * pages->divisor);
+    statistics->sum.error += weight * pages->lasting_share * sample.error;
+    statistics->sum.norm += is_complete ? sample.norm : -weight * (sample.decoded_norm - sample.norm);
+    if (sample.norm > 0)
+        statistics->worst = fmax(statistics->worst, sqrt(sample.error / sample.norm));
+}
+
+/* Measure up to CODEC_PAGE_MOST values. `bytes` is NULL if they are not encoded. */
 static void measure_sample(const struct wire_pages *pages, uint8_t coding, const float *values, size_t count,
                            const unsigned char *bytes)
 {
     float decoded[CODEC_PAGE_MOST];
     if (bytes != nullptr && wire_format_decode(pages->format, bytes, bytes_of(pages, count), decoded, count) < 0)
         return; /* The receiver reports it. */
-    const struct codec_squares squares = codec_squares_of(values, bytes != nullptr ? decoded : values, count);
-    struct codec_statistics *statistics = pages->statistics;
-    const bool is_complete = (coding & CODING_COMPLETE) != 0;
-    const double weight = is_complete ? 1 : pages->reach / (pages->divisor * pages->divisor);
-    statistics->sum.error += weight * pages->lasting_share * squares.error;
-    if (is_complete)
-        statistics->sum.norm += squares.norm;
-    else if (bytes != nullptr)
-        statistics->sum.norm -= weight * (codec_squares_of(decoded, decoded, count).norm - squares.norm);
-    if (squares.norm > 0)
-        statistics->worst = fmax(statistics->worst, sqrt(squares.error / squares.norm));
+    const float *result = bytes != nullptr ? decoded : values;
+    const struct codec_squares squares = codec_squares_of(values, result, count);
+    const double decoded_norm = (coding & CODING_COMPLETE) == 0 ? codec_squares_of(result, result, count).norm : 0;
+    wire_pages_note(pages, coding, (struct page_sample){squares.error, squares.norm, decoded_norm});
 }
 
-/* The blocks follow from their position in the vector, so all hops of a sum are measured at the same elements. */
+/* Return how many blocks come before the next one that is measured. A block is a page, but at least a unit. The choice
+ * follows from the position in the vector, so all hops of a sum are measured at the same elements. */
+static unsigned blocks_before_sample(const struct wire_pages *pages, size_t block)
+{
+    return (unsigned)(-(block + *pages->key) % PAGE_SAMPLE_EVERY);
+}
+
 static void measure(const struct wire_pages *pages, uint8_t coding, size_t position, const float *values, size_t count,
                     const unsigned char *bytes)
 {
-    const size_t page = pages->format->codec->page, block = page > SAMPLE_LEAST ? page : SAMPLE_LEAST;
+    const size_t page = pages->format->codec->page, block = page > PAGE_UNIT ? page : PAGE_UNIT;
     if ((coding & CODING_MEASURES) == 0)
         return;
     for (size_t at = 0, length = 0; at < count; at += length) {
         length = smaller(block - (position + at) % block, count - at);
-        if (((position + at) / block + *pages->key) % SAMPLE_EVERY == 0)
+        if (blocks_before_sample(pages, (position + at) / block) == 0)
             measure_sample(pages, coding, values + at, length,
                            bytes != nullptr ? bytes + bytes_of(pages, at) : nullptr);
     }
+}
+
+size_t wire_pages_sample(const struct wire_pages *pages, const struct action *action, size_t position,
+                         struct page_job *job)
+{
+    const size_t lead = position % PAGE_UNIT;
+    job->lead = (unsigned)(lead - lead % pages->format->codec->page);
+    job->first_sample = blocks_before_sample(pages, position / PAGE_UNIT);
+    return (action->op.coding & CODING_MEASURES) != 0 ? page_job_samples(job) : 0;
 }
 
 static size_t encode(const struct wire_pages *pages, uint8_t coding, size_t position, const float *values, size_t count,
@@ -88,13 +105,18 @@ size_t wire_pages_send(const struct wire_pages *pages, const struct action *send
     return length;
 }
 
+void wire_pages_keep(const struct wire_pages *pages, const struct action *action, const void *bytes)
+{
+    if ((action->op.coding & CODING_KEEPS) != 0)
+        memcpy(kept_at(pages, &action->dst), bytes, bytes_of(pages, action->dst.count));
+}
+
 enum status wire_pages_receive(const struct wire_pages *pages, const struct action *receive, const void *bytes,
                                float *values)
 {
     const size_t length = bytes_of(pages, receive->dst.count);
     TRY(wire_format_decode(pages->format, bytes, length, values, receive->dst.count));
-    if ((receive->op.coding & CODING_KEEPS) != 0)
-        memcpy(kept_at(pages, &receive->dst), bytes, length);
+    wire_pages_keep(pages, receive, bytes);
     return STATUS_OK;
 }
 
@@ -111,11 +133,16 @@ static enum status complete_mean(const struct wire_pages *pages, const unsigned 
     return STATUS_OK;
 }
 
+double wire_pages_divisor(const struct wire_pages *pages, const struct action *reduce)
+{
+    return (reduce->op.flags & OP_FINAL) != 0 ? pages->divisor : 1;
+}
+
 enum status wire_pages_add(const struct wire_pages *pages, const struct action *reduce, const void *bytes,
                            const float *addends, float *sums)
 {
     const size_t count = reduce->dst.count;
-    if ((reduce->op.flags & OP_FINAL) != 0 && pages->divisor != 1)
+    if (wire_pages_divisor(pages, reduce) != 1)
         return complete_mean(pages, bytes, addends, sums, count);
     return wire_format_decode_add(pages->format, bytes, bytes_of(pages, count), addends, sums, count);
 }

@@ -41,4 +41,14 @@ enum status wire_pages_round(const struct wire_pages *pages, const struct action
 /* Copy the bytes of an OP_COPY with CODING_KEEPS. The caller copies the values. */
 void wire_pages_copy(const struct wire_pages *pages, const struct action *copy);
 
+/* ---- for an engine that codes the pages itself ---- */
+
+/* Keep the bytes that a receive or a rounding has produced, if its op asks for that. */
+void wire_pages_keep(const struct wire_pages *pages, const struct action *action, const void *bytes);
+double wire_pages_divisor(const struct wire_pages *pages, const struct action *reduce);
+/* Choose the units in which a job for this send or rounding measures its error, and return their number. */
+size_t wire_pages_sample(const struct wire_pages *pages, const struct action *action, size_t position,
+                         struct page_job *job);
+void wire_pages_note(const struct wire_pages *pages, uint8_t coding, struct page_sample sample);
+
 #endif

@@ -41,8 +41,8 @@ class Training(InFolder):
         for part in "train", "t10k":
             write_idx("data", part, images_of(labels, side=16), labels)
 
-    def on_mock_gpu(self, words):
-        environment = {**os.environ, "CHORALE_MODULES": str(BUILD / "toy")}
+    def on_mock_gpu(self, words, toy=""):
+        environment = {**os.environ, "CHORALE_MODULES": str(BUILD / "toy"), "CHORALE_TOY": toy}
         done = self.run_chorale(f"{words} --device=cuda --json", env=environment)
         self.assertEqual(done.returncode, 0, done.stderr)
         return json.loads(done.stdout)
@@ -56,6 +56,7 @@ class Training(InFolder):
             "simulated": self.result(f"{run} {SIMULATED}"),
             "resumed": self.result(f"{run} --resume=real/checkpoint-000000002 --out=resumed"),
             "on a mock GPU": self.on_mock_gpu(run),
+            "on a mock GPU that cannot code": self.on_mock_gpu(run, "coder=0"),
         }
         for name, other in others.items():
             with self.subTest(name):

@@ -9,6 +9,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "algos/codec.h"
 #include "base/half.h"
 #include "base/rng.h"
 #include "comm/kernels/kernels.h"
@@ -454,6 +455,80 @@ static enum status mock_convert(struct device_queue *queue, enum dtype to_type, 
     return STATUS_OK;
 }
 
+/* ---- pages ---- */
+
+struct coding {
+    struct mock_kernel kernel; /* must be first */
+    struct mock_gpu *gpu;
+    struct page_jobs jobs;
+};
+
+static void *touch_unit(struct mock_gpu *gpu, const void *memory, size_t offset, size_t bytes)
+{
+    return memory != nullptr ? mock_touch(gpu, (const char *)memory + offset, bytes, false) : nullptr;
+}
+
+/* Returns false if a term is corrupt. */
+static bool code_unit(struct mock_gpu *gpu, const struct wire_format *format, const struct page_job *job, size_t unit)
+{
+    const size_t at = unit == 0 ? 0 : unit * PAGE_UNIT - job->lead, end = (unit + 1) * PAGE_UNIT - job->lead;
+    const size_t count = (end < job->count ? end : job->count) - at, size = count * sizeof(float);
+    const size_t offset = wire_format_bound(format, at), length = wire_format_bound(format, count);
+    const float *values = touch_unit(gpu, job->first, at * sizeof(float), size);
+    float *sums = touch_unit(gpu, job->sums, at * sizeof(float), size), decoded[PAGE_UNIT];
+    for (unsigned t = 0; t < job->terms; t++, values = sums) {
+        const void *term = touch_unit(gpu, job->term[t], offset, length);
+        if ((values != nullptr ? wire_format_decode_add(format, term, length, values, sums, count)
+                               : wire_format_decode(format, term, length, sums, count)) < 0)
+            return false;
+    }
+    for (size_t i = 0; i < count && job->terms > 0; i++)
+        sums[i] /= job->divisor;
+    const float *result = job->bytes != nullptr ? decoded : values;
+    if (job->bytes != nullptr) {
+        void *bytes = touch_unit(gpu, job->bytes, offset, length);
+        wire_format_encode(format, 0, values, count, bytes);
+        (void)!wire_format_decode(format, bytes, length, decoded, count);
+    }
+    if (job->samples != nullptr && unit % PAGE_SAMPLE_EVERY == job->first_sample) {
+        const struct codec_squares squares = codec_squares_of(values, result, count);
+        struct page_sample *sample = mock_touch(gpu, job->samples + unit / PAGE_SAMPLE_EVERY, sizeof *sample, false);
+        *sample = (struct page_sample){squares.error, squares.norm, codec_squares_of(result, result, count).norm};
+    }
+    if (job->rounded != nullptr)
+        memcpy(touch_unit(gpu, job->rounded, at * sizeof(float), size), decoded, size);
+    return true;
+}
+
+/* The jobs run in reverse order, which shows if one depends on another. */
+static void run_coding(struct mock_kernel *kernel)
+{
+    const struct coding *coding = (struct coding *)kernel;
+    const struct page_jobs *jobs = &coding->jobs;
+    struct wire_format format;
+    char text[64] = "mxfp4";
+    if (jobs->kernel == PAGE_KERNEL_QUANTIZED)
+        (void)snprintf(text, sizeof text, "quantized:bits=%.9f", 8.0 * jobs->unit_bytes / PAGE_UNIT);
+    if (wire_format_parse(text, &format) < 0)
+        abort();
+    for (unsigned k = jobs->count; k-- > 0;)
+        for (size_t unit = 0; unit < page_job_units(&jobs->of[k]); unit++)
+            if (!code_unit(coding->gpu, &format, &jobs->of[k], unit))
+                *(int *)mock_touch(coding->gpu, jobs->corrupt, sizeof(int), true) = 1;
+    wire_format_release(&format);
+}
+
+static enum status mock_code_pages(struct device_queue *queue, const struct page_jobs *jobs)
+{
+    LOCK();
+    struct coding *coding = malloc(sizeof *coding);
+    if (coding == nullptr)
+        abort();
+    *coding = (struct coding){.kernel = {run_coding}, .gpu = queue->gpu, .jobs = *jobs};
+    enqueue(queue, KERNEL)->kernel = &coding->kernel;
+    return STATUS_OK;
+}
+
 /* ---- queues and events ---- */
 
 static struct device_queue *make_queue(struct mock_gpu *gpu, enum mock_role role)
@@ -627,7 +702,8 @@ static const struct device_ops ops = {.name = "mock",
                                       .reduce = mock_reduce,
                                       .mix = mock_mix,
                                       .scale = mock_scale,
-                                      .convert = mock_convert};
+                                      .convert = mock_convert,
+                                      .code_pages = mock_code_pages};
 
 struct mock_gpu *mock_gpu_create(uint64_t seed)
 {

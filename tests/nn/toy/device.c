@@ -37,6 +37,8 @@ static void configure(void)
             settings.hold = value;
         else if (strncmp(at, "limit=", 6) == 0)
             settings.limit = value;
+        else if (strncmp(at, "coder=", 6) == 0)
+            settings.lacks_coder = value == 0;
         else
             toy_fault("CHORALE_TOY: no such setting");
     }
@@ -99,6 +101,7 @@ enum status toy_open(const struct device_request *request, struct device **devic
     ops.name = "cuda";
     ops.close = close_device;
     ops.describe = describe;
+    ops.code_pages = toy_settings()->lacks_coder ? nullptr : ops.code_pages;
     (*device)->ops = &ops;
     return STATUS_OK;
 }

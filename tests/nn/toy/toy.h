@@ -6,6 +6,7 @@
  * CHORALE_TOY holds space-separated settings:
  *     seed=N   random order of the queues
  *     gpus=N   number of GPUs (default 1)
+ *     coder=0  the GPU has no kernel for wire formats with pages
  *     end=N    lose the device in step N
  *     nan=N    make rank 0's loss NaN in step N
  *     hold=N   stall the compute queue of local rank 1 in its step N, for as long as the file `hold` exists
@@ -22,6 +23,7 @@
 struct toy_settings {
     uint64_t seed;
     int gpus;
+    bool lacks_coder;
     long long end, nan, hold, limit; /* -1: never */
 };
 const struct toy_settings *toy_settings(void);

@@ -40,6 +40,7 @@ static uint64_t synchronisations;
 static _Atomic uint64_t kernels;
 static uint64_t pieces; /* of stream work, for the setting `idle` */
 enum call { CALL_WORK, CALL_GRAPH, CALL_RECORD, CALL_WAIT, CALL_QUERY, CALLS };
+static _Atomic uint64_t bus_bytes;       /* copied between the host and the device */
 static _Atomic uint64_t calls[CALLS];    /* see `report-calls` */
 static uint64_t marks, marks_at_capture; /* recordings of the events that time a step */
 static pthread_once_t configured = PTHREAD_ONCE_INIT;
@@ -1029,6 +1030,7 @@ cudaError_t cudaMemcpyAsync(void *to, const void *from, size_t bytes, enum cudaM
     (void)pthread_mutex_lock(&lock);
     const bool good = good_ends(copy, kind), waits_for = find_block(to) == nullptr;
     stalls += waits_for || find_block(from) == nullptr;
+    bus_bytes += of_device(find_block(to)) != of_device(find_block(from)) ? bytes : 0;
     if (good && find_block(from) == nullptr) {
         copy->staged = malloc(bytes);
         if (copy->staged != nullptr)
@@ -1399,11 +1401,11 @@ __attribute__((destructor)) static void report_calls(void)
     if (settings.report_calls && all > 0)
         (void)fprintf(stderr,
                       "fake device: %llu calls, %llu synchronisations; of the calls, %llu kernels and copies, %llu "
-                      "graphs, %llu recordings, %llu waits, %llu queries\n",
+                      "graphs, %llu recordings, %llu waits, %llu queries; %llu bytes over PCIe\n",
                       (unsigned long long)all, (unsigned long long)synchronisations,
                       (unsigned long long)calls[CALL_WORK], (unsigned long long)calls[CALL_GRAPH],
                       (unsigned long long)calls[CALL_RECORD], (unsigned long long)calls[CALL_WAIT],
-                      (unsigned long long)calls[CALL_QUERY]);
+                      (unsigned long long)calls[CALL_QUERY], (unsigned long long)bus_bytes);
 }
 
 static struct stream *aside_of(struct stream *stream)

@@ -32,7 +32,8 @@
  *     refuse-capture  fail all graph captures
  *     report-captures at exit, print the step of the last graph capture, counted from 0
  *     report-calls    at exit, print the number of calls, and of stream synchronisations. A call is a copy, a launch of
- *                     a kernel or graph, an event's recording, a stream's wait, or a query that succeeds
+ *                     a kernel or graph, an event's recording, a stream's wait, or a query that succeeds.
+ *                     Also print the bytes that were copied between the host and the device
  *     call-us=N       each such call takes N microseconds
  *     idle[=N]        run only the first N copies, kernels, convolutions or products; device memory starts as zeros
  */
