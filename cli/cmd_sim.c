@@ -104,8 +104,8 @@ static const struct option options_table[] = {
      .type = OPTION_SECONDS,
      .min = 0,
      .max = 1,
-     .help = "minimum CPU time to issue each send and each receive in chorale's own algorithms (default with "
-             "--staging=segments: the profile's, or else the estimate 7us)"},
+     .help = "minimum CPU time to issue each send and each receive in chorale's own algorithms. It replaces "
+             "a GPU's costs for messages and CUDA calls"},
     {.key = "network-speed",
      .group = "costs",
      .type = OPTION_REAL,
@@ -601,7 +601,7 @@ static enum status sim_one(struct run *run, const struct spec *spec, int workers
     if (status >= 0 && run->model.shards > 1)
         status = costs_of_shard(run->model.shards, &layout, &run->platform);
     if (!run->train && reducer_of(option_text(run->options, "reduce-on")) == REDUCER_GPU)
-        costs_on_gpu(&run->platform);
+        costs_on_gpu(host_costs_of(nullptr), &run->platform);
     if (status >= 0 && !run->train && spec->kind != SPEC_EXTERNAL)
         status = check_wire(run, spec, &layout);
     if (status >= 0 && option_given(run->options, "choose"))
@@ -707,7 +707,7 @@ static enum status adjust_costs(const struct run *run, struct platform *platform
 {
     const struct option_values *options = run->options;
     platform->measured.charges |= option_flag(options, "library-overhead");
-    costs_of_host(option_real(options, "host-overhead"), platform);
+    costs_of_host((struct host_costs){.message_s = option_real(options, "host-overhead")}, platform);
     platform_speed_up_network(platform, option_real(options, "network-speed"));
     return prediction_set_links(options, run->train ? path_intra_rate(&run->path) : 0, platform);
 }

@@ -32,6 +32,7 @@ struct queue {
 struct worker {
     struct progression *progression; /* NULL unless the worker is running the schedule */
     uint32_t sends;                  /* number of sends started */
+    double coder_s;                  /* its GPU's time for pages so far */
     struct queue turns; /* fair sharing: sends to other nodes, of which only the first has booked the interface */
 };
 
@@ -291,13 +292,29 @@ static bool begins_message(const struct action *action)
     return action->first || action->segment > 0;
 }
 
-/* Return the processor time for sending or receiving a segment: the overhead, and encoding or decoding. */
-static double handling_s(const struct engine *engine, int worker, const struct action *action, double overhead_s)
+/* Count the CUDA calls and the coding of an action, and return their time. */
+static double charge_work(struct engine *engine, int worker, const struct action *action, bool leaves_node)
+{
+    const struct exchange *exchange = engine->exchange;
+    const struct span *span = action->kind == ACTION_SEND ? &action->src : &action->dst;
+    const int launches = exchange_launches(exchange, action->kind, &action->op, leaves_node);
+    const double coding_s = bytes_of(engine, span) * coding_s_per_byte(exchange, action);
+    engine->result->launches += (size_t)launches;
+    if (codings_use_kernel(&engine->platform->codings, exchange->wire)) {
+        engine->worker[worker].coder_s += coding_s;
+        engine->result->coder_s = later(engine->result->coder_s, engine->worker[worker].coder_s);
+    }
+    return launches * engine->platform->call_s + coding_s;
+}
+
+/* Return the processor time for sending or receiving a segment. Call this once for each. */
+static double charge_message(struct engine *engine, int worker, const struct action *action)
 {
     const struct exchange *exchange = engine->exchange;
     const struct span *span = action->kind == ACTION_SEND ? &action->src : &action->dst;
     const bool leaves_node = exchange->layout->node_of[worker] != exchange->layout->node_of[action->op.peer];
-    return (begins_message(action) ? overhead_s : 0) + bytes_of(engine, span) * coding_s_per_byte(exchange, action) +
+    return (begins_message(action) ? exchange_overhead_s(exchange, action->kind, leaves_node) : 0) +
+           charge_work(engine, worker, action, leaves_node) +
            (leaves_node ? exchange_network_s(exchange, span->count) : 0);
 }
 
@@ -341,7 +358,7 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     engine->flight[send].number = engine->worker[worker].sends++;
     engine->result->messages += action->first;
     engine->result->bytes += (size_t)wire_bytes_of(engine, action);
-    const double busy_s = handling_s(engine, worker, action, engine->platform->send_overhead_s);
+    const double busy_s = charge_message(engine, worker, action);
     const double ready_s = busy_s > 0 ? use_processor(engine, worker, now_s, busy_s) : now_s;
     engine->flight[send].ready_s = ready_s;
     if (!engine->rendezvous)
@@ -364,8 +381,7 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
  * completes later and *completed is false. */
 static enum status receive(struct engine *engine, uint32_t post, double now_s, bool *completed)
 {
-    const double overhead_s = handling_s(engine, engine->flight[post].worker, &engine->flight[post].action,
-                                         engine->platform->receive_overhead_s);
+    const double overhead_s = charge_message(engine, engine->flight[post].worker, &engine->flight[post].action);
     *completed = overhead_s <= 0;
     if (*completed) {
         complete(engine, post);
@@ -416,8 +432,7 @@ static enum status start(struct engine *engine, int worker, const struct action 
     const bool only_codes =
         action->op.kind == OP_SCALE && (action->op.coding != 0 || action->op.flags & OP_ROUND_SOURCE);
     const double sum_s_per_byte = only_codes ? 0 : engine->exchange->reduce_s_per_byte;
-    const double seconds =
-        bytes_of(engine, &action->dst) * (sum_s_per_byte + coding_s_per_byte(engine->exchange, action));
+    const double seconds = bytes_of(engine, &action->dst) * sum_s_per_byte + charge_work(engine, worker, action, false);
     return push(engine, use_processor(engine, worker, now_s, seconds), EVENT_COMPLETE, index);
 }
 

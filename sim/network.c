@@ -272,6 +272,8 @@ static void count_traffic(struct network *network, const struct outcome *outcome
         network->sent[r] += outcome->sent[r];
     network->messages += outcome->result.messages;
     network->bytes += outcome->result.bytes;
+    network->launches += outcome->result.launches;
+    network->coder_s += outcome->result.coder_s;
 }
 
 enum status network_add(struct network *network, const struct act_task *task, size_t count, const double *ready_s,

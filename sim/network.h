@@ -35,6 +35,8 @@ struct network {
     uint64_t added, awaited; /* the latest exchange that was added, and the latest that was waited for */
     uint64_t *sent;          /* bytes that each worker has sent; the caller may reset them */
     size_t messages, bytes;  /* of all workers */
+    size_t launches;         /* likewise */
+    double coder_s;          /* a GPU's time for the pages of the exchanges; the caller may reset it */
 
     /* The caller may set these before the first exchange. */
     bool in_turn; /* Only one exchange runs at a time. */

@@ -283,7 +283,7 @@ static bool in_order(struct server *server, int64_t channel, double asked_s)
 static bool has_overhead(const struct sim_request *request)
 {
     const struct platform *platform = request->platform;
-    if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0)
+    if (platform->send_overhead_s > 0 || platform->receive_overhead_s > 0 || platform->call_s > 0)
         return true;
     if (!wire_format_changes(request->wire, DTYPE_F32) || wire_format_has_pages(request->wire))
         return false;
@@ -292,12 +292,20 @@ static bool has_overhead(const struct sim_request *request)
            codings_network_s_per_byte(&platform->codings, request->wire) > 0;
 }
 
-/* Return the processor's time for sending or receiving a segment of `count` elements. */
-static double handling_s(const struct exchange *exchange, const struct sim_route *route, bool sends, size_t count)
+/* Return the processor's time for sending or receiving a segment of `count` elements, and count its CUDA calls. These
+ * include that of a reduction. */
+static double charge_message(struct sweep *sweep, const struct sim_route *route, const struct item *item, size_t count)
 {
-    const double overhead_s = sends ? exchange->platform->send_overhead_s : exchange->platform->receive_overhead_s;
+    const struct exchange *exchange = sweep->exchange;
+    const struct op op = {.kind = item->kind};
+    const bool sends = op.kind == OP_SEND;
+    const enum action_kind kind = sends ? ACTION_SEND : ACTION_POST;
     const double s_per_byte = sends ? exchange->coding.send_s_per_byte : exchange->coding.receive_s_per_byte;
-    return overhead_s + (double)count * (double)exchange->size * s_per_byte +
+    const int launches = exchange_launches(exchange, kind, &op, route->leaves_node) +
+                         (op.kind == OP_RECV_REDUCE ? exchange_launches(exchange, ACTION_REDUCE, &op, false) : 0);
+    sweep->result.launches += (size_t)launches;
+    return exchange_overhead_s(exchange, kind, route->leaves_node) + launches * exchange->platform->call_s +
+           (double)count * (double)exchange->size * s_per_byte +
            (route->leaves_node ? exchange_network_s(exchange, count) : 0);
 }
 
@@ -350,7 +358,7 @@ static enum status sweep_send(struct sweep *sweep, int rank, struct item *item)
             STEP(find_clear(sweep, rank, begin, begin + count, false, peer->sent_s, &clear_s));
         if (k >= PROGRESSION_OUTSTANDING)
             clear_s = later(clear_s, past->done_s[k - PROGRESSION_OUTSTANDING]);
-        peer->sent_s = issue(sweep, rank, later(peer->sent_s, clear_s), handling_s(exchange, &route, true, count));
+        peer->sent_s = issue(sweep, rank, later(peer->sent_s, clear_s), charge_message(sweep, &route, item, count));
         CERTIFY(in_order(port, channel, peer->sent_s));
         const double bytes = exchange_wire_bytes(exchange, count), begin_s = later(peer->sent_s, port->free_s);
         const double occupies_s = hop_occupies_s(exchange, route.hop, (double)k * segment_bytes, bytes);
@@ -439,7 +447,7 @@ static enum status sweep_receive(struct sweep *sweep, int rank, const struct ite
         if (item->kind == OP_RECV)
             peer->posted_s = later(peer->posted_s, clear_s);
         done_s = later(later(port->free_s, transit->earliest_s), peer->posted_s);
-        done_s = issue(sweep, rank, done_s, handling_s(exchange, &route, false, count));
+        done_s = issue(sweep, rank, done_s, charge_message(sweep, &route, item, count));
         if (item->kind == OP_RECV_REDUCE)
             STEP(reduce(sweep, worker, channel, k, count, clear_s, &done_s));
         latest_add(&peer->received, done_s);
@@ -508,6 +516,7 @@ static void store(const struct sweep *sweep, struct sim_result *result)
                                   .events = sweep->result.events,
                                   .messages = sweep->result.messages * copies,
                                   .bytes = sweep->result.bytes * copies,
+                                  .launches = sweep->result.launches * copies,
                                   .engines = copies > 1 ? SIM_FOLDED : SIM_SWEEP};
     for (int r = 0; r < workers; r++) {
         const int followed = r % sweep->period;

@@ -79,6 +79,34 @@ static inline double exchange_network_s(const struct exchange *exchange, size_t 
                                             : 0;
 }
 
+/* Return the kernels and copies that a GPU's engine (comm/engine/device.c) posts for one segment of an op. It can join
+ * some that are ready together, so this is an upper bound. Rounding pages shares the kernel of the sum before it. */
+static inline int exchange_launches(const struct exchange *exchange, enum action_kind kind, const struct op *op,
+                                    bool leaves_node)
+{
+    if (exchange->platform->call_s == 0)
+        return 0;
+    const bool converts = exchange->wire != nullptr && wire_format_by_element(exchange->wire);
+    const bool is_paged = (op->coding & CODING_BYTES) != 0, forwards = (op->coding & CODING_KEEPS) != 0;
+    if (kind == ACTION_SEND)
+        return is_paged ? 2 * !forwards : leaves_node + converts;
+    if (kind == ACTION_POST && is_paged)
+        return op->kind == OP_RECV ? 2 : 1;
+    if (kind == ACTION_POST)
+        return leaves_node ? 1 + converts : op->kind == OP_RECV || converts;
+    return kind == ACTION_LOCAL && converts && (op->flags & OP_ROUND_SOURCE) != 0 ? 2 : 1;
+}
+
+/* Return the processor's overhead for a send or a receive, without its kernels and copies. After a GPU has read a
+ * neighbour's memory, its host records an event and finds it complete. */
+static inline double exchange_overhead_s(const struct exchange *exchange, enum action_kind kind, bool leaves_node)
+{
+    const struct platform *platform = exchange->platform;
+    if (platform->call_s > 0 && !leaves_node)
+        return kind == ACTION_POST ? 2 * platform->call_s : 0;
+    return kind == ACTION_SEND ? platform->send_overhead_s : platform->receive_overhead_s;
+}
+
 /* Return how long a segment of `bytes` on the wire occupies a hop. It follows `before` bytes of its message. */
 static inline double hop_occupies_s(const struct exchange *exchange, const struct hop *hop, double before, double bytes)
 {

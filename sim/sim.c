@@ -83,7 +83,9 @@ static struct progression_params params_of(const struct sim_request *request, si
 /* A format without pages makes a worker round its own values too. The schedule gets those ops, as a real one does. */
 static enum status run_events(const struct exchange *exchange, struct sim_result *result)
 {
-    if (exchange->coding.round_s_per_byte == 0 || wire_format_has_pages(exchange->wire))
+    const bool rounds_cost_time =
+        exchange->coding.round_s_per_byte > 0 || (exchange->wire != nullptr && exchange->platform->call_s > 0);
+    if (!rounds_cost_time || wire_format_has_pages(exchange->wire))
         return engine_events(exchange, result);
     const enum rounding kind = wire_format_by_element(exchange->wire) ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS;
     struct exchange with_rounding = *exchange;

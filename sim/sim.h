@@ -74,6 +74,8 @@ struct sim_result {
     uint64_t events;        /* the fast engine counts one for each segment that it follows */
     unsigned engines;       /* the enum sim_engine of all that ran */
     size_t messages, bytes; /* totals over all workers */
+    size_t launches;        /* likewise: the kernels and copies, if the platform charges CUDA calls */
+    double coder_s;         /* the longest time for which one GPU codes pages */
     double wall_s;          /* how long simulating took */
 };
 
@@ -146,6 +148,7 @@ struct sim_train_result {
     double others_steps_per_s;  /* the mean over all workers but the slowest; NaN for one worker */
     size_t bytes_sent_per_step; /* see algos/plan/traffic.h; includes the warm-up if request.steps is set */
     double messages_per_step;   /* sent, as a mean over the workers; 0 for a library, a gathering or deaths */
+    double launches_per_step;   /* likewise for the kernels and copies of the exchanges; 0 unless they are charged */
     uint64_t counted_steps;     /* the means cover this many steps */
     double run_s;               /* if request.steps is set, the end of the run after the method's final acts */
     struct cycle cycle;         /* of the method */

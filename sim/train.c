@@ -31,6 +31,7 @@ struct sample {
     double *elapsed_s; /* each worker's time for the counted steps */
     double exposed_s;  /* in all counted steps, as a mean over the workers */
     size_t messages;   /* of all workers, in the counted steps */
+    size_t launches;   /* likewise */
 };
 
 static enum status choose_steps(const struct training *training, struct sample *sample)
@@ -140,7 +141,7 @@ static enum status measure(struct training *training, struct sample *sample)
         TRY(settle_competition(training, sample));
     for (size_t r = 0; r < training->workers; r++)
         sample->elapsed_s[r] = -training->clock_s[r];
-    const size_t messages_before = training->network.messages;
+    const size_t messages_before = training->network.messages, launches_before = training->network.launches;
     training->waited_s = 0;
     if (is_long_run) {
         training->bytes = training->byte_steps = 0;
@@ -149,6 +150,7 @@ static enum status measure(struct training *training, struct sample *sample)
     for (uint64_t step = 0; step < sample->counted; step++)
         TRY(training_step(training, sample->warmup + step));
     sample->messages = training->network.messages - messages_before;
+    sample->launches = training->network.launches - launches_before;
     sample->exposed_s = training->waited_s / (double)training->workers;
     for (size_t r = 0; r < training->workers; r++)
         sample->elapsed_s[r] += training->clock_s[r];
@@ -203,6 +205,7 @@ static void report(const struct training *training, const struct sample *sample,
     result->images_per_s = (double)training->workers * request->batch * fmax(1, request->accumulate) / result->step_s;
     result->efficiency = training->compute_s / result->step_s;
     result->messages_per_step = (double)sample->messages / (double)(sample->counted * training->workers);
+    result->launches_per_step = (double)sample->launches / (double)(sample->counted * training->workers);
     if (training->byte_steps > 0)
         result->bytes_sent_per_step = (training->bytes + training->byte_steps / 2) / training->byte_steps;
     report_workers(training, sample, result);

@@ -1,8 +1,8 @@
 /* training.c - simulates a training method, using compute times from a profile and a simulated network.
  *
  * Worker 0's agenda orders the tasks of all workers, but each worker has its own clock. A pass advances the clocks
- * bucket by bucket, and an exchange starts at the clocks of that moment. Updates take no time, and sums take
- * theirs at the end of the step.
+ * bucket by bucket, and an exchange starts at the clocks of that moment. Updates take no time. Sums take theirs at
+ * the end of the step, and so does a GPU's coder, which competes with the passes.
  *
  * Every task is reported as done at once, and waiting is deferred. Exchanges are numbered from 1, and workers wait for
  * them in that order. So one number per bucket of an arena records the latest exchange that the bucket depends on. Workers
@@ -182,12 +182,13 @@ static void delay_all(struct training *training, double seconds)
     training->waited_s += seconds * (double)training->workers;
 }
 
-static void pay_mixing(struct training *training)
+static void pay_kernels(struct training *training)
 {
+    const double seconds = training->mixing_s + training->network.coder_s;
     for (size_t r = 0; r < training->workers; r++)
-        trace(training, SIM_SUM, r, training->clock_s[r], training->clock_s[r] + training->mixing_s);
-    delay_all(training, training->mixing_s);
-    training->mixing_s = 0;
+        trace(training, SIM_SUM, r, training->clock_s[r], training->clock_s[r] + seconds);
+    delay_all(training, seconds);
+    training->mixing_s = training->network.coder_s = 0;
 }
 
 static void count_bytes(struct training *training)
@@ -222,7 +223,7 @@ enum status training_step(struct training *training, uint64_t step)
     TRY(run_pass(training, &pass));
     count_bytes(training);
     TRY(wait_for(training, needed_by_step(training)));
-    pay_mixing(training);
+    pay_kernels(training);
     delay_all(training, training->request->profile->per_doubling_s * log2((double)training->workers));
     for (size_t r = 0; r < training->workers; r++)
         trace(training, SIM_STEP, r, training->step_began_s[r], training->clock_s[r]);
@@ -235,7 +236,7 @@ enum status training_finish(struct training *training, uint64_t steps)
     TRY(agenda_add(training->agenda, (struct plan_step){.step = steps, .rate = 1, .finishes = true}));
     TRY(run_ready(training, &no_pass));
     TRY(wait_for(training, training->network.added));
-    pay_mixing(training);
+    pay_kernels(training);
     return STATUS_OK;
 }
 

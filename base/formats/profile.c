@@ -200,11 +200,15 @@ static enum status read_host(struct reading *reading)
     struct field fields[] = {
         {.key = "message", .dimension = "s", .min = 1e-9, .max = 1},
         {.key = "copy", .dimension = "B/s", .min = 1, .max = HIGHEST_RATE},
+        {.key = "call", .dimension = "s", .min = 1e-9, .max = 1, .optional = true},
+        {.key = "coder", .dimension = "B/s", .min = 1, .max = HIGHEST_RATE, .optional = true},
     };
     TRY(lines_once(&reading->lines, &reading->host_line, "host"));
     TRY(lines_fields(&reading->lines, 1, fields, countof(fields)));
     reading->profile->message_s = fields[0].value;
     reading->profile->copy_rate = fields[1].value;
+    reading->profile->call_s = fields[2].value;
+    reading->profile->coder_rate = fields[3].value;
     return STATUS_OK;
 }
 

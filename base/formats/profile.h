@@ -29,8 +29,11 @@ struct profile {
     double fixed_s, per_image_s, backward_share;
     double per_doubling_s; /* the time that each doubling of the workers adds to a simulated step */
     double intra_rate;     /* bytes per second between such GPUs in their usual node; 0 = not given */
-    double message_s;      /* the host's time for one send or receive of this GPU; 0 = not given */
-    double copy_rate;      /* bytes per second between this GPU and its host, in each direction; 0 = not given */
+    /* The costs of this GPU's communication. Each is 0 if it is not given. */
+    double message_s;  /* the host's time for one send or receive between nodes, without its kernels and copies */
+    double call_s;     /* the host's time for one CUDA call */
+    double copy_rate;  /* bytes per second between the GPU and its host, in each direction */
+    double coder_rate; /* bytes of f32 per second that the GPU encodes into pages, or decodes */
     struct profile_layer *layer;
     size_t layers;
     bool ddp; /* PyTorch's DistributedDataParallel fills the buckets */

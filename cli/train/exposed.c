@@ -54,8 +54,8 @@ static enum status describe_cluster(const struct train_settings *settings, struc
     TRY(real->nodes > 1 ? layout_copy(real, &twin->layout) : layout_groups(real->workers, 1, &twin->layout));
     TRY(platform_read("1Tbit/s", &twin->platform));
     if (settings->on_device) {
-        costs_of_host(GPU_MESSAGE_S, &twin->platform);
-        costs_on_gpu(&twin->platform);
+        costs_of_host(host_costs_of(nullptr), &twin->platform);
+        costs_on_gpu(host_costs_of(nullptr), &twin->platform);
     }
     return STATUS_OK;
 }

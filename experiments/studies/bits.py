@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Studies gradients with a few bits per value, in seven parts.
+"""Studies gradients with a few bits per value, in eight parts.
 
 `error` measures the error of an allreduce of real gradients, from two pretrained models that it
 downloads. `efficiency` simulates ResNet-50 on 128 GPUs, and `limits` finds the batches and
-latencies at which its gains end. `transformer` trains a small transformer with each wire format
-and with its rivals, which takes up to two hours. `speed` times the formats,
-`sockets` times chorale train and a DDP script on emulated hosts, and `predictions` compares the
-simulator with real steps in every format.
+latencies at which its gains end. `h200` simulates 128 H200s. `transformer` trains a small
+transformer with each wire format and with its rivals, which takes up to two hours. `speed` times
+the formats, `sockets` times chorale train and a DDP script on emulated hosts, and `predictions`
+compares the simulator with real steps in every format.
 five_ways.py --stage=bits trains ResNet-50."""
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ from harness.recordable import Recordable
 from chorale.lab.options import Option, choice
 from chorale.lab.tables import Row, Rows
 from chorale.plots import canvas
-from few_bits import efficiency, error, limits, predictions, sockets, speed, transformer
+from few_bits import efficiency, error, h200, limits, predictions, sockets, speed, transformer
 
 PARTS: dict[str, Any] = {
     "error": error,
     "efficiency": efficiency,
     "limits": limits,
+    "h200": h200,
     "transformer": transformer,
     "speed": speed,
     "sockets": sockets,

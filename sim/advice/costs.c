@@ -15,6 +15,9 @@
 
 constexpr double GPU_S_PER_BYTE = 1e-11; /* two reads and a write at 300 GB/s, which is slow for a GPU's memory */
 constexpr double PCIE_3_RATE = 12e9;     /* bytes per second over 16 lanes */
+constexpr double GPU_MESSAGE_S = 7e-6;
+constexpr double GPU_CALL_S = 2e-6;
+constexpr double GPU_CODER_RATE = 300e9;
 constexpr double ROUNDING = 1e-9;
 
 const char *const cost_names[] = {"bandwidth", "latency", "reduction", "intra", "lateness", "nothing"};
@@ -46,6 +49,7 @@ static void remove_latency(struct platform *platform)
     platform->intra.latency_s = 0;
     platform->send_overhead_s = 0;
     platform->receive_overhead_s = 0;
+    platform->call_s = 0;
     platform->measured.no_overhead = true;
 }
 
@@ -147,15 +151,18 @@ const char *staging_name(enum staging staging)
 
 struct host_costs host_costs_of(const struct profile *profile)
 {
-    if (profile->copy_rate > 0)
-        return (struct host_costs){.message_s = profile->message_s, .copy_rate = profile->copy_rate};
-    return (struct host_costs){.message_s = GPU_MESSAGE_S, .copy_rate = PCIE_3_RATE};
+    const struct profile *given = profile != nullptr ? profile : &(const struct profile){};
+    return (struct host_costs){.message_s = given->message_s > 0 ? given->message_s : GPU_MESSAGE_S,
+                               .call_s = given->call_s > 0 ? given->call_s : GPU_CALL_S,
+                               .copy_rate = given->copy_rate > 0 ? given->copy_rate : PCIE_3_RATE,
+                               .coder_rate = given->coder_rate > 0 ? given->coder_rate : GPU_CODER_RATE};
 }
 
-void costs_of_host(double message_s, struct platform *platform)
+void costs_of_host(struct host_costs host, struct platform *platform)
 {
-    platform->send_overhead_s = fmax(platform->send_overhead_s, message_s);
-    platform->receive_overhead_s = fmax(platform->receive_overhead_s, message_s);
+    platform->send_overhead_s = fmax(platform->send_overhead_s, host.message_s);
+    platform->receive_overhead_s = fmax(platform->receive_overhead_s, host.message_s);
+    platform->call_s = fmax(platform->call_s, host.call_s);
 }
 
 void costs_staged(enum staging staging, struct host_costs host, const struct layout *layout, struct platform *platform)
@@ -174,12 +181,13 @@ void costs_staged(enum staging staging, struct host_costs host, const struct lay
             fmax(platform->inter.seconds_per_byte, staged_s_per_byte(layout, host.copy_rate));
         if (platform->inter.seconds_per_byte < 1 / host.copy_rate) /* A worker cannot use the others' copies. */
             platform->limits.adapter_s_per_byte = fmax(platform->limits.adapter_s_per_byte, 1 / host.copy_rate);
-        costs_of_host(host.message_s, platform);
+        costs_of_host(host, platform);
     }
 }
 
-void costs_on_gpu(struct platform *platform)
+void costs_on_gpu(struct host_costs host, struct platform *platform)
 {
+    platform->codings.kernel_s_per_byte = 1 / host.coder_rate;
     platform->codings.gpu_s_per_byte = GPU_S_PER_BYTE;
     (void)cap(&platform->mix_s_per_byte, GPU_S_PER_BYTE);
     (void)cap_reduction(platform, GPU_S_PER_BYTE);

@@ -18,8 +18,6 @@ bool cost_remove(enum cost cost, const struct layout *layout, struct platform *p
  * the one that exchanges, or NULL for a schedule. */
 bool cost_is_assumed(enum cost cost, const struct layout *layout, const struct platform *platform,
                      const struct profile *profile, const char *library);
-/* Lower the costs of reducing, mixing and converting 16-bit floats to those of a GPU. The host encodes other formats. */
-void costs_on_gpu(struct platform *platform);
 
 /* How a GPU's data pass through host memory when chorale's own schedules send them. */
 enum staging {
@@ -29,16 +27,17 @@ enum staging {
 };
 #define STAGING_NAMES "none|vector|segments"
 const char *staging_name(enum staging staging);
-constexpr double GPU_MESSAGE_S = 7e-6; /* the host's estimated time for one send or receive of a GPU (docs/gpu.md) */
 
+/* The fields are those of struct profile. If `call_s` is 0, messages within a node pay `message_s` too. */
 struct host_costs {
-    double message_s; /* for one send or receive */
-    double copy_rate; /* bytes per second between a GPU and its host */
+    double message_s, call_s, copy_rate, coder_rate;
 };
-/* Return the costs that were measured for a GPU's profile, or else the estimates. */
+/* Return the costs that were measured for a GPU's profile, or else the estimates of docs/gpu.md. `profile` may be NULL. */
 struct host_costs host_costs_of(const struct profile *profile);
-/* Raise the processor's time for each send and each receive to `message_s`. */
-void costs_of_host(double message_s, struct platform *platform);
+/* Raise the processor's times for sends, receives and CUDA calls to those of `host`. */
+void costs_of_host(struct host_costs host, struct platform *platform);
+/* Let a GPU reduce, mix, convert 16-bit floats, and code the formats that have a kernel. The host encodes the others. */
+void costs_on_gpu(struct host_costs host, struct platform *platform);
 /* Raise the costs to those of this path. A platform that was fitted to chorale's schedules keeps what was measured. */
 void costs_staged(enum staging staging, struct host_costs host, const struct layout *layout, struct platform *platform);
 

@@ -15,6 +15,7 @@
 #include "sim/training.h"
 #include "sim/work.h"
 
+constexpr int ROUND_CALLS = 3;      /* the CUDA calls of a GPU that sends a message, and receives and adds one */
 constexpr int BUCKETS_TRIED = 1200; /* A bucket size is left out if it cuts the model into more buckets. */
 /* Each bucket costs a GPU launches and copies, which are not simulated. With smaller buckets they outweigh the gain:
  * buckets of 1 MiB lose 4 % in PyTorch's own benchmark of DDP. */
@@ -135,14 +136,17 @@ static enum status form_of(const struct sim_request *network, const struct shape
     double extra_s_per_byte = 0;
     TRY(sim_extra_cost(platform, shape, layout, &extra_s_per_byte));
 
-    const double overhead_s = platform->send_overhead_s + platform->receive_overhead_s;
-    const struct cost_model link_latency = {.latency_s = own->latency_s + overhead_s};
-    const struct cost_model interface_latency = {.latency_s = platform->inter.latency_s + overhead_s};
+    const double calls_s = ROUND_CALLS * platform->call_s;
+    const struct cost_model overhead = {.latency_s =
+                                            platform->send_overhead_s + platform->receive_overhead_s + calls_s};
+    const struct cost_model own_overhead = {.latency_s =
+                                                calls_s > 0 && !one_worker_per_node ? calls_s : overhead.latency_s};
+    const struct cost_model link_latency = {.latency_s = own->latency_s + own_overhead.latency_s};
+    const struct cost_model interface_latency = {.latency_s = platform->inter.latency_s + overhead.latency_s};
     TRY(time_of_probe(shape, layout, &link_latency, &interface_latency, &form->latency_s));
-    const struct cost_model overhead = {.latency_s = overhead_s};
     double busy_s = 0;
-    if (overhead_s > 0)
-        TRY(time_of_probe(shape, layout, &overhead, &overhead, &busy_s));
+    if (overhead.latency_s > 0)
+        TRY(time_of_probe(shape, layout, &own_overhead, &overhead, &busy_s));
     form->idle_s = form->latency_s - busy_s;
 
     const struct cost_model link_bytes = {.seconds_per_byte = mean_cost(shape, own, own_pieces),

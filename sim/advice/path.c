@@ -113,11 +113,13 @@ void path_charge(const struct path_request *request, const struct path *path, co
                  struct platform *platform)
 {
     struct host_costs host = host_costs_of(request->profile);
-    if (request->has_message_s)
+    if (request->has_message_s) {
         host.message_s = request->message_s;
+        host.call_s = 0;
+    }
     costs_staged(path->staging, host, layout, platform);
     if (path->adds_on_gpu) /* This comes last, so that --reduce-on=gpu also holds for sums on the host. */
-        (void)costs_on_gpu(platform);
+        costs_on_gpu(host, platform);
 }
 
 /* ---- a whole training ---- */

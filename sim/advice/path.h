@@ -21,7 +21,7 @@ struct path_request {
     bool has_staging, has_segment, has_overlap;
     enum staging staging;
     bool as_library;
-    bool has_message_s; /* `message_s` replaces the profile's time for the host to send or receive */
+    bool has_message_s; /* `message_s` is all that the host pays for any send or receive */
     double message_s;
 };
 

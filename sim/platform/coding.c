@@ -61,9 +61,14 @@ static struct coding_costs on_host(const struct codings *codings, const struct c
     return slowest_bundled();
 }
 
+bool codings_use_kernel(const struct codings *codings, const struct wire_format *wire)
+{
+    return codings->kernel_s_per_byte > 0 && wire != nullptr && wire->codec->kernel != PAGE_KERNEL_NONE;
+}
+
 static bool is_on_gpu(const struct codings *codings, const struct wire_format *wire)
 {
-    return codings->gpu_s_per_byte > 0 && wire_format_by_element(wire);
+    return codings_use_kernel(codings, wire) || (codings->gpu_s_per_byte > 0 && wire_format_by_element(wire));
 }
 
 double codings_network_s_per_byte(const struct codings *codings, const struct wire_format *wire)
@@ -77,6 +82,8 @@ struct coding_costs codings_find(const struct codings *codings, const struct wir
 {
     if (!is_on_gpu(codings, wire))
         return on_host(codings, wire->codec);
+    if (codings_use_kernel(codings, wire))
+        return of_passes(codings->kernel_s_per_byte, codings->kernel_s_per_byte);
     const double s_per_byte = fmin(codings->common_s_per_byte, codings->gpu_s_per_byte);
     return of_passes(s_per_byte, s_per_byte);
 }

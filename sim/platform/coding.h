@@ -30,9 +30,13 @@ struct codings {
     /* The processor's time to send or receive a byte between nodes, which it cannot spend on encoding. Without a wire
      * format, the link's bandwidth includes it. */
     double network_s_per_byte;
-    double gpu_s_per_byte; /* No file sets this. If it is not 0, a GPU converts 16-bit floats within this time. */
+    /* No file sets these. If they are not 0, a GPU converts 16-bit floats within the first time, and needs the second
+     * to encode or decode a format that has a kernel. */
+    double gpu_s_per_byte, kernel_s_per_byte;
 };
 
+/* True if a GPU codes the format's pages. The training cannot compute meanwhile. */
+bool codings_use_kernel(const struct codings *codings, const struct wire_format *wire);
 /* Return the costs of a format, which must change its values. */
 struct coding_costs codings_find(const struct codings *codings, const struct wire_format *wire);
 /* Return the time that the network takes from that processor, for each byte on the wire. */

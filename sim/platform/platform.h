@@ -83,6 +83,9 @@ struct platform {
     /* No file sets the remaining fields. */
     /* A training pays this for each byte of f32 before a schedule's exchange, and again after it. */
     double copy_s_per_byte;
+    /* If this is not 0, the workers drive GPUs, and each CUDA call takes their processor so long. Only messages between
+     * nodes then pay the overheads, which include their events. */
+    double call_s;
     struct assumed assumed;
 };
 

@@ -56,6 +56,13 @@ class Simulated(InFolder):
         for key in ("bucket_bytes", "tiny_buckets"):
             self.assertEqual(simulated[key], real[key])
 
+    def test_4_bits_cost_a_gpu_at_most_5_percent_over_f16(self):
+        for profile in "p100-fp32", "v100-fp32", "a100-amp", "h100-amp", "rtx4090-amp":
+            for bandwidth in "10Gbit/s", "100Gbit/s", "3200Gbit/s":
+                words = f"sim train auto --nodes=5x4 --profile={profile} --platform={bandwidth}"
+                bits, halves = (self.result(f"{words} --wire={w}") for w in ("quantized", "f16"))
+                self.assertLess(bits["step_ms"], 1.05 * halves["step_ms"], words)
+
     def test_the_host_pays_for_each_send_and_receive(self):
         """A ring of 5 sends and receives 8 messages, one after the other."""
         ring = "sim allreduce --allreduce=ring -n 5 --bytes=1K --platform=ideal"
@@ -118,6 +125,47 @@ class OnADevice(InFolder):
         calls, synchronisations = self.per_step(f"{SMALL} -n 3 --allreduce=gossip --bucket=1K")
         self.assertGreater(calls, 0)
         self.assertEqual(synchronisations, 0)
+
+    def test_only_coded_pages_cross_the_bus(self):
+        """In recursive doubling, each message leaves one GPU and enters another."""
+        self.use(FAKE, CHORALE_FAKE="gpus=2 report-calls")
+
+        def totals(words, steps):
+            options = f"--allreduce=rd --device=cuda --deterministic --steps={steps} --json"
+            done = self.run_chorale(f"{SMALL} {words} {options}")
+            self.assertEqual(done.returncode, 0, done.stderr)
+            on_bus = statistics.mean(map(int, re.findall(r"(\d+) bytes over PCIe", done.stderr)))
+            return on_bus, json.loads(done.stdout)["bytes_sent_per_step"]
+
+        images = totals("-n 1", 2)[0] - totals("-n 1", 1)[0]
+        for wire in "quantized:bits=3", "mxfp4":
+            (first, _), (both, sent) = (totals(f"--nodes=2x1 --wire={wire}", n) for n in (1, 2))
+            self.assertAlmostEqual((both - first - images) / (2 * sent), 1, delta=0.05)
+
+    def test_the_simulator_counts_the_kernels_and_copies_that_run(self):
+        self.use(FAKE, CHORALE_FAKE="gpus=16 idle=100 report-calls")
+
+        def launches(words, iterations):
+            """Each iteration has one call in place, and one out of place."""
+            done = self.run_chorale(
+                f"bench --device=cuda --sizes=4M --warmup=0 --iters={iterations} --op=avg {words}"
+            )
+            self.assertEqual(done.returncode, 0, done.stderr)
+            return statistics.mean(map(int, re.findall(r"(\d+) kernels and copies", done.stderr)))
+
+        model = f"--parameters={MIB} --pass=1ms --bucket=all --staging=segments --platform=ideal"
+        for words, transport in (
+            ("--nodes=2x8 --allreduce=auto --wire=quantized:bits=3", "shm"),
+            ("--nodes=3x1 --allreduce=ring --wire=f16", "tcp"),
+            ("--nodes=1x5 --allreduce=ring --wire=bf16", "shm"),
+            ("--nodes=1x5 --allreduce=ring", "shm"),
+        ):
+            with self.subTest(words):
+                real = f"{words} --transport={transport}"
+                counted = (launches(real, 2) - launches(real, 1)) / 2
+                simulated = self.result(f"sim train {model} {words}")["launches_per_step"]
+                print(f"{words}: {counted:.1f} launches, {simulated:.1f} in the simulator")
+                self.assertAlmostEqual(simulated / counted, 1, delta=0.1)
 
     def test_losses_that_only_a_device_could_count_are_null(self):
         self.use(TOY)

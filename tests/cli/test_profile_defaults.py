@@ -120,11 +120,13 @@ class Paths(Case):
         return self.json(f"sim train {words}")["step_ms"]
 
     def test_a_gpu_pays_for_its_messages_unless_told_otherwise(self):
-        """A ring of 5 sends and receives 8 messages in turn, each of 8000 bytes."""
+        """A ring of 5 sends and receives 8 messages in turn, each of 8000 bytes.
+
+        Each is copied at both ends, and a kernel adds half of them."""
         ring = "-n 5 --platform=ideal --parameters=10k --pass=1ms --overlap=none"
         copies_us = 8 * 8000 / 12e3
         for words, wanted_us in (
-            ("--staging=segments", 8 * 14 + copies_us),
+            ("--staging=segments", 8 * 14 + 20 * 2 + copies_us),
             ("--staging=segments --host-overhead=2us", 8 * 4 + copies_us),
             ("--staging=segments --host-overhead=0", copies_us),
             (
@@ -181,12 +183,30 @@ class Paths(Case):
             return self.json(f"{usual} --staging=segments {words}")["exposed_ms"]
 
         # Each worker sends two thirds of the 120 MB twice.
-        slow_copies = exposed_ms("host message=1ns copy=1GB/s\n")
+        slow_copies = exposed_ms("host message=1ns call=1ns copy=1GB/s\n")
         self.assertAlmostEqual(slow_copies / 160, 1, delta=0.05)
         self.assertEqual(exposed_ms("host message=7us copy=12GB/s\n"), exposed_ms(""))
-        slow_messages = exposed_ms("host message=3ms copy=12GB/s\n")
-        self.assertEqual(slow_messages, exposed_ms("", "--host-overhead=3ms"))
+        slow_messages = exposed_ms("host message=3ms call=1ns copy=12GB/s\n")
+        self.assertAlmostEqual(slow_messages, exposed_ms("", "--host-overhead=3ms"), delta=0.001)
         self.assertGreater(slow_messages, 2 * 3 * 160e6 / 2**21)
+        slow_calls = exposed_ms("host message=1ns call=3ms copy=12GB/s\n")
+        self.assertAlmostEqual(slow_calls / slow_messages, 2.5 / 2, delta=0.03)
+
+    def test_a_gpu_within_a_node_pays_only_for_cuda_calls(self):
+        """In each of 8 rounds, a GPU reads its neighbour, and the host awaits that by an event."""
+        ring = "--nodes=1x5 --platform=ideal --parameters=10k --pass=1ms --overlap=none"
+        exposed_us = 1e3 * (self.step_ms(f"{ring} --staging=segments") - 1)
+        self.assertAlmostEqual(exposed_us, 8 * 3 * 2, delta=0.1)
+
+    def test_the_coder_delays_even_a_step_whose_exchange_is_hidden(self):
+        """Each of two workers encodes one half of the 120 MB, decodes and rounds the other half of
+        the sum, and decodes the first. Rounding counts as encoding and decoding."""
+        words = "double-buffered:predict=none --nodes=2x1 --platform=ideal --wire=quantized"
+        for host, rate in ("", 300e9), ("host message=7us copy=12GB/s coder=100GB/s\n", 100e9):
+            (self.folder / "host.txt").write_text(PROFILE.format(kind="gpu") + host)
+            row = self.json(f"sim train {words} --profile=host.txt --staging=segments")
+            coded_bytes = 120e6 * (0.5 + 0.5 + 1 + 0.5)
+            self.assertAlmostEqual(row["exposed_ms"] / (1e3 * coded_bytes / rate), 1, delta=0.01)
 
     def test_a_faster_network_is_that_of_another_bandwidth(self):
         ring = "--nodes=3x2 --profile=p100-fp32"
