@@ -82,13 +82,14 @@ class Costs(Case):
         lines = re.findall(r"^encode (\S+) send=(\S+)ns/B", platform, re.MULTILINE)
         self.assertEqual({wire for wire, cost in lines if float(cost) > 0}, set(LOSSY))
 
-    def test_a_gpu_speeds_up_only_16_bit_floats(self):
+    def test_a_gpu_speeds_up_only_the_formats_that_it_has_kernels_for(self):
         (self.folder / "slow.txt").write_text(FREE_LINKS + "encode cost=20ns/B\n")
         usual = "sim train all-pairs -n 3 --platform=slow.txt --profile=p100-fp32 --overlap=none"
         for wire in LOSSY:
             exposed_ms = self.json(f"{usual} --reduce-on=gpu --wire={wire}")["exposed_ms"]
             # A worker encodes or decodes at least its share of the 102 MB twice.
-            self.assertEqual(exposed_ms > 20 * 102 * 2 / 3, wire not in ("f16", "bf16"), wire)
+            has_kernel = wire in ("f16", "bf16", "mxfp4", "quantized")
+            self.assertEqual(exposed_ms > 20 * 102 * 2 / 3, not has_kernel, wire)
 
 
 class Programs(Case):

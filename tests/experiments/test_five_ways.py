@@ -208,7 +208,7 @@ class RecordedClaims(unittest.TestCase):
             first = min(min(self.seconds(method, "5Gbit/s", target)) for method in others)
             self.assertLess(1.3 * last, first)
 
-    def test_4_bits_keep_the_accuracy_and_arrive_almost_three_times_as_fast_as_16(self):
+    def test_4_bits_keep_the_accuracy_and_arrive_over_three_times_as_fast_as_16(self):
         few, half = script.bits.METHODS[0], f"{script.bits.EXACT} --wire=f16"
         runs = {
             few: where(self.rows, purpose="bits", allreduce=few),
@@ -222,7 +222,7 @@ class RecordedClaims(unittest.TestCase):
                 * fmean(report.steps_to_target(run, target) for run in own)
                 for method, own in runs.items()
             }
-            self.assertAlmostEqual(times[half] / times[few], 3, delta=0.15)
+            self.assertAlmostEqual(times[half] / times[few], 3.6, delta=0.15)
 
     def test_3_bits_cost_two_seeds_less_than_half_a_point(self):
         few = column(self.rows, "top1", purpose="bits", allreduce=script.bits.METHODS[1])

@@ -494,7 +494,7 @@ class Login(Folder):
 
         def step_ms(spec):
             command = "sim train --nodes=4x8 --platform=fdr-4gpu --profile=a100-amp --batch=1"
-            words = [*command.split(), "--host-overhead=7us", f"--allreduce={spec}", "--json"]
+            words = [*command.split(), "--staging=segments", f"--allreduce={spec}", "--json"]
             return json.loads(subprocess.check_output([PROGRAM, *words]))["step_ms"]
 
         plan = self.sweep("--dry-run", "--data=synthetic", *words.split()).stdout

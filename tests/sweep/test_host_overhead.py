@@ -16,7 +16,8 @@ class Simulated(SweepCase):
         self.chorale(f"sweep ring --modes=simulated {model} --staging=segments --gpus=1001")
         (row,) = self.rows()
         sends = 2 * (1001 - 1)
-        wanted_ms = 2 * sends * 7e-3
+        launches = 2 * sends + sends / 2  # Both ends copy a message, and half of them are added.
+        wanted_ms = 2 * sends * 7e-3 + launches * 2e-3
         self.assertAlmostEqual(float(row["exposed_ms"]) / wanted_ms, 1, delta=0.03)
         self.assertEqual(row["segment"], str(2 << 20))
 
