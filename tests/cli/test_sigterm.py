@@ -286,7 +286,8 @@ class Sigterm(InFolder):
             "-n 3 --allreduce=ad-psgd --checkpoint=never --save=final.safetensors",
         ):
             with self.subTest(words):
-                process = self.start(words)
+                # The signal can come at any step, and with batches of 2 the model never settles.
+                process = self.start(f"{words} --batch=16")
                 self.await_steps(process, 100)
                 process.send_signal(signal.SIGUSR1)
                 self.assertEqual(process.wait(PATIENCE), 138, Path("errors").read_text())
