@@ -80,7 +80,8 @@ static inline double exchange_network_s(const struct exchange *exchange, size_t 
 }
 
 /* Return the kernels and copies that a GPU's engine (comm/engine/device.c) posts for one segment of an op. It can join
- * some that are ready together, so this is an upper bound. Rounding pages shares the kernel of the sum before it. */
+ * some that are ready together. Rounding pages shares the kernel of the sum before it. The one kernel that scales a
+ * mean in 16 bits is not counted. */
 static inline int exchange_launches(const struct exchange *exchange, enum action_kind kind, const struct op *op,
                                     bool leaves_node)
 {

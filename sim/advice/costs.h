@@ -32,7 +32,7 @@ const char *staging_name(enum staging staging);
 struct host_costs {
     double message_s, call_s, copy_rate, coder_rate;
 };
-/* Return the costs that were measured for a GPU's profile, or else the estimates of docs/gpu.md. `profile` may be NULL. */
+/* Return the costs that were measured for a GPU's profile, or else the estimates. `profile` may be NULL. */
 struct host_costs host_costs_of(const struct profile *profile);
 /* Raise the processor's times for sends, receives and CUDA calls to those of `host`. */
 void costs_of_host(struct host_costs host, struct platform *platform);
