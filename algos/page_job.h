@@ -1,6 +1,7 @@
 /* page_job.h - the work that a GPU does on a wire format with pages (codec.h). Compiles as C23 and as CUDA.
  *
- * A job is cut into units of PAGE_UNIT values, which are coded independently. All of its pointers are device memory. */
+ * A job is cut into units of PAGE_UNIT values, which are coded independently. Its values are in device memory. Its
+ * terms, bytes and samples may also be in pinned host memory, where each byte is read or written only once. */
 #ifndef CHORALE_ALGOS_PAGE_JOB_H
 #define CHORALE_ALGOS_PAGE_JOB_H
 

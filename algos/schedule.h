@@ -101,7 +101,10 @@ struct op {
     uint16_t lanes;     /* FENCE: how many consecutive lanes it synchronises, starting at `lane` */
     int32_t peer;       /* the rank to send to or receive from */
     struct range src, dst;
-    uint8_t coding;      /* enum op_coding */
+    uint8_t coding; /* enum op_coding */
+    /* A GPU may delay this receive until all joint ones of its round have arrived, and read them with one kernel. So
+     * their sends must not depend on any receive of that round. */
+    bool is_joint;
     double weight;       /* factor on the data; must be 1, except in gossip; emit_op() in message.h sets it */
     double dst_weight;   /* only with OP_BLEND or OP_REPAY */
     uint32_t round;      /* must be sink->round; emit_op() sets it, and also `lane` */

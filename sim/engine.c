@@ -13,7 +13,9 @@
  */
 #include "sim/engine.h"
 
-#include "algos/interpreter/progression.h"
+#include <math.h>
+
+#include "algos/interpreter/phases.h"
 #include "algos/interpreter/routes.h"
 #include "base/event_queue.h"
 #include "base/memory.h"
@@ -33,6 +35,8 @@ struct worker {
     struct progression *progression; /* NULL unless the worker is running the schedule */
     uint32_t sends;                  /* number of sends started */
     double coder_s;                  /* its GPU's time for pages so far */
+    struct range coded_sum;          /* the latest to which its GPU has added pages */
+    struct phases phases;
     struct queue turns; /* fair sharing: sends to other nodes, of which only the first has booked the interface */
 };
 
@@ -80,7 +84,8 @@ struct host {
 struct machine {
     struct region region; /* owns the arrays */
     struct engine *engine;
-    size_t engines, in_flight;
+    size_t engines;
+    size_t oldest, admitted; /* Only the engines from `oldest` to before `admitted` can have events. */
     struct host *host;
     double *free_s; /* when each resource becomes free; route.h numbers them */
     struct flows flows;
@@ -292,12 +297,33 @@ static bool begins_message(const struct action *action)
     return action->first || action->segment > 0;
 }
 
+static bool is_joined(const struct engine *engine, int worker, const struct op *op)
+{
+    const int *node_of = engine->exchange->layout->node_of;
+    return op->is_joint && exchange_joins(engine->exchange, op, node_of[worker] != node_of[op->peer]);
+}
+
+/* True if the action runs in the kernel of its phase, or in the one that has decoded and added its values. */
+static bool shares_kernel(struct engine *engine, int worker, const struct action *action)
+{
+    const struct op *op = &action->op;
+    const struct range *values = action->kind == ACTION_SEND ? &op->src : &op->dst;
+    struct range *sum = &engine->worker[worker].coded_sum;
+    if (op->coding == 0)
+        return is_joined(engine, worker, op);
+    if (action->kind == ACTION_REDUCE)
+        *sum = *values;
+    const bool encodes = op->kind == OP_SEND || op->kind == OP_SCALE;
+    return encodes && values->buffer == sum->buffer && values->chunk == sum->chunk && values->chunks == sum->chunks;
+}
+
 /* Count the CUDA calls and the coding of an action, and return their time. */
 static double charge_work(struct engine *engine, int worker, const struct action *action, bool leaves_node)
 {
     const struct exchange *exchange = engine->exchange;
     const struct span *span = action->kind == ACTION_SEND ? &action->src : &action->dst;
-    const int launches = exchange_launches(exchange, action->kind, &action->op, leaves_node);
+    const int launches =
+        shares_kernel(engine, worker, action) ? 0 : exchange_launches(exchange, action->kind, &action->op, leaves_node);
     const double coding_s = bytes_of(engine, span) * coding_s_per_byte(exchange, action);
     engine->result->launches += (size_t)launches;
     if (codings_use_kernel(&engine->platform->codings, exchange->wire)) {
@@ -377,13 +403,35 @@ static enum status start_send(struct engine *engine, int worker, const struct ac
     return meet(engine, send, ready_s);
 }
 
-/* Handle the arrival of data for receive operation `post`. If that takes processor time, the operation
- * completes later and *completed is false. */
-static enum status receive(struct engine *engine, uint32_t post, double now_s, bool *completed)
+/* A phase takes one event, one kernel for its copies, and one for its sums. */
+static enum status read_phases(struct engine *engine, int worker, double now_s)
 {
-    const double overhead_s = charge_message(engine, engine->flight[post].worker, &engine->flight[post].action);
-    *completed = overhead_s <= 0;
-    if (*completed) {
+    struct phase_receive taken[PHASE_PEERS_MOST];
+    for (size_t count; (count = phases_take(&engine->worker[worker].phases, taken)) > 0;) {
+        bool copies = false, adds = false;
+        for (size_t k = 0; k < count; k++)
+            *(engine->flight[taken[k].record].action.op.kind == OP_RECV ? &copies : &adds) = true;
+        const double busy_s =
+            exchange_overhead_s(engine->exchange, ACTION_POST, false) + (copies + adds) * engine->platform->call_s;
+        const double end_s = use_processor(engine, worker, now_s, busy_s);
+        engine->result->launches += (size_t)copies + adds;
+        for (size_t k = 0; k < count; k++)
+            TRY(push(engine, end_s, EVENT_COMPLETE, taken[k].record));
+    }
+    return STATUS_OK;
+}
+
+/* Handle the arrival of data for receive operation `post`. Sets *moved if the worker may go on at once. Otherwise the
+ * operation takes processor time, and completes later. */
+static enum status receive(struct engine *engine, uint32_t post, double now_s, bool *moved)
+{
+    const struct flight *flight = &engine->flight[post];
+    *moved = flight->action.op.is_joint && phases_arrive(&engine->worker[flight->worker].phases, &flight->action);
+    if (*moved)
+        return STATUS_OK;
+    const double overhead_s = charge_message(engine, flight->worker, &flight->action);
+    *moved = overhead_s <= 0;
+    if (*moved) {
         complete(engine, post);
         return STATUS_OK;
     }
@@ -393,14 +441,16 @@ static enum status receive(struct engine *engine, uint32_t post, double now_s, b
 static enum status start_post(struct engine *engine, int worker, const struct action *action, double now_s)
 {
     uint32_t post, index;
-    bool completed;
+    bool moved;
     TRY(flight_new(engine, action, worker, &post));
+    if (is_joined(engine, worker, &action->op))
+        TRY(phases_post(&engine->worker[worker].phases, action, 0, post));
     TRY(channel_find(engine, action->op.peer, worker, action->op.lane, &index));
     struct channel *channel = &engine->channel[index];
     engine->flight[post].channel = index;
     if (channel->arrived > 0) {
         channel->arrived--;
-        return receive(engine, post, now_s, &completed);
+        return receive(engine, post, now_s, &moved);
     }
     if (channel->unbound > 0) {
         channel->unbound--;
@@ -440,8 +490,11 @@ static enum status start(struct engine *engine, int worker, const struct action 
 static enum status admit(struct machine *machine, int worker, double now_s)
 {
     struct host *host = &machine->host[worker];
-    while (host->started < machine->engines && host->started - host->ended < machine->in_flight) {
-        struct engine *engine = &machine->engine[host->started++];
+    for (; host->started < machine->engines; host->started++) {
+        struct engine *engine = &machine->engine[host->started];
+        if (engine->exchange->in_flight > 0 && host->started - host->ended >= engine->exchange->in_flight)
+            break;
+        machine->admitted = host->started >= machine->admitted ? host->started + 1 : machine->admitted;
         const double ready_s = engine->exchange->start_s != nullptr ? engine->exchange->start_s[worker] : 0;
         host->started_s = later(host->started_s, later(now_s, ready_s));
         TRY(push(engine, host->started_s, EVENT_START, (uint32_t)worker));
@@ -481,6 +534,8 @@ static enum status advance(struct engine *engine, int worker, double now_s)
             return fail_context(status, "worker %d", worker);
         TRY(start(engine, worker, &action, now_s));
     }
+    if (engine->worker[worker].phases.count > 0)
+        TRY(read_phases(engine, worker, now_s));
     return progression_finished(progression) ? worker_done(engine, worker, now_s) : STATUS_OK;
 }
 
@@ -539,9 +594,9 @@ static enum status on_delivered(struct engine *engine, const struct event *event
         return STATUS_OK;
     }
     const int worker = engine->flight[post].worker;
-    bool completed;
-    TRY(receive(engine, post, event->time_s, &completed));
-    return completed ? advance(engine, worker, event->time_s) : STATUS_OK;
+    bool moved;
+    TRY(receive(engine, post, event->time_s, &moved));
+    return moved ? advance(engine, worker, event->time_s) : STATUS_OK;
 }
 
 static enum status handle(struct engine *engine, const struct event *event)
@@ -603,8 +658,10 @@ static enum status engine_create(struct machine *machine, const struct exchange 
 
 static void engine_release(struct engine *engine)
 {
-    for (int r = 0; engine->worker != nullptr && r < engine->shape->workers; r++)
+    for (int r = 0; engine->worker != nullptr && r < engine->shape->workers; r++) {
         progression_destroy(engine->worker[r].progression);
+        phases_release(&engine->worker[r].phases);
+    }
     event_queue_release(&engine->events);
     region_release(&engine->region);
     routes_release(&engine->routes);
@@ -635,8 +692,10 @@ static enum status machine_create(struct machine *machine, const struct exchange
 /* Return the engine with the earliest event. Ties go to the older exchange. */
 static struct engine *next_engine(struct machine *machine)
 {
-    struct engine *next = machine->engine;
-    for (size_t k = 1; k < machine->engines; k++)
+    struct engine *next = &machine->engine[machine->oldest];
+    while (machine->oldest + 1 < machine->admitted && next->unfinished == 0 && isinf(event_queue_next_s(&next->events)))
+        next = &machine->engine[++machine->oldest];
+    for (size_t k = machine->oldest + 1; k < machine->admitted; k++)
         if (event_queue_next_s(&machine->engine[k].events) < event_queue_next_s(&next->events))
             next = &machine->engine[k];
     return next;
@@ -660,10 +719,9 @@ static enum status machine_run(struct machine *machine)
     return STATUS_OK;
 }
 
-enum status engine_events_together(const struct exchange *exchange, size_t count, size_t in_flight,
-                                   struct sim_result *result)
+enum status engine_events_together(const struct exchange *exchange, size_t count, struct sim_result *result)
 {
-    struct machine machine = {.in_flight = in_flight};
+    struct machine machine = {};
     enum status status = machine_create(&machine, exchange, count, result);
     if (status >= 0)
         status = machine_run(&machine);
@@ -676,5 +734,5 @@ enum status engine_events_together(const struct exchange *exchange, size_t count
 
 enum status engine_events(const struct exchange *exchange, struct sim_result *result)
 {
-    return engine_events_together(exchange, 1, 1, result);
+    return engine_events_together(exchange, 1, result);
 }

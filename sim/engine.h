@@ -6,11 +6,9 @@
 
 /* *result must be zeroed. A deadlock is STATUS_INTERNAL. */
 enum status engine_events(const struct exchange *exchange, struct sim_result *result);
-/* Simulate exchanges of the same workers that are in flight together, and share all ports and processors. Each worker
- * starts them in order, and runs at most `in_flight` at once. This is too slow for a training run, but it is the reference
- * for the approximation in sharing.h. There is one zeroed result per exchange. */
-enum status engine_events_together(const struct exchange *exchange, size_t count, size_t in_flight,
-                                   struct sim_result *result);
+/* Simulate exchanges of the same workers that are in flight together, as sim_schedules() describes. There is one zeroed
+ * result per exchange. */
+enum status engine_events_together(const struct exchange *exchange, size_t count, struct sim_result *result);
 /* The STATUS_REFUSED of a simulation that has reached request.events_most. */
 enum status engine_refuse(void);
 

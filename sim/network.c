@@ -2,6 +2,7 @@
 #include "sim/network.h"
 
 #include <math.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "algos/plan/plan_routes.h"
@@ -221,9 +222,75 @@ static enum status end_turn(struct network *network)
     return STATUS_OK;
 }
 
+/* ---- following every message ---- */
+
+static bool can_follow_step(const struct network *network)
+{
+    const struct network_traffic *traffic = &network->traffic;
+    const struct platform *platform = network->outcomes.request.platform;
+    const bool has_staging = platform->copy_s_per_byte > 0 || platform->beyond.stage_s_per_byte > 0;
+    if (!network->steps_are_apart || has_staging || traffic->running > 0 || network->added < traffic->ended + 2)
+        return false;
+    bool fans_out = false;
+    const size_t segment = sim_segment(&network->outcomes.request);
+    size_t messages = 0;
+    for (uint64_t exchange = traffic->ended + 1; exchange <= network->added; exchange++) {
+        const struct flight *flight = flight_of(network, exchange);
+        const struct sim_result *alone = &flight->aligned->result;
+        if (flight->after > traffic->ended || runs_alone(network, flight))
+            return false;
+        fans_out |= flight->aligned->fans_out;
+        messages += alone->messages + (segment > 0 ? alone->bytes / segment : 0);
+    }
+    return fans_out && messages <= TOGETHER_MESSAGES_MOST;
+}
+
+/* The trace shows an exchange from its input on, even if it waits for its turn. */
+static void end_followed(struct network *network, const double *after_s, double last_ready_s)
+{
+    struct network_traffic *traffic = &network->traffic;
+    const uint64_t exchange = ++traffic->ended;
+    struct flight *flight = flight_of(network, exchange);
+    double *end_s = row_of(network, exchange);
+    flight->alone = flight->aligned;
+    flight->first_s = flight->ready_s;
+    flight->has_ended = true;
+    for (size_t r = 0; r < network->workers; r++) {
+        end_s[r] = later(flight->ready_s, last_ready_s + after_s[r]);
+        traffic->free_s[r] = later(traffic->free_s[r], end_s[r]);
+        if (network->trace.call != nullptr)
+            trace_flight(network, exchange, r, end_s[r]);
+    }
+}
+
+static enum status follow_step(struct network *network)
+{
+    struct network_traffic *traffic = &network->traffic;
+    const size_t count = network->added - traffic->ended;
+    const double last_ready_s = flight_of(network, network->added)->ready_s;
+    const double *after_s = nullptr;
+    struct step_exchange *exchange;
+    TRY(NEW(exchange, count));
+    for (size_t k = 0; k < count; k++) {
+        const struct flight *flight = flight_of(network, traffic->ended + 1 + k);
+        exchange[k] = (struct step_exchange){.aligned = flight->aligned, .ready_s = flight->ready_s};
+    }
+    const enum status status = together_find(&network->together, &network->outcomes, exchange, count, &after_s);
+    free(exchange);
+    TRY(status);
+    for (size_t k = 0; k < count; k++)
+        end_followed(network, after_s + k * network->workers, last_ready_s);
+    traffic->team->first = 0;
+    return STATUS_OK;
+}
+
+/* ---- advancing ---- */
+
 static enum status advance_until(struct network *network, uint64_t exchange)
 {
     struct network_traffic *traffic = &network->traffic;
+    if (traffic->ended < exchange && can_follow_step(network))
+        return follow_step(network);
     while (traffic->ended < exchange) {
         const uint64_t next = next_to_start(network);
         const bool starts_first = next != 0 && flight_of(network, next)->ready_s <= event_queue_next_s(&traffic->turns);
@@ -349,6 +416,7 @@ enum status network_forecast(struct network *network, double *end_s)
     memcpy(end_s, ahead.traffic.free_s, network->workers * sizeof *end_s);
 done:
     network->outcomes = ahead.outcomes;
+    network->together = ahead.together;
     network_release(&ahead);
     region_release(&scratch);
     return status;

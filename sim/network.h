@@ -13,6 +13,7 @@
 #include "base/event_queue.h"
 #include "sim/outcomes.h"
 #include "sim/sharing.h"
+#include "sim/together.h"
 
 /* All that changes while the network advances. */
 struct network_traffic {
@@ -46,6 +47,9 @@ struct network {
     /* After so many events, an allreduce starts for all workers together, so that it repeats an earlier one. That loses
      * only the head start of some workers. 0 means never. */
     uint64_t apart_events_most;
+    /* Each step has the same exchanges of one team, and the caller waits for all of them before it adds the next step's.
+     * That allows together.h. */
+    bool steps_are_apart;
     struct sim_trace trace;
     size_t buckets; /* for the trace */
 
@@ -53,6 +57,7 @@ struct network {
     struct region *region;
     size_t workers, teams;
     struct network_traffic traffic;
+    struct together together;
     double *scratch_s; /* for the times of workers and ports */
 };
 

@@ -8,6 +8,7 @@
 #include "algos/plan/traffic.h"
 #include "sim/engine.h"
 #include "sim/platform/nccl_mpi.h"
+#include "sim/work.h"
 
 /* The cache should hold all buckets in all phases of a graph. Its entries grow with the number of workers. */
 enum { CACHED_LEAST = 64, CACHED_MOST = 2048, CACHED_TIMES = 1 << 20 };
@@ -106,7 +107,11 @@ static enum status simulate_schedule(struct outcomes *outcomes, struct usage_log
     TRY_TO(done, count_bytes(outcomes, shape, outcome));
     outcome->rounds = shape->rounds;
     if (outcomes->limits_in_flight && outcome->is_aligned)
-        status = overlap_in_flight(shape, outcomes->request.layout, &outcome->in_flight);
+        TRY_TO(done, overlap_in_flight(shape, outcomes->request.layout, outcomes->request.wire, outcome->pattern.count,
+                                       &outcome->in_flight));
+    outcome->fans_out = false;
+    if (outcome->is_aligned && outcome->in_flight > 1)
+        status = sim_work_fans_out(shape, outcomes->request.layout, &outcome->fans_out);
 done:
     shape_destroy(shape);
     return status;

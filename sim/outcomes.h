@@ -30,6 +30,7 @@ struct outcome {
     struct usage *usage;
     uint32_t rounds;    /* 0 for a library */
     unsigned in_flight; /* see overlap_in_flight(); 0 unless `limits_in_flight` is set */
+    bool fans_out;      /* see sim_work_fans_out(); false unless `in_flight` exceeds 1 */
 };
 
 struct outcomes {

@@ -166,6 +166,8 @@ static enum status take_op(struct sink *sink, const struct op *op)
         (!reduces && op->weight != 1) || op->lane != 0 || op->round != sink->round || op->peer < 0 ||
         op->peer >= shape->workers || op->peer == sweep->rank || range->buffer != BUFFER_VECTOR || range->chunks == 0 ||
         end > shape->chunks || sweep->items - sweep->worker[sweep->rank].first_item == ROUND_OPS;
+    const int *node_of = sweep->exchange->layout->node_of;
+    sweep->declined = sweep->declined || exchange_joins(sweep->exchange, op, node_of[op->peer] != node_of[sweep->rank]);
     if (sweep->declined)
         return STATUS_OK;
     struct item *item = &sweep->item[sweep->items];

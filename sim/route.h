@@ -26,6 +26,7 @@ struct exchange {
     double network_s_per_byte;      /* the processor's time for each byte of `wire` between nodes */
     double fanout_s_per_byte;       /* see sim_extra_cost() */
     double due_bytes;               /* an estimate of all messages, for progress reports */
+    unsigned in_flight;             /* see struct sim_call */
     const double *start_s;          /* may be NULL */
     double *done_s;                 /* may be NULL */
 };
@@ -79,9 +80,15 @@ static inline double exchange_network_s(const struct exchange *exchange, size_t 
                                             : 0;
 }
 
+/* True if a GPU reads this message together with the others of its phase (algos/interpreter/phases.h). */
+static inline bool exchange_joins(const struct exchange *exchange, const struct op *op, bool leaves_node)
+{
+    return op->is_joint && exchange->platform->call_s > 0 && !leaves_node && !wire_format_encodes(exchange->wire, op);
+}
+
 /* Return the kernels and copies that a GPU's engine (comm/engine/device.c) posts for one segment of an op. It can join
- * some that are ready together. Rounding pages shares the kernel of the sum before it. The one kernel that scales a
- * mean in 16 bits is not counted. */
+ * some that are ready together. The coder's kernel reads and writes host memory, so pages need no copies. The one kernel
+ * that scales a mean in 16 bits is not counted. */
 static inline int exchange_launches(const struct exchange *exchange, enum action_kind kind, const struct op *op,
                                     bool leaves_node)
 {
@@ -90,9 +97,9 @@ static inline int exchange_launches(const struct exchange *exchange, enum action
     const bool converts = exchange->wire != nullptr && wire_format_by_element(exchange->wire);
     const bool is_paged = (op->coding & CODING_BYTES) != 0, forwards = (op->coding & CODING_KEEPS) != 0;
     if (kind == ACTION_SEND)
-        return is_paged ? 2 * !forwards : leaves_node + converts;
+        return is_paged ? !forwards : leaves_node + converts;
     if (kind == ACTION_POST && is_paged)
-        return op->kind == OP_RECV ? 2 : 1;
+        return op->kind == OP_RECV;
     if (kind == ACTION_POST)
         return leaves_node ? 1 + converts : op->kind == OP_RECV || converts;
     return kind == ACTION_LOCAL && converts && (op->flags & OP_ROUND_SOURCE) != 0 ? 2 : 1;

@@ -80,19 +80,25 @@ static struct progression_params params_of(const struct sim_request *request, si
     };
 }
 
-/* A format without pages makes a worker round its own values too. The schedule gets those ops, as a real one does. */
-static enum status run_events(const struct exchange *exchange, struct sim_result *result)
+/* A format without pages makes a worker round its own values too. The schedule gets those ops, as a real one does. The
+ * caller destroys *rounded. */
+static enum status add_roundings(struct exchange *exchange, struct shape **rounded)
 {
     const bool rounds_cost_time =
         exchange->coding.round_s_per_byte > 0 || (exchange->wire != nullptr && exchange->platform->call_s > 0);
     if (!rounds_cost_time || wire_format_has_pages(exchange->wire))
-        return engine_events(exchange, result);
+        return STATUS_OK;
     const enum rounding kind = wire_format_by_element(exchange->wire) ? ROUNDING_ELEMENTS : ROUNDING_SEGMENTS;
-    struct exchange with_rounding = *exchange;
+    TRY(rounding_shape(exchange->shape, ROUNDING_ALL_RANKS, kind, rounded));
+    exchange->shape = *rounded;
+    return STATUS_OK;
+}
+
+static enum status run_events(struct exchange exchange, struct sim_result *result)
+{
     struct shape *rounded = nullptr;
-    TRY(rounding_shape(exchange->shape, ROUNDING_ALL_RANKS, kind, &rounded));
-    with_rounding.shape = rounded;
-    const enum status status = engine_events(&with_rounding, result);
+    TRY(add_roundings(&exchange, &rounded));
+    const enum status status = engine_events(&exchange, result);
     shape_destroy(rounded);
     return status;
 }
@@ -106,7 +112,7 @@ static enum status run(const struct exchange *exchange, const struct sim_work *w
     usage_log_clear(request->usage);
     if (request->progress.expect != nullptr)
         request->progress.expect(request->progress.context, work->segments);
-    return run_events(exchange, result);
+    return run_events(*exchange, result);
 }
 
 static void add_staging(const struct exchange *exchange, double seconds, struct sim_result *result)
@@ -149,6 +155,29 @@ static enum status choose_encoding(struct exchange *exchange, struct shape **pag
     return sum_error_check(exchange->wire, exchange->shape);
 }
 
+/* Describe an exchange but for its times. The caller destroys *paged, even after a failure. */
+static enum status exchange_prepare(const struct sim_request *request, const struct layout *layout,
+                                    const struct shape *shape, size_t count, size_t size, struct exchange *exchange,
+                                    struct shape **paged)
+{
+    const struct platform *platform = request->platform;
+    const bool beyond = platform_beyond_cache(platform, (double)count * (double)size);
+    *exchange = (struct exchange){
+        .request = request,
+        .platform = platform,
+        .limits = platform->limits,
+        .layout = layout,
+        .shape = shape,
+        .params = params_of(request, count, size),
+        .size = size,
+        .reduce_s_per_byte = beyond ? platform->beyond.reduce_s_per_byte : platform->reduce_s_per_byte,
+    };
+    if (request->all_adapters)
+        exchange->limits.adapter_s_per_byte = 0;
+    TRY(choose_encoding(exchange, paged));
+    return sim_extra_cost(platform, shape, layout, &exchange->fanout_s_per_byte);
+}
+
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                          const double *start_s, double *done_s, struct sim_result *result)
 {
@@ -167,24 +196,12 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     TRY(sim_work_check(shape, count, size, sim_segment(request), &work));
     if (request->layout == nullptr)
         TRY(platform_layout(platform, shape->workers, &own));
-    struct exchange exchange = {
-        .request = request,
-        .platform = platform,
-        .limits = platform->limits,
-        .layout = request->layout != nullptr ? request->layout : &own,
-        .shape = shape,
-        .params = params_of(request, count, size),
-        .size = size,
-        .reduce_s_per_byte = beyond ? platform->beyond.reduce_s_per_byte : platform->reduce_s_per_byte,
-        .due_bytes = work.bytes,
-        .start_s = start_s,
-        .done_s = done_s,
-    };
-    if (request->all_adapters)
-        exchange.limits.adapter_s_per_byte = 0;
-    enum status status = choose_encoding(&exchange, &paged);
-    if (status >= 0)
-        status = sim_extra_cost(platform, shape, exchange.layout, &exchange.fanout_s_per_byte);
+    struct exchange exchange;
+    enum status status = exchange_prepare(request, request->layout != nullptr ? request->layout : &own, shape, count,
+                                          size, &exchange, &paged);
+    exchange.due_bytes = work.bytes;
+    exchange.start_s = start_s;
+    exchange.done_s = done_s;
     if (status >= 0)
         status = run(&exchange, &work, result);
     if (status >= 0 && beyond)
@@ -194,5 +211,43 @@ enum status sim_schedule(const struct sim_request *request, const struct shape *
     result->wall_s = clock_seconds() - wall_s;
     shape_destroy(paged);
     layout_release(&own);
+    return status;
+}
+
+/* `adapted` receives two schedules for each call. */
+static enum status run_calls(const struct sim_request *request, const struct sim_call *call, size_t calls,
+                             struct region *region, struct shape **adapted, struct sim_result *total)
+{
+    struct exchange *exchange;
+    struct sim_result *result;
+    TRY(NEW_IN(region, exchange, calls));
+    TRY(NEW_IN(region, result, calls));
+    for (size_t k = 0; k < calls; k++) {
+        TRY(exchange_prepare(request, request->layout, call[k].shape, call[k].count, sizeof(float), &exchange[k],
+                             &adapted[2 * k]));
+        TRY(add_roundings(&exchange[k], &adapted[2 * k + 1]));
+        exchange[k].in_flight = call[k].in_flight;
+        exchange[k].start_s = call[k].start_s;
+        exchange[k].done_s = call[k].done_s;
+    }
+    TRY(engine_events_together(exchange, calls, result));
+    for (size_t k = 0; k < calls; k++) {
+        total->time_s = later(total->time_s, result[k].time_s);
+        total->events += result[k].events;
+    }
+    return STATUS_OK;
+}
+
+enum status sim_schedules(const struct sim_request *request, const struct sim_call *call, size_t calls,
+                          struct sim_result *total)
+{
+    struct region region = {};
+    struct shape **adapted;
+    *total = (struct sim_result){.engines = SIM_EVENT};
+    TRY(NEW_IN(&region, adapted, 2 * calls));
+    const enum status status = run_calls(request, call, calls, &region, adapted, total);
+    for (size_t k = 2 * calls; k-- > 0;)
+        shape_destroy(adapted[k]);
+    region_release(&region);
     return status;
 }

@@ -87,6 +87,21 @@ const char *sim_engine_name(const struct sim_result *result);
 enum status sim_schedule(const struct sim_request *request, const struct shape *shape, size_t count, size_t size,
                          const double *start_s, double *done_s, struct sim_result *result);
 
+/* One of several exchanges of floats. The arrays are those of sim_schedule(). */
+struct sim_call {
+    struct shape *shape;
+    size_t count;
+    unsigned in_flight; /* A worker starts it only while it runs fewer than so many; 0 = no limit. */
+    const double *start_s;
+    double *done_s;
+};
+
+/* Simulate exchanges that each worker starts in order, and that share all ports and processors. This follows every
+ * message, and leaves out a platform's costs of staging and of libraries. The request must have a layout. Sets only
+ * `time_s`, `events` and `engines`. */
+enum status sim_schedules(const struct sim_request *request, const struct sim_call *call, size_t calls,
+                          struct sim_result *total);
+
 /* Predict the time for `count` elements by interpolating between simulations of the two nearest powers of two.
  * Simulating `count` directly could make a larger vector seem faster, because the message order varies with size. All
  * workers start together. Sets only `time_s`, `events`, `engines` and `wall_s`. */

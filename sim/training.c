@@ -326,6 +326,12 @@ bool training_runs_in_turn(const struct sim_train_request *request)
     return request->as_library || pays_library_calls;
 }
 
+/* True if each step applies the mean of its own gradients, and exchanges nothing else. */
+static bool is_synchronous(const struct method_plan *plan)
+{
+    return plan->facts.replicated && plan->facts.exchanges == 1 && plan->vectors == OWN && plan->cycle.period == 1;
+}
+
 static enum status open_network(struct training *training)
 {
     const struct sim_train_request *request = training->request;
@@ -333,6 +339,7 @@ static enum status open_network(struct training *training)
     TRY(network_init(network, &request->network, training->plan, &training->region));
     network->outcomes.as_library = request->as_library;
     network->outcomes.limits_in_flight = request->overlap == OVERLAP_FORWARD;
+    network->steps_are_apart = request->overlap == OVERLAP_FORWARD && is_synchronous(training->plan);
     network->in_turn = training_runs_in_turn(request);
     network->aligns = request->inject != nullptr && request->inject->vary > 0;
     network->trace = request->trace;

@@ -15,7 +15,8 @@
  *
  * With a wire format with pages, each hop of a partial sum between nodes adds a rounding error. A ring of n nodes has
  * n hops in a row. So `auto` then ignores the formulas, and halves the vector between the nodes: by halving-doubling
- * for a power of two, and otherwise by `circulant`, which sends as few bytes as a ring for any number of nodes.
+ * for a power of two, and otherwise by `circulant`, which sends as few bytes as a ring for any number of nodes. Within
+ * a node it takes all-pairs, whose two rounds cost a GPU one kernel each.
  * If the format would be refused with that choice, or with that of costs=FILE, spec_shape_paged() asks again with more
  * caution.
  *
@@ -303,9 +304,9 @@ static bool has_fast_ring(const struct shape_request *request)
 /* Take the first candidate that supports the layout. */
 static enum status choose_for_accuracy(const struct shape_request *request, struct choice *choice)
 {
-    static const char *const for_powers_of_two[] = {"rhd", "hierarchical:inter=rhd",
+    static const char *const for_powers_of_two[] = {"rhd", "hierarchical:intra=[all-pairs:order=own],inter=rhd",
                                                     "hierarchical:intra=binomial,inter=rhd", nullptr};
-    static const char *const for_others[] = {"circulant", "hierarchical:inter=circulant",
+    static const char *const for_others[] = {"circulant", "hierarchical:intra=[all-pairs:order=own],inter=circulant",
                                              "hierarchical:intra=binomial,inter=circulant", nullptr};
     static const char *const for_sites[] = {"hierarchical:intra=circulant,inter=circulant",
                                             "hierarchical:intra=binomial,inter=circulant", nullptr};

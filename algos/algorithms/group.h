@@ -14,6 +14,7 @@ struct group {
     int workers, core;
     int members, self;
     int first, stride;
+    bool swaps; /* A member overwrites the range that it sends, so its receives cannot be joint. */
 };
 
 /* Return the group that contains all workers. */
@@ -41,32 +42,60 @@ static inline int group_rank(const struct group *group, int member)
     return core_rank(group->workers, group->core, group->first + member * group->stride);
 }
 
+/* Emit the receive of a range from a member. */
+static inline enum status group_receive(struct sink *sink, const struct group *group, int member, enum op_kind kind,
+                                        struct range range, bool final)
+{
+    return emit_op(sink, (struct op){.kind = (uint8_t)kind,
+                                     .flags = final ? OP_FINAL : 0,
+                                     .peer = group_rank(group, member),
+                                     .dst = range,
+                                     .is_joint = group->members > 2 && !group->swaps});
+}
+
 /* Add the contribution of member `turn` to the range. Call it for each member in order. `complete` means that the
  * group's sum is the final result. */
 static inline enum status group_add(struct sink *sink, const struct shape *shape, const struct group *group, int turn,
                                     uint32_t chunk, uint32_t chunks, bool complete)
 {
     const int self = group->self, last = self <= 1 && group->members == 2 ? 1 - self : group->members - 1;
-    const unsigned flags = complete && turn == last ? OP_FINAL : 0;
+    const bool final = complete && turn == last;
     const struct range mine = vector_part(chunk, chunks), before = plane_part(shape, 0, chunk, chunks);
     if (turn == self && self <= 1)
         return STATUS_OK;
     if (turn == self)
-        return emit_local_reduce(sink, before, mine, flags != 0);
-    const int peer = group_rank(group, turn);
+        return emit_local_reduce(sink, before, mine, final);
     if (self <= 1 || turn > self)
-        return emit_message(sink, OP_RECV_REDUCE, flags, peer, mine);
-    return emit_message(sink, turn == 0 ? OP_RECV : OP_RECV_REDUCE, 0, peer, before);
+        return group_receive(sink, group, turn, OP_RECV_REDUCE, mine, final);
+    return group_receive(sink, group, turn, turn == 0 ? OP_RECV : OP_RECV_REDUCE, before, false);
 }
 
 /* Every member gets the sum of the range. */
 static inline enum status group_exchange(struct sink *sink, const struct shape *shape, const struct group *group,
                                          uint32_t chunk, uint32_t chunks, bool complete)
 {
+    struct group swapping = *group;
+    swapping.swaps = true;
     for (int i = 1; i < group->members; i++)
         TRY(emit_send(sink, group_rank(group, (group->self + i) % group->members), chunk, chunks));
     for (int turn = 0; turn < group->members; turn++)
-        TRY(group_add(sink, shape, group, turn, chunk, chunks, complete));
+        TRY(group_add(sink, shape, &swapping, turn, chunk, chunks, complete));
+    return STATUS_OK;
+}
+
+/* Return the member whose message is expected in this place, from 1 to members - 1. */
+static inline int group_sender(const struct group *group, int place)
+{
+    return (group->self + group->members - place) % group->members;
+}
+
+/* Send member i the `part` chunks that start at chunk + i * part. */
+static inline enum status group_deal(struct sink *sink, const struct group *group, uint32_t chunk, uint32_t part)
+{
+    for (int i = 1; i < group->members; i++) {
+        const int member = (group->self + i) % group->members;
+        TRY(emit_send(sink, group_rank(group, member), chunk + (uint32_t)member * part, part));
+    }
     return STATUS_OK;
 }
 
@@ -74,10 +103,7 @@ static inline enum status group_exchange(struct sink *sink, const struct shape *
 static inline enum status group_scatter(struct sink *sink, const struct shape *shape, const struct group *group,
                                         uint32_t chunk, uint32_t part, bool complete)
 {
-    for (int i = 1; i < group->members; i++) {
-        const int member = (group->self + i) % group->members;
-        TRY(emit_send(sink, group_rank(group, member), chunk + (uint32_t)member * part, part));
-    }
+    TRY(group_deal(sink, group, chunk, part));
     for (int turn = 0; turn < group->members; turn++)
         TRY(group_add(sink, shape, group, turn, chunk + (uint32_t)group->self * part, part, complete));
     return STATUS_OK;
@@ -89,9 +115,9 @@ static inline enum status group_gather(struct sink *sink, const struct group *gr
     for (int i = 1; i < group->members; i++)
         TRY(emit_send(sink, group_rank(group, (group->self + i) % group->members), chunk + (uint32_t)group->self * part,
                       part));
-    for (int i = 1; i < group->members; i++) { /* Receive in the expected order of arrival. */
-        const int member = (group->self + group->members - i) % group->members;
-        TRY(emit_recv(sink, group_rank(group, member), chunk + (uint32_t)member * part, part));
+    for (int place = 1; place < group->members; place++) {
+        const int member = group_sender(group, place);
+        TRY(group_receive(sink, group, member, OP_RECV, vector_part(chunk + (uint32_t)member * part, part), false));
     }
     return STATUS_OK;
 }

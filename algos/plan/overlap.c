@@ -1,12 +1,15 @@
 /* overlap.c - see overlap.h. */
 #include "algos/plan/overlap.h"
 
+#include "algos/codec.h"
 #include "algos/plan/bucket.h"
 #include "algos/schedule.h"
 
-enum {
-    FORWARD_SHARE = 3
-}; /* A forward pass takes about a third of both passes, so it can hide a third of the bytes. */
+/* A forward pass takes about a third of both passes, so it can hide a third of the bytes. */
+constexpr int FORWARD_SHARE = 3;
+/* Short buckets spend most of their time on latencies. So many bytes of them keep 16 nodes with 25 Gbit/s busy. */
+constexpr size_t BYTES_IN_FLIGHT = (size_t)1 << 20;
+enum { IN_FLIGHT_LEAST = 2, IN_FLIGHT_MOST = 4 };
 
 const char *overlap_name(enum overlap overlap)
 {
@@ -84,11 +87,15 @@ static enum status link_idles(const struct shape *shape, const struct layout *la
     return STATUS_OK;
 }
 
-enum status overlap_in_flight(const struct shape *shape, const struct layout *layout, unsigned *most)
+enum status overlap_in_flight(const struct shape *shape, const struct layout *layout, const struct wire_format *wire,
+                              size_t count, unsigned *most)
 {
+    const size_t bytes = wire != nullptr ? wire_format_bound(wire, count) : count * sizeof(float);
     bool idles = false;
     for (uint32_t round = 0; round < shape->rounds && !idles; round++)
         TRY(link_idles(shape, layout, round, &idles));
-    *most = idles ? 2 : 1;
+    *most = idles ? IN_FLIGHT_LEAST : 1;
+    while (idles && *most < IN_FLIGHT_MOST && *most * bytes < BYTES_IN_FLIGHT)
+        ++*most;
     return STATUS_OK;
 }

@@ -16,6 +16,7 @@
 struct bucket;
 struct layout;
 struct shape;
+struct wire_format;
 
 enum overlap {
     OVERLAP_NONE,   /* a gradient is used after the backward pass */
@@ -32,7 +33,9 @@ void overlap_order(const struct bucket *bucket, size_t buckets, size_t *order);
 
 /* Find out how many collectives of a process group may run at once under OVERLAP_FORWARD. Each further one takes
  * bandwidth from the bucket that the pass needs next. So the answer is 1 if the schedule keeps the outermost link busy
- * in every round, as a ring does, and otherwise 2. This emits all rounds for the workers of one node or site. */
-enum status overlap_in_flight(const struct shape *shape, const struct layout *layout, unsigned *most);
+ * in every round, as a ring does. Otherwise it is 2 to 4: as many buckets of `count` floats as take 1 MiB in `wire`,
+ * which may be NULL. This emits all rounds for the workers of one node or site. */
+enum status overlap_in_flight(const struct shape *shape, const struct layout *layout, const struct wire_format *wire,
+                              size_t count, unsigned *most);
 
 #endif

@@ -5,6 +5,7 @@
 
 #include <stdatomic.h>
 
+#include "algos/interpreter/phases.h"
 #include "comm/collective/comm.h"
 #include "comm/collective/mail.h"
 #include "comm/engine/host.h"
@@ -94,6 +95,7 @@ struct collective {
     struct task_list uncopied; /* outgoing messages that wait for a bounce buffer */
     uint64_t writes;           /* counts the started actions that may overwrite the source of an earlier send */
     struct task_list borrowed; /* pending reductions that will read directly from the sender's memory */
+    struct phases phases;      /* receives from neighbours that the engine reads together; their tasks are in `table` */
     /* Workers that have no data for each other use WIRE_HELLO to check that they called the same collective. This
      * worker sends WIRE_HELLO to team rank r if greets[r] is set, and expects one from r if awaits[r] is set. */
     bool *greets, *awaits;

@@ -256,6 +256,7 @@ void collective_destroy(struct collective *c)
     slices_destroy(c->slices[0]);
     slices_destroy(c->slices[1]);
     free(c->table);
+    phases_release(&c->phases);
     wire_state_destroy(c->work.wire);
     free(c->greets);
     free(c->awaits);

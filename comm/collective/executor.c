@@ -12,6 +12,8 @@
  * Delaying an acknowledgement until a reduction can run could cause a deadlock. If the sender might be blocked,
  * the receiver therefore copies the data and acknowledges early.
  *
+ * A GPU reads the offers of a phase with one kernel, so these wait for each other (algos/interpreter/phases.h).
+ *
  * Two workers measure whether copies or direct reads are faster. Their ring allreduce copies through relay.c.
  *
  * If a receiver cannot map the sender's memory, it answers an offer with a grant. That segment, and all later ones to
@@ -126,6 +128,7 @@ bool executor_clear(struct collective *c)
         }
     }
     c->tabled = 0;
+    phases_release(&c->phases);
     relay_release(c);
     while (!TAILQ_EMPTY(&c->uncopied)) {
         struct task *task = TAILQ_FIRST(&c->uncopied);
@@ -285,8 +288,8 @@ static enum status post_batch(struct collective *c, struct batch *batch)
     TRY(posted);
     for (size_t k = 0; k < batch->parcels; k++) {
         struct task *task = (struct task *)batch->parcel[k];
-        if (task->borrowed)
-            TRY(after(c, posted, task, STEP_ACKNOWLEDGE));
+        if (task->borrowed || task->parcel.is_coded)
+            TRY(after(c, posted, task, task->borrowed ? STEP_ACKNOWLEDGE : STEP_RELEASE));
         else
             task_give(c->mail, task);
     }
@@ -387,7 +390,35 @@ static enum status take_offer(struct collective *c, struct task *task, const voi
     if (mapped == STATUS_UNAVAILABLE)
         return refuse_offer(c, task);
     TRY(mapped);
-    return unpack(c, task, data, (size_t)offer.bytes, mail_origin(c->mail, task->peer, &offer.ref));
+    task->origin = mail_origin(c->mail, task->peer, &offer.ref);
+    if (!phases_arrive(&c->phases, &task->action))
+        return unpack(c, task, data, (size_t)offer.bytes, task->origin);
+    task->parcel.data = data;
+    table_add(c, task);
+    return STATUS_OK;
+}
+
+/* The copies of a phase share a kernel here. Its reductions then become ready together, and share a batch. */
+static enum status read_phase(struct collective *c, const struct phase_receive *taken, size_t count)
+{
+    static_assert(PHASE_PEERS_MOST <= DEVICE_TERMS);
+    struct parcel *copied[PHASE_PEERS_MOST];
+    size_t copies = 0;
+    for (size_t k = 0; k < count; k++) {
+        struct task *task = table_take(c, false, c->team->ranks[taken[k].peer], taken[k].lane, taken[k].sequence);
+        if (task == nullptr)
+            return fail(STATUS_INTERNAL, "a message of a phase is missing");
+        if (task->action.op.kind == OP_RECV && task->origin == ORIGIN_NEIGHBOUR_DEVICE)
+            copied[copies++] = &task->parcel;
+        else
+            TRY(unpack(c, task, task->parcel.data, task->parcel.bytes, task->origin));
+    }
+    const enum status posted = copies > 0 ? c->work.engine->ops->gather(&c->work, copied, copies) : STATUS_OK;
+    for (size_t k = 0; k < copies; k++) {
+        TRY(after_reading(c, posted, (struct task *)copied[k], true));
+        TRY(task_finish(c, (struct task *)copied[k]));
+    }
+    return STATUS_OK;
 }
 
 static enum status received(struct collective *c, struct task *task, uint8_t class, const void *payload, size_t bytes)
@@ -721,8 +752,12 @@ static enum status start_post(struct collective *c, const struct action *action)
     const bool is_small = is_eager(c, peer, bytes), expects = is_small || is_near(c->mail, peer);
     TRY(new_task(c, expects ? TASK_EXPECT : TASK_RECEIVE, action, &task));
     task->parcel.bytes = bytes;
-    if (expects && !is_small && engine->awaits_requests)
+    const bool is_offered = expects && !is_small,
+               can_join = engine->ops->gather != nullptr && !work_encodes(&c->work, action);
+    if (is_offered && engine->awaits_requests)
         TRY(mail_grant(c->mail, task));
+    else if (is_offered && action->op.is_joint && can_join)
+        TRY(phases_post(&c->phases, action, (uint32_t)(action->sequence >> WIRE_SLICE_SHIFT), 0));
     if (expects)
         return start_expecting(c, task);
     TRY(engine->ops->reserve(&c->work, &task->parcel));
@@ -747,7 +782,7 @@ static enum status next_action(struct collective *c, struct action *action)
     return c->work.engine->watched >= WATCHED_MOST ? STATUS_AGAIN : slices_next(c->work.running, action);
 }
 
-static enum status start_all(struct collective *c, bool *moved)
+static enum status start_ready(struct collective *c, bool *moved)
 {
     struct batch batch; /* left uninitialised, because zeroing this large struct on every call is slow */
     struct action action;
@@ -759,6 +794,18 @@ static enum status start_all(struct collective *c, bool *moved)
         status = next_action(c, &action);
     }
     return status < 0 ? status : post_batch(c, &batch);
+}
+
+static enum status start_all(struct collective *c, bool *moved)
+{
+    struct phase_receive taken[PHASE_PEERS_MOST];
+    TRY(start_ready(c, moved));
+    for (size_t count; c->phases.count > 0 && (count = phases_take(&c->phases, taken)) > 0;) {
+        *moved = true;
+        TRY(read_phase(c, taken, count));
+        TRY(start_ready(c, moved));
+    }
+    return STATUS_OK;
 }
 
 /* All actions are complete, but the engine may still be working on them. */

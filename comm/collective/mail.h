@@ -55,6 +55,7 @@ struct task {
     uint8_t class;           /* the wire_class of a TASK_EARLY */
     bool transient;          /* `data` points into a received message that will soon be released */
     bool borrowed;           /* `data` points into the sender's memory; acknowledge after reading */
+    enum origin origin;      /* of `data`, while an offer waits for the others of its phase */
     uint64_t writes;         /* the collective's `writes` when this send started; an equal count means unchanged data */
     TAILQ_ENTRY(task) entry;
     struct task *link;   /* hash chain in the collective's task table */

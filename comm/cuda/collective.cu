@@ -241,7 +241,64 @@ template <typename T> int scale_range(cuda_stream stream, T *dst, const T *a, do
     return each_in_span<W>(stream, make_span<W>(count, arrays), scale<T>{dst, a, (typename number<T>::value)weight});
 }
 
+/* ---- copies ---- */
+
+template <typename T> struct copy {
+    T *to;
+    const T *from;
+
+    __device__ void vector(size_t i) const
+    {
+        struct words<T> v;
+        read_words(from + i, &v);
+        write_words(to + i, v);
+    }
+    __device__ void element(size_t i) const
+    {
+        to[i] = from[i];
+    }
+};
+
+template <typename T> struct copies {
+    struct copy<T> of[CUDA_TERMS_MOST];
+    struct span span[CUDA_TERMS_MOST];
+};
+
+template <typename T> __global__ void __launch_bounds__(THREADS, 1) gather_kernel(const __grid_constant__ copies<T> all)
+{
+    walk_span<words<T>::W>(all.of[blockIdx.y], all.span[blockIdx.y]);
+}
+
+template <typename T>
+int gather_ranges(cuda_stream stream, void *const *to, const void *const *from, const size_t *count, int ranges)
+{
+    constexpr int W = words<T>::W;
+    struct copies<T> all = {
+    };
+    size_t groups = 1;
+    for (int k = 0; k < ranges; k++) {
+        const struct array_ref arrays[] = {{to[k], sizeof(T)}, {from[k], sizeof(T)}};
+        all.of[k] = {static_cast<T *>(to[k]), static_cast<const T *>(from[k])};
+        all.span[k] = make_span<W>(count[k], arrays);
+        groups = count[k] / W + 2 > groups ? count[k] / W + 2 : groups;
+    }
+    const dim3 grid(blocks_for(groups, THREADS, PASS_BLOCKS / CUDA_TERMS_MOST), (unsigned)ranges);
+    return launch(gather_kernel<T>, grid, dim3(THREADS), 0, stream, all);
+}
+
 } // namespace
+
+int cuda_gather(cuda_stream stream, enum dtype dtype, void *const *to, const void *const *from, const size_t *count,
+                int ranges)
+{
+    if (ranges < 1 || ranges > CUDA_TERMS_MOST)
+        return CUDA_BAD_ARGUMENT;
+    return with_dtype(dtype, [=](auto element) {
+        constexpr size_t size = sizeof element;
+        typedef std::conditional_t<size == 2, uint16_t, std::conditional_t<size == 4, uint32_t, uint64_t>> Bits;
+        return gather_ranges<Bits>(stream, to, from, count, ranges);
+    });
+}
 
 int cuda_reduce(cuda_stream stream, enum dtype dtype, enum reduce_op op, void *dst, const void *const *term, int terms,
                 size_t count, double divisor)

@@ -472,6 +472,21 @@ static enum status cuda_convert(struct device_queue *queue, enum dtype to_type, 
     return cuda_launched(cuda_cast(queue->stream, to_type, to, from_type, from, count), "conversion kernel");
 }
 
+static enum status cuda_gather_parts(struct device_queue *queue, enum dtype dtype, const struct device_part *part,
+                                     size_t parts)
+{
+    void *to[DEVICE_TERMS];
+    const void *from[DEVICE_TERMS];
+    size_t count[DEVICE_TERMS];
+    for (size_t k = 0; k < parts; k++) {
+        to[k] = part[k].to;
+        from[k] = part[k].from;
+        count[k] = part[k].count;
+    }
+    TRY(cuda_device_use(&queue->device->base));
+    return cuda_launched(cuda_gather(queue->stream, dtype, to, from, count, (int)parts), "gathering kernel");
+}
+
 static enum status cuda_pages(struct device_queue *queue, const struct page_jobs *jobs)
 {
     TRY(cuda_device_use(&queue->device->base));
@@ -508,5 +523,6 @@ static const struct device_ops cuda_ops = {
     .mix = cuda_mix,
     .scale = cuda_scale_by,
     .convert = cuda_convert,
+    .gather = cuda_gather_parts,
     .code_pages = cuda_pages,
 };

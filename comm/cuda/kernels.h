@@ -47,6 +47,11 @@ constexpr int CUDA_TERMS_MOST = 16;
 [[nodiscard]] int cuda_scale(cuda_stream stream, enum dtype dtype, void *dst, const void *a, double weight,
                              size_t count);
 
+/* Copy count[k] elements from from[k] to to[k], for 1 to CUDA_TERMS_MOST ranges that do not overlap, in one kernel. The
+ * three arrays are host memory. */
+[[nodiscard]] int cuda_gather(cuda_stream stream, enum dtype dtype, void *const *to, const void *const *from,
+                              const size_t *count, int ranges);
+
 /* Run all jobs in one kernel. `jobs` is host memory. Bit-identical to the formats' functions in algos/codecs. */
 [[nodiscard]] int cuda_code_pages(cuda_stream stream, const struct page_jobs *jobs);
 

@@ -361,7 +361,7 @@ template <int W, int N> static struct span make_span(size_t count, const struct 
 }
 
 /* Call f.vector() for each aligned group of W elements, and f.element() for all other elements. */
-template <int W, typename F> __global__ void __launch_bounds__(THREADS, 1) each_in_span_kernel(F f, struct span span)
+template <int W, typename F> __device__ static inline void walk_span(const F &f, const struct span &span)
 {
     for (size_t p = thread_index(); p * W < span.count + span.shift; p += thread_count()) {
         const size_t begin = p * W < span.shift ? 0 : p * W - span.shift, end = p * W + W - span.shift;
@@ -372,6 +372,11 @@ template <int W, typename F> __global__ void __launch_bounds__(THREADS, 1) each_
                 f.element(i);
         }
     }
+}
+
+template <int W, typename F> __global__ void __launch_bounds__(THREADS, 1) each_in_span_kernel(F f, struct span span)
+{
+    walk_span<W>(f, span);
 }
 
 template <int W, typename F> static int each_in_span(cuda_stream stream, struct span span, F f)

@@ -1,7 +1,7 @@
 /* pages.cu - decodes, adds and encodes the wire formats with pages, in one kernel (algos/page_job.h).
  *
  * A warp takes one unit of one job. It keeps the unit's values in shared memory, so they are read and written once,
- * however many terms there are. The rules of the formats are those of the host, in algos/codecs. */
+ * however many terms there are. So do its coded bytes, which usually lie in host memory. The rules of the formats are those of the host, in algos/codecs. */
 #include "comm/cuda/rice.h"
 
 #include "algos/codecs/mxfp4_page.h"
@@ -13,6 +13,7 @@ namespace
 struct unit_room {
     struct rice_room rice; /* must be first */
     float values[PAGE_UNIT];
+    uint32_t coded[RICE_MOST_BYTES / 4 + 1];
     struct page_room page; /* must be last, because only `quantized` has it */
 };
 
@@ -78,6 +79,26 @@ LANE_INLINE void copy_unit(float *to, const float *from, size_t count)
     lanes_sync();
 }
 
+/* Each access to host memory crosses PCIe, so this uses whole words if it can, and has several in flight. */
+LANE_INLINE void copy_coded(unsigned char *to, const unsigned char *from, size_t length)
+{
+    const bool is_aligned = (reinterpret_cast<uintptr_t>(to) | reinterpret_cast<uintptr_t>(from)) % 4 == 0;
+    const size_t words = is_aligned ? length / 4 : 0;
+    lanes_sync();
+#pragma unroll 4
+    EACH (w, words)
+        reinterpret_cast<uint32_t *>(to)[w] = reinterpret_cast<const uint32_t *>(from)[w];
+#pragma unroll 4
+    EACH (i, length - 4 * words)
+        to[4 * words + i] = from[4 * words + i];
+    lanes_sync();
+}
+
+LANE_INLINE unsigned char *coded_bytes()
+{
+    return reinterpret_cast<unsigned char *>(unit_room()->coded);
+}
+
 LANE_INLINE void measure_unit(const float *values, const float *decoded, size_t count, struct page_sample *sample)
 {
     struct page_sample own = {};
@@ -103,7 +124,8 @@ LANE_INLINE bool add_terms(Format format, const struct page_job &job, size_t at,
         copy_unit(values, job.first + at, count);
     for (unsigned t = 0; t < job.terms; t++) {
         const float *addends = job.first != nullptr || t > 0 ? values : nullptr;
-        if (!format.decode(job.term[t] + format.bytes_of(at), addends, values, count))
+        copy_coded(coded_bytes(), job.term[t] + format.bytes_of(at), format.bytes_of(count));
+        if (!format.decode(coded_bytes(), addends, values, count))
             return false;
     }
     if (job.terms > 0 && job.divisor != 1) {
@@ -132,10 +154,12 @@ template <typename Format> __global__ void __launch_bounds__(LANES) pages_kernel
             *jobs.corrupt = 1;
         return;
     }
-    if (job.bytes != nullptr)
-        format.encode(values, count, job.bytes + format.bytes_of(at));
+    if (job.bytes != nullptr) {
+        format.encode(values, count, coded_bytes());
+        copy_coded(job.bytes + format.bytes_of(at), coded_bytes(), format.bytes_of(count));
+    }
     if (job.bytes != nullptr && (job.rounded != nullptr || is_sampled))
-        (void)format.decode(job.bytes + format.bytes_of(at), nullptr, values, count);
+        (void)format.decode(coded_bytes(), nullptr, values, count);
     if (is_sampled)
         measure_unit((job.terms > 0 ? job.sums : job.first) + at, values, count,
                      job.samples + unit / PAGE_SAMPLE_EVERY);

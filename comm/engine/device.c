@@ -132,9 +132,20 @@ static enum status code_pages(struct work *work, struct parcel *parcel, const st
     parcel->sequel = device_codes_pages(work) ? SEQUEL_ENCODED : by_host;
     if (parcel->sequel == by_host)
         return stage_out(work, parcel, values, SHELF_STAGING);
-    TRY(restage(work, parcel, SHELF_STAGING));
+    TRY(restage(work, parcel, SHELF_PAGES));
     TRY(device_pages_encode(work, parcel));
     return pending(work, SIDE_WORK);
+}
+
+/* Move a message into a pinned buffer of this kind, unless it is in one. */
+static enum status move_to(const struct work *work, struct parcel *parcel, enum shelf shelf, const void *bytes,
+                           size_t length)
+{
+    if (parcel->staging != nullptr && parcel->staging->shelf == shelf)
+        return STATUS_OK;
+    TRY(restage(work, parcel, shelf));
+    memcpy(parcel->staging->memory, bytes, length);
+    return STATUS_OK;
 }
 
 /* ---- operations ---- */
@@ -169,8 +180,10 @@ static enum status enqueue_batch(struct work *work, const struct batch *batch)
 static enum status device_reduce(struct work *work, const struct batch *batch)
 {
     struct device_link *link = link_of(work);
-    if (batch->is_coded)
-        return device_pages_add(work, batch);
+    if (batch->is_coded) {
+        TRY(device_pages_add(work, batch));
+        return pending(work, SIDE_WORK);
+    }
     TRY(order_work(work));
     for (size_t k = 0; k < batch->parcels; k++)
         TRY(device_after(link, SIDE_WORK, batch->parcel[k]->mark));
@@ -299,14 +312,18 @@ static enum status device_pack(struct work *work, struct parcel *parcel, enum re
         return stage_out(work, parcel, &send->src, reader == READER_CALLER ? SHELF_SMALL : SHELF_STAGING);
     if ((send->op.coding & CODING_KEEPS) != 0)
         return encode_pages(work, parcel, nullptr);
-    return code_pages(work, parcel, &send->src, SEQUEL_ENCODE);
+    const enum status posted = code_pages(work, parcel, &send->src, SEQUEL_ENCODE);
+    if (parcel->sequel == SEQUEL_ENCODED && reader == READER_OF_COPY)
+        parcel->sequel = SEQUEL_SHARE;
+    return posted;
 }
 
 /* ---- receiving ---- */
 
 static enum status device_reserve(struct work *work, struct parcel *parcel)
 {
-    return restage(work, parcel, SHELF_STAGING);
+    const bool is_for_kernel = action_is_paged(parcel->action) && device_codes_pages(work);
+    return restage(work, parcel, is_for_kernel ? SHELF_PAGES : SHELF_STAGING);
 }
 
 static enum status enqueue_copy_in(struct work *work, void *to, const void *from, size_t count, bool from_device)
@@ -349,6 +366,29 @@ static enum status read_into_vector(struct work *work, const struct span *dst, c
     return pending(work, SIDE_WORK);
 }
 
+static enum status device_gather(struct work *work, struct parcel *const *parcel, size_t parcels)
+{
+    struct device_part part[DEVICE_TERMS];
+    for (size_t k = 0; k < parcels; k++) {
+        const struct span *dst = &parcel[k]->action->dst;
+        part[k] = (struct device_part){.to = work_write(work, dst), .from = parcel[k]->data, .count = dst->count};
+    }
+    TRY(order_work(work));
+    TRY(ops_of(work)->gather(queue(work, SIDE_WORK), work->dtype, part, parcels));
+    return pending(work, SIDE_WORK);
+}
+
+/* The operand of a reduction stays coded until that runs. */
+static enum status unpack_pages(struct work *work, struct parcel *parcel, const void *bytes, size_t length)
+{
+    TRY(move_to(work, parcel, SHELF_PAGES, bytes, length));
+    parcel->is_coded = parcel->action->op.kind == OP_RECV_REDUCE;
+    if (parcel->is_coded)
+        return STATUS_OK;
+    TRY(device_pages_decode(work, parcel));
+    return pending(work, SIDE_WORK);
+}
+
 static enum status device_unpack(struct work *work, struct parcel *parcel, const void *bytes, size_t length,
                                  enum origin origin)
 {
@@ -360,19 +400,15 @@ static enum status device_unpack(struct work *work, struct parcel *parcel, const
         parcel->data = bytes;
         return STATUS_OK;
     }
-    const bool is_paged = action_is_paged(receive);
-    if (is_paged && !device_codes_pages(work)) {
+    if (action_is_paged(receive) && device_codes_pages(work))
+        return unpack_pages(work, parcel, bytes, length);
+    if (action_is_paged(receive)) {
         TRY(restage(work, parcel, SHELF_STAGING));
         TRY(wire_pages_receive(&work->pages, receive, bytes, parcel->staging->memory));
     } else if (origin == ORIGIN_TRANSIENT) {
-        TRY(restage(work, parcel, SHELF_SMALL));
-        memcpy(parcel->staging->memory, bytes, length);
+        TRY(move_to(work, parcel, SHELF_SMALL, bytes, length));
     }
-    const void *from = parcel->staging != nullptr ? parcel->staging->memory : bytes;
-    if (!is_paged || !device_codes_pages(work))
-        return copy_in(work, parcel, from, from_device);
-    TRY(device_pages_unpack(work, parcel, from, length));
-    return pending(work, SIDE_WORK);
+    return copy_in(work, parcel, parcel->staging != nullptr ? parcel->staging->memory : bytes, from_device);
 }
 
 static enum status device_keep(struct work *work, struct parcel *parcel)
@@ -418,8 +454,10 @@ static enum status run_sequel(struct parcel *parcel)
 {
     const enum sequel sequel = parcel->work != nullptr ? parcel->sequel : SEQUEL_NONE;
     parcel->sequel = SEQUEL_NONE;
-    if (sequel == SEQUEL_ENCODED)
+    if (sequel == SEQUEL_ENCODED || sequel == SEQUEL_SHARE)
         device_pages_encoded(parcel->work, parcel);
+    if (sequel == SEQUEL_SHARE)
+        return move_to(parcel->work, parcel, SHELF_STAGING, parcel->data, parcel->bytes);
     if (sequel == SEQUEL_ENCODE)
         return encode_pages(parcel->work, parcel, parcel->staging->memory);
     return sequel == SEQUEL_ROUND ? round_pages(parcel->work, parcel) : STATUS_OK;
@@ -488,6 +526,7 @@ const struct engine_ops device_engine_ops = {
     .pack = device_pack,
     .reserve = device_reserve,
     .unpack = device_unpack,
+    .gather = device_gather,
     .keep = device_keep,
     .finish = device_finish,
     .watch = device_watch,

@@ -146,7 +146,7 @@ static enum status slab_memory(struct device_link *link, struct device_slab *sla
     const struct device_ops *ops = link->device->ops;
     if (slab->shelf == SHELF_SLOT)
         return device_memory_alloc(link, bytes, true, &slab->memory);
-    if (slab->shelf == SHELF_SMALL || link->request.node == nullptr)
+    if (slab->shelf != SHELF_STAGING || link->request.node == nullptr)
         return ops->host_alloc(link->device, bytes, &slab->memory);
     const enum status status = node_alloc(link->request.node, bytes, ARENA_STAGING, &slab->memory);
     if (status != STATUS_OK)

@@ -40,6 +40,7 @@ struct device_side {
 enum shelf {
     SHELF_SMALL,   /* pinned host memory for a small message */
     SHELF_STAGING, /* pinned host memory for a segment; other workers on this node can read it */
+    SHELF_PAGES,   /* the same, but private, and always within a kernel's reach */
     SHELF_SLOT,    /* device memory for a segment */
     SHELVES
 };
@@ -54,17 +55,10 @@ struct device_shelf {
     size_t bytes, slab;                /* size of one buffer; number of buffers to allocate when the list is empty */
 };
 
-struct page_copy {
-    void *to;
-    const void *from;
-    size_t bytes;
-};
-
 /* The last operation of WORK while it still takes jobs, and is not enqueued yet (device_pages.c). */
 struct page_launch {
     uint64_t number; /* of the operation, or 0 if no launch is open */
     struct page_jobs jobs;
-    struct page_copy copies[PAGE_JOBS_MOST]; /* Each job's results go to pinned memory. */
 };
 
 constexpr int DEVICE_REASON_BYTES = 256;
@@ -149,12 +143,12 @@ extern const struct engine_ops device_engine_ops;
 bool device_codes_pages(const struct work *work);
 /* Enqueue the open launch, if there is one. This must precede any kernel, event or query of WORK. */
 enum status device_pages_flush(struct device_link *link);
-/* Copy a message from host memory, and decode it unless it is the operand of a reduction. */
-enum status device_pages_unpack(struct work *work, struct parcel *parcel, const void *bytes, size_t length);
+/* The next three need a parcel with a buffer of SHELF_PAGES, and use that until WORK has run the launch. */
+enum status device_pages_decode(struct work *work, const struct parcel *parcel);
 enum status device_pages_add(struct work *work, const struct batch *batch);
-/* Perform a send or a rounding, with its results in the parcel's pinned buffer. Then call device_pages_encoded(). */
-enum status device_pages_encode(struct work *work, struct parcel *parcel);
-void device_pages_encoded(struct work *work, struct parcel *parcel);
+/* Perform a send or a rounding, with its results in that buffer. Then call device_pages_encoded(). */
+enum status device_pages_encode(struct work *work, const struct parcel *parcel);
+void device_pages_encoded(struct work *work, const struct parcel *parcel);
 
 /* --- device_memory.c --- */
 

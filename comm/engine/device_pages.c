@@ -4,8 +4,8 @@
  * and is enqueued when the driver next asks for finished work, or when other work must follow it. So the messages that
  * are ready together share a kernel. Jobs on the same values become one, which decodes, adds and encodes.
  *
- * The bytes that a worker forwards stay in host memory (wire_pages.h). The samples of a rounding's error travel behind
- * its bytes, in the same copy. */
+ * The kernel reads and writes the messages in pinned host memory, so they need no copies. The bytes that a worker
+ * forwards stay on the host (wire_pages.h). The samples of a rounding's error lie behind its bytes. */
 #include "comm/engine/device_link.h"
 
 bool device_codes_pages(const struct work *work)
@@ -17,17 +17,10 @@ bool device_codes_pages(const struct work *work)
 
 enum status device_pages_flush(struct device_link *link)
 {
-    struct page_launch *launch = &link->launch;
-    const struct device_ops *ops = link->device->ops;
-    struct device_queue *queue = link->side[SIDE_WORK].queue;
-    if (launch->number == 0)
+    if (link->launch.number == 0)
         return STATUS_OK;
-    launch->number = 0;
-    TRY(ops->code_pages(queue, &launch->jobs));
-    for (const struct page_copy *copy = launch->copies; copy < launch->copies + launch->jobs.count; copy++)
-        if (copy->bytes > 0)
-            TRY(ops->copy(queue, copy->to, copy->from, copy->bytes));
-    return STATUS_OK;
+    link->launch.number = 0;
+    return link->device->ops->code_pages(link->side[SIDE_WORK].queue, &link->launch.jobs);
 }
 
 /* Make sure that a launch for the work's format is open, and comes after all copies into vectors. */
@@ -48,18 +41,6 @@ static enum status open_launch(const struct work *work)
     jobs->unit_bytes = unit_bytes;
     jobs->count = 0;
     return STATUS_OK;
-}
-
-/* Give the parcel a device buffer that the open launch may use. */
-static enum status take_slot(const struct work *work, struct parcel *parcel)
-{
-    struct device_link *link = link_of(work);
-    TRY(device_buffer_take(link, SHELF_SLOT, &parcel->slot));
-    struct device_mark *last_use = parcel->slot->mark;
-    if (last_use != nullptr && last_use->side == SIDE_WORK && last_use->number >= link->launch.number)
-        TRY(device_pages_flush(link));
-    TRY(device_after(link, SIDE_WORK, last_use));
-    return open_launch(work);
 }
 
 static bool overlap(const float *a, size_t a_count, const float *b, size_t b_count)
@@ -102,17 +83,14 @@ static void join(struct page_job *job, const struct page_job *next)
     job->lead = next->lead;
 }
 
-/* Add a job, and the copy that follows it, to the launch. */
-static enum status post(const struct work *work, const struct page_job *job, struct page_copy copy)
+static enum status post(const struct work *work, const struct page_job *job)
 {
-    struct page_launch *launch = &link_of(work)->launch;
-    struct page_jobs *jobs = &launch->jobs;
+    struct page_jobs *jobs = &link_of(work)->launch.jobs;
     TRY(open_launch(work));
     bool fits = jobs->count < PAGE_JOBS_MOST;
     for (unsigned k = 0; k < jobs->count; k++) {
         if (continues(&jobs->of[k], job)) {
             join(&jobs->of[k], job);
-            launch->copies[k] = copy;
             return STATUS_OK;
         }
         fits = fits && !disturbs(job, &jobs->of[k]) && !disturbs(&jobs->of[k], job);
@@ -121,43 +99,31 @@ static enum status post(const struct work *work, const struct page_job *job, str
         TRY(device_pages_flush(link_of(work)));
         TRY(open_launch(work));
     }
-    launch->copies[jobs->count] = copy;
     jobs->of[jobs->count++] = *job;
     return STATUS_OK;
 }
 
 /* ---- decoding ---- */
 
-/* The parcel's buffer is in use until the launch has run. */
-static enum status post_term(const struct work *work, struct parcel *parcel, struct page_job *job)
+enum status device_pages_decode(struct work *work, const struct parcel *parcel)
 {
-    job->term[job->terms++] = parcel->slot->memory;
-    TRY(post(work, job, (struct page_copy){}));
-    return device_mark_take(link_of(work), SIDE_WORK, &parcel->mark);
-}
-
-enum status device_pages_unpack(struct work *work, struct parcel *parcel, const void *bytes, size_t length)
-{
-    struct device_link *link = link_of(work);
     const struct action *receive = parcel->action;
-    TRY(take_slot(work, parcel));
-    TRY(link->device->ops->copy(link->side[SIDE_WORK].queue, parcel->slot->memory, bytes, length));
-    parcel->data = parcel->slot->memory;
-    parcel->is_coded = receive->op.kind == OP_RECV_REDUCE;
-    if (parcel->is_coded)
-        return STATUS_OK;
-    wire_pages_keep(&work->pages, receive, bytes);
-    struct page_job job = {.count = receive->dst.count, .divisor = 1, .sums = (void *)work_write(work, &receive->dst)};
-    return post_term(work, parcel, &job);
+    wire_pages_keep(&work->pages, receive, parcel->data);
+    return post(work, &(struct page_job){.count = receive->dst.count,
+                                         .term = {parcel->data},
+                                         .terms = 1,
+                                         .divisor = 1,
+                                         .sums = (void *)work_write(work, &receive->dst)});
 }
 
 enum status device_pages_add(struct work *work, const struct batch *batch)
 {
-    struct page_job job = {.count = batch->dst.count,
-                           .first = (const void *)batch->first,
-                           .divisor = (float)wire_pages_divisor(&work->pages, &batch->coded),
-                           .sums = (void *)work_write(work, &batch->dst)};
-    return post_term(work, batch->parcel[0], &job);
+    return post(work, &(struct page_job){.count = batch->dst.count,
+                                         .first = (const void *)batch->first,
+                                         .term = {batch->term[0].data},
+                                         .terms = 1,
+                                         .divisor = (float)wire_pages_divisor(&work->pages, &batch->coded),
+                                         .sums = (void *)work_write(work, &batch->dst)});
 }
 
 /* ---- encoding ---- */
@@ -181,19 +147,16 @@ static struct encoding_job encoding_of(const struct work *work, const struct act
     return encoding;
 }
 
-enum status device_pages_encode(struct work *work, struct parcel *parcel)
+enum status device_pages_encode(struct work *work, const struct parcel *parcel)
 {
     struct encoding_job encoding = encoding_of(work, parcel->action);
-    TRY(take_slot(work, parcel));
-    unsigned char *results = parcel->slot->memory;
+    unsigned char *results = parcel->staging->memory;
     encoding.job.bytes = encoding.bytes > 0 ? results : nullptr;
     encoding.job.samples = encoding.samples > 0 ? (void *)(results + encoding.samples_at) : nullptr;
-    const size_t bytes =
-        encoding.samples > 0 ? encoding.samples_at + encoding.samples * sizeof(struct page_sample) : encoding.bytes;
-    return post(work, &encoding.job, (struct page_copy){parcel->staging->memory, results, bytes});
+    return post(work, &encoding.job);
 }
 
-void device_pages_encoded(struct work *work, struct parcel *parcel)
+void device_pages_encoded(struct work *work, const struct parcel *parcel)
 {
     const struct encoding_job encoding = encoding_of(work, parcel->action);
     const unsigned char *results = parcel->staging->memory;
@@ -201,6 +164,4 @@ void device_pages_encoded(struct work *work, struct parcel *parcel)
     wire_pages_keep(&work->pages, parcel->action, results);
     for (size_t k = 0; k < encoding.samples; k++)
         wire_pages_note(&work->pages, parcel->action->op.coding, samples[k]);
-    device_buffer_give(link_of(work), parcel->slot, nullptr);
-    parcel->slot = nullptr;
 }

@@ -49,7 +49,7 @@ struct parcel {
     struct device_buffer *staging, *slot; /* in pinned host memory, and on the device */
     struct device_mark *mark;
     /* the host's part, after a copy */
-    enum sequel : uint8_t { SEQUEL_NONE, SEQUEL_ENCODE, SEQUEL_ROUND, SEQUEL_ENCODED } sequel;
+    enum sequel : uint8_t { SEQUEL_NONE, SEQUEL_ENCODE, SEQUEL_ROUND, SEQUEL_ENCODED, SEQUEL_SHARE } sequel;
     TAILQ_ENTRY(parcel) entry;
 };
 
@@ -87,7 +87,7 @@ struct engine_ops {
 
     enum status (*copy)(struct work *work, void *to, const void *from, size_t count);
     enum status (*scale)(struct work *work, void *to, const void *from, double weight, size_t count);
-    /* STATUS_AGAIN concerns only the terms in a neighbour's memory. */
+    /* STATUS_AGAIN concerns only the terms in a neighbour's memory, and those in pages. */
     enum status (*reduce)(struct work *work, const struct batch *batch);
     /* Write what the wire format makes of the action's operand to its destination. After STATUS_AGAIN, the action is
      * complete only when the parcel returns. */
@@ -108,6 +108,9 @@ struct engine_ops {
      * `bytes`. STATUS_AGAIN means that the message is still being read. Corrupt bytes can give STATUS_FORMAT. */
     enum status (*unpack)(struct work *work, struct parcel *parcel, const void *bytes, size_t length,
                           enum origin origin);
+    /* Copy the messages of up to DEVICE_TERMS receives, whose `data` are in neighbours' device memory, to their
+     * destinations at once. NULL if the engine reads each neighbour by itself. */
+    enum status (*gather)(struct work *work, struct parcel *const *parcel, size_t parcels);
     /* Copy an operand that unpack() has left in place. STATUS_AGAIN has the same meaning. */
     enum status (*keep)(struct work *work, struct parcel *parcel);
 

@@ -81,7 +81,7 @@ enum status exchange_calls_find(const struct exchange_calls *calls, size_t r, ui
     request.compressed = act.sent != NO_VECTOR;
     TRY(plan_route_shape(calls->plan, &act, request.count, request.wire, &call->shape));
     if (calls->limits_in_flight)
-        TRY(overlap_in_flight(call->shape, &calls->plan->layout, &request.in_flight));
+        TRY(overlap_in_flight(call->shape, &calls->plan->layout, request.wire, request.count, &request.in_flight));
     if (request.name == nullptr) {
         spec_call_name(calls->spec, call->shape, &name);
         request.name = text_string(&name);

@@ -37,7 +37,14 @@ struct device_term {
     double weight;  /* mix() multiplies `data` by this value */
 };
 
-/* The maximum number of terms in one call. */
+/* One range that gather() copies. */
+struct device_part {
+    void *to;
+    const void *from;
+    size_t count;
+};
+
+/* The maximum number of terms or parts in one call. */
 constexpr int DEVICE_TERMS = 16;
 
 struct device_ops {
@@ -100,6 +107,8 @@ struct device_ops {
     /* Convert between f32 and f16 or bf16, rounding to nearest even. */
     enum status (*convert)(struct device_queue *queue, enum dtype to_type, void *to, enum dtype from_type,
                            const void *from, size_t count);
+    /* Copy 1 to DEVICE_TERMS ranges of device memory, which may come from peers, in one kernel. None overlaps another. */
+    enum status (*gather)(struct device_queue *queue, enum dtype dtype, const struct device_part *part, size_t parts);
     /* Run the jobs in one kernel. If this is NULL, the host codes all pages. */
     enum status (*code_pages)(struct device_queue *queue, const struct page_jobs *jobs);
 };
@@ -114,7 +123,7 @@ struct device {
     struct topology_pci pci;
 };
 
-#define DEVICE_MODULE_VERSION 9u
+#define DEVICE_MODULE_VERSION 10u
 #define DEVICE_MODULE_SYMBOL "chorale_device"
 
 struct device_request {

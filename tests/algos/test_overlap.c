@@ -38,7 +38,7 @@ Test(overlap, each_bucket_comes_once_and_stays_in_its_fragment)
     }
 }
 
-static unsigned in_flight(const char *algorithm, const char *nodes)
+static unsigned in_flight_of(const char *algorithm, const char *nodes, size_t count)
 {
     struct spec spec;
     struct layout layout;
@@ -47,11 +47,26 @@ static unsigned in_flight(const char *algorithm, const char *nodes)
     EXPECT_OK(spec_parse(algorithm, &spec));
     EXPECT_OK(layout_parse(nodes, 0, &layout));
     EXPECT_OK(spec_shape(&spec, &layout, 0, 1 << 20, &shape));
-    EXPECT_OK(overlap_in_flight(shape, &layout, &most));
+    EXPECT_OK(overlap_in_flight(shape, &layout, nullptr, count, &most));
     shape_destroy(shape);
     layout_release(&layout);
     spec_release(&spec);
     return most;
+}
+
+static unsigned in_flight(const char *algorithm, const char *nodes)
+{
+    return in_flight_of(algorithm, nodes, 1 << 20);
+}
+
+Test(overlap, up_to_four_short_buckets_fill_one_mib)
+{
+    cr_expect_eq(in_flight_of("hierarchical", "3x3", 131072), 2);
+    cr_expect_eq(in_flight_of("hierarchical", "3x3", 131071), 3);
+    cr_expect_eq(in_flight_of("hierarchical", "3x3", 87382), 3);
+    cr_expect_eq(in_flight_of("hierarchical", "3x3", 87381), 4);
+    cr_expect_eq(in_flight_of("hierarchical", "3x3", 1), 4);
+    cr_expect_eq(in_flight_of("ring", "3x3", 131071), 1);
 }
 
 Test(overlap, a_second_collective_runs_only_if_the_network_would_idle)

@@ -455,6 +455,17 @@ static enum status mock_convert(struct device_queue *queue, enum dtype to_type, 
     return STATUS_OK;
 }
 
+static enum status mock_gather(struct device_queue *queue, enum dtype dtype, const struct device_part *part,
+                               size_t parts)
+{
+    LOCK();
+    if (parts < 1 || parts > DEVICE_TERMS)
+        return fault(queue->gpu, "a gathering without parts, or with too many");
+    for (size_t k = parts; k-- > 0;)
+        TRY(mock_copy(queue, part[k].to, part[k].from, part[k].count * dtype_size(dtype)));
+    return STATUS_OK;
+}
+
 /* ---- pages ---- */
 
 struct coding {
@@ -468,6 +479,13 @@ static void *touch_unit(struct mock_gpu *gpu, const void *memory, size_t offset,
     return memory != nullptr ? mock_touch(gpu, (const char *)memory + offset, bytes, false) : nullptr;
 }
 
+/* A kernel can rely on the memory of host_alloc(), but not on registered memory. */
+static void *touch_coded(struct mock_gpu *gpu, const void *memory, size_t offset, size_t bytes)
+{
+    const struct known *known = find(gpu, memory, 1);
+    return mock_touch(gpu, (const char *)memory + offset, bytes, known != nullptr && known->kind == PINNED);
+}
+
 /* Returns false if a term is corrupt. */
 static bool code_unit(struct mock_gpu *gpu, const struct wire_format *format, const struct page_job *job, size_t unit)
 {
@@ -477,7 +495,7 @@ static bool code_unit(struct mock_gpu *gpu, const struct wire_format *format, co
     const float *values = touch_unit(gpu, job->first, at * sizeof(float), size);
     float *sums = touch_unit(gpu, job->sums, at * sizeof(float), size), decoded[PAGE_UNIT];
     for (unsigned t = 0; t < job->terms; t++, values = sums) {
-        const void *term = touch_unit(gpu, job->term[t], offset, length);
+        const void *term = touch_coded(gpu, job->term[t], offset, length);
         if ((values != nullptr ? wire_format_decode_add(format, term, length, values, sums, count)
                                : wire_format_decode(format, term, length, sums, count)) < 0)
             return false;
@@ -486,13 +504,13 @@ static bool code_unit(struct mock_gpu *gpu, const struct wire_format *format, co
         sums[i] /= job->divisor;
     const float *result = job->bytes != nullptr ? decoded : values;
     if (job->bytes != nullptr) {
-        void *bytes = touch_unit(gpu, job->bytes, offset, length);
+        void *bytes = touch_coded(gpu, job->bytes, offset, length);
         wire_format_encode(format, 0, values, count, bytes);
         (void)!wire_format_decode(format, bytes, length, decoded, count);
     }
     if (job->samples != nullptr && unit % PAGE_SAMPLE_EVERY == job->first_sample) {
         const struct codec_squares squares = codec_squares_of(values, result, count);
-        struct page_sample *sample = mock_touch(gpu, job->samples + unit / PAGE_SAMPLE_EVERY, sizeof *sample, false);
+        struct page_sample *sample = touch_coded(gpu, job->samples + unit / PAGE_SAMPLE_EVERY, 0, sizeof *sample);
         *sample = (struct page_sample){squares.error, squares.norm, codec_squares_of(result, result, count).norm};
     }
     if (job->rounded != nullptr)
@@ -703,6 +721,7 @@ static const struct device_ops ops = {.name = "mock",
                                       .mix = mock_mix,
                                       .scale = mock_scale,
                                       .convert = mock_convert,
+                                      .gather = mock_gather,
                                       .code_pages = mock_code_pages};
 
 struct mock_gpu *mock_gpu_create(uint64_t seed)

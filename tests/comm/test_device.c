@@ -392,6 +392,25 @@ ParameterizedTest(struct parameter *parameter, device, matches_the_host_for_ever
         }
 }
 
+/* These read all neighbours of a phase at once, in several segments and slices, and beside other rounds. */
+Test(device, matches_the_host_when_it_joins_receives)
+{
+    static const char *const specs[] = {"all-pairs", "all-pairs:order=own", "sra:radix=3",
+                                        "hierarchical:intra=[all-pairs:order=own],inter=all-pairs,group=3+4"};
+    for (size_t s = 0; s < countof(specs); s++)
+        for (size_t w = 0; w < WAYS; w++)
+            for (uint64_t seed = 0; seed < 3 && ways[w].exports; seed++)
+                check_call(&(struct call){.spec = specs[s],
+                                          .workers = 7,
+                                          .count = LONGEST,
+                                          .dtype = DTYPE_F64,
+                                          .op = REDUCE_AVG,
+                                          .in_place = (seed + w) % 2 == 0,
+                                          .way = &ways[w],
+                                          .seed = seed,
+                                          .runs = 2});
+}
+
 /* ---- wire formats, mixing ---- */
 
 Test(device, matches_the_host_with_half_precision_on_the_wire)

@@ -2,7 +2,6 @@
 #include <stdcountof.h>
 
 #include "base/rng.h"
-#include "sim/engine.h"
 #include "sim/network.h"
 #include "tests/sim/support.h"
 
@@ -69,37 +68,23 @@ static double modelled_s(const struct trial *trial, bool in_turn)
 
 static double exact_s(const struct trial *trial)
 {
-    const struct sim_request request = request_of(trial);
+    struct sim_request request = request_of(trial);
     struct act act;
     struct method_plan *plan = plan_of(trial, &act);
-    struct exchange exchange[TRIAL_BUCKETS];
-    struct sim_result result[TRIAL_BUCKETS] = {};
-    struct shape *shape;
-    unsigned in_flight = TRIAL_BUCKETS;
-    double end_s = 0;
-    EXPECT_OK(plan_shape(plan, &act, trial->count[0], &shape));
-    if (trial->is_limited)
-        EXPECT_OK(overlap_in_flight(shape, &plan->layout, &in_flight));
+    struct sim_call call[TRIAL_BUCKETS] = {};
+    struct sim_result total;
+    request.layout = &plan->layout;
+    for (size_t b = 0; b < trial->buckets; b++) {
+        call[b] = (struct sim_call){.count = trial->count[b], .start_s = trial->ready_s[b]};
+        EXPECT_OK(plan_shape(plan, &act, call[b].count, &call[b].shape));
+        if (trial->is_limited)
+            EXPECT_OK(overlap_in_flight(call[b].shape, &plan->layout, nullptr, call[b].count, &call[b].in_flight));
+    }
+    EXPECT_OK(sim_schedules(&request, call, trial->buckets, &total));
     for (size_t b = 0; b < trial->buckets; b++)
-        exchange[b] = (struct exchange){.request = &request,
-                                        .platform = &trial->platform,
-                                        .limits = trial->platform.limits,
-                                        .layout = &plan->layout,
-                                        .shape = shape,
-                                        .params = {.count = trial->count[b],
-                                                   .segment = SEGMENT / sizeof(float),
-                                                   .window = sim_window(&request),
-                                                   .lookahead = PROGRESSION_LOOKAHEAD,
-                                                   .aliased = true},
-                                        .size = sizeof(float),
-                                        .reduce_s_per_byte = trial->platform.reduce_s_per_byte,
-                                        .start_s = trial->ready_s[b]};
-    EXPECT_OK(engine_events_together(exchange, trial->buckets, in_flight, result));
-    for (size_t b = 0; b < trial->buckets; b++)
-        end_s = fmax(end_s, result[b].time_s);
-    shape_destroy(shape);
+        shape_destroy(call[b].shape);
     plan_destroy(plan);
-    return end_s;
+    return total.time_s;
 }
 
 struct dice {

@@ -144,3 +144,41 @@ Test(kernels_collective, products_have_the_bits_of_the_host)
     }
     REFUSED(cuda_scale(nullptr, DTYPE_I32, nullptr, nullptr, 2, 1));
 }
+
+/* The ranges differ in length and in alignment. Each destination ends at a guard page, after one untouched element. */
+static void check_gather(enum dtype dtype, int ranges)
+{
+    const size_t size = dtype_size(dtype);
+    void *to[CUDA_TERMS_MOST];
+    const void *from[CUDA_TERMS_MOST];
+    size_t count[CUDA_TERMS_MOST];
+    for (size_t k = 0; k < (size_t)ranges; k++) {
+        const size_t skip = 1 + k % 3, apart = k % 2;
+        count[k] = counts[(countof(counts) - 1 + k) % countof(counts)];
+        unsigned char *source = (unsigned char *)device((count[k] + skip + apart) * size) + (skip + apart) * size;
+        for (size_t i = 0; i < count[k]; i++)
+            store_number(dtype, source, i, number(k, i));
+        from[k] = source;
+        to[k] = (unsigned char *)device((count[k] + skip) * size) + skip * size;
+        ((unsigned char *)to[k])[-1] = 7;
+    }
+    DONE(cuda_gather(nullptr, dtype, to, from, count, ranges));
+    for (int k = 0; k < ranges; k++) {
+        cr_assert_eq(memcmp(to[k], from[k], count[k] * size), 0, "%s, range %d", dtype_name(dtype), k);
+        cr_assert_eq(((unsigned char *)to[k])[-1], 7);
+    }
+    devices_release();
+}
+
+Test(kernels_collective, one_kernel_copies_the_ranges_of_all_peers)
+{
+    static const enum dtype dtypes[] = {DTYPE_F32, DTYPE_I64, DTYPE_BF16};
+    EACH_ORDER(order)
+    for (size_t d = 0; d < countof(dtypes); d++) {
+        check_gather(dtypes[d], 1);
+        check_gather(dtypes[d], 7);
+        check_gather(dtypes[d], CUDA_TERMS_MOST);
+    }
+    REFUSED(cuda_gather(nullptr, DTYPE_F32, nullptr, nullptr, nullptr, 0));
+    REFUSED(cuda_gather(nullptr, DTYPE_F32, nullptr, nullptr, nullptr, CUDA_TERMS_MOST + 1));
+}

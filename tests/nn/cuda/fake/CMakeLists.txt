@@ -1,8 +1,8 @@
 # The cuda module on the fake device. Select it with CHORALE_MODULES=BUILD/fake. Never installed.
-add_library(chorale_device_fake MODULE cublas.c convolution.c cudart.c cudnn.c ${CMAKE_SOURCE_DIR}/nn/cuda/module.c)
+add_library(chorale_device_fake MODULE cublas.c convolution.c cudart.c cudnn.c pages.c ${CMAKE_SOURCE_DIR}/nn/cuda/module.c)
 target_link_libraries(chorale_device_fake PRIVATE chorale_flags chorale_cuda chorale_comm_cuda chorale_cuda_shim ${CMAKE_DL_LIBS})
 target_compile_definitions(chorale_device_fake PRIVATE ${planning_paths})
-target_link_options(chorale_device_fake PRIVATE -Wl,--no-undefined -Wl,--exclude-libs,ALL)
+target_link_options(chorale_device_fake PRIVATE -Wl,--no-undefined -Wl,--exclude-libs,ALL -Wl,--wrap=cuda_code_pages)
 set_target_properties(chorale_device_fake PROPERTIES PREFIX "" OUTPUT_NAME chorale-device-cuda C_VISIBILITY_PRESET hidden
                       LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/fake LINKER_LANGUAGE CXX
                       BUILD_RPATH $<TARGET_FILE_DIR:CUDA::cudart>)

@@ -181,6 +181,16 @@ bool fake_is_device(const void *address, size_t bytes)
     return is;
 }
 
+bool fake_kernel_accesses(const void *address, size_t bytes)
+{
+    (void)pthread_mutex_lock(&lock);
+    const struct block *block = find_block(address);
+    const bool is_reachable = block != nullptr && block->map != nullptr && holds(block, address, bytes);
+    bus_bytes += of_device(block) ? 0 : bytes;
+    (void)pthread_mutex_unlock(&lock);
+    return is_reachable;
+}
+
 static size_t round_up(size_t bytes, size_t unit)
 {
     return (bytes + unit - 1) / unit * unit;

@@ -82,6 +82,8 @@ bool fake_execution(void);
 
 /* True if the range lies inside one device allocation. */
 bool fake_is_device(const void *address, size_t bytes);
+/* True if the range lies in device memory, or in that of cudaHostAlloc(). The latter counts as bytes over PCIe. */
+bool fake_kernel_accesses(const void *address, size_t bytes);
 
 /* One convolution; NHWC, filters KRSC. */
 enum fake_direction { FAKE_FORWARD, FAKE_BACKWARD_DATA, FAKE_BACKWARD_FILTER };
