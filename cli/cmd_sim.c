@@ -661,7 +661,7 @@ static void print_head(const struct run *run)
         const struct path path = path_of_schedules(&run->path, run->given);
         printf(" --overlap=%s --seed=%lld --reduce-on=%s", option_text(run->options, "overlap"),
                (long long)option_int(run->options, "seed"), path.adds_on_gpu ? "gpu" : "platform");
-        if (path.staging != STAGING_NONE)
+        if (path_has_option(&path))
             printf(" --staging=%s", staging_name(path.staging));
         print_training_columns(run);
     } else {

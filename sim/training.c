@@ -323,7 +323,7 @@ bool training_runs_in_turn(const struct sim_train_request *request)
 {
     const struct platform *platform = request->network.platform;
     const bool pays_library_calls = platform->measured.charges && nccl_mpi_derives(platform);
-    return request->as_library || pays_library_calls;
+    return request->as_library || pays_library_calls || platform->calls_in_turn;
 }
 
 /* True if each step applies the mean of its own gradients, and exchanges nothing else. */

@@ -40,7 +40,7 @@ set(runs_only_the_product "^(ci|site|reference|verify.*)$|^(cli|lab|study|sim|re
 # These suites load modules, or start programs, on which their targets do not depend.
 set(loads_modules "^cli[.]test_(bootstrap|catalogue|cuda|death|device|doctor|external|repeat)|^nn[.]cuda[.]test_cuda$"
                   "^cli[.](gpu_defaults|hints|live|providers)" "^sweep[.](cluster|graph_captures|hardware|host_overhead|network)"
-                  "^experiments[.](gpu_notebook|timing_programs)|^system[.]card$")
+                  "^experiments[.](gpu_notebook|timing_programs)|^system[.]card$|^python[.]gpu_tensors$")
 list(JOIN loads_modules "|" loads_modules)
 
 function(list_targets name program)
@@ -216,7 +216,7 @@ chorale_test(experiments.pytorch ${CMAKE_CURRENT_SOURCE_DIR}/experiments/pytorch
 
 foreach(program comm_test_library comm_test_library_failures comm_test_library_methods comm_test_library_weights
                 comm_test_library_order comm_test_library_traffic comm_plain_library comm_plain_sites
-        comm_worker_library comm_worker_verbs)
+        comm_worker_library comm_worker_library_gpu comm_worker_verbs)
     target_link_libraries(${program} PRIVATE chorale_library)
 endforeach()
 # This test calls a function that libchorale.so does not export.

@@ -66,6 +66,8 @@ static enum status make_request(struct planning *planning)
                                        .ddp = &planning->backend.platform};
     if (planning->own.path.staging == STAGING_SEGMENTS && !option_given(options, "segment"))
         request->own_segment = DEVICE_SEGMENT;
+    if (planning->through_host.path.staging != planning->own.path.staging)
+        request->through_host = &planning->through_host.platform;
     if (option_given(options, "allreduce"))
         TRY(program_specs(option_text(options, "allreduce"), &planning->named, &request->named_count));
     request->named = planning->named;
@@ -103,6 +105,7 @@ static enum status read_inputs(struct planning *planning)
         TRY(costs_of_shard(planning->model.shards, &planning->layout, &planning->platform));
     charge(planning, path_of_backend(&planning->path, &planning->platform), &planning->backend);
     charge(planning, path_of_schedules(&planning->path, &planning->platform), &planning->own);
+    charge(planning, path_through_host(&planning->path, &planning->platform), &planning->through_host);
     TRY(make_request(planning));
     return check_measured_step(planning);
 }

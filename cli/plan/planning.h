@@ -22,6 +22,7 @@ struct planning {
     const struct option_values *options;
     struct platform platform;
     struct charged_path backend, own; /* of the script's backend, and of chorale's own schedules */
+    struct charged_path through_host; /* see path_through_host() */
     struct spec *named;               /* those of --allreduce */
     struct workload model;
     struct path_request path;

@@ -100,16 +100,16 @@ static void add_paths(const struct planning *planning, struct shown_rows shown, 
     const enum staging staging = shown.own ? planning->own.path.staging : STAGING_NONE;
     if (planning->request.from_gpu)
         text_add(text, "# The gradients are assumed to be on GPUs. If you train on CPUs, pass --reduce-on=platform.\n");
-    if (staging == STAGING_VECTOR)
-        text_addf(
-            text,
-            "# chorale.launch runs chorale's schedules in host memory. Their rows include the copies, at %.0f GB/s.\n",
-            host_costs_of(&planning->model.profile).copy_rate * 1e-9);
+    if (shown.own && planning->request.through_host != nullptr)
+        text_addf(text,
+                  "# chorale.launch copies the vectors of methods to the host, unless NCCL sends them, at %.0f GB/s.\n",
+                  host_costs_of(&planning->model.profile).copy_rate * 1e-9);
     if (shown.own && !planning->model.built_in && option_given(planning->options, "segment"))
         text_add(text,
                  "# chorale.launch chooses its own segment size, so its rows may differ from this --segment's.\n");
     if (staging == STAGING_SEGMENTS)
-        text_add(text, "# chorale train sends between nodes through host memory, and its rows include that cost.\n");
+        text_addf(text, "# %s sends between nodes through host memory, and its rows include that cost.\n",
+                  planning->model.built_in ? "chorale train" : "chorale.launch");
     if (shown.batched)
         text_add(text, "# For gossip and for bf16, chorale.launch spends time in Python, which is not simulated.\n");
 }

@@ -155,6 +155,8 @@ double planning_gain(const struct planning *planning, const struct candidate *ro
 
 static const struct path *path_of_row(const struct planning *planning, const struct candidate *row)
 {
+    if (candidate_takes_host(&planning->request, row))
+        return &planning->through_host.path;
     return candidate_is_own(row) ? &planning->own.path : &planning->backend.path;
 }
 
@@ -174,7 +176,7 @@ static void add_simulation(const struct planning *planning, const struct candida
         text_add(text, " --library-overhead");
     if (candidate_request(&planning->request, row).as_library && !candidate_uses_library(row))
         text_add(text, " --as-library");
-    if (path->staging != STAGING_NONE)
+    if (path_has_option(path))
         shell_add_option(text, "staging", staging_name(path->staging));
     if (path->adds_on_gpu)
         text_add(text, " --reduce-on=gpu");

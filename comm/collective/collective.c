@@ -117,13 +117,18 @@ done:
 
 /* ---- create, destroy ---- */
 
+static size_t segment_bytes(const struct collective *c)
+{
+    return c->on_device ? c->calls->link->request.segment_bytes : c->mail->segment;
+}
+
 /* Hash all arguments that the workers must agree on. */
 static uint64_t call_signature(const struct collective *c)
 {
     /* Include the numbers of chunks, rounds and lanes. This catches most mismatches of node layout or gossip step. */
     const struct shape *shape = c->shape;
     const uint64_t numbers[] = {
-        c->work.count, (uint64_t)c->work.dtype, (uint64_t)c->work.op, c->mail->segment, (uint64_t)shape->workers,
+        c->work.count, (uint64_t)c->work.dtype, (uint64_t)c->work.op, segment_bytes(c), (uint64_t)shape->workers,
         shape->chunks, shape->rounds,           shape->lanes,         c->on_device,     (uint64_t)shape->root};
     const char *format = wire_state_name(c->work.wire);
     const uint64_t names = hash_bytes(hash_bytes(HASH_START, c->name, strlen(c->name)), format, strlen(format));
@@ -202,7 +207,7 @@ enum status collective_create(const struct collective_request *request, struct c
     TAILQ_INIT(&c->borrowed);
     TRY_TO(done, memory_string(&c->name, request->name));
     TRY_TO(done, NEW(c->table, c->table_size));
-    TRY_TO(done, wire_state_create(&wire, c->team->rank, c->mail->segment, &c->work.wire));
+    TRY_TO(done, wire_state_create(&wire, c->team->rank, segment_bytes(c), &c->work.wire));
     TRY_TO(done, check_format(c));
     if (c->work.wire != nullptr)
         c->shape = c->work.wire->shape;
@@ -302,10 +307,11 @@ static enum status prepare_slices(struct collective *c, bool aliased)
         c->work.running = *slices;
         return STATUS_OK;
     }
-    const size_t segment = c->work.wire != nullptr ? c->work.wire->segment : c->mail->segment / c->work.size;
+    const struct comm *comm = c->team->comm;
+    const size_t segment = c->work.wire != nullptr ? c->work.wire->segment : segment_bytes(c) / c->work.size;
     const struct progression_params params = {.count = c->work.count,
                                               .segment = segment > 0 ? segment : 1,
-                                              .window = comm_window(c->team->comm),
+                                              .window = c->on_device ? comm->device_window : comm_window(comm),
                                               .lookahead = PROGRESSION_LOOKAHEAD,
                                               .aliased = aliased,
                                               .job_ranks = c->team->job_ranks};

@@ -546,7 +546,7 @@ static enum status start_thread(struct comm *comm)
     return fail(STATUS_INTERNAL, "comm: can't start the progress thread: %s", strerror(error));
 }
 
-static enum status open_engines(struct comm *comm)
+static enum status open_link(struct comm *comm, size_t segment)
 {
     const struct comm_request *request = &comm->request;
     struct calls *calls = &comm->calls;
@@ -555,21 +555,40 @@ static enum status open_engines(struct comm *comm)
                                              .transport = request->transport,
                                              .node = mail->node,
                                              .job = request->job,
-                                             .segment_bytes = mail->segment,
+                                             .segment_bytes = segment,
                                              .small_bytes = mail->small.bytes,
                                              .deadline = request->deadline,
                                              .note = request->note,
                                              .context = request->context};
+    TRY(device_link_open(&link, &calls->link));
+    mail->device = &calls->link->engine;
+    return STATUS_OK;
+}
+
+static enum status open_engines(struct comm *comm)
+{
+    const struct comm_request *request = &comm->request;
+    struct calls *calls = &comm->calls;
+    struct mail *mail = &calls->mail;
     calls->note = request->note;
     calls->context = request->context;
     TRY(NEW_IN(&mail->region, calls->cannot_map_us, (size_t)request->transport->size));
     TRY(NEW_IN(&mail->region, calls->cannot_be_mapped, (size_t)request->transport->size));
     host_engine_init(&calls->host, &mail->bounce);
-    if (request->device == nullptr)
-        return STATUS_OK;
-    TRY(device_link_open(&link, &calls->link));
-    mail->device = &calls->link->engine;
-    return STATUS_OK;
+    comm->device_window = request->window;
+    return request->device != nullptr ? open_link(comm, mail->segment) : STATUS_OK;
+}
+
+enum status comm_add_device(struct comm *comm, struct device *device)
+{
+    comm_enter(comm);
+    comm->request.device = device;
+    comm->device_window = device_window(comm->request.transport);
+    enum status status = open_link(comm, DEVICE_SEGMENT);
+    if (status < 0)
+        status = comm_fail(comm, status);
+    comm_leave(comm);
+    return status;
 }
 
 enum status comm_open(const struct comm_request *request, struct comm **out)

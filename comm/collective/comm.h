@@ -63,6 +63,9 @@ struct comm_request {
 
 enum status comm_open(const struct comm_request *request, struct comm **comm);
 void comm_close(struct comm *comm); /* accepts NULL; abandons pending transfers */
+/* Give a device to a comm that was opened without one. All workers call this together, while no collective runs. Vectors
+ * on the device get the default segments of a device. The device must outlive the comm, even after a failure. */
+enum status comm_add_device(struct comm *comm, struct device *device);
 /* Advance running collectives as far as possible without blocking. Does nothing if there is a progress thread. */
 enum status comm_drive(struct comm *comm);
 bool comm_has_thread(const struct comm *comm);

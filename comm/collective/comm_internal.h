@@ -19,6 +19,7 @@ struct comm {
     bool sleeps;          /* the progress thread is waiting on `work` */
     int waiters;          /* number of callers that drive progress in a blocking call */
     struct calls calls;
+    unsigned device_window; /* replaces the request's for vectors on the device */
     struct team world;
     struct plain *plains;               /* comm_alloc() buffers that are not in shared memory */
     struct loan *loans;                 /* see scratch.h */

@@ -350,10 +350,15 @@ static void cuda_event_destroy(struct device_event *event)
     free(event);
 }
 
+static enum status cuda_record_native(void *stream, struct device_event *event)
+{
+    TRY(cuda_device_use(&event->device->base));
+    return cuda_check(cudaEventRecord(event->event, stream), "recording an event");
+}
+
 static enum status cuda_record(struct device_queue *queue, struct device_event *event)
 {
-    TRY(cuda_device_use(&queue->device->base));
-    return cuda_check(cudaEventRecord(event->event, queue->stream), "recording an event");
+    return cuda_record_native(queue->stream, event);
 }
 
 static enum status cuda_order(struct device_queue *queue, struct device_event *event)
@@ -514,6 +519,7 @@ static const struct device_ops cuda_ops = {
     .event_create = cuda_event_create,
     .event_destroy = cuda_event_destroy,
     .record = cuda_record,
+    .record_native = cuda_record_native,
     .order = cuda_order,
     .query = cuda_query,
     .wait = cuda_wait,

@@ -1,6 +1,6 @@
 # libchorale.so contains the layers up to comm and sim, and exports only the functions in chorale.map.
 set(map ${CMAKE_CURRENT_SOURCE_DIR}/chorale.map)
-add_library(chorale_library SHARED chorale.c queue.c residuals.c runner.c messages.c method.c method_acts.c
+add_library(chorale_library SHARED chorale.c gpu.c queue.c residuals.c runner.c messages.c method.c method_acts.c
             method_calls.c method_real.c method_repeat.c method_setup.c method_simulated.c method_state.c method_time.c
             method_upgrade.c program.c program_cache.c values.c widening.c
             sites/site.c sites/site_exchange.c sites/site_final.c sites/site_follower.c sites/site_forks.c

@@ -156,6 +156,7 @@ static enum status run_call(void *context, const struct call *call)
 {
     chorale_group *group = context;
     const enum status status = run_and_report(group, call);
+    gpu_forget_input(&group->runner.gpu, call->input_event);
     if (status >= 0 || check_health(group) >= 0)
         return status;
     comm_revoke(group->runner.comm);
@@ -179,16 +180,22 @@ static enum status complete_call(const chorale_group *group, struct call *call, 
     return STATUS_OK;
 }
 
-static enum status submit(chorale_group *group, struct call call, size_t count, chorale_work **work)
+static enum status prepare(chorale_group *group, struct call *call, size_t count, chorale_work **work)
 {
     if (work != nullptr)
         *work = nullptr;
     TRY(check_group(group));
-    TRY(complete_call(group, &call, count));
-    if (count > 0 && call.kind < CALL_BARRIER && (call.input == nullptr || call.output == nullptr))
+    TRY(complete_call(group, call, count));
+    if (count > 0 && call->kind < CALL_BARRIER && (call->input == nullptr || call->output == nullptr))
         return fail(STATUS_USAGE, "%s: a buffer is NULL: pass the same buffer twice to work in place",
-                    call_name(call.kind));
-    call.deadline = atomic_load(&group->deadline);
+                    call_name(call->kind));
+    call->deadline = atomic_load(&group->deadline);
+    return STATUS_OK;
+}
+
+static enum status submit(chorale_group *group, struct call call, size_t count, chorale_work **work)
+{
+    TRY(prepare(group, &call, count, work));
     return queue_submit(group->queue, &call, work);
 }
 
@@ -225,6 +232,28 @@ int chorale_allreduce_uncompressed(chorale_group *group, const char *spec, const
     struct call call = {CALL_ALLREDUCE, spec, input, output, .dtype = (enum dtype)dtype, .op = (enum reduce_op)op};
     call.is_exact = true;
     return submit(group, call, count, work);
+}
+
+int chorale_use_gpu(chorale_group *group, int number)
+{
+    if (number < 0)
+        return fail(STATUS_USAGE, "use a GPU: %d is no GPU: pass its number, as for cudaSetDevice()", number);
+    const struct call call = {.kind = CALL_USE_GPU, .dtype = DTYPE_I32, .op = REDUCE_MAX, .gpu = number};
+    return submit(group, call, 1, nullptr);
+}
+
+int chorale_allreduce_on_gpu(chorale_group *group, const char *spec, const void *input, void *output, size_t count,
+                             chorale_dtype dtype, chorale_op op, void *stream, chorale_work **work)
+{
+    struct call call = {CALL_ALLREDUCE, spec, input, output, .dtype = (enum dtype)dtype, .op = (enum reduce_op)op};
+    const uintptr_t in = (uintptr_t)input, out = (uintptr_t)output;
+    TRY(prepare(group, &call, count, work));
+    if ((in | out) % dtype_size(call.dtype) != 0 || (in != out && in < out + call.bytes && out < in + call.bytes))
+        return fail(STATUS_USAGE, "allreduce: buffers on a GPU are misaligned or overlap partly: pass whole arrays");
+    if (gpu_note_input(&group->runner.gpu, stream, &call.input_event) >= 0)
+        return queue_submit(group->queue, &call, work);
+    gpu_forget_input(&group->runner.gpu, call.input_event);
+    return STATUS_USAGE; /* The other workers know nothing of this call yet. */
 }
 
 int chorale_broadcast(chorale_group *group, const char *spec, void *data, size_t bytes, int root, chorale_work **work)
@@ -491,6 +520,7 @@ static enum status destroy(chorale_group *group, enum status status)
     queue_close(group->queue);
     runner_release(&group->runner);
     comm_close(group->runner.comm);
+    gpu_close(&group->runner.gpu);
     wire_format_release(&group->runner.wire);
     job_destroy(group->job);
     free(group->job_ranks);

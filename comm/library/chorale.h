@@ -230,6 +230,26 @@ typedef enum {
  * function sends no message, so you can use it to reject a bad configuration at start-up. */
 int chorale_check(chorale_group *group, chorale_collective collective, const char *spec);
 
+/* ---- memory on a GPU ----
+ *
+ * An allreduce can run on an NVIDIA GPU, as in `chorale train`: workers of one node read each other's memory through
+ * CUDA IPC, the GPU adds and encodes, and only the messages between nodes pass through the host. This needs a build of
+ * chorale with CUDA. Both functions can change the current device of the calling thread to the group's GPU. */
+
+/* Give the group the GPU with this number, as in cudaSetDevice(). All workers call this once, and it blocks. If any of
+ * them cannot use its GPU, all get CHORALE_REFUSED, and the group stays usable for host memory. Since 0.10.0. */
+int chorale_use_gpu(chorale_group *group, int number);
+/* Like chorale_allreduce(), for buffers in the memory of the group's GPU, or from cudaHostAlloc(). They must be aligned,
+ * and either equal or disjoint. `stream` is a cudaStream_t of that GPU, and must not be capturing a graph. The library
+ * reads the input once the work that is now in this stream has finished, and a non-blocking call does not wait for that.
+ * When the call is complete, work in any stream sees the output.
+ *
+ * The library keeps a copy of up to 2^24 elements on the GPU, and reduces a longer vector in pieces. Up to that length,
+ * the result has the bits of chorale_allreduce(). A wire format with error feedback gives CHORALE_REFUSED, and the
+ * last three fields of chorale_traffic do not count these calls. Since 0.10.0. */
+int chorale_allreduce_on_gpu(chorale_group *group, const char *spec, const void *input, void *output, size_t count,
+                             chorale_dtype dtype, chorale_op op, void *stream, chorale_work **work);
+
 /* ---- what a group sends ----
  *
  * These functions send no message, and do not wait for a running collective. */
@@ -362,7 +382,7 @@ typedef struct {
     const char *inject;   /* stragglers and failures, as in "straggler=2:1.5,vary=0.1" or "die=3@20s,restart=30s:100" */
     const char *meetings; /* `facts.meetings` of an earlier asynchronous run, to replay it and its times; or NULL */
     /* If not 0, the simulator assumes that a GPU adds and averages the vectors, unless the platform's own speed for
-     * that work is higher. Wire formats other than f32, f16 and bf16 then pass through host memory. Since 0.6.0. */
+     * that work is higher. A method's wire formats other than f32, f16 and bf16 then pass through host memory. Since 0.6.0. */
     int64_t reduces_on_gpu;
     /* Set this to 1 if your optimizer is SGD, and keeps its momentum in the turn's `momentum` when the method uses it.
      * `double-buffered` then means `predict=local`, which tolerates much higher learning rates, and otherwise it means

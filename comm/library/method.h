@@ -147,7 +147,7 @@ enum status method_upgrade(const chorale_method *method, struct state_header *he
 enum status method_adopt(chorale_method *method, chorale_method *twin);
 
 /* Return the platform with the costs of the path of the method's wire format, or of uncompressed calls. */
-struct platform method_platform(const chorale_method *method, bool compressed);
+struct platform method_platform(const chorale_method *method, bool compressed, bool is_own_exchange);
 enum status method_read_platform(const char *name, struct platform *platform);
 /* Describe a simulation of `steps` steps, which refers to `method` and *profile. */
 enum status method_request(const chorale_method *method, uint64_t steps, struct profile *profile,

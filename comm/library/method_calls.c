@@ -44,14 +44,16 @@ static struct platform share_of(struct platform platform, int spacing)
 static enum status simulate(const struct calls *calls, const chorale_call *own, const double *start_s, double *done_s,
                             struct cost *cost)
 {
-    const struct platform platform = share_of(method_platform(calls->method, own->compressed), own->spacing);
+    const struct platform platform = share_of(method_platform(calls->method, own->compressed, false), own->spacing);
     const enum call_kind kind = (enum call_kind)own->collective;
     struct call call = {kind, own->spec != nullptr ? own->spec : call_default_spec(kind),
                         .dtype = (enum dtype)own->dtype, .step = own->turn};
     struct layout layout = {};
     struct runner runner = {.layout = &layout};
-    struct sim_request request = {
-        .platform = &platform, .layout = &layout, .segment = DEFAULT_SEGMENT, .overlap_reduction = true};
+    struct sim_request request = {.platform = &platform,
+                                  .layout = &layout,
+                                  .segment = platform.call_s > 0 ? DEVICE_SEGMENT : DEFAULT_SEGMENT,
+                                  .overlap_reduction = true};
     struct shape *shape = nullptr;
     struct operand operand;
     struct sim_result result;

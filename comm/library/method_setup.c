@@ -281,7 +281,7 @@ static enum status set_up(chorale_method *method, const chorale_method_options *
     TRY(copy_tensors(method, options));
     TRY(plan_workers(method, options));
     TRY(plan_exchanges(method, options->wire));
-    method->charged = method_platform(method, true);
+    method->charged = method_platform(method, true, true);
     TRY(find_facts(method));
     method->first_state_bytes = method->facts.state_bytes;
     TRY(identify(method));

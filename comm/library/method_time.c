@@ -34,16 +34,18 @@ enum status method_read_platform(const char *name, struct platform *platform)
     return fail_unknown("platform", name, names, PLATFORMS);
 }
 
-/* NCCL can send f32 and 16-bit floats. Only the library has the other formats, so they pass through host memory. */
-struct platform method_platform(const chorale_method *method, bool compressed)
+/* NCCL can send f32 and 16-bit floats. Only the library has the other formats. */
+struct platform method_platform(const chorale_method *method, bool compressed, bool is_own_exchange)
 {
     const struct wire_format *wire = compressed ? method->encoding.wire : nullptr;
-    const bool needs_host = wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
+    const bool needs_library = wire_format_changes(wire, DTYPE_F32) && !wire_format_by_element(wire);
     const struct path_request request = {.profile = &(struct profile){.cpu = !method->reduces_on_gpu},
                                          .reducer =
-                                             method->reduces_on_gpu && !needs_host ? REDUCER_GPU : REDUCER_USUAL};
+                                             method->reduces_on_gpu && !needs_library ? REDUCER_GPU : REDUCER_USUAL};
     struct platform platform = method->platform;
-    const struct path path = (needs_host ? path_of_schedules : path_of_backend)(&request, &platform);
+    struct path path = path_of_backend(&request, &platform);
+    if (needs_library)
+        path = (path_needs_host(is_own_exchange, wire) ? path_through_host : path_of_schedules)(&request, &platform);
     path_charge(&request, &path, &method->plan->layout, &platform);
     return platform;
 }

@@ -5,6 +5,7 @@
  * is closed. */
 #include "comm/library/runner.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -42,6 +43,7 @@ static const struct {
     [CALL_BARRIER] = {"barrier", "recursive-doubling", GOAL_ALLREDUCE, false},
     /* Every worker sends in the first round, so a peer in any other call detects the mismatch. */
     [CALL_CLOSE] = {"close", "circulant", GOAL_ALLREDUCE, true},
+    [CALL_USE_GPU] = {"use a GPU", "recursive-doubling", GOAL_ALLREDUCE, false},
 };
 
 const char *call_name(enum call_kind kind)
@@ -75,6 +77,11 @@ bool runner_wire_applies(const struct runner *runner, const struct call *call)
     if (page > 0)
         return adds && fits_f32 && paging_applies(page, runner->layout, call->bytes / dtype_size(call->dtype));
     return adds && fits_f32 && compresses && wire_format_changes(&runner->wire, call->dtype);
+}
+
+static bool is_on_gpu(const struct call *call)
+{
+    return call->input_event != nullptr;
 }
 
 static bool is_widened(const struct cached *entry)
@@ -240,7 +247,7 @@ done:
 bool calls_are_alike(const struct call *a, const struct call *b)
 {
     return a->bytes == b->bytes && a->kind == b->kind && a->dtype == b->dtype && a->op == b->op && a->root == b->root &&
-           a->is_exact == b->is_exact && strcmp(a->spec, b->spec) == 0;
+           a->is_exact == b->is_exact && is_on_gpu(a) == is_on_gpu(b) && strcmp(a->spec, b->spec) == 0;
 }
 
 static enum status entry_fill(struct runner *runner, const struct call *call, struct cached *entry)
@@ -250,7 +257,8 @@ static enum status entry_fill(struct runner *runner, const struct call *call, st
     entry->call.spec = entry->spec;
     TRY(plan(runner, entry));
     const struct operand operand = entry->operand;
-    if (operand.wire != nullptr && wire_format_has_feedback(operand.wire) && call->residual == nullptr)
+    if (operand.wire != nullptr && wire_format_has_feedback(operand.wire) && call->residual == nullptr &&
+        !is_on_gpu(call))
         TRY(residuals_use(&runner->residuals, call, &entry->residual));
     const struct collective_request request = {.team = comm_world(runner->comm),
                                                .shape = entry->shape,
@@ -259,6 +267,7 @@ static enum status entry_fill(struct runner *runner, const struct call *call, st
                                                .dtype = operand.dtype,
                                                .op = call->op,
                                                .wire = operand.wire,
+                                               .on_device = is_on_gpu(call),
                                                .residual =
                                                    call->residual != nullptr ? call->residual : entry->residual};
     TRY(collective_create(&request, &entry->collective));
@@ -445,10 +454,64 @@ static enum status run_barrier(struct runner *runner, const struct cached *entry
     return exchange(entry, vector, vector);
 }
 
+/* ---- the GPU ---- */
+
+/* Either all workers get their GPU, or none does. */
+static enum status use_gpu(struct runner *runner, const struct cached *entry, const struct call *call)
+{
+    struct gpu *gpu = &runner->gpu;
+    if (gpu->opened != nullptr)
+        return fail(STATUS_USAGE, "use a GPU: the group has one already: open another group for another GPU");
+    const bool has_failed = gpu_open(gpu, call->gpu) < 0;
+    char cause[512];
+    (void)snprintf(cause, sizeof cause, "%s", status_message());
+    int32_t failed_rank = has_failed ? comm_rank(runner->comm) : -1;
+    TRY(exchange(entry, &failed_rank, &failed_rank));
+    if (failed_rank >= 0) {
+        gpu_close(gpu);
+        return has_failed ? fail(STATUS_REFUSED, "%s", cause)
+                          : fail(STATUS_REFUSED, "rank %d of the group cannot use its GPU", (int)failed_rank);
+    }
+    TRY(comm_add_device(runner->comm, gpu->opened));
+    atomic_store(&gpu->device, gpu->opened);
+    return STATUS_OK;
+}
+
+static enum status run_piece_on_gpu(struct runner *runner, const struct call *piece)
+{
+    struct gpu *gpu = &runner->gpu;
+    const struct cached *entry = nullptr;
+    TRY(find_entry(runner, piece, &entry));
+    prepare_compression(runner, entry, piece);
+    const struct operand operand = entry->operand;
+    const struct gpu_elements input = {(void *)piece->input, piece->dtype}, output = {piece->output, piece->dtype};
+    TRY(gpu_load(gpu, runner->comm, piece->input_event, input, operand.dtype, operand.count));
+    TRY(exchange(entry, gpu->vector, gpu->vector));
+    return gpu_store(gpu, output, operand.dtype, operand.count, piece->deadline);
+}
+
+static enum status run_on_gpu(struct runner *runner, const struct call *call)
+{
+    const size_t most = GPU_PIECE * dtype_size(call->dtype);
+    struct call piece = *call;
+    for (size_t left = call->bytes; left > most; left -= most) {
+        piece.bytes = most;
+        TRY(run_piece_on_gpu(runner, &piece));
+        piece.input = (const unsigned char *)piece.input + most;
+        piece.output = (unsigned char *)piece.output + most;
+        piece.bytes = left - most;
+    }
+    return run_piece_on_gpu(runner, &piece);
+}
+
+/* ---- all calls ---- */
+
 enum status runner_run(struct runner *runner, const struct call *call)
 {
     if (call->own != nullptr)
         return call->own(runner->comm, call->context);
+    if (is_on_gpu(call))
+        return run_on_gpu(runner, call);
     const struct cached *entry = nullptr;
     TRY(find_entry(runner, call, &entry));
     prepare_compression(runner, entry, call);
@@ -462,6 +525,8 @@ enum status runner_run(struct runner *runner, const struct call *call)
     case CALL_BARRIER:
     case CALL_CLOSE:
         return run_barrier(runner, entry, call);
+    case CALL_USE_GPU:
+        return use_gpu(runner, entry, call);
     default:
         return is_widened(entry) ? run_widened(runner, entry, call) : run_whole(runner, entry, call);
     }

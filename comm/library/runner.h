@@ -7,6 +7,7 @@
 
 #include "base/memory.h"
 #include "comm/collective/comm.h"
+#include "comm/library/gpu.h"
 #include "comm/library/residuals.h"
 #include "comm/library/widening.h"
 
@@ -18,7 +19,8 @@ enum call_kind {
     CALL_REDUCE_SCATTER,
     CALL_MIX,
     CALL_BARRIER,
-    CALL_CLOSE
+    CALL_CLOSE,
+    CALL_USE_GPU
 };
 
 struct call {
@@ -35,7 +37,9 @@ struct call {
     float *residual; /* the caller's error feedback, with `step` as the seed; if NULL, the runner keeps both */
     enum status (*own)(struct comm *comm, void *context); /* if set, this function is the whole call */
     void *context;
-    double deadline; /* the group's deadline when the call was made; 0 = when it runs */
+    int gpu;                          /* the number for CALL_USE_GPU */
+    struct device_event *input_event; /* set if the buffers are on the GPU; the owner of the call destroys it */
+    double deadline;                  /* the group's deadline when the call was made; 0 = when it runs */
 };
 
 /* The owner sets the first three fields and releases them after runner_release(). */
@@ -50,6 +54,7 @@ struct runner {
     void *staging; /* the vector of calls that cannot run in the caller's buffers */
     size_t staging_bytes;
     struct widening widening;
+    struct gpu gpu;             /* The owner closes it after the comm. */
     _Atomic uint64_t overflows; /* finite results that became infinite on their return to a 16-bit vector */
 };
 

@@ -84,6 +84,8 @@ struct device_ops {
     enum status (*event_create)(struct device *device, struct device_event **event);
     void (*event_destroy)(struct device_event *event);                             /* accepts NULL */
     enum status (*record)(struct device_queue *queue, struct device_event *event); /* like cudaEventRecord() */
+    /* The same for a stream of the caller, on the event's GPU. Any thread may call it. */
+    enum status (*record_native)(void *stream, struct device_event *event);
     /* Make future work in the queue wait for the event, like cudaStreamWaitEvent(). The event may be reused at once. */
     enum status (*order)(struct device_queue *queue, struct device_event *event);
     enum status (*query)(struct device_event *event);       /* STATUS_AGAIN until the event is complete */

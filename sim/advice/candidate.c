@@ -1,6 +1,8 @@
 /* candidate.c - see candidate.h. */
 #include "sim/advice/candidate.h"
 
+#include "sim/advice/path.h"
+
 #include <math.h>
 #include <string.h>
 
@@ -86,6 +88,16 @@ double candidate_events(const struct candidate *candidate)
     return (double)candidate->result.totals.events;
 }
 
+bool candidate_takes_host(const struct advice_request *request, const struct candidate *candidate)
+{
+    struct wire_format wire = {};
+    if (request->through_host == nullptr || !candidate_is_own(candidate))
+        return false;
+    const bool needs_host = wire_format_parse(candidate->wire, &wire) < 0 || path_needs_host(candidate->method, &wire);
+    wire_format_release(&wire);
+    return needs_host;
+}
+
 struct sim_train_request candidate_request(const struct advice_request *request, const struct candidate *candidate)
 {
     struct sim_train_request train = request->train;
@@ -93,7 +105,10 @@ struct sim_train_request candidate_request(const struct advice_request *request,
     train.overlap = candidate->overlap;
     train.steps = candidate->steps;
     train.as_library |= candidate->ddp || (request->from_gpu && candidate->backend);
-    if (candidate->segment > 0)
+    const bool takes_host = candidate_takes_host(request, candidate);
+    if (takes_host)
+        train.network.platform = request->through_host;
+    if (candidate->segment > 0 && !(takes_host && candidate->segment == request->own_segment))
         train.network.segment = candidate->segment;
     if (!candidate_is_own(candidate) && request->ddp != nullptr)
         train.network.platform = request->ddp;

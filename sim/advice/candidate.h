@@ -31,9 +31,10 @@ struct advice_request {
     /* The gradients lie in a GPU's memory. Tiny buckets are then left out. Without a library's times, the faster of a
      * ring and a tree stands for NCCL. A script's methods use NCCL unless a schedule of chorale is clearly faster. */
     bool from_gpu;
-    const struct platform *ddp; /* the platform of the script's backend; if NULL, no schedule stands for DDP */
-    size_t own_segment;         /* of chorale's own schedules; 0 for that of `train` */
-    const struct spec *named;   /* exact algorithms that the user has named, with their files read */
+    const struct platform *ddp;          /* the platform of the script's backend; if NULL, no schedule stands for DDP */
+    const struct platform *through_host; /* for own candidates that path_needs_host() names; NULL for that of `train` */
+    size_t own_segment;                  /* of chorale's own schedules; 0 for that of `train` */
+    const struct spec *named;            /* exact algorithms that the user has named, with their files read */
     size_t named_count;
 };
 
@@ -93,6 +94,8 @@ bool candidate_uses_library(const struct candidate *candidate);
 bool candidate_stands_in(const struct candidate *candidate);
 /* True if chorale's own code sends its exchanges, and neither DDP nor the script's backend. */
 bool candidate_is_own(const struct candidate *candidate);
+/* True if it is an own candidate that takes the request's path `through_host`. */
+bool candidate_takes_host(const struct advice_request *request, const struct candidate *candidate);
 /* Return the algorithm that the spec forces on NCCL, such as "tree", or NULL. The text is part of the candidate. */
 const char *candidate_nccl_algo(const struct candidate *candidate);
 /* Return the value of NCCL_ALGO that the candidate forces or stands for, in lower case, or NULL. */

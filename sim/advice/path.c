@@ -4,6 +4,8 @@
  *   on the host            either           as they are
  *   on a GPU               chorale train    through host memory, segment by segment
  *   on a GPU               chorale.launch   by NCCL, for a method in f32 or bf16 whose allreduce is not named;
+ *                                           as in chorale train, but one bucket at a time, for an allreduce
+ *                                           that path_needs_host() does not name;
  *                                           otherwise through host memory, bucket by bucket */
 #include "sim/advice/path.h"
 
@@ -58,7 +60,13 @@ struct path path_of_schedules(const struct path_request *request, const struct p
         return staged(request, platform, request->staging);
     if (!path_is_on_gpu(request) || request->as_library)
         return staged(request, platform, STAGING_NONE);
-    return staged(request, platform, is_script(request) ? STAGING_VECTOR : STAGING_SEGMENTS);
+    return staged(request, platform, STAGING_SEGMENTS);
+}
+
+struct path path_through_host(const struct path_request *request, const struct platform *platform)
+{
+    const struct path path = path_of_schedules(request, platform);
+    return path.is_script && path.staging == STAGING_SEGMENTS ? staged(request, platform, STAGING_VECTOR) : path;
 }
 
 struct path path_of_backend(const struct path_request *request, const struct platform *platform)
@@ -92,10 +100,18 @@ static bool has_feedback(const struct wire_format *wire)
     return wire_format_changes(wire, DTYPE_F32) && wire_format_has_feedback(wire);
 }
 
+bool path_needs_host(bool is_method, const struct wire_format *wire)
+{
+    const bool is_f16 = wire_format_changes(wire, DTYPE_F32) && !wire_format_changes(wire, DTYPE_F16);
+    return is_method || is_f16 || has_feedback(wire);
+}
+
 struct path path_of_training(const struct path_request *request, const struct sim_train_request *training)
 {
     const struct platform *platform = training->network.platform;
-    struct path path = path_of_schedules(request, platform);
+    const bool needs_host = path_needs_host(is_inexact_method(training->spec), training->network.wire);
+    struct path path =
+        (needs_host || backend_can_send(training) ? path_through_host : path_of_schedules)(request, platform);
     if (path.staging == STAGING_VECTOR && !request->has_staging && backend_can_send(training))
         path = path_of_backend(request, platform);
     if (path.staging == STAGING_SEGMENTS && has_feedback(training->network.wire)) {
@@ -109,6 +125,11 @@ struct path path_of_training(const struct path_request *request, const struct si
     return path;
 }
 
+bool path_has_option(const struct path *path)
+{
+    return path->staging == (path->is_script ? STAGING_VECTOR : STAGING_SEGMENTS);
+}
+
 void path_charge(const struct path_request *request, const struct path *path, const struct layout *layout,
                  struct platform *platform)
 {
@@ -118,6 +139,7 @@ void path_charge(const struct path_request *request, const struct path *path, co
         host.call_s = 0;
     }
     costs_staged(path->staging, host, layout, platform);
+    platform->calls_in_turn = path->is_script && path->staging == STAGING_SEGMENTS;
     if (path->adds_on_gpu) /* This comes last, so that --reduce-on=gpu also holds for sums on the host. */
         costs_on_gpu(host, platform);
 }

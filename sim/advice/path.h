@@ -40,10 +40,16 @@ bool path_is_on_gpu(const struct path_request *request);
 double path_intra_rate(const struct path_request *request);
 /* Return the path of chorale's own schedules, for a wire format that the program accepts. */
 struct path path_of_schedules(const struct path_request *request, const struct platform *platform);
+/* True if a script sends such an exchange from host memory, unless its backend sends it. `wire` may be NULL. */
+bool path_needs_host(bool is_method, const struct wire_format *wire);
+/* Return the path of chorale's own schedules for those exchanges. It differs only for a script on a GPU. */
+struct path path_through_host(const struct path_request *request, const struct platform *platform);
 /* Return the path of the script's own backend. */
 struct path path_of_backend(const struct path_request *request, const struct platform *platform);
 /* Return the path of a training. This reads its spec, wire format, overlap and platform. */
 struct path path_of_training(const struct path_request *request, const struct sim_train_request *training);
+/* True if --staging with the path's own value selects its program. */
+bool path_has_option(const struct path *path);
 /* Give a platform the costs of a path. */
 void path_charge(const struct path_request *request, const struct path *path, const struct layout *layout,
                  struct platform *platform);

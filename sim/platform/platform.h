@@ -86,6 +86,7 @@ struct platform {
     /* If this is not 0, the workers drive GPUs, and each CUDA call takes their processor so long. Only messages between
      * nodes then pay the overheads, which include their events. */
     double call_s;
+    bool calls_in_turn; /* libchorale runs one exchange at a time. */
     struct assumed assumed;
 };
 

@@ -109,10 +109,11 @@ class ForwardOverlap(InFolder):
                 self.expect_equal_bits(f"{words} --ema=0.9", "vary=3")
 
     def test_collectives_take_turns(self):
+        """These buckets are short, so a hierarchy may have four in flight."""
         words = (
             "-n 4 --nodes=2x2 --bucket=tensor --overlap=forward --inject=delay=1ms --trace=trace"
         )
-        for method, limit in ("ring", 1), ("hierarchical", 2):
+        for method, limit in ("ring", 1), ("hierarchical", 4):
             self.train(f"{words} --method={method} {TOY}")
             self.assertLessEqual(most_at_once(spans("in flight")), limit, method)
 

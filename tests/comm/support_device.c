@@ -629,6 +629,13 @@ static enum status mock_record(struct device_queue *queue, struct device_event *
     return STATUS_OK;
 }
 
+/* The default stream is the compute queue of the newest device. */
+static enum status mock_record_native(void *stream, struct device_event *event)
+{
+    LOCK();
+    return mock_record(stream != nullptr ? stream : event->gpu->devices->compute, event);
+}
+
 static enum status mock_order(struct device_queue *queue, struct device_event *event)
 {
     LOCK();
@@ -712,6 +719,7 @@ static const struct device_ops ops = {.name = "mock",
                                       .event_create = mock_event_create,
                                       .event_destroy = mock_event_destroy,
                                       .record = mock_record,
+                                      .record_native = mock_record_native,
                                       .order = mock_order,
                                       .query = mock_query,
                                       .query_queue = mock_query_queue,

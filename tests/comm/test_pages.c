@@ -456,9 +456,9 @@ static void expect_choice(const char *nodes, const char *expected)
 
 Test(pages, auto_halves_the_vector_between_nodes)
 {
-    expect_choice("32x4", "hierarchical:inter=recursive-halving-doubling");
+    expect_choice("32x4", "hierarchical:inter=recursive-halving-doubling,intra=[all-pairs:order=own]");
     expect_choice("16x1", "recursive-halving-doubling");
-    expect_choice("1+3+2", "hierarchical:inter=circulant");
+    expect_choice("1+3+2", "hierarchical:inter=circulant,intra=[all-pairs:order=own]");
     expect_choice("5x1", "circulant");
     expect_choice("17+19", "hierarchical:inter=recursive-halving-doubling,intra=binomial");
     expect_choice("2x2/2x2", "hierarchical:inter=circulant,intra=circulant");

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Iterator
+from typing import Iterator, NamedTuple
 
 from chorale._common import outputs
 from chorale.lab.experiment import Experiment
-from chorale.lab.tables import Row, Rows, groups, markdown
+from chorale.lab.tables import Row, Rows, groups, markdown, where
 
 from .efficiency import WANTED_PERCENT
 
@@ -25,43 +25,65 @@ link inter latency=25us bandwidth={}GB/s
 reduce cost=0.01ns/B
 """
 PAYLOADS = {10: 1.18, 25: 2.94, 100: 11.8}  # GB/s, by the line rate in Gbit/s
-BATCHES = (32, 128, 256)
 WIRES = ("f16", "quantized:bits=3")
-BUCKETS = ("2M", "4M", "6M", "8M", "12M", "16M", "25M")
-SETTINGS = ("--allreduce=hierarchical:intra=rhd,inter=rhd", "--nodes=16x8", "--overlap=forward")
+SHORT_BUCKETS = ("3M", "3.25M", "3.5M", "3.75M", "4M")
+SETTINGS = ("--allreduce=auto", "--nodes=16x8")
+
+
+class Workload(NamedTuple):
+    options: tuple[str, ...]
+    buckets: tuple[str, ...]
+
+
+FORWARD = "--overlap=forward"
+HEADLINE: Row = {"workload": "ResNet-50, batch 32", "wire": WIRES[1], "rate": 25}
+WORKLOADS = {
+    HEADLINE["workload"]: Workload((FORWARD, "--batch=32"), (*SHORT_BUCKETS, "6M", "8M", "16M")),
+    "ResNet-50, batch 128": Workload((FORWARD, "--batch=128"), ("2M", "4M", "8M")),
+    "ResNet-50, batch 256": Workload((FORWARD, "--batch=256"), ("2M", "4M", "8M")),
+    "GPT-2 on A100s, batch 12": Workload(("--profile=gpt2-a100", "--batch=12"), ("8M", "25M")),
+}
 
 
 def cases() -> Iterator[Row]:
-    for batch in BATCHES:
+    for workload in WORKLOADS:
         for wire in WIRES:
             for rate in PAYLOADS:
-                yield {"batch": batch, "wire": wire, "rate": rate}
+                yield {"workload": workload, "wire": wire, "rate": rate}
 
 
-def measure(study: Experiment, batch: int, wire: str, rate: int) -> Row:
+def measure(study: Experiment, workload: str, wire: str, rate: int) -> Row:
     profile, platform = study.out / "profile.txt", study.out / "platform.txt"
     outputs.write(profile, PROFILE)
     outputs.write(platform, PLATFORM.format(PAYLOADS[rate]))
-    words = ["sim", "train", *SETTINGS, f"--profile={profile}", f"--platform={platform}"]
-    words += [f"--batch={batch}", f"--wire={wire}"]
-    found = {each: study.chorale(*words, f"--bucket={each}")["efficiency"] for each in BUCKETS}
+    options, buckets = WORKLOADS[workload]
+    words = ["sim", "train", *SETTINGS, *options, f"--platform={platform}", f"--wire={wire}"]
+    words += [f"--profile={profile}"] if FORWARD in options else []
+    found = {each: study.chorale(*words, f"--bucket={each}")["efficiency"] for each in buckets}
     best = max(found, key=found.__getitem__)
-    result = study.chorale(*words, f"--bucket={best}", f"--efficiency={WANTED_PERCENT}")
-    (needed,) = result["bandwidth"]
-    return {"bucket": best, "efficiency": found[best], "gbit_per_s": needed["gbit_per_s"]}
+    row = {"bucket": best, "efficiency": found[best]}
+    row["least_of_short"] = min(found.get(each, found[best]) for each in SHORT_BUCKETS)
+    if rate == HEADLINE["rate"]:
+        result = study.chorale(*words, f"--bucket={best}", f"--efficiency={WANTED_PERCENT}")
+        row["gbit_per_s"] = result["bandwidth"][0]["gbit_per_s"]
+    return row
 
 
 def table(rows: Rows) -> str:
     lines = []
-    for (batch, wire), own in groups(rows, "batch", "wire").items():
-        needed = min((row["gbit_per_s"] for row in own if row.get("gbit_per_s")), default=None)
+    for (workload, wire), own in groups(rows, "workload", "wire").items():
+        needed = where(own, rate=HEADLINE["rate"])[0].get("gbit_per_s")
         cells = [f"{100 * row['efficiency']:.0f}" for row in own]
-        lines.append([batch, f"`{wire}`", *cells, f"{needed:.3g}" if needed else "none"])
+        lines.append([workload, f"`{wire}`", *cells, f"{needed:.3g}" if needed else "none"])
+    (headline,) = where(rows, **HEADLINE)
     legend = (
-        f"The table shows the efficiency in percent, with the best bucket from {BUCKETS[0]} to "
-        f"{BUCKETS[-1]}. The last column has the least payload bandwidth per node at which one of "
-        f"the row's buckets gives {WANTED_PERCENT} %. The options are `{' '.join(SETTINGS)}`."
+        "The table shows the efficiency in percent, with the best of several bucket sizes. The last "
+        f"column has the payload bandwidth per node for {WANTED_PERCENT} %, with the bucket of "
+        f"{HEADLINE['rate']} Gbit/s. The options are `{' '.join(SETTINGS)}`, and for ResNet-50 "
+        f"`{FORWARD}`. GPT-2 is a PyTorch script. At batch 32, 3 bits and {HEADLINE['rate']} "
+        f"Gbit/s, the best bucket is {headline['bucket']}, and others from {SHORT_BUCKETS[0]} to "
+        f"{SHORT_BUCKETS[-1]} give as little as {100 * headline['least_of_short']:.0f} %."
     )
     rates = [f"{rate} Gbit/s" for rate in PAYLOADS]
-    head = ["batch", "format", *rates, f"Gbit/s for {WANTED_PERCENT} %"]
+    head = ["model", "format", *rates, f"Gbit/s for {WANTED_PERCENT} %"]
     return f"{legend}\n\n{markdown(head, lines, texts=2)}"

@@ -22,7 +22,7 @@ from torch import Tensor
 import chorale
 
 from .._bindings import _exit, _library, _traffic
-from . import _totals
+from . import _gpu, _totals
 from ._callers import sends_gradients
 from ._gloo_copies import Copies, CopyingWork, needs_copies
 from ._memory import Buckets, Host, local_pids, print_once, size_of
@@ -298,7 +298,7 @@ class Calls:
         # DDP's own wait would turn PeerLost into a plain RuntimeError. Waiting before DDP does
         # would delay its copies of earlier buckets. So DDP sees no failure, and a callback raises
         # it afterwards.
-        work = self._allreduce(tensors, self._buckets.host(tensors[0]), opts)
+        work = self._reduce_bucket(tensors[0], opts)
         callback_will_wait = after_reducer(work.wait)
         work._future_fails = not callback_will_wait
         return work
@@ -309,7 +309,7 @@ class Calls:
             bucket.div_(self.group.size)  # gloo cannot average.
             return self.allreduce([bucket], None)
         # A hook's future must fail too, because an optimizer's step may be chained to it.
-        work = self._allreduce([bucket], self._buckets.host(bucket), dist.ReduceOp.AVG)
+        work = self._reduce_bucket(bucket, dist.ReduceOp.AVG)
         _after_backward(work.wait)
         return work
 
@@ -431,12 +431,26 @@ class Calls:
                 )
         self.group._check_blocks(name, size_of(blocks), size_of([block]))
 
+    def _reduce_bucket(self, bucket: Tensor, opts: Any) -> Work:
+        if _gpu.can_reduce(self.group, self.options.wire, bucket):
+            return self._allreduce_on_gpu(bucket, opts)
+        return self._allreduce([bucket], self._buckets.host(bucket), opts)
+
+    def _allreduce_on_gpu(self, tensor: Tensor, opts: Any, blocking: bool = False) -> Work:
+        with _gpu.allreduce(self.group, tensor) as (buffer, stream):
+            call = (self._spec, buffer, buffer, tensor.numel(), _DTYPES[tensor.dtype], _op(opts))
+            return self._start(
+                "allreduce", (*call, stream), opts, [tensor], [tensor], buffer, blocking, "_on_gpu"
+            )
+
     def _allreduce_of_script(
         self, tensors: List[Tensor], opts: Any, blocking: bool = False
     ) -> Work:
-        host = Host(tensors)
         if self.options.wire and not self.compresses_all and not sends_gradients(sys._getframe()):
-            return self._allreduce(tensors, host, opts, blocking, "_uncompressed")
+            return self._allreduce(tensors, Host(tensors), opts, blocking, "_uncompressed")
+        if len(tensors) == 1 and _gpu.can_reduce(self.group, self.options.wire, tensors[0]):
+            return self._allreduce_on_gpu(tensors[0], opts, blocking)
+        host = Host(tensors)
         if self._residual_watch:
             self._residual_watch.note_allreduce(host.memory, _op(opts))
         return self._allreduce(tensors, host, opts, blocking)

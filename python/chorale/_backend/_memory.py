@@ -26,18 +26,22 @@ def print_once(line: str) -> None:
         sys.stderr.write(f"chorale: {line}\n")
 
 
-def is_direct(tensor: Tensor) -> bool:
-    """True if the library can use the tensor where it is. All others are staged in host memory.
+def is_plain(tensor: Tensor) -> bool:
+    """True if the tensor's elements lie one after the other at its data_ptr().
 
-    A subclass may only wrap other tensors, and then has no memory at its data_ptr().
+    A subclass may only wrap other tensors, and then has no memory there.
     """
     return (
         type(tensor) in (Tensor, torch.nn.Parameter)
-        and tensor.device.type == "cpu"
         and tensor.is_contiguous()
         and not tensor.is_conj()
         and not tensor.is_neg()
     )
+
+
+def is_direct(tensor: Tensor) -> bool:
+    """True if the library's calls for host memory can use the tensor where it is."""
+    return tensor.device.type == "cpu" and is_plain(tensor)
 
 
 def size_of(tensors: List[Tensor]) -> int:
@@ -83,12 +87,17 @@ class Host:
     All copies block, so no CUDA stream needs an event.
     """
 
-    def __init__(self, tensors: List[Tensor], staging: Optional[Tensor] = None) -> None:
-        """Pass `staging` to reuse a buffer. Otherwise tensors that need one get a new one."""
+    def __init__(
+        self, tensors: List[Tensor], staging: Optional[Tensor] = None, in_place: bool = False
+    ) -> None:
+        """Pass `staging` to reuse a buffer. Otherwise tensors that need one get a new one.
+
+        A tensor that is `in_place` needs none, because the call takes the memory of its GPU.
+        """
         first = tensors[0]
         self.memory = first
         self._pairs: List[Tuple[Tensor, Tensor]] = []  # each tensor, and its part of the buffer
-        if len(tensors) > 1 or not is_direct(first):
+        if not in_place and (len(tensors) > 1 or not is_direct(first)):
             lengths = [tensor.numel() for tensor in tensors]
             if staging is None:
                 staging = _new_staging(first, sum(lengths))

@@ -44,6 +44,8 @@ _FUNCTIONS = {  # The result comes first, then the arguments.
     "allreduce_uncompressed": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, _OUT),
     "allreduce_with_residual": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, c_void_p,
                                 ctypes.c_uint32, _OUT),
+    "allreduce_on_gpu": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, c_void_p, _OUT),
+    "use_gpu": (c_int, c_void_p, c_int),
     "broadcast": (c_int, c_void_p, c_char_p, c_void_p, c_size_t, c_int, _OUT),
     "allgather": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, _OUT),
     "reduce_scatter": (c_int, c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_int, c_int, _OUT),

@@ -33,6 +33,7 @@ PARTS = (
     *(part(measurements.profile, str(batch), batch, cores=ALONE) for batch in (32, 64, 256)),
     part(measurements.copies, cores=ALONE),
     part(measurements.messages, cores=ALONE),
+    part(measurements.tensors, cores=ALONE),
     part(measurements.loaders, cores=ALONE),
     part(checks.learning, cores=4),
     part(checks.sweep),

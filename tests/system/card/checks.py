@@ -252,15 +252,21 @@ def nccl(job):
         compare_losses(job, f"{name}-ring", f"{name}-nccl", 1e-3)
 
 
+def torch_can(job, statement):
+    return job.attempt(job.machine.torch, "-c", statement) == 0
+
+
+def require_torch(job):
+    if not torch_can(
+        job, "import torch" + ("" if job.machine.small else "; torch.zeros(1).cuda()")
+    ):
+        raise Skipped(f"{job.machine.torch} has no torch that sees a GPU: pass --torch=PYTHON")
+
+
 def pytorch(job, wrapper, resumes, *launch_options):
     """Train CUDA tensors under chorale.launch, compare them with the CPU's, and resume."""
     machine = job.machine
-
-    def torch_can(statement):
-        return job.attempt(machine.torch, "-c", statement) == 0
-
-    if not torch_can("import torch" + ("" if machine.small else "; torch.zeros(1).cuda()")):
-        raise Skipped(f"{machine.torch} has no torch that sees a GPU: pass --torch=PYTHON")
+    require_torch(job)
     # NCCL needs a GPU per worker. Workers that share one use Gloo, and libchorale sends for them.
     device, backend, carrier, count = "cuda", "nccl", "torch", 2
     if machine.small:
@@ -270,7 +276,7 @@ def pytorch(job, wrapper, resumes, *launch_options):
     if wrapper == "fsdp2":
         if carrier != "torch":
             raise Skipped("FSDP2 needs at least two GPUs")
-        if not torch_can("from torch.distributed.fsdp import fully_shard"):
+        if not torch_can(job, "from torch.distributed.fsdp import fully_shard"):
             raise Skipped("this torch has no FSDP2")
         count = 4 if machine.small or machine.gpus >= 4 else 2
 

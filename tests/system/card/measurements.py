@@ -2,10 +2,12 @@
 
 import json
 import os
+import re
 
 import numpy
 from PIL import Image
 
+from .checks import HERE, require_torch
 from .machine import require_graphs, test_program, train
 
 MESSAGE_BYTES = 4096  # So short a message costs the host no time for its bytes.
@@ -42,6 +44,19 @@ def messages(job):
         summary = train(job, path, *options, variables={"CHORALE_CUDA_IPC": ipc})
         sends = summary["steps_timed"] * summary["bytes_sent_per_step"] / MESSAGE_BYTES
         figures[f"{path}_us"] = 1e6 * max(summary["processor"]["issue_s"]) / (2 * sends)
+    return figures
+
+
+def tensors(job):
+    """Time DDP on 100 MB of CUDA tensors over TCP, with 4 bits and with Gloo's fp16 hook."""
+    machine = job.machine
+    require_torch(job)
+    device, size_bytes = ("cpu", 10**5) if machine.small else ("cuda", 10**8)
+    figures = {"bytes": size_bytes, "workers_share_a_gpu": True}
+    for backend in "gloo", "chorale":
+        command = [machine.program, "run", "-n", 2, "--", machine.torch]
+        output = job.output(*command, HERE / "torch_timing.py", backend, device, size_bytes)
+        figures[f"{backend}_s"] = float(re.search(r"seconds: (\S+)", output)[1])
     return figures
 
 

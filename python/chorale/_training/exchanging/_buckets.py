@@ -1,6 +1,6 @@
 """The communication hook that averages DDP's buckets by one of the library's schedules.
 
-The library sends a bucket from host memory. If the user has named the carrier torch, DDP's own
+The library sends a bucket from its GPU if it can, and else from host memory. If the user has named the carrier torch, DDP's own
 process group runs the schedule instead, on the bucket's device. Either way the hook notes in the
 claim how the bucket has travelled.
 """
@@ -17,6 +17,7 @@ from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel as DDP
 
 from ... import Mismatch
+from ..._backend import _gpu
 from ..._backend._calls import after_reducer
 from ..._backend._memory import size_of
 from ..._bindings import _library, _programs, _traffic
@@ -185,6 +186,9 @@ class BucketHook:
         program = self._program(gradients.numel(), gradients.dtype)
         if program is not None:
             return self._start_by_torch(program, gradients)
+        with self._record.waiting(_record.IN_METHOD):
+            if _gpu.can_reduce(self._group, self._claim.wire, gradients):
+                return self._start_on_gpu(gradients)
         send = functools.partial(self._start_by_library, bucket.index(), waits)
         if self._feedback is None:
             return send(gradients)
@@ -208,6 +212,14 @@ class BucketHook:
 
         with self._record.waiting(_record.IN_METHOD):
             return self._context.backgrounds.of(self._process_group, device).start(job)
+
+    def _start_on_gpu(self, gradients: Tensor) -> End:
+        assert self._schedule
+        elements = (gradients.numel(), DTYPES[gradients.dtype], _library.OPS["sum"])
+        with _gpu.allreduce(self._group, gradients) as (buffer, stream):
+            arguments = (self._schedule.encode(), buffer, buffer, *elements, stream)
+            call = self._group._call("allreduce_on_gpu", arguments, buffer.store, wait=False)
+        return lambda: call.result()
 
     def _on_host(self, index: int, gradients: Tensor) -> Tensor:
         if gradients.device.type == "cpu":
