@@ -106,6 +106,7 @@ struct progression {
     uint32_t round; /* next round to load */
     uint32_t position;
     bool tail_loaded; /* The final input-to-output copies, for chunks that no op wrote, have been queued. */
+    bool is_checked;  /* An earlier run has loaded all ops, and emit() is pure. */
     uint32_t run;
     uint64_t serial;
     uint64_t picks; /* random numbers drawn so far */
@@ -745,7 +746,8 @@ static enum status first_touch(struct progression *p, const struct range *range,
 static enum status intake_op(struct sink *sink, const struct op *op)
 {
     struct progression *p = (struct progression *)sink;
-    TRY(check_op(p, op));
+    if (!p->is_checked)
+        TRY(check_op(p, op));
     p->position++;
     if (op->kind == OP_WAIT || op->kind == OP_FENCE)
         return lane_order_take(&p->order, (uint64_t)op->round << 32 | p->position, op);
@@ -974,6 +976,7 @@ bool progression_finished(const struct progression *p)
 
 void progression_restart(struct progression *p)
 {
+    p->is_checked = p->is_checked || (all_loaded(p) && p->flaw.kind == FLAW_NONE);
     p->readies = 0;
     while (p->first != NONE)
         slot_free(p, p->first);
