@@ -211,10 +211,11 @@ enum status wire_format_check(const struct wire_format *format, enum dtype dtype
                     "the wire format %s works only for sums and means, not %s: use "
                     "--wire=f16 or bf16",
                     format->codec->name, reduce_op_name(op));
-    if (wire_format_has_pages(format) && (shape->traits & TRAIT_MIXING) != 0)
+    if (wire_format_has_pages(format) && (shape->traits & TRAIT_MIXING) != 0 && shape->page == 0)
         return fail(
             STATUS_REFUSED,
-            "gossip averages weights, and the wire format %s is too lossy for them: use --wire=f16, bf16 or int8",
+            "gossip averages weights, which the wire format %s sends only as differences between training steps: "
+            "use --wire=f16, bf16 or int8, or chorale train or sim train",
             format->codec->name);
     if (wire_format_has_pages(format))
         return sum_error_check(format, shape);

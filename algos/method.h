@@ -67,6 +67,7 @@ struct act {
     const char *by;               /* EXCHANGE: the key of the option that names the allreduce algorithm or graph */
     uint64_t turn;                /* EXCHANGE: selects the matrix W(turn) of a time-varying graph */
     int sent;                     /* EXCHANGE: see emit_compressed_exchange(); otherwise NO_VECTOR */
+    bool is_fresh;                /* EXCHANGE: only executors set it; see algos/plan/plan_links.h */
     enum centring centring;       /* COMBINE: methods leave it at CENTRING_NONE */
     bool predicts;                /* UPDATE: see prediction.h */
 };

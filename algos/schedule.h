@@ -209,6 +209,7 @@ struct shape {
     int root;         /* for GOAL_BROADCAST; set by shape_create() */
     uint32_t chunks;  /* number of chunks in the vector; default 1 */
     uint32_t scratch; /* number of vector-sized temporary buffers; default 0 */
+    uint32_t links;   /* the last so many of them keep their values between runs; see mixing_keep_links() */
     uint32_t rounds;
     uint32_t split;       /* number of reduce-scatter rounds; 0 if there is no separate reduce-scatter phase */
     uint16_t lanes;       /* number of concurrent op streams, 1 to 256; default 1 */

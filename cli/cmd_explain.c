@@ -5,6 +5,7 @@
 #include "algos/explain/explain_buckets.h"
 #include "algos/explain/explain_json.h"
 #include "algos/plan/plan.h"
+#include "algos/plan/plan_links.h"
 #include "algos/plan/spec_shape.h"
 #include "algos/plan/traffic.h"
 #include "cli/common/predictions.h"
@@ -125,6 +126,20 @@ static enum status add_bytes(const struct traffic_request *request, uint64_t run
     return STATUS_OK;
 }
 
+static enum status add_links(const struct traffic_request *request, struct output *output)
+{
+    struct region memory = {};
+    struct link_starts starts;
+    const enum status status = link_starts_open(request->plan, request->bucket, request->buckets, &memory, &starts);
+    const size_t bytes = starts.links.count * sizeof(float);
+    region_release(&memory);
+    if (bytes > 0 && output->json)
+        output->row = JSON_EXTEND(output->row, {"link_bytes", json_count(bytes)});
+    else if (bytes > 0)
+        text_addf(&output->text, "links keep   %zu B per worker\n", bytes);
+    return status;
+}
+
 static enum status add_choices_and_error(const struct traffic_request *request, struct output *output)
 {
     struct text decided = {};
@@ -160,8 +175,10 @@ static enum status add_traffic(const struct option_values *options, const struct
         TRY_TO(done, buckets_cut_anywhere(tensors->parameters, bytes, plan->facts.fragments, &bucket, &buckets));
     if (gpu && tensors->count > 0)
         buckets_join_tiny(bucket, &buckets, bytes);
-    const struct traffic_request request = {plan, bucket, buckets, {&wire, option_size(options, "segment")}};
-    TRY_TO(done, add_bytes(&request, (uint64_t)option_int(options, "steps"), output));
+    const uint64_t steps = (uint64_t)option_int(options, "steps");
+    const struct traffic_request request = {plan, bucket, buckets, {&wire, option_size(options, "segment")}, steps > 0};
+    TRY_TO(done, add_bytes(&request, steps, output));
+    TRY_TO(done, add_links(&request, output));
     status = add_choices_and_error(&request, output);
 done:
     free(bucket);

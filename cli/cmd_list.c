@@ -293,6 +293,9 @@ static void add_details(struct text *text, const json_t *entry)
     if (json_object_get(entry, "vectors") != nullptr)
         text_addf(text, "      %-*s %d vectors of the model's size, with SGD\n", SUMMARY_COLUMN - 7, "memory",
                   (int)json_integer_value(json_object_get(entry, "vectors")));
+    if (json_integer_value(json_object_get(entry, "page")) > 0)
+        add_line(text, 6, "memory",
+                 "in gossip, each node keeps a model per turn of the graph, and one more per sender in that turn");
     add_options(text, json_object_get(entry, "options"));
     text_release(&traits);
 }

@@ -151,7 +151,18 @@ static enum status verify_one(const struct shape *shape, const struct layout *la
     return STATUS_OK;
 }
 
-static enum status verify_graph(const struct mixing *mixing, struct row *row)
+static enum status verify_turn_in_pages(const struct mixing *mixing, uint64_t turn, const struct layout *layout,
+                                        struct row *row)
+{
+    struct verify_result result = {.ok = row->ok};
+    TRY(verify_links(mixing, turn, layout, &result));
+    if (row->ok && !result.ok)
+        (void)snprintf(row->reason, sizeof row->reason, "%s", result.reason);
+    row->ok = result.ok;
+    return STATUS_OK;
+}
+
+static enum status verify_graph(const struct mixing *mixing, const struct layout *layout, struct row *row)
 {
     const uint64_t turns = graph_turns(mixing_period(mixing));
     if (mixing_period(mixing) == 0)
@@ -162,6 +173,7 @@ static enum status verify_graph(const struct mixing *mixing, struct row *row)
         const enum status status = verify_one(shape, nullptr, row);
         shape_destroy(shape);
         TRY(status);
+        TRY(verify_turn_in_pages(mixing, turn, layout, row));
     }
     return STATUS_OK;
 }
@@ -280,7 +292,7 @@ static enum status verify_plan(const struct method_plan *plan, struct row *row)
     const char *exceptions[CHECKS] = {};
     for (const struct carrier *carrier = plan->carrier; carrier < plan->carrier + plan->carriers; carrier++) {
         if (carrier->used)
-            TRY(carrier->mixing != nullptr ? verify_graph(carrier->mixing, row)
+            TRY(carrier->mixing != nullptr ? verify_graph(carrier->mixing, &plan->layout, row)
                                            : verify_schedule(&carrier->allreduce, &plan->layout, row));
         if (!row->ok)
             return STATUS_OK;

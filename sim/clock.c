@@ -131,6 +131,9 @@ enum status sim_clock_run(const struct sim_train_request *request, struct sim_cl
     *clock = (struct sim_clock){};
     enum status status = training_open(request, &training);
     if (status >= 0)
+        status = link_starts_open(training.plan, training.bucket, training.buckets, &training.region,
+                                  &training.network.starts);
+    if (status >= 0)
         status = training_run(&training, clock);
     training_close(&training);
     return status;

@@ -348,7 +348,8 @@ enum status network_add(struct network *network, const struct act_task *task, si
 {
     struct network_traffic *traffic = &network->traffic;
     const struct carrier *carrier = plan_carrier(network->outcomes.plan, task->act.by);
-    const struct pattern pattern = {carrier, carrier_phase(carrier, task->act.turn), count, task->from[0] != task->to};
+    const struct pattern pattern = {carrier, carrier_phase(carrier, task->act.turn), count, task->from[0] != task->to,
+                                    link_starts_note(&network->starts, &task->act, task->number, task->bucket)};
     const uint64_t exchange = network->added + 1;
     const struct outcome_query query = {.exchange = exchange, .pattern = pattern, .act = &task->act};
     struct flight flight = {.ready_s = latest_of(ready_s, network->workers),

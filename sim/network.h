@@ -10,6 +10,7 @@
 #define CHORALE_SIM_NETWORK_H
 
 #include "algos/plan/agenda.h"
+#include "algos/plan/plan_links.h"
 #include "base/event_queue.h"
 #include "sim/outcomes.h"
 #include "sim/sharing.h"
@@ -50,6 +51,7 @@ struct network {
     /* Each step has the same exchanges of one team, and the caller waits for all of them before it adds the next step's.
      * That allows together.h. */
     bool steps_are_apart;
+    struct link_starts starts; /* Without them, the links of gossip have started before the first exchange. */
     struct sim_trace trace;
     size_t buckets; /* for the trace */
 

@@ -139,6 +139,7 @@ static enum status simulate(struct outcomes *outcomes, const struct outcome_quer
     enum status status;
     outcome->pattern = query->pattern;
     outcome->act = *query->act;
+    outcome->act.is_fresh = query->pattern.is_fresh;
     outcome->is_aligned = query->before_s == nullptr;
     for (size_t i = 0; i < outcomes->times; i++)
         outcome->before_s[i] = outcome->after_s[i] = outcome->is_aligned ? 0 : query->before_s[i];
@@ -165,7 +166,8 @@ static bool matches(const struct outcomes *outcomes, const struct outcome *outco
 {
     const struct pattern *cached = &outcome->pattern, *pattern = &query->pattern;
     bool equal = cached->carrier == pattern->carrier && cached->phase == pattern->phase &&
-                 cached->count == pattern->count && cached->out_of_place == pattern->out_of_place;
+                 cached->count == pattern->count && cached->out_of_place == pattern->out_of_place &&
+                 cached->is_fresh == pattern->is_fresh;
     if (query->before_s == nullptr)
         return equal && outcome->is_aligned;
     const double grain_s = TIME_GRAIN_S + TIME_ROUNDING * query->now_s + DURATION_GRAIN * outcome->duration_s;

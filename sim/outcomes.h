@@ -15,6 +15,7 @@ struct pattern {
     uint64_t phase;
     size_t count; /* floats */
     bool out_of_place;
+    bool is_fresh; /* see plan_links.h */
 };
 
 struct outcome {

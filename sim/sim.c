@@ -139,7 +139,8 @@ static enum status choose_encoding(struct exchange *exchange, struct shape **pag
     const struct sim_request *request = exchange->request;
     const size_t page = wire_format_page(request->wire);
     const bool needs_adapting = page > 0 && exchange->shape->page != page;
-    const bool stays_f32 = needs_adapting && !paging_applies(page, exchange->layout, exchange->params.count);
+    const bool stays_f32 = needs_adapting && (exchange->shape->page == 1 ||
+                                              !paging_applies(page, exchange->layout, exchange->params.count));
     if (!wire_format_changes(request->wire, DTYPE_F32) || stays_f32)
         return STATUS_OK;
     exchange->wire = request->wire;

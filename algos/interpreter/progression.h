@@ -37,7 +37,8 @@ struct progression_params {
     const int *job_ranks;
 };
 
-enum storage { STORAGE_INPUT, STORAGE_VECTOR, STORAGE_SCRATCH };
+/* A progression reports the planes of shape.links as scratch. comm/engine/slices.h moves them to STORAGE_LINKS. */
+enum storage { STORAGE_INPUT, STORAGE_VECTOR, STORAGE_SCRATCH, STORAGE_LINKS };
 
 /* A range of elements in the input, the output or scratch. The k-th scratch vector starts at k * params.count,
  * with that count rounded up to whole pages if the shape has any. */

@@ -52,7 +52,16 @@ void mixing_round_weights(struct shape *shape);
 void mixing_spare_weights(struct shape *shape);
 /* True if a schedule of any algorithm is adapted in that way. It then needs no error feedback. */
 bool mixing_spares_weights(const struct shape *shape);
-/* Create a schedule of that kind for the mean of all `workers`. Their results differ by their rounding errors. */
+/* Adapt such a schedule to a format with `page` values per page. A vertex that sends to another node then sends only the
+ * encoded difference from its last message in this turn of the period. Both ends keep the decoded copy, in the last
+ * shape->links scratch planes. A schedule that `is_fresh` sends f32, and fills them. */
+enum status mixing_keep_links(struct shape *shape, const struct layout *layout, size_t page, bool is_fresh);
+/* Of each such plane, a worker uses at most so many elements, from this one on. `count` is the vector's length. */
+size_t mixing_link_elements(const struct shape *shape, size_t count);
+size_t mixing_link_start(const struct shape *shape, int rank, size_t count);
+/* Find out whether the errors die away on a graph with a period, if each message has this relative squared error. */
+enum status mixing_links_are_stable(const struct mixing *mixing, double error, bool *is_stable);
+/* Create a schedule that spares the weights, for the mean of all `workers`. Their results differ by their rounding errors. */
 enum status mixing_spared_mean(int workers, struct shape **shape);
 
 constexpr int MIXING_GAP_WORKERS = 128;

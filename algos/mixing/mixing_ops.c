@@ -17,6 +17,14 @@
  *
  * The subtraction is part of the next reduction into the same range (OP_SPARE). Passes of its own over the f32 vector
  * would cost a CPU more time than the 16 bits save on a network of 10 Gbit/s.
+ *
+ * A format with pages is too coarse for the weights themselves. So worker i and its receivers keep equal copies c_i of
+ * its vector, one for each turn of the graph's period, and it sends only the difference:
+ *
+ *   c_i <- c_i + q(x_i - c_i)        x_i <- x_i - (1 - w_ii) c_i + sum_j w_ij c_j
+ *
+ * The workers' sum again stays the same, and the link's next message corrects the error of this one.
+ * Source: A. Koloskova, S. Stich, M. Jaggi, ICML 2019 (CHOCO-Gossip), here with a step size of 1 and copies per turn.
  */
 #include "algos/mixing/mixing_ops.h"
 
@@ -67,6 +75,11 @@ static struct share share_of(const struct groups *groups, int rank)
 uint32_t mixing_largest_share(const struct groups *groups, int group)
 {
     return share_at(groups, group, 0).chunks;
+}
+
+uint32_t mixing_first_chunk(const struct groups *groups, int rank)
+{
+    return share_of(groups, rank).chunk;
 }
 
 /* ---- single ops ---- */
@@ -208,6 +221,113 @@ static enum status emit_gossip(const struct matrix *matrix, struct share own, st
     return STATUS_OK;
 }
 
+/* ---- between the groups, with copies ---- */
+
+static struct range in_plane(const struct matrix *matrix, struct share share, uint32_t plane)
+{
+    share.chunk += plane * (uint32_t)matrix->groups.largest;
+    return range_of(share, BUFFER_SCRATCH);
+}
+
+static enum status emit_local(struct sink *sink, enum op_kind kind, struct range to, double weight, struct range from)
+{
+    return emit_op(sink, (struct op){.kind = (uint8_t)kind, .src = from, .dst = to, .weight = weight});
+}
+
+static enum status emit_differences_to(const struct matrix *matrix, struct share own, int group, struct sink *sink)
+{
+    for (int i = 0; i < group_size(&matrix->groups, group); i++) {
+        const struct share common = overlap_of(own, share_at(&matrix->groups, group, i));
+        const struct op send = {.kind = OP_SEND,
+                                .coding = CODING_BYTES | CODING_KEEPS,
+                                .peer = common.rank,
+                                .src = in_plane(matrix, common, PLANE_DIFFERENCE),
+                                .weight = 1};
+        if (common.chunks > 0)
+            TRY(emit_op(sink, send));
+    }
+    return STATUS_OK;
+}
+
+/* Send the own share in pages, and bring its copy up to date. */
+static enum status emit_difference(const struct matrix *matrix, struct share own, struct sink *sink)
+{
+    const struct range difference = in_plane(matrix, own, PLANE_DIFFERENCE), sent = in_plane(matrix, own, PLANE_SENT);
+    TRY(emit_local(sink, OP_COPY, difference, 1, range_of(own, BUFFER_VECTOR)));
+    TRY(emit_local(sink, OP_REDUCE, difference, -1, sent));
+    TRY(emit_op(sink, (struct op){.kind = OP_SCALE,
+                                  .flags = OP_ROUND_SOURCE,
+                                  .coding = CODING_KEEPS | CODING_MEASURES | CODING_COMPLETE,
+                                  .dst = difference,
+                                  .weight = 1}));
+    for (size_t i = matrix->column[own.group]; i < matrix->column[own.group + 1]; i++)
+        TRY(emit_differences_to(matrix, own, matrix->receivers[i], sink));
+    return emit_local(sink, OP_REDUCE, sent, 1, difference);
+}
+
+/* Return the part of 1 - w_ii that emit_taking() does not subtract. It is 0 if all links are coded and the row sums to 1. */
+static double unpaired_weight(const struct matrix *matrix, int group)
+{
+    double weight = 1 - matrix->self[group];
+    for (size_t i = matrix->row[group]; i < matrix->row[group + 1]; i++)
+        weight -= matrix->is_coded[matrix->edges[i].peer] ? matrix->edges[i].weight : 0;
+    return fabs(weight) > 0x1p-44 ? weight : 0;
+}
+
+static enum status emit_giving(const struct matrix *matrix, struct share own, struct sink *sink)
+{
+    const struct range vector = range_of(own, BUFFER_VECTOR), sent = in_plane(matrix, own, PLANE_SENT);
+    const bool is_coded = matrix->is_coded[own.group];
+    const double own_weight = matrix->self[own.group], unpaired = unpaired_weight(matrix, own.group);
+    if (is_coded && !matrix->is_fresh)
+        TRY(emit_difference(matrix, own, sink));
+    else
+        for (size_t i = matrix->column[own.group]; i < matrix->column[own.group + 1]; i++)
+            TRY(emit_sends_to(&matrix->groups, own, matrix->receivers[i], false, sink));
+    if (!is_coded)
+        return own_weight != 1 ? emit_scale(sink, own.chunk, own.chunks, own_weight) : STATUS_OK;
+    if (matrix->is_fresh)
+        TRY(emit_local(sink, OP_COPY, sent, 1, vector));
+    return unpaired != 0 ? emit_local(sink, OP_REDUCE, vector, -unpaired, sent) : STATUS_OK;
+}
+
+/* Bring the copy of a coded sender up to date, and add w_ij (c_j - c_i). Two separate products would round unequally,
+ * and move the mean even if all models are equal. */
+static enum status emit_taking(const struct matrix *matrix, struct share own, struct graph_edge edge, uint32_t plane,
+                               struct sink *sink)
+{
+    const struct range vector = range_of(own, BUFFER_VECTOR), received = in_plane(matrix, own, plane);
+    const struct range difference = in_plane(matrix, own, PLANE_DIFFERENCE);
+    for (int i = 0; i < group_size(&matrix->groups, edge.peer); i++) {
+        const struct share common = overlap_of(own, share_at(&matrix->groups, edge.peer, i));
+        const struct op receive = {.kind = matrix->is_fresh ? OP_RECV : OP_RECV_REDUCE,
+                                   .coding = matrix->is_fresh ? 0 : CODING_BYTES,
+                                   .peer = common.rank,
+                                   .dst = in_plane(matrix, common, plane),
+                                   .weight = 1};
+        if (common.chunks > 0)
+            TRY(emit_op(sink, receive));
+    }
+    if (!matrix->is_coded[own.group])
+        return emit_local(sink, OP_REDUCE, vector, edge.weight, received);
+    TRY(emit_local(sink, OP_COPY, difference, 1, received));
+    TRY(emit_local(sink, OP_REDUCE, difference, -1, in_plane(matrix, own, PLANE_SENT)));
+    return emit_local(sink, OP_REDUCE, vector, edge.weight, difference);
+}
+
+static enum status emit_gossip_with_copies(const struct matrix *matrix, struct share own, struct sink *sink)
+{
+    uint32_t plane = PLANE_RECEIVED;
+    TRY(emit_giving(matrix, own, sink));
+    for (size_t i = matrix->row[own.group]; i < matrix->row[own.group + 1]; i++) {
+        if (matrix->is_coded[matrix->edges[i].peer])
+            TRY(emit_taking(matrix, own, matrix->edges[i], plane++, sink));
+        else
+            TRY(emit_receives_from(&matrix->groups, own, matrix->edges[i], 1, false, sink));
+    }
+    return STATUS_OK;
+}
+
 /* ---- inside a group: the results ---- */
 
 static enum status emit_allgather(const struct groups *groups, struct share own, struct sink *sink)
@@ -263,7 +383,7 @@ enum status mixing_emit(const struct shape *shape, int rank, uint32_t round, str
     const struct matrix *matrix = shape->state;
     const struct share own = share_of(&matrix->groups, rank);
     if (matrix->groups.largest == 1 || round == 1)
-        return emit_gossip(matrix, own, sink);
+        return (shape->links > 0 ? emit_gossip_with_copies : emit_gossip)(matrix, own, sink);
     if (round == 0)
         return emit_reduce_scatter(matrix, own, sink);
     return (matrix->spares ? emit_allgather_spared : emit_allgather)(&matrix->groups, own, sink);

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "algos/interpreter/paging.h"
 #include "algos/plan/plan_wire.h"
 #include "algos/plan/spec_shape.h"
 
@@ -98,6 +99,18 @@ const struct carrier *plan_carrier(const struct method_plan *plan, const char *b
     return nullptr;
 }
 
+static enum status allreduce_shape(const struct method_plan *plan, const struct act *exchange,
+                                   const struct shape_request *request, struct shape **shape)
+{
+    const struct carrier *carrier = plan_carrier(plan, exchange->by);
+    if (!plan->keeps_links || (carrier->models >> exchange->vector & 1) == 0)
+        return spec_shape_paged(&carrier->allreduce, request, (struct page_rules){plan->page, plan->most_roundings},
+                                shape);
+    TRY(spec_shape_for(&carrier->allreduce, request, shape));
+    (*shape)->page = 1;
+    return STATUS_OK;
+}
+
 enum status plan_shape(const struct method_plan *plan, const struct act *exchange, size_t count, struct shape **shape)
 {
     const struct carrier *carrier = plan_carrier(plan, exchange->by);
@@ -105,9 +118,13 @@ enum status plan_shape(const struct method_plan *plan, const struct act *exchang
     if (plan->gathering != nullptr && plan->spares_weights)
         return mixing_spared_mean(plan->layout.workers, shape);
     if (carrier->mixing == nullptr)
-        return spec_shape_paged(&carrier->allreduce, &request, (struct page_rules){plan->page, plan->most_roundings},
-                                shape);
+        return allreduce_shape(plan, exchange, &request, shape);
     TRY(mixing_schedule(carrier->mixing, exchange->turn, shape));
+    if (plan_keeps_links(plan, exchange)) {
+        (*shape)->page = 1;
+        if (paging_applies(plan->page, &plan->layout, count))
+            TRY(shape_keep_if(mixing_keep_links(*shape, &plan->layout, plan->page, exchange->is_fresh), shape));
+    }
     if (plan->method->accumulates_errors)
         mixing_round_weights(*shape);
     if (plan_spares_in_graph(plan, exchange))

@@ -62,6 +62,7 @@ struct method_plan {
     /* plan_use_wire() sets these. */
     bool spares_weights; /* some exchange has another form, which keeps the wire format's rounding out of the weights */
     bool shares_scales;  /* the format encodes whole segments, so an element's error depends on the others */
+    bool keeps_links;    /* the format has pages, and a graph carries models; see plan_links.h */
     int reference;       /* the last of the `vectors` if exchanges send differences from it, or else NO_VECTOR */
     size_t page;         /* wire_format_page() */
     double most_roundings; /* sum_error_most_roundings() */
@@ -79,7 +80,8 @@ enum status plan_create(const struct spec *spec, const struct layout *layout, ui
  *   exact means of models                       send the difference from the last such mean, which is `reference`.
  *
  * If the format encodes whole segments, graphs also send the models' differences from `reference`.
- * If it has pages, plan_shape() adapts each allreduce to them. Fails like plan_create(). */
+ * If it has pages, plan_shape() adapts each allreduce of gradients to them, and graphs keep links (plan_links.h). Exact
+ * means of models then travel as f32. Fails like plan_create(). */
 enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wire);
 /* Let a plan with a gathering go on after deaths. Its quorum then follows the number of living workers. The survivors
  * also make the passes of the dead ones, so the plan is never in lockstep. */

@@ -39,6 +39,11 @@ bool plan_spares_in_graph(const struct method_plan *plan, const struct act *exch
     return plan->spares_weights && !corrects_itself && plan_carrier(plan, exchange->by)->mixing != nullptr;
 }
 
+bool plan_keeps_links(const struct method_plan *plan, const struct act *exchange)
+{
+    return plan->keeps_links && exchange->sent == NO_VECTOR && plan_carrier(plan, exchange->by)->mixing != nullptr;
+}
+
 /* Return the set of the vectors that always hold parameters when the carrier averages them. */
 static unsigned averaged_models(const struct carrier *carrier)
 {
@@ -151,6 +156,8 @@ enum status plan_use_wire(struct method_plan *plan, const struct wire_format *wi
     plan->page = wire_format_page(wire);
     plan->most_roundings = sum_error_most_roundings(wire);
     TRY(use_pages(plan));
+    for (int c = 0; plan->page > 0 && plan->facts.sends_models && c < plan->carriers; c++)
+        plan->keeps_links |= plan->carrier[c].mixing != nullptr && plan->carrier[c].models != 0;
     if (!wire_format_spares_weights(wire))
         return STATUS_OK;
     if (plan->gathering != nullptr) {

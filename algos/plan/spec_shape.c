@@ -111,8 +111,9 @@ static enum status adapted_shape(const struct spec *spec, const struct shape_req
 {
     TRY(spec_shape_for(spec, request, shape));
     assert(*shape != nullptr);
-    const bool is_gossip = ((*shape)->traits & TRAIT_MIXING) != 0; /* wire_format_check() refuses it. */
-    if (request->rounds_between_nodes && !is_gossip)
+    if (((*shape)->traits & TRAIT_MIXING) != 0) /* wire_format_check() refuses it. */
+        return STATUS_OK;
+    if (request->rounds_between_nodes)
         return paging_adapt(request->layout, page, shape);
     if (page > 0)
         (*shape)->page = 1;

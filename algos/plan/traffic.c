@@ -6,13 +6,13 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "algos/plan/plan.h"
+#include "algos/plan/plan_links.h"
 
 static size_t bounded_slice(const struct shape *shape, size_t count, size_t size, size_t bound)
 {
     size_t planes = 0, all = 0;
     const bool fits = !ckd_mul(&planes, shape->scratch, size) && !ckd_mul(&all, planes, count);
-    if (count == 0 || shape->scratch == 0 || (fits && all <= bound))
+    if (count == 0 || shape->scratch == 0 || shape->links > 0 || (fits && all <= bound))
         return count;
     const size_t most = planes > 0 ? bound / 2 / planes : 0, least = (count - 1) / SLICES_MOST + 1;
     const size_t slice = most > least ? most : least;
@@ -81,15 +81,22 @@ static enum status add_bucket(const struct traffic_request *request, const struc
 }
 
 /* Store the bytes that worker r sends in bytes[r]. */
-static enum status traffic_of_step(const struct traffic_request *request, uint64_t step, bool finishes, size_t *bytes)
+static enum status traffic_of_step(const struct traffic_request *request, const struct link_starts *starts,
+                                   struct plan_step when, size_t *bytes)
 {
     struct script script; /* Worker 0 stands for all, by rule 3 of method.h. */
+    uint64_t number = 0;
     memset(bytes, 0, (size_t)request->plan->layout.workers * sizeof *bytes);
-    TRY(plan_script(request->plan, 0, (struct plan_step){.step = step, .rate = 1, .finishes = finishes}, &script));
-    for (const struct act *act = script.act; act < script.act + script.acts; act++)
-        for (size_t b = 0; act->kind == ACT_EXCHANGE && b < request->buckets; b++)
-            if (act->fragments == 1 || act->fragment == request->bucket[b].fragment)
-                TRY(add_bucket(request, act, request->bucket[b].count, bytes));
+    TRY(plan_script(request->plan, 0, when, &script));
+    for (struct act *act = script.act; act < script.act + script.acts; act++) {
+        for (size_t b = 0; act->kind == ACT_EXCHANGE && b < request->buckets; b++) {
+            if (act->fragments > 1 && act->fragment != request->bucket[b].fragment)
+                continue;
+            act->is_fresh = link_starts_note(starts, act, number, b);
+            TRY(add_bucket(request, act, request->bucket[b].count, bytes));
+        }
+        number += act->kind == ACT_EXCHANGE;
+    }
     return STATUS_OK;
 }
 
@@ -98,22 +105,27 @@ enum status traffic_of_run(const struct traffic_request *request, uint64_t first
 {
     const size_t workers = (size_t)request->plan->layout.workers;
     size_t *bytes, busiest = 0, all = 0;
+    struct region memory = {};
+    struct link_starts starts = {};
     enum status status = STATUS_OK;
     if (request->plan->gathering != nullptr)
         return fail(STATUS_REFUSED, "the bytes cannot be counted: with a partner selection rule, the exchanges depend "
                                     "on timing: use chorale sim train");
     TRY(traffic_check_method(request->plan, request->encoding.wire));
-    TRY(NEW(bytes, workers));
+    TRY(NEW_IN(&memory, bytes, workers));
+    if (request->is_whole_run)
+        status = link_starts_open(request->plan, request->bucket, request->buckets, &memory, &starts);
     for (uint64_t step = 0; status >= 0 && step <= steps; step++) {
         size_t most = 0;
-        status = traffic_of_step(request, first + step, step == steps, bytes);
+        status =
+            traffic_of_step(request, &starts, (struct plan_step){first + step, 1, .finishes = step == steps}, bytes);
         for (size_t rank = 0; rank < workers; rank++) {
             all += bytes[rank];
             most = bytes[rank] > most ? bytes[rank] : most;
         }
         busiest += step < steps ? most : 0;
     }
-    free(bytes);
+    region_release(&memory);
     *traffic = (struct run_traffic){.per_step = steps > 0 ? (busiest + steps / 2) / steps : 0,
                                     .total = (all + workers / 2) / workers};
     return status;
@@ -178,6 +190,8 @@ enum status traffic_check_method(const struct method_plan *plan, const struct wi
         return fail(STATUS_REFUSED,
                     "--wire=%s: %s accumulates rounding errors, so its model would drift: use --wire=f32",
                     wire->codec->name, plan->method->name);
+    if (plan->keeps_links)
+        return plan_links_check(plan, wire);
     const bool is_coarse = (wire->codec->traits & CODEC_COARSE) != 0 || wire_format_has_pages(wire);
     if (!plan->facts.sends_models || !is_coarse)
         return STATUS_OK;

@@ -43,6 +43,7 @@ struct traffic_request {
     const struct bucket *bucket; /* from buckets_cut() with plan->facts.fragments */
     size_t buckets;
     struct encoding encoding;
+    bool is_whole_run; /* The links of gossip are fresh at the first step (plan_links.h). */
 };
 
 /* These are `bytes_sent_per_step` and `bytes_sent` of the trainer's summary, rounded to the nearest integer. */

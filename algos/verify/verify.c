@@ -678,6 +678,26 @@ done:
     return status;
 }
 
+enum status verify_with_errors(const struct shape *shape, const struct layout *layout, struct verify_result *result)
+{
+    enum status status = STATUS_OK;
+    struct scope scope = {.column = nullptr};
+    struct verify_result exact = {.fault = FAULT_NONE};
+    struct trial trial = rounding;
+    trial.lossy = false;
+    TRY_TO(done, scope_create(shape, VERIFY_BYTES, &scope));
+    const struct subject subject = {.shape = shape, .whole = shape, .scope = &scope};
+    TRY_TO(done, run_trial(&subject, &trial, &exact));
+    trial.nodes = layout;
+    if (exact.fault == FAULT_NONE)
+        TRY_TO(done, run_trial(&subject, &trial, &exact));
+    if (exact.fault != FAULT_NONE)
+        *result = exact;
+done:
+    free(scope.column);
+    return status;
+}
+
 static enum status verify_on_growing_nodes(const struct shape *shape, struct verify_result *result)
 {
     struct layout nodes = {.workers = shape->workers};

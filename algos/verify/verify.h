@@ -73,6 +73,17 @@ enum status verify_shape_within(const struct shape *shape, size_t bytes, struct 
  * VERIFY_EXACT_WORKERS on several. */
 enum status verify_pages(const struct shape *shape, const struct layout *layout, struct verify_result *result);
 
+constexpr int VERIFY_LINKS_WORKERS = 128;
+struct mixing;
+/* Prove the schedule that a turn of a graph has under such a format (mixing_keep_links()). Without rounding errors it must
+ * apply the graph's matrix, and with arbitrary ones it must keep the workers' sum. `result` changes only if there is a
+ * fault. This does nothing on one node, above VERIFY_LINKS_WORKERS, or if the graph never repeats. */
+enum status verify_links(const struct mixing *mixing, uint64_t turn, const struct layout *layout,
+                         struct verify_result *result);
+/* The same for the two schedules of one turn, whose pages have one element. */
+enum status verify_linked_shapes(const struct shape *fresh, const struct shape *later, const struct layout *layout,
+                                 struct verify_result *result);
+
 /* Extend *hash by the ops of `rank`, with the rank subtracted from each peer and chunk (see TRAIT_ROTATES). */
 enum status verify_hash_ops(const struct shape *shape, int rank, uint64_t *hash);
 

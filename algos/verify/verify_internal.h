@@ -18,5 +18,7 @@ enum status verify_races(const struct shape *shape, struct verify_result *result
 
 /* Check the claim TRAIT_ROTATES. All ops must be well-formed. */
 enum status verify_rotation(const struct shape *shape, struct verify_result *result);
+/* Prove a gossip schedule with pages twice: without rounding errors, and with random ones. */
+enum status verify_with_errors(const struct shape *shape, const struct layout *layout, struct verify_result *result);
 
 #endif

@@ -178,7 +178,7 @@ static void send_pages(struct world *w, const struct started *send, const struct
         fault = "only one end of a message expects pages";
     else if (forwards && !value->has_bytes)
         fault = "it forwards pages that it has not kept";
-    else if (leaves_node && !is_encoded)
+    else if (leaves_node && !is_encoded && !w->scope->mixing)
         fault = "it sends f32 to another node in place of pages";
     if (fault != nullptr)
         report(w, FAULT_ROUNDING, "worker %d chunk %u: %s (round %u)", send->worker, (unsigned)value->leaf, fault,
@@ -188,13 +188,16 @@ static void send_pages(struct world *w, const struct started *send, const struct
     value->has_bytes = is_encoded && (receive->coding & CODING_KEEPS) != 0;
 }
 
-/* Apply a local op's coding to the value that it has written. */
-static void compute_pages(struct world *w, int worker, const struct op *op, struct value *value)
+/* Apply a local op's coding to the value that it has written. In gossip, an error is a random sum of the inputs. */
+static void compute_pages(struct world *w, int worker, const struct op *op, struct ref ref)
 {
+    struct value *value = ref.value;
     const bool keeps = (op->coding & CODING_KEEPS) != 0;
     if (op->kind == OP_SCALE && keeps) {
         encode_value(w, worker, value, op);
         value->has_bytes = true;
+        for (size_t i = 0; w->scope->mixing && i < w->scope->words; i++)
+            ref.members[i].weight += rng_uniform(value->hash, i) - 0.5;
     }
     if (op->kind == OP_COPY && !keeps)
         value->has_bytes = false;
@@ -416,7 +419,7 @@ void values_compute(struct world *w, const struct started *started)
         else
             copy(w, to, operand, &a->op); /* SCALE */
         if (w->trial->nodes != nullptr)
-            compute_pages(w, worker, &a->op, to.value);
+            compute_pages(w, worker, &a->op, to);
         else if (a->op.flags & OP_ROUND_SOURCE)
             round_value(w, to.value);
     }
@@ -516,13 +519,27 @@ static void check_promise(struct world *w, uint32_t k)
     }
 }
 
+static void check_sum_stays(struct world *w, uint32_t k)
+{
+    for (int j = 0; j < w->shape->workers; j++) {
+        double sum = 0;
+        for (int r = 0; r < w->shape->workers; r++)
+            sum += ref_at(w, r, k).members[j].weight;
+        if (!(fabs(sum - 1) <= WEIGHT_TOLERANCE))
+            report(w, FAULT_ROUNDING, "chunk %u: the rounding of pages changes the workers' mean",
+                   (unsigned)w->scope->column[k]);
+    }
+}
+
 static void check_mixed(struct world *w, uint32_t k)
 {
     for (int r = 0; r < w->shape->workers; r++)
         if (ref_at(w, r, k).value->leaf != w->scope->column[k])
             report(w, FAULT_MISSING, "worker %d chunk %u holds the data of another chunk", r,
                    (unsigned)w->scope->column[k]);
-    if (w->scope->promised != nullptr)
+    if (w->trial->nodes != nullptr)
+        check_sum_stays(w, k);
+    else if (w->scope->promised != nullptr)
         check_promise(w, k);
     else if (w->scope->exact)
         check_matrix(w, k);

@@ -148,6 +148,9 @@ static enum status check_request(const struct collective_request *request)
         return fail(STATUS_USAGE, "%s: gossip mixing supports only sums of f32 or f64", request->name);
     if (shape->algorithm->goal != GOAL_ALLREDUCE && request->wire != nullptr)
         return fail(STATUS_USAGE, "%s: only allreduce and gossip support wire formats: pass none", request->name);
+    if (shape->links > 0 && request->links == nullptr)
+        return fail(STATUS_USAGE, "%s: the schedule keeps links, but the request has no memory for them",
+                    request->name);
     size_t bytes = 0;
     if (ckd_mul(&bytes, request->count, dtype_size(request->dtype)) || bytes > SIZE_MAX / 2)
         return fail(STATUS_USAGE, "%s: %zu elements of %s exceed the address space", request->name, request->count,
@@ -197,7 +200,8 @@ enum status collective_create(const struct collective_request *request, struct c
                                       .size = copies ? 1 : dtype_size(request->dtype),
                                       .dtype = copies ? DTYPE_F32 : request->dtype,
                                       .op = copies ? REDUCE_SUM : request->op,
-                                      .input_ready = request->input_ready},
+                                      .input_ready = request->input_ready,
+                                      .links = request->links},
                              .on_device = request->on_device,
                              .compressed = request->compressed,
                              .in_flight = request->in_flight,

@@ -149,6 +149,9 @@ struct collective_request {
     /* Optional memory for `count` error-feedback residuals, which must outlive the collective. Collectives that never
      * run at the same time may share it. */
     float *residual;
+    /* The state of a schedule with links: shape->links times mixing_link_elements() floats, on the side of the vectors.
+     * It must outlive the collective. */
+    float *links;
     /* If not 0, a run is held back while so many older collectives of its team are running on this worker. They then
      * get the whole bandwidth. The fast paths for two workers of one node send at once. */
     unsigned in_flight;

@@ -63,7 +63,8 @@ enum status apply_local(struct work *work, struct parcel *parcel)
 
 static bool overlaps(const struct span *a, const struct span *b)
 {
-    const bool shares_memory = (a->storage == STORAGE_SCRATCH) == (b->storage == STORAGE_SCRATCH);
+    const bool are_vectors = a->storage <= STORAGE_VECTOR && b->storage <= STORAGE_VECTOR;
+    const bool shares_memory = are_vectors || a->storage == b->storage;
     return shares_memory && a->offset < b->offset + b->count && b->offset < a->offset + a->count;
 }
 

@@ -32,6 +32,7 @@ struct work {
     const unsigned char *unscaled; /* the caller's input; `input` is the output if the run scales */
     unsigned char *output;
     void *scratch;
+    void *links;              /* see struct collective_request */
     struct device_mark *gate; /* the event after which a device has the input; NULL once it has passed */
 };
 
@@ -137,6 +138,8 @@ struct engine {
 static inline unsigned char *work_write(const struct work *work, const struct span *span)
 {
     unsigned char *base = span->storage == STORAGE_SCRATCH ? work->scratch : work->output;
+    if (span->storage == STORAGE_LINKS)
+        base = work->links;
     return base + span->offset * work->size;
 }
 

@@ -4,6 +4,7 @@
 #include <stdckdint.h>
 #include <stdlib.h>
 
+#include "algos/mixing/mixing.h"
 #include "base/memory.h"
 
 constexpr uint32_t SECOND =
@@ -22,14 +23,15 @@ struct slices {
     struct progression_params params;
     size_t slice, number, next; /* elements per slice; number of slices; next slice to start */
     struct run run[2];
-    struct progression *last; /* a separate schedule interpreter for the last slice, which can be shorter */
+    struct progression *last;         /* a separate schedule interpreter for the last slice, which can be shorter */
+    size_t link_start, link_elements; /* the part of a plane that the worker's links hold */
 };
 
 enum status slices_scratch(const struct shape *shape, size_t count, size_t size, size_t slice, size_t *bytes)
 {
     size_t plane = 0;
     if (ckd_mul(&plane, slice, size) || ckd_mul(&plane, plane, slice < count ? 2 : 1) ||
-        ckd_mul(bytes, plane, shape->scratch))
+        ckd_mul(bytes, plane, shape->scratch - shape->links))
         return fail(STATUS_NO_MEMORY, "the total size of %u scratch buffers for %zu elements overflows size_t",
                     (unsigned)shape->scratch, count);
     return STATUS_OK;
@@ -90,8 +92,31 @@ static enum status run_next(struct slices *s, struct run *run, struct action *ac
     return STATUS_AGAIN;
 }
 
+/* The links hold only the worker's own share of each of their planes. */
+static void move_to_links(const struct slices *s, struct span *span)
+{
+    const size_t plane = span->offset / s->slice, temporary = s->shape->scratch - s->shape->links;
+    if (span->storage != STORAGE_SCRATCH || plane < temporary)
+        return;
+    span->storage = STORAGE_LINKS;
+    span->offset = (plane - temporary) * s->link_elements + span->offset % s->slice - s->link_start;
+}
+
+static enum status next_with_links(const struct slices *s, struct action *action)
+{
+    const enum status status = progression_next(s->run[0].running, action);
+    if (status != STATUS_OK)
+        return status;
+    move_to_links(s, &action->src);
+    move_to_links(s, &action->dst);
+    move_to_links(s, &action->operand);
+    return STATUS_OK;
+}
+
 enum status slices_next(struct slices *s, struct action *action)
 {
+    if (s->shape->links > 0)
+        return next_with_links(s, action);
     if (s->number == 1)
         return progression_next(s->run[0].running, action);
     const int older = s->run[1].running != nullptr && s->run[0].running != nullptr && s->run[1].slice < s->run[0].slice;
@@ -157,6 +182,10 @@ enum status slices_create(const struct shape *shape, int rank, const struct prog
     struct slices *s;
     TRY(NEW(s, 1));
     *s = (struct slices){.shape = shape, .rank = rank, .params = *params, .slice = slice, .number = 1};
+    if (shape->links > 0) {
+        s->link_start = mixing_link_start(shape, rank, params->count);
+        s->link_elements = mixing_link_elements(shape, params->count);
+    }
     if (slice < params->count)
         s->number = (params->count - 1) / slice + 1;
     const enum status status = s->number == 1 ? start_slice(s, &s->run[0]) : STATUS_OK;

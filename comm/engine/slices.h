@@ -3,7 +3,7 @@
  * The interface mirrors the schedule interpreter in progression.h. The returned actions (sends, receives and local
  * operations) have offsets into the whole vector. Their sequence numbers are unique across slices. A vector is sliced
  * only if its scratch memory would exceed the limit. The algorithm partitions each slice separately, so slicing can
- * change the order of additions. */
+ * change the order of additions. A schedule with links has one slice, and its links lie in STORAGE_LINKS. */
 #ifndef CHORALE_COMM_SLICES_H
 #define CHORALE_COMM_SLICES_H
 

@@ -84,7 +84,7 @@ enum status wire_state_open_pages(struct wire_state *state, const struct wire_re
                                   struct wire_pages *pages)
 {
     const struct shape *shape = request->shape;
-    const struct sum_error expected = sum_error_of(&state->format, shape->roundings);
+    const struct sum_error expected = sum_error_of(&state->format, shape->roundings > 0 ? shape->roundings : 1);
     *pages = (struct wire_pages){.format = &state->format,
                                  .statistics = &state->statistics,
                                  .key = &state->key,

@@ -94,6 +94,22 @@ static enum status open_feedback(struct exchanges *exchanges)
     return NEW_IN(&exchanges->memory, feedback->runs, feedback->counters);
 }
 
+static enum status open_links(struct exchanges *exchanges)
+{
+    const struct exchange_request *request = &exchanges->request;
+    const struct plan_links *links = exchanges->calls.links = &exchanges->links;
+    struct link_state *state = &exchanges->calls.linked;
+    void *copies = nullptr;
+    TRY(plan_links_list(request->plan, &exchanges->routes, request->bucket, request->buckets, &exchanges->memory,
+                        &exchanges->links));
+    TRY(NEW_IN(&exchanges->memory, state->is_started, links->slots));
+    if (request->device == nullptr || links->count == 0)
+        return NEW_IN(&exchanges->memory, state->copies, links->count);
+    TRY(comm_device_alloc(request->comm, links->count * sizeof(float), &copies));
+    state->copies = copies;
+    return STATUS_OK;
+}
+
 /* Build the collectives of all exchanges now, so that a refusal comes before the first step. */
 static enum status open_routes(struct exchanges *exchanges)
 {
@@ -112,6 +128,7 @@ static enum status open_routes(struct exchanges *exchanges)
                                                .limits_in_flight = limits_in_flight};
     TRY(exchange_calls_open(&exchanges->calls, &exchanges->memory));
     TRY(open_feedback(exchanges));
+    TRY(open_links(exchanges));
     for (size_t r = 0; r < exchanges->routes.count; r++)
         for (size_t k = 0; k < exchanges->calls.cache[r].slots * buckets; k++)
             TRY(find_call(exchanges, r, k / buckets, k % buckets, &call));
@@ -226,6 +243,8 @@ static void release_device(const struct exchanges *exchanges, const struct devic
     ops->event_destroy(exchanges->idle.event);
     if (exchanges_in_flight(exchanges)) /* After a failure, the library may still wait for its peers in its queue. */
         return;
+    if (exchanges->links.count > 0)
+        comm_device_free(exchanges->request.comm, exchanges->calls.linked.copies);
     ops->queue_destroy(exchanges->library_queue);
     ops->free(exchanges->request.device, exchanges->half);
 }
@@ -269,6 +288,12 @@ const struct bucket *exchanges_buckets(const struct exchanges *exchanges, size_t
 struct exchange_feedback exchanges_feedback(const struct exchanges *exchanges)
 {
     return exchanges->feedback;
+}
+
+const struct plan_links *exchanges_links(const struct exchanges *exchanges, struct link_state *state)
+{
+    *state = exchanges->calls.linked;
+    return &exchanges->links;
 }
 
 /* ---- algorithm choices ---- */

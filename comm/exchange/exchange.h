@@ -14,6 +14,7 @@
 
 #include "algos/plan/agenda.h"
 #include "algos/plan/meetings.h"
+#include "algos/plan/plan_links.h"
 #include "base/status.h"
 #include "base/text.h"
 #include "comm/collective/comm.h"
@@ -86,6 +87,8 @@ struct exchange_feedback {
     size_t counters;
 };
 struct exchange_feedback exchanges_feedback(const struct exchanges *exchanges);
+/* The same for the links of gossip. Their copies are on the side of the vectors. */
+const struct plan_links *exchanges_links(const struct exchanges *exchanges, struct link_state *state);
 
 /* Communication totals of one step. */
 struct exchange_tally {

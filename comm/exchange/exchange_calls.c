@@ -71,10 +71,16 @@ enum status exchange_calls_find(const struct exchange_calls *calls, size_t r, ui
     struct exchange_call *call = *found = &calls->cache[r].call[phase % calls->cache[r].slots * calls->buckets + b];
     struct act act = route->act;
     struct text name = {};
-    if (call->collective != nullptr && call->phase == phase)
+    const size_t slot = plan_links_slot(calls->links, r, turn, b);
+    if (slot < calls->links->slots) {
+        act.is_fresh = !calls->linked.is_started[slot];
+        request.links = calls->linked.copies + calls->links->offset[slot];
+    }
+    if (call->collective != nullptr && call->phase == phase && call->is_fresh == act.is_fresh)
         return STATUS_OK;
     exchange_call_release(call);
     call->phase = phase;
+    call->is_fresh = act.is_fresh;
     act.turn = turn;
     request.count = calls->bucket[b].count;
     request.op = route->carrier->mixing != nullptr ? REDUCE_SUM : REDUCE_AVG;
@@ -98,6 +104,8 @@ enum status exchange_calls_start(const struct exchange_calls *calls, size_t r, c
     const uint64_t key =
         plan_route_key(calls->plan, &calls->routes->route[r], task->when.step, task->bucket, calls->buckets, runs);
     uint32_t *own = collective_feedback(call->collective).runs;
+    const size_t slot = plan_links_slot(calls->links, r, task->act.turn, task->bucket);
+    (void)plan_links_start(calls->links, slot, calls->linked.is_started);
     if (vector[2] != nullptr)
         return collective_start_compressed(call->collective, vector[0] + at, vector[1] + at, vector[2] + at, key);
     if (own != nullptr)

@@ -4,7 +4,7 @@
 #define CHORALE_COMM_EXCHANGE_CALLS_H
 
 #include "algos/plan/agenda.h"
-#include "algos/plan/plan_routes.h"
+#include "algos/plan/plan_links.h"
 #include "comm/collective/comm.h"
 
 constexpr int MAX_CACHED_PERIOD = 64; /* graphs with a longer period get new collectives in each turn */
@@ -15,6 +15,7 @@ struct exchange_call {
     struct collective *collective;
     size_t bytes;   /* bytes that this worker is expected to send */
     uint64_t phase; /* the carrier_phase() for which the collective was built */
+    bool is_fresh;  /* likewise; see plan_links.h */
 };
 
 /* The caller sets all fields but the last, and owns what they point to. */
@@ -26,6 +27,8 @@ struct exchange_calls {
     size_t buckets;
     const struct spec *spec; /* names the collectives whose request has no name */
     bool limits_in_flight;   /* as overlap_in_flight() says */
+    const struct plan_links *links;
+    struct link_state linked; /* Its copies are on the side of the vectors. */
     struct call_cache {
         size_t slots;
         struct exchange_call *call;

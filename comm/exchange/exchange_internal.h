@@ -35,6 +35,7 @@ struct exchanges {
     struct region memory;
     struct text name;
     struct plan_routes routes;
+    struct plan_links links;
     struct exchange_calls calls;
     size_t *first_set; /* each route's first set of residuals and run counters, then their number */
     struct queue *queue;

@@ -48,6 +48,8 @@ struct ensemble {
     double *weights; /* push-sum */
     struct plan_routes routes;
     struct feedback *feedback; /* one per route */
+    struct plan_links links;
+    struct link_state linked; /* the copies of one worker after the other; the flags serve all */
 
     uint64_t goal, reached; /* steps, or entries of the list */
     bool finishes, in_step;
@@ -264,8 +266,13 @@ static enum status run_route(struct ensemble *ensemble, size_t route, const stru
     const struct ensemble_request *request = &ensemble->request;
     const uint64_t key = plan_route_key(request->plan, &ensemble->routes.route[route], ensemble->worker[0].report.step,
                                         b, request->buckets, &ensemble->feedback[route].runs[b]);
+    const size_t slot = plan_links_slot(&ensemble->links, route, act->turn, b);
+    struct act own = *act;
     struct shape *shape;
-    TRY(plan_shape(request->plan, act, request->bucket[b].count, &shape));
+    own.is_fresh = plan_links_start(&ensemble->links, slot, ensemble->linked.is_started);
+    for (int r = 0; slot < ensemble->links.slots && r < ensemble->workers; r++)
+        ensemble->member[r].links = ensemble_links(ensemble, r).copies + ensemble->links.offset[slot];
+    TRY(plan_shape(request->plan, &own, request->bucket[b].count, &shape));
     const enum status status = exchange_bucket(ensemble, shape, b, key);
     shape_destroy(shape);
     return status;
@@ -662,6 +669,19 @@ float *ensemble_residual(struct ensemble *ensemble, size_t route, int rank)
     return residuals != nullptr ? residuals + (size_t)rank * ensemble->count : nullptr;
 }
 
+const struct plan_links *ensemble_slots(const struct ensemble *ensemble)
+{
+    return &ensemble->links;
+}
+
+struct link_state ensemble_links(const struct ensemble *ensemble, int rank)
+{
+    struct link_state state = ensemble->linked;
+    if (state.copies != nullptr)
+        state.copies += (size_t)rank * ensemble->links.count;
+    return state;
+}
+
 enum status ensemble_set_vector(struct ensemble *ensemble, int rank, int vector, const void *data)
 {
     const size_t bytes = ensemble->count * sizeof(float);
@@ -710,6 +730,17 @@ static enum status add_residuals(struct ensemble *ensemble)
     return STATUS_OK;
 }
 
+static enum status open_links(struct ensemble *ensemble)
+{
+    const struct ensemble_request *request = &ensemble->request;
+    struct plan_links *links = &ensemble->links;
+    TRY(plan_links_list(request->plan, &ensemble->routes, request->bucket, request->buckets, &ensemble->memory, links));
+    if (links->slots == 0)
+        return STATUS_OK;
+    TRY(NEW_IN(&ensemble->memory, ensemble->linked.is_started, links->slots));
+    return NEW_IN(&ensemble->memory, ensemble->linked.copies, (size_t)ensemble->workers * links->count);
+}
+
 /* Check all exchanges now, so that a refusal comes before the first step. */
 static enum status open_routes(struct ensemble *ensemble)
 {
@@ -722,6 +753,7 @@ static enum status open_routes(struct ensemble *ensemble)
             TRY(ensemble_check_exchange(request, act, request->bucket[b].count));
         TRY(NEW_IN(&ensemble->memory, ensemble->feedback[r].runs, request->buckets));
     }
+    TRY(open_links(ensemble));
     return add_residuals(ensemble);
 }
 

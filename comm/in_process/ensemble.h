@@ -13,7 +13,7 @@
 #ifndef CHORALE_COMM_ENSEMBLE_H
 #define CHORALE_COMM_ENSEMBLE_H
 
-#include "algos/plan/plan.h"
+#include "algos/plan/plan_links.h"
 #include "algos/plan/traffic.h"
 
 struct ensemble;
@@ -99,6 +99,8 @@ uint64_t *ensemble_updates(struct ensemble *ensemble, int rank);
 double *ensemble_weights(struct ensemble *ensemble);              /* algos/plan/weights.h */
 uint32_t *ensemble_runs(struct ensemble *ensemble, size_t route); /* one per bucket; see algos/plan/plan_routes.h */
 float *ensemble_residual(struct ensemble *ensemble, size_t route, int rank); /* NULL without error feedback */
+const struct plan_links *ensemble_slots(const struct ensemble *ensemble);
+struct link_state ensemble_links(const struct ensemble *ensemble, int rank); /* All ranks get the same flags. */
 
 /* `data` needs no alignment. Workers that get equal data share it again. */
 enum status ensemble_set_vector(struct ensemble *ensemble, int rank, int vector, const void *data);

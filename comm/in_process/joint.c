@@ -334,7 +334,8 @@ static enum status open_parties(struct joint *joint, const struct wire_request *
                                     .size = sizeof(float),
                                     .dtype = DTYPE_F32,
                                     .op = collective->op,
-                                    .wire = joint->wire};
+                                    .wire = joint->wire,
+                                    .links = party->member->links};
         work_fit(&party->work, shape);
         float *planes;
         TRY(NEW_IN(&joint->memory, party->inbox, (size_t)joint->workers));

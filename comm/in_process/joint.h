@@ -11,6 +11,7 @@ struct joint_member {
     float *vector;                /* input and output */
     float *sent;                  /* set on all members for a compressed exchange, and otherwise NULL */
     float *residual;              /* needed if the format uses error feedback and `sent` is NULL */
+    float *links;                 /* the state of this very range, if the schedule has links */
     size_t bytes_sent;            /* joint_run() adds to this count */
     struct codec_statistics wire; /* and to these losses */
 };

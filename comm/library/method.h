@@ -45,7 +45,7 @@ struct workers_ops {
     enum status (*exchange)(chorale_method *method, int index, float *vector, float *sent, chorale_work **work);
 
     /* Saving begins with settle(), which may be NULL. Loading begins with restart(). Workers that repeat
-     * a list of meetings cannot load, and have neither restart(), set_vector() nor route(). */
+     * a list of meetings cannot load, and have neither restart(), set_vector(), route() nor link(). */
     enum status (*settle)(chorale_method *method);
     enum status (*restart)(chorale_method *method, int rank, uint64_t step);
     /* Drop all schedules that were made from method->plan. This follows restart(), and may be NULL. */
@@ -53,6 +53,7 @@ struct workers_ops {
     enum status (*set_vector)(chorale_method *method, int rank, int vector, const void *data);
     struct counters (*counters)(chorale_method *method, int rank);
     struct route_state (*route)(chorale_method *method, int rank, size_t route);
+    struct link_state (*link)(chorale_method *method, int rank, size_t slot); /* the state of one slot */
 };
 extern const struct workers_ops simulated_ops, real_ops, repeat_ops;
 
@@ -61,6 +62,7 @@ struct chorale_method {
     chorale_group *group; /* NULL for simulated workers */
     struct method_plan *plan;
     struct plan_routes routes; /* empty for an asynchronous method */
+    struct plan_links links;
     struct wire_format wire;
     struct encoding encoding;
     size_t *tensor, tensors;

@@ -102,7 +102,8 @@ static enum status find_averages(const struct method_plan *plan, const struct ac
     for (size_t r = 0; r < workers; r++)
         value[r] = sin((double)r + 1);
     plan_apply(plan, act, value, value + workers);
-    *averages = !plan_spares_in_graph(plan, act); /* Each worker would keep its own rounding error. */
+    /* Otherwise each worker keeps its own rounding error. */
+    *averages = !plan_spares_in_graph(plan, act) && !plan_keeps_links(plan, act);
     for (size_t r = 1; r < workers; r++)
         *averages &= fabs(value[workers + r] - value[workers]) < 1e-12;
     free(value);

@@ -25,6 +25,14 @@ struct exchange {
     chorale_work *work;
 };
 
+/* An exchange during the pass changes its links, although its step may never happen. This is their state before it. */
+struct link_backup {
+    bool is_valid, is_started;
+    uint64_t step;
+    size_t slot;
+    float *copies;
+};
+
 struct real {
     int rank;
     struct agenda *agenda;
@@ -39,6 +47,7 @@ struct real {
     uint64_t started;      /* exchanges of this step that have started all their buckets */
     uint64_t updates;      /* the remaining updates of this step */
     struct act_task update;
+    struct link_backup backup;
     bool loaded, mixes_early;
 };
 
@@ -101,10 +110,63 @@ static enum status run_mean(struct comm *comm, void *context)
     return status;
 }
 
+/* ---- links ---- */
+
+static bool has_backup(const chorale_method *method, size_t slot)
+{
+    const struct link_backup *backup = &((const struct real *)method->workers)->backup;
+    return backup->is_valid && backup->step == method->step && backup->slot == slot;
+}
+
+static struct link_state link_in_use(const chorale_method *method, size_t slot)
+{
+    const struct link_state *all = &((const struct real *)method->workers)->calls.linked;
+    return (struct link_state){all->copies + method->links.offset[slot], all->is_started + slot};
+}
+
+static struct link_state real_link(chorale_method *method, int, size_t slot)
+{
+    struct link_backup *backup = &((struct real *)method->workers)->backup;
+    return has_backup(method, slot) ? (struct link_state){backup->copies, &backup->is_started}
+                                    : link_in_use(method, slot);
+}
+
+static void copy_link(const chorale_method *method, size_t slot, struct link_state to, struct link_state from)
+{
+    *to.is_started = *from.is_started;
+    memcpy(to.copies, from.copies, (method->links.offset[slot + 1] - method->links.offset[slot]) * sizeof(float));
+}
+
+/* Undo an early exchange that was dropped, and prepare to undo this one if it `is_early`. */
+static enum status protect_link(const struct exchange *exchange, bool is_early)
+{
+    const chorale_method *method = exchange->method;
+    const struct plan_links *links = &method->links;
+    const size_t slot = plan_links_slot(links, exchange->route, exchange->task.act.turn, exchange->task.bucket);
+    struct link_backup *backup = &((struct real *)method->workers)->backup;
+    if (slot == links->slots)
+        return STATUS_OK;
+    if (has_backup(method, slot)) {
+        copy_link(method, slot, link_in_use(method, slot), (struct link_state){backup->copies, &backup->is_started});
+        backup->is_valid = false;
+    }
+    if (!is_early)
+        return STATUS_OK;
+    size_t most = 0;
+    for (size_t k = 0; k < links->slots; k++)
+        most = links->offset[k + 1] - links->offset[k] > most ? links->offset[k + 1] - links->offset[k] : most;
+    if (backup->copies == nullptr)
+        TRY(NEW(backup->copies, most));
+    *backup = (struct link_backup){.is_valid = true, .step = method->step, .slot = slot, .copies = backup->copies};
+    copy_link(method, slot, (struct link_state){backup->copies, &backup->is_started}, link_in_use(method, slot));
+    return STATUS_OK;
+}
+
 /* ---- exchanges ---- */
 
-static enum status submit(struct exchange *exchange)
+static enum status submit(struct exchange *exchange, bool is_early)
 {
+    TRY(protect_link(exchange, is_early));
     const struct call call = {.spec = "", .own = run_exchange, .context = exchange};
     return queue_submit(group_queue(exchange->method->group), &call, &exchange->work);
 }
@@ -150,7 +212,7 @@ static enum status start_early(const chorale_method *method, struct real *real)
                                     .input = vector_of(real, PARAMETERS),
                                     .output = real->mixed};
     real->mixes_early = true;
-    return submit(&real->early);
+    return submit(&real->early, true);
 }
 
 static enum status start(const chorale_method *method, struct real *real, struct exchange *exchange)
@@ -168,7 +230,7 @@ static enum status start(const chorale_method *method, struct real *real, struct
     exchange->input = real->arena[task->from[0]];
     exchange->output = real->arena[task->to];
     exchange->sent = task->sent >= 0 ? real->arena[task->sent] : nullptr;
-    return submit(exchange);
+    return submit(exchange, false);
 }
 
 static enum status add_exchange(const chorale_method *method, struct real *real, const struct act_task *task)
@@ -219,7 +281,7 @@ static enum status real_exchange(chorale_method *method, int index, float *vecto
                                       .input = vector,
                                       .output = vector,
                                       .sent = sent};
-        TRY(submit(exchange));
+        TRY(submit(exchange, method->turn.kind == CHORALE_PASS));
         if (*work != nullptr)
             chorale_forget(*work, nullptr, nullptr);
         *work = exchange->work;
@@ -412,6 +474,7 @@ static enum status real_restart(chorale_method *method, int, uint64_t)
     TRY(real_settle(method));
     TRY(end_early(real));
     real->loaded = true;
+    real->backup.is_valid = false;
     agenda_destroy(real->agenda);
     return create_agenda(method, real);
 }
@@ -442,6 +505,8 @@ static enum status real_replan(chorale_method *method)
 {
     struct real *real = method->workers;
     clear_slots(method, real);
+    real->backup.is_valid = false;
+    memset(real->calls.linked.is_started, 0, method->links.slots * sizeof(bool));
     TRY(add_residuals(method, real));
     plan_destroy(real->queue_plan);
     return copy_plan(method, &real->queue_plan);
@@ -469,9 +534,11 @@ static struct route_state real_route(chorale_method *method, int, size_t route)
 static enum status open_routes(chorale_method *method, struct real *real)
 {
     TRY(copy_plan(method, &real->queue_plan));
-    real->calls =
-        (struct exchange_calls){.routes = &method->routes, .bucket = method->sent, .buckets = method->buckets};
+    real->calls = (struct exchange_calls){
+        .routes = &method->routes, .bucket = method->sent, .buckets = method->buckets, .links = &method->links};
     TRY(exchange_calls_open(&real->calls, &method->memory));
+    TRY(NEW_IN(&method->memory, real->calls.linked.is_started, method->links.slots));
+    TRY(NEW_IN(&method->memory, real->calls.linked.copies, method->links.count));
     TRY(NEW_IN(&method->memory, real->route, method->routes.count));
     for (size_t r = 0; r < method->routes.count; r++)
         TRY(NEW_IN(&method->memory, real->route[r].runs, method->buckets));
@@ -529,6 +596,7 @@ static void real_close(chorale_method *method)
     clear_slots(method, real);
     agenda_destroy(real->agenda);
     plan_destroy(real->queue_plan);
+    free(real->backup.copies);
     if (group_has_failed(method->group)) /* Transfers may still use the vectors, so chorale_close() frees them. */
         return;
     for (int a = 0; a < MAX_ARENAS; a++)
@@ -551,4 +619,5 @@ const struct workers_ops real_ops = {.open = real_open,
                                      .replan = real_replan,
                                      .set_vector = real_set_vector,
                                      .counters = real_counters,
-                                     .route = real_route};
+                                     .route = real_route,
+                                     .link = real_link};

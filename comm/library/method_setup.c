@@ -137,7 +137,7 @@ static enum status plan_exchanges(chorale_method *method, const char *wire)
             TRY(ensemble_check_exchange(&request, &method->routes.route[r].act, method->bucket[b].count));
         TRY(plan_hash(plan, method->bucket[b].count, &method->facts.schedules));
     }
-    return STATUS_OK;
+    return plan_links_list(plan, &method->routes, method->bucket, method->buckets, &method->memory, &method->links);
 }
 
 /* A pass is offered before its rate is known, and even if the caller's loop has ended. So no act may precede it. */

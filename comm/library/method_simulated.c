@@ -158,6 +158,12 @@ static struct route_state simulated_route(chorale_method *method, int rank, size
                                 ensemble_residual(ensemble_of(method), route, rank)};
 }
 
+static struct link_state simulated_link(chorale_method *method, int rank, size_t slot)
+{
+    const struct link_state all = ensemble_links(ensemble_of(method), rank);
+    return (struct link_state){all.copies + method->links.offset[slot], all.is_started + slot};
+}
+
 const struct workers_ops simulated_ops = {.open = simulated_open,
                                           .close = simulated_close,
                                           .begin = simulated_begin,
@@ -169,4 +175,5 @@ const struct workers_ops simulated_ops = {.open = simulated_open,
                                           .replan = simulated_replan,
                                           .set_vector = simulated_set_vector,
                                           .counters = simulated_counters,
-                                          .route = simulated_route};
+                                          .route = simulated_route,
+                                          .link = simulated_link};

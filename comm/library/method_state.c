@@ -1,7 +1,8 @@
 /* method_state.c - one worker's checkpoint, in the host's byte order. Real and simulated workers write equal bytes.
  *
  * The header has 64 bytes, which `enum offset` lists. It is followed by the persistent vectors (f32), the push-sum weights
- * (f64), each route's counters (u32) and residual (f32), and padding. Every version keeps the checksum and the version
+ * (f64), each route's counters (u32) and residual (f32), and padding. Gossip with links has plan_links_hash() (u64) and
+ * each slot's flag (u32) and copies (f32) before the padding. Every version keeps the checksum and the version
  * in their places. Any other change needs a new STATE_VERSION and a step in method_upgrade.c. */
 #include <math.h>
 #include <string.h>
@@ -53,6 +54,17 @@ static size_t residual_bytes(const chorale_method *method, size_t route)
                                                                                  : 0;
 }
 
+static size_t slot_bytes(const chorale_method *method, size_t slot)
+{
+    return (method->links.offset[slot + 1] - method->links.offset[slot]) * sizeof(float);
+}
+
+static size_t link_bytes(const chorale_method *method)
+{
+    const struct plan_links *links = &method->links;
+    return links->slots > 0 ? sizeof(uint64_t) + links->slots * sizeof(uint32_t) + links->count * sizeof(float) : 0;
+}
+
 /* A caller may size its buffer before a load, which can switch to rounded weights. That gives each centred route a
  * residual, and the reference makes room for only one. */
 static size_t padding_bytes(const chorale_method *method)
@@ -65,7 +77,7 @@ static size_t padding_bytes(const chorale_method *method)
 
 size_t method_state_bytes(const chorale_method *method)
 {
-    size_t bytes = HEADER_BYTES + weight_bytes(method) + padding_bytes(method);
+    size_t bytes = HEADER_BYTES + weight_bytes(method) + link_bytes(method) + padding_bytes(method);
     for (int v = 0; v < method->plan->vectors; v++)
         bytes += vector_bytes(method, v);
     for (size_t r = 0; r < method->routes.count; r++)
@@ -112,6 +124,18 @@ static void put_header(const chorale_method *method, int rank, uint64_t updates,
     put_word(state, AT_CHECKSUM, checksum(state, method->facts.state_bytes));
 }
 
+static char *put_links(chorale_method *method, int rank, char *at)
+{
+    const uint64_t hash = plan_links_hash(method->plan, method->sent, method->buckets);
+    at = put(at, &hash, method->links.slots > 0 ? sizeof hash : 0);
+    for (size_t slot = 0; slot < method->links.slots; slot++) {
+        const struct link_state link = method->ops->link(method, rank, slot);
+        at = put(at, &(uint32_t){*link.is_started}, sizeof(uint32_t));
+        at = put(at, link.copies, slot_bytes(method, slot));
+    }
+    return at;
+}
+
 int chorale_method_save(chorale_method *method, int rank, void *state)
 {
     TRY(check_worker(method, rank, "save"));
@@ -127,6 +151,7 @@ int chorale_method_save(chorale_method *method, int rank, void *state)
         at = put(at, route.runs, method->buckets * sizeof *route.runs);
         at = put(at, route.residual, residual_bytes(method, r));
     }
+    at = put_links(method, rank, at);
     memset(at, 0, padding_bytes(method));
     put_header(method, rank, *counters.updates, state);
     return STATUS_OK;
@@ -213,7 +238,23 @@ static enum status check_state(const chorale_method *method, int rank, const cha
     return STATUS_OK;
 }
 
-static enum status restore(chorale_method *method, int rank, const struct state_header *header, const char *at)
+/* The links start afresh on other nodes or slices, and if the state may be that of another worker. */
+static void get_links(chorale_method *method, int rank, const char *at, bool is_copy)
+{
+    uint64_t hash = 0;
+    at = get(at, &hash, method->links.slots > 0 ? sizeof hash : 0);
+    const bool are_valid = !is_copy && hash == plan_links_hash(method->plan, method->sent, method->buckets);
+    for (size_t slot = 0; slot < method->links.slots; slot++) {
+        const struct link_state link = method->ops->link(method, rank, slot);
+        uint32_t is_started;
+        at = get(at, &is_started, sizeof is_started);
+        at = get(at, link.copies, slot_bytes(method, slot));
+        *link.is_started = are_valid && is_started != 0;
+    }
+}
+
+static enum status restore(chorale_method *method, int rank, const struct state_header *header, const char *at,
+                           bool is_copy)
 {
     const struct counters counters = method->ops->counters(method, rank);
     method->turn_is_stale |= rank == method->turn.rank;
@@ -230,6 +271,7 @@ static enum status restore(chorale_method *method, int rank, const struct state_
         at = get(at, route.runs, method->buckets * sizeof *route.runs);
         at = get(at, route.residual, residual_bytes(method, r));
     }
+    get_links(method, rank, at, is_copy);
     return STATUS_OK;
 }
 
@@ -254,7 +296,7 @@ static enum status load(chorale_method *method, int rank, const void *state, siz
     }
     if (twin != nullptr)
         TRY(method_record(method, method_adopt(method, twin)));
-    return method_record(method, restore(method, rank, &header, (const char *)state + HEADER_BYTES));
+    return method_record(method, restore(method, rank, &header, (const char *)state + HEADER_BYTES, copy));
 }
 
 int chorale_method_load(chorale_method *method, int rank, const void *state, size_t bytes)

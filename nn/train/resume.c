@@ -35,6 +35,8 @@ struct resumed {
     struct metrics_mark metrics;
     double *times;
     size_t time_count;
+    float *copies; /* of one worker's links */
+    uint64_t links_hash;
 };
 
 __attribute__((format(printf, 2, 3))) static void warn(const struct trainer *trainer, const char *format, ...)
@@ -591,6 +593,32 @@ static enum status restore_feedback(struct trainer *trainer, struct resumed *res
     return STATUS_OK;
 }
 
+/* With other workers, nodes, buckets or another order of the elements, the links stay fresh. */
+static enum status restore_links(struct trainer *trainer, struct resumed *resumed, int rank)
+{
+    struct link_state state;
+    const struct plan_links *links = worker_state_links(trainer, rank, &state);
+    unsigned char *is_started;
+    uint64_t hash;
+    if (links->count == 0 || !resumed->same || resumed->files == 0 ||
+        !checkpoint_has(resumed->file[rank], "links", &(size_t){0}))
+        return STATUS_OK;
+    if (resumed->copies == nullptr) {
+        TRY(NEW_IN(&resumed->memory, resumed->copies, links->count));
+        TRY(worker_state_links_hash(trainer, &resumed->links_hash));
+    }
+    TRY(checkpoint_read(resumed->file[rank], "links hash", &hash, sizeof hash));
+    if (hash != resumed->links_hash)
+        return STATUS_OK;
+    TRY(NEW_IN(&resumed->memory, is_started, links->slots));
+    TRY(checkpoint_read(resumed->file[rank], "links started", is_started, links->slots));
+    for (size_t slot = 0; slot < links->slots; slot++)
+        state.is_started[slot] = is_started[slot] != 0;
+    TRY(checkpoint_read(resumed->file[rank], "links", resumed->copies, links->count * sizeof(float)));
+    TRY(check_finite(resumed, "links", resumed->copies, links->count));
+    return arena_copy(&trainer->space, state.copies, resumed->copies, links->count);
+}
+
 static enum status header_amount(const struct resumed *resumed, const json_t *object, const char *key, double *amount)
 {
     const json_t *value = json_object_get(object, key);
@@ -625,8 +653,10 @@ static enum status restore_workers(struct trainer *trainer, struct resumed *resu
     TRY(restore_model(trainer, resumed));
     TRY(restore_statistics(trainer, resumed));
     TRY(restore_agenda(trainer, resumed));
-    for (int rank = job_rank(trainer->job); rank < worker_state_end(trainer); rank++)
+    for (int rank = job_rank(trainer->job); rank < worker_state_end(trainer); rank++) {
         TRY(restore_feedback(trainer, resumed, rank));
+        TRY(restore_links(trainer, resumed, rank));
+    }
     return STATUS_OK;
 }
 

@@ -15,7 +15,7 @@
 #include "nn/train/weights/run_model.h"
 #include "nn/train/worker_state.h"
 
-enum { MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 5 };
+enum { MAX_GATHER_BYTES = 1 << 16, MAX_SECTIONS = MAX_VECTORS + 8 };
 
 json_t *save_options(const struct trainer *trainer)
 {
@@ -40,8 +40,10 @@ struct saving {
     bool finite;
     struct run_counters counters;
     struct metrics_mark metrics;
-    float *buffer;                    /* host buffer for one parameter-sized vector in PyTorch's element order */
-    float *residuals;                 /* of one worker, in that order too */
+    float *buffer;    /* host buffer for one parameter-sized vector in PyTorch's element order */
+    float *residuals; /* of one worker, in that order too */
+    float *copies;    /* of one worker's links */
+    uint64_t links_hash;
     float *statistics;                /* of this process's workers; rank 0 of replicated workers has them all */
     struct checkpoint_identity *file; /* one per worker, complete on rank 0; NULL if no worker has a file */
 };
@@ -107,6 +109,22 @@ static enum status write_file(const struct trainer *trainer, struct saving *savi
     return status;
 }
 
+static enum status add_links(const struct trainer *trainer, struct saving *saving, int rank, struct contents *contents)
+{
+    struct link_state state;
+    const struct plan_links *links = worker_state_links(trainer, rank, &state);
+    if (links->count == 0)
+        return STATUS_OK;
+    if (saving->copies == nullptr) {
+        TRY(NEW_IN(&saving->memory, saving->copies, links->count));
+        TRY(worker_state_links_hash(trainer, &saving->links_hash));
+    }
+    add_section(contents, "links hash", &saving->links_hash, sizeof saving->links_hash);
+    add_section(contents, "links started", state.is_started, links->slots * sizeof *state.is_started);
+    add_section(contents, "links", saving->copies, links->count * sizeof(float));
+    return arena_copy(&trainer->space, saving->copies, state.copies, links->count);
+}
+
 static enum status write_worker_file(const struct trainer *trainer, struct saving *saving, int rank)
 {
     const struct exchange_feedback feedback = worker_state_feedback(trainer, rank);
@@ -120,6 +138,7 @@ static enum status write_worker_file(const struct trainer *trainer, struct savin
         add_section(&contents, "residuals", saving->residuals, feedback.count * sizeof(float));
         add_section(&contents, "exchanges", feedback.runs, feedback.counters * sizeof(uint32_t));
     }
+    TRY(add_links(trainer, saving, rank, &contents));
     json_t *header = json_pack("{sI si si ss sI}", "step", (json_int_t)saving->step, "rank",
                                trainer_worker(trainer, rank), "workers", trainer->order.workers, "host",
                                job_host(trainer->job), "updates", (json_int_t)*worker_state_updates(trainer, rank));
@@ -282,7 +301,8 @@ struct checkpoint_bytes save_bytes(const struct trainer *trainer)
     const uint64_t model = vectors * trainer->model->parameters * sizeof(float);
     const uint64_t residuals = worker_state_feedback(trainer, rank).count * sizeof(float);
     const uint64_t main_file = trainer->plan->facts.replicated ? model : 0;
-    const uint64_t worker_file = model - main_file + residuals;
+    const uint64_t links = worker_state_links(trainer, rank, &(struct link_state){})->count * sizeof(float);
+    const uint64_t worker_file = model - main_file + residuals + links;
     return (struct checkpoint_bytes){.largest_file = main_file > worker_file ? main_file : worker_file,
                                      .all_files = main_file + workers * worker_file};
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "algos/plan/plan_routes.h"
+#include "base/hash.h"
 #include "comm/in_process/ensemble.h"
 
 int worker_state_end(const struct trainer *trainer)
@@ -117,4 +118,27 @@ struct exchange_feedback worker_state_feedback(const struct trainer *trainer, in
 void worker_state_set_feedback(const struct trainer *trainer, int rank)
 {
     copy_feedback(trainer, rank, true);
+}
+
+const struct plan_links *worker_state_links(const struct trainer *trainer, int rank, struct link_state *state)
+{
+    if (trainer->ensemble == nullptr)
+        return exchanges_links(trainer->exchanges, state);
+    *state = ensemble_links(trainer->ensemble, rank);
+    return ensemble_slots(trainer->ensemble);
+}
+
+enum status worker_state_links_hash(const struct trainer *trainer, uint64_t *hash)
+{
+    constexpr size_t EXACT_IN_F32 = 1 << 24;
+    const size_t count = trainer->model->parameters;
+    float *position;
+    TRY(NEW(position, count));
+    for (size_t i = 0; i < count; i++)
+        position[i] = (float)(i % EXACT_IN_F32);
+    const enum status status = worker_state_reorder(trainer, true, position, position, count);
+    *hash = hash_quick(position, count * sizeof *position) ^
+            plan_links_hash(trainer->plan, trainer->bucket, trainer->buckets);
+    free(position);
+    return status;
 }

@@ -28,4 +28,9 @@ enum status worker_state_open_feedback(struct trainer *trainer);
 enum status worker_state_reorder(const struct trainer *trainer, bool to_native, const float *from, float *to,
                                  size_t count);
 
+/* Get the links of gossip, whose copies are an arena in the backend's element order. */
+const struct plan_links *worker_state_links(const struct trainer *trainer, int rank, struct link_state *state);
+/* Compute a hash of all that gives the copies their meaning: the nodes, the buckets and that order. */
+enum status worker_state_links_hash(const struct trainer *trainer, uint64_t *hash);
+
 #endif

@@ -159,11 +159,15 @@ static void expect_equal(const struct run *a, const struct run *b, int rank)
 
 /* ---- real workers ---- */
 
+/* Only the simulated workers get options.platform. */
 static void compare(chorale_group *group, chorale_method_options options)
 {
     const int rank = chorale_rank(group);
+    const char *platform = options.platform;
+    options.platform = nullptr;
     struct run real = open_run(group, &options), resumed = open_run(group, &options);
     options.steps = STEPS;
+    options.platform = platform;
     struct run simulated = open_run(nullptr, &options);
     run_to(&real, BREAK);
     run_to(&simulated, BREAK);
@@ -198,6 +202,29 @@ Test(real, all_methods_have_the_bits_of_simulated_workers)
 {
     for (int workers = 1; workers <= MOST; workers += 2)
         cr_expect(players_run(workers, -1, compare_all), "%d workers", workers);
+}
+
+/* The overlapped order has an exchange in flight at each save. */
+static void compare_in_pages(struct player *p)
+{
+    static const char *const methods[] = {"gossip", "gossip:order=overlapped", "sgp:order=overlapped",
+                                          "gossip:order=overlapped,graph=ring,period=4,final=mean"};
+    const char node[] = {(char)('a' + p->rank), '\0'};
+    MUST(setenv("CHORALE_NODE", node, 1) == 0);
+    chorale_group *group = player_open(p);
+    for (size_t i = 0; i < countof(methods); i++) {
+        chorale_method_options options = options_for(methods[i], p->size);
+        options.wire = "quantized:bits=2";
+        options.platform = "1Gbit/s"; /* one worker per node */
+        options.tensor_sizes = long_model;
+        compare(group, options);
+    }
+    OK(chorale_close(group));
+}
+
+Test(real, gossip_in_pages_has_the_bits_of_simulated_workers)
+{
+    cr_expect(players_run(3, -1, compare_in_pages));
 }
 
 static void repeat_meetings(struct player *p)

@@ -13,6 +13,7 @@ from tests.python.launchers import launched, simulated
 from tests.python.support import Job
 
 WIDTH = 8192
+TWO_BITS = "--wire=quantized:bits=2"
 ONE_NODE = "quantized encodes only between nodes, so the workers of this one send f32"
 
 
@@ -43,6 +44,33 @@ def train(backend="gloo", nodes=None, width=WIDTH):
     return work
 
 
+def gossip(folder, nodes=None, first=0):
+    """Return such a script of 8 steps, which saves each worker after 5, or resumes there."""
+
+    def work(rank, size):
+        if nodes:
+            os.environ["CHORALE_NODE"] = nodes[rank]
+        dist.init_process_group("gloo")
+        layer = nn.Linear(WIDTH, 1, bias=False)
+        nn.init.zeros_(layer.weight)
+        model = DDP(layer)
+        optimizer = torch.optim.SGD(model.parameters(), lr=0.5)
+        path = os.path.join(folder, str(rank))
+        if first:
+            saved = torch.load(path)
+            layer.load_state_dict(saved["model"])
+            optimizer.load_state_dict(saved["optimizer"])
+        for step in range(first, 8):
+            if step == 5 and not first:
+                torch.save({"model": layer.state_dict(), "optimizer": optimizer.state_dict()}, path)
+            optimizer.zero_grad()
+            model(input_of(rank)).sum().backward()
+            optimizer.step()
+        return layer.weight.flatten().tolist()
+
+    return work
+
+
 class Pages(unittest.TestCase):
     def error_of(self, results):
         """Return the relative squared error of the weights, which must be equal on all workers."""
@@ -66,6 +94,16 @@ class Pages(unittest.TestCase):
             nominal = 2 * 2 / 3 * WIDTH * 4 / 8
             self.assertAlmostEqual((sent[2] - sent[1]) / nominal, 1, delta=0.02, msg=method)
             self.assertNotIn(ONE_NODE, real.output + run.output)
+
+    def test_gossip_in_two_bits_keeps_the_mean_and_resumes_exactly(self):
+        exact = -4 * sum(map(input_of, range(3))) / 3
+        for method in "gossip", "gossip:order=overlapped":
+            with tempfile.TemporaryDirectory() as folder:
+                real = launched(3, gossip(folder, "abc"), method, TWO_BITS).results
+                resumed = launched(3, gossip(folder, "abc", first=5), method, TWO_BITS).results
+                self.assertEqual(resumed, real, method)
+                self.assertEqual(simulated(3, gossip(folder), method, TWO_BITS).results, real)
+            self.assertLess(float((torch.tensor(real).mean(0) - exact).abs().max()), 1e-5)
 
     def test_a_method_uses_auto_unless_it_names_its_allreduce(self):
         def weights(method):
