@@ -94,6 +94,17 @@ bool plan_links_start(const struct plan_links *links, size_t slot, bool *is_star
     return true;
 }
 
+uint64_t plan_links_first_steps(const struct method_plan *plan)
+{
+    uint64_t turns = 0;
+    if (!plan->keeps_links || plan->layout.nodes == 1)
+        return 0;
+    for (const struct carrier *carrier = plan->carrier; carrier < plan->carrier + plan->carriers; carrier++)
+        if (carrier->mixing != nullptr && mixing_period(carrier->mixing) > turns)
+            turns = mixing_period(carrier->mixing);
+    return plan->cycle.start + turns * plan->cycle.period;
+}
+
 /* A slice of a bucket has another offset on each rank of a replica, so only the lengths count. */
 uint64_t plan_links_hash(const struct method_plan *plan, const struct bucket *bucket, size_t buckets)
 {

@@ -37,6 +37,8 @@ enum status plan_links_list(const struct method_plan *plan, const struct plan_ro
 size_t plan_links_slot(const struct plan_links *links, size_t r, uint64_t turn, size_t b);
 /* Return true if this is the first exchange of its slot, and note that the slot has started. */
 bool plan_links_start(const struct plan_links *links, size_t slot, bool *is_started);
+/* Return the number of steps at the beginning of a run in which links start, or a few more. It is 0 without links. */
+uint64_t plan_links_first_steps(const struct method_plan *plan);
 /* Return a hash of the nodes and buckets. A stored state is of no use under another hash. */
 uint64_t plan_links_hash(const struct method_plan *plan, const struct bucket *bucket, size_t buckets);
 

@@ -151,7 +151,10 @@ static uint64_t first_timed_step(const struct trainer *trainer)
 {
     const uint64_t origin = trainer->order.origin.step < trainer->steps ? trainer->order.origin.step : 0;
     const uint64_t steps = trainer->steps - origin;
+    const uint64_t linking = plan_links_first_steps(trainer->plan);
     uint64_t skip = default_timing_skip(trainer, steps);
+    if (linking > 0 && linking + 1 > skip) /* The last of those exchanges may end in the next step. */
+        skip = linking + 1;
     if (option_given(trainer->settings->options, "timing-skip"))
         skip = trainer->settings->timing_skip;
     return origin + (skip < steps ? skip : steps - 1);

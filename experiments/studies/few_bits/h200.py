@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Iterator, NamedTuple
+from typing import Iterator, Mapping, NamedTuple
 
 from chorale._common import outputs
 from chorale.lab.experiment import Experiment
@@ -27,27 +27,33 @@ reduce cost=0.01ns/B
 PAYLOADS = {10: 1.18, 25: 2.94, 100: 11.8}  # GB/s, by the line rate in Gbit/s
 WIRES = ("f16", "quantized:bits=3")
 SHORT_BUCKETS = ("3M", "3.25M", "3.5M", "3.75M", "4M")
-SETTINGS = ("--allreduce=auto", "--nodes=16x8")
+NODES = "--nodes=16x8"
+GOSSIP = "gossip:order=overlapped"
 
 
 class Workload(NamedTuple):
     options: tuple[str, ...]
     buckets: tuple[str, ...]
+    methods: Mapping[str, str] = dict.fromkeys(WIRES, "auto")  # by wire format
 
 
 FORWARD = "--overlap=forward"
+GPT_2 = "--profile=gpt2-a100"
 HEADLINE: Row = {"workload": "ResNet-50, batch 32", "wire": WIRES[1], "rate": 25}
 WORKLOADS = {
     HEADLINE["workload"]: Workload((FORWARD, "--batch=32"), (*SHORT_BUCKETS, "6M", "8M", "16M")),
+    "ResNet-50, batch 32, gossip": Workload(
+        ("--batch=32",), ("16M", "25M"), dict.fromkeys(("f16", "quantized:bits=2"), GOSSIP)
+    ),
     "ResNet-50, batch 128": Workload((FORWARD, "--batch=128"), ("2M", "4M", "8M")),
     "ResNet-50, batch 256": Workload((FORWARD, "--batch=256"), ("2M", "4M", "8M")),
-    "GPT-2 on A100s, batch 12": Workload(("--profile=gpt2-a100", "--batch=12"), ("8M", "25M")),
+    "GPT-2 on A100s, batch 12": Workload((GPT_2, "--batch=12"), ("8M", "25M"), {WIRES[1]: "auto"}),
 }
 
 
 def cases() -> Iterator[Row]:
-    for workload in WORKLOADS:
-        for wire in WIRES:
+    for workload, settings in WORKLOADS.items():
+        for wire in settings.methods:
             for rate in PAYLOADS:
                 yield {"workload": workload, "wire": wire, "rate": rate}
 
@@ -56,9 +62,10 @@ def measure(study: Experiment, workload: str, wire: str, rate: int) -> Row:
     profile, platform = study.out / "profile.txt", study.out / "platform.txt"
     outputs.write(profile, PROFILE)
     outputs.write(platform, PLATFORM.format(PAYLOADS[rate]))
-    options, buckets = WORKLOADS[workload]
-    words = ["sim", "train", *SETTINGS, *options, f"--platform={platform}", f"--wire={wire}"]
-    words += [f"--profile={profile}"] if FORWARD in options else []
+    options, buckets, methods = WORKLOADS[workload]
+    words = ["sim", "train", NODES, *options, f"--platform={platform}", f"--wire={wire}"]
+    words += [f"--allreduce={methods[wire]}"]
+    words += [] if GPT_2 in options else [f"--profile={profile}"]
     found = {each: study.chorale(*words, f"--bucket={each}")["efficiency"] for each in buckets}
     best = max(found, key=found.__getitem__)
     row = {"bucket": best, "efficiency": found[best]}
@@ -79,8 +86,9 @@ def table(rows: Rows) -> str:
     legend = (
         "The table shows the efficiency in percent, with the best of several bucket sizes. The last "
         f"column has the payload bandwidth per node for {WANTED_PERCENT} %, with the bucket of "
-        f"{HEADLINE['rate']} Gbit/s. The options are `{' '.join(SETTINGS)}`, and for ResNet-50 "
-        f"`{FORWARD}`. GPT-2 is a PyTorch script. At batch 32, 3 bits and {HEADLINE['rate']} "
+        f"{HEADLINE['rate']} Gbit/s. ResNet-50 has the options `{NODES} --allreduce=auto {FORWARD}`, "
+        f"or `--allreduce={GOSSIP}`. GPT-2 is a PyTorch script with `auto`. "
+        f"At batch 32, 3 bits and {HEADLINE['rate']} "
         f"Gbit/s, the best bucket is {headline['bucket']}, and others from {SHORT_BUCKETS[0]} to "
         f"{SHORT_BUCKETS[-1]} give as little as {100 * headline['least_of_short']:.0f} %."
     )

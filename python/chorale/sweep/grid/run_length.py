@@ -57,6 +57,19 @@ def cycle_of(settings: Settings, cell: Cell) -> Cycle:
     return Cycle(result["cycle_start"], result["cycle_period"])
 
 
+def _link_steps(settings: Settings, cell: Cell, cycle: Cycle) -> int:
+    """Return the steps in which gossip sends f32 to start the links of a format with pages."""
+    forms = settings.forms
+    wire = dict(cell.own).get("wire", settings.options["wire"])
+    traits = forms.entries.get(specs.parse(cell.spec)[0], {}).get("traits", ())
+    if not (wire and forms.has_pages(wire) and "mixing" in traits):
+        return 0
+    layout = ["-n", str(cell.workers), f"--nodes={settings.nodes(cell)}"]
+    (explained,) = forms.query(["explain", f"--allreduce={cell.spec}", *layout])["rows"]
+    turns = max((each.get("period") or 0 for each in explained["exchanges"]), default=0)
+    return cycle.start + turns * cycle.period
+
+
 def whole_rounds(steps: Steps, cycle: Cycle) -> Steps:
     """The first round is untimed, because it never waits for an earlier round's exchange."""
     first_round = cycle.period if cycle.period > 1 else 0
@@ -81,4 +94,6 @@ def steps_of(settings: Settings, cell: Cell) -> Steps:
     # between two arenas. A limited link hides that.
     mapping_steps = 2 * math.ceil(math.log2(cell.workers))
     untimed = max(untimed, QUEUE_STEPS if cell.link else mapping_steps)
+    if link_steps := _link_steps(settings, cell, cycle):
+        untimed = max(untimed, link_steps + QUEUE_STEPS)
     return whole_rounds(Steps(untimed, timed), cycle)
