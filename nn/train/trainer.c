@@ -340,11 +340,25 @@ static enum status add_residuals(const struct trainer *trainer, int workers, int
     return status;
 }
 
+static enum status add_links(const struct trainer *trainer, int workers, int *vectors)
+{
+    const struct bucket whole = {.count = trainer->model->parameters};
+    struct region memory = {};
+    struct link_starts starts = {};
+    TRY(traffic_check_method(trainer->plan, &trainer->settings->wire));
+    const enum status status = link_starts_open(trainer->plan, &whole, 1, &memory, &starts);
+    *vectors += (int)((size_t)workers * starts.links.count / whole.count);
+    region_release(&memory);
+    return status;
+}
+
 enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors)
 {
     const struct train_settings *settings = trainer->settings;
     if (trainer->plan != nullptr) /* train_test() has none */
         TRY(add_residuals(trainer, workers, &vectors));
+    if (trainer->plan != nullptr && trainer->plan->keeps_links)
+        TRY(add_links(trainer, workers, &vectors));
     const double available = (double)host_memory_available(), mib = 1 << 20;
     const size_t taken = settings->backend->memory != nullptr ? settings->backend->memory(trainer->backend) : 0;
     const double needed = backends * (double)taken + vectors * (double)trainer->model->parameters * sizeof(float);

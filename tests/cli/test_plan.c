@@ -192,9 +192,11 @@ Test(plan, ranks_each_schedule_once)
 
 Test(plan, names_the_limit)
 {
-    static const char *const cases[][2] = {{"--parameters=20M --step=10ms", "bandwidth"},
-                                           {"--parameters=100 --step=50us", "latency"},
-                                           {"--parameters=1M --step=2s", "nothing"}};
+    static const char *const cases[][2] = {
+        {"--parameters=20M --step=10ms", "bandwidth"},
+        {"--parameters=100 --step=50us --reduce-on=platform", "latency"},
+        {"--parameters=100 --step=50us", "unknown"}, /* A GPU's overhead is assumed. */
+        {"--parameters=1M --step=2s", "nothing"}};
     program_write("mine.txt", "platform mine\nnode workers=1\nlink intra latency=1us bandwidth=9GB/s\n"
                               "link inter latency=30us bandwidth=1.18GB/s\nreduce cost=0.2ns/B\n");
     for (size_t i = 0; i < countof(cases); i++) {

@@ -480,8 +480,13 @@ class Random(Case):
         # A library's edited times are split anew into overhead and transfer, which moves them a
         # little.
         error = 0.01 if best["allreduce"] == "nccl" else 1e-6
-        # In host memory, these two costs have a floor that no file can remove.
-        for cost in ("intra", "reduction") if "--staging" in best["sim"] else ():
+        # The copies and the host give some costs a floor that no platform file can remove.
+        floors = ()
+        if "--staging" in best["sim"]:
+            floors = ("intra", "reduction")
+        elif "chorale.launch" in best["command"] and "--reduce-on=gpu" in best["sim"]:
+            floors = ("bandwidth", "latency")
+        for cost in floors:
             self.assertGreaterEqual(plan["gains"][cost], gains[cost] - error, cost)
             gains[cost] = plan["gains"][cost]
         for cost in COSTS:

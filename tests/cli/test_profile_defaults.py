@@ -94,10 +94,8 @@ class Sums(Case):
             seconds = self.json(f"train --add-times=run{index} --platform=more.txt")["simulated_s"]
             self.assertEqual(seconds["more"], seconds["sums"], words)
             exposed_ms = 1e3 * (seconds["sums"] / 3 - 1)
-            if (
-                words == "--profile=gpu.txt"
-            ):  # A script copies its 120 MB twice, and adds on the host.
-                wanted_ms = 2 * 10 + CPU_MS
+            if words == "--profile=gpu.txt":  # The ring's messages leave the GPU at 12 GB/s.
+                wanted_ms = 4 / 3 * 120 / 12
             self.assertAlmostEqual(exposed_ms / wanted_ms, 1, delta=0.01, msg=words)
 
     def test_plan_and_sim_agree_on_a_model_that_is_given_by_its_size(self):
@@ -129,10 +127,8 @@ class Paths(Case):
             ("--staging=segments", 8 * 14 + 20 * 2 + copies_us),
             ("--staging=segments --host-overhead=2us", 8 * 4 + copies_us),
             ("--staging=segments --host-overhead=0", copies_us),
-            (
-                "",
-                2 * 40000 / 12e3 + 4 * 8000 * 0.25e-3,
-            ),  # A script copies it all, and adds on the host.
+            ("", 8 * 14 + 20 * 2 + copies_us),
+            ("--staging=vector", 2 * 40000 / 12e3 + 4 * 8000 * 0.25e-3),  # The host adds it all.
             ("--staging=none", 0),
             ("--as-library", 0),
             ("--reduce-on=platform", 0),
@@ -143,7 +139,8 @@ class Paths(Case):
     def test_the_overhead_is_charged_for_a_gpus_segments(self):
         for words, wanted in (
             ("--profile=a100-amp", 2 << 20),
-            ("--profile=gpu.txt", 256 << 10),
+            ("--profile=gpu.txt", 2 << 20),
+            ("--profile=gpu.txt --staging=vector", 256 << 10),
             ("--profile=gpu.txt --staging=none --host-overhead=7us", 2 << 20),
             ("--profile=gpu.txt --staging=none", 256 << 10),
             ("--profile=gpu.txt --segment=1M", 1 << 20),

@@ -29,11 +29,10 @@ def pretended_gpu(is_used=True):
         names.append(name)
         return call(group, name, *arguments, **named)
 
-    with (
-        mock.patch.object(_gpu, "is_on_gpu", lambda _: is_used),
-        mock.patch.object(_gpu, "_stream_of", lambda _: contextlib.nullcontext(0)),
-        mock.patch.object(_gpu.chorale.Group, "_call", noting),
-    ):
+    pretence = mock.patch.multiple(
+        _gpu, is_on_gpu=lambda _: is_used, _stream_of=lambda _: contextlib.nullcontext(0)
+    )
+    with pretence, mock.patch.object(_gpu.chorale.Group, "_call", noting):
         yield names
 
 

@@ -84,10 +84,10 @@ def table(rows: Rows) -> str:
         lines.append([workload, f"`{wire}`", *cells, f"{needed:.3g}" if needed else "none"])
     (headline,) = where(rows, **HEADLINE)
     legend = (
-        "The table shows the efficiency in percent, with the best of several bucket sizes. The last "
-        f"column has the payload bandwidth per node for {WANTED_PERCENT} %, with the bucket of "
-        f"{HEADLINE['rate']} Gbit/s. ResNet-50 has the options `{NODES} --allreduce=auto {FORWARD}`, "
-        f"or `--allreduce={GOSSIP}`. GPT-2 is a PyTorch script with `auto`. "
+        "The table shows the efficiency in percent, with the best of several bucket sizes. The "
+        f"last column has the payload bandwidth per node for {WANTED_PERCENT} %, with the bucket "
+        f"of {HEADLINE['rate']} Gbit/s. ResNet-50 has the options `{NODES} --allreduce=auto "
+        f"{FORWARD}`, or `--allreduce={GOSSIP}`. GPT-2 is a PyTorch script with `auto`. "
         f"At batch 32, 3 bits and {HEADLINE['rate']} "
         f"Gbit/s, the best bucket is {headline['bucket']}, and others from {SHORT_BUCKETS[0]} to "
         f"{SHORT_BUCKETS[-1]} give as little as {100 * headline['least_of_short']:.0f} %."

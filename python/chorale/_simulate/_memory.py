@@ -14,11 +14,16 @@ _FLOAT_BYTES = 4
 _WORKING_VECTORS = 3  # A worker needs about so many copies of the model besides the method's state.
 
 
-def _state_vectors(options: Options, method: str) -> float:
+def _state_vectors(options: Options, task: Task) -> float:
     """Return the size of a worker's state, as a multiple of the model's size."""
     try:
         with _turns.Loop(
-            None, STAND_IN_TENSORS, method=method, wire=options.wire, workers=options.workers
+            None,
+            STAND_IN_TENSORS,
+            method=task.method,
+            wire=options.wire,
+            workers=options.workers,
+            platform=task.platforms[0],  # The links of gossip depend on its nodes.
         ) as loop:
             return loop.facts.state_bytes / _FLOAT_BYTES / loop.facts.count
     except Error:  # The library does not know a method that is written in Python.
@@ -27,7 +32,7 @@ def _state_vectors(options: Options, method: str) -> float:
 
 def check_need(options: Options, tasks: Sequence[Task], measured: Run) -> None:
     """Print the need of the largest training, or raise Error. `measured` is one worker's run."""
-    vectors = max(_state_vectors(options, task.method) for task in tasks) + _WORKING_VECTORS
+    vectors = max(_state_vectors(options, task) for task in tasks) + _WORKING_VECTORS
     worker_bytes = measured.private_bytes + _FLOAT_BYTES * measured.parameters * vectors
     total_bytes = options.workers * worker_bytes
     need = f"{options.workers} workers need about {total_bytes / _GIB:.3g} GiB"

@@ -1,8 +1,8 @@
 """The communication hook that averages DDP's buckets by one of the library's schedules.
 
-The library sends a bucket from its GPU if it can, and else from host memory. If the user has named the carrier torch, DDP's own
-process group runs the schedule instead, on the bucket's device. Either way the hook notes in the
-claim how the bucket has travelled.
+The library sends a bucket from its GPU if it can, and else from host memory. If the user has named
+the carrier torch, DDP's own process group runs the schedule instead, on the bucket's device. Either
+way the hook notes in the claim how the bucket has travelled.
 """
 
 from __future__ import annotations
