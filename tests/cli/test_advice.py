@@ -294,8 +294,8 @@ class Paths(Case):
             for row in launched:
                 method = re.search(r"--allreduce='?([^ ']+)", row["command"]).group(1)
                 is_method = method.startswith(("diloco", "local", "double-buffered", "gossip"))
-                names_schedule = "inner=" in method or not is_method
-                self.assertEqual("--staging=vector" in row["sim"], names_schedule, row["command"])
+                on_host = ("inner=" in method) if is_method else ("--wire=f16" in row["command"])
+                self.assertEqual("--staging=vector" in row["sim"], on_host, row["command"])
         commands = self.text(f"plan --platform=p -n 32 {MODEL}")
         self.assertIn("--allreduce=diloco:period=50 train.py", commands)
         self.assertIn("--allreduce=local:period=8 train.py", commands)

@@ -233,7 +233,7 @@ class Simulation(InFolder):
 
     def test_methods_that_send_weights_are_refused_with_the_cause(self):
         causes = {
-            "gossip": "exchanges parameters",
+            "gossip:graph=random-matching": "does not repeat",
             "local": "exchanges parameters",
             "choco": "only for sums of gradients",
             "async-diloco": "needs an allreduce of all workers",
