@@ -35,13 +35,16 @@ def emulated(steps):
 class Series(unittest.TestCase):
     def test_the_stated_network_decides_and_the_others_say_where_the_lead_ends(self):
         for others, reach in (
-            ("0.25:800 0.5:400 1.5:130 4:106", "from 2.5 to 40 Gbit/s per node"),
-            ("0.25:800 0.5:400 1.5:104 4:200", "from 2.5 to 10 Gbit/s per node, but not at 15"),
-            ("0.25:800 0.5:50 1.5:100 4:100", "at 10 Gbit/s per node, but not at 5 or 15"),
-            ("4:300 0:1 1.5:0 x", "from 10 to 40 Gbit/s per node"),
+            ("0.25:800 0.5:400 1.5:130 4:106", "holds from 2.5 to 40 Gbit/s per node"),
+            (
+                "0.25:800 0.5:400 1.5:104 4:200",
+                "holds from 2.5 to 10 Gbit/s per node, but not at 15",
+            ),
+            ("0.25:800 0.5:50 1.5:100 4:100", "is gone at 5 or 15 Gbit/s per node"),
+            ("4:300 0:1 1.5:0 x", "holds from 10 to 40 Gbit/s per node"),
         ):
             winner = "Fastest exact: ring (100 %), 2.00 times as fast as naive."
-            self.assertEqual(said(simulated(others)), [winner, f"The lead holds {reach}."])
+            self.assertEqual(said(simulated(others)), [winner, f"The lead {reach}."])
         self.assertEqual(said(simulated("")), [winner])
         self.assertIn("1 to 4 times the stated", said(simulated("4:300", gigabits=""))[1])
 

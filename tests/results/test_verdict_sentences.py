@@ -120,6 +120,9 @@ class Sentences(unittest.TestCase):
         self.assertTrue(all(map(holds, within)))
         self.assertFalse(any(holds(float(end)) for end in (ends.split(" or ") if ends else ())))
 
+    def check_only_reach(self, ends):
+        self.check_reach(GBIT_PER_S, None, None, ends)
+
     def check_all_tie(self):
         self.expect_tie(self.entries)
         steps = [each.step for each in self.entries]
@@ -143,6 +146,7 @@ class Sentences(unittest.TestCase):
             r"instead of (.*) %\.": self.check_noise,
             r"The lead holds (?:at (\S+)|from (\S+) to (\S+)) Gbit/s per node"
             r"(?:, but not at (.*))?\.": self.check_reach,
+            r"The lead is gone at (.*) Gbit/s per node\.": self.check_only_reach,
             r"All tie, so the choice does not matter\.": self.check_all_tie,
             r"All tie, but only within their intervals: .*": self.check_tie_within_intervals,
             r"All exact algorithms tie \(.*\)\.": self.check_exact_tie,

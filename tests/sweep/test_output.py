@@ -52,9 +52,8 @@ class Output(SweepCase):
         self.assertEqual([path.name for path in self.out.glob("*.png")], ["efficiency.png"])
         infiniband, ethernet = (count["exact"] for count in self.verdicts())
         self.assertEqual(len(infiniband["best"]), 5)
-        forward = ["hierarchical --overlap=forward", "recursive-halving-doubling --overlap=forward"]
-        self.assertEqual(ethernet["best"], forward)
-        self.assertIn("both rows with --overlap=forward (", " ".join(tables.split()))
+        self.assertEqual(ethernet["best"], ["hierarchical --overlap=forward"])
+        self.assertIn("Fastest exact: hierarchical --overlap=forward (", " ".join(tables.split()))
 
     def test_a_lossy_row_has_its_algorithm_and_error_and_no_tie_with_a_far_smaller_one(self):
         """A ring rounds sums of 1 to 16 terms. Halving rounds half the terms 4 times, then all."""

@@ -46,8 +46,12 @@ def span_of(reach: Reach) -> str:
 
 
 def _about_reach(reach: Reach) -> str:
-    ends = f", but not at {joined(list(map(rate_text, reach.ends)), 'or')}" if reach.ends else ""
-    return f"The lead holds {span_of(reach)}{ends}."
+    if not reach.ends:
+        return f"The lead holds {span_of(reach)}."
+    ends = joined(list(map(rate_text, reach.ends)), "or")
+    if reach.low == reach.high:
+        return f"The lead is gone at {ends} {reach.unit}."
+    return f"The lead holds {span_of(reach)}, but not at {ends}."
 
 
 def _about_noise(finding: Finding) -> list[str]:
