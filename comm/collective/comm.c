@@ -647,6 +647,11 @@ void comm_close(struct comm *comm)
     free(comm);
 }
 
+struct rank_names comm_names(const struct comm *comm)
+{
+    return comm->request.transport->names;
+}
+
 int comm_rank(const struct comm *comm)
 {
     return comm->request.transport->rank;

@@ -27,6 +27,7 @@
 #include "base/dtype.h"
 #include "base/status.h"
 #include "base/text.h"
+#include "comm/control/rank_names.h"
 
 struct comm;
 struct team;
@@ -70,6 +71,7 @@ enum status comm_add_device(struct comm *comm, struct device *device);
 enum status comm_drive(struct comm *comm);
 bool comm_has_thread(const struct comm *comm);
 int comm_rank(const struct comm *comm);
+struct rank_names comm_names(const struct comm *comm); /* for messages */
 int comm_size(const struct comm *comm);
 size_t comm_segment(const struct comm *comm);
 unsigned comm_window(const struct comm *comm);

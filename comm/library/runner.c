@@ -465,11 +465,13 @@ static enum status use_gpu(struct runner *runner, const struct cached *entry, co
     const bool has_failed = gpu_open(gpu, call->gpu) < 0;
     char cause[512];
     (void)snprintf(cause, sizeof cause, "%s", status_message());
-    int32_t any_has_failed = has_failed;
-    TRY(exchange(entry, &any_has_failed, &any_has_failed));
-    if (any_has_failed != 0) {
+    int32_t failed_rank = has_failed ? comm_rank(runner->comm) : -1;
+    TRY(exchange(entry, &failed_rank, &failed_rank));
+    if (failed_rank >= 0) {
         gpu_close(gpu);
-        return fail(STATUS_REFUSED, "%s", has_failed ? cause : "another worker cannot use its GPU: see its message");
+        return has_failed ? fail(STATUS_REFUSED, "%s", cause)
+                          : fail(STATUS_REFUSED, "rank %s cannot use its GPU",
+                                 rank_name(comm_names(runner->comm), failed_rank).text);
     }
     TRY(comm_add_device(runner->comm, gpu->opened));
     atomic_store(&gpu->device, gpu->opened);

@@ -140,6 +140,7 @@ EXCHANGES = [
     (f"{SIM} --allreduce=ad-psgd | --wire=int8", r"use (--wire=f32), f16"),
     (f"{SIM} --allreduce=ad-psgd | --wire=mxfp4", r"asynchronous: use (--wire=f32), f16"),
     (f"{SIM} --allreduce=sparta | --wire=mxfp4", r"gradients: omit (--wire)", REMOVE),
+    (f"{SIM} --allreduce=gradient-tracking | --wire=mxfp4", r"differences: use (--wire=f16), bf16"),
     (f"{BENCH} --allreduce=gossip | --wire=mxfp4", r"gossip averages .* use (--wire=f16), bf16"),
     (
         f"{TRAIN} --nodes=2x1 --wire=quantized | --segment=1K",

@@ -92,4 +92,4 @@ class Routes(unittest.TestCase):
 
         job = Job(3, one_lacks, **TOY)
         self.assertEqual(job.results, [0] * 3)
-        self.assertEqual(job.output.count("pass through host memory: rank 1 of the group"), 1)
+        self.assertEqual(job.output.count("pass through host memory: rank 1 cannot use"), 1)

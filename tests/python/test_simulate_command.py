@@ -360,7 +360,7 @@ for step in range(5):
         layers = re.findall(r"layer (\S+).weight parameters=(\d+)", (self.folder / "p.txt").read_text())
         self.assertEqual(layers, [("unused", "2"), ("tied", "200"), ("first", "16"), ("second", "16")])
         row = json.loads(execute("chorale", "sim", "train", "-n3", "--platform=ideal", "--allreduce=ring", "--json",
-                                  f"--profile={self.folder}/p.txt"))
+                                  "--staging=none", f"--profile={self.folder}/p.txt"))
         self.assertAlmostEqual(row["step_ms"], 300, 3)
 
     def test_profile_is_a_cpus_only_if_a_cpu_has_measured_the_pass(self):
