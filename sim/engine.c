@@ -409,8 +409,11 @@ static enum status read_phases(struct engine *engine, int worker, double now_s)
     struct phase_receive taken[PHASE_PEERS_MOST];
     for (size_t count; (count = phases_take(&engine->worker[worker].phases, taken)) > 0;) {
         bool copies = false, adds = false;
-        for (size_t k = 0; k < count; k++)
-            *(engine->flight[taken[k].record].action.op.kind == OP_RECV ? &copies : &adds) = true;
+        for (size_t k = 0; k < count; k++) {
+            const enum op_kind kind = engine->flight[taken[k].record].action.op.kind;
+            copies |= kind == OP_RECV;
+            adds |= kind == OP_RECV_REDUCE;
+        }
         const double busy_s =
             exchange_overhead_s(engine->exchange, ACTION_POST, false) + (copies + adds) * engine->platform->call_s;
         const double end_s = use_processor(engine, worker, now_s, busy_s);

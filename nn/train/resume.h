@@ -9,7 +9,8 @@
  *
  * State that differs between workers goes to FOLDER/checkpoint-STEP.worker-RANK: gossip models, and the residuals of a
  * lossy wire format. Gossip in pages adds the sections "links" (f32, in the backend's order), "links started" (u8) and
- * "links hash" (u64), which algos/plan/plan_links.h explains. The learning rate and the data order are functions of the step and need no saving.
+ * "links hash" (u64), which algos/plan/plan_links.h explains. The learning rate and the data order are functions of the
+ * step and need no saving.
  *
  * The workers of a live run can be in the middle of a step. Their files also hold the gradient, and the main file's header
  * holds their positions (live_point.h). A worker that is dead has no file, and joins when the run resumes.

@@ -146,15 +146,22 @@ static uint64_t default_timing_skip(const struct trainer *trainer, uint64_t step
     return capturing < half ? capturing : half;
 }
 
+/* Gossip starts its links in f32, and the last such exchange may end in the next step. Leave half of the run to time. */
+static uint64_t linking_steps(const struct method_plan *plan, uint64_t steps)
+{
+    const uint64_t first = plan_links_first_steps(plan), half = (steps + 1) / 2;
+    if (first == 0)
+        return 0;
+    return first + 1 < half ? first + 1 : half;
+}
+
 /* Return the first step to time. Skip a few slow steps after the start, or after resuming with --change-workers. */
 static uint64_t first_timed_step(const struct trainer *trainer)
 {
     const uint64_t origin = trainer->order.origin.step < trainer->steps ? trainer->order.origin.step : 0;
     const uint64_t steps = trainer->steps - origin;
-    const uint64_t linking = plan_links_first_steps(trainer->plan);
-    uint64_t skip = default_timing_skip(trainer, steps);
-    if (linking > 0 && linking + 1 > skip) /* The last of those exchanges may end in the next step. */
-        skip = linking + 1;
+    const uint64_t usual = default_timing_skip(trainer, steps), linking = linking_steps(trainer->plan, steps);
+    uint64_t skip = linking > usual ? linking : usual;
     if (option_given(trainer->settings->options, "timing-skip"))
         skip = trainer->settings->timing_skip;
     return origin + (skip < steps ? skip : steps - 1);

@@ -69,6 +69,11 @@ class Training(InFolder):
         plain = self.result(f"{TRAIN} --method=gossip --nodes=3x1")
         self.assertEqual(summary["bytes_sent_per_step"], plain["bytes_sent_per_step"])
 
+    def test_the_timing_skips_the_first_messages_but_not_a_long_period(self):
+        run = f"{TRAIN} --nodes=3x1 {TWO_BITS} --method=gossip"
+        self.assertEqual(self.result(run)["steps_timed"], 5)
+        self.assertEqual(self.result(f"{run}:period=100")["steps_timed"], 4)
+
 
 class Simulation(InFolder):
     def test_a_run_sends_f32_once_on_each_link(self):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Iterator, Mapping, NamedTuple
 
 from chorale._common import outputs
@@ -29,12 +30,14 @@ WIRES = ("f16", "quantized:bits=3")
 SHORT_BUCKETS = ("3M", "3.25M", "3.5M", "3.75M", "4M")
 NODES = "--nodes=16x8"
 GOSSIP = "gossip:order=overlapped"
+HIERARCHY = "hierarchical:intra=rhd,inter=rhd"  # With f16, `auto` does not know a GPU's costs.
+ALLREDUCES = {WIRES[0]: ("auto", HIERARCHY), WIRES[1]: ("auto",)}
 
 
 class Workload(NamedTuple):
     options: tuple[str, ...]
     buckets: tuple[str, ...]
-    methods: Mapping[str, str] = dict.fromkeys(WIRES, "auto")  # by wire format
+    methods: Mapping[str, tuple[str, ...]] = ALLREDUCES  # the candidates of each wire format
 
 
 FORWARD = "--overlap=forward"
@@ -43,11 +46,13 @@ HEADLINE: Row = {"workload": "ResNet-50, batch 32", "wire": WIRES[1], "rate": 25
 WORKLOADS = {
     HEADLINE["workload"]: Workload((FORWARD, "--batch=32"), (*SHORT_BUCKETS, "6M", "8M", "16M")),
     "ResNet-50, batch 32, gossip": Workload(
-        ("--batch=32",), ("16M", "25M"), dict.fromkeys(("f16", "quantized:bits=2"), GOSSIP)
+        ("--batch=32",), ("16M", "25M"), dict.fromkeys(("f16", "quantized:bits=2"), (GOSSIP,))
     ),
     "ResNet-50, batch 128": Workload((FORWARD, "--batch=128"), ("2M", "4M", "8M")),
     "ResNet-50, batch 256": Workload((FORWARD, "--batch=256"), ("2M", "4M", "8M")),
-    "GPT-2 on A100s, batch 12": Workload((GPT_2, "--batch=12"), ("8M", "25M"), {WIRES[1]: "auto"}),
+    "GPT-2 on A100s, batch 12": Workload(
+        (GPT_2, "--batch=12"), ("8M", "25M"), {WIRES[1]: ("auto",)}
+    ),
 }
 
 
@@ -64,14 +69,19 @@ def measure(study: Experiment, workload: str, wire: str, rate: int) -> Row:
     outputs.write(platform, PLATFORM.format(PAYLOADS[rate]))
     options, buckets, methods = WORKLOADS[workload]
     words = ["sim", "train", NODES, *options, f"--platform={platform}", f"--wire={wire}"]
-    words += [f"--allreduce={methods[wire]}"]
-    words += [] if GPT_2 in options else [f"--profile={profile}"]
-    found = {each: study.chorale(*words, f"--bucket={each}")["efficiency"] for each in buckets}
-    best = max(found, key=found.__getitem__)
-    row = {"bucket": best, "efficiency": found[best]}
-    row["least_of_short"] = min(found.get(each, found[best]) for each in SHORT_BUCKETS)
+    if GPT_2 not in options:
+        words.append(f"--profile={profile}")
+
+    def simulate(method: str, bucket: str, *more: str) -> Row:
+        return study.chorale(*words, f"--allreduce={method}", f"--bucket={bucket}", *more)
+
+    choices = itertools.product(methods[wire], buckets)
+    found = {choice: simulate(*choice)["efficiency"] for choice in choices}
+    method, bucket = best = max(found, key=found.__getitem__)
+    row = {"bucket": bucket, "efficiency": found[best]}
+    row["least_of_short"] = min(found.get((method, each), found[best]) for each in SHORT_BUCKETS)
     if rate == HEADLINE["rate"]:
-        result = study.chorale(*words, f"--bucket={best}", f"--efficiency={WANTED_PERCENT}")
+        result = simulate(method, bucket, f"--efficiency={WANTED_PERCENT}")
         row["gbit_per_s"] = result["bandwidth"][0]["gbit_per_s"]
     return row
 
@@ -88,6 +98,7 @@ def table(rows: Rows) -> str:
         f"last column has the payload bandwidth per node for {WANTED_PERCENT} %, with the bucket "
         f"of {HEADLINE['rate']} Gbit/s. ResNet-50 has the options `{NODES} --allreduce=auto "
         f"{FORWARD}`, or `--allreduce={GOSSIP}`. GPT-2 is a PyTorch script with `auto`. "
+        f"An allreduce in f16 takes `{HIERARCHY}` where that is faster. "
         f"At batch 32, 3 bits and {HEADLINE['rate']} "
         f"Gbit/s, the best bucket is {headline['bucket']}, and others from {SHORT_BUCKETS[0]} to "
         f"{SHORT_BUCKETS[-1]} give as little as {100 * headline['least_of_short']:.0f} %."
