@@ -15,6 +15,7 @@
 #include "cli/train/recipe.h"
 #include "cli/train/train_print.h"
 #include "cli/train/train_simulated.h"
+#include "cli/worker/among_peers.h"
 #include "cli/worker/library.h"
 #include "cli/worker/signal_thread.h"
 #include "cli/worker/termination.h"
@@ -119,6 +120,10 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     TRY(program_spec(option_text(options, "allreduce"), &settings->spec));
     if (option_given(options, "inject"))
         TRY(inject_parse(option_text(options, "inject"), &inject));
+    if (among_peers(options)) {
+        TRY(among_peers_check(options, &settings->spec));
+        TRY(option_set(options, "eval", "never"));
+    }
     TRY(train_simulated_check(options));
     if (option_given(options, "meetings") && !option_given(options, "platform") && !option_given(options, "threads"))
         TRY(adopt_threads(options));
@@ -235,7 +240,7 @@ static enum status simulate(struct plan *plan)
     if (plan->settings.add_times != nullptr)
         return train_add_times(plan->settings.options);
     TRY(signal_thread_start());
-    return train_simulated(&plan->settings, &plan->halted);
+    return train_simulated(&plan->settings, &plan->accelerator, &plan->halted);
 }
 
 static int run(struct plan *plan, int argc, char **argv)
@@ -247,9 +252,10 @@ static int run(struct plan *plan, int argc, char **argv)
         return status < 0 ? program_error(status) : 0;
     }
     pass_recipe(plan, argc, argv);
-    if (worker_count(options) > 1 && !job_is_worker()) {
+    const int processes = among_peers(options) ? 1 : worker_count(options);
+    if (processes > 1 && !job_is_worker()) {
         weights_release(&plan->weights); /* each worker reads them itself */
-        return worker_launch_catching(options, worker_count(options), plan->settings.saves_on_signal, argc, argv);
+        return worker_launch_catching(options, processes, plan->settings.saves_on_signal, argc, argv);
     }
     enum status status = signal_thread_start();
     if (status < 0)
@@ -260,7 +266,7 @@ static int run(struct plan *plan, int argc, char **argv)
     unsigned wants = WORKER_PROGRESS | WORKER_COMPUTES;
     if (external != nullptr && library_is_mpi(external))
         wants |= WORKER_EXTERNAL | (overlaps ? WORKER_MPI_THREAD : 0);
-    status = worker_open(options, worker_count(options), wants, &plan->accelerator, &worker);
+    status = worker_open(options, processes, wants, &plan->accelerator, &worker);
     if (plan->settings.tolerate > 0 && worker.job != nullptr)
         return worker_close(&worker, train_tolerantly(plan, wants, &worker, status));
     if (status == STATUS_OK && external != nullptr)

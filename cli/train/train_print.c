@@ -226,6 +226,9 @@ void train_print_start(void *context, const struct train_start *start)
         print_setup(printer->worker);
     print_data(settings, start);
     print_device(settings, start);
+    if (settings->peers != nullptr)
+        printf("only rank 0 is real: its peers are emulated on the links of %s, so the model learns nothing\n",
+               settings->peers);
     if (settings->meetings != nullptr && settings->platform == nullptr)
         printf("replaying %s: workers wait for their listed partners, so the times do not show the method's speed\n",
                settings->meetings);
@@ -270,7 +273,7 @@ void train_print_progress(void *context, const struct train_progress *progress)
             return;
         printer->printed_ns = now;
         printf("step %llu of %llu", (unsigned long long)progress->step, (unsigned long long)progress->steps);
-        if (progress->loss > 0) /* --device=replay computes no loss */
+        if (progress->loss > 0) /* See settings_learn(). */
             printf(", loss %.4f%s, lr %.4g for %zu images", progress->loss, printer->settings->live ? "" : " on rank 0",
                    progress->rate, progress->images);
         if (progress->images_per_s > 0)
@@ -348,10 +351,12 @@ static void print_passes(const json_t *summary)
     printf("\nsent in the whole run: %.0f bytes per worker\n", number(summary, "bytes_sent"));
 }
 
-static void print_times(const json_t *summary, bool replayed)
+static void print_times(const struct train_settings *settings, const json_t *summary)
 {
-    printf("\n%s; step times in ms, mean over workers:\n",
-           replayed ? "replayed (sleeping instead of computing)" : "measured");
+    printf("\n%s%s; step times in ms%s:\n",
+           settings->profile != nullptr ? "replayed (sleeping instead of computing)" : "measured",
+           settings->peers != nullptr ? " among emulated peers" : "",
+           settings->peers != nullptr ? "" : ", mean over workers");
     printf("%-12s %10s %10s %10s %10s %10s %10s\n", "images/s", "step", "p50", "p99", "compute", "comm", "exposed");
     printf("%-12.2f %10.2f %10.2f %10.2f %10.2f %10.2f %10.2f\n", number(summary, "images_per_s"),
            number(summary, "step_ms"), number(summary, "step_ms_p50"), number(summary, "step_ms_p99"),
@@ -365,9 +370,9 @@ static void print_times(const json_t *summary, bool replayed)
         printf("bytes sent by an external library are not counted\n");
 }
 
-static void print_results(const json_t *summary, bool replayed)
+static void print_results(const json_t *summary, bool has_losses)
 {
-    if (!replayed)
+    if (has_losses)
         printf("mean loss of the first and the last steps: %.4f -> %.4f\n", number(summary, "loss_first"),
                number(summary, "loss_last"));
     const bool is_averaged = isfinite(number(summary, "top1_average"));
@@ -427,8 +432,8 @@ enum status train_print_summary(const struct train_settings *settings, const jso
     if (settings->json)
         return json_print(stdout, summary);
     if (settings->platform == nullptr)
-        print_times(summary, settings->profile != nullptr);
-    print_results(summary, settings->profile != nullptr);
+        print_times(settings, summary);
+    print_results(summary, settings_learn(settings));
     print_changes(json_object_get(summary, "tolerance"), settings->live);
     print_warnings(summary);
     if (settings->platform == nullptr)

@@ -28,11 +28,10 @@ static const struct {
     const char *accepted; /* the one value that works, or NULL */
     const char *reason;
 } unsupported[] = {
-    {"device", "cpu", "compute on the CPU, and --profile sets the timed device"},
     {"change-workers", nullptr, "resume only with the same workers and batch"},
     {"tolerate|max-restarts", "0", "die and return by --inject=die=RANK@TIME,join=RANK@TIME"},
     {"ema", "0", "keep no moving average"},
-    {"loaders", "0", "load their images in the compute threads"},
+    {"loaders", "0", "load their own images"},
     {"trace", nullptr, "have a timeline only in chorale sim train --trace"},
     {"timing-skip", nullptr, "measure no step times"},
     {"profile-out", nullptr, "write profile.txt to the run's folder unless --profile is given"},
@@ -75,7 +74,8 @@ enum status train_simulated_check(const struct option_values *options)
 
 struct simulated_run {
     struct train_settings settings;
-    struct worker process; /* has only a job and a comm */
+    const struct accelerator *accelerator;
+    struct worker process; /* has only a job, a comm and maybe a device */
     struct train_request request;
     struct replicas *replicas;
     struct method_plan *plan;
@@ -142,6 +142,9 @@ static enum status open_times(struct simulated_run *run)
 {
     struct train_settings *settings = &run->settings;
     const int workers = worker_count(settings->options);
+    if (settings->profile != nullptr)
+        return fail(STATUS_REFUSED, "--device: the workers of --platform compute on the CPU or on a GPU, and --profile "
+                                    "sets the timed device: remove the option");
     if (spec_library(&settings->spec) != nullptr)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --allreduce");
     TRY(worker_connections(settings->options, &run->times.connections));
@@ -172,10 +175,28 @@ static enum status open_times(struct simulated_run *run)
     return times_read_former_profile(&run->times, settings->timed_profile);
 }
 
+/* One thread feeds the GPU, and each worker's images are loaded meanwhile. */
+static enum status open_gpu(struct simulated_run *run)
+{
+    struct train_settings *settings = &run->settings;
+    if (settings->threads > 1)
+        return fail(STATUS_REFUSED, "--threads=%d: simulated workers take turns on one GPU: remove the option",
+                    settings->threads);
+    TRY(run->accelerator->module->open(&(struct device_request){.number = run->accelerator->number},
+                                       &run->process.device));
+    settings->threads = 1;
+    settings->loaders = option_given(settings->options, "loaders") ? 0 : 1;
+    settings->deterministic = true;
+    return settings_use_device(settings, run->process.device);
+}
+
 static enum status open_replicas(struct simulated_run *run)
 {
     struct train_settings *settings = &run->settings;
-    struct comm_request comm = {.segment = option_size(settings->options, "segment"),
+    if (settings->on_device)
+        TRY(open_gpu(run));
+    struct comm_request comm = {.device = run->process.device,
+                                .segment = option_size(settings->options, "segment"),
                                 .window = (unsigned)option_int(settings->options, "window")};
     const int threads = settings->threads > 0 ? settings->threads : placement_lone_threads();
     settings->threads = threads < settings->layout->workers ? threads : settings->layout->workers;
@@ -185,6 +206,7 @@ static enum status open_replicas(struct simulated_run *run)
     run->request = (struct train_request){.settings = settings,
                                           .job = run->process.job,
                                           .comm = run->process.comm,
+                                          .device = run->process.device,
                                           .placement = json_null(),
                                           .sigterm = {termination_catch, termination_received, termination_obey},
                                           .note = program_note,
@@ -279,13 +301,15 @@ static enum status train(struct simulated_run *run, bool *halted)
     return train_print_summary(&run->settings, run->summary, folder);
 }
 
-enum status train_simulated(const struct train_settings *settings, bool *halted)
+enum status train_simulated(const struct train_settings *settings, const struct accelerator *accelerator, bool *halted)
 {
-    struct simulated_run run = {.settings = *settings};
+    struct simulated_run run = {.settings = *settings, .accelerator = accelerator};
     const enum status status = train(&run, halted);
     json_decref(run.summary);
     replicas_close(run.replicas);
     comm_close(run.process.comm);
+    if (run.process.device != nullptr)
+        run.process.device->ops->close(run.process.device);
     job_destroy(run.process.job);
     plan_destroy(run.plan);
     times_release(&run.times);

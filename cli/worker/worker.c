@@ -13,6 +13,7 @@
 #include "base/memory.h"
 #include "base/suspension.h"
 #include "cli/common/program.h"
+#include "cli/worker/among_peers.h"
 #include "comm/bootstrap/environment.h"
 #include "comm/transport/transport.h"
 #include "sim/platform/platform.h"
@@ -286,10 +287,9 @@ static enum status impair(const struct option_values *options, struct worker *wo
     return status;
 }
 
-static enum status open_comm(const struct option_values *options, double deadline, bool progress_thread,
-                             struct worker *worker)
+static enum status open_network(const struct option_values *options, struct worker *worker,
+                                struct transport **transport)
 {
-    struct transport *transport = nullptr;
     const char *inject = option_text(options, "inject");
     if (inject != nullptr && inject[0] != '\0') {
         TRY(NEW(worker->inject, 1));
@@ -300,9 +300,13 @@ static enum status open_comm(const struct option_values *options, double deadlin
             inject_regroup(worker->inject, worker->job);
     }
     TRY(agree_on_network(options, worker->job));
-    TRY(open_transport(options, worker, worker->inject != nullptr && !inject_spares_nodes(worker->inject), &transport));
-    if (worker->inject != nullptr)
-        TRY(impair(options, worker, &transport));
+    TRY(open_transport(options, worker, worker->inject != nullptr && !inject_spares_nodes(worker->inject), transport));
+    return worker->inject != nullptr ? impair(options, worker, transport) : STATUS_OK;
+}
+
+static enum status open_comm(const struct option_values *options, struct transport *transport, double deadline,
+                             bool progress_thread, struct worker *worker)
+{
     struct comm_request request = {.transport = transport,
                                    .note = fallbacks_note_ipc,
                                    .context = &worker->fallbacks,
@@ -379,9 +383,11 @@ static bool has_spare_core(const struct accelerator *accelerator, const struct w
 static enum status open_generation(const struct option_values *options, unsigned wants,
                                    const struct accelerator *accelerator, struct worker *worker)
 {
+    struct transport *transport = nullptr;
     double deadline = 0;
     TRY(worker_deadline(options, &deadline));
-    TRY(find_layout(option_text(options, "nodes"), worker->job, &worker->layout));
+    if (!among_peers(options))
+        TRY(find_layout(option_text(options, "nodes"), worker->job, &worker->layout));
     if (worker->placement.cpus == nullptr)
         TRY(placement_make(options, worker->job, (wants & WORKER_COMPUTES) != 0, &worker->placement));
     else
@@ -391,7 +397,10 @@ static enum status open_generation(const struct option_values *options, unsigned
         TRY(accelerator->module->open(&gpu, &worker->device));
     if (worker->device != nullptr) /* The progress thread inherits this. */
         (void)prctl(PR_SET_TIMERSLACK, GPU_TIMER_SLACK_NS, 0, 0, 0);
-    return open_comm(options, deadline, (wants & WORKER_PROGRESS) != 0 && has_spare_core(accelerator, worker), worker);
+    TRY(among_peers(options) ? among_peers_open(options, accelerator, worker, &transport)
+                             : open_network(options, worker, &transport));
+    const bool has_thread = (wants & WORKER_PROGRESS) != 0 && has_spare_core(accelerator, worker);
+    return open_comm(options, transport, deadline, has_thread, worker);
 }
 
 static void note_crowded_mpi_thread(unsigned wants, const struct accelerator *accelerator, const struct worker *worker)

@@ -109,7 +109,8 @@ struct collective {
     bool copies;                /* this run copies the vector even if the peer could read it directly */
     struct copy_trial trial[2]; /* for out-of-place and in-place runs */
     struct collective_traffic traffic;
-    bool closing; /* all messages are done; waiting for the engine to finish */
+    struct mirror *mirror; /* the part of emulated peers, or NULL */
+    bool closing;          /* all messages are done; waiting for the engine to finish */
     TAILQ_ENTRY(collective) entry;
 };
 
@@ -134,11 +135,11 @@ static inline struct collective *collective_find(const struct team *team, uint32
     return nullptr;
 }
 
-/* True for two workers of one node that exchange host vectors without compression. */
+/* True for two real workers of one node that exchange host vectors without compression. */
 static inline bool collective_is_near_pair(const struct collective *c)
 {
     return c->shape->workers == 2 && is_near(c->mail, c->team->ranks[1 - c->team->rank]) && !c->on_device &&
-           c->work.wire == nullptr;
+           c->work.wire == nullptr && c->mail->transport->peers == nullptr;
 }
 
 static inline bool collective_has_exchanged(const struct collective *c)

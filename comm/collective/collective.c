@@ -11,6 +11,7 @@
 #include "comm/collective/scratch.h"
 #include "comm/engine/apply.h"
 #include "comm/engine/device_link.h"
+#include "comm/peers/peers.h"
 
 /* Two workers on one node swap a vector up to this size in small messages. It fills half of their ring of payloads. */
 constexpr size_t NEAR_EXCHANGE_BYTES_MOST = (size_t)32 << 10;
@@ -122,6 +123,43 @@ static size_t segment_bytes(const struct collective *c)
     return c->on_device ? c->calls->link->request.segment_bytes : c->mail->segment;
 }
 
+static struct progression_params params_of(const struct collective *c, bool aliased)
+{
+    const struct comm *comm = c->team->comm;
+    const size_t segment = c->work.wire != nullptr ? c->work.wire->segment : segment_bytes(c) / c->work.size;
+    return (struct progression_params){.count = c->work.count,
+                                       .segment = segment > 0 ? segment : 1,
+                                       .window = c->on_device ? comm->device_window : comm_window(comm),
+                                       .lookahead = PROGRESSION_LOOKAHEAD,
+                                       .aliased = aliased,
+                                       .job_ranks = c->team->job_ranks};
+}
+
+/* Emulated peers follow only the schedule, so they neither greet nor take a fast path. */
+static enum status prepare_peers(struct collective *c, const struct shape *shape)
+{
+    struct comm *comm = c->team->comm;
+    const struct peers_call call = {
+        .name = c->name,
+        .shape = shape,
+        .own_shape = c->shape,
+        .params = params_of(c, true),
+        .slice = c->slice,
+        .wire = c->work.wire != nullptr ? &c->work.wire->format : nullptr,
+        .eager_most =
+            {[REACH_NODE] = eager_segment_most(c->mail, true), [REACH_NETWORK] = eager_segment_most(c->mail, false)},
+        .on_device = c->on_device,
+        .awaits_requests = c->work.engine->awaits_requests};
+    if (c->team->size != comm_size(comm) || c->work.size != sizeof(float))
+        return fail(STATUS_REFUSED, "%s: emulated peers take part only in f32 collectives of all workers", c->name);
+    memset(c->awaits, 0, (size_t)c->team->size * sizeof *c->awaits);
+    c->exchanges = false;
+    comm_enter(comm);
+    const enum status status = peers_prepare(c->mail->transport->peers, &call, &c->mirror);
+    comm_leave(comm);
+    return status;
+}
+
 /* Hash all arguments that the workers must agree on. */
 static uint64_t call_signature(const struct collective *c)
 {
@@ -156,22 +194,6 @@ static enum status check_request(const struct collective_request *request)
         return fail(STATUS_USAGE, "%s: %zu elements of %s exceed the address space", request->name, request->count,
                     dtype_name(request->dtype));
     return STATUS_OK;
-}
-
-/* For vectors in device memory, reject the formats with error feedback. They have no GPU kernels, and the host
- * encodes only formats with pages. */
-static enum status check_format(const struct collective *c)
-{
-    if (c->on_device && c->work.wire != nullptr && c->compressed)
-        return fail(STATUS_REFUSED,
-                    "%s: a device can't return its input as %s encodes it: use --wire=f32 or vectors in host memory",
-                    c->name, wire_state_name(c->work.wire));
-    if (!c->on_device || c->work.wire == nullptr || c->work.wire->half != DTYPE_F32 ||
-        wire_format_has_pages(&c->work.wire->format))
-        return STATUS_OK;
-    return fail(STATUS_REFUSED,
-                "%s: the wire format %s can't be encoded on a device: use f16, bf16 or vectors in host memory", c->name,
-                wire_state_name(c->work.wire));
 }
 
 enum status collective_create(const struct collective_request *request, struct collective **out)
@@ -212,12 +234,15 @@ enum status collective_create(const struct collective_request *request, struct c
     TRY_TO(done, memory_string(&c->name, request->name));
     TRY_TO(done, NEW(c->table, c->table_size));
     TRY_TO(done, wire_state_create(&wire, c->team->rank, segment_bytes(c), &c->work.wire));
-    TRY_TO(done, check_format(c));
+    if (c->on_device)
+        TRY_TO(done, wire_state_check_device(c->work.wire, c->compressed, c->name));
     if (c->work.wire != nullptr)
         c->shape = c->work.wire->shape;
     work_fit(&c->work, c->shape);
     c->slice = slice_elements(c->shape, c->work.count, c->work.size, c->team->comm->request.scratch);
     TRY_TO(done, find_greetings(c));
+    if (c->mail->transport->peers != nullptr)
+        TRY_TO(done, prepare_peers(c, request->shape));
     TRY_TO(done, relay_plan(c));
     c->chooses = collective_is_near_pair(c) && !c->exchanges;
     TRY_TO(done, slices_scratch(c->shape, c->work.count, c->work.size, c->slice, &planes));
@@ -259,6 +284,7 @@ void collective_destroy(struct collective *c)
         abort_run(c);
     const bool in_use = executor_clear(c) || queued;
     scratch_return(c, in_use);
+    peers_forget(c->mail->transport->peers, c->mirror);
     comm_leave(comm);
     if (!in_use && c->lent_bytes == 0) /* Scratch memory that is still in use is left for comm_close() to free. */
         scratch_free(c, c->work.scratch);
@@ -311,14 +337,7 @@ static enum status prepare_slices(struct collective *c, bool aliased)
         c->work.running = *slices;
         return STATUS_OK;
     }
-    const struct comm *comm = c->team->comm;
-    const size_t segment = c->work.wire != nullptr ? c->work.wire->segment : segment_bytes(c) / c->work.size;
-    const struct progression_params params = {.count = c->work.count,
-                                              .segment = segment > 0 ? segment : 1,
-                                              .window = c->on_device ? comm->device_window : comm_window(comm),
-                                              .lookahead = PROGRESSION_LOOKAHEAD,
-                                              .aliased = aliased,
-                                              .job_ranks = c->team->job_ranks};
+    const struct progression_params params = params_of(c, aliased);
     TRY(slices_create(c->shape, c->team->rank, &params, c->slice, slices));
     c->work.running = *slices;
     return STATUS_OK;
@@ -374,6 +393,9 @@ static enum status start_locked(struct collective *c, const void *input, void *o
     TRY(prepare_slices(c, c->work.input == output));
     c->traffic = (struct collective_traffic){};
     collective_link(c);
+    if (c->mirror != nullptr)
+        peers_begin(c->mail->transport->peers, c->mirror,
+                    (struct wire_header){.team = c->owner.team, .epoch = c->owner.epoch, .hash = c->owner.hash});
     comm->moved = true;
     const uint64_t began_ns = comm_issue_begin(comm);
     const enum status status = executor_start(c);

@@ -13,6 +13,7 @@
 #include "comm/engine/device_link.h"
 #include "comm/machine/host.h"
 #include "comm/machine/idle.h"
+#include "comm/peers/peers.h"
 #include "comm/transport/sockets.h"
 
 constexpr int DEFAULT_WINDOW = 4;
@@ -272,6 +273,8 @@ static enum status prepare_sleep(struct comm *comm, unsigned sleeps, uint64_t po
     *ns = mail->mixed || mail->backlog != nullptr
               ? idle_sleep_ns(sleeps, SHORTEST_SLEEP_NS, longest_wait(comm, polled_ns))
               : longest_wait(comm, LONGEST_WAIT_NS);
+    if (mail->transport->peers != nullptr) /* Only node_sleep() ends the state that node_prepare_sleep() has begun. */
+        *ns = 1 + peers_limit_sleep(mail->transport->peers, *ns);
     return STATUS_OK;
 }
 
@@ -554,7 +557,7 @@ static enum status open_link(struct comm *comm, size_t segment)
     const struct device_link_request link = {.device = request->device,
                                              .transport = request->transport,
                                              .node = mail->node,
-                                             .job = request->job,
+                                             .job = request->transport->peers == nullptr ? request->job : nullptr,
                                              .segment_bytes = segment,
                                              .small_bytes = mail->small.bytes,
                                              .deadline = request->deadline,

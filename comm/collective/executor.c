@@ -154,12 +154,9 @@ static void transient_remove(struct calls *calls, struct task *task)
     TAILQ_REMOVE(&calls->transient, task, entry);
 }
 
-/* True if a message is sent eagerly, without waiting for the receiver. Large vectors need flow control, so eager
- * sending is disabled if even a full-size segment would qualify. */
 static bool is_eager(const struct collective *c, int peer, size_t bytes)
 {
-    const size_t limit = eager_most(c->mail, peer);
-    return bytes <= limit && c->mail->segment > limit;
+    return bytes <= eager_segment_most(c->mail, is_near(c->mail, peer));
 }
 
 static enum status send_hellos(struct collective *c)
@@ -215,7 +212,7 @@ static enum status task_finish(struct collective *c, struct task *task)
 
 static enum status send_offer(struct collective *c, struct task *task)
 {
-    struct offer offer = {.bytes = task->parcel.bytes};
+    struct node_offer offer = {.bytes = task->parcel.bytes};
     if (!node_locate(c->mail->node, task->parcel.data, task->parcel.bytes, &offer.ref))
         return fail(STATUS_INTERNAL, "node memory: a send buffer is not in shared memory");
     task->kind = TASK_OFFER;
@@ -376,10 +373,10 @@ static enum status refuse_offer(struct collective *c, struct task *task)
     return mail_grant(c->mail, task);
 }
 
-/* Receive a segment from shared memory. `payload` holds its location, as a struct offer. */
+/* Receive a segment from shared memory. `payload` holds its location, as a struct node_offer. */
 static enum status take_offer(struct collective *c, struct task *task, const void *payload, size_t bytes)
 {
-    struct offer offer;
+    struct node_offer offer;
     const void *data = nullptr;
     if (bytes != sizeof offer)
         return fail(STATUS_FORMAT, "%s: malformed shared-memory address (%zu bytes) from rank %s", c->name, bytes,

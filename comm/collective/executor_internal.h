@@ -6,12 +6,6 @@
 #include "comm/engine/apply.h"
 #include "comm/kernels/kernels.h"
 
-/* An offer is a message that points the receiver to a segment in shared memory. */
-struct offer {
-    struct arena_ref ref;
-    uint64_t bytes;
-};
-
 /* Call this after reading a neighbour's memory. It fails if the neighbour may have reused that memory. */
 [[gnu::visibility("hidden")]] enum status check_sender(const struct collective *c, int peer);
 

@@ -102,6 +102,14 @@ static inline size_t eager_most(const struct mail *mail, int peer)
     return is_near(mail, peer) ? NODE_PAYLOAD_BYTES_MOST : mail->network_bytes - WIRE_HEADER_BYTES;
 }
 
+/* The largest segment that is sent without waiting for the receiver. Large vectors need flow control, so there is none
+ * if even a full segment would fit into a small message. */
+static inline size_t eager_segment_most(const struct mail *mail, bool is_neighbour)
+{
+    const size_t limit = is_neighbour ? NODE_PAYLOAD_BYTES_MOST : mail->network_bytes - WIRE_HEADER_BYTES;
+    return mail->segment > limit ? limit : 0;
+}
+
 /* The kind of memory that a neighbour has offered. node_map() must have succeeded for `ref`. */
 static inline enum origin mail_origin(const struct mail *mail, int peer, const struct arena_ref *ref)
 {

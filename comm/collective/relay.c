@@ -108,7 +108,7 @@ static size_t slot_offset(const struct collective *c, size_t at)
     return at / c->relay.piece % c->calls->window * c->relay.piece;
 }
 
-static enum status announce(struct collective *c, uint16_t lane, size_t at, const struct offer *offer)
+static enum status announce(struct collective *c, uint16_t lane, size_t at, const struct node_offer *offer)
 {
     const struct action action = {.op.lane = lane, .sequence = at};
     c->traffic.bytes_sent += offer->bytes;
@@ -118,7 +118,7 @@ static enum status announce(struct collective *c, uint16_t lane, size_t at, cons
 
 static enum status announce_piece(struct collective *c, size_t at)
 {
-    struct offer offer = {.ref = c->relay.ref, .bytes = piece_bytes(&c->relay, at)};
+    struct node_offer offer = {.ref = c->relay.ref, .bytes = piece_bytes(&c->relay, at)};
     offer.ref.offset += slot_offset(c, at);
     return announce(c, LANE_PIECE, at, &offer);
 }
@@ -144,7 +144,7 @@ static enum status unexpected(const struct collective *c)
     return fail(STATUS_FORMAT, "%s: unexpected message from rank %s", c->name, peer_name(c->mail, peer_of(c)).text);
 }
 
-static enum status take_sums(struct collective *c, uint64_t at, const struct offer *offer)
+static enum status take_sums(struct collective *c, uint64_t at, const struct node_offer *offer)
 {
     struct relay *relay = &c->relay;
     if (at != relay->sent.done || offer->bytes != piece_bytes(relay, relay->sent.done))
@@ -187,7 +187,7 @@ static void sum_piece(const struct collective *c, size_t offset, unsigned char *
     memcpy(slot + whole, out + whole, bytes - whole);
 }
 
-static enum status take_piece(struct collective *c, uint64_t at, const struct offer *offer)
+static enum status take_piece(struct collective *c, uint64_t at, const struct node_offer *offer)
 {
     struct relay_half *half = &c->relay.reduced;
     void *slot = nullptr;
@@ -214,7 +214,7 @@ enum status relay_start(struct collective *c, bool wanted)
 
 enum status relay_arrived(struct collective *c, const struct wire_header *header, const void *payload)
 {
-    struct offer offer;
+    struct node_offer offer;
     if (header->class == WIRE_HELLO) {
         if (c->relay.state == RELAY_ASKING)
             c->relay.state = RELAY_OFF;

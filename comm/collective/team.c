@@ -82,7 +82,9 @@ static enum status agree_on_id(struct comm *comm, struct team *team)
     struct agreement agreement = {.header = {.class = WIRE_TEAM, .hash = hash}};
     for (const struct team *other = comm->calls.teams; other != nullptr; other = other->next)
         agreement.used[other->id / 8] |= (unsigned char)(1U << (other->id % 8));
-    if (team->rank == 0) {
+    if (mail->transport->peers != nullptr) { /* Emulated peers have this worker's teams. */
+        agreement.header.sequence = lowest_free(agreement.used);
+    } else if (team->rank == 0) {
         TRY(await_messages(comm, &agreement, team->size - 1));
         agreement.header.sequence = lowest_free(agreement.used);
         for (int i = 1; i < team->size; i++)

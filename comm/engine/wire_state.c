@@ -80,6 +80,20 @@ enum status wire_state_create(const struct wire_request *request, int rank, size
     return state->residual != nullptr ? STATUS_OK : NEW_IN(&state->region, state->residual, request->count);
 }
 
+/* The formats with error feedback have no GPU kernels, and the host encodes only formats with pages. */
+enum status wire_state_check_device(const struct wire_state *state, bool compressed, const char *name)
+{
+    if (state != nullptr && compressed)
+        return fail(STATUS_REFUSED,
+                    "%s: a device can't return its input as %s encodes it: use --wire=f32 or vectors in host memory",
+                    name, wire_state_name(state));
+    if (state == nullptr || state->half != DTYPE_F32 || wire_format_has_pages(&state->format))
+        return STATUS_OK;
+    return fail(STATUS_REFUSED,
+                "%s: the wire format %s can't be encoded on a device: use f16, bf16 or vectors in host memory", name,
+                wire_state_name(state));
+}
+
 enum status wire_state_open_pages(struct wire_state *state, const struct wire_request *request, size_t scratch,
                                   struct wire_pages *pages)
 {

@@ -43,6 +43,8 @@ struct wire_state {
 enum status wire_state_create(const struct wire_request *request, int rank, size_t segment, struct wire_state **state);
 void wire_state_destroy(struct wire_state *state);           /* accepts NULL */
 const char *wire_state_name(const struct wire_state *state); /* "" for NULL */
+/* Returns STATUS_REFUSED if vectors on a device cannot use the format. `state` may be NULL. `name` begins the message. */
+enum status wire_state_check_device(const struct wire_state *state, bool compressed, const char *name);
 /* Prepare one worker's state for a format with pages. `scratch` is the number of elements of its scratch memory. The
  * store belongs to `state`. */
 enum status wire_state_open_pages(struct wire_state *state, const struct wire_request *request, size_t scratch,

@@ -11,6 +11,7 @@
 #include "algos/plan/weights.h"
 #include "base/rng.h"
 #include "comm/in_process/joint.h"
+#include "comm/in_process/space.h"
 #include "comm/kernels/combine.h"
 
 /* The memory behind one or more equal vectors. */
@@ -43,6 +44,7 @@ struct ensemble {
     struct ensemble_request request;
     int workers, living;
     size_t count; /* elements of a vector */
+    struct space *space;
     struct worker *worker;
     struct value *values, *free;
     double *weights; /* push-sum */
@@ -68,15 +70,15 @@ struct ensemble {
 /* Get a value without users. Its elements are undefined unless it is newly allocated. */
 static enum status take_value(struct ensemble *ensemble, struct value **value)
 {
-    void *pages;
+    float *data;
     *value = ensemble->free;
     if (*value != nullptr) {
         ensemble->free = (*value)->next_free;
         return STATUS_OK;
     }
     TRY(NEW_IN(&ensemble->memory, *value, 1));
-    TRY(memory_pages(&pages, ensemble->count * sizeof(float)));
-    **value = (struct value){.data = pages, .older = ensemble->values};
+    TRY(space_alloc(ensemble->space, ensemble->count, &data));
+    **value = (struct value){.data = data, .older = ensemble->values};
     ensemble->values = *value;
     return STATUS_OK;
 }
@@ -102,7 +104,7 @@ static enum status claim(struct ensemble *ensemble, struct worker *worker, int s
     if (value->users > sharers) {
         TRY(take_value(ensemble, &value));
         if (contents == KEEP)
-            memcpy(value->data, worker->vector[vector]->data, ensemble->count * sizeof(float));
+            TRY(space_copy(ensemble->space, value->data, worker->vector[vector]->data, ensemble->count));
         for (int k = 0; k < sharers; k++)
             assign(ensemble, &worker[k], vector, value);
     }
@@ -121,7 +123,7 @@ static enum status not_finite(const struct ensemble *ensemble, const struct work
 static enum status check_finite(const struct ensemble *ensemble, const struct worker *worker, int vector)
 {
     struct value *value = worker->vector[vector];
-    value->checked = value->checked || all_finite(value->data, ensemble->count);
+    value->checked = value->checked || ensemble->space != nullptr || all_finite(value->data, ensemble->count);
     return value->checked ? STATUS_OK : not_finite(ensemble, worker, vector);
 }
 
@@ -170,6 +172,7 @@ static enum status offer_update(struct ensemble *ensemble, struct worker *worker
 
 static enum status compute_sum(struct ensemble *ensemble, struct worker *worker, int sharers, const struct act *act)
 {
+    const struct ensemble_gpu *gpu = &ensemble->request.gpu;
     float factor[MAX_TERMS], *to;
     const float *from[MAX_TERMS];
     for (int k = 0; k < act->terms; k++) {
@@ -179,8 +182,11 @@ static enum status compute_sum(struct ensemble *ensemble, struct worker *worker,
     TRY(claim(ensemble, worker, sharers, act->vector, act->fragments > 1 ? KEEP : DISCARD, &to));
     for (size_t b = 0; b < ensemble->request.buckets; b++) {
         const struct bucket *range = &ensemble->request.bucket[b];
-        if (covers(act, range) &&
-            !combine_range(to, act->terms, factor, from, range->offset, range->offset + range->count))
+        if (!covers(act, range))
+            continue;
+        if (gpu->device != nullptr)
+            TRY(gpu->combine(gpu->context, to, act->terms, factor, from, range));
+        else if (!combine_range(to, act->terms, factor, from, range->offset, range->offset + range->count))
             return not_finite(ensemble, worker, act->vector);
     }
     return STATUS_OK;
@@ -234,6 +240,7 @@ static enum status exchange_bucket(struct ensemble *ensemble, const struct shape
                                           .offset = ensemble->request.bucket[b].offset,
                                           .count = ensemble->request.bucket[b].count,
                                           .encoding = ensemble->request.encoding,
+                                          .space = ensemble->space,
                                           .key = key};
     return joint_run(&request);
 }
@@ -606,6 +613,11 @@ const float *ensemble_vector(const struct ensemble *ensemble, int rank, int vect
     return ensemble->worker[rank].vector[vector]->data;
 }
 
+enum status ensemble_equal(struct ensemble *ensemble, const float *a, const float *b, bool *equal)
+{
+    return space_equal(ensemble->space, a, b, ensemble->count, equal);
+}
+
 const struct ensemble_worker *ensemble_worker(const struct ensemble *ensemble, int rank)
 {
     return &ensemble->worker[rank].report;
@@ -620,29 +632,32 @@ enum status ensemble_mean(struct ensemble *ensemble, float *const *vector, size_
         if (ensemble->worker[r].report.alive)
             ensemble->member[k++] = (struct joint_member){.vector = vector[r]};
     TRY(plan_mean_shape(ensemble->request.plan, &ensemble->routes, ensemble->living, count, &shape));
-    const enum status status =
-        joint_run(&(struct joint_request){.shape = shape, .member = ensemble->member, .count = count});
+    const enum status status = joint_run(
+        &(struct joint_request){.shape = shape, .member = ensemble->member, .count = count, .space = ensemble->space});
     shape_destroy(shape);
     return status;
 }
 
 enum status ensemble_average(struct ensemble *ensemble, float *average)
 {
-    struct region memory = {};
     enum status status;
     float **copy;
-    TRY(NEW_IN(&memory, copy, (size_t)ensemble->workers));
+    TRY(NEW(copy, (size_t)ensemble->workers));
     for (int r = 0, k = 0; r < ensemble->workers; r++) {
         if (!ensemble->worker[r].report.alive)
             continue;
-        copy[r] = average;
-        if (k++ > 0)
-            TRY_TO(done, NEW_IN(&memory, copy[r], ensemble->count));
-        memcpy(copy[r], ensemble_vector(ensemble, r, PARAMETERS), ensemble->count * sizeof(float));
+        if (k++ == 0)
+            copy[r] = average;
+        else
+            TRY_TO(done, space_alloc(ensemble->space, ensemble->count, &copy[r]));
+        TRY_TO(done, space_copy(ensemble->space, copy[r], ensemble_vector(ensemble, r, PARAMETERS), ensemble->count));
     }
     status = ensemble_mean(ensemble, copy, ensemble->count);
 done:
-    region_release(&memory);
+    for (int r = 0; r < ensemble->workers; r++)
+        if (copy[r] != average)
+            space_free(ensemble->space, copy[r], ensemble->count);
+    free((void *)copy);
     return status;
 }
 
@@ -684,18 +699,18 @@ struct link_state ensemble_links(const struct ensemble *ensemble, int rank)
 
 enum status ensemble_set_vector(struct ensemble *ensemble, int rank, int vector, const void *data)
 {
-    const size_t bytes = ensemble->count * sizeof(float);
     float *own;
     for (int r = 0; r < ensemble->workers; r++) {
-        const void *held = ensemble_vector(ensemble, r, vector);
-        if (memcmp(held, data, bytes) == 0) {
+        bool equal;
+        TRY(ensemble_equal(ensemble, ensemble_vector(ensemble, r, vector), data, &equal));
+        if (equal) {
             assign(ensemble, &ensemble->worker[rank], vector, ensemble->worker[r].vector[vector]);
             return STATUS_OK;
         }
     }
     TRY(claim(ensemble, &ensemble->worker[rank], 1, vector, DISCARD, &own));
-    memcpy(own, data, bytes);
-    return STATUS_OK;
+    TRY(space_copy(ensemble->space, own, data, ensemble->count));
+    return ensemble->space != nullptr ? space_wait(ensemble->space) : STATUS_OK;
 }
 
 enum status ensemble_set_step(struct ensemble *ensemble, int rank, uint64_t step)
@@ -707,16 +722,25 @@ enum status ensemble_set_step(struct ensemble *ensemble, int rank, uint64_t step
 
 /* ---- create, destroy ---- */
 
-enum status ensemble_check_exchange(const struct ensemble_request *request, const struct act *act, size_t count)
+static enum status check_exchange(const struct ensemble_request *request, struct space *space, const struct act *act,
+                                  size_t count)
 {
     const struct carrier *carrier = plan_carrier(request->plan, act->by);
     struct shape *shape = nullptr;
     if (carrier->mixing == nullptr && carrier->allreduce.kind == SPEC_EXTERNAL)
         return fail(STATUS_REFUSED, "%s: an external library needs real processes: use an algorithm such as ring",
                     carrier->allreduce.external->name);
-    const enum status status = plan_route_shape(request->plan, act, count, request->encoding.wire, &shape);
+    enum status status = plan_route_shape(request->plan, act, count, request->encoding.wire, &shape);
+    const struct joint_request joint = {.shape = shape, .count = count, .encoding = request->encoding, .space = space};
+    if (status >= 0 && space != nullptr)
+        status = joint_check(&joint, act->sent != NO_VECTOR);
     shape_destroy(shape);
     return status;
+}
+
+enum status ensemble_check_exchange(const struct ensemble_request *request, const struct act *act, size_t count)
+{
+    return check_exchange(request, nullptr, act, count);
 }
 
 static enum status add_residuals(struct ensemble *ensemble)
@@ -738,7 +762,8 @@ static enum status open_links(struct ensemble *ensemble)
     if (links->slots == 0)
         return STATUS_OK;
     TRY(NEW_IN(&ensemble->memory, ensemble->linked.is_started, links->slots));
-    return NEW_IN(&ensemble->memory, ensemble->linked.copies, (size_t)ensemble->workers * links->count);
+    const size_t count = (size_t)ensemble->workers * links->count;
+    return count > 0 ? space_alloc(ensemble->space, count, &ensemble->linked.copies) : STATUS_OK;
 }
 
 /* Check all exchanges now, so that a refusal comes before the first step. */
@@ -750,7 +775,7 @@ static enum status open_routes(struct ensemble *ensemble)
     for (size_t r = 0; r < ensemble->routes.count; r++) {
         const struct act *act = &ensemble->routes.route[r].act;
         for (size_t b = 0; b < request->buckets; b++)
-            TRY(ensemble_check_exchange(request, act, request->bucket[b].count));
+            TRY(check_exchange(request, ensemble->space, act, request->bucket[b].count));
         TRY(NEW_IN(&ensemble->memory, ensemble->feedback[r].runs, request->buckets));
     }
     TRY(open_links(ensemble));
@@ -780,7 +805,7 @@ static enum status open_workers(struct ensemble *ensemble)
     struct value *zeros, *start;
     TRY(take_value(ensemble, &zeros));
     TRY(take_value(ensemble, &start));
-    memcpy(start->data, ensemble->request.start, ensemble->count * sizeof(float));
+    TRY(space_copy(ensemble->space, start->data, ensemble->request.start, ensemble->count));
     for (int r = 0; r < ensemble->workers; r++) {
         struct worker *worker = &ensemble->worker[r];
         worker->rank = r;
@@ -794,7 +819,10 @@ static enum status open_workers(struct ensemble *ensemble)
 static enum status set_up(struct ensemble *ensemble)
 {
     const size_t workers = (size_t)ensemble->workers;
-    TRY(check_request(&ensemble->request));
+    const struct ensemble_request *request = &ensemble->request;
+    TRY(check_request(request));
+    if (request->gpu.device != nullptr)
+        TRY(space_open(request->gpu.device, request->encoding.segment, &ensemble->space));
     TRY(NEW_IN(&ensemble->memory, ensemble->worker, workers));
     TRY(NEW_IN(&ensemble->memory, ensemble->turn, workers));
     TRY(NEW_IN(&ensemble->memory, ensemble->team, workers));
@@ -825,8 +853,12 @@ void ensemble_destroy(struct ensemble *ensemble)
 {
     if (ensemble == nullptr)
         return;
+    if (ensemble->space != nullptr)
+        space_drain(ensemble->space);
     for (const struct value *value = ensemble->values; value != nullptr; value = value->older)
-        memory_pages_release(value->data, ensemble->count * sizeof(float));
+        space_free(ensemble->space, value->data, ensemble->count);
+    space_free(ensemble->space, ensemble->linked.copies, (size_t)ensemble->workers * ensemble->links.count);
+    space_close(ensemble->space);
     region_release(&ensemble->memory);
     free(ensemble->weights);
     free(ensemble);

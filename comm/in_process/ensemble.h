@@ -16,8 +16,19 @@
 #include "algos/plan/plan_links.h"
 #include "algos/plan/traffic.h"
 
+struct device;
 struct ensemble;
 struct meetings;
+
+/* A GPU that holds all vectors, also those of the caller. Its work follows that in the compute queue, and precedes later
+ * work. The ensemble then does not check whether values are finite. */
+struct ensemble_gpu {
+    struct device *device; /* NULL for host memory */
+    void *context;
+    /* Enqueue what combine_range() computes. */
+    enum status (*combine)(void *context, float *to, int terms, const float *factor, const float *const *from,
+                           const struct bucket *range);
+};
 
 /* Everything except `start` must outlive the ensemble. */
 struct ensemble_request {
@@ -30,6 +41,7 @@ struct ensemble_request {
     bool squares;                    /* the optimizer needs the vector SQUARES */
     bool own_momentum;               /* the optimizer does not use the vector MOMENTUM */
     const struct meetings *meetings; /* the list that an asynchronous run follows; NULL for fixed partners */
+    struct ensemble_gpu gpu;         /* needs a segment that is not 0 */
 };
 
 /* Returns STATUS_REFUSED for an external library, and for schedules and wire formats that a real run refuses. */
@@ -74,6 +86,9 @@ enum status ensemble_next(struct ensemble *ensemble, struct turn **turn, int *tu
 
 /* Return a persistent vector, valid until ensemble_next(). Workers that share the vector return the same address. */
 const float *ensemble_vector(const struct ensemble *ensemble, int rank, int vector);
+
+/* Find out whether two vectors of the ensemble's length have the same bits. */
+enum status ensemble_equal(struct ensemble *ensemble, const float *a, const float *b, bool *equal);
 
 struct ensemble_worker {
     bool alive;

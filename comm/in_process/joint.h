@@ -6,6 +6,8 @@
 
 #include "algos/plan/traffic.h"
 
+struct space;
+
 /* The collective uses the same range of each vector. `sent` and `residual` have the meaning that comm.h describes. */
 struct joint_member {
     float *vector;                /* input and output */
@@ -22,10 +24,14 @@ struct joint_request {
     size_t offset, count;        /* elements */
     struct encoding encoding;    /* segment 0 selects the default of comm_open() */
     size_t scratch;              /* as in struct comm_request */
+    struct space *space;         /* of the members' vectors and links */
     uint64_t key;                /* seeds random formats: the run's number from 1, or a compressed exchange's key */
 };
 
-/* Returns STATUS_REFUSED for an unsuitable wire format, and STATUS_FORMAT for a faulty schedule. */
+/* Returns STATUS_REFUSED for an unsuitable wire format, and STATUS_FORMAT for a faulty schedule. On a GPU, the run follows
+ * the work in the compute queue, and is complete when this returns. */
 enum status joint_run(const struct joint_request *request);
+/* Check only the wire format, without the members. `compressed` says whether they will have `sent`. */
+enum status joint_check(const struct joint_request *request, bool compressed);
 
 #endif

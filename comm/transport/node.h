@@ -86,6 +86,12 @@ struct arena_ref {
     uint64_t offset;
 };
 
+/* The payload of a WIRE_OFFER, which points the receiver to a segment in an arena. */
+struct node_offer {
+    struct arena_ref ref;
+    uint64_t bytes;
+};
+
 enum arena_kind {
     ARENA_HOST,
     ARENA_ADOPTED, /* a file that the caller has mapped */

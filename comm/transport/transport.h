@@ -64,6 +64,7 @@ struct transport_ops {
 };
 
 struct node;
+struct peers;
 struct sockets;
 
 struct transport {
@@ -72,6 +73,7 @@ struct transport {
     const char *network; /* the name to report if shared memory is not used; may be NULL */
     struct node *node;   /* shared memory for peers on this node, owned by the transport; may be NULL */
     bool mixed;          /* the job uses both shared memory and the network; equal on all workers */
+    struct peers *peers; /* NULL unless the other workers are emulated (comm/peers/peers.h) */
     /* The next four texts are NULL if they do not apply. All but `adapter` are equal on all workers. */
     const char *provider;    /* libfabric's name, such as "verbs;ofi_rxm" */
     const char *adapter;     /* this worker's RDMA adapter, or its network interface */
@@ -139,6 +141,9 @@ const char *fabric_candidate(size_t index);
 /* Append this host's adapters for a transport such as "verbs", one per line. Finding none is no error. Pass the job if
  * this process opens a transport later, else NULL. */
 enum status fabric_adapters(const struct job *job, const char *name, struct text *names);
+
+/* Give a transport of known size the limits, segments and windows that TCP has between hosts. */
+void fabric_tune_like_tcp(struct transport *transport, double round_trip_s);
 
 /* Set defaults for libfabric's environment variables. fabric_open() does this automatically. Call this function earlier
  * if another library might initialise libfabric first. Other threads may call getenv() meanwhile, but not setenv(). */

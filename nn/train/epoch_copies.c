@@ -24,7 +24,7 @@ static uint64_t room(const struct trainer *trainer)
     const struct train_settings *settings = trainer->settings;
     const bool can_lose_workers = settings->tolerate > 0 || trainer->plan->gathering != nullptr;
     const bool pauses_anyway = settings->eval == EVAL_EPOCH || strcmp(settings->checkpoint, "epoch") == 0;
-    if (trainer->exact || can_lose_workers || pauses_anyway)
+    if (trainer->exact || can_lose_workers || pauses_anyway || settings->peers != nullptr)
         return 0;
     const uint64_t copy_bytes = trainer->model->parameters * sizeof(float);
     return least(BYTES_MOST / copy_bytes, STEPS_PER_PAUSE / data_order_batches(&trainer->order));

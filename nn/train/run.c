@@ -471,6 +471,11 @@ static enum status run_final_acts(struct trainer *trainer)
 static enum status finish(struct trainer *trainer, const struct run *run)
 {
     TRY(run_final_acts(trainer));
+    if (trainer->settings->peers != nullptr) {
+        evaluate_clear(trainer);
+        trainer->results.consensus = trainer->results.consensus_worst = NAN;
+        return metrics_flush(trainer->metrics, nullptr);
+    }
     if (!run->averaged)
         TRY(average_statistics(trainer));
     if (!run->evaluated)

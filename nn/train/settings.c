@@ -278,7 +278,8 @@ static const struct setting table[] = {
         "loss scale for --precision=f16, a power of two (default 1024)"),
     ROW("loss-scaling", FIELD(dynamic_scale), RESULT, "device", CHOICE(nullptr, "fixed|dynamic"),
         "response to an overflow of f16: fixed = the run fails; dynamic = all workers skip that step and halve the "
-        "loss scale (default dynamic, but fixed with --loss-scale, --overlap=forward or an asynchronous method)"),
+        "loss scale (default dynamic, but fixed with --loss-scale, --overlap=forward, --platform or an asynchronous "
+        "method)"),
     ROW("deterministic", FIELD(deterministic), SUMMARY, "device", FLAG, "use only bitwise reproducible CUDA kernels"),
     ROW("workspace", FIELD(workspace), LOCAL, "device", VALUE(SIZE, nullptr),
         "workspace limit of CUDA convolutions (default a quarter of the free GPU memory, from 256M to 4G)"),
@@ -304,6 +305,9 @@ static const struct setting table[] = {
     ROW("platform", FIELD(platform), LOCAL, "simulated time", STRING(nullptr),
         "train with simulated time on these clusters, given as platform files or bundled names such as "
         "ethernet-1g,ethernet-10g. All workers then run in one process and share its --threads"),
+    ROW("peers", FIELD(peers), SUMMARY, "simulated time", STRING(nullptr),
+        "measure the step time of one real worker, whose peers are emulated on the links of this platform. The run "
+        "learns nothing, and keeps no model"),
     ROW("profile", FIELD(timed_profile), LOCAL, "simulated time", STRING(nullptr),
         "compute times and gradient size for the simulated clock, as a profile file or a bundled name such as "
         "p100-fp32 (default: measure --model on this host)"),
@@ -449,9 +453,14 @@ static bool is_asynchronous(const struct train_settings *settings)
     return settings->meetings != nullptr || settings->live;
 }
 
+bool settings_learn(const struct train_settings *settings)
+{
+    return settings->profile == nullptr && settings->peers == nullptr;
+}
+
 bool settings_can_skip_steps(const struct train_settings *settings)
 {
-    return !is_asynchronous(settings) && settings->overlap != OVERLAP_FORWARD;
+    return !is_asynchronous(settings) && settings->overlap != OVERLAP_FORWARD && settings->platform == nullptr;
 }
 
 static enum status resolve_loss_scale(const struct option_values *options, struct train_settings *settings)
@@ -465,6 +474,8 @@ static enum status resolve_loss_scale(const struct option_values *options, struc
                     given ? "loss-scale" : "loss-scaling", precision_name(settings->precision));
     if (settings->dynamic_scale && is_asynchronous(settings))
         return fail(STATUS_REFUSED, "--loss-scaling=dynamic: asynchronous workers share no steps to skip: use fixed");
+    if (settings->dynamic_scale && settings->platform != nullptr)
+        return fail(STATUS_REFUSED, "--loss-scaling=dynamic: the workers of --platform skip no steps: use fixed");
     if (settings->dynamic_scale && settings->overlap == OVERLAP_FORWARD)
         return fail(STATUS_REFUSED, "--overlap=forward: dynamic loss scaling needs the whole gradient before the first "
                                     "update: use --loss-scaling=fixed or --overlap=bucket");
@@ -543,6 +554,8 @@ static const char *run_without_checkpoints(const struct train_settings *settings
 {
     if (settings->profile != nullptr)
         return "--device=replay trains no model, so it";
+    if (settings->peers != nullptr)
+        return "--peers trains no model, so it";
     if (settings->meetings != nullptr)
         return "a run with --meetings";
     return settings->platform != nullptr && spec_gathers(&settings->spec) ? "a simulated asynchronous run" : nullptr;
@@ -555,7 +568,7 @@ static enum status resolve_checkpoint(struct train_settings *settings)
         return fail(STATUS_USAGE, "--change-workers requires --resume");
     const bool opts_out = settings->checkpoint != nullptr && strcmp(settings->checkpoint, "never") == 0;
     const char *without = run_without_checkpoints(settings);
-    settings->keeps_model = settings->profile == nullptr && !opts_out;
+    settings->keeps_model = settings_learn(settings) && !opts_out;
     if (settings->checkpoint == nullptr)
         settings->checkpoint = without == nullptr ? "epoch" : "never";
     const char *when = settings->checkpoint;

@@ -45,6 +45,7 @@ struct train_settings {
     enum { BN_LOCAL, BN_SYNC, BN_AVERAGED } bn;
     int holdout, eval_images, eval_workers;
     const char *platform; /* if set, the workers are replicas (replicas.h) */
+    const char *peers;    /* if set, this process is rank 0 among emulated workers (comm/peers/peers.h) */
     const char *timed_profile, *add_times;
     enum precision precision;
     uint64_t workspace, timing_skip;
@@ -86,6 +87,8 @@ struct train_settings {
 const struct option *settings_options(void);
 /* Fill the fields, resolve dependent defaults and reject conflicting options. `options` must outlive the settings. */
 enum status settings_parse(const struct option_values *options, struct train_settings *settings);
+/* False if the run only measures times, so that its losses and weights mean nothing. */
+bool settings_learn(const struct train_settings *settings);
 /* True if the workers could skip a step together, as dynamic loss scaling does. */
 bool settings_can_skip_steps(const struct train_settings *settings);
 /* With `on_device`, call this once the GPU is open. It resolves the precision and the loss scale. */

@@ -241,6 +241,10 @@ static void close_row(struct trainer *trainer)
                       ? data_order_images(&trainer->order, stepper->collected - 1, job_rank(trainer->job))
                       : (double)stepper->fetched * trainer->settings->batch;
     row->loss = stepper->loss / trainer->settings->accumulate;
+    if (trainer->settings->peers != nullptr) { /* This row stands for all workers, and has no loss, like a replay's. */
+        row->images = (double)data_order_all_images(&trainer->order, stepper->collected - 1);
+        row->loss = 0;
+    }
     row->compute_s = stepper->compute_s;
     stepper->loss = stepper->compute_s = stepper->fetched = 0;
 }

@@ -123,16 +123,22 @@ static json_t *data_json(const struct trainer *trainer, const struct run_counter
     return weights_add_normalisation(object, &normalisation);
 }
 
+static const char *mode_of(const struct train_settings *settings)
+{
+    if (settings->platform != nullptr)
+        return "simulated";
+    if (settings->peers != nullptr)
+        return "peers";
+    return settings->profile != nullptr ? "replayed" : "measured";
+}
+
 static json_t *add_run(json_t *object, const struct trainer *trainer)
 {
     const struct train_settings *settings = trainer->settings;
     const struct model *model = trainer->model;
-    const char *mode = settings->platform != nullptr  ? "simulated"
-                       : settings->profile != nullptr ? "replayed"
-                                                      : "measured";
     const char *bn = settings->bn == BN_LOCAL && trainer->exact ? "averaged" : option_text(settings->options, "bn");
     return JSON_EXTEND(
-        object, {"workers", json_integer(trainer->order.workers)}, {"mode", json_string(mode)},
+        object, {"workers", json_integer(trainer->order.workers)}, {"mode", json_string(mode_of(settings))},
         {"model", json_string(model->name)}, {"parameters", json_count(model->parameters)},
         {"image_size", json_integer(model->image_size)},
         {"flop_per_step", json_number(model_flop(model, trainer->order.batch))}, {"steps", json_count(trainer->steps)},
@@ -161,12 +167,14 @@ static json_t *add_wire_losses(json_t *object, const struct trainer *trainer, co
     const struct wire_format *format = &trainer->settings->wire;
     const bool rounds = wire_format_changes(format, DTYPE_F32) && !wire_format_has_pages(format);
     const bool device_rounds = rounds && trainer->request->device != nullptr;
-    const bool is_measured = trainer->request->library == nullptr && !device_rounds;
-    return JSON_EXTEND(object, {"wire_infinite", is_measured ? json_count(wire->infinite) : json_null()},
-                       {"wire_nan", is_measured ? json_count(wire->nan) : json_null()},
-                       {"wire_flushed", is_measured ? json_count(wire->flushed) : json_null()},
-                       {"wire_error", is_measured ? json_number(wire->worst) : json_null()},
-                       {"wire_sum_error", json_number(codec_sum_error(wire))});
+    const bool is_measured =
+        trainer->request->library == nullptr && !device_rounds && trainer->settings->peers == nullptr;
+    return JSON_EXTEND(
+        object, {"wire_infinite", is_measured ? json_count(wire->infinite) : json_null()},
+        {"wire_nan", is_measured ? json_count(wire->nan) : json_null()},
+        {"wire_flushed", is_measured ? json_count(wire->flushed) : json_null()},
+        {"wire_error", is_measured ? json_number(wire->worst) : json_null()},
+        {"wire_sum_error", trainer->settings->peers == nullptr ? json_number(codec_sum_error(wire)) : json_null()});
 }
 
 static json_t *add_exchange(json_t *object, const struct trainer *trainer, const struct codec_statistics *wire)
@@ -265,7 +273,7 @@ static json_t *add_losses(json_t *object, const struct trainer *trainer)
     const struct metrics_totals *totals = metrics_totals(trainer->metrics);
     const size_t steps = (size_t)totals->steps, half = steps > 1 ? steps / 2 : 1;
     const size_t count = half < METRICS_LOSSES ? half : METRICS_LOSSES;
-    double first = trainer->settings->profile != nullptr ? (double)NAN : 0, last = first;
+    double first = settings_learn(trainer->settings) ? 0 : (double)NAN, last = first;
     for (size_t i = 0; i < count; i++) {
         first += totals->first[i];
         last += totals->last[(steps - count + i) % METRICS_LOSSES];
@@ -279,7 +287,8 @@ static json_t *add_evaluation(json_t *object, const struct trainer *trainer)
     const struct evaluation_results *results = &trainer->results;
     json_t *parameters = json_array(), *state = json_array();
     json_t *top1 = !isnan(results->top1_worst) ? json_array() : json_null();
-    for (int worker = 0; worker < trainer->order.workers; worker++) {
+    const int hashed = trainer->settings->peers == nullptr ? trainer->order.workers : 0;
+    for (int worker = 0; worker < hashed; worker++) {
         const int r = trainer_rank_of(trainer, worker);
         (void)json_array_append_new(parameters, summary_hash(r >= 0 ? results->parameter_hash[r] : 0));
         (void)json_array_append_new(state, summary_hash(r >= 0 ? results->state_hash[r] : 0));

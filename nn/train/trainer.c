@@ -268,7 +268,7 @@ enum status trainer_open_backend(const struct trainer *trainer, int threads, str
                                       .precision = settings->precision,
                                       .loss_scale = (float)settings->loss_scale,
                                       .deterministic = settings->deterministic,
-                                      .only_updates = only_updates(trainer->plan),
+                                      .only_updates = settings->platform == nullptr && only_updates(trainer->plan),
                                       .workspace = settings->workspace,
                                       .patience = job_size(trainer->job) > 1 ? job_deadline(trainer->job) / 2 : 0,
                                       .note = trainer->request->note,
@@ -352,6 +352,21 @@ static enum status add_links(const struct trainer *trainer, int workers, int *ve
     return status;
 }
 
+/* Only an allocation shows how much a GPU can still give. */
+static enum status check_shared_gpu(const struct trainer *trainer, int workers, size_t bytes)
+{
+    struct device *device = trainer->space.device;
+    void *memory = nullptr;
+    const enum status status = device->ops->alloc(device, bytes, &memory);
+    device->ops->free(device, memory);
+    if (status != STATUS_NO_MEMORY)
+        return status;
+    return fail(STATUS_REFUSED,
+                "--model=%s needs %zu MiB on the GPU for %d simulated worker%s, which is more than it has free: use "
+                "fewer workers or a smaller model",
+                trainer->model->name, bytes >> 20, workers, plural((size_t)workers));
+}
+
 enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors)
 {
     const struct train_settings *settings = trainer->settings;
@@ -364,6 +379,8 @@ enum status trainer_check_memory(const struct trainer *trainer, int workers, int
     const double needed = backends * (double)taken + vectors * (double)trainer->model->parameters * sizeof(float);
     enum status status = STATUS_OK;
     int rank;
+    if (trainer->space.device != nullptr && settings->platform != nullptr)
+        return check_shared_gpu(trainer, workers, (size_t)vectors * trainer->model->parameters * sizeof(float));
     if (trainer->space.device == nullptr && available > 0 && needed > available)
         status = fail(STATUS_REFUSED,
                       "--model=%s with --batch=%d needs %.0f MiB for %d worker%s, but only %.0f MiB are "
@@ -534,7 +551,7 @@ enum status trainer_model_diverged(const struct trainer *trainer, uint64_t steps
 
 bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step)
 {
-    return data_order_cursor(&trainer->order, step + 1).batch == 0;
+    return trainer->settings->peers == nullptr && data_order_cursor(&trainer->order, step + 1).batch == 0;
 }
 
 bool trainer_averages_statistics(const struct trainer *trainer)

@@ -99,7 +99,7 @@ void trainer_initial_values(const struct trainer *trainer, float *parameters, fl
 enum status trainer_plan_steps(struct trainer *trainer);
 enum status trainer_open_backend(const struct trainer *trainer, int threads, struct backend **backend);
 /* Collective. Check that this host has room for so many backends and vectors, and for the workers' residuals.
- * An error is clearer than an OOM kill. */
+ * An error is clearer than an OOM kill. For replicas on a GPU, check that the GPU has room for the vectors. */
 enum status trainer_check_memory(const struct trainer *trainer, int workers, int backends, int vectors);
 /* Copy a vector between an arena and host memory, where it has PyTorch's element order. */
 enum status trainer_to_native(const struct trainer *trainer, const float *values, float *arena);
@@ -118,6 +118,7 @@ void trainer_report_halt(const struct trainer *trainer, uint64_t steps);
 /* Record that the model is not finite after `steps` steps, and return the error. All workers must call it. */
 enum status trainer_model_diverged(const struct trainer *trainer, uint64_t steps);
 
+/* Always false among emulated peers, where there is nothing to average or to evaluate. */
 bool trainer_epoch_ends(const struct trainer *trainer, uint64_t step);
 /* Return true if the workers average their running statistics after each epoch and at the end. */
 bool trainer_averages_statistics(const struct trainer *trainer);

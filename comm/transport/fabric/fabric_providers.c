@@ -138,13 +138,29 @@ void fabric_tune_for_links(struct fabric_choice *choice, double round_trip_s, in
     choice->ahead = LINK_AHEAD;
 }
 
+static int tcp_receives(unsigned window)
+{
+    return window > TCP_RECEIVES ? (int)window : TCP_RECEIVES;
+}
+
+void fabric_tune_like_tcp(struct transport *transport, double round_trip_s)
+{
+    struct fabric_choice choice = *fabric_named("net");
+    fabric_tune_for_links(&choice, round_trip_s, transport->size);
+    transport->eager_limit = choice.eager_limit;
+    transport->segment = choice.segment;
+    transport->window = choice.window;
+    transport->ahead = choice.ahead;
+    transport->receives = tcp_receives(choice.window);
+}
+
 int fabric_receive_limit(const struct fi_info *info, unsigned window)
 {
     const size_t queue = info->rx_attr->size;
     const int half = queue > 4096 ? 2048 : queue > 16 ? (int)(queue / 2) : 8;
     const char *provider = info->fabric_attr->prov_name;
     const bool is_plain_tcp = strcmp(provider, "tcp") == 0 || strcmp(provider, "net") == 0;
-    const int needed = window > TCP_RECEIVES ? (int)window : TCP_RECEIVES;
+    const int needed = tcp_receives(window);
     return is_plain_tcp && needed < half ? needed : half;
 }
 

@@ -2,7 +2,6 @@
 #include <math.h>
 #include <stdatomic.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "algos/explain/explain_buckets.h"
 #include "base/clock.h"
@@ -59,7 +58,20 @@ enum status replicas_share(struct replicas *replicas, int count, replicas_task *
     return failed != nullptr ? fail(failed->status, "%s", failed->message) : STATUS_OK;
 }
 
+enum status replicas_copy(const struct replicas *replicas, float *to, const float *from, size_t count)
+{
+    struct device *device = replicas->trainer.space.device;
+    if (device == nullptr || count == 0)
+        return arena_copy(&(struct arena_space){}, to, from, count);
+    return device->ops->copy(device->ops->compute(device), to, from, count * sizeof(float));
+}
+
 /* ---- opening ---- */
+
+static bool is_on_gpu(const struct replicas *replicas)
+{
+    return replicas->trainer.space.device != nullptr;
+}
 
 static enum status open_threads(struct replicas *replicas)
 {
@@ -70,10 +82,25 @@ static enum status open_threads(struct replicas *replicas)
         struct compute_thread *thread = &replicas->thread[replicas->threads++];
         TRY(trainer_open_backend(trainer, 1, &thread->backend));
         trainer->backend = replicas->thread[0].backend;
-        TRY(optimizer_create(trainer->model, &settings->optimizer, nullptr, &thread->optimizer));
+        const struct optimizer_device on = {.ops = settings->backend, .backend = thread->backend};
+        TRY(optimizer_create(trainer->model, &settings->optimizer, is_on_gpu(replicas) ? &on : nullptr,
+                             &thread->optimizer));
         TRY(arena_create(&trainer->space, trainer->model->parameters, &thread->scratch));
+        thread->host = thread->scratch;
+        if (is_on_gpu(replicas))
+            TRY(NEW_IN(&trainer->memory, thread->host, trainer->model->parameters));
     }
     return STATUS_OK;
+}
+
+/* On a GPU, count the fixed arenas, and a bucket of scratch memory for each worker. */
+static int further_vectors(const struct replicas *replicas)
+{
+    const struct trainer *trainer = &replicas->trainer;
+    size_t largest = 0;
+    for (size_t b = 0; b < trainer->buckets; b++)
+        largest = trainer->bucket[b].count > largest ? trainer->bucket[b].count : largest;
+    return is_on_gpu(replicas) ? 3 + (int)((size_t)replicas->workers * largest / trainer->model->parameters) : 0;
 }
 
 static enum status check_memory(const struct replicas *replicas)
@@ -85,13 +112,15 @@ static enum status check_memory(const struct replicas *replicas)
     const int each = acts_arenas(&acts), workers = replicas->workers;
     const int vectors = trainer->plan->facts.replicated ? each + workers : each * workers;
     const int copies = trainer->plan->facts.exact ? 0 : workers - 1; /* in ensemble_average() */
-    return trainer_check_memory(trainer, workers, replicas->threads, vectors + copies + replicas->threads + 2);
+    const int own = replicas->threads + 2 + further_vectors(replicas);
+    return trainer_check_memory(trainer, workers, replicas->threads, vectors + copies + own);
 }
 
 static enum status open_loader(const struct replicas *replicas, int rank, struct loader **loader)
 {
     struct loader_request request = steps_loader_request(&replicas->trainer);
     request.rank = rank;
+    request.ahead = request.held = 1;
     request.batches = UINT64_MAX; /* an asynchronous worker can make more passes than the run has steps */
     return loader_open(&request, loader);
 }
@@ -99,27 +128,34 @@ static enum status open_loader(const struct replicas *replicas, int rank, struct
 static enum status open_workers(struct replicas *replicas)
 {
     struct region *memory = &replicas->trainer.memory;
+    const struct arena_space *space = &replicas->trainer.space;
+    const struct model *model = replicas->trainer.model;
     TRY(NEW_IN(memory, replicas->replica, (size_t)replicas->workers));
     TRY(NEW_IN(memory, replicas->trainer.states, (size_t)replicas->workers));
     TRY(NEW_IN(memory, replicas->mean_state, (size_t)replicas->workers));
     for (int rank = 0; rank < replicas->workers; rank++) {
-        TRY(NEW_IN(memory, replicas->trainer.states[rank], replicas->trainer.model->state));
-        TRY(NEW_IN(memory, replicas->mean_state[rank], replicas->trainer.model->state));
+        TRY(arena_create(space, model->state, &replicas->trainer.states[rank]));
+        TRY(arena_create(space, model->state, &replicas->mean_state[rank]));
         TRY(open_loader(replicas, rank, &replicas->replica[rank].loader));
     }
-    return STATUS_OK;
+    if (!is_on_gpu(replicas))
+        return STATUS_OK;
+    TRY(arena_create(space, model->parameters, &replicas->fixed.parameters));
+    TRY(arena_create(space, model->parameters, &replicas->fixed.gradient));
+    return arena_create(space, model->state, &replicas->fixed.state);
 }
 
 static enum status initialise(struct replicas *replicas)
 {
-    const struct trainer *trainer = &replicas->trainer;
+    struct trainer *trainer = &replicas->trainer;
     const struct model *model = trainer->model;
-    float *canonical = replicas->thread[0].scratch;
+    float *canonical = replicas->thread[0].host, *state;
+    TRY(NEW_IN(&trainer->memory, state, model->state));
     TRY(arena_create(&trainer->space, model->parameters, &replicas->initial));
     TRY(arena_create(&trainer->space, model->parameters, &replicas->average));
-    trainer_initial_values(trainer, canonical, replicas->trainer.states[0]);
-    for (int rank = 1; rank < replicas->workers; rank++)
-        memcpy(replicas->trainer.states[rank], replicas->trainer.states[0], model->state * sizeof(float));
+    trainer_initial_values(trainer, canonical, state);
+    for (int rank = 0; rank < replicas->workers; rank++)
+        TRY(arena_copy(&trainer->space, trainer->states[rank], state, model->state));
     return trainer->settings->backend->to_native(trainer->backend, canonical, replicas->initial);
 }
 
@@ -142,6 +178,8 @@ enum status replicas_open(const struct train_request *request, struct replicas *
     TRY(check_memory(replicas));
     TRY(open_workers(replicas));
     TRY(initialise(replicas));
+    if (is_on_gpu(replicas))
+        request->device->ops->describe(request->device, &trainer->device_name);
     return evaluate_open(trainer);
 }
 
@@ -152,15 +190,15 @@ void replicas_close(struct replicas *replicas)
     struct trainer *trainer = &replicas->trainer;
     resume_close(replicas->resumed);
     ensemble_destroy(replicas->trainer.ensemble);
-    for (int rank = 0; replicas->replica != nullptr && rank < replicas->workers; rank++)
-        loader_close(replicas->replica[rank].loader);
     for (int t = 0; t < replicas->threads; t++) {
-        if (t > 0)
-            trainer->settings->backend->close(replicas->thread[t].backend);
+        trainer->settings->backend->close(replicas->thread[t].backend); /* It might still be reading a batch. */
         optimizer_destroy(replicas->thread[t].optimizer);
         arena_destroy(&trainer->space, replicas->thread[t].scratch);
     }
-    arena_destroy(&trainer->space, replicas->initial);
+    trainer->backend = nullptr;
+    for (int rank = 0; replicas->replica != nullptr && rank < replicas->workers; rank++)
+        loader_close(replicas->replica[rank].loader);
+    arena_destroy(&trainer->space, replicas->initial); /* The comm frees the smaller arenas. */
     arena_destroy(&trainer->space, replicas->average);
     text_release(&trainer->folder);
     trainer_close(trainer);
@@ -206,6 +244,19 @@ done:
 
 /* ---- turns ---- */
 
+static enum status step_on_copies(const struct replicas *replicas, struct backend *backend, struct pass_arenas own,
+                                  const struct batch *batch)
+{
+    const struct model *model = replicas->trainer.model;
+    const struct pass_arenas *fixed = &replicas->fixed;
+    TRY(replicas_copy(replicas, fixed->parameters, own.parameters, model->parameters));
+    TRY(replicas_copy(replicas, fixed->state, own.state, model->state));
+    TRY(replicas->trainer.settings->backend->step(backend, fixed->parameters, fixed->state, batch, fixed->gradient,
+                                                  nullptr));
+    TRY(replicas_copy(replicas, own.state, fixed->state, model->state));
+    return replicas_copy(replicas, own.gradient, fixed->gradient, model->parameters);
+}
+
 /* Compute the gradient of the worker's next batch, and add its loss to *loss. */
 static enum status run_batch(const struct replicas *replicas, struct backend *backend, const struct turn *turn,
                              float *gradient, double *loss)
@@ -215,7 +266,9 @@ static enum status run_batch(const struct replicas *replicas, struct backend *ba
     const struct batch *batch;
     struct step_result result;
     TRY(loader_next(loader, &batch));
-    TRY(ops->step(backend, turn->parameters, replicas->trainer.states[turn->rank], batch, gradient, nullptr));
+    const struct pass_arenas own = {turn->parameters, replicas->trainer.states[turn->rank], gradient};
+    TRY(is_on_gpu(replicas) ? step_on_copies(replicas, backend, own, batch)
+                            : ops->step(backend, own.parameters, own.state, batch, gradient, nullptr));
     TRY(ops->collect(backend, &result));
     loader_done(loader);
     *loss += result.loss;
@@ -254,22 +307,39 @@ static enum status run_update(const struct replicas *replicas, struct optimizer 
                                   .parameters = turn->parameters,
                                   .momentum = turn->momentum,
                                   .squares = turn->squares};
-    return optimizer_update(optimizer, &update, &(bool){true}); /* The ensemble has checked the gradient. */
+    return optimizer_update(optimizer, &update, &(bool){true}); /* See reach_goal(). */
 }
 
 static enum status run_turn(struct replicas *replicas, struct compute_thread *thread, void *turns, int index)
 {
     struct turn *turn = (struct turn *)turns + index;
-    if (turn->kind == TURN_JOIN) {
-        memcpy(replicas->trainer.states[turn->rank], replicas->trainer.states[turn->donor],
-               replicas->trainer.model->state * sizeof(float));
-        return STATUS_OK;
-    }
+    if (turn->kind == TURN_JOIN)
+        return replicas_copy(replicas, replicas->trainer.states[turn->rank], replicas->trainer.states[turn->donor],
+                             replicas->trainer.model->state);
     const enum status status =
         turn->kind == TURN_PASS ? run_pass(replicas, thread, turn) : run_update(replicas, thread->optimizer, turn);
     return status < 0 ? fail_context(status, "rank %d", turn->rank) : status;
 }
 
+static enum status combine_on_gpu(void *optimizer, float *to, int terms, const float *factor, const float *const *from,
+                                  const struct bucket *range)
+{
+    struct combination sum = {.offset = range->offset, .count = range->count, .to = to, .terms = terms};
+    for (int k = 0; k < terms; k++) {
+        sum.factor[k] = factor[k];
+        sum.from[k] = from[k];
+    }
+    return optimizer_combine(optimizer, &sum, &(bool){true});
+}
+
+static enum status check_gpu(const struct replicas *replicas, uint64_t step)
+{
+    bool finite = true;
+    TRY(optimizer_finite(replicas->thread[0].optimizer, &finite));
+    return finite ? STATUS_OK : steps_not_finite(&replicas->trainer, step, 0);
+}
+
+/* On the host, the ensemble finds gradients and sums that are not finite. A GPU finds them as it goes. */
 static enum status reach_goal(struct replicas *replicas, uint64_t step)
 {
     for (;;) {
@@ -280,7 +350,7 @@ static enum status reach_goal(struct replicas *replicas, uint64_t step)
             steps_record_divergence(&replicas->trainer, step);
         TRY(status);
         if (turns == 0)
-            return STATUS_OK;
+            return is_on_gpu(replicas) ? check_gpu(replicas, step) : STATUS_OK;
         TRY(replicas_share(replicas, turns, run_turn, turn));
     }
 }
@@ -337,7 +407,9 @@ static enum status average_if_due(struct replicas *replicas, uint64_t step)
 static enum status evaluate_if_due(struct replicas *replicas, uint64_t step)
 {
     const bool tests = evaluate_due(&replicas->trainer, step);
-    return tests || trainer_epoch_ends(&replicas->trainer, step) ? replicas_evaluate(replicas, step, tests) : STATUS_OK;
+    /* The host measures the consensus distance, so that would take longer than a short epoch on a GPU. */
+    const bool compares = trainer_epoch_ends(&replicas->trainer, step) && !is_on_gpu(replicas);
+    return tests || compares ? replicas_evaluate(replicas, step, tests) : STATUS_OK;
 }
 
 /* The ensemble's workers count from the step at which this process began. */
@@ -389,7 +461,8 @@ static enum status begin(struct replicas *replicas)
         .encoding = {wire_format_changes(wire, DTYPE_F32) ? wire : nullptr, comm_segment(trainer->request->comm)},
         .start = replicas->initial,
         .squares = optimizer_needs_squares(&trainer->settings->optimizer),
-        .meetings = replicas->meetings};
+        .meetings = replicas->meetings,
+        .gpu = {.device = trainer->space.device, .context = replicas->thread[0].optimizer, .combine = combine_on_gpu}};
     struct metrics_request metrics = {.job = trainer->job,
                                       .memory = &trainer->memory,
                                       .log = trainer->log,

@@ -1,7 +1,8 @@
 /* replicas.h - all workers of a training run in one process, with the bits of real workers that use one thread each.
  *
  * comm/in_process/ensemble.h performs the method's sums and exchanges. settings->threads threads share the passes, updates and
- * evaluations, and their number changes no bit. Replicas know no time; the caller adds it to the results.
+ * evaluations, and their number changes no bit. With a GPU there is one thread, all vectors stay on the GPU, and the bits
+ * are those of real workers with --deterministic. Replicas know no time; the caller adds it to the results.
  *
  * Each evaluation tests the averaged model. The last one also tests the own models of --eval-workers workers. */
 #ifndef CHORALE_NN_TRAIN_REPLICAS_H

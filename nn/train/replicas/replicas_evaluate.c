@@ -1,7 +1,6 @@
 /* replicas_evaluate.c - the results of evaluate.h for replicas. The threads split the test set. */
 #include <math.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "nn/train/replicas/replicas_internal.h"
 
@@ -15,40 +14,78 @@ struct living {
     int count, *rank;
 };
 
-static bool are_equal(const float *a, const float *b, size_t count)
+/* Return in *values the arena itself, or for a GPU its copy in `host`. */
+static enum status read_arena(const struct replicas *replicas, const float *arena, size_t count, float *host,
+                              const float **values)
 {
-    return a == b || memcmp((const void *)a, (const void *)b, count * sizeof(float)) == 0;
+    const struct arena_space *space = &replicas->trainer.space;
+    *values = space->device != nullptr ? host : arena;
+    return space->device != nullptr ? arena_copy(space, host, arena, count) : STATUS_OK;
+}
+
+static enum status measure_consensus(struct replicas *replicas, struct living living)
+{
+    struct evaluation_results *results = &replicas->trainer.results;
+    const size_t count = replicas->trainer.model->parameters;
+    const float *average, *own;
+    enum status status;
+    float *copy;
+    TRY(NEW(copy, count));
+    TRY_TO(done, read_arena(replicas, replicas->average, count, copy, &average));
+    for (int k = 0; k < living.count; k++) {
+        TRY_TO(done,
+               read_arena(replicas, parameters_of(replicas, living.rank[k]), count, replicas->thread->host, &own));
+        const double distance = evaluate_distance(own, average, count);
+        results->consensus += distance / living.count;
+        results->consensus_worst = fmax(results->consensus_worst, distance);
+    }
+done:
+    free(copy);
+    return status;
 }
 
 /* Find the averaged parameters and the consensus distance. */
 static enum status average_parameters(struct replicas *replicas, struct living living, const float **average)
 {
     struct evaluation_results *results = &replicas->trainer.results;
-    const size_t count = replicas->trainer.model->parameters;
     bool equal = true;
     *average = parameters_of(replicas, living.rank[0]);
     if (replicas->trainer.exact)
         return STATUS_OK;
-    for (int k = 1; k < living.count; k++)
-        equal = equal && are_equal(*average, parameters_of(replicas, living.rank[k]), count);
+    for (int k = 1; equal && k < living.count; k++)
+        TRY(ensemble_equal(replicas->trainer.ensemble, *average, parameters_of(replicas, living.rank[k]), &equal));
     TRY(ensemble_average(replicas->trainer.ensemble, replicas->average));
     *average = replicas->average;
     results->consensus = results->consensus_worst = 0;
-    for (int k = 0; !equal && k < living.count; k++) {
-        const double distance = evaluate_distance(parameters_of(replicas, living.rank[k]), *average, count);
-        results->consensus += distance / living.count;
-        results->consensus_worst = fmax(results->consensus_worst, distance);
-    }
-    return STATUS_OK;
+    return equal ? STATUS_OK : measure_consensus(replicas, living);
+}
+
+static bool shares_previous(const struct replicas *replicas, const int *rank, int k)
+{
+    return k > 0 && parameters_of(replicas, rank[k]) == parameters_of(replicas, rank[k - 1]);
 }
 
 static enum status hash_worker(struct replicas *replicas, struct compute_thread *thread, void *ranks, int k)
 {
     const struct trainer *trainer = &replicas->trainer;
     const int rank = ((const int *)ranks)[k];
-    TRY(trainer->settings->backend->to_canonical(thread->backend, parameters_of(replicas, rank), thread->scratch));
-    trainer->results.parameter_hash[rank] = evaluate_hash(thread->scratch, trainer->model->parameters);
-    trainer->results.state_hash[rank] = evaluate_hash(replicas->trainer.states[rank], trainer->model->state);
+    const float *state;
+    TRY(read_arena(replicas, trainer->states[rank], trainer->model->state, thread->host, &state));
+    trainer->results.state_hash[rank] = evaluate_hash(state, trainer->model->state);
+    if (shares_previous(replicas, ranks, k))
+        return STATUS_OK;
+    TRY(trainer->settings->backend->to_canonical(thread->backend, parameters_of(replicas, rank), thread->host));
+    trainer->results.parameter_hash[rank] = evaluate_hash(thread->host, trainer->model->parameters);
+    return STATUS_OK;
+}
+
+static enum status hash_workers(struct replicas *replicas, struct living living)
+{
+    uint64_t *hash = replicas->trainer.results.parameter_hash;
+    TRY(replicas_share(replicas, living.count, hash_worker, living.rank));
+    for (int k = 0; k < living.count; k++)
+        if (shares_previous(replicas, living.rank, k))
+            hash[living.rank[k]] = hash[living.rank[k - 1]];
     return STATUS_OK;
 }
 
@@ -80,7 +117,7 @@ static enum status test_averaged_model(struct replicas *replicas, struct living 
     struct trainer *trainer = &replicas->trainer;
     double score[SCORES];
     for (int rank = 0; rank < replicas->workers; rank++)
-        memcpy(replicas->mean_state[rank], replicas->trainer.states[rank], trainer->model->state * sizeof(float));
+        TRY(replicas_copy(replicas, replicas->mean_state[rank], trainer->states[rank], trainer->model->state));
     if (!evaluate_statistics_equal(trainer, step))
         TRY(ensemble_mean(replicas->trainer.ensemble, replicas->mean_state, trainer->model->state));
     TRY(score_model(replicas, average, replicas->mean_state[living.rank[0]], score));
@@ -119,7 +156,7 @@ static enum status evaluate_living(struct replicas *replicas, struct living livi
     const float *average;
     evaluate_clear(trainer);
     if (last)
-        TRY(replicas_share(replicas, living.count, hash_worker, living.rank));
+        TRY(hash_workers(replicas, living));
     TRY(average_parameters(replicas, living, &average));
     if (!test || data_test_count(trainer->data) == 0)
         return evaluate_record(trainer, step, nullptr);
