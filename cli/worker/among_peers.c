@@ -26,7 +26,8 @@ static const struct {
     {"bn", "local|averaged", "share no batch norms"},
     {"inject", nullptr, "all behave like this worker"},
     {"tolerate|max-restarts", "0", "all behave like this worker"},
-    {"transport|provider|interface|connections", nullptr, "use no network"},
+    {"transport|connections", "auto", "use no network"},
+    {"provider|interface", nullptr, "use no network"},
 };
 
 enum status among_peers_check(const struct option_values *options, const struct spec *spec)

@@ -38,7 +38,7 @@ struct segment {
     const struct filler *filler; /* the contents of a receive */
     struct transfer *transfer;   /* the pending one, for WIRE_GRANT */
     uint64_t arrival_ns;         /* of a receive; 0 until its source is sent */
-    uint64_t granted_ns;         /* when this worker has sent its clear-to-send; 0 until then */
+    uint64_t granted_ns;         /* when its clear-to-send leaves this worker; 0 until then */
     enum wire_class reply;       /* what the peer does at `due_ns`; WIRE_CLASSES completes `transfer` */
     uint64_t due_ns;
     TAILQ_ENTRY(segment) entry;

@@ -142,9 +142,15 @@ static void set_arrival(struct peers *peers, struct segment *receive, uint64_t s
     plan_arrival(peers, receive);
 }
 
-static void plan_grant(struct peers *peers, struct segment *send, uint64_t now)
+/* A clear-to-send between nodes queues behind the data on its link. */
+static uint64_t grant_departure_ns(const struct peers *peers, const struct segment *segment)
 {
-    plan_reply(peers, send, WIRE_GRANT, now + latency_ns(peers, send->reach));
+    return later(clock_ns(), segment->reach == REACH_NETWORK ? peers->free_ns[REACH_NETWORK] : 0);
+}
+
+static void plan_grant(struct peers *peers, struct segment *send, uint64_t sent_ns)
+{
+    plan_reply(peers, send, WIRE_GRANT, sent_ns + latency_ns(peers, send->reach));
 }
 
 void peers_begin(struct peers *peers, struct mirror *mirror, struct wire_header header)
@@ -160,7 +166,7 @@ void peers_begin(struct peers *peers, struct mirror *mirror, struct wire_header 
         if (segment->source == nullptr && !segment->is_send)
             set_arrival(peers, segment, now);
         else if (segment->source == nullptr && segment->is_granted)
-            plan_grant(peers, segment, now);
+            plan_grant(peers, segment, grant_departure_ns(peers, segment));
     }
 }
 
@@ -194,7 +200,7 @@ static enum status take_grant(struct peers *peers, struct segment *receive, cons
 {
     if (receive->reach == REACH_NETWORK)
         TRY(find_transfer(peers, receive, payload, bytes));
-    receive->granted_ns = clock_ns();
+    receive->granted_ns = grant_departure_ns(peers, receive);
     plan_arrival(peers, receive);
     for (struct segment *send = receive->first; send != receive->end; send++)
         if (send->source == receive)

@@ -10,7 +10,7 @@ from chorale._common.errors import Failure
 from chorale.plots import canvas, efficiency, scaling
 from chorale.plots.page import MARGIN, PAGE_INCHES, Page
 from chorale.plots.wording import Wording
-from chorale.results import networks, published, verdict
+from chorale.results import networks, peers, published, verdict
 from chorale.results.networks import Network
 from chorale.results.text import conclusion
 
@@ -106,12 +106,14 @@ def _overview(found: list[Network]) -> tuple[list[scaling.Panel], list[str]]:
     Real runs always get one, even if they have only one worker count.
     """
     every = scaling.panels_of(found)
-    telling = [panel for panel in every if not _shows_little(panel.network, found)]
+    telling = [
+        panel for panel in every if panel.measured or not _shows_little(panel.network, found)
+    ]
     panels = telling or every
     drawn = [panel.network for panel in panels]
     cells = {cell for panel in panels for at_x in panel.cells for cell in at_x.values()}
     notes = []
-    for network in found:
+    for network in peers.apart(found):
         if network in drawn or not cells.isdisjoint(network.cells):
             continue
         if panels and network.mode != "simulated":

@@ -13,7 +13,7 @@ from chorale.plots.canvas import QUIET, Style
 from chorale.plots.fonts import LEADING, NO_BREAK_SPACE, SMALL, wrapped
 from chorale.plots.page import MARGIN, Page
 from chorale.plots.wording import Wording
-from chorale.results import bandwidths, layouts, networks, verdict
+from chorale.results import bandwidths, layouts, networks, peers, verdict
 from chorale.results.bandwidths import Series
 from chorale.results.cells import MEETINGS, Cell, exchange_settings
 from chorale.results.networks import Network
@@ -27,6 +27,7 @@ TITLE_POINTS = SMALL + 1
 CHART_INCHES = 1.9  # the height of the axes
 INEXACT = " *"  # the mark in a Cell.label
 AXIS_HEADROOM = 3  # percent
+POINT = {"marker": "x", "markersize": 9, "markeredgewidth": 1.2, "linestyle": "", "zorder": 5}
 BAND_COLOR = "#eceef1"
 BAND_TEXT_HEIGHT = 0.04  # as a share of the axis
 # Figures spell the usual algorithms and options as a paper would. These apply in their order.
@@ -50,6 +51,7 @@ class Panel(NamedTuple):
     cells: Sequence[Mapping[str, Cell]]  # at each x, by their specs
     starts_at_one_worker: bool = False
     band: tuple[float, float] | None = None  # the stated bandwidth within the simulator's error
+    measured: Network | None = None  # among emulated peers; it gives points on the curves
 
 
 def styles_of(found: Sequence[Network]) -> dict[str, Style]:
@@ -71,7 +73,8 @@ def by_count(network: Network, found: Sequence[Network]) -> Panel:
     finding = conclusion.headline(verdict.of_network(network, found))
     unit = f"{_worker_noun(network)}s"
     name = network.where or network.mode
-    return Panel(name, finding, network, unit, list(network.rankings), cells, True)
+    measured = peers.measurement_of(network, found)
+    return Panel(name, finding, network, unit, [*network.rankings], cells, True, measured=measured)
 
 
 def _by_bandwidth(series: Series, network: Network, found: Sequence[Network]) -> Panel:
@@ -114,13 +117,15 @@ def bandwidth_panels(found: Sequence[Network], only: Network | None = None) -> l
 
 
 def panels_of(found: Sequence[Network]) -> list[Panel]:
-    """Of the networks of a series, only the one that it is about gets curves by worker count."""
-    by_bandwidth = bandwidth_panels(found)
+    """In a series, only the network that it is about and measured ones get curves by count."""
+    apart = peers.apart(found)
+    by_bandwidth = bandwidth_panels(apart)
     joined = [network for series in bandwidths.series_of(found) for network in series.networks]
     panels = []
-    for network in found:
+    for network in apart:
         own = [panel for panel in by_bandwidth if panel.network is network]
-        if len(network.rankings) > 1 and (own or network not in joined):
+        has_curves = len(network.rankings) > 1 and (own or network not in joined)
+        if has_curves or peers.measurement_of(network, found):
             panels.append(by_count(network, found))
         panels += own
     return panels
@@ -145,6 +150,13 @@ def _draw_curve(axes: Any, panel: Panel, spec: str, style: Style) -> None:
             axes.annotate(cell.mark, (x, y), xytext=(2.5, 2.5), textcoords="offset points")
         if cell.error > 0:
             axes.errorbar(x, y, yerr=100 * cell.error, color=style["color"], elinewidth=0.7)
+
+
+def _draw_points(axes: Any, measured: Network, styles: Mapping[str, Style]) -> None:
+    for cell in measured.cells:
+        if cell.spec in styles and cell.efficiency > 0:
+            color, y = styles[cell.spec]["color"], 100 * cell.efficiency
+            axes.plot(cell.workers, y, label=f"{cell.spec} measured", color=color, **POINT)
 
 
 def _draw_band(axes: Any, low: float, high: float) -> None:
@@ -225,6 +237,8 @@ def _draw_panel(
     axes, bottom = page.chart(left, top, width, "", panel.x_label, CHART_INCHES, y_label)
     for spec, style in styles.items():
         _draw_curve(axes, panel, spec, style)
+    if panel.measured:
+        _draw_points(axes, panel.measured, styles)
     xs = [1, *panel.xs] if panel.starts_at_one_worker else panel.xs
     canvas.count_axis(axes, xs, lambda x: conclusion.rate_text(float(x)))
     highest = max([1, *(cell.efficiency for cell in _cells_of(panels) if cell.efficiency > 0)])
@@ -286,4 +300,6 @@ def draw(
     top = page.tiles(top, tiles)
     marks = [f"{mark} {meaning}." for mark, meaning in networks.marks_of(shown).items()]
     error = [networks.STEP_ERROR] if any(each.mode == "simulated" for each in shown) else []
-    return page.finish(page.footnotes(top, [*notes, *error, *marks]), [])
+    meanings = {peers.meaning(panel.measured) for panel in panels if panel.measured}
+    crosses = [f"Crosses are measured: {meaning}." for meaning in sorted(meanings)]
+    return page.finish(page.footnotes(top, [*crosses, *notes, *error, *marks]), [])

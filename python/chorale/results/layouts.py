@@ -11,7 +11,7 @@ from typing import NamedTuple, Sequence
 
 from chorale._common.nodes import node_sizes
 from chorale._common.text import plural
-from chorale.results import released
+from chorale.results import released, runs
 from chorale.results.cells import Cell
 
 OF_PLATFORM = 0  # stands for the size of a node that a simulated cell left to its platform
@@ -71,7 +71,7 @@ def requested_size(cell: Cell) -> int | None:
     if "per-node" in settings:
         return parse(settings["per-node"]).size
     layout = parse(settings.get("nodes", ""))
-    if cell.simulated and not layout.nodes:
+    if cell.row["mode"] in runs.ON_PLATFORM and not layout.nodes:
         return OF_PLATFORM
     return layout.size if layout.nodes > 1 else None
 

@@ -19,11 +19,12 @@ from chorale.results.cells import CONTROL, MARKS, Cell, Row, exchange_settings, 
 from chorale.results.places import Place, ranked
 
 # ORDER and MEANINGS must have each mode of runs.MODES.
-ORDER = ("emulated", "measured", "replayed", "simulated")
+ORDER = ("emulated", "measured", "replayed", "peers", "simulated")
 MEANINGS = {
     "emulated": "real messages over limited links, compute times from a profile",
     "measured": "real training",
     "replayed": "real messages on one host, compute times from a profile",
+    "peers": "one real worker among emulated peers",
     "simulated": "no real messages",
 }
 # Network.setup has phrases for these or omits them. It lists other settings as name=value.
@@ -84,7 +85,7 @@ class Network:
     network, node layout, device, batch size and settings. Their efficiencies share one baseline.
     """
 
-    mode: str  # "simulated", "emulated", "replayed" or "measured"
+    mode: str  # "simulated", "peers", "emulated", "replayed" or "measured"
     name: str = ""  # names the sweep if a figure has several, and is empty otherwise
     # The properties need at least one cell. Add none after reading `rankings`, which is cached.
     cells: list[Cell] = dataclasses.field(default_factory=list)  # one Cell for each row
@@ -153,7 +154,7 @@ class Network:
         if link:
             with_space_before_unit = re.sub(r"^([\d.]+)(?=[A-Za-z])", r"\1 ", link)
             phrases.append(f"{with_space_before_unit} links")
-        elif self.mode == "simulated":
+        elif self.mode in runs.ON_PLATFORM:
             phrases.append(self.field("platform"))
         if self.strong:
             phrases.append("strong scaling")
@@ -347,7 +348,7 @@ class _Conditions(NamedTuple):
 
     mode: str
     link: str
-    platform: str | None  # only in a simulation
+    platform: str | None  # only in the modes of runs.ON_PLATFORM
     device: str
     strong: bool
     batch: str | None  # only with weak scaling, because otherwise it follows the worker count
@@ -361,7 +362,7 @@ def _conditions_of(cell: Cell) -> _Conditions:
     return _Conditions(
         mode=row["mode"],
         link=row["link"],
-        platform=row["platform"] if cell.simulated else None,
+        platform=row["platform"] if row["mode"] in runs.ON_PLATFORM else None,
         device=row["device"],
         strong=strong,
         batch=None if strong else row["batch"],

@@ -77,7 +77,7 @@ METHODS_OVER_RING = ("synchronous", "double-buffered", "local", "slowmo", "diloc
 DEFAULTS_OF_LAYOUT_1 = {"segment": "262144", "window": "4"}
 # A value in a key may contain spaces. So a space separates only before a mode or a `name=`.
 # The modes are those of runs.MODES. The keys of a mode that is missing here are split wrongly.
-KEY_SEPARATOR = re.compile(r" (?=[\w-]+=|(?:measured|emulated|replayed|simulated) )")
+KEY_SEPARATOR = re.compile(r" (?=[\w-]+=|(?:measured|emulated|replayed|peers|simulated) )")
 
 # ---- specs ----
 

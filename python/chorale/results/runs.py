@@ -26,7 +26,8 @@ COLUMNS = (
 ).split(",")
 ADDED_IN_LAYOUT = {6: COLUMNS[69:73], 7: COLUMNS[73:79], 8: COLUMNS[79:82], 9: COLUMNS[82:]}
 REQUIRED = ("allreduce", "workers", "mode", "batch", "images_per_s", "status")
-MODES = ("measured", "emulated", "replayed", "simulated")
+MODES = ("measured", "emulated", "replayed", "peers", "simulated")
+ON_PLATFORM = ("peers", "simulated")  # The column `platform` names the cluster of these modes.
 SCRIPT_LAUNCHER = "chorale.launch"
 TRAINING_PROGRAMS = ("chorale train", SCRIPT_LAUNCHER)  # the values of the column `trained_by`
 STATES = ("ok", "refused", "failed")
@@ -199,7 +200,7 @@ def load(path):
     efficiency          against this row's own single-worker runs; tables use the median of a network's such runs
     doubt               why the result is uncertain; `limited_by` is processors, gpu, images, host or fallback
     host_ms             the time per step that the busiest real worker spent issuing messages
-    predicted_step_ms   the simulated step time of a run between emulated hosts
+    predicted_step_ms   the simulated step time of a run between emulated hosts, or among emulated peers
     prediction_error    the expected relative error of a simulated time of communication
     steps_by_bandwidth  pairs of a factor on `node_gbit_per_s` and the simulated step time at that bandwidth
     trained_by          the program whose step a simulated row predicts: chorale train, or chorale.launch with a PyTorch script
@@ -246,7 +247,7 @@ def chosen(rows, notes):
 
     def further_platform(row):  # Only the keys on a sweep's second and later platforms have `nodes`.
         is_rate = row["platform"].endswith("bit/s")  # It is a point of a curve, which another rate must not replace.
-        return row["platform"] if row["mode"] == "simulated" and (is_rate or "nodes" in released.settings_of(row["key"])) else ""
+        return row["platform"] if row["mode"] in ON_PLATFORM and (is_rate or "nodes" in released.settings_of(row["key"])) else ""
 
     def best_of(some, platform_of):
         def point(row):

@@ -21,7 +21,7 @@ from chorale.results.text.ranking import printable
 
 from .command_line import modes
 from .command_line.options import check_choices, parse, whole_command
-from .grid import entries, origin, plan, resolve, unused
+from .grid import entries, origin, own_gpu, plan, resolve, unused
 from .grid.cells import Cell, Row
 from .grid.settings import Settings
 from .jobs import in_job, job_plan, login
@@ -54,7 +54,6 @@ def _interrupt(number: int, _frame: object) -> None:
 @contextlib.contextmanager
 def _opened(folder: str, is_dry_run: bool) -> Iterator[tuple[Any, str]]:
     """Yield the folder's table, and the folder in which the sweep may write."""
-    outputs.check_folder(folder)
     if is_dry_run:
         _, stored = rows.read(os.path.join(folder, "runs.csv"))
         with tempfile.TemporaryDirectory() as scratch:
@@ -84,6 +83,8 @@ def _sweep(options: Values, argv: Sequence[str]) -> int:
     folder = job.folder if job else os.path.abspath(options["out"])
     if job and job.defaults != runs.RELEASE:
         raise Failure("another release has submitted this job: run the sweep again")
+    outputs.check_folder(folder)
+    own_gpu.adopt(options, folder)
     resolve.fit_modes_to_model(options)
     rivals = entries.of_options(options)
     starts_workers = any(mode.starts_workers for mode in modes.of_options(options))

@@ -40,6 +40,22 @@ class Local:
         return node_sizes(workers, self.per_node or workers)
 
 
+class AmongPeers:
+    """Starts one worker, whose peers are emulated on a platform."""
+
+    name = "peers"
+
+    def __init__(self, platform: str, nodes: str) -> None:
+        """An empty `nodes` leaves the layout to the platform."""
+        self._words = [f"--peers={platform}", *([f"--nodes={nodes}"] if nodes else [])]
+
+    def command(self, program: str, words: list[str], workers: int) -> list[str]:
+        return [program, *words, *self._words, "-n", str(workers)]
+
+    def nodes(self, workers: int) -> list[int]:
+        return [1]
+
+
 def is_on_terminal() -> bool:
     """True if messages go to a terminal that can erase a line."""
     return sys.stderr.isatty() and os.environ.get("TERM") != "dumb"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Sequence
 
+from chorale.results import peers
 from chorale.results.networks import STEP_ERROR, Network, cells_of
 from chorale.results.places import CLEAR_LEAD
 from chorale.results.text import caveats, conclusion, tables
@@ -41,6 +42,19 @@ def results(
         verdicts = map(verdict_of, table.networks)
         parts.append(_text([line for verdict in verdicts for line in wrapped(verdict)]))
     return parts
+
+
+def measured_line(measured: Network) -> str:
+    """Give the efficiencies of the largest worker count, instead of a table."""
+    workers = max(measured.rankings)
+    cells = [place.cell for place in measured.rankings[workers]]
+    figures = [
+        f"{cell.spec.partition(':')[0]} {cell.percent(0)}{cell.mark}" for cell in cells if cell.ok
+    ]
+    where = f"{measured.where}, {workers} workers"
+    return _text(
+        wrapped(f"Measured on {where} ({peers.meaning(measured)}), %: {', '.join(figures)}.")
+    )
 
 
 def notes(found: list[Network], pending: Sequence[Network] = ()) -> str:

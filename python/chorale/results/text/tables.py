@@ -13,7 +13,7 @@ WIDTH = 100  # of the terminal, in characters
 GAP = "  "  # before each column
 CORNER = ("parallel efficiency, %", "workers")  # the two headings of the algorithms' column
 ERROR_HEAD = "error, %"
-MODE_TITLES = {"emulated": "Emulated hosts with real sockets"}
+MODE_TITLES = {"emulated": "Emulated hosts with real sockets", "peers": "Among emulated peers"}
 
 
 class Column(NamedTuple):

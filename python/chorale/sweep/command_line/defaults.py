@@ -33,3 +33,4 @@ USUAL_STEPS = Steps(2, 10)
 LINKED_STEPS = Steps(2, 8)  # of training between emulated hosts
 # The first steps tune kernels and capture graphs, and a step lasts only milliseconds.
 GPU_STEPS = Steps(20, 200)
+PEERS_ON_GPU_STEPS = Steps(20, 40)

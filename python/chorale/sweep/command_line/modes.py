@@ -25,6 +25,7 @@ class Mode:
     name: str
     starts_workers = True
     trains = False
+    has_peers = False  # One real worker stands for all those of a platform.
     # Its rows also get the simulator's step time. Its keys must then determine the platform and the
     # profile, as a link and a replayed device do; describe.py adds no checksums of these files.
     is_predicted = False
@@ -38,6 +39,11 @@ class Mode:
     def sleeps(self) -> bool:
         """True if real workers wait for a profile's times instead of computing."""
         return self.starts_workers and not self.trains
+
+    @property
+    def is_on_platform(self) -> bool:
+        """True if --platform decides the nodes and their links."""
+        return self.has_peers or not self.starts_workers
 
     def scopes_of_cells(self, options: Options) -> set[scopes.Scope]:
         """Return the scopes that all cells of the mode are in."""
@@ -119,13 +125,48 @@ class Measured(Mode):
         return max(1.0, workers / CORES)
 
 
+class Peers(Mode):
+    name = "peers"
+    has_peers = True
+    is_predicted = True
+    default_counts: Sequence[int] = (128,)
+    most_workers_per_core = math.inf
+    first_guess_s = 2.0
+
+    def default_steps(self, options: Options) -> Steps:
+        """No other worker disturbs the steps."""
+        return Steps(2, 3)
+
+    def weight(self, workers: int) -> float:
+        return 1.0
+
+
+class PeersOnGpu(Peers):
+    trains = True
+    default_counts = 2, 4, 8, 16, 32, 64, 128
+    first_guess_s = 6.0
+
+    def scopes_of_cells(self, options: Options) -> set[scopes.Scope]:
+        return {scopes.REAL, scopes.TRAINING, scopes.GPU_TRAINING}
+
+    def device(self, options: Options, profile: str) -> str:
+        return str(options["device"])
+
+    def default_steps(self, options: Options) -> Steps:
+        return defaults.PEERS_ON_GPU_STEPS
+
+
 SIMULATED = Simulated()
+PEERS = Peers()
+PEERS_ON_GPU = PeersOnGpu()
 EMULATED = Emulated()
 REPLAYED = Replayed()
 MEASURED = Measured()
 # The modes run in this order.
-BY_NAME = {mode.name: mode for mode in (SIMULATED, EMULATED, REPLAYED, MEASURED)}
+BY_NAME = {mode.name: mode for mode in (SIMULATED, PEERS, EMULATED, REPLAYED, MEASURED)}
 
 
 def of_options(options: Options) -> list[Mode]:
-    return [BY_NAME[name] for name in options["modes"]]
+    found = [BY_NAME[name] for name in options["modes"]]
+    is_on_gpu = options["device"] != "cpu"
+    return [PEERS_ON_GPU if mode is PEERS and is_on_gpu else mode for mode in found]

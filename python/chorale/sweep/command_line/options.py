@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Sequence
+from typing import Any, Mapping, Sequence
 
 from chorale.lab.options import Command, Values, plain
 
@@ -23,9 +23,11 @@ runs.csv, verdict.json, a figure and a report to --out. Repeat the command to re
 A configuration is one algorithm at one worker count in one mode.
 --modes selects how the times are obtained (each mode's default worker counts are in parentheses):
   simulated  predicts the times from --platform and --profile (4,8,16,32,64,128)
+  peers      measures one worker among emulated peers on --platform (128; on a GPU, 2 to 128)
   emulated   sends real data over limited links, and sleeps for --profile's compute times (8)
   replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
   measured   really trains --model (1,2)
+Without options, the sweep also runs `peers`. If it finds a GPU, that computes and is profiled.
 A method such as diloco gets the allreduce that is fastest on --platform, unless you set its inner=.
 Exit codes: 0 done, or job submitted; 1 a run or the plot failed; 2 wrong usage; 130 interrupted.
 See docs/sweep.md and docs/cluster.md (installed under share/chorale).
@@ -72,8 +74,15 @@ def _apply_launcher(options: Values) -> None:
     cause = "creates its hosts on this machine"
     if options["measured-link"]:
         usage_error(f"--measured-link {cause}: leave it out, or leave out --launcher")
-    if "emulated" in options["modes"]:
-        usage_error(f"the mode emulated {cause}: leave it out of --modes, or leave out --launcher")
+    for mode in sorted({"emulated", "peers"}.intersection(options["modes"])):
+        usage_error(f"the mode {mode} {cause}: leave it out of --modes, or leave out --launcher")
+
+
+def is_default_sweep(options: Mapping[str, Any]) -> bool:
+    """True if no option has an effect on the results."""
+    return all(SETTINGS[name].is_local for name in options["given"]) and (
+        options["launcher"] == "local"
+    )
 
 
 def _complete_default_modes(options: Values) -> None:
@@ -83,6 +92,8 @@ def _complete_default_modes(options: Values) -> None:
         options["modes"] = [*options["modes"], "measured"]
     elif "cell-seconds" not in options["given"]:
         options["cell-seconds"] = defaults.CHECK_SECONDS
+    if is_default_sweep(options):
+        options["modes"] = values.modes(",".join([*options["modes"], "peers"]))
 
 
 def _apply_model_size(options: Values) -> None:

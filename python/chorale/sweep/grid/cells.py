@@ -31,7 +31,7 @@ class Cell:
     spec: str  # canonical
     workers: int
     link: Link = NO_LINK  # of the emulated hosts
-    platform: int = 0  # of a simulated cell, as an index of Settings.platforms
+    platform: int = 0  # if the mode is on a platform: an index of Settings.platforms
     own: OwnOptions = ()  # These replace the sweep's values.
 
     @property

@@ -63,7 +63,7 @@ def full_spec(settings: Settings, cell: Cell) -> str:
     if not settings.chooses(cell):
         return cell.spec
     options = sim_options(settings, cell)
-    if scopes.GPU_TRAINING in settings.scopes(cell):
+    if scopes.GPU_TRAINING in settings.scopes(cell) and not cell.mode.has_peers:
         # A real GPU may be far faster than the profile's, and hide less of the exchange.
         options["batch"] = "1"
         if "profile" not in settings.options["given"]:

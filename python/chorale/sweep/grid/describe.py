@@ -140,13 +140,16 @@ def _layout_parts(settings: Settings, cell: Cell) -> dict[str, str]:
         measures_connections = settings.default_connections == connections.AUTO
         if measures_connections and len(settings.node_sizes(cell)) > 1:
             parts["connections"] = connections.AUTO  # The option replaces this.
-    elif cell.mode.starts_workers:
+    elif not cell.mode.is_on_platform:
         if len(settings.node_sizes(cell)) > 1:
             parts["nodes"] = settings.nodes(cell)
     elif cell.platform > 0:  # runs.chosen() knows a further platform by this part.
         parts["nodes"] = settings.nodes(cell) or "auto"
     elif per_node and cell.workers > 1:
         parts["per-node"] = str(per_node)
+    if cell.mode.has_peers:  # Both also pair its rows with the simulated ones.
+        parts["platform"] = settings.platform_files[cell.platform].fingerprint
+        parts["profile"] = settings.profile.fingerprint
     return parts
 
 

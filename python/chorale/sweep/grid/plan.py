@@ -11,6 +11,7 @@ from chorale.results import runs
 
 from ..command_line import defaults, modes
 from ..command_line.modes import Mode
+from ..command_line.options import is_default_sweep
 from ..command_line.setting_table import SETTINGS
 from ..machines.cluster import Cluster
 from ..running import log
@@ -61,6 +62,8 @@ def _entries_of(settings: Settings, mode: Mode) -> Sequence[Entry]:
         if _times_script(settings):
             return [each for each in entries if ("overlap", "forward") not in each.own]
         return entries
+    if mode.has_peers and is_default_sweep(settings.options):
+        return [entry for entry in settings.entries if not entry.own]
     if mode is not modes.EMULATED or given & {"allreduce", "entry", "modes"}:
         return settings.entries
     schedules = [each for each in settings.entries if settings.kinds.get(each.spec) == "schedule"]
@@ -90,11 +93,13 @@ def _cells_beside(
 def _cells_of_mode(
     settings: Settings, mode: Mode, entries: Sequence[Entry], counts: Sequence[int]
 ) -> Iterator[Cell]:
+    # The default sweep measures only its slower platform, on which the algorithms differ.
+    skips_first = mode.has_peers and is_default_sweep(settings.options)
     for link in mode.links(settings.options):
         baseline = Cell(mode, BASELINE_SPEC, 1, link)
         yield baseline
-        yield from _cells_beside(settings, baseline, entries, counts)
-    if mode.starts_workers:
+        yield from _cells_beside(settings, baseline, entries, () if skips_first else counts)
+    if not mode.is_on_platform:
         return
     # The further platforms share the baseline of the first.
     exchanging_counts = [count for count in counts if count > 1]

@@ -30,7 +30,7 @@ def of_options(options: Mapping[str, Any]) -> list[Platform]:
     per_node = options["gpus-per-node"]
     found = [Platform(source, per_node) for source in options["platforms"]]
     if "simulated" not in options["modes"]:
-        return found[:1]
+        return found if "peers" in options["modes"] else found[:1]
     has_own_choice = options["given"] & {"allreduce", "entry", "platform"}
     if not has_own_choice:
         second = values.platform(SECOND)

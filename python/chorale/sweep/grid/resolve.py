@@ -63,7 +63,9 @@ def _choose_global_batch(options: Options, counts: Counts) -> None:
 
 
 def _check_memory(options: Options, counts: Counts) -> None:
-    sleeping = [count for mode in counts if mode.sleeps for count in counts[mode]]
+    sleeping = [
+        1 if mode.has_peers else count for mode in counts if mode.sleeps for count in counts[mode]
+    ]
     runs_here = options["launcher"] == "local" and not options["dry-run"]
     if sleeping and runs_here and (lack := model_size.lack_of_memory(options, max(sleeping))):
         usage_error(lack)
@@ -88,7 +90,7 @@ def _choose_overlap(options: Options, specs: Collection[str]) -> None:
 
 def fit_to_cells(options: Options, specs: Collection[str], counts: Counts) -> None:
     """Set the options that depend on the algorithms or the worker counts. May exit."""
-    if modes.MEASURED in counts and not options["data"]:
+    if any(mode.trains for mode in counts) and not options["data"]:
         _choose_data(options)
     if options["scaling"] == "strong" and not options["batch"]:
         _choose_global_batch(options, counts)

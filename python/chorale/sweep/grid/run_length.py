@@ -46,14 +46,12 @@ def cycle_of(settings: Settings, cell: Cell) -> Cycle:
         return Cycle()
     options = {
         "allreduce": _without_library(cell.spec),
-        "nodes": settings.nodes(cell),
-        "platform": settings.platform_files[0].path,
         "profile": settings.profile.path,
         "steps": 1,
         "segment": 0,
     }
     words = [f"--{name}={text}" for name, text in options.items()]
-    result = settings.forms.query(["sim", "train", "-n", str(cell.workers), *words])
+    result = settings.forms.query(["sim", "train", *settings.layout_words(cell), *words])
     return Cycle(result["cycle_start"], result["cycle_period"])
 
 
@@ -64,7 +62,7 @@ def _link_steps(settings: Settings, cell: Cell, cycle: Cycle) -> int:
     traits = forms.entries.get(specs.parse(cell.spec)[0], {}).get("traits", ())
     if not (wire and forms.has_pages(wire) and "mixing" in traits):
         return 0
-    layout = ["-n", str(cell.workers), f"--nodes={settings.nodes(cell)}"]
+    layout = settings.layout_words(cell)
     (explained,) = forms.query(["explain", f"--allreduce={cell.spec}", *layout])["rows"]
     turns = max((each.get("period") or 0 for each in explained["exchanges"]), default=0)
     return cycle.start + turns * cycle.period
@@ -92,7 +90,7 @@ def steps_of(settings: Settings, cell: Cell) -> Steps:
         untimed = max(untimed, cycle.start + CAPTURE_ROUNDS * cycle.period + 1)
     # A worker maps a peer's memory on first use. Gossip meets lg n peers in turn, and alternates
     # between two arenas. A limited link hides that.
-    mapping_steps = 2 * math.ceil(math.log2(cell.workers))
+    mapping_steps = 0 if cell.mode.has_peers else 2 * math.ceil(math.log2(cell.workers))
     untimed = max(untimed, QUEUE_STEPS if cell.link else mapping_steps)
     if link_steps := _link_steps(settings, cell, cycle):
         untimed = max(untimed, link_steps + QUEUE_STEPS)

@@ -11,10 +11,10 @@ from chorale.results.cells import library_of
 
 from ..command_line import defaults, model_size, scopes
 from ..command_line.defaults import Steps
-from ..command_line.modes import BY_NAME, Mode
+from ..command_line.modes import Mode, of_options
 from ..command_line.values import stem
 from ..machines.cluster import Cluster
-from ..running import Local
+from ..running import AmongPeers, Local
 from . import catalogue, connections, dataset, forms, origin, platforms
 from .cells import BASELINE_SPEC, Cell
 from .entries import Entry
@@ -63,7 +63,7 @@ class Settings:
         self.threads: int | str = threads  # On a login node, it may be UNKNOWN.
         self.default_connections = connections.AUTO if cluster else "1"
 
-        starts_workers = any(BY_NAME[name].starts_workers for name in options["modes"])
+        starts_workers = any(mode.starts_workers for mode in of_options(options))
         self.program = origin.Program(
             os.path.join(folder, origin.COPY), local=cluster is None, with_modules=starts_workers
         )
@@ -79,7 +79,8 @@ class Settings:
         self.profile = self._copy_profile()
         self.alone = origin.alone(self.profile.path)  # one worker's step with the defaults
         # This is the identity of the data set.
-        self.data = dataset.identify(options) if "measured" in options["modes"] else ""
+        trains = any(mode.trains for mode in of_options(options))
+        self.data = dataset.identify(options) if trains else ""
 
     def _copy_platform(self, index: int) -> Copy:
         folder = f"platform-{index + 1}" if index else "platform"
@@ -157,21 +158,29 @@ class Settings:
         connection_rate = self.options["connection-rate"] or 0.0
         return self.hosts(cell.link, per_node, connection_rate, self.options["round-trip"] or 0.0)
 
-    def launcher(self, cell: Cell) -> Hosts | Cluster | Local:
+    def launcher(self, cell: Cell) -> Hosts | Cluster | Local | AmongPeers:
         """Return what starts the workers of a real cell."""
+        if cell.mode.has_peers:
+            return AmongPeers(self.platform_files[cell.platform].path, self.nodes(cell))
         if cell.link and cell.workers > 1:
             return self.emulated_hosts(cell)
         return self.cluster or Local(self.options["gpus-per-node"])
 
     def node_sizes(self, cell: Cell) -> list[int]:
-        """Return the workers on each node of a real cell."""
+        """Return the real workers on each node of a real cell."""
         return self.launcher(cell).nodes(cell.workers)
 
     def nodes(self, cell: Cell) -> str:
-        """Return the layout as a value of --nodes, or "" if a simulated platform decides."""
-        if cell.mode.starts_workers:
+        """Return the layout as a value of --nodes, or "" if a platform decides."""
+        if not cell.mode.is_on_platform:
             return "+".join(map(str, self.node_sizes(cell)))
         return self.platforms[cell.platform].nodes(cell.workers)
+
+    def layout_words(self, cell: Cell) -> list[str]:
+        """Return -n, --platform and --nodes. Emulated hosts keep the sweep's platform here."""
+        nodes = [f"--nodes={self.nodes(cell)}"] if self.nodes(cell) else []
+        platform = self.platform_files[cell.platform].path
+        return ["-n", str(cell.workers), f"--platform={platform}", *nodes]
 
     def transport(self, cell: Cell) -> str:
         """Training on this host uses libfabric too, where `auto` would take shared memory."""

@@ -37,14 +37,18 @@ def _scopes(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) ->
     # The simulator chooses the allreduce of these cells.
     choosing = [cell for cell in planned if settings.chooses(cell)]
     chooses_by_platform = any(not cell.link for cell in choosing)
+    is_on_platform = any(cell.mode.is_on_platform for cell in planned)
+    has_peers = any(cell.mode.has_peers for cell in planned)
     uses_connections = "connections" in options["given"] and any(
         _uses_connections(settings, cell) for cell in planned
     )
     holds = {
         # On a cluster, the device also selects the default batch and the request for GPUs.
         scopes.USES_DEVICE: scopes.TRAINING in of_cells or cluster is not None,
-        scopes.USES_PLATFORM: scopes.SIMULATED in of_cells or chooses_by_platform,
-        scopes.USES_PROFILE: bool(choosing) or not all(cell.mode.trains for cell in planned),
+        scopes.USES_PLATFORM: is_on_platform or chooses_by_platform,
+        scopes.USES_PROFILE: bool(choosing)
+        or has_peers
+        or not all(cell.mode.trains for cell in planned),
         scopes.USES_CONNECTIONS: uses_connections,
         scopes.USES_LAUNCHER: scopes.REAL in of_cells or options["launcher"] == "local",
         scopes.USES_RESULTS: "out" not in options["given"] or options["results"] == SCRIPT_RESULTS,
@@ -70,7 +74,9 @@ def warnings(settings: Settings, planned: Sequence[Cell], argv: Sequence[str]) -
         verb = "has" if len(flags) == 1 else "have"
         lines.append(f"warning: {', '.join(flags)} {verb} no effect {lack}")
     if len(options["platforms"]) > len(settings.platforms):
-        lines.append("warning: only the mode simulated uses more than the first --platform")
+        lines.append(
+            "warning: only the modes simulated and peers use more than the first --platform"
+        )
     if "inject" in given and "simulated-inject" not in given and scopes.SIMULATED in present:
         lines.append("to give the simulations stragglers too, add --simulated-inject")
     return lines

@@ -57,7 +57,7 @@ class Estimator:
             run_s = self._run_seconds(cell, sum(steps_of(settings, cell)), EFFICIENCY)
 
         # Each run is followed by one of the baseline. Cells on a limited link reuse an earlier one.
-        repeats_baseline = cell != baseline and not cell.link
+        repeats_baseline = cell != baseline and not cell.link and not cell.mode.has_peers
         turn_s = run_s + baseline_s if repeats_baseline else run_s
         total_s = turn_s * settings.options["repeats"]
 

@@ -12,7 +12,7 @@ from chorale._common import outputs
 from chorale._common.errors import Failure, Interrupted
 from chorale._common.text import plural
 from chorale.plots import panels, report
-from chorale.results import networks, pending, runs, verdict
+from chorale.results import networks, peers, pending, runs, verdict
 from chorale.results.text import ranking, summary
 
 from ..running import log
@@ -88,9 +88,16 @@ class Outputs:
     def _verdict(self) -> bytes:
         return (json.dumps(verdict.document(self._found, self._pending), indent=2) + "\n").encode()
 
+    def _is_brief(self, network: networks.Network) -> bool:
+        """The default sweep keeps its summary short, and leaves this table to the report."""
+        return network.mode == peers.MODE and bool(self._notes.get("only_in_report"))
+
     def print_results(self, are_simulated: bool, first: int = 0, end: int | None = None) -> int:
         """Print this range of the tables and their verdicts. Return the next part's index."""
         shown = [each for each in self._featured if (each.mode == "simulated") == are_simulated]
+        for measured in [each for each in shown if self._is_brief(each)]:
+            shown.remove(measured)
+            _print(summary.measured_line(measured))
         further = len(self._notes.get("only_in_report", ()))
         about_report = f" ({REPORT} has {plural(further, 'more algorithm')})" if further else ""
         remark = about_report if are_simulated else " (±: 95 % CI)"

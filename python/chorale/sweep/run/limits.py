@@ -97,7 +97,7 @@ def mark_host(settings: Settings, cell: Cell, result: turns.Result, fields: Fiel
     fields["host_ms"] = _issue_ms(result.runs)
     is_on_gpus = scopes.GPU_TRAINING in settings.scopes(cell)
     # The time of a CPU worker that lacks a core includes its waits for one.
-    is_crowded = settings.cluster is None and cell.workers > settings.cores
+    is_crowded = settings.cluster is None and sum(settings.node_sizes(cell)) > settings.cores
     lacks_core = is_crowded or not result.quiet
     if is_on_gpus or not lacks_core:
         mark(fields, HOST, host_doubt(fields, is_on_gpus))

@@ -45,11 +45,13 @@ class Timer:
     def fields_of(self, cell: Cell) -> Fields:
         """Raises Failure."""
         settings = self._settings
-        if cell.workers > 1:
+        if cell.workers > 1 and not cell.mode.has_peers:
             settings.forms.prove(commands.full_spec(settings, cell), settings.nodes(cell))
         steps = run_length.steps_of(settings, cell)
         result = self._run_in_turns(cell, steps)
         summary = result.runs[0].summary
+        if cell.workers > 1 and cell.mode.has_peers:  # Only now are the platform's nodes known.
+            settings.forms.prove(commands.full_spec(settings, cell), summary["nodes"])
         fields = {**_time_fields(settings, cell, result), **_run_fields(settings, cell, summary)}
         fields.update(warmup_steps=steps.untimed, steps=steps.timed)
         if cell.mode.is_predicted:
@@ -57,7 +59,8 @@ class Timer:
         if cell.mode.trains:
             limits.mark_shared_gpu(result, fields)
             limits.mark_images(result, fields)
-        may_lack_cores = cell.mode.sleeps and cell.workers > (1 if cell.link else settings.cores)
+        processes = sum(settings.node_sizes(cell))
+        may_lack_cores = cell.mode.sleeps and processes > (1 if cell.link else settings.cores)
         # A control run says nothing on a busy machine, and the cell is marked for that anyway.
         if may_lack_cores and result.quiet:
             limits.mark(fields, limits.PROCESSORS, _processor_limit(settings, cell, steps, fields))
@@ -80,7 +83,11 @@ class Timer:
 
         def run_baseline() -> turns.Run:
             # A link sets the cell's time, which therefore does not drift with the baseline's.
-            if cell.link and latest and not latest.disturbed(settings.cores):
+            if (
+                (cell.link or cell.mode.has_peers)
+                and latest
+                and not latest.disturbed(settings.cores)
+            ):
                 return latest
             out = os.path.join(folder, f"baseline-{next(numbers)}")
             return self._train_cached(cell.baseline, out, settings.steps(cell.mode))
@@ -190,7 +197,7 @@ def _has_faults(settings: Settings, cell: Cell) -> bool:
 def _add_prediction(
     settings: Settings, cell: Cell, summary: Mapping[str, Any], fields: Fields
 ) -> None:
-    """Simulate the emulated hosts, with the pipeline that the workers have reported."""
+    """Simulate the emulated hosts or peers, with the pipeline that the workers have reported."""
     if _has_faults(settings, cell) or settings.uses_library(cell):
         return
     pipeline = {name: summary[name] for name in ("segment", "window") if summary[name] is not None}

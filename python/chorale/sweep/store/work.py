@@ -104,7 +104,7 @@ class Work:
         if cell.workers == 1:
             return cell.baseline
         is_plain_schedule = settings.kind(cell) == "schedule" and not settings.options["wire"]
-        if not cell.mode.trains or not is_plain_schedule or cell.own:
+        if not cell.mode.trains or cell.mode.has_peers or not is_plain_schedule or cell.own:
             return cell
         if settings.forms.fault(cell.spec, settings.nodes(cell)):
             return cell
