@@ -27,7 +27,7 @@ TITLE_POINTS = SMALL + 1
 CHART_INCHES = 1.9  # the height of the axes
 INEXACT = " *"  # the mark in a Cell.label
 AXIS_HEADROOM = 3  # percent
-POINT = {"marker": "x", "markersize": 9, "markeredgewidth": 1.2, "linestyle": "", "zorder": 5}
+POINT = {"marker": "x", "markersize": 9, "markeredgewidth": 1.2, "zorder": 5, "clip_on": False}
 BAND_COLOR = "#eceef1"
 BAND_TEXT_HEIGHT = 0.04  # as a share of the axis
 # Figures spell the usual algorithms and options as a paper would. These apply in their order.
