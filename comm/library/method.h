@@ -9,7 +9,7 @@
 #include "sim/clock.h"
 
 constexpr int AVERAGE_SLICE = 64 << 10; /* elements; models are averaged in slices, which saves a copy of each */
-constexpr int STATE_VERSION = 5;
+constexpr int STATE_VERSION = 6;
 
 /* The header of a saved state. method_state.c defines its bytes. */
 struct state_header {

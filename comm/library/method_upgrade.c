@@ -8,6 +8,8 @@
  *
  * 0.6.0 to 0.8.0 wrote version 4, in the same layout. They resolved no open options, and such a run keeps their values.
  *
+ * 0.9.0 wrote version 5, which has today's meaning, but no state of gossip's links.
+ *
  * A run gets today's `auto`, although its identity may hash a spelling that names the release that began it.
  *
  * Up to version 4, the algorithms took the workers in rank order, on any nodes. Such a run keeps that order.
@@ -21,6 +23,7 @@
 
 constexpr int FIRST_WITH_SITES = 3; /* It is also the first version in which the weights can be exact. */
 constexpr int FIRST_IN_NODE_ORDER = 5;
+constexpr int FIRST_WITH_TODAYS_NAMES = 5;
 
 static enum spec_origin release_of(uint64_t version)
 {
@@ -34,7 +37,7 @@ static enum spec_origin release_of(uint64_t version)
 /* True if the state's identity is that of `candidate` under the name `spec`. */
 static bool has_identity(const chorale_method *candidate, const char *spec, const struct state_header *header)
 {
-    if (header->version == STATE_VERSION)
+    if (header->version >= FIRST_WITH_TODAYS_NAMES)
         return method_identity(candidate, spec) == header->identity;
     const enum spec_origin release = release_of(header->version);
     struct text name = {}, again = {};
@@ -51,7 +54,7 @@ static bool has_identity_with_former_auto(const chorale_method *candidate, const
 {
     const char *spec = candidate->facts.method;
     struct text former = {}, again = {};
-    const bool has_it = header->first_version < STATE_VERSION &&
+    const bool has_it = header->first_version < FIRST_WITH_TODAYS_NAMES &&
                         spec_upgrade(release_of(header->first_version), spec, &former) >= 0 &&
                         spec_with_todays_auto(text_string(&former), &again) >= 0 &&
                         strcmp(text_string(&again), spec) == 0 && has_identity(candidate, text_string(&former), header);
@@ -63,7 +66,7 @@ static bool has_identity_with_former_auto(const chorale_method *candidate, const
 /* Replace a release's identity by today's if the state belongs to `candidate`. Return true if it does. */
 static bool belongs_to(const chorale_method *candidate, struct state_header *header)
 {
-    const bool is_todays = header->version == STATE_VERSION && header->identity == candidate->identity;
+    const bool is_todays = header->version >= FIRST_WITH_TODAYS_NAMES && header->identity == candidate->identity;
     if (!is_todays && !has_identity(candidate, candidate->facts.method, header) &&
         !has_identity_with_former_auto(candidate, header))
         return false;
@@ -83,7 +86,7 @@ static enum status open_former(const chorale_method *method, uint32_t first_vers
 {
     struct text spec = {};
     enum status status = STATUS_OK;
-    const bool is_former = first_version < STATE_VERSION;
+    const bool is_former = first_version < FIRST_WITH_TODAYS_NAMES;
     if (is_former)
         status = spec_resumed(release_of(first_version), method->typed, &spec);
     const struct twin_request request = {.spec = is_former ? text_string(&spec) : method->typed,

@@ -436,7 +436,7 @@ static void alter(const char *from, const char *to, const char *path, const char
     cr_assert_eq(json_object_set_new(object, key, after), 0);
     char *text = json_dumps(header, JSON_INDENT(1) | JSON_REAL_PRECISION(17));
     const size_t made = strlen(text);
-    place = (size_t)snprintf(line, sizeof line, "chorale checkpoint 7, header %010zu bytes, crc32 %08x\n", made,
+    place = (size_t)snprintf(line, sizeof line, "chorale checkpoint 8, header %010zu bytes, crc32 %08x\n", made,
                              (unsigned)crc32_z(0, (const unsigned char *)text, made));
     FILE *out = fopen(to, "w");
     cr_assert_not_null(out);

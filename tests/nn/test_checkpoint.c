@@ -195,11 +195,11 @@ Test(checkpoint, explains_why_a_foreign_file_is_rejected)
     write_header(good, "chorale checkpoint 3, header");
     EXPECT_OK(read_all("made"));
     write_header(good, "chorale checkpoint 1, header");
-    expect_rejected("written by an unreleased chorale (version 1, this one reads 2 to 7)");
-    write_header(good, "chorale checkpoint 7, header");
-    expect_rejected("have different versions");
+    expect_rejected("written by an unreleased chorale (version 1, this one reads 2 to 8)");
     write_header(good, "chorale checkpoint 8, header");
-    expect_rejected("written by a newer chorale (version 8, this one reads 2 to 7)");
+    expect_rejected("have different versions");
+    write_header(good, "chorale checkpoint 9, header");
+    expect_rejected("written by a newer chorale (version 9, this one reads 2 to 8)");
     write_header("{\"byte_order\": \"big-endian\", \"sections\": []}", "chorale checkpoint 3, header");
     expect_rejected("big-endian");
     write_header("[1, 2]", "chorale checkpoint 3, header");

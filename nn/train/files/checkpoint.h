@@ -22,7 +22,7 @@
 #include "base/status.h"
 #include "base/text.h"
 
-enum { CHECKPOINT_OLDEST = 2, CHECKPOINT_VERSION = 7 };
+enum { CHECKPOINT_OLDEST = 2, CHECKPOINT_VERSION = 8 };
 
 #define FINAL_MODEL "final-model" /* a file in this format, beside the checkpoints */
 

@@ -90,8 +90,9 @@ static enum status upgrade_spec(const struct checkpoint *checkpoint, json_t *opt
     struct text spec = {};
     const int version = checkpoint_version(checkpoint);
     const char *stored = option_of(options, "allreduce");
-    enum status status = version < CHECKPOINT_VERSION ? checkpoint_upgrade_spec(version, stored, &spec)
-                                                      : spec_with_todays_auto(stored, &spec);
+    enum status status = version < CHECKPOINT_FIRST_WITH_TODAYS_DEFAULTS
+                             ? checkpoint_upgrade_spec(version, stored, &spec)
+                             : spec_with_todays_auto(stored, &spec);
     if (status >= 0)
         status = set(options, "allreduce", json_name(text_string(&spec)));
     text_release(&spec);
@@ -322,7 +323,7 @@ enum status checkpoint_upgrade(struct checkpoint *checkpoint)
     json_t *header = checkpoint_edit_header(checkpoint);
     const int version = checkpoint_version(checkpoint);
     TRY(upgrade_exchange_options(version, json_object_get(header, "options")));
-    if (version == CHECKPOINT_VERSION) { /* 0.9.0 may have resumed the run of an earlier release. */
+    if (version >= CHECKPOINT_FIRST_WITH_TODAYS_DEFAULTS) { /* 0.9.0 may have resumed the run of an earlier release. */
         json_t *options = json_object_get(header, "options");
         return strstr(option_of(options, "allreduce"), "release=") != nullptr ? upgrade_spec(checkpoint, options)
                                                                               : STATUS_OK;

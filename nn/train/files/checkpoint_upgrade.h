@@ -5,6 +5,7 @@
  *   version 4   release 0.3.0; it has today's layout, but `auto` had another meaning
  *   version 5   releases 0.4.0 and 0.5.0; the same, with a third meaning of `auto`
  *   version 6   releases 0.6.0 to 0.8.0; the same, but some methods had other defaults
+ *   version 7   release 0.9.0; it has today's meaning, but no state of gossip's links
  *
  * Only this module knows the older layouts. It changes the open checkpoint, never its file. Stored options get today's
  * spelling of their former meaning, and "first_version" records the stored version; see inherit.h.
@@ -14,6 +15,8 @@
 
 #include "algos/plan/bucket.h"
 #include "nn/train/files/checkpoint.h"
+
+constexpr int CHECKPOINT_FIRST_WITH_TODAYS_DEFAULTS = 7;
 
 /* Upgrade a main file, a worker's file or a final model. Call this once. Returns STATUS_FORMAT for an invalid file. */
 enum status checkpoint_upgrade(struct checkpoint *checkpoint);

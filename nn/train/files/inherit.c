@@ -115,7 +115,7 @@ static enum status inherit_from(const json_t *header, struct option_values *opti
     TRY(keep_stored(options, stored, "bucket")); /* Buckets decide the order of sums, and the layout of residuals. */
     TRY(keep_stored(options, stored, "tiny-buckets"));
     TRY(inherit_wire(options, json_string_value(json_object_get(stored, "wire")), changes));
-    if (version < CHECKPOINT_OLDEST || version >= CHECKPOINT_VERSION)
+    if (version < CHECKPOINT_OLDEST || version >= CHECKPOINT_FIRST_WITH_TODAYS_DEFAULTS)
         return STATUS_OK;
     *first_version = (int)version;
     TRY(inherit_spec(options, *first_version, json_string_value(json_object_get(stored, "allreduce")), changes));
