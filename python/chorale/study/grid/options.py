@@ -236,7 +236,7 @@ _OPTIONS = [
         "platform file, or a GPU's (default: gpu if you give --pass or a GPU's profile)",
         choice("platform", "gpu"),
     ),
-    Option("jobs", None, "maximum parallel runs (default: use all cores)", whole(1, 4096)),
+    Option("jobs", None, "parallel runs (default: use all cores, or 1 on a GPU)", whole(1, 4096)),
     Option("dry-run", None, "only print each method's steps and the study's duration", FLAG),
     Option("json", None, "print the table as JSON", FLAG),
 ]

@@ -83,7 +83,7 @@ class Plan:
     def _default_jobs(self) -> int:
         if is_script(self.args.words):  # Each worker of a script is a process.
             return max(1, self.cores // self.cells[0].workers)
-        return self.cores
+        return 1 if any(cell.subject.shares_gpu for cell in self.cells) else self.cores
 
     def _limit_seeds_of_script(self) -> None:
         """A script that gets no seed would repeat the same training."""

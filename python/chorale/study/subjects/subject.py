@@ -72,6 +72,7 @@ class Subject(abc.ABC):
     title: str  # names the learnt and the timed model
     model: str  # a short name of the learnt one
     score: str  # the default of --score
+    shares_gpu = False  # All its workers compute on one GPU.
     makes_own_calls = False  # It may call collectives besides those of the method.
     has_other_scores = False  # A longer run may have values that the probes lack.
     tune_by: str | None  # the default of --tune-by, or None if tuning uses the score

@@ -174,6 +174,7 @@ class Trainer(Subject):
             )
         self.summary = _summary_in(longest.folder)
         self._check_rate_schedule(steps)
+        self.shares_gpu = self.summary["device"] != "cpu"
         self.score = "top1" if "top1" in self.scores(tuning=False) else "training_loss"
 
         warmup = self.summary["warmup_steps"]
@@ -273,7 +274,7 @@ class Trainer(Subject):
 
     def simulator_options(self, values: KeyValues) -> list[str]:
         options = {key: self.summary[key] for key in TIMING_KEYS_IN_SUMMARY}
-        options["tiny-buckets"] = "keep"  # the default of a CPU, on which the study trains
+        options["tiny-buckets"] = "join" if self.shares_gpu else "keep"  # the trainer's default
         for key, value in self._options_with(values).items():
             if key in TIMING_KEYS_IN_SUMMARY or key in OTHER_TIMING_KEYS:
                 options[key] = value
@@ -320,7 +321,8 @@ class Trainer(Subject):
             allreduce=run.spec, platform=run.cell.platform, steps=run.steps, seed=run.seed
         )
         words = flags(options)
-        result = self._train(self.workers_with(run.values), words, run.threads, RUNS)
+        threads = 1 if self.shares_gpu else run.threads
+        result = self._train(self.workers_with(run.values), words, threads, RUNS)
         outcome = Outcome(result.folder, {}, run.steps)
         if not result.diverged:
             outcome = _outcome_in(result.folder)
