@@ -13,7 +13,7 @@ from pathlib import Path
 
 from chorale import _places
 
-from . import checks, measurements
+from . import checks, many_workers, measurements
 from .machine import ARCHIVE, SKIPPED, Machine
 from .runner import Part, run_all
 
@@ -35,6 +35,8 @@ PARTS = (
     part(measurements.messages, cores=ALONE),
     part(measurements.tensors, cores=ALONE),
     part(measurements.loaders, cores=ALONE),
+    part(many_workers.peers, cores=ALONE),
+    part(many_workers.simulated, cores=ALONE),
     part(checks.learning, cores=4),
     part(checks.sweep),
     part(checks.kernels),
@@ -63,11 +65,14 @@ PARTS = (
     part(checks.nccl),
     part(checks.pytorch, "fsdp2-gossip", "fsdp2", False, "--method=gossip"),
     part(checks.pytorch, "fsdp2-diloco", *FSDP2_DILOCO),
+    part(many_workers.default, cores=ALONE),
 )
+ONLY_BY_NAME = (part(many_workers.accuracy, cores=ALONE),)
+ALL_PARTS = (*PARTS, *ONLY_BY_NAME)
 
 
 def parse():
-    groups = {part.group: part.function.__doc__ for part in PARTS}
+    groups = {part.group: part.function.__doc__ for part in ALL_PARTS}
     parser = argparse.ArgumentParser(
         prog="card.sh",
         description=__doc__,
@@ -78,13 +83,13 @@ def parse():
     data = ARCHIVE / "data" if ARCHIVE and (ARCHIVE / "data").is_dir() else None
     add("--out", type=Path, help="folder for the record and the logs (default results/card-DATE)")
     add("--seconds", type=float, default=480, help="time limit of all parts (default 480)")
-    add("--data", type=Path, default=data, help="images for `learning` (default: the archive's)")
+    add("--data", type=Path, default=data, help="images to learn (default: the archive's)")
     add("--program", help="chorale in its build folder (default: build the checkout)")
     add("--torch", default=sys.executable, help="the interpreter that has torch")
     add("--small", action="store_true", help="rehearse with tiny sizes, as on the fake device")
     add("parts", nargs="*", metavar="PART", help="run only these parts")
     options = parser.parse_intermixed_args()
-    for name in set(options.parts) - {*groups, *(part.name for part in PARTS)}:
+    for name in set(options.parts) - {*groups, *(part.name for part in ALL_PARTS)}:
         parser.error(f"{name}: no such part: use {', '.join(groups)}")
     return options
 
@@ -100,7 +105,7 @@ def build_checkout():
 def main():
     options = parse()
     named = set(options.parts)
-    parts = [part for part in PARTS if not named or named & {part.group, part.name}]
+    parts = [part for part in ALL_PARTS if named & {part.group, part.name}] or PARTS
     machine = Machine(options)
     trains_on_cpu = options.small and {part.group for part in parts} == {"pytorch"}
     if machine.gpus == 0 and not trains_on_cpu:
