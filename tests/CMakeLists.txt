@@ -39,7 +39,8 @@ file(WRITE ${targets_file} "")
 set(runs_only_the_product "^(ci|site|reference|verify.*)$|^(cli|lab|study|sim|results|plots|python|sweep|experiments)[.]")
 # These suites load modules, or start programs, on which their targets do not depend.
 set(loads_modules "^cli[.]test_(bootstrap|catalogue|cuda|death|device|doctor|external|repeat)|^nn[.]cuda[.]test_cuda$"
-                  "^cli[.](gpu_defaults|hints|live|providers)" "^sweep[.](cluster|graph_captures|hardware|host_overhead|network)"
+                  "^cli[.](gpu_defaults|hints|live|peers|providers|simulated_gpu)" "^study[.]gpu$"
+                  "^sweep[.](cluster|graph_captures|hardware|host_overhead|network|peers)"
                   "^experiments[.](gpu_notebook|timing_programs)|^system[.]card$|^python[.]gpu_tensors$")
 list(JOIN loads_modules "|" loads_modules)
 

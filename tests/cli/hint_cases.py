@@ -227,6 +227,13 @@ TRAININGS = [
     (f"{TRAIN} --out=new | --resume new", r"write (--resume=new) if", "{kept} && {kept} {}"),
     (f"{TRAIN} | train.py", r'"(train.py)": leave it out', REMOVE),
     (f"{SIMULATED} | --bn=sync", r"use (--bn=averaged) or"),
+    (f"{SIMULATED} | --device=replay:quick.txt", r"(--device): .* remove the option", REMOVE),
+    (
+        f"{TOY} {SIMULATED} --model=cnn --device=cuda | --threads=2",
+        r"(--threads)=2: .* remove the option",
+        REMOVE,
+    ),
+    (f"{TRAIN} -n 2 --peers=ideal | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
     (f"{SIMULATED} | --ema=0.9", r"(--ema): .* remove the option", REMOVE),
     (
         f"{SIMULATED} --wire=int8 --allreduce=gossip | --residuals=per-turn",

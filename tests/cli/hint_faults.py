@@ -351,6 +351,7 @@ NOT_FOLLOWED = {
     "times hardly grow": "following it means a real measurement, which depends on the load",
     "run chorale data fetch": "the machine must lack the data set, and the fix downloads it",
     "more than 2^32 segments": "it needs a vector of 256 GiB; the simulator rejects that earlier",
+    "the emulated peers have no room": "it depends on the size of this host's shared memory",
     "invent: no algorithm": "invent rejects such sizes earlier",
     "limit of events": "only plan sets the limit, and it skips the candidate without a message",
     "even one encoded element": "each built-in format fits into the smallest --segment",

@@ -22,7 +22,7 @@ from unittest import mock
 
 from chorale._common import emulated, machine, program, spec
 from chorale._places import PROGRAM, ROOT
-from chorale.sweep.grid import origin
+from chorale.sweep.grid import origin, own_gpu
 from chorale.sweep.machines import probe
 from chorale.sweep.report import outputs
 from chorale.sweep.run import turns
@@ -203,6 +203,7 @@ def world():
             mock.patch.object(emulated, "_why_namespaces_fail", lambda: ""),
             mock.patch.object(origin, "default_data", lambda: origin.GENERATED),
             mock.patch.object(origin.Program, "__init__", copy_no_program),
+            mock.patch.object(own_gpu, "_find", lambda _options: ""),
             mock.patch.object(turns.Watch, "taken", lambda _self: (0.0, 0.0)),
             mock.patch.object(outputs.Reporter, "show_simulations", lambda *_: None),
             mock.patch.object(outputs.Reporter, "finish", lambda _self: True),

@@ -51,6 +51,7 @@ class Entries(Case):
         simulated = [("simulated", *forward), ("simulated", *few_bits)]
         simulated.append(("simulated", "recursive-halving-doubling", "overlap=forward"))
         simulated.append(("simulated", "ring", "wire=f16"))
+        simulated.append(("simulated", "gossip:order=overlapped", "wire=quantized:bits=2"))
         self.assertEqual(found, [*simulated, *simulated, ("emulated", *forward)])
         self.assertNotIn("--bucket", " ".join(self.world.commands))
         self.sweep("-n3 --overlap=none")
@@ -65,7 +66,7 @@ class Entries(Case):
         modes = [row["mode"] for row in self.sweep("")["rows"] if row["allreduce"] == "naive"]
         self.assertEqual(modes, ["simulated"] * 12)
         usual = featured()
-        self.assertEqual(len(usual), 9)
+        self.assertEqual(len(usual), 10)
         self.assertEqual(self.sweep("")["commands"], [])
         self.sweep("naive --modes=simulated")
         self.assertEqual(featured(), {*usual, "naive"})

@@ -122,7 +122,7 @@ class Sweeps(unittest.TestCase):
             for row in self.rows()
             if row["platform"] == "ethernet-10g"
         }
-        self.assertEqual(len(second), 9 * 3)
+        self.assertEqual(len(second), 10 * 3)
         self.assertEqual(second["ring", "6"]["nodes"], "4+2")
         ring = query(*"sim train --nodes=4x4 --platform=ethernet-10g --profile=p100-fp32".split())
         self.assertAlmostEqual(float(second["ring", "16"]["efficiency"]), ring["efficiency"], 5)

@@ -36,19 +36,21 @@ class Output(SweepCase):
         self.assertEqual([line for line in screen if "/7]" in line], [])
         self.assertTrue(any("Fastest exact" in line for line in screen))
 
-    def test_the_default_simulations_tell_the_choice_in_16_of_30_lines(self):
-        """The check on real sockets has nine lines, and the notes and messages have five."""
+    def test_the_default_simulations_tell_the_choice_in_20_of_30_lines(self):
+        """The real runs take five lines, the notes three, and the report's algorithms two."""
         said = self.chorale("sweep --modes=simulated").stdout
         tables, _ = said.split("\n* changes")
-        self.assertLessEqual(len(tables.splitlines()), 16)
+        self.assertLessEqual(len(tables.splitlines()), 20)
         for name in (
             "double-buffered",
             "gossip",
+            "--wire=quantized:bits=2",
             "--wire=f16",
             "--wire=quantized:bits=4",
             "=forward",
         ):
             self.assertIn(name, tables)
+        self.assertNotRegex(tables, r"\d +- +-\n")  # The second platform has every row.
         self.assertEqual([path.name for path in self.out.glob("*.png")], ["efficiency.png"])
         infiniband, ethernet = (count["exact"] for count in self.verdicts())
         self.assertEqual(len(infiniband["best"]), 5)

@@ -34,6 +34,7 @@ BAND_TEXT_HEIGHT = 0.04  # as a share of the axis
 PLAIN_NAMES = {
     r"^recursive-halving-doubling": "halving-doubling",
     r"^double-buffered:predict=none(?!\S)": "double buffering",
+    r"^gossip:order=overlapped --wire=quantized:bits=([\d.]+)(?!\S)": r"overlapped \1-bit gossip",
     r" --overlap=forward": " + forward overlap",
     r"^--overlap=forward$": "forward overlap",
     r" --wire=quantized:bits=([\d.]+)(?!\S)": r" + \1-bit gradients",

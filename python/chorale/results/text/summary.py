@@ -44,17 +44,23 @@ def results(
     return parts
 
 
-def measured_line(measured: Network) -> str:
-    """Give the efficiencies of the largest worker count, instead of a table."""
+def _efficiencies(measured: Network) -> str:
     workers = max(measured.rankings)
     cells = [place.cell for place in measured.rankings[workers]]
     figures = [
         f"{cell.spec.partition(':')[0]} {cell.percent(0)}{cell.mark}" for cell in cells if cell.ok
     ]
     where = f"{measured.where}, {workers} workers"
-    return _text(
-        wrapped(f"Measured on {where} ({peers.meaning(measured)}), %: {', '.join(figures)}.")
-    )
+    return f"Measured on {where} ({peers.meaning(measured)}), %: {', '.join(figures)}."
+
+
+def briefly(network: Network, found: Sequence[Network], pending: Sequence[Network]) -> str:
+    """Describe the largest worker count of real runs, without a table."""
+    if network.mode == peers.MODE:
+        return _text(wrapped(_efficiencies(network)))
+    whole = next(each for each in found if network.cells[0] in each.cells)
+    paragraph = conclusion.paragraph(whole, found, pending)
+    return _text(wrapped(f"{network.mode.capitalize()}, {paragraph}"))
 
 
 def notes(found: list[Network], pending: Sequence[Network] = ()) -> str:

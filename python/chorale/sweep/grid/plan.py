@@ -24,6 +24,9 @@ Counts = Dict[Mode, List[int]]  # the worker counts of each of a sweep's modes, 
 # It shows whether a lead of the default entry with forward overlap is due to its algorithm.
 FORWARD_RIVAL = Entry("recursive-halving-doubling", (("overlap", "forward"),))
 HALF_RING = Entry("ring", (("wire", "f16"),))  # the usual baseline for any compression
+# Gossip gets the same two means as the allreduce: more overlap, and fewer bits.
+BEST_GOSSIP = Entry("gossip:order=overlapped", (("wire", "quantized:bits=2"),))
+FURTHER_SIMULATED = (FORWARD_RIVAL, HALF_RING, BEST_GOSSIP)
 
 
 def _counts_on_this_host(options: Options, mode: Mode) -> list[int]:
@@ -57,7 +60,7 @@ def _entries_of(settings: Settings, mode: Mode) -> Sequence[Entry]:
     """To end within a minute, the default sweep checks only exact algorithms on real sockets."""
     given = settings.options["given"]
     if mode is modes.SIMULATED and not given & {"allreduce", "entry"}:
-        further = (each for each in (FORWARD_RIVAL, HALF_RING) if given.isdisjoint(dict(each.own)))
+        further = (each for each in FURTHER_SIMULATED if given.isdisjoint(dict(each.own)))
         entries = [*settings.entries, *further]
         if _times_script(settings):
             return [each for each in entries if ("overlap", "forward") not in each.own]

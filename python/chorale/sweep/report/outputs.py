@@ -88,16 +88,17 @@ class Outputs:
     def _verdict(self) -> bytes:
         return (json.dumps(verdict.document(self._found, self._pending), indent=2) + "\n").encode()
 
-    def _is_brief(self, network: networks.Network) -> bool:
-        """The default sweep keeps its summary short, and leaves this table to the report."""
-        return network.mode == peers.MODE and bool(self._notes.get("only_in_report"))
+    def _is_default_sweep(self) -> bool:
+        has_peers = any(network.mode == peers.MODE for network in self._featured)
+        return has_peers and bool(self._notes.get("only_in_report"))
 
     def print_results(self, are_simulated: bool, first: int = 0, end: int | None = None) -> int:
         """Print this range of the tables and their verdicts. Return the next part's index."""
         shown = [each for each in self._featured if (each.mode == "simulated") == are_simulated]
-        for measured in [each for each in shown if self._is_brief(each)]:
-            shown.remove(measured)
-            _print(summary.measured_line(measured))
+        if self._is_default_sweep() and not are_simulated:  # The report has these tables.
+            for network in sorted(shown, key=lambda each: each.mode != peers.MODE):
+                _print(summary.briefly(network, self._found, self._pending))
+            return 0
         further = len(self._notes.get("only_in_report", ()))
         about_report = f" ({REPORT} has {plural(further, 'more algorithm')})" if further else ""
         remark = about_report if are_simulated else " (±: 95 % CI)"

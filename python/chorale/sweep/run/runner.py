@@ -76,7 +76,7 @@ class Runner:
         ahead = Simulator(self._settings, self._pending, simulation.simulate)
         simulated = [cell for cell in self._cells if not cell.mode.starts_workers]
         further = plan.only_in_report(self._settings.options)
-        in_summary = [cell for cell in simulated if cell.spec not in further]
+        in_summary = [cell for cell in simulated if cell.name not in further]
         with contextlib.ExitStack() as stack:
             stack.callback(ahead.cancel)
             progress = stack.enter_context(Progress())
