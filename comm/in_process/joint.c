@@ -166,8 +166,10 @@ static struct payload *find_payload(const struct party *party, const struct acti
 static enum status new_payload(struct party *party, const struct action *send, size_t bytes, struct payload **out)
 {
     struct payload *payload = *out = malloc(sizeof *payload + bytes);
-    if (payload == nullptr)
-        return fail(STATUS_NO_MEMORY, "out of memory: a message needs %zu bytes", bytes);
+    if (payload == nullptr) {
+        (void)fail(STATUS_NO_MEMORY, "out of memory: a message needs %zu bytes", bytes);
+        return STATUS_NO_MEMORY; /* The static analyzer does not know what fail() returns. */
+    }
     *payload = (struct payload){.source = send->src,
                                 .writes = party->writes,
                                 .is_paged = action_is_paged(send),

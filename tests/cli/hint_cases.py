@@ -227,7 +227,12 @@ TRAININGS = [
     (f"{TRAIN} --out=new | --resume new", r"write (--resume=new) if", "{kept} && {kept} {}"),
     (f"{TRAIN} | train.py", r'"(train.py)": leave it out', REMOVE),
     (f"{SIMULATED} | --bn=sync", r"use (--bn=averaged) or"),
-    (f"{SIMULATED} | --device=replay:quick.txt", r"(--device): .* remove the option", REMOVE),
+    (
+        "chorale train --model=lenet --image-size=16 --steps=1 -n 2 --platform=ideal --eval=never"
+        " | --device=replay:quick.txt",
+        r"(--device): .* remove the option",
+        REMOVE,
+    ),
     (
         f"{TOY} {SIMULATED} --model=cnn --device=cuda | --threads=2",
         r"(--threads)=2: .* remove the option",

@@ -10,7 +10,10 @@ from tests.running import BUILD
 FIVE = ("ring", "rhd", "hierarchical", "double-buffered", "gossip")
 PARAMETERS = 240_000
 VECTOR_BYTES = 4 * PARAMETERS
-SMALL = "train --model=lenet --data=synthetic --image-size=16 --batch=2 --threads=1 --steps=3 --deadline=20"
+SMALL = (
+    "train --model=lenet --data=synthetic --image-size=16 --batch=2 --threads=1 --steps=3 "
+    "--deadline=20"
+)
 
 
 def write_platform(latency="10us", bandwidth="10GB/s"):

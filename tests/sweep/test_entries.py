@@ -67,7 +67,8 @@ class Entries(Case):
         self.assertEqual(modes, ["simulated"] * 12)
         usual = featured()
         self.assertEqual(len(usual), 10)
-        self.assertEqual(self.sweep("")["commands"], [])
+        again = self.sweep("")["commands"]  # It asks only for the periods of the measured methods.
+        self.assertEqual([line for line in again if " --steps=1 " not in line], [])
         self.sweep("naive --modes=simulated")
         self.assertEqual(featured(), {*usual, "naive"})
 

@@ -96,11 +96,12 @@ VALUES = {
 }
 COMPANIONS = {"parameters": "pass", "pass": "parameters"}
 # These change a command, but neither the default platform nor shared memory has connections.
-PASSED_IN_VAIN = {("simulated", "connections"), ("replayed", "connections")}
+PASSED_IN_VAIN = {(mode, "connections") for mode in ("simulated", "peers", "replayed")}
 NEED_A_LAUNCHER = {"launcher-options", "hostfile", "share-gpus", "interface", "provider"}
 NEED_A_LAUNCHER |= {"partition", "account", "time", "sbatch-options", "wait", "job"}
 REJECTED = {
     "simulated": NEED_A_LAUNCHER | {"link", "measured-link", "model"},
+    "peers": NEED_A_LAUNCHER | {"launcher", "link", "measured-link", "model"},
     "emulated": NEED_A_LAUNCHER | {"launcher", "measured-link", "model"},
     "replayed": NEED_A_LAUNCHER | {"link", "measured-link", "model"},
     "measured": NEED_A_LAUNCHER | {"link", "parameters", "pass"},

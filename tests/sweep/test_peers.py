@@ -24,7 +24,7 @@ class Peers(SweepCase):
         self.assertAlmostEqual(
             float(measured["predicted_step_ms"]) / float(simulated["step_ms"]), 1, delta=0.01
         )
-        said = self.chorale("plot results/default -o figure.svg --bare").stdout
+        said = self.chorale("plot results/default -o figure.svg --bare").stderr
         self.assertIn("Crosses are measured", said)
 
     def test_the_gpu_that_computes_also_gives_the_profile(self):

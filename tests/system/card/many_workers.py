@@ -10,7 +10,7 @@ from statistics import mean
 from chorale.plots import canvas
 
 from .checks import THE_FIVE
-from .machine import TINY_NET, train
+from .machine import TINY_NET, summary_of, train, train_command
 from .runner import Skipped
 
 PLATFORM = "ethernet-25g"
@@ -24,7 +24,7 @@ LEAST_THROUGHPUT = 0.7  # of one worker's images per second
 
 
 def nodes_of(job):
-    return "3x2" if job.machine.small else "16x8"
+    return "4x2" if job.machine.small else "16x8"
 
 
 def default(job):
@@ -55,16 +55,26 @@ def peers(job):
     }
 
 
+def images_and_seconds(job, steps, options):
+    """Time a whole run of simulated workers, whose summary has no real times."""
+    name = f"simulated-{len(list(job.folder.iterdir()))}"
+    command = train_command(job, name, *options, f"--steps={steps}")
+    command.remove("--loaders=1")  # Simulated workers have their own.
+    began = time.monotonic()
+    summary = summary_of(job, command, name)
+    return steps * summary["global_batch"], time.monotonic() - began
+
+
 def simulated(job):
     """Compare the images per second of 128 simulated workers with those of one worker."""
     net = job.machine.net("resnet50", 224, 32)
     steps = ["--steps=6"] if job.machine.small else ["--steps=60", "--timing-skip=20"]
     figures = {"one": train(job, "one", *net, *steps, "--deterministic")["images_per_s"]}
     options = [*net, f"--nodes={nodes_of(job)}", f"--platform={PLATFORM}", "--profile=p100-fp32"]
-    options += ["--steps=5", "--timing-skip=2", "--allreduce=auto"]
     for wire in "f32", "quantized:bits=3":
-        summary = train(job, wire.partition(":")[0], *options, f"--wire={wire}")
-        figures[wire] = summary["images_per_s"]
+        own = [*options, "--allreduce=auto", f"--wire={wire}"]
+        (few, short_s), (many, long_s) = (images_and_seconds(job, count, own) for count in (2, 10))
+        figures[wire] = (many - few) / (long_s - short_s)
     share = min(figures.values()) / figures["one"]
     job.require(job.machine.small or share >= LEAST_THROUGHPUT, f"images per second: {figures}")
     return figures
@@ -77,7 +87,7 @@ def accuracies(job, folder, seeds):
     command += [f"--platform={PLATFORM}", "--profile=p100-fp32", "--no-controls"]
     command += [f"--seeds={seeds}", f"--out={folder}"]
     if machine.small:
-        command += ["-n", 6, "--steps=4", "--tune=none", "--", *TINY_NET, "--eval-images=16"]
+        command += ["-n", 8, "--steps=4", "--tune=none", "--", *TINY_NET, "--eval-images=16"]
     else:
         command += ["-n", 128, "--steps=500", "--", "--model=resnet50", "--image-size=32"]
         command += ["--batch=32", "--lr-schedule=cosine", "--warmup-steps={steps/5}"]

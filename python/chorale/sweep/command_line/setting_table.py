@@ -163,9 +163,9 @@ TIMING = [
     Setting(
         "steps",
         "timed steps per run, rounded up to whole periods of a method such as diloco. The default "
-        "is 10 steps, but 4 in the `emulated` mode, 8 with --measured-link, and 200 on GPUs; in the "
-        "`peers` mode it is 3, or 40 on a GPU. The default covers at least three periods, and 32 "
-        "steps of an asynchronous method",
+        "is 10 steps, but 4 in the `emulated` mode, 8 with --measured-link, and 200 on GPUs; in "
+        "the `peers` mode it is 3, or 40 on a GPU. The default covers at least three periods, and "
+        "32 steps of an asynchronous method",
         whole(2, 1000000),
         use=Use.KEY,
         scope=scopes.REAL,

@@ -97,6 +97,7 @@ def train_command(settings: Settings, cell: Cell, out: str, steps: Steps) -> lis
         # In f16, dynamic scaling would make the workers of a method meet in every step.
         options.setdefault("loss-scaling", "fixed")
     words = ["train", *_words(options)]
-    words += connections.words(settings, len(settings.node_sizes(cell)), cell.link_name)
+    if not cell.mode.has_peers:
+        words += connections.words(settings, len(settings.node_sizes(cell)), cell.link_name)
     words += ["--checkpoint=never", "--eval=never", f"--out={out}", "--json"]
     return settings.launcher(cell).command(settings.program.path, words, cell.workers)

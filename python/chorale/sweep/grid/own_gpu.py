@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -79,4 +80,6 @@ def adopt(options: Options, folder: str) -> None:
     name = _find(options) if is_default_sweep(options) else ""
     has_workload = options["given"] & {"profile", "parameters"}
     if modes.PEERS_ON_GPU in modes.of_options(options) and not has_workload:
-        options["profile"] = _profile(options, name or _name_of(options["device"]), folder)
+        # A dry run also works on a host without the GPU.
+        with contextlib.suppress(*([Failure] if options["dry-run"] else [])):
+            options["profile"] = _profile(options, name or _name_of(options["device"]), folder)
