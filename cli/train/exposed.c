@@ -181,8 +181,9 @@ void exposed_print(const struct train_settings *settings, const json_t *summary)
     if (settings->layout->workers == 1 || spec_gathers(&settings->spec) || has_stragglers || !is_noted)
         return;
     struct text gains = {};
-    const bool has_gains =
-        waits_for_links(settings) && simulate_gains(settings, summary, 1 - share, &gains) >= 0 && gains.length > 0;
+    /* Emulated peers are meant for many quick runs, and the search takes seconds for a large cluster. */
+    const bool has_gains = settings->peers == nullptr && waits_for_links(settings) &&
+                           simulate_gains(settings, summary, 1 - share, &gains) >= 0 && gains.length > 0;
     printf("communication was exposed for %.0f %% of each step; %s%s\n", 100 * share,
            has_gains ? "by simulation, training would be" : "a larger --batch or --accumulate lowers that share",
            has_gains ? text_string(&gains) : "");

@@ -59,7 +59,7 @@ def images_and_seconds(job, steps, options):
     """Time a whole run of simulated workers, whose summary has no real times."""
     name = f"simulated-{len(list(job.folder.iterdir()))}"
     command = train_command(job, name, *options, f"--steps={steps}")
-    command.remove("--loaders=1")  # Simulated workers have their own.
+    command = [word for word in command if word not in ("--loaders=1", "--bind=none")]
     began = time.monotonic()
     summary = summary_of(job, command, name)
     return steps * summary["global_batch"], time.monotonic() - began
