@@ -90,8 +90,8 @@ BASICS = [
     ),
     Setting(
         "device",
-        "device to train on in the `measured` and `peers` modes: cpu, cuda or cuda:NUMBER; on one host, "
-        "workers may share a GPU",
+        "device to train on in the `measured` and `peers` modes: cpu, cuda or cuda:NUMBER; on one "
+        "host, workers may share a GPU",
         values.device,
         default="cpu",
         use=Use.TRAIN,
