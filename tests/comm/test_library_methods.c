@@ -609,7 +609,7 @@ Test(simulated, wrong_states_are_rejected)
     FAILS(chorale_method_load(run.method, 3, state, bytes), CHORALE_USAGE, "rank 3 is not");
     FAILS(chorale_method_load(run.method, 0, state, bytes - 1), CHORALE_USAGE, "truncated");
     state[8]++; /* the version */
-    FAILS(chorale_method_load(run.method, 0, state, bytes), CHORALE_USAGE, "newer libchorale (version 6,");
+    FAILS(chorale_method_load(run.method, 0, state, bytes), CHORALE_USAGE, "newer libchorale (version 7,");
     state[8]--;
     state[bytes / 2] ^= 1;
     FAILS(chorale_method_load(run.method, 0, state, bytes), CHORALE_USAGE, "damaged");
