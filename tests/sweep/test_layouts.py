@@ -64,7 +64,7 @@ class Layouts(SweepCase):
     def test_both_default_networks_get_the_layout(self):
         plan = self.chorale("sweep --dry-run --modes=simulated --gpus=3 --gpus-per-node=2").stdout
         commands = [line for line in plan.splitlines() if " -n 3 " in line]
-        self.assertEqual([" --nodes=2+1 " in line for line in commands], [True] * 18)
+        self.assertEqual([" --nodes=2+1 " in line for line in commands], [True] * 20)
 
     def test_the_names_of_platform_files(self):
         text = self.chorale("parse network ethernet-1g").stdout

@@ -27,7 +27,6 @@ A configuration is one algorithm at one worker count in one mode.
   emulated   sends real data over limited links, and sleeps for --profile's compute times (8)
   replayed   is like emulated, but at full speed, on one host or on a cluster (1,2,4,8)
   measured   really trains --model (1,2)
-Without options, the sweep also runs `peers`. If it finds a GPU, that computes and is profiled.
 A method such as diloco gets the allreduce that is fastest on --platform, unless you set its inner=.
 Exit codes: 0 done, or job submitted; 1 a run or the plot failed; 2 wrong usage; 130 interrupted.
 See docs/sweep.md and docs/cluster.md (installed under share/chorale).

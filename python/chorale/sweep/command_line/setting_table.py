@@ -90,8 +90,7 @@ BASICS = [
     ),
     Setting(
         "device",
-        "device to train on in the `measured` and `peers` modes: cpu, cuda or cuda:NUMBER; on one "
-        "host, workers may share a GPU",
+        "cpu, cuda or cuda:NUMBER, for `measured` and `peers`",
         values.device,
         default="cpu",
         use=Use.TRAIN,
