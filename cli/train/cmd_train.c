@@ -128,6 +128,9 @@ static enum status read_plan(struct option_values *options, struct plan *plan)
     if (option_given(options, "meetings") && !option_given(options, "platform") && !option_given(options, "threads"))
         TRY(adopt_threads(options));
     TRY(accelerator_parse(option_text(options, "device"), DEVICE_TRAINS, &plan->accelerator));
+    if (plan->accelerator.profile != nullptr && option_given(options, "platform"))
+        return fail(STATUS_REFUSED, "--device: the workers of --platform compute on the CPU or on a GPU, and --profile "
+                                    "sets the timed device: remove the option");
     settings->backend = plan->accelerator.backend;
     settings->profile = plan->accelerator.profile;
     settings->on_device = plan->accelerator.module != nullptr;

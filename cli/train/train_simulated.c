@@ -142,9 +142,6 @@ static enum status open_times(struct simulated_run *run)
 {
     struct train_settings *settings = &run->settings;
     const int workers = worker_count(settings->options);
-    if (settings->profile != nullptr)
-        return fail(STATUS_REFUSED, "--device: the workers of --platform compute on the CPU or on a GPU, and --profile "
-                                    "sets the timed device: remove the option");
     if (spec_library(&settings->spec) != nullptr)
         return fail(STATUS_REFUSED, "--platform: MPI and NCCL cannot be simulated: use another --allreduce");
     TRY(worker_connections(settings->options, &run->times.connections));

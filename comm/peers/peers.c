@@ -224,7 +224,7 @@ static enum status take_small(struct peers *peers, int peer, const struct wire_h
     const struct mirror *mirror = find_run(peers, header->team, header->epoch % WIRE_EPOCHS);
     struct segment *segment = mirror != nullptr ? mirror_find(mirror, !is_grant, peer, header) : nullptr;
     if (segment == nullptr || (is_grant ? !segment->is_granted : segment->class != header->class))
-        return fail(STATUS_INTERNAL, "emulated peers: rank %d expects no such message", peer);
+        return fail(STATUS_INTERNAL, "an emulated peer expects no such message");
     if (is_grant)
         return take_grant(peers, segment, payload, header->bytes);
     take_send(peers, segment);

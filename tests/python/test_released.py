@@ -68,7 +68,7 @@ class Released(unittest.TestCase):
 
     def expect_upgraded(self, entry, stored, version):
         """A library state begins with 8 bytes each of checksum and version. Only they change."""
-        self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (version, 5))
+        self.assertEqual((stored["vectors"][8], entry["vectors"][8]), (version, 6))
         del stored["vectors"][:16], entry["vectors"][:16]
         self.assertEqual({key: entry[key] for key in stored}, stored)
 
