@@ -113,8 +113,9 @@ class Notebook(unittest.TestCase):
         # These parts need a GPU, images or torch. tests/system/torch.sh runs those with torch.
         skipped = {line.split(": ")[1] for line in card.splitlines() if ": skipped: " in line}
         groups = {name.split("-")[0] for name in skipped}
-        self.assertEqual(groups, {"kernels", "engines", "sanitizer", "learning", "pytorch"}, card)
-        self.assertIn("26 passed, 0 failed, 12 skipped", card)
+        need_more = {"kernels", "engines", "sanitizer", "default", "learning", "pytorch", "tensors"}
+        self.assertEqual(groups, need_more, card)
+        self.assertIn("28 passed, 0 failed, 14 skipped", card)
         with tarfile.open(self.folder / "chorale-gpu-report.tar.gz") as report:
             files = {
                 member.name: report.extractfile(member).read()
