@@ -14,7 +14,7 @@ from .machine import TINY_NET, summary_of, train, train_command
 from .runner import Skipped
 
 PLATFORM = "ethernet-25g"
-THREE_BITS = "auto --wire=quantized:bits=3 --overlap=forward"
+THREE_BITS = "auto --wire=quantized:bits=3"  # It has the same overlap as its rivals.
 ENTRIES = (
     *("ring", "recursive-halving-doubling", "hierarchical"),
     *("double-buffered:predict=none", "gossip", THREE_BITS),
